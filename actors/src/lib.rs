@@ -7,12 +7,12 @@
 
 use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
 
-pub use actors_net::role::{Role, StartRole};
+pub use actors_net::role::{NodeRole, StartRole};
 use actors_net::{
-    Endpoint,
-    identity::Identity,
+    QuicEndpoint,
+    identity::NodeIdentity,
     role::KEYS_CHANGED,
-    tasks::{Tasks, start_error},
+    tasks::{TaskGroup, start_error},
 };
 use env::Env;
 use protocol::{crypto::adoption::AdoptionCode, failure::Failure};
@@ -22,18 +22,18 @@ use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 const RESTARTS_MAX: usize = 20;
 /// Older failures do not count, because a node runs for years.
 const RESTARTS_WINDOW: Duration = Duration::from_secs(10 * 60);
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// A running node.
-pub struct System {
-    root: ActorRef<Message>,
+pub struct RunningNode {
+    root: ActorRef<NodeMessage>,
     handle: Option<tokio::task::JoinHandle<()>>,
 }
 
 /// An orchestrator that is about to run.
-pub struct Bound {
+pub struct BoundOrchestrator {
     /// The role.
-    pub role: Role,
+    pub role: NodeRole,
     /// The listening address.
     pub address: SocketAddr,
     /// The code with which an operator adopts it.
@@ -41,20 +41,24 @@ pub struct Bound {
 }
 
 /// Binds an address at which an orchestrator takes people's commands.
-pub fn for_people(env: &Env, listen: SocketAddr) -> Result<Endpoint, Failure> {
-    Endpoint::bind(env, &Identity::load_or_create(&*env.disk, &*env.rng)?, listen, true)
+pub fn bind_admin_endpoint(env: &Env, listen: SocketAddr) -> Result<QuicEndpoint, Failure> {
+    QuicEndpoint::bind(env, &NodeIdentity::load_or_create(&*env.disk, &*env.rng)?, listen, true)
 }
 
 /// Binds `listen`, and makes the orchestrator role.
-pub fn orchestrator(env: &Env, listen: SocketAddr, settings: actors_orchestrator::Settings) -> Result<Bound, Failure> {
-    let identity = Identity::load_or_create(&*env.disk, &*env.rng)?;
-    let endpoint = Endpoint::bind(env, &identity, listen, true)?;
-    let code = match &settings.code {
+pub fn orchestrator(
+    env: &Env,
+    listen: SocketAddr,
+    settings: actors_orchestrator::OrchestratorSettings,
+) -> Result<BoundOrchestrator, Failure> {
+    let identity = NodeIdentity::load_or_create(&*env.disk, &*env.rng)?;
+    let endpoint = QuicEndpoint::bind(env, &identity, listen, true)?;
+    let code = match &settings.adoption_code {
         Some(code) => code.clone(),
         None => actors_orchestrator::load_or_create_code(env),
     };
     let address = endpoint.address()?;
-    let settings = actors_orchestrator::Settings { code: Some(code.clone()), ..settings };
+    let settings = actors_orchestrator::OrchestratorSettings { adoption_code: Some(code.clone()), ..settings };
     let env = env.clone();
     let start: StartRole = Arc::new(move |supervisor| {
         let env = env.clone();
@@ -66,14 +70,14 @@ pub fn orchestrator(env: &Env, listen: SocketAddr, settings: actors_orchestrator
             Ok(actor.get_cell())
         })
     });
-    Ok(Bound { role: Role { name: "orchestrator", start }, address, code })
+    Ok(BoundOrchestrator { role: NodeRole { name: "orchestrator", start }, address, code })
 }
 
-impl System {
+impl RunningNode {
     /// Starts the roles. Fails if one of them cannot start.
     #[env::boxed]
-    pub async fn start(env: &Env, roles: Vec<Role>) -> Result<Self, Failure> {
-        let (root, handle) = Actor::spawn(None, Root, (env.clone(), roles))
+    pub async fn start(env: &Env, roles: Vec<NodeRole>) -> Result<Self, Failure> {
+        let (root, handle) = Actor::spawn(None, NodeSupervisor, (env.clone(), roles))
             .await
             .map_err(|error| Failure::internal(start_error(&error)))?;
         Ok(Self { root, handle: Some(handle) })
@@ -81,7 +85,7 @@ impl System {
 
     /// Waits until the node has ended by itself.
     #[env::boxed]
-    pub async fn ended(&mut self) {
+    pub async fn until_ended(&mut self) {
         if let Some(handle) = &mut self.handle {
             let _ = handle.await;
             self.handle = None;
@@ -92,64 +96,64 @@ impl System {
     #[env::boxed]
     pub async fn stop(mut self) {
         self.root.stop(None);
-        self.ended().await;
+        self.until_ended().await;
     }
 }
 
-enum Message {
+enum NodeMessage {
     Restart(usize),
 }
 
-struct Root;
+struct NodeSupervisor;
 
-struct Running {
-    role: Role,
+struct SupervisedRole {
+    role: NodeRole,
     actor: Option<ActorId>,
-    restarts: Restarts,
+    restarts: RecentRestarts,
 }
 
 /// The monotonic times of a role's recent restarts.
 #[derive(Debug, Default)]
-struct Restarts(VecDeque<Duration>);
+struct RecentRestarts(VecDeque<Duration>);
 
-impl Restarts {
+impl RecentRestarts {
     /// Records a restart. Returns false if the limit is exceeded.
-    fn add(&mut self, now: Duration) -> bool {
+    fn try_record(&mut self, now: Duration) -> bool {
         self.0.retain(|at| now.saturating_sub(*at) < RESTARTS_WINDOW);
         self.0.push_back(now);
         self.0.len() <= RESTARTS_MAX
     }
 }
 
-struct State {
+struct SupervisorState {
     env: Env,
-    roles: Vec<Running>,
-    tasks: Tasks,
+    roles: Vec<SupervisedRole>,
+    tasks: TaskGroup,
 }
 
-impl Actor for Root {
-    type Msg = Message;
-    type State = State;
-    type Arguments = (Env, Vec<Role>);
+impl Actor for NodeSupervisor {
+    type Msg = NodeMessage;
+    type State = SupervisorState;
+    type Arguments = (Env, Vec<NodeRole>);
 
     async fn pre_start(
         &self,
-        myself: ActorRef<Message>,
-        (env, roles): (Env, Vec<Role>),
-    ) -> Result<State, ActorProcessingErr> {
+        myself: ActorRef<NodeMessage>,
+        (env, roles): (Env, Vec<NodeRole>),
+    ) -> Result<SupervisorState, ActorProcessingErr> {
         let mut running = Vec::new();
         for role in roles {
             let actor = (role.start)(myself.get_cell()).await?;
-            running.push(Running { role, actor: Some(actor.get_id()), restarts: Restarts::default() });
+            running.push(SupervisedRole { role, actor: Some(actor.get_id()), restarts: RecentRestarts::default() });
         }
-        Ok(State { env, roles: running, tasks: Tasks::new() })
+        Ok(SupervisorState { env, roles: running, tasks: TaskGroup::new() })
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<Message>,
-        Message::Restart(index): Message,
-        state: &mut State,
+        myself: ActorRef<NodeMessage>,
+        NodeMessage::Restart(index): NodeMessage,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         let Some(supervised) = state.roles.get_mut(index) else { return Ok(()) };
         match (supervised.role.start)(myself.get_cell()).await {
@@ -164,9 +168,9 @@ impl Actor for Root {
 
     async fn handle_supervisor_evt(
         &self,
-        myself: ActorRef<Message>,
+        myself: ActorRef<NodeMessage>,
         event: SupervisionEvent,
-        state: &mut State,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         let (ended, reason) = match event {
             SupervisionEvent::ActorFailed(actor, reason) => (actor, reason.to_string()),
@@ -186,7 +190,11 @@ impl Actor for Root {
         Ok(())
     }
 
-    async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
+    async fn post_stop(
+        &self,
+        myself: ActorRef<NodeMessage>,
+        state: &mut SupervisorState,
+    ) -> Result<(), ActorProcessingErr> {
         for running in &mut state.roles {
             running.actor = None;
         }
@@ -195,18 +203,18 @@ impl Actor for Root {
     }
 }
 
-impl State {
-    fn restart_later(&mut self, myself: &ActorRef<Message>, index: usize) -> Result<(), ActorProcessingErr> {
+impl SupervisorState {
+    fn restart_later(&mut self, myself: &ActorRef<NodeMessage>, index: usize) -> Result<(), ActorProcessingErr> {
         let running = &mut self.roles[index];
         running.actor = None;
-        if !running.restarts.add(self.env.clock.monotonic()) {
+        if !running.restarts.try_record(self.env.clock.monotonic()) {
             return Err(format!("the role {} keeps failing: see the errors above", running.role.name).into());
         }
         let clock = self.env.clock.clone();
         let myself = myself.clone();
         self.tasks.spawn(async move {
-            clock.sleep(RESTART_PAUSE).await;
-            let _ = myself.cast(Message::Restart(index));
+            clock.sleep(RESTART_DELAY).await;
+            let _ = myself.cast(NodeMessage::Restart(index));
         });
         Ok(())
     }
@@ -246,8 +254,8 @@ mod tests {
                 Ok(actor.get_cell())
             })
         });
-        let role = Role { name: "idle", start };
-        let system = System::start(&testkit::env(Arc::default()), vec![role]).await.unwrap();
+        let role = NodeRole { name: "idle", start };
+        let system = RunningNode::start(&testkit::env(Arc::default()), vec![role]).await.unwrap();
         let first = started.lock().unwrap()[0].clone();
         first.cast(()).unwrap();
         let again = async {
@@ -261,16 +269,16 @@ mod tests {
 
     #[test]
     fn only_recent_restarts_count() {
-        let mut restarts = Restarts::default();
+        let mut restarts = RecentRestarts::default();
         let second = Duration::from_secs(1);
         for number in 0..RESTARTS_MAX as u32 {
-            assert!(restarts.add(second * number));
+            assert!(restarts.try_record(second * number));
         }
-        assert!(!restarts.add(second * RESTARTS_MAX as u32), "it fails again and again");
+        assert!(!restarts.try_record(second * RESTARTS_MAX as u32), "it fails again and again");
 
-        let mut restarts = Restarts::default();
+        let mut restarts = RecentRestarts::default();
         let seldom = RESTARTS_WINDOW / RESTARTS_MAX as u32;
-        assert!((0..10 * RESTARTS_MAX as u32).all(|number| restarts.add(seldom * number)));
+        assert!((0..10 * RESTARTS_MAX as u32).all(|number| restarts.try_record(seldom * number)));
         assert!(restarts.0.len() <= RESTARTS_MAX);
     }
 }

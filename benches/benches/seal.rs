@@ -27,17 +27,17 @@ fn seal(criterion: &mut Criterion) {
             bencher.iter(|| {
                 out.clear();
                 for plain in data.chunks(chunk_len) {
-                    black_box(sealer.seal((&chunk_key, under), chunk_key.of(plain), plain, &mut out));
+                    black_box(sealer.encrypt_chunk((&chunk_key, under), chunk_key.message_key(plain), plain, &mut out));
                 }
             });
         });
         let mut opener = ChunkDecryptor::new().unwrap();
         let plain = &data[..chunk_len];
         out.clear();
-        let reference = sealer.seal((&chunk_key, under), chunk_key.of(plain), plain, &mut out);
+        let reference = sealer.encrypt_chunk((&chunk_key, under), chunk_key.message_key(plain), plain, &mut out);
         group.throughput(Throughput::Bytes(chunk_len as u64));
         group.bench_function(format!("open {name}"), |bencher| {
-            bencher.iter(|| black_box(opener.open(&client, &out, &reference).unwrap()));
+            bencher.iter(|| black_box(opener.decrypt_chunk(&client, &out, &reference).unwrap()));
         });
     }
     group.finish();

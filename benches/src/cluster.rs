@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors_operator::Candidate;
+use actors_operator::AdoptionCandidate;
 use protocol::{
     ids::RepositoryId,
     names::ObjectKey,
@@ -37,7 +37,7 @@ pub struct Nodes {
 }
 
 struct Orchestrator {
-    candidate: Candidate,
+    candidate: AdoptionCandidate,
     /// `None` while it is stopped.
     node: Option<Node>,
 }
@@ -90,7 +90,7 @@ impl Nodes {
     }
 
     /// The orchestrators' names, addresses and adoption codes.
-    pub fn candidates(&self) -> Vec<Candidate> {
+    pub fn candidates(&self) -> Vec<AdoptionCandidate> {
         self.orchestrators.iter().map(|orchestrator| orchestrator.candidate.clone()).collect()
     }
 
@@ -160,7 +160,7 @@ pub fn create_object(work: &Path, key: &ObjectKey) -> Result<fs::File, BenchErro
 }
 
 /// An orchestrator as commands name it.
-pub fn argument(candidate: &Candidate) -> String {
+pub fn argument(candidate: &AdoptionCandidate) -> String {
     format!("{}={}#{}", candidate.name, candidate.address, candidate.code)
 }
 
@@ -169,10 +169,10 @@ pub fn credential() -> StorageCredential {
     StorageCredential::new("bench-access", "bench-secret-0123456789abcdef")
 }
 
-fn start(program: &Path, work: &Path, name: &str, listen: &str) -> Result<(Node, Candidate), BenchError> {
+fn start(program: &Path, work: &Path, name: &str, listen: &str) -> Result<(Node, AdoptionCandidate), BenchError> {
     let roles = format!("roles = [\"orchestrator\"]\nlisten = {listen:?}\n");
     let (node, [address, code]) = Node::start(program, work, name, &roles, ["listening on ", "code "])?;
     let code =
         code.parse().map_err(|error| BenchError(format!("orchestrator {name} says its code is {code}: {error}")))?;
-    Ok((node, Candidate { name: name.into(), address, code }))
+    Ok((node, AdoptionCandidate { name: name.into(), address, code }))
 }

@@ -4,13 +4,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_net::identity::Identity;
+use actors_net::identity::NodeIdentity;
 use control::ledger::PartKey;
 use env::{Env, ObjectStore, store::StoreError};
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::Signer,
-    format::ledger::{HEADS, Head, Kept, VOLUMES, encrypt_volume, name, open_volume, sealing_key},
+    format::ledger::{
+        HEADS_PREFIX, LedgerBackupHead, VOLUMES_PREFIX, VolumeItem, decrypt_volume, encrypt_volume, encryption_key,
+        name,
+    },
     ids::{ClusterId, Sha256},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
@@ -33,7 +36,7 @@ pub struct Backups {
 /// The head and size of a backup.
 pub struct Found {
     /// Its head.
-    pub head: Head,
+    pub head: LedgerBackupHead,
     /// Bytes of all its volumes.
     pub bytes: u64,
 }
@@ -55,15 +58,15 @@ impl Backups {
 
     /// The newest head of an incarnation, if there is one.
     pub async fn newest(&self, incarnation: u32) -> Result<Option<Found>, BenchError> {
-        let Some((path, _)) = self.list(HEADS).await?.pop() else { return Ok(None) };
+        let Some((path, _)) = self.list(HEADS_PREFIX).await?.pop() else { return Ok(None) };
         let bytes = self.store.get(&path, limits::OBJECT_BYTES_MAX).await.map_err(|error| trouble(&path, &error))?;
-        let (_, head) = Head::open(&bytes, &self.cluster()).map_err(|error| trouble(&path, &error))?;
+        let (_, head) = LedgerBackupHead::verify(&bytes, &self.cluster()).map_err(|error| trouble(&path, &error))?;
         if head.incarnation != incarnation {
             return Ok(None);
         }
         let named: std::collections::BTreeSet<String> =
-            head.volumes.iter().map(|volume| format!("{VOLUMES}/{volume}")).collect();
-        let volumes = self.list(VOLUMES).await?;
+            head.volumes.iter().map(|volume| format!("{VOLUMES_PREFIX}/{volume}")).collect();
+        let volumes = self.list(VOLUMES_PREFIX).await?;
         let bytes = volumes.iter().filter(|(path, _)| named.contains(path)).map(|(_, len)| len).sum();
         Ok(Some(Found { head, bytes }))
     }
@@ -73,22 +76,22 @@ impl Backups {
     }
 
     /// Everything in a backup of a small cluster.
-    async fn read(&self, head: &Head) -> Result<Vec<Kept>, BenchError> {
+    async fn read(&self, head: &LedgerBackupHead) -> Result<Vec<VolumeItem>, BenchError> {
         let mut kept = Vec::new();
         for volume in &head.volumes {
-            let path = format!("{VOLUMES}/{volume}");
+            let path = format!("{VOLUMES_PREFIX}/{volume}");
             let bytes = self.store.get(&path, limits::OBJECT_BYTES_MAX).await;
             let bytes = bytes.map_err(|error| trouble(&path, &error))?;
-            kept.extend(open_volume(&self.root.sealing(), &bytes).map_err(|error| trouble(&path, &error))?);
+            kept.extend(decrypt_volume(&self.root.decryption_key(), &bytes).map_err(|error| trouble(&path, &error))?);
         }
         Ok(kept)
     }
 
     /// Waits for a backup of the first incarnation that contains a domain. Returns its head and the domain.
-    pub async fn await_domain(&self, timeout: Duration) -> Result<(Head, Domain), BenchError> {
-        let domain = |kept: &Kept| {
-            let Kept::Record(signed) = kept else { return None };
-            match Record::open(signed.clone(), &self.cluster()).ok()?.payload() {
+    pub async fn await_domain(&self, timeout: Duration) -> Result<(LedgerBackupHead, Domain), BenchError> {
+        let domain = |kept: &VolumeItem| {
+            let VolumeItem::Record(signed) = kept else { return None };
+            match Record::verify(signed.clone(), &self.cluster()).ok()?.payload() {
                 Payload::Domain(domain) => Some(domain.clone()),
                 _ => None,
             }
@@ -116,12 +119,12 @@ impl Backups {
     pub async fn inflate(
         &self,
         env: &Env,
-        before: &Head,
-        author: &Identity,
+        before: &LedgerBackupHead,
+        author: &NodeIdentity,
         fleet: &Fleet,
         mut stored: impl FnMut(&ObjectKey) -> Result<(), BenchError>,
     ) -> Result<(), BenchError> {
-        let mut head = Head {
+        let mut head = LedgerBackupHead {
             applied: before.applied + ENTRIES_LATER,
             level: fleet.history.cluster_version(),
             at: env.clock.now(),
@@ -131,7 +134,7 @@ impl Backups {
             ..before.clone()
         };
         let mut volume = self.read(before).await?;
-        volume.retain(|kept| !matches!(kept, Kept::Part { .. }));
+        volume.retain(|kept| !matches!(kept, VolumeItem::Part { .. }));
         let mut volume_bytes = 0;
         for number in 0..fleet.clients {
             let items = fleet.items(number);
@@ -147,23 +150,28 @@ impl Backups {
                     volume_bytes = 0;
                 }
                 volume_bytes += part.len();
-                volume.push(Kept::Part { key: Blob(codec::encode(&key)), part: Some(Blob(part)) });
+                volume.push(VolumeItem::Part { key: Blob(codec::encode(&key)), part: Some(Blob(part)) });
             }
         }
         self.put_volume(env, &mut head, &volume).await?;
-        let sealed = head.seal(&author.signer());
-        self.put(HEADS, &head, sealed).await.map(drop)
+        let sealed = head.sign(&author.signer());
+        self.put(HEADS_PREFIX, &head, sealed).await.map(drop)
     }
 
-    async fn put_volume(&self, env: &Env, head: &mut Head, volume: &[Kept]) -> Result<(), BenchError> {
-        let root = sealing_key(&self.root.public()).map_err(|error| trouble(VOLUMES, &error))?;
+    async fn put_volume(
+        &self,
+        env: &Env,
+        head: &mut LedgerBackupHead,
+        volume: &[VolumeItem],
+    ) -> Result<(), BenchError> {
+        let root = encryption_key(&self.root.public()).map_err(|error| trouble(VOLUMES_PREFIX, &error))?;
         let sealed = encrypt_volume(&root, volume, &mut |bytes: &mut [u8]| env.rng.fill(bytes));
-        let sealed = sealed.map_err(|error| trouble(VOLUMES, &error))?;
-        head.volumes.push(self.put(VOLUMES, head, sealed).await?);
+        let sealed = sealed.map_err(|error| trouble(VOLUMES_PREFIX, &error))?;
+        head.volumes.push(self.put(VOLUMES_PREFIX, head, sealed).await?);
         Ok(())
     }
 
-    async fn put(&self, directory: &str, head: &Head, bytes: Vec<u8>) -> Result<ObjectName, BenchError> {
+    async fn put(&self, directory: &str, head: &LedgerBackupHead, bytes: Vec<u8>) -> Result<ObjectName, BenchError> {
         let hash = Sha256::of(&bytes);
         let named = name(head.incarnation, head.applied, hash);
         let path = format!("{directory}/{named}");

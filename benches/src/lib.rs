@@ -46,7 +46,7 @@ use protocol::{
     ids::{ClientId, DomainId, PublicKey, RepositoryId},
     record::{Chunker, Codec, Domain, Trust},
 };
-use repo::{Author, Keys, RepoError};
+use repo::{AuthorKeys, RepoError, RepoKeys};
 
 /// A domain with the defaults.
 pub fn domain() -> Domain {
@@ -69,18 +69,18 @@ pub fn generation() -> Generation {
 }
 
 /// A client of that domain.
-pub fn keys() -> Result<Keys, RepoError> {
+pub fn keys() -> Result<RepoKeys, RepoError> {
     let client = ClientId::of_key(&PublicKey([3; 32]));
     let signer = Signer::from_seed(&[4; 32]);
     let kit = Kit([9; 32]);
-    let key_certificate = kit.authorize(PublicKey([8; 32]), client, signer.public());
-    let author = Author {
+    let key_certificate = kit.issue_first_certificate(PublicKey([8; 32]), client, signer.public());
+    let author = AuthorKeys {
         signer,
-        own: vec![OwnSecret { number: 1, secret: [7; 32] }],
+        own_secrets: vec![OwnSecret { number: 1, secret: [7; 32] }],
         key_certificate,
         ring_key: kit.first_ring_key(),
     };
-    Keys::new(domain(), author, &[generation()], index_keys())
+    RepoKeys::new(domain(), author, &[generation()], index_keys())
 }
 
 /// The keys of that domain's index.

@@ -10,10 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actors_net::identity::Identity;
+use actors_net::identity::NodeIdentity;
 use env::{Env, ObjectStore};
 use node_host::{DataDir, passphrase::Passphrase};
-use node_session::home::Home;
+use node_session::home::OperatorHome;
 use protocol::{ids::RepositoryId, record::Trust, time::UnixMillis, wire};
 
 use crate::{
@@ -89,13 +89,13 @@ impl Site {
         self.operator.root().into_iter().chain(orchestrators).collect()
     }
 
-    fn home(&self) -> Result<Home, BenchError> {
-        open(&self.operator.home()).map(|directory| Home::on(Arc::new(directory)))
+    fn home(&self) -> Result<OperatorHome, BenchError> {
+        open(&self.operator.home()).map(|directory| OperatorHome::on_disk(Arc::new(directory)))
     }
 
     /// A new connection of the admin.
     pub fn admin(&self) -> Result<Admin, BenchError> {
-        let (seed, cluster) = self.home()?.admin()?;
+        let (seed, cluster) = self.home()?.admin_key_and_cluster()?;
         Ok(Admin::new(&self.env, *seed, cluster.trust()?)?)
     }
 
@@ -112,8 +112,8 @@ impl Site {
     }
 
     /// Kills all orchestrators and deletes their data. Returns the identity that one of them had.
-    pub fn lose_orchestrators(&mut self) -> Result<Identity, BenchError> {
-        let identity = Identity::load_or_create(&open(&self.nodes.directory(NAMES[0]))?, &*self.env.rng)?;
+    pub fn lose_orchestrators(&mut self) -> Result<NodeIdentity, BenchError> {
+        let identity = NodeIdentity::load_or_create(&open(&self.nodes.directory(NAMES[0]))?, &*self.env.rng)?;
         for name in self.nodes.names() {
             self.nodes.lose(name)?;
         }
@@ -208,7 +208,7 @@ impl Site {
 /// The leader's name, if the cluster is ready. `goal` is the log index that all must reach, once it is known.
 async fn ready_leader(admin: &Admin, goal: &mut Option<u64>) -> Result<Option<String>, BenchError> {
     // This read needs a quorum.
-    admin.pruning().await?;
+    admin.pruning_status().await?;
     let versions = admin.call(wire::GetVersions {}).await?;
     let roster = admin.roster().await?;
     let statuses = roster.nodes.iter().map(|(_, status)| status.clone()).collect::<Result<Vec<_>, _>>()?;
@@ -217,7 +217,7 @@ async fn ready_leader(admin: &Admin, goal: &mut Option<u64>) -> Result<Option<St
         return Ok(None);
     }
 
-    for ((node, _), inspection) in roster.nodes.iter().zip(admin.ask_each(&roster, wire::Inspect {}).await) {
+    for ((node, _), inspection) in roster.nodes.iter().zip(admin.call_each_node(&roster, wire::Inspect {}).await) {
         let voter = inspection?.voter;
         if statuses.iter().all(|status| status.leader == Some(voter)) {
             return Ok(Some(node.name.clone()));

@@ -19,7 +19,7 @@ use protocol::{
     replicated::{
         ClientKeys, Command, Comparison, Coverage, Disposition, Enrollment, Entry, Extent, Forgotten, ForgottenBy,
         LedgerBackup, Loss, SnapshotRecord, TreeSize, cluster_version,
-        ledger::{Charter, EMPTY_DIGEST, Item, digest},
+        ledger::{Charter, EMPTY_DIGEST, Item, extend_digest},
     },
     time::UnixMillis,
 };
@@ -202,7 +202,7 @@ impl Fleet {
         let mut ledger = Ledger::new(ClusterId::of_root(&root.public()), root.public(), 0);
         // Raising the cluster version by commands would need orchestrators, so this loads the part that holds it.
         let version = codec::encode(&(self.history.cluster_version(), None::<LedgerBackup>, None::<u64>));
-        ledger.put_part(&PartKey::Later, &version).map_err(|error| failed(&error))?;
+        ledger.load_part(&PartKey::Versioned, &version).map_err(|error| failed(&error))?;
 
         let begin = Command::BeginRebuild { charter: charter(root, 1, items.iter().cloned()).sign(root) };
         let batches = (0..).step_by(limits::IMPORT_ITEMS_MAX).zip(items.chunks(limits::IMPORT_ITEMS_MAX));
@@ -222,7 +222,7 @@ pub fn charter(root: &Signer, incarnation: u32, items: impl Iterator<Item = Item
     let mut charter = Charter { cluster, incarnation, items: 0, digest: EMPTY_DIGEST, more: Default::default() };
     for item in items {
         charter.items += 1;
-        charter.digest = digest(&charter.digest, &item);
+        charter.digest = extend_digest(&charter.digest, &item);
     }
     charter
 }
@@ -256,7 +256,7 @@ mod tests {
         let client = ledger.enrollments().next().unwrap().client;
         let mut kept = 0;
         let mut purged = 0;
-        for (entry, extent) in ledger.extents(&client) {
+        for (entry, extent) in ledger.backups_with_extents(&client) {
             assert!(extent.is_some() && ledger.comparison(entry.original).is_some());
             let mark = entry.disposition;
             kept += u32::from(mark.is_none());

@@ -5,13 +5,14 @@ use std::ffi::c_long;
 use mimalloc::{option_set, sys};
 
 /// An option, and the environment variable from which mimalloc reads it.
-type Setting = (sys::mi_option_t, &'static str);
+type AllocatorOption = (sys::mi_option_t, &'static str);
 
-const IMMEDIATE_PURGE_KIB: Setting = (sys::mi_option_arena_purge_immediate_size, "MIMALLOC_ARENA_PURGE_IMMEDIATE_SIZE");
-const PURGE_DELAY_MS: Setting = (sys::mi_option_purge_delay, "MIMALLOC_PURGE_DELAY");
+const IMMEDIATE_PURGE_KIB: AllocatorOption =
+    (sys::mi_option_arena_purge_immediate_size, "MIMALLOC_ARENA_PURGE_IMMEDIATE_SIZE");
+const PURGE_DELAY_MS: AllocatorOption = (sys::mi_option_purge_delay, "MIMALLOC_PURGE_DELAY");
 
 /// Sets an option unless the environment does, so that settings can be compared without a new build.
-fn set_default((option, variable): Setting, value: c_long) {
+fn set_default((option, variable): AllocatorOption, value: c_long) {
     if std::env::var_os(variable).is_none() {
         option_set(option, value);
     }

@@ -34,7 +34,7 @@ fn run() -> ExitCode {
     }
     allocator::release_promptly();
     // A damaged database is reported as an error with advice, not as a panic.
-    actors_net::db::hush_panics();
+    actors_net::db::silence_caught_panics();
     match cli::parse(std::env::args_os()) {
         Ok(command_line) => cli::run(command_line),
         Err(exit) => exit,

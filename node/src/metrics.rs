@@ -5,7 +5,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use ::env::{Env, run_blocking};
-use actors_net::metrics::Metrics;
+use actors_net::metrics::MetricsRegistry;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::Full;
@@ -14,25 +14,25 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpListener, sync::Mutex, time::timeout};
 
 const CONNECTIONS_MAX: usize = 32;
-const TIMEOUT: Duration = Duration::from_secs(15);
-const FRESH: Duration = Duration::from_secs(1);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
+const RENDER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Answers until it is dropped. `serves_storage` says whether the node has the built-in storage.
-pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics, serves_storage: bool) {
+pub async fn serve(env: &Env, listener: &TcpListener, metrics: &MetricsRegistry, serves_storage: bool) {
     let last = Arc::new(Mutex::new(None::<(Duration, Bytes)>));
     let answer = async |request: Request<Incoming>| {
         match request.uri().path() {
             "/metrics" => {}
-            "/healthz" => return Ok::<_, Infallible>(plain(StatusCode::OK, "ok")),
+            "/healthz" => return Ok::<_, Infallible>(plain_response(StatusCode::OK, "ok")),
             "/readyz" => return Ok(readiness(metrics, serves_storage)),
-            _ => return Ok(plain(StatusCode::NOT_FOUND, "not found: use /metrics, /healthz or /readyz")),
+            _ => return Ok(plain_response(StatusCode::NOT_FOUND, "not found: use /metrics, /healthz or /readyz")),
         }
         let mut last = last.lock().await;
         let metrics = metrics.clone();
-        let (at, text) = match last.take().filter(|(at, _)| env.clock.monotonic() < *at + FRESH) {
+        let (at, text) = match last.take().filter(|(at, _)| env.clock.monotonic() < *at + RENDER_INTERVAL) {
             Some(fresh) => fresh,
             None => {
-                let text = run_blocking(&*env.blocking, move || metrics.text()).await;
+                let text = run_blocking(&*env.blocking, move || metrics.render()).await;
                 (env.clock.monotonic(), text.into())
             }
         };
@@ -49,26 +49,26 @@ pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics, serves_
             let connection =
                 http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(&answer));
             // The scraper notices a failure itself.
-            let _ = timeout(TIMEOUT, connection).await;
+            let _ = timeout(CONNECTION_TIMEOUT, connection).await;
         }
-        Err(_) => env.clock.sleep(FRESH).await,
+        Err(_) => env.clock.sleep(RENDER_INTERVAL).await,
     });
     served.await;
 }
 
 /// Answers `/readyz`. A node with the built-in storage is ready whatever the state of its orchestrator, because it can
 /// still serve a restore.
-fn readiness(metrics: &Metrics, serves_storage: bool) -> Response<Full<Bytes>> {
+fn readiness(metrics: &MetricsRegistry, serves_storage: bool) -> Response<Full<Bytes>> {
     match metrics.readiness() {
-        Ok(()) => plain(StatusCode::OK, "ready"),
+        Ok(()) => plain_response(StatusCode::OK, "ready"),
         Err(why) if serves_storage => {
-            plain(StatusCode::OK, &format!("the storage is ready, but the orchestrator is not: {why}"))
+            plain_response(StatusCode::OK, &format!("the storage is ready, but the orchestrator is not: {why}"))
         }
-        Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, &format!("the orchestrator is not ready: {why}")),
+        Err(why) => plain_response(StatusCode::SERVICE_UNAVAILABLE, &format!("the orchestrator is not ready: {why}")),
     }
 }
 
-fn plain(status: StatusCode, line: &str) -> Response<Full<Bytes>> {
+fn plain_response(status: StatusCode, line: &str) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::from(format!("{line}\n")));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("text/plain; charset=utf-8"));

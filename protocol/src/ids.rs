@@ -186,7 +186,7 @@ impl ClientId {
 
 impl ChunkId {
     /// The first 32 bits, which select the published segments that may list the chunk.
-    pub fn leading(&self) -> u32 {
+    pub fn leading_bits(&self) -> u32 {
         let [a, b, c, d, ..] = self.0;
         u32::from_be_bytes([a, b, c, d])
     }

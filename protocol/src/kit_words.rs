@@ -20,7 +20,7 @@ use crate::{
 pub const WORDS: usize = 15;
 
 const SEED_LEN: usize = 16;
-const BEGINNING_LEN: usize = 4;
+const CLIENT_PREFIX_LEN: usize = 4;
 /// Fewer letters may be the beginning of several words.
 const LETTERS_MIN: usize = 4;
 /// The largest edit distance at which a correction is suggested.
@@ -28,7 +28,7 @@ const TYPOS_MAX: usize = 2;
 
 /// An error from parsing a kit's words. It quotes only words that are not in the word list.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WordsError {
+pub enum KitWordsError {
     /// A word is not in the list.
     #[error("word {position} of the recovery kit, {word:?}, is not in the word list{}", perhaps(*.like))]
     Unknown {
@@ -50,7 +50,7 @@ pub enum WordsError {
     Sum,
 }
 
-fn perhaps(like: Option<&str>) -> String {
+fn suggestion_suffix(like: Option<&str>) -> String {
     like.map(|like| format!(": did you mean {like:?}?")).unwrap_or_default()
 }
 
@@ -58,12 +58,12 @@ fn perhaps(like: Option<&str>) -> String {
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct KitWords {
     seed: [u8; SEED_LEN],
-    client: [u8; BEGINNING_LEN],
+    client: [u8; CLIENT_PREFIX_LEN],
 }
 
 impl fmt::Debug for KitWords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "KitWords({}, ..)", self.client())
+        write!(f, "KitWords({}, ..)", self.client_prefix_hex())
     }
 }
 
@@ -71,8 +71,8 @@ impl KitWords {
     /// The words for a client's kit; None if that was not made from a seed.
     pub fn new(kit: &Kit, client: &ClientId) -> Option<Self> {
         let mut seed = kit.seed()?;
-        let mut beginning = [0; BEGINNING_LEN];
-        beginning.copy_from_slice(&client.0[..BEGINNING_LEN]);
+        let mut beginning = [0; CLIENT_PREFIX_LEN];
+        beginning.copy_from_slice(&client.0[..CLIENT_PREFIX_LEN]);
         let words = Self { seed, client: beginning };
         seed.zeroize();
         Some(words)
@@ -80,14 +80,14 @@ impl KitWords {
 
     /// The words of the recovery key with this seed.
     pub fn recovery_key(seed: [u8; SEED_LEN]) -> Self {
-        let mut client = [0; BEGINNING_LEN];
-        client.copy_from_slice(&Kit::new(seed).opener().public().0[..BEGINNING_LEN]);
+        let mut client = [0; CLIENT_PREFIX_LEN];
+        client.copy_from_slice(&Kit::new(seed).decryption_key().public().0[..CLIENT_PREFIX_LEN]);
         Self { seed, client }
     }
 
     /// The public half of the escrow key, if these words are a recovery key and not a client's kit.
     pub fn escrow_key(&self) -> Option<EscrowKey> {
-        let public = self.kit().opener().public();
+        let public = self.kit().decryption_key().public();
         public.0.starts_with(&self.client).then_some(EscrowKey(public))
     }
 
@@ -97,12 +97,12 @@ impl KitWords {
     }
 
     /// The prefix of the client's id, in hexadecimal.
-    pub fn client(&self) -> String {
+    pub fn client_prefix_hex(&self) -> String {
         data_encoding::HEXLOWER.encode(&self.client)
     }
 
     /// The prefix of the client's id.
-    pub fn beginning(&self) -> [u8; BEGINNING_LEN] {
+    pub fn client_prefix(&self) -> [u8; CLIENT_PREFIX_LEN] {
         self.client
     }
 
@@ -116,24 +116,24 @@ impl KitWords {
 }
 
 impl FromStr for KitWords {
-    type Err = WordsError;
+    type Err = KitWordsError;
 
-    fn from_str(text: &str) -> Result<Self, WordsError> {
-        let mut typed = Typed::default();
-        typed.take(text)?;
-        typed.whole()
+    fn from_str(text: &str) -> Result<Self, KitWordsError> {
+        let mut typed = TypedKitWords::default();
+        typed.add_words(text)?;
+        typed.to_kit_words()
     }
 }
 
 /// Collects a kit's words as a person types them. It accepts any case, any separators and four-letter abbreviations.
 /// Words come in order, or each after its number.
 #[derive(Debug, Clone, Default)]
-pub struct Typed([Option<&'static str>; WORDS]);
+pub struct TypedKitWords([Option<&'static str>; WORDS]);
 
-impl Typed {
+impl TypedKitWords {
     /// Adds or replaces words. On an error, the words before the invalid one are kept.
-    pub fn take(&mut self, text: &str) -> Result<(), WordsError> {
-        let mut next = self.next();
+    pub fn add_words(&mut self, text: &str) -> Result<(), KitWordsError> {
+        let mut next = self.next_position();
         for part in text.split(|letter: char| !letter.is_alphanumeric()) {
             let (number, word) =
                 part.split_at(part.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(part.len()));
@@ -142,8 +142,8 @@ impl Typed {
                 next = position;
             }
             if !word.is_empty() {
-                let word = known_or_like(next, word)?;
-                *self.0.get_mut(next - 1).ok_or(WordsError::TooMany)? = Some(word);
+                let word = find_word_or_suggest(next, word)?;
+                *self.0.get_mut(next - 1).ok_or(KitWordsError::TooMany)? = Some(word);
                 next += 1;
             }
         }
@@ -151,7 +151,7 @@ impl Typed {
     }
 
     /// The position of the first missing word, from 1, or `WORDS + 1` if none is missing.
-    pub fn next(&self) -> usize {
+    pub fn next_position(&self) -> usize {
         self.0.iter().position(Option::is_none).unwrap_or(WORDS) + 1
     }
 
@@ -161,24 +161,24 @@ impl Typed {
     }
 
     /// Decodes the typed words into a kit. Fails if a word is missing or the checksum is wrong.
-    pub fn whole(&self) -> Result<KitWords, WordsError> {
+    pub fn to_kit_words(&self) -> Result<KitWords, KitWordsError> {
         let words = self.words();
         if words.len() < WORDS {
-            return Err(WordsError::Missing(WORDS - words.len()));
+            return Err(KitWordsError::Missing(WORDS - words.len()));
         }
         let text = Zeroizing::new(words.join(" "));
-        let words = Mnemonic::parse_in_normalized(Language::English, &text).map_err(|_| WordsError::Sum)?;
+        let words = Mnemonic::parse_in_normalized(Language::English, &text).map_err(|_| KitWordsError::Sum)?;
         let bytes = Zeroizing::new(words.to_entropy());
-        let (seed, client) = bytes.split_at_checked(SEED_LEN).ok_or(WordsError::Sum)?;
+        let (seed, client) = bytes.split_at_checked(SEED_LEN).ok_or(KitWordsError::Sum)?;
         match (seed.try_into(), client.try_into()) {
             (Ok(seed), Ok(client)) => Ok(KitWords { seed, client }),
-            _ => Err(WordsError::Sum),
+            _ => Err(KitWordsError::Sum),
         }
     }
 }
 
 /// The word in the list that `typed` equals or abbreviates.
-pub fn known(typed: &str) -> Option<&'static str> {
+pub fn find_word(typed: &str) -> Option<&'static str> {
     let typed = Zeroizing::new(typed.to_lowercase());
     let mut candidates = Language::English.words_by_prefix_iter(&typed);
     match (candidates.next(), candidates.next()) {
@@ -190,12 +190,12 @@ pub fn known(typed: &str) -> Option<&'static str> {
 
 /// The word in the list that `typed` equals or abbreviates. The error suggests the closest word, if one is within
 /// `TYPOS_MAX` edits.
-fn known_or_like(position: usize, typed: &str) -> Result<&'static str, WordsError> {
-    known(typed).ok_or_else(|| {
+fn find_word_or_suggest(position: usize, typed: &str) -> Result<&'static str, KitWordsError> {
+    find_word(typed).ok_or_else(|| {
         let word = typed.to_lowercase();
         let all = Language::English.word_list().iter().map(|known| (strsim::osa_distance(known, &word), *known));
         let like = all.min_by_key(|(typos, _)| *typos).filter(|(typos, _)| *typos <= TYPOS_MAX);
-        WordsError::Unknown { position, word, like: like.map(|(_, known)| known) }
+        KitWordsError::Unknown { position, word, like: like.map(|(_, known)| known) }
     })
 }
 
@@ -211,7 +211,7 @@ mod tests {
         KitWords::new(&Kit::new(seed), &CLIENT).unwrap()
     }
 
-    fn typed(text: &str) -> Result<KitWords, WordsError> {
+    fn typed(text: &str) -> Result<KitWords, KitWordsError> {
         text.parse()
     }
 
@@ -223,14 +223,14 @@ mod tests {
             "gentle adjust sun skull dragon dash obtain around call forget fringe drum bright thought album"
         );
         assert_eq!(typed(&words).unwrap().kit(), Kit::new(*b"a seed of a kit!"));
-        assert_eq!(typed(&words).unwrap().client(), "c1c1c1c1");
+        assert_eq!(typed(&words).unwrap().client_prefix_hex(), "c1c1c1c1");
     }
 
     #[test]
     fn a_recovery_key_is_distinguished_from_a_kit_with_the_same_seed() {
         let key = KitWords::recovery_key([7; 16]);
         let typed = typed(&key.words().join(" ")).unwrap();
-        assert_eq!(typed.escrow_key(), Some(EscrowKey(Kit::new([7; 16]).opener().public())));
+        assert_eq!(typed.escrow_key(), Some(EscrowKey(Kit::new([7; 16]).decryption_key().public())));
         assert_eq!(kit([7; 16]).escrow_key(), None);
     }
 
@@ -251,21 +251,21 @@ mod tests {
     fn wrong_words_are_reported_and_can_be_corrected() {
         let right = kit([7; 16]);
         let words = right.words();
-        assert_eq!(typed(""), Err(WordsError::Missing(15)));
-        assert_eq!(typed(&words[..14].join(" ")), Err(WordsError::Missing(1)));
-        assert_eq!(typed(&format!("{} abandon", words.join(" "))), Err(WordsError::TooMany));
+        assert_eq!(typed(""), Err(KitWordsError::Missing(15)));
+        assert_eq!(typed(&words[..14].join(" ")), Err(KitWordsError::Missing(1)));
+        assert_eq!(typed(&format!("{} abandon", words.join(" "))), Err(KitWordsError::TooMany));
 
-        let mut typed = Typed::default();
-        let wrong = typed.take(&format!("{} {} abandno {}", words[0], words[1], words[3])).unwrap_err();
-        assert_eq!(wrong, WordsError::Unknown { position: 3, word: "abandno".into(), like: Some("abandon") });
+        let mut typed = TypedKitWords::default();
+        let wrong = typed.add_words(&format!("{} {} abandno {}", words[0], words[1], words[3])).unwrap_err();
+        assert_eq!(wrong, KitWordsError::Unknown { position: 3, word: "abandno".into(), like: Some("abandon") });
         assert!(wrong.to_string().contains("word 3") && wrong.to_string().ends_with("mean \"abandon\"?"), "{wrong}");
-        assert!(matches!(typed.take("qqqqqqqq"), Err(WordsError::Unknown { position: 3, like: None, .. })));
-        assert_eq!((typed.next(), typed.words()), (3, words[..2].to_vec()));
-        typed.take(&words[2..].join(" ")).unwrap();
-        typed.take("4 abandon 5 ability").unwrap();
-        assert_eq!(typed.whole(), Err(WordsError::Sum));
-        typed.take(&format!("4 {} {}", words[3], words[4])).unwrap();
-        assert_eq!(typed.whole(), Ok(right));
+        assert!(matches!(typed.add_words("qqqqqqqq"), Err(KitWordsError::Unknown { position: 3, like: None, .. })));
+        assert_eq!((typed.next_position(), typed.words()), (3, words[..2].to_vec()));
+        typed.add_words(&words[2..].join(" ")).unwrap();
+        typed.add_words("4 abandon 5 ability").unwrap();
+        assert_eq!(typed.to_kit_words(), Err(KitWordsError::Sum));
+        typed.add_words(&format!("4 {} {}", words[3], words[4])).unwrap();
+        assert_eq!(typed.to_kit_words(), Ok(right));
     }
 
     proptest! {

@@ -108,14 +108,14 @@ pub const SEGMENT_ROWS_MAX: usize = 256 << 10;
 /// Segments after which a backup winds up and commits in part: the rest of
 /// `SEGMENTS_PER_COMMIT_MAX` is for what is on its way by then. The most that can be is a
 /// row for each 256 bytes of `MEMORY_BYTES_MAX`, 16 segments, and two open packs of tiny chunks.
-pub const SEGMENTS_WIND_UP: usize = 32;
+pub const PARTIAL_COMMIT_SEGMENTS: usize = 32;
 /// Packs of dead leases that a backup looks at: a tebibyte.
-pub const LEFT_PACKS_MAX: usize = 64 << 10;
+pub const LEFTOVER_PACKS_MAX: usize = 64 << 10;
 /// Segments that a backup writes of packs that dead leases left; what is in more is
 /// uploaded again.
-pub const LEFT_SEGMENTS_MAX: usize = 16;
+pub const LEFTOVER_SEGMENTS_MAX: usize = 16;
 /// Parts of trees in such packs that a backup remembers: 16 MiB.
-pub const LEFT_TREES_MAX: usize = 256 << 10;
+pub const LEFTOVER_TREES_MAX: usize = 256 << 10;
 /// Chunks that a backup knows by their keys, in two halves: 21 MiB at most. Each half fills seven eighths of a hash
 /// table, which would double its size at the next entry.
 pub const KNOWN_CHUNKS_MAX: usize = 224 << 10;
@@ -179,17 +179,17 @@ pub const CONNECTIONS_MAX: usize = 120_000;
 /// Connections of one key: an agent, a few commands, and what a crash left behind.
 pub const CONNECTIONS_PER_KEY_MAX: usize = 16;
 /// Connections of unauthenticated peers. Enrollment takes only seconds.
-pub const UNAUTHENTICATED_MAX: usize = 256;
+pub const UNAUTHENTICATED_PEERS_MAX: usize = 256;
 /// Handshakes under way: bounds what callers that are not known yet make an orchestrator keep.
 pub const HANDSHAKES_MAX: usize = 256;
 /// Additional handshakes reserved for orchestrators: one abandoned attempt and one retry each.
 pub const HANDSHAKES_OF_PEERS_MAX: usize = 2 * ROSTER_MAX;
 /// Incoming connection attempts that may queue while an orchestrator is busy.
-pub const KNOCKS_MAX: usize = 2048;
+pub const QUEUED_CONNECTS_MAX: usize = 2048;
 /// Bytes buffered for each queued attempt: the rest of its TLS hello.
-pub const KNOCK_BYTES_MAX: u64 = 8 << 10;
+pub const QUEUED_CONNECT_BYTES_MAX: u64 = 8 << 10;
 /// Bytes buffered for all queued attempts.
-pub const KNOCKS_BYTES_MAX: u64 = 4 << 20;
+pub const CONNECT_QUEUE_BYTES_MAX: u64 = 4 << 20;
 /// Extended attributes of one entry, in bytes: twice the 64 KiB that Linux allows one
 /// value, and what XFS and ext4 hold in practice.
 pub const XATTRS_BYTES_MAX: usize = 128 << 10;
@@ -214,16 +214,16 @@ pub const SUSPECTS_AT_ONCE: usize = 1024;
 pub const REPORT_OBJECTS_MAX: usize = 16;
 /// Own segments that one publication replaces: with the names of what it publishes, it
 /// stays far below an entry of the log.
-pub const PUBLISH_OWN_MAX: usize = 64;
+pub const PUBLISH_OWN_SEGMENTS_MAX: usize = 64;
 /// A repository's marker is far smaller; whatever else is found under its name is not read.
 pub const MARKER_BYTES_MAX: usize = 4096;
 /// Objects that one client's unverified reports can make suspect, per receiving orchestrator and once more for the
 /// leader. Further reports are not trusted, because they would fill the shared suspect set.
-pub const SUSPECTS_OWN_MAX: usize = SUSPECT_OBJECTS_MAX / 8;
+pub const UNVERIFIED_SUSPECTS_MAX: usize = SUSPECT_OBJECTS_MAX / 8;
 /// Runs (sorted rows of published segments) of one size class; more are merged into one.
 pub const RUNS_PER_CLASS_MAX: usize = 8;
 /// Locations of one chunk that a published run keeps. More would matter only if all of these were lost.
-pub const CHUNK_HOMES_MAX: usize = 3;
+pub const CHUNK_LOCATIONS_MAX: usize = 3;
 /// Keeper keys of one client: one for each own secret that it has had.
 pub const KEEPERS_MAX: usize = 64;
 /// Memory for a restore's pending hard links, in bytes. Further links are restored as separate files, and reported.
@@ -250,10 +250,10 @@ pub const EXCLUDES_BYTES_MAX: usize = 1 << 20;
 pub const INDEX_HEADS_BYTES_MAX: u64 = 160 << 20;
 /// Chunks that are looked for by packs' own tables, where no index has them: 768 MiB of
 /// memory, for 32 TiB of large files, or as many millions of small ones.
-pub const TABLE_ROWS_MAX: usize = 32 << 20;
+pub const PACK_TABLE_ROWS_MAX: usize = 32 << 20;
 /// Chunks of lost packs that a backup remembers so as to read their files again: 16 MiB.
 /// Of more, every file is read again.
-pub const SUSPECTS_MAX: usize = 1 << 19;
+pub const SUSPECT_CHUNKS_MAX: usize = 1 << 19;
 /// Reused chunks that a backup reads again before it commits: of a domain in which one
 /// chunk in ten is false, five backups in six notice.
 pub const SAMPLE_CHUNKS_MAX: usize = 16;
@@ -290,7 +290,7 @@ pub const AUDIT_RECORD_BYTES_MAX: usize = 2048;
 pub const AUDIT_STORAGE_BYTES_MAX: usize = 12 << 10;
 /// Acts that wait on one orchestrator to be entered into the audit trail: as many as can be
 /// submitted at once, four times.
-pub const ACTS_WAITING_MAX: usize = 2048;
+pub const AUDIT_QUEUE_MAX: usize = 2048;
 /// Largest skew at which two clocks agree, in milliseconds: far above NTP's error, and a third of S3's tolerance.
 pub const CLOCKS_APART_MS_MAX: u64 = 5 * 60 * 1000;
 /// Largest lead of cluster time over the clocks that is simply waited out, in milliseconds. Two proposers that each
@@ -304,10 +304,10 @@ pub const TIME_LEAPS_MAX: usize = 64;
 /// Interval between clock readings while cluster time is ahead, in milliseconds: the precision of corrected times.
 pub const READING_MS: u64 = 60 * 1000;
 /// Clock readings kept: eleven days' worth. At the limit, every second one is dropped.
-pub const READINGS_MAX: usize = 16_384;
+pub const CLOCK_READINGS_MAX: usize = 16_384;
 /// Machines that are remembered of one client: more than one is too many, and a disk may be put
 /// back several times.
-pub const MACHINES_MAX: usize = 8;
+pub const MACHINES_PER_CLIENT_MAX: usize = 8;
 /// The last marks of a machine by which a call that is repeated late is recognised: a repetition
 /// comes within a minute, and a person runs few commands in that.
 pub const MARKERS_KEPT: usize = 4;
@@ -396,7 +396,7 @@ pub const HOLDS_MAX: usize = 5;
 /// Series of one client whose holds are released one by one. Their record fits into the audit trail.
 pub const RELEASED_SERIES_MAX: usize = 64;
 /// Earlier snapshots that one is compared with. Each comparison reads the tree nodes in which the two differ.
-pub const LOSSES_MAX: usize = 16;
+pub const COMPARED_SNAPSHOTS_MAX: usize = 16;
 /// Names in one prune or deletion record, and packs in one prune batch below cluster version 9.
 pub const PRUNE_BATCH_MAX: usize = 65_536;
 /// Packs in one prune batch from cluster version 9: a day's backups of 20,000 hourly machines, and 50 MB in the ledger.
@@ -419,7 +419,7 @@ pub const PRUNE_WAIT_SECS: u64 = 86_400;
 /// keeps deleted objects.
 pub const PRUNE_INTERVAL_SECS: u64 = 7 * 86_400;
 /// Time after which the uploads of a silent client's interrupted backup are given up, in seconds.
-pub const ABANDON_SECS: u64 = 30 * 86_400;
+pub const ABANDON_UPLOADS_SECS: u64 = 30 * 86_400;
 /// Stored chunks in one of a mark's 256 partitions, which must fit into memory: 25 bytes each, 800 MiB in all.
 pub const MARK_CHUNKS_MAX: usize = 32 << 20;
 /// Distinct tree nodes of one client that a mark can hold: about 250 MB.
@@ -442,7 +442,7 @@ pub const COPY_UNCHECKED_OBJECTS_MAX: usize = 64;
 /// Unlisted backups that are named after a copy has returned them: enough for one sentence.
 pub const COPY_RETURNED_BACKUPS_MAX: usize = 8;
 /// Time between two rounds of a copy while clients commit, in seconds: listings cost money.
-pub const COPY_ROUND_PAUSE_SECS: u64 = 3600;
+pub const COPY_ROUND_GAP_SECS: u64 = 3600;
 /// Time between two rounds without commits, in seconds. Such a round finds lost objects.
 pub const COPY_ROUND_INTERVAL_SECS: u64 = 86_400;
 /// Time between two sweeps of a copy, in seconds: as often as prunes run.
@@ -491,11 +491,11 @@ pub const REPORT_SLOTS_MAX: usize = 20_000;
 pub const REPORT_MESSAGE_ROWS_MAX: usize = 500;
 
 /// Clients of one storage that attestation serves at once, and retention as many. They mostly wait for the storage.
-pub const JOB_CLIENTS_PER_STORAGE_MAX: usize = 12;
+pub const TASK_CLIENTS_PER_STORAGE_MAX: usize = 12;
 /// The same for all storages together. Two storages that hang still leave room for the others.
-pub const JOB_CLIENTS_MAX: usize = 32;
+pub const TASK_CLIENTS_MAX: usize = 32;
 /// Bytes of tree nodes and ids that such a task reads of one snapshot. A client that needs more is served alone.
-pub const JOB_SHARE_BYTES_MAX: usize = 8 << 20;
+pub const TASK_SHARE_BYTES_MAX: usize = 8 << 20;
 /// Bytes in the cache that attestation and retention share: the index heads of 40 million chunks, and some trees.
 pub const READ_CACHE_BYTES_MAX: usize = 64 << 20;
 /// The age of an entry in that cache, in seconds. It spans the attestation and the measuring of one backup.

@@ -63,7 +63,7 @@ pub const MARKER: &str = "nuthatch";
 
 /// Whether a path needs no escaping or normalization, so that all signers and servers agree on it. It must have only
 /// unreserved characters, and no empty, `.` or `..` segments.
-pub fn is_path(path: &str) -> bool {
+pub fn is_safe_object_path(path: &str) -> bool {
     path.split('/').all(|segment| !matches!(segment, "" | "." | ".."))
         && path.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~/".contains(&b))
 }

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::{
     codec::{
         self, DecodeError,
-        text::{Text, TextError},
+        text::{TextError, TextFormat},
     },
     crypto::sign::{self, Signed},
     ids::DomainId,
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The text form of a recovery token.
-pub const TEXT: Text = Text { what: "recovery token", prefix: "nuthatch-recovery-token-" };
+pub const TEXT: TextFormat = TextFormat { what: "recovery token", prefix: "nuthatch-recovery-token-" };
 const WHAT: &str = "welcome";
 
 /// A recovery token.
@@ -47,9 +47,9 @@ impl RecoveryToken {
 
     /// Decrypts the welcome with the secrets of a key ring. Success also authenticates the domain and the
     /// `RecoveryTerms` in `terms`.
-    pub fn open_welcome(&self, terms: &TokenTerms, known: &Welcome) -> Result<Welcome, DecodeError> {
+    pub fn decrypt_welcome(&self, terms: &TokenTerms, known: &Welcome) -> Result<Welcome, DecodeError> {
         let recovery = terms.recovery().ok_or_else(|| malformed("its token is not a recovery token"))?;
-        self.0.open_welcome(&*members_secret(&recovery, known)?, &terms.domain, &terms.welcome)
+        self.0.decrypt_welcome(&*members_secret(&recovery, known)?, &terms.domain, &terms.welcome)
     }
 
     /// The string to hand over.

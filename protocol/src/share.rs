@@ -15,7 +15,7 @@ use crate::{
         self, DecodeError,
         blob::Blob,
         extensions::Extensions,
-        text::{Text, TextError},
+        text::{TextError, TextFormat},
     },
     crypto::{aead::Cipher, sign::Signer, siv},
     format::{commit::CommitBody, kit::OwnSecret},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// A share's token, as text.
-pub const TEXT: Text = Text { what: "share", prefix: "nuthatch-share-" };
+pub const TEXT: TextFormat = TextFormat { what: "share", prefix: "nuthatch-share-" };
 const WHAT: &str = "share";
 
 /// The token with which a guest reads a share.
@@ -67,22 +67,23 @@ impl ShareToken {
     }
 
     /// The guest's public TLS key, which identifies the share.
-    pub fn guest(&self) -> PublicKey {
+    pub fn guest_key(&self) -> PublicKey {
         Signer::from_seed(&self.tls_seed()).public()
     }
 
     /// Encrypts an excerpt for the holder of this token.
-    pub fn seal(&self, excerpt: &Excerpt) -> Blob {
-        Blob(siv::seal(&self.key(), b"", &Zeroizing::new(codec::encode(excerpt))))
+    pub fn encrypt_excerpt(&self, excerpt: &Excerpt) -> Blob {
+        Blob(siv::seal(&self.excerpt_key(), b"", &Zeroizing::new(codec::encode(excerpt))))
     }
 
     /// Decrypts an excerpt.
-    pub fn open(&self, sealed: &Blob) -> Result<Excerpt, DecodeError> {
-        let excerpt: Excerpt = codec::decode(WHAT, &Zeroizing::new(siv::open(WHAT, &self.key(), b"", &sealed.0)?))?;
-        excerpt.more.understood(WHAT, &[]).map(|()| excerpt)
+    pub fn decrypt_excerpt(&self, sealed: &Blob) -> Result<Excerpt, DecodeError> {
+        let excerpt: Excerpt =
+            codec::decode(WHAT, &Zeroizing::new(siv::open(WHAT, &self.excerpt_key(), b"", &sealed.0)?))?;
+        excerpt.more.check_critical(WHAT, &[]).map(|()| excerpt)
     }
 
-    fn key(&self) -> Zeroizing<[u8; 32]> {
+    fn excerpt_key(&self) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(blake3::derive_key("nuthatch v2 share key", &self.0.secret))
     }
 

@@ -30,7 +30,7 @@ impl UnixMillis {
     }
 
     /// Milliseconds from `earlier` to this moment; zero if `earlier` is later.
-    pub const fn since(self, earlier: Self) -> u64 {
+    pub const fn millis_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
@@ -52,20 +52,20 @@ pub struct FileTime {
 /// `2026-01-31 12:00:00Z`.
 impl fmt::Display for UnixMillis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        civil(i64::try_from(self.0 / 1000).unwrap_or(i64::MAX), f)
+        write_civil_time(i64::try_from(self.0 / 1000).unwrap_or(i64::MAX), f)
     }
 }
 
 /// `2026-01-31 12:00:00Z`.
 impl fmt::Display for FileTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        civil(self.secs, f)
+        write_civil_time(self.secs, f)
     }
 }
 
 /// Writes seconds since 1970 as a UTC date and time in the proleptic Gregorian calendar. The arithmetic is Howard
 /// Hinnant's `civil_from_days`: an era has 400 years, and a year starts in March.
-fn civil(secs: i64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn write_civil_time(secs: i64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let days = secs.div_euclid(86_400);
     let rest = secs.rem_euclid(86_400);
     let shifted = days + 719_468;

@@ -13,7 +13,7 @@ use crate::{
     codec::{
         self, DecodeError,
         extensions::Extensions,
-        text::{Text, TextError},
+        text::{TextError, TextFormat},
     },
     crypto::{sign::Signer, siv},
     format::keys::{self, Generation, IndexKeys},
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The text form of an enrollment token.
-pub const TEXT: Text = Text { what: "token", prefix: "nuthatch-token-" };
+pub const TEXT: TextFormat = TextFormat { what: "token", prefix: "nuthatch-token-" };
 
 /// An enrollment token. Its secret is wiped when it is dropped.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ impl Token {
     }
 
     /// Decrypts a welcome.
-    pub fn open_welcome(
+    pub fn decrypt_welcome(
         &self,
         enrollment_secret: &[u8; 32],
         domain: &DomainId,
@@ -91,7 +91,7 @@ impl Token {
         const WHAT: &str = "welcome";
         let opened = Zeroizing::new(siv::open(WHAT, &self.welcome_key(enrollment_secret), &domain.0, welcome)?);
         let welcome: Welcome = codec::decode(WHAT, &opened)?;
-        welcome.more.understood(WHAT, &[]).map(|()| welcome)
+        welcome.more.check_critical(WHAT, &[]).map(|()| welcome)
     }
 
     fn welcome_key(&self, enrollment_secret: &[u8; 32]) -> [u8; 32] {
@@ -106,16 +106,16 @@ impl Token {
     }
 
     /// Encodes the token as text. It uses version 1, which older programs read, unless the root key was rotated.
-    pub(crate) fn write(&self, kind: Text) -> String {
+    pub(crate) fn write(&self, kind: TextFormat) -> String {
         match &self.later_root {
-            None => kind.write(1, self),
-            Some(later) => kind.write(2, &(self, later)),
+            None => kind.encode(1, self),
+            Some(later) => kind.encode(2, &(self, later)),
         }
     }
 
     /// Decodes the text form of a token. Version 2 also holds the root key after a rotation.
-    pub(crate) fn read(kind: Text, text: &str) -> Result<Self, TextError> {
-        let (mut token, later_root): (Self, _) = match kind.open(text)? {
+    pub(crate) fn read(kind: TextFormat, text: &str) -> Result<Self, TextError> {
+        let (mut token, later_root): (Self, _) = match kind.decode_versioned(text)? {
             (1, body) => (kind.decode(&body)?, None),
             (2, body) => kind.decode(&body).map(|(token, later)| (token, Some(later)))?,
             (version, _) => return Err(TextError::UnknownVersion(kind, version)),
@@ -171,7 +171,7 @@ impl Welcome {
     }
 
     /// The number of the newest generation.
-    pub fn generation(&self) -> u32 {
+    pub fn newest_generation(&self) -> u32 {
         self.generations.last().map_or(0, |newest| newest.number)
     }
 
@@ -181,9 +181,9 @@ impl Welcome {
     }
 
     /// Adds the missing generations and index keys.
-    pub fn add(&mut self, other: &Self) {
+    pub fn add_missing(&mut self, other: &Self) {
         self.add_generations(&other.generations);
-        self.index.add(&other.index);
+        self.index.add_missing(&other.index);
     }
 }
 

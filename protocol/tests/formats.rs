@@ -16,18 +16,18 @@ use protocol::{
         chunk::{self, ChunkKey, ChunkRef, MessageKey, PayloadCodec, Under},
         commit::{CommitBody, CommitObject},
         content::{self, Content, Piece, PieceList},
-        filter::Filter,
-        index::{self, Scope},
+        filter::BloomFilter,
+        index::{self, IndexScope},
         keys::{self, Generation, IndexKey, IndexKeys, KeeperKey},
         kit::{KeyCertificate, Kit, OwnSecret, Ring, WrappedRing},
         ledger,
-        list::{Cursor, Item as _, ListBuilder},
-        manifest::{self, Manifest, Owner, Problem, Stats},
+        list::{Item as _, ListBuilder, ListCursor},
+        manifest::{self, BackupStats, Manifest, Owner, PathProblem},
         marker,
         node::{self, Node, NodeKeys},
-        pack::{self, End, PackWriter, Tail},
-        platform::{LinkKind, NotStored, WindowsMetadata},
-        tree::{self, Attributes, Branch, Entry, Names, NodeBuilder, Stream, What, Xattr},
+        pack::{self, DecodedPackEnd, PackTail, PackWriter},
+        platform::{LinkKind, NotStoredCounts, WindowsMetadata},
+        tree::{self, AlternateStream, Branch, Entry, EntryAttributes, EntryContent, Names, NodeBuilder, Xattr},
     },
     ids::{
         ChunkId, ClientId, ClusterId, DomainId, EncryptionKey, Hash, LeaseId, NodeId, PublicKey, RepositoryId,
@@ -79,8 +79,8 @@ fn xattrs() -> Vec<Xattr> {
     vec![xattr(b"security.capability", &[1, 0, 0, 2]), xattr(b"user.comment", b"kept")]
 }
 
-fn attributes() -> Attributes {
-    Attributes {
+fn attributes() -> EntryAttributes {
+    EntryAttributes {
         mode: 0o4755,
         uid: 1000,
         gid: 100,
@@ -95,21 +95,21 @@ fn attributes() -> Attributes {
 
 fn entries() -> Vec<Entry> {
     let entry = |name: &[u8], what| Entry { xattrs: xattrs(), ..Entry::new(Blob(name.to_vec()), attributes(), what) };
-    let file = |content: Content| What::File { len: content::total(&content), content };
+    let file = |content: Content| EntryContent::File { len: content::total_len(&content), content };
     let own = Piece::Chunk(ChunkRef { under: Under::Own(1), ..reference(2) });
     let list = PieceList { len: 1 << 40, node: reference(3) };
-    let stream = Stream { tag: 4, name: Blob(b"rsrc".to_vec()), content: vec![Piece::Chunk(reference(4))] };
+    let stream = AlternateStream { tag: 4, name: Blob(b"rsrc".to_vec()), content: vec![Piece::Chunk(reference(4))] };
     vec![
         entry(b"a", file(vec![Piece::Chunk(reference(1)), own, Piece::Hole(70_000), Piece::List(list)])),
         Entry { unsettled: true, flags: 0x80, ..entry(b"caf\xe9", file(Vec::new())) },
-        entry(b"dir", What::Directory { content: branches() }),
+        entry(b"dir", EntryContent::Directory { content: branches() }),
         Entry { streams: vec![stream], ..entry(b"fork", file(Vec::new())) },
-        entry(b"link", What::Symlink { target: Blob(b"../x\xff".to_vec()) }),
-        entry(b"p", What::Fifo),
-        entry(b"s", What::Socket),
+        entry(b"link", EntryContent::Symlink { target: Blob(b"../x\xff".to_vec()) }),
+        entry(b"p", EntryContent::Fifo),
+        entry(b"s", EntryContent::Socket),
         entry(b"short", file(vec![Piece::Bytes(Blob(b"some words".to_vec()))])),
-        entry(b"tty", What::CharDevice { rdev: 5 }),
-        entry(b"vda", What::BlockDevice { rdev: 254 << 8 }),
+        entry(b"tty", EntryContent::CharDevice { rdev: 5 }),
+        entry(b"vda", EntryContent::BlockDevice { rdev: 254 << 8 }),
     ]
 }
 
@@ -133,10 +133,10 @@ fn manifest() -> Manifest {
         volumes: vec![Blob(b"/".to_vec()), Blob::default(), Blob(b"/home".to_vec())],
         users: vec![Owner { id: 1000, name: Blob(b"u".to_vec()) }],
         groups: vec![Owner { id: 100, name: Blob(b"users".to_vec()) }],
-        problems: vec![Problem { path: "/home/u/locked".into(), reason: "permission denied".into() }],
+        problems: vec![PathProblem { path: "/home/u/locked".into(), reason: "permission denied".into() }],
         more: Default::default(),
-        root: Entry::new(Blob::default(), attributes(), What::Directory { content: branches() }),
-        stats: Stats {
+        root: Entry::new(Blob::default(), attributes(), EntryContent::Directory { content: branches() }),
+        stats: BackupStats {
             files: 1,
             files_unchanged: 2,
             directories: 3,
@@ -155,7 +155,7 @@ fn manifest() -> Manifest {
 }
 
 fn sealed_manifest() -> Vec<u8> {
-    manifest::seal(&SECRET, &LEASE, (PayloadCodec::Raw, &manifest().encode().0))
+    manifest::encrypt(&SECRET, &LEASE, (PayloadCodec::Raw, &manifest().encode().0))
 }
 
 fn commit() -> CommitBody {
@@ -173,7 +173,11 @@ fn commit() -> CommitBody {
         held: vec![reference(9).id],
         segments: vec![name(6)],
         bytes_stored: 12_345,
-        key_certificate: KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public()),
+        key_certificate: KIT.issue_first_certificate(
+            PublicKey([10; 32]),
+            ClientId([3; 16]),
+            Signer::from_seed(&[4; 32]).public(),
+        ),
         ring: Blob(sealed_ring()),
         own: 1,
         manifest: Blob(sealed_manifest()),
@@ -209,20 +213,21 @@ fn a_ring_keeps_the_former_identities_that_fit() {
         own: (1..=secrets).map(|number| OwnSecret { number, secret: SECRET }).collect(),
     };
     let mut first = ring();
-    first.add_former(Vec::new());
+    first.add_former_identities(Vec::new());
     assert!(first == ring(), "the ring of a machine that never separated keeps its bytes");
 
-    first.add_former(vec![identity(1, 1)]);
+    first.add_former_identities(vec![identity(1, 1)]);
     let mut later = ring();
-    later.add_former(vec![identity(1, 2), identity(2, 64), identity(3, 64), identity(4, 1)]);
-    first.add(&later);
-    assert!(first.former() == [identity(1, 1), identity(2, 64), identity(4, 1)]);
-    first.more.understood("key ring", &[]).expect("released programs skip the extension");
+    later.add_former_identities(vec![identity(1, 2), identity(2, 64), identity(3, 64), identity(4, 1)]);
+    first.add_missing_keys(&later);
+    assert!(first.former_identities() == [identity(1, 1), identity(2, 64), identity(4, 1)]);
+    first.more.check_critical("key ring", &[]).expect("released programs skip the extension");
 }
 
 fn sealed_ring() -> Vec<u8> {
-    let key_certificate = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
-    let key_certificate = KeyCertificate::open(&key_certificate).unwrap();
+    let key_certificate =
+        KIT.issue_first_certificate(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
+    let key_certificate = KeyCertificate::verify(&key_certificate).unwrap();
     key_certificate.wrap_ring(&KIT.first_ring_key(), &ring())
 }
 
@@ -257,8 +262,8 @@ fn read_entries(node: &Node, first: &[u8]) -> Result<Vec<Entry>, DecodeError> {
 /// A node as it lies in a pack, and its reference.
 fn sealed(node: &Node) -> (Vec<u8>, ChunkRef) {
     let keys = NodeKeys::new(&SECRET);
-    let key = keys.key(node);
-    let sealed = keys.seal(&key, &node.needs, (PayloadCodec::Raw, &node.body));
+    let key = keys.message_key(node);
+    let sealed = keys.encrypt(&key, &node.needs, (PayloadCodec::Raw, &node.body));
     let reference = ChunkRef { id: chunk::id_of(&sealed), key, len: node.body.len() as u32, under: Under::Own(1) };
     (sealed, reference)
 }
@@ -294,7 +299,7 @@ fn golden_chunk() {
         let mut sealed = Vec::new();
         chunk::begin(&mut sealed, PayloadCodec::Raw, 5);
         sealed.extend_from_slice(b"hello");
-        let key = chunk_key.of(b"hello");
+        let key = chunk_key.message_key(b"hello");
         let id = chunk::seal(cipher, &key, &mut sealed, 0);
         assert_eq!(sealed.len(), 5 + chunk::OVERHEAD);
         if cipher == Cipher::ChaCha20Poly1305 {
@@ -305,8 +310,8 @@ fn golden_chunk() {
         let mut buffer = Vec::new();
         let opened = chunk::open(cipher, &stored, &reference, &mut buffer);
         assert_eq!(opened, Ok((PayloadCodec::Raw, &b"hello"[..])));
-        assert_eq!(chunk::check(&chunk_key, b"hello", &reference), Ok(()));
-        chunk::check(&chunk_key, b"hellO", &reference).unwrap_err();
+        assert_eq!(chunk::verify_plaintext(&chunk_key, b"hello", &reference), Ok(()));
+        chunk::verify_plaintext(&chunk_key, b"hellO", &reference).unwrap_err();
     }
 }
 
@@ -351,20 +356,26 @@ fn golden_gear_table() {
 fn golden_pack() {
     let pack = a_pack();
     let stored = golden("pack", &pack.bytes);
-    assert_eq!(pack::open(&index_keys(), &stored).unwrap(), (pack.rows.clone(), pack.tail));
+    assert_eq!(pack::decrypt_table(&index_keys(), &stored).unwrap(), (pack.rows.clone(), pack.tail));
     let len = stored.len() as u64;
     let last = |count: usize| &stored[stored.len() - count..];
     let tail = last(pack.tail.len as usize);
-    assert_eq!(pack::open_tail(&index_keys(), tail, len, &pack.tail).unwrap(), pack.rows);
-    for wrong in [Tail { len: pack.tail.len + 1, ..pack.tail }, Tail { hash: Hash([0; 32]), ..pack.tail }] {
-        assert!(matches!(pack::open_tail(&index_keys(), tail, len, &wrong), Err(DecodeError::Forged { .. })));
+    assert_eq!(pack::decrypt_tail(&index_keys(), tail, len, &pack.tail).unwrap(), pack.rows);
+    for wrong in [PackTail { len: pack.tail.len + 1, ..pack.tail }, PackTail { hash: Hash([0; 32]), ..pack.tail }] {
+        assert!(matches!(pack::decrypt_tail(&index_keys(), tail, len, &wrong), Err(DecodeError::Forged { .. })));
     }
-    assert!(pack::open_tail(&index_keys(), tail, len + 1, &pack.tail).is_err(), "another length than the index says");
-    let end = |count| pack::open_end(&index_keys(), last(count), len).unwrap();
-    assert_eq!(end(tail.len() - 1), End::Longer(pack.tail.len));
-    assert_eq!([end(tail.len()), end(stored.len())], [(); 2].map(|()| End::Table(pack.rows.clone(), pack.tail)));
-    let later = IndexKeys::of(vec![IndexKey { number: 2, secret: [6; 32] }]).unwrap();
-    assert_eq!(pack::open(&later, &stored), Err(DecodeError::MissingKey { what: "pack", number: 1 }));
+    assert!(
+        pack::decrypt_tail(&index_keys(), tail, len + 1, &pack.tail).is_err(),
+        "another length than the index says"
+    );
+    let end = |count| pack::decrypt_end(&index_keys(), last(count), len).unwrap();
+    assert_eq!(end(tail.len() - 1), DecodedPackEnd::NeedsBytes(pack.tail.len));
+    assert_eq!(
+        [end(tail.len()), end(stored.len())],
+        [(); 2].map(|()| DecodedPackEnd::Table(pack.rows.clone(), pack.tail))
+    );
+    let later = IndexKeys::from_keys(vec![IndexKey { number: 2, secret: [6; 32] }]).unwrap();
+    assert_eq!(pack::decrypt_table(&later, &stored), Err(DecodeError::MissingKey { what: "pack", number: 1 }));
 }
 
 /// An independent implementation of an uncompressed node, from FORMAT.md.
@@ -385,24 +396,24 @@ fn sealed_by_hand(node: &Node) -> Vec<u8> {
 fn golden_nodes() {
     let pieces =
         [Piece::Chunk(reference(1)), Piece::Hole(1 << 40), Piece::Chunk(reference(2)), Piece::Chunk(reference(1))];
-    let all = [node(&entries()), Branch::node(&branches()), Piece::node(&pieces)];
+    let all = [node(&entries()), Branch::encode_node(&branches()), Piece::encode_node(&pieces)];
     for (node, name) in all.iter().zip(["node-0", "node-1", "node-2"]) {
         let (bytes, reference) = sealed(node);
         assert_eq!(bytes, sealed_by_hand(node));
         let stored = golden(name, &bytes);
         let keys = NodeKeys::new(&SECRET);
-        let (needs, codec, body) = keys.open(&stored, &reference).unwrap();
+        let (needs, codec, body) = keys.decrypt(&stored, &reference).unwrap();
         assert_eq!((codec, &Node { needs, body }), (PayloadCodec::Raw, node));
-        assert_eq!(keys.check(node, &reference), Ok(()));
+        assert_eq!(keys.verify_plaintext(node, &reference), Ok(()));
         // The keeper key alone decrypts the node's needs.
-        assert_eq!(node::needs(keys.keeper(), &stored).as_ref(), Ok(&node.needs));
-        node::needs(&KeeperKey(SECRET), &stored).unwrap_err();
+        assert_eq!(node::decrypt_needs(keys.keeper(), &stored).as_ref(), Ok(&node.needs));
+        node::decrypt_needs(&KeeperKey(SECRET), &stored).unwrap_err();
     }
     let held = Node::held(all[2].needs.clone());
     let stored = golden("node-3", &sealed(&held).0);
-    assert_eq!(node::needs(NodeKeys::new(&SECRET).keeper(), &stored).as_ref(), Ok(&held.needs));
+    assert_eq!(node::decrypt_needs(NodeKeys::new(&SECRET).keeper(), &stored).as_ref(), Ok(&held.needs));
     assert_eq!(read_entries(&all[0], b"a").unwrap(), entries());
-    let list = PieceList { len: content::total(&pieces), node: reference(9) };
+    let list = PieceList { len: content::total_len(&pieces), node: reference(9) };
     assert_eq!(content::decode(&all[2], &list).unwrap(), pieces);
     assert_eq!(all[2].needs.chunks, [reference(1).id, reference(2).id]);
     content::decode(&all[2], &PieceList { len: list.len + 1, ..list }).unwrap_err();
@@ -417,8 +428,8 @@ fn golden_nodes() {
 #[test]
 fn a_node_refers_to_all_that_it_needs_and_to_nothing_else() {
     let pieces = [1, 2].map(|number| Piece::Chunk(reference(number)));
-    let whole = Piece::node(&pieces);
-    let list = PieceList { len: content::total(&pieces), node: reference(9) };
+    let whole = Piece::encode_node(&pieces);
+    let list = PieceList { len: content::total_len(&pieces), node: reference(9) };
     let with = |change: &dyn Fn(&mut Node)| {
         let mut node = whole.clone();
         change(&mut node);
@@ -436,15 +447,15 @@ fn golden_manifest() {
     let nodes = manifest().encode().1;
     assert_eq!(nodes, [reference(5).id, reference(6).id]);
     let stored = golden("manifest", &sealed_manifest());
-    let (codec, bytes) = manifest::open(&SECRET, &LEASE, &stored).unwrap();
+    let (codec, bytes) = manifest::decrypt(&SECRET, &LEASE, &stored).unwrap();
     assert_eq!((codec, Manifest::decode(&bytes, &nodes)), (PayloadCodec::Raw, Ok(manifest())));
     Manifest::decode(&bytes, &[]).unwrap_err();
-    manifest::open(&SECRET, &LeaseId { index: 43, ..LEASE }, &stored).unwrap_err();
+    manifest::decrypt(&SECRET, &LeaseId { index: 43, ..LEASE }, &stored).unwrap_err();
 }
 
 #[test]
 fn entry_with_inconsistent_pieces_is_refused() {
-    let file = |len, content| [Entry::new(Blob(b"f".to_vec()), attributes(), What::File { len, content })];
+    let file = |len, content| [Entry::new(Blob(b"f".to_vec()), attributes(), EntryContent::File { len, content })];
     let bytes = |len| vec![Piece::Bytes(Blob(vec![7; len]))];
     assert!(read_entries(&node(&file(5, bytes(5))), b"f").is_ok());
     for (len, content) in [(5, bytes(6)), (513, bytes(513)), (0, bytes(0)), (0, vec![Piece::Hole(0)])] {
@@ -455,10 +466,10 @@ fn entry_with_inconsistent_pieces_is_refused() {
 #[test]
 fn golden_commit() {
     let signer = Signer::from_seed(&[4; 32]);
-    let stored = golden("commit", &CommitObject::seal(&commit(), &signer));
-    assert_eq!(CommitObject::open(&stored, &[signer.public()]), Ok(commit()));
+    let stored = golden("commit", &CommitObject::sign(&commit(), &signer));
+    assert_eq!(CommitObject::verify(&stored, &[signer.public()]), Ok(commit()));
     let other = Signer::from_seed(&[5; 32]).public();
-    assert!(matches!(CommitObject::open(&stored, &[other]), Err(DecodeError::Forged { .. })));
+    assert!(matches!(CommitObject::verify(&stored, &[other]), Err(DecodeError::Forged { .. })));
 }
 
 /// The kit alone is enough to authenticate a commit and decrypt its key ring.
@@ -466,49 +477,53 @@ fn golden_commit() {
 fn a_kit_opens_the_key_ring_of_a_commit() {
     let signer = Signer::from_seed(&[4; 32]);
     let client = ClientId([3; 16]);
-    let stored = CommitObject::seal(&commit(), &signer);
-    let (body, key_certificate) = CommitBody::with_key_certificate(&stored, &client).unwrap();
-    assert!(key_certificate.open_ring(&KIT.ring_key(&key_certificate).unwrap(), &body.ring.0) == Ok(ring()));
+    let stored = CommitObject::sign(&commit(), &signer);
+    let (body, key_certificate) = CommitBody::verify_self_certified(&stored, &client).unwrap();
+    assert!(key_certificate.unwrap_ring(&KIT.ring_key(&key_certificate).unwrap(), &body.ring.0) == Ok(ring()));
     assert!(Kit([0; 32]).ring_key(&key_certificate).is_none());
-    CommitBody::with_key_certificate(&stored, &ClientId([4; 16])).unwrap_err();
+    CommitBody::verify_self_certified(&stored, &ClientId([4; 16])).unwrap_err();
     // An attacker with storage access can copy the key certificate, but lacks the commit key that it names.
     let stranger = Signer::from_seed(&[5; 32]);
-    CommitBody::with_key_certificate(&CommitObject::seal(&commit(), &stranger), &client).unwrap_err();
-    let own = Kit([6; 32]).authorize(PublicKey([10; 32]), client, stranger.public());
-    let forged = CommitObject::seal(&CommitBody { key_certificate: own, ..commit() }, &stranger);
-    assert!(KIT.ring_key(&CommitBody::with_key_certificate(&forged, &client).unwrap().1).is_none());
+    CommitBody::verify_self_certified(&CommitObject::sign(&commit(), &stranger), &client).unwrap_err();
+    let own = Kit([6; 32]).issue_first_certificate(PublicKey([10; 32]), client, stranger.public());
+    let forged = CommitObject::sign(&CommitBody { key_certificate: own, ..commit() }, &stranger);
+    assert!(KIT.ring_key(&CommitBody::verify_self_certified(&forged, &client).unwrap().1).is_none());
     // A ring is bound to one key certificate.
     let later = KeyCertificate { number: 2, ..key_certificate };
-    assert!(later.open_ring(&KIT.first_ring_key(), &body.ring.0).is_err());
+    assert!(later.unwrap_ring(&KIT.first_ring_key(), &body.ring.0).is_err());
 }
 
 #[test]
 fn a_new_kit_shows_that_the_one_before_has_handed_over() {
-    let first = KeyCertificate::open(&commit().key_certificate).unwrap();
+    let first = KeyCertificate::verify(&commit().key_certificate).unwrap();
     let new = Kit([9; 32]);
-    let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &new);
+    let signed = KIT.issue_next_certificate(&first, PublicKey([5; 32]), &new);
     let stored = codec::decode("key certificate", &golden("next-kit", &codec::encode(&signed))).unwrap();
-    let second = KeyCertificate::open(&stored).unwrap();
-    assert!(second.kit == new.keys() && second.follows(&KIT.keys()));
-    assert!(!KeyCertificate { number: 3, ..second }.follows(&KIT.keys()));
-    assert!(!KeyCertificate::open(&new.authorize_next(&first, PublicKey([5; 32]), &new)).unwrap().follows(&KIT.keys()));
+    let second = KeyCertificate::verify(&stored).unwrap();
+    assert!(second.kit == new.public_keys() && second.follows(&KIT.public_keys()));
+    assert!(!KeyCertificate { number: 3, ..second }.follows(&KIT.public_keys()));
+    assert!(
+        !KeyCertificate::verify(&new.issue_next_certificate(&first, PublicKey([5; 32]), &new))
+            .unwrap()
+            .follows(&KIT.public_keys())
+    );
 }
 
 /// A replaced machine cannot decrypt its successor's key rings.
 #[test]
 fn each_key_certificate_has_its_own_ring_key() {
-    let first = KeyCertificate::open(&commit().key_certificate).unwrap();
-    let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &KIT);
-    let second = KeyCertificate::open(&signed).unwrap();
+    let first = KeyCertificate::verify(&commit().key_certificate).unwrap();
+    let signed = KIT.issue_next_certificate(&first, PublicKey([5; 32]), &KIT);
+    let second = KeyCertificate::verify(&signed).unwrap();
     assert_eq!((second.number, second.commit_keys()), (2, vec![first.commit, PublicKey([5; 32])]));
     let key = KIT.ring_key(&second).unwrap();
     let sealed = WrappedRing::new(signed, &second, &key, &ring());
     let stored: WrappedRing = codec::decode("ring", &golden("later-ring", &codec::encode(&sealed))).unwrap();
-    assert!(stored.open(&key) == Ok((second, ring())));
-    stored.open(&KIT.first_ring_key()).unwrap_err();
+    assert!(stored.decrypt(&key) == Ok((second, ring())));
+    stored.decrypt(&KIT.first_ring_key()).unwrap_err();
 }
 
-fn ledger_head() -> ledger::Head {
+fn ledger_head() -> ledger::LedgerBackupHead {
     let root = Signer::from_seed(&[1; 32]);
     let node = Signer::from_seed(&[2; 32]);
     let cluster = ClusterId::of_root(&root.public());
@@ -528,7 +543,7 @@ fn ledger_head() -> ledger::Head {
         more: Default::default(),
     };
     let version = Version { keyset: 4, counter: 0 };
-    ledger::Head {
+    ledger::LedgerBackupHead {
         cluster,
         incarnation: 2,
         applied: 300,
@@ -543,10 +558,10 @@ fn ledger_head() -> ledger::Head {
 }
 
 fn ledger_volume() -> Vec<u8> {
-    let root = ledger::sealing_key(&Signer::from_seed(&[1; 32]).public()).unwrap();
+    let root = ledger::encryption_key(&Signer::from_seed(&[1; 32]).public()).unwrap();
     let id = SecretId::DomainIndex(DomainId([2; 16]));
-    let part = |key, part| ledger::Kept::Part { key: Blob(vec![key]), part };
-    let kept = [ledger::Kept::Secret { id, secret: vec![7; 32] }, part(0, Some(Blob(vec![1, 2]))), part(1, None)];
+    let part = |key, part| ledger::VolumeItem::Part { key: Blob(vec![key]), part };
+    let kept = [ledger::VolumeItem::Secret { id, secret: vec![7; 32] }, part(0, Some(Blob(vec![1, 2]))), part(1, None)];
     ledger::encrypt_volume(&root, &kept, &mut |bytes| bytes.fill(9)).unwrap()
 }
 
@@ -569,37 +584,38 @@ fn golden_address() {
 fn golden_ledger_backup() {
     let root = Signer::from_seed(&[1; 32]);
     let author = Signer::from_seed(&[2; 32]);
-    let stored = golden("ledger-head", &ledger_head().seal(&author));
-    let (signed_by, head) = ledger::Head::open(&stored, &ledger_head().cluster).unwrap();
+    let stored = golden("ledger-head", &ledger_head().sign(&author));
+    let (signed_by, head) = ledger::LedgerBackupHead::verify(&stored, &ledger_head().cluster).unwrap();
     assert_eq!((signed_by, &head), (author.public(), &ledger_head()));
-    ledger::Head::open(&stored, &ClusterId([0; 32])).unwrap_err();
-    ledger::Head::open(&ledger_head().seal(&Signer::from_seed(&[5; 32])), &ledger_head().cluster).unwrap_err();
+    ledger::LedgerBackupHead::verify(&stored, &ClusterId([0; 32])).unwrap_err();
+    ledger::LedgerBackupHead::verify(&ledger_head().sign(&Signer::from_seed(&[5; 32])), &ledger_head().cluster)
+        .unwrap_err();
     let stored = golden("ledger-volume", &ledger_volume());
-    let kept = ledger::open_volume(&root.sealing(), &stored).unwrap();
-    let [ledger::Kept::Secret { secret, .. }, ledger::Kept::Part { part, .. }, gone] = &kept[..] else {
+    let kept = ledger::decrypt_volume(&root.decryption_key(), &stored).unwrap();
+    let [ledger::VolumeItem::Secret { secret, .. }, ledger::VolumeItem::Part { part, .. }, gone] = &kept[..] else {
         panic!("{kept:?}");
     };
     assert_eq!((&secret[..], part), (&[7; 32][..], &Some(Blob(vec![1, 2]))));
-    assert!(matches!(gone, ledger::Kept::Part { part: None, .. }));
-    ledger::open_volume(&author.sealing(), &stored).unwrap_err();
+    assert!(matches!(gone, ledger::VolumeItem::Part { part: None, .. }));
+    ledger::decrypt_volume(&author.decryption_key(), &stored).unwrap_err();
 }
 
 /// The decoding error for each kind of object with this format version.
 fn said_of_version(version: u8) -> [DecodeError; 4] {
     let signer = Signer::from_seed(&[4; 32]);
-    let mut commit = CommitObject::seal(&commit(), &signer);
-    let scope = Scope { repository: RepositoryId([1; 16]), domain: DomainId([2; 16]), edition: 0 };
-    let mut segment = index::segment(scope, &[], &[], &index_keys(), &Signer::from_seed(&[4; 32]));
+    let mut commit = CommitObject::sign(&commit(), &signer);
+    let scope = IndexScope { repository: RepositoryId([1; 16]), domain: DomainId([2; 16]), edition: 0 };
+    let mut segment = index::encode_segment(scope, &[], &[], &index_keys(), &Signer::from_seed(&[4; 32]));
     let mut marker = marker::encode(&RepositoryId([1; 16]));
     let mut pack = a_pack().bytes;
     for bytes in [&mut commit, &mut segment, &mut marker, &mut pack] {
         bytes[8] = version;
     }
     [
-        CommitObject::open(&commit, &[signer.public()]).unwrap_err(),
+        CommitObject::verify(&commit, &[signer.public()]).unwrap_err(),
         index::head_end(&segment).unwrap_err(),
         marker::decode(&marker).unwrap_err(),
-        pack::open(&index_keys(), &pack).unwrap_err(),
+        pack::decrypt_table(&index_keys(), &pack).unwrap_err(),
     ]
 }
 
@@ -627,7 +643,7 @@ fn another_draft_is_refused_by_its_marker() {
 fn every_flipped_bit_is_noticed() {
     let signer = Signer::from_seed(&[4; 32]);
     let manifest = sealed_manifest();
-    let commit = CommitObject::seal(&commit(), &signer);
+    let commit = CommitObject::sign(&commit(), &signer);
     let pack = a_pack().bytes;
     let node = node(&entries());
     let keys = NodeKeys::new(&SECRET);
@@ -639,24 +655,24 @@ fn every_flipped_bit_is_noticed() {
         bytes
     };
     (0..commit.len())
-        .for_each(|at| assert!(CommitObject::open(&flipped(&commit, at), &[signer.public()]).is_err(), "{at}"));
+        .for_each(|at| assert!(CommitObject::verify(&flipped(&commit, at), &[signer.public()]).is_err(), "{at}"));
     (0..manifest.len())
-        .for_each(|at| assert!(manifest::open(&SECRET, &LEASE, &flipped(&manifest, at)).is_err(), "{at}"));
+        .for_each(|at| assert!(manifest::decrypt(&SECRET, &LEASE, &flipped(&manifest, at)).is_err(), "{at}"));
     // Decryption fails even if the reference has the id of the altered bytes.
     (0..node.len()).for_each(|at| {
         let node = flipped(&node, at);
         let reference = ChunkRef { id: chunk::id_of(&node), ..reference };
-        assert!(keys.open(&node, &reference).is_err(), "{at}");
+        assert!(keys.decrypt(&node, &reference).is_err(), "{at}");
     });
     // The chunks of a pack are checked by their own ids.
     let contents = (0..pack.len()).filter(|at| !chunks.contains(at));
-    contents.for_each(|at| assert!(pack::open(&index_keys(), &flipped(&pack, at)).is_err(), "{at}"));
+    contents.for_each(|at| assert!(pack::decrypt_table(&index_keys(), &flipped(&pack, at)).is_err(), "{at}"));
 }
 
 #[test]
 fn bad_names_are_refused() {
     for name in [&b""[..], b".", b"..", b"a/b", b"/", b"a\0", &[b'x'; 5000]] {
-        let entry = Entry::new(Blob(name.to_vec()), attributes(), What::Fifo);
+        let entry = Entry::new(Blob(name.to_vec()), attributes(), EntryContent::Fifo);
         assert!(matches!(read_entries(&node(&[entry]), name), Err(DecodeError::Malformed { .. })), "{name:?}");
     }
     let mut swapped = entries();
@@ -668,17 +684,17 @@ fn bad_names_are_refused() {
 fn newer_entry_is_refused_only_for_critical_extensions() {
     let extended = |tag: u32| {
         let more = codec::decode("extensions", &codec::encode(&vec![(tag, Blob(vec![7]))])).unwrap();
-        Entry { more, ..Entry::new(Blob(b"f".to_vec()), attributes(), What::Fifo) }
+        Entry { more, ..Entry::new(Blob(b"f".to_vec()), attributes(), EntryContent::Fifo) }
     };
     let forked = |tag| {
-        let stream = Stream { tag, name: Blob(b"fork".to_vec()), content: vec![Piece::Bytes(Blob(vec![7]))] };
+        let stream = AlternateStream { tag, name: Blob(b"fork".to_vec()), content: vec![Piece::Bytes(Blob(vec![7]))] };
         Entry { streams: vec![stream], ..extended(2) }
     };
     for (entry, tag) in [(extended(2), None), (extended(3), Some(3)), (forked(4), None), (forked(5), Some(5))] {
         // The entry always decodes, so that it can be listed.
         assert_eq!(read_entries(&node(std::slice::from_ref(&entry)), b"f").unwrap(), std::slice::from_ref(&entry));
         let refused = tag.map(|tag| DecodeError::UnknownExtension { what: "entry", tag });
-        assert_eq!((entry.understood().err(), entry.is_known()), (refused, false));
+        assert_eq!((entry.check_critical().err(), entry.is_fully_understood()), (refused, false));
     }
 }
 
@@ -697,14 +713,14 @@ fn windows_and_macos_extensions_keep_their_bytes() {
     ];
     for (entry, golden) in entries {
         assert_eq!(codec::encode(&entry.more), golden);
-        assert!(entry.is_known() && entry.understood().is_ok());
+        assert!(entry.is_fully_understood() && entry.check_critical().is_ok());
     }
     let systems = [System::Linux, System::Windows, System::MacOs];
     assert_eq!(systems.map(|system| flagged(System::MacOs).flags_on(system)), [0, 0, 0x8001]);
     let origins: [&[u8]; 3] = [&[0], &[1, 20, 4, 1, 0xac, 2, 5], &[1, 20, 4, 2, 0xac, 2, 5]];
     for (system, golden) in systems.into_iter().zip(origins) {
         let mut manifest = Manifest { more: Default::default(), ..manifest() };
-        manifest.set_origin(system, NotStored { cloud_only: 300, with_streams: 5, cloud_kept: 0 });
+        manifest.set_origin(system, NotStoredCounts { cloud_only: 300, with_streams: 5, cloud_kept: 0 });
         assert_eq!((&*codec::encode(&manifest.more), manifest.system()), (golden, system));
     }
 }
@@ -713,12 +729,12 @@ fn windows_and_macos_extensions_keep_their_bytes() {
 fn usn_and_cloud_only_extensions_keep_their_bytes() {
     let mut entry = Entry::default().with_usn(300);
     assert_eq!((&*codec::encode(&entry.more), entry.usn()), (&[1, 30, 2, 0xac, 2][..], 300));
-    assert!(entry.is_known());
+    assert!(entry.is_fully_understood());
     entry = entry.with_usn(0);
-    entry.set_cloud_only(7);
-    assert_eq!((&*codec::encode(&entry.more), entry.cloud_only()), (&[1, 32, 1, 7][..], 7));
+    entry.set_cloud_only_count(7);
+    assert_eq!((&*codec::encode(&entry.more), entry.cloud_only_count()), (&[1, 32, 1, 7][..], 7));
 
-    let not_stored = NotStored { cloud_only: 1, with_streams: 2, cloud_kept: 3 };
+    let not_stored = NotStoredCounts { cloud_only: 1, with_streams: 2, cloud_kept: 3 };
     let mut manifest = Manifest { more: Default::default(), ..manifest() };
     manifest.set_origin(System::Windows, not_stored);
     assert!(!manifest.locates_cloud_only());
@@ -750,7 +766,7 @@ fn cut(entries: impl Iterator<Item = String>) -> Vec<Node> {
     let mut builder = NodeBuilder::default();
     let mut nodes = Vec::new();
     for name in entries {
-        let what = What::File { len: 1001, content: vec![Piece::Chunk(reference(1))] };
+        let what = EntryContent::File { len: 1001, content: vec![Piece::Chunk(reference(1))] };
         nodes.extend(builder.push(Entry::new(Blob(name.into_bytes()), attributes(), what)));
     }
     nodes.extend(builder.finish());
@@ -799,7 +815,7 @@ fn content_of_any_length_comes_back() {
         let content = build((0..count).map(reference), &mut nodes);
         assert!(content.len() <= 64);
         assert_eq!(nodes.is_empty(), count <= 64);
-        let mut cursor = Cursor::new(content);
+        let mut cursor = ListCursor::new(content);
         let mut back = Vec::new();
         while let Some(piece) = cursor.next() {
             match piece {
@@ -814,7 +830,7 @@ fn content_of_any_length_comes_back() {
 
 #[test]
 fn filter_has_no_false_negatives_and_few_false_positives() {
-    let mut filter = Filter::with_capacity(10_000);
+    let mut filter = BloomFilter::with_capacity(10_000);
     (0..10_000).for_each(|number| filter.insert(&reference(number).id));
     assert!((0..10_000).all(|number| filter.may_contain(&reference(number).id)));
     let wrong = (10_000..30_000).filter(|number| filter.may_contain(&reference(*number).id)).count();
@@ -855,32 +871,32 @@ proptest! {
 
     #[test]
     fn lists_decode_or_are_refused(
-        pieces in mangled(Piece::node(&[Piece::Chunk(reference(1)), Piece::Hole(5)]).body),
-        names in mangled(Branch::node(&branches()).body),
+        pieces in mangled(Piece::encode_node(&[Piece::Chunk(reference(1)), Piece::Hole(5)]).body),
+        names in mangled(Branch::encode_node(&branches()).body),
     ) {
-        let list = Piece::node(&[Piece::Chunk(reference(1)), Piece::Hole(5)]);
+        let list = Piece::encode_node(&[Piece::Chunk(reference(1)), Piece::Hole(5)]);
         let _ = content::decode(&Node { body: pieces, ..list }, &PieceList { len: 1006, node: reference(9) });
-        let _ = tree::decode(&Node { body: names, ..Branch::node(&branches()) }, &branches()[0]);
+        let _ = tree::decode(&Node { body: names, ..Branch::encode_node(&branches()) }, &branches()[0]);
     }
 
     #[test]
     fn sealed_nodes_open_or_are_refused(bytes in mangled(sealed(&node(&entries())).0)) {
         let keys = NodeKeys::new(&SECRET);
         let reference = sealed(&node(&entries())).1;
-        let _ = node::needs(keys.keeper(), &bytes);
-        let _ = keys.open(&bytes, &ChunkRef { id: chunk::id_of(&bytes), ..reference });
+        let _ = node::decrypt_needs(keys.keeper(), &bytes);
+        let _ = keys.decrypt(&bytes, &ChunkRef { id: chunk::id_of(&bytes), ..reference });
     }
 
     #[test]
     fn sealed_objects_decode_or_are_refused(
         pack in mangled(a_pack().bytes),
         manifest in mangled(manifest().encode().0),
-        commit in mangled(CommitObject::seal(&commit(), &Signer::from_seed(&[4; 32]))),
+        commit in mangled(CommitObject::sign(&commit(), &Signer::from_seed(&[4; 32]))),
         marker in mangled(marker::encode(&RepositoryId([1; 16]))),
     ) {
-        let _ = pack::open(&index_keys(), &pack);
+        let _ = pack::decrypt_table(&index_keys(), &pack);
         let _ = Manifest::decode(&manifest, &[reference(5).id, reference(6).id]);
-        let _ = CommitObject::open(&commit, &[Signer::from_seed(&[4; 32]).public()]);
+        let _ = CommitObject::verify(&commit, &[Signer::from_seed(&[4; 32]).public()]);
         let _ = marker::decode(&marker);
     }
 
@@ -891,7 +907,7 @@ proptest! {
             let mut buffer = Vec::new();
             chunk::begin(&mut sealed, PayloadCodec::Zstd, plain.len());
             sealed.extend_from_slice(&plain);
-            let key = chunk_key(cipher).of(&plain);
+            let key = chunk_key(cipher).message_key(&plain);
             let id = chunk::seal(cipher, &key, &mut sealed, 6);
             let mut sealed = sealed.split_off(6);
             let reference = ChunkRef { id, key, len: plain.len() as u32, under: Under::Generation(0) };
@@ -908,9 +924,9 @@ proptest! {
 
     #[test]
     fn entries_come_back(hole in 1u64..1 << 62, inode in any::<u64>(), secs in any::<i64>(), name in "[a-z]{1,40}", unsettled in any::<bool>(), flags in any::<u32>()) {
-        let attributes = Attributes { inode, mtime: FileTime { secs, nanos: 1 }, ..attributes() };
+        let attributes = EntryAttributes { inode, mtime: FileTime { secs, nanos: 1 }, ..attributes() };
         let content = vec![Piece::Hole(hole), Piece::Chunk(reference(1))];
-        let what = What::File { len: hole + 1001, content };
+        let what = EntryContent::File { len: hole + 1001, content };
         let entry = Entry { unsettled, flags, xattrs: xattrs(), ..Entry::new(Blob(name.clone().into_bytes()), attributes, what) };
         prop_assert_eq!(read_entries(&node(std::slice::from_ref(&entry)), name.as_bytes()).unwrap(), vec![entry]);
     }
@@ -920,11 +936,11 @@ proptest! {
 fn import_mark_is_signed_and_never_dates_a_snapshot_into_the_future() {
     let signer = Signer::from_seed(&[4; 32]);
     let read = |original: Option<u64>| {
-        let sealed = CommitObject::seal(&commit().with_imported(original.map(UnixMillis)), &signer);
-        CommitObject::open(&sealed, &[signer.public()]).unwrap()
+        let sealed = CommitObject::sign(&commit().with_imported(original.map(UnixMillis)), &signer);
+        CommitObject::verify(&sealed, &[signer.public()]).unwrap()
     };
     assert_eq!(protocol::codec::encode(&read(Some(7)).more), [1, 2, 1, 7], "extension 2, which old readers skip");
-    assert_eq!((read(None).imported(), read(Some(7)).imported()), (None, Some(UnixMillis(7))));
+    assert_eq!((read(None).original_time(), read(Some(7)).original_time()), (None, Some(UnixMillis(7))));
     let taken = [None, Some(7), Some(u64::MAX)].map(|original| read(original).taken_at());
     assert_eq!(taken, [commit().at, UnixMillis(7), commit().at]);
 }

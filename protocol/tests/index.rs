@@ -8,9 +8,9 @@ use protocol::{
     codec::DecodeError,
     crypto::sign::Signer,
     format::{
-        index::{self, ChunkRow, IndexObject, PackRow, Scope},
+        index::{self, ChunkRow, IndexObject, IndexScope, PackRow},
         keys::IndexKeys,
-        pack::Tail,
+        pack::PackTail,
     },
     ids::{ChunkId, DomainId, Hash, LeaseId, RepositoryId, Sha256},
     names::ObjectName,
@@ -20,8 +20,8 @@ fn keys() -> IndexKeys {
     IndexKeys::new([6; 32])
 }
 
-fn scope() -> Scope {
-    Scope { repository: RepositoryId([1; 16]), domain: DomainId([2; 16]), edition: 300 }
+fn scope() -> IndexScope {
+    IndexScope { repository: RepositoryId([1; 16]), domain: DomainId([2; 16]), edition: 300 }
 }
 
 fn id(number: u32) -> ChunkId {
@@ -40,7 +40,8 @@ fn chunks(count: u32) -> Vec<ChunkRow> {
 }
 
 fn packs(count: u32) -> Vec<PackRow> {
-    let row = |number| PackRow { name: name(number), len: 1 << 20, tail: Tail { len: 90, hash: Hash(id(number).0) } };
+    let row =
+        |number| PackRow { name: name(number), len: 1 << 20, tail: PackTail { len: 90, hash: Hash(id(number).0) } };
     (0..count).map(row).collect()
 }
 
@@ -49,7 +50,7 @@ fn signer() -> Signer {
 }
 
 fn object(chunks: &[ChunkRow], packs: &[PackRow]) -> Vec<u8> {
-    index::segment(scope(), chunks, packs, &keys(), &signer())
+    index::encode_segment(scope(), chunks, packs, &keys(), &signer())
 }
 
 fn part(bytes: &[u8], range: Range<u64>) -> &[u8] {
@@ -82,7 +83,7 @@ fn every_row_is_found() {
     let packs = packs(2000);
     let bytes = object(&rows, &packs);
     let object = open(&bytes).unwrap();
-    assert_eq!((object.blocks::<ChunkRow>(), object.blocks::<PackRow>()), (4, 3));
+    assert_eq!((object.block_count::<ChunkRow>(), object.block_count::<PackRow>()), (4, 3));
     for row in rows.iter().step_by(97) {
         let mut blocks = object.blocks_of_chunk(&row.id);
         assert!(blocks.any(|block| object.block::<ChunkRow>(&bytes, block).unwrap().binary_search(row).is_ok()));
@@ -121,7 +122,8 @@ fn duplicate_rows_are_refused() {
 
 #[test]
 fn equal_contents_have_equal_bytes_in_one_edition() {
-    let of = |edition| index::segment(Scope { edition, ..scope() }, &chunks(9), &packs(3), &keys(), &signer());
+    let of =
+        |edition| index::encode_segment(IndexScope { edition, ..scope() }, &chunks(9), &packs(3), &keys(), &signer());
     assert!(of(1) == of(1) && of(1) != of(2));
 }
 
@@ -144,9 +146,9 @@ fn swapped_block_is_detected() {
     let bytes = object(&chunks(3000), &packs(1));
     let object = open(&bytes).unwrap();
     let first = part(&bytes, object.block_range::<ChunkRow>(0).unwrap());
-    object.open_block::<ChunkRow>(0, first).unwrap();
-    object.open_block::<ChunkRow>(1, first).unwrap_err();
-    object.open_block::<PackRow>(0, first).unwrap_err();
+    object.decrypt_block::<ChunkRow>(0, first).unwrap();
+    object.decrypt_block::<ChunkRow>(1, first).unwrap_err();
+    object.decrypt_block::<PackRow>(0, first).unwrap_err();
 }
 
 proptest! {

@@ -28,7 +28,7 @@ pub fn loosen(seed: u64) {
     enable_points(seed, None);
     let mut stream = Stream::new(seed, "limits", 0);
     let shrinks = stream.chance(SHRUNK_PPM);
-    probe::shrink(|limit| (shrinks && stream.chance(500_000)).then(|| stream.within(&small(limit)) as usize));
+    probe::shrink_limits(|limit| (shrinks && stream.chance(500_000)).then(|| stream.within(&small(limit)) as usize));
 }
 
 /// From now on, the product always takes this rare path. The others keep their rates.
@@ -41,7 +41,7 @@ pub fn take_always(seed: u64, point: Point) {
 pub fn allow_early_drops(seed: u64) {
     let mut stream = Stream::new(seed, "early drops", 0);
     if stream.chance(EARLY_DROPS_PPM) {
-        probe::shrink(|limit| match limit {
+        probe::shrink_limits(|limit| match limit {
             Limit::DropAgeSecs | Limit::DropPurgedSecs => Some(stream.within(&DROP_PERIOD_SECS) as usize),
             _ => Some(probe::limit(limit, usize::MAX)),
         });
@@ -50,7 +50,7 @@ pub fn allow_early_drops(seed: u64) {
 
 /// From now on, each backup commits a part after so many bytes, as it otherwise does after 45 minutes.
 pub fn shrink_parts(bytes: usize) {
-    probe::shrink(|limit| match limit {
+    probe::shrink_limits(|limit| match limit {
         // A part ends only with a batch.
         Limit::PartBytes | Limit::BatchBytes => Some(bytes),
         _ => Some(probe::limit(limit, usize::MAX)),
@@ -63,7 +63,7 @@ fn enable_points(seed: u64, always: Option<Point>) {
     if let Some(point) = always {
         shares[point as usize] = probe::ALWAYS_PPM;
     }
-    probe::loosen(seed, |point| shares.get(point as usize).copied().unwrap_or_default());
+    probe::enable_buggify(seed, |point| shares.get(point as usize).copied().unwrap_or_default());
 }
 
 /// The values that a shrunk limit takes. They suit trees of about a hundred files and a few megabytes.

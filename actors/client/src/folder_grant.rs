@@ -16,7 +16,7 @@ pub use crate::state::formats::FolderGrant;
 pub const DEFAULT_RESTORE_DIR: &str = "/var/lib/nuthatch-restores";
 
 /// These hold the machine's secrets. An order can copy any file that is backed up into the restore directory.
-const PROTECTED: [&str; 4] = ["/etc", "/root", "/var/lib/nuthatch", DEFAULT_RESTORE_DIR];
+const PROTECTED_DIRS: [&str; 4] = ["/etc", "/root", "/var/lib/nuthatch", DEFAULT_RESTORE_DIR];
 
 impl FolderGrant {
     /// The grant in a data directory. A missing or damaged file grants nothing.
@@ -36,7 +36,7 @@ impl FolderGrant {
 
 /// Refuses a folder that contains a protected directory or `restore_dir`, or that lies inside one.
 pub fn check_folder(folder: &Path, restore_dir: Option<&Path>) -> Result<(), String> {
-    let mut protected = PROTECTED.into_iter().map(Path::new).chain(restore_dir);
+    let mut protected = PROTECTED_DIRS.into_iter().map(Path::new).chain(restore_dir);
     let Some(overlapped) = protected.find(|other| folder.starts_with(other) || other.starts_with(folder)) else {
         return Ok(());
     };

@@ -20,7 +20,7 @@ const READ_BYTES: usize = 64 << 10;
 #[derive(Clone)]
 pub struct LocalLink {
     dialer: Arc<dyn LocalDialer>,
-    connection: Arc<Mutex<Option<Connection>>>,
+    connection: Arc<Mutex<Option<AgentConnection>>>,
 }
 
 impl LocalLink {
@@ -30,7 +30,7 @@ impl LocalLink {
     }
 
     /// Makes a link to the same agent with a connection of its own.
-    pub(crate) fn another(&self) -> Self {
+    pub(crate) fn with_own_connection(&self) -> Self {
         Self::new(self.dialer.clone())
     }
 
@@ -55,7 +55,8 @@ impl LocalLink {
         *slot = None;
 
         let stream = self.dialer.dial().await?;
-        let connection = slot.insert(Connection { stream, unsent: Vec::new(), received: Vec::new(), unanswered: 0 });
+        let connection =
+            slot.insert(AgentConnection { stream, unsent: Vec::new(), received: Vec::new(), unanswered: 0 });
         let answered = connection.exchange(frame).await;
         if answered.is_err() {
             *slot = None;
@@ -64,7 +65,7 @@ impl LocalLink {
     }
 }
 
-struct Connection {
+struct AgentConnection {
     stream: Box<dyn LocalStream>,
     unsent: Vec<u8>,
     received: Vec<u8>,
@@ -72,7 +73,7 @@ struct Connection {
     unanswered: usize,
 }
 
-impl Connection {
+impl AgentConnection {
     async fn exchange(&mut self, frame: &[u8]) -> io::Result<Vec<u8>> {
         // Discard the answers to calls that were dropped.
         while self.unanswered > 0 {
@@ -87,7 +88,7 @@ impl Connection {
     async fn next_answer(&mut self) -> io::Result<Vec<u8>> {
         while !self.unsent.is_empty() {
             match self.stream.write(&self.unsent).await? {
-                0 => return Err(closed()),
+                0 => return Err(connection_closed_error()),
                 written => drop(self.unsent.drain(..written)),
             }
         }
@@ -98,7 +99,7 @@ impl Connection {
                 return Ok(body);
             }
             match self.stream.read(&mut buffer).await? {
-                0 => return Err(closed()),
+                0 => return Err(connection_closed_error()),
                 read => self.received.extend_from_slice(&buffer[..read]),
             }
         }
@@ -114,6 +115,6 @@ impl Connection {
     }
 }
 
-fn closed() -> io::Error {
+fn connection_closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection, because it is stopping or has too many")
 }

@@ -8,23 +8,23 @@ use env::{
     store::{StoreError, Throttle},
 };
 use protocol::wire::PutTicket;
-use repo::Transfer;
+use repo::MeteredUpload;
 
 /// Counts what the policy's throttle admits.
-struct Metered {
+struct MeteredThrottle {
     throttle: Option<Arc<dyn Throttle>>,
     /// It is weak because a connection may keep the body after the attempt has ended.
     meter: Weak<repo::UploadMeter>,
 }
 
 #[env::boxed]
-impl Throttle for Metered {
+impl Throttle for MeteredThrottle {
     async fn admit(&self, bytes: usize) {
         if let Some(throttle) = &self.throttle {
             throttle.admit(bytes).await;
         }
         if let Some(meter) = self.meter.upgrade() {
-            meter.sent(bytes);
+            meter.record_sent(bytes);
         }
     }
 }
@@ -35,13 +35,13 @@ pub async fn put(
     ticket: &PutTicket,
     body: Bytes,
     throttle: Option<Arc<dyn Throttle>>,
-    transfer: Option<&Transfer>,
+    transfer: Option<&MeteredUpload>,
 ) -> Result<(), StoreError> {
-    let meter = transfer.map(|transfer| Arc::new(transfer.attempt()));
-    let metered = Metered { throttle, meter: meter.as_ref().map_or_else(Weak::new, Arc::downgrade) };
+    let meter = transfer.map(|transfer| Arc::new(transfer.begin_attempt()));
+    let metered = MeteredThrottle { throttle, meter: meter.as_ref().map_or_else(Weak::new, Arc::downgrade) };
     store.put_throttled(ticket, body, Arc::new(metered)).await?;
     if let Some(meter) = meter {
-        meter.stored();
+        meter.record_stored();
     }
     Ok(())
 }

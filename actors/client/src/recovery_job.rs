@@ -8,10 +8,10 @@ use protocol::failure::Failure;
 
 use crate::{
     Client,
-    state::{RECOVERY_JOB, formats::RecoveryJob},
+    state::{RECOVERY_JOB, formats::UnfinishedRecovery},
 };
 
-impl RecoveryJob {
+impl UnfinishedRecovery {
     /// The unfinished recovery, if there is one.
     pub fn load(env: &Env) -> Option<Self> {
         RECOVERY_JOB.load(&*env.disk).flatten()
@@ -21,18 +21,18 @@ impl RecoveryJob {
 impl Client {
     /// Stores the recovery, and reports it to the orchestrators.
     #[env::boxed]
-    pub async fn save_recovery_job(&self, recovery: RecoveryJob) -> Result<(), Failure> {
+    pub async fn save_unfinished_recovery(&self, recovery: UnfinishedRecovery) -> Result<(), Failure> {
         RECOVERY_JOB.save(&self.env, Some(recovery)).await?;
-        self.record_runs().await
+        self.send_status_report().await
     }
 
     /// Ends the recovery, and reports that. It also forgets the progress in its destination.
     #[env::boxed]
-    pub async fn end_recovery_job(&self) -> Result<(), Failure> {
+    pub async fn end_unfinished_recovery(&self) -> Result<(), Failure> {
         RECOVERY_JOB.save(&self.env, None).await?;
         let disk = self.env.disk.clone();
         // A leftover only makes the next recovery keep existing files.
         let _ = run_blocking(&*self.env.blocking, move || disk.remove(crate::state::RECOVERY.name)).await;
-        self.record_runs().await
+        self.send_status_report().await
     }
 }

@@ -15,15 +15,15 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    policy::{Origin, Resolved},
+    policy::{ResolvedSettings, SettingOrigin},
     snapshots::{DataState, in_time_order, newest_of_each_job, newest_of_other_series},
 };
 
 /// The least that checks with the default share read in `READ_PERIOD_MS`, so that a pass over 48 GB takes a year.
-const FLOOR_BYTES: u64 = 4_000_000_000;
-const FLOOR_PERIOD_MS: u64 = 30 * 86_400_000;
+const READ_BYTES_MIN: u64 = 4_000_000_000;
+const READ_PERIOD_MS: u64 = 30 * 86_400_000;
 /// A series is live if its newest snapshot is at most this much older than the machine's. A monthly one stays live.
-const LIVE_SECS: u64 = 40 * 86_400;
+const LIVE_SERIES_SECS: u64 = 40 * 86_400;
 /// The live series from which a check restores files, besides the newest of each job. Each costs a walk of a whole
 /// snapshot.
 const SAMPLED_SERIES_MAX: usize = 8;
@@ -51,7 +51,7 @@ impl CheckedSnapshots {
         snapshots.retain(|snapshot| snapshot.client == newest.client && snapshot.repository == repository);
 
         let mut live = newest_of_other_series(snapshots.clone(), &newest);
-        live.retain(|other| other.taken_at().plus_secs(LIVE_SECS) >= newest.taken_at());
+        live.retain(|other| other.taken_at().plus_secs(LIVE_SERIES_SECS) >= newest.taken_at());
         live.insert(0, newest);
 
         let is_damaged = |snapshot: &SnapshotRecord| DataState::of(snapshot, attests).missing_chunks() > 0;
@@ -69,8 +69,8 @@ impl CheckedSnapshots {
 }
 
 /// Whether no policy sets the share that checks read. Only then does it have a floor, because downloads may cost money.
-pub fn has_default_share(policy: &Resolved) -> bool {
-    policy.items("verify_read").iter().all(|item| item.origin == Origin::Default)
+pub fn has_default_share(policy: &ResolvedSettings) -> bool {
+    policy.items("verify_read").iter().all(|item| item.origin == SettingOrigin::Default)
 }
 
 /// The checks of the storage that has the machine's newest snapshot.
@@ -93,7 +93,7 @@ struct LocationLog {
 
 impl CheckLog {
     /// Forgets the locations that this storage does not have, and everything if the log was about another storage.
-    pub fn follow(&mut self, storage: &Storage) {
+    pub fn sync_with_storage(&mut self, storage: &Storage) {
         if self.repository != Some(storage.repository) {
             *self = Self { repository: Some(storage.repository), ..Self::default() };
         }
@@ -107,7 +107,7 @@ impl CheckLog {
             return Vec::new();
         };
         let later = locations.into_iter().skip(last + 1);
-        later.filter(|copy| !copy.storage.has(StorageFlag::Archive)).collect()
+        later.filter(|copy| !copy.storage.has_flag(StorageFlag::Archive)).collect()
     }
 
     /// The copies whose last check has found damage.
@@ -118,17 +118,17 @@ impl CheckLog {
 
     /// The position at which the next check of a location starts. Machines start at different positions, because they
     /// may share their packs.
-    pub fn position(&self, slot: Slot, client: &ClientId) -> u32 {
+    pub fn start_position(&self, slot: Slot, client: &ClientId) -> u32 {
         let [a, b, c, d, ..] = client.0;
         self.locations.get(&slot).and_then(|log| log.position).unwrap_or(u32::from_be_bytes([a, b, c, d]))
     }
 
     /// The least that a check with the default share reads now. Frequent checks divide the floor between them.
-    pub fn floor_bytes(&self, now: UnixMillis) -> u64 {
+    pub fn min_read_bytes(&self, now: UnixMillis) -> u64 {
         let has_read = |check: &PassedCheck| check.scope.as_ref().is_some_and(|scope| scope.bytes_read > 0);
-        let last = self.passed().into_iter().find(has_read);
-        let elapsed_ms = last.map_or(FLOOR_PERIOD_MS, |check| now.since(check.at).min(FLOOR_PERIOD_MS));
-        (u128::from(FLOOR_BYTES) * u128::from(elapsed_ms) / u128::from(FLOOR_PERIOD_MS)) as u64
+        let last = self.passed_checks().into_iter().find(has_read);
+        let elapsed_ms = last.map_or(READ_PERIOD_MS, |check| now.millis_since(check.at).min(READ_PERIOD_MS));
+        (u128::from(READ_BYTES_MIN) * u128::from(elapsed_ms) / u128::from(READ_PERIOD_MS)) as u64
     }
 
     /// Sets the position at which the next check of a location starts.
@@ -154,7 +154,7 @@ impl CheckLog {
     }
 
     /// The last passed check of each location, newest first.
-    pub fn passed(&self) -> Vec<PassedCheck> {
+    pub fn passed_checks(&self) -> Vec<PassedCheck> {
         let mut passed: Vec<PassedCheck> = self.locations.values().filter_map(|log| log.passed.clone()).collect();
         passed.sort_by_key(|check| std::cmp::Reverse(check.at));
         passed
@@ -187,7 +187,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        policy::{Change, Layers},
+        policy::{FieldChange, PolicyLayers},
         testing::{client, object, repository, series_id, storage_named},
     };
 
@@ -257,19 +257,19 @@ mod tests {
     #[test]
     fn floor_is_divided_between_frequent_checks() {
         let mut log = CheckLog::default();
-        assert_eq!(log.floor_bytes(UnixMillis(0)), FLOOR_BYTES);
+        assert_eq!(log.min_read_bytes(UnixMillis(0)), READ_BYTES_MIN);
         let scope = Some(CheckScope { bytes_read: 1, ..CheckScope::default() });
         log.record_pass(0, PassedCheck { at: UnixMillis(DAY_MS), scope });
-        let floors = [0, 4, 31, 999].map(|day| log.floor_bytes(UnixMillis(day * DAY_MS)));
-        assert_eq!(floors, [0, FLOOR_BYTES / 10, FLOOR_BYTES, FLOOR_BYTES]);
+        let floors = [0, 4, 31, 999].map(|day| log.min_read_bytes(UnixMillis(day * DAY_MS)));
+        assert_eq!(floors, [0, READ_BYTES_MIN / 10, READ_BYTES_MIN, READ_BYTES_MIN]);
     }
 
     #[test]
     fn share_that_a_policy_sets_has_no_floor() {
-        assert!(has_default_share(&Layers::default().resolve()));
+        assert!(has_default_share(&PolicyLayers::default().resolve()));
         let mut layer = protocol::record::Layer::default();
-        Change::apply_all(&[Change::parse("verify_read=1%").unwrap()], &mut layer, None, Some(false));
-        let layers = Layers { layers: vec![(Selector::Cluster, layer)], ..Layers::default() };
+        FieldChange::apply_all(&[FieldChange::parse("verify_read=1%").unwrap()], &mut layer, None, Some(false));
+        let layers = PolicyLayers { layers: vec![(Selector::Cluster, layer)], ..PolicyLayers::default() };
         assert!(!has_default_share(&layers.resolve()));
     }
 
@@ -280,7 +280,7 @@ mod tests {
             copy.slot = storage.next_slot();
             copy.storage.name = (*name).into();
             copy.storage.bucket = (*name).into();
-            copy.storage.set(StorageFlag::Archive, *name == "archive");
+            copy.storage.set_flag(StorageFlag::Archive, *name == "archive");
             storage.set_location(copy).unwrap();
         }
         storage
@@ -305,20 +305,20 @@ mod tests {
     #[test]
     fn each_location_keeps_its_own_position_and_result() {
         let mut log = CheckLog::default();
-        let start = log.position(1, &client(0));
+        let start = log.start_position(1, &client(0));
         log.continue_at(0, start.wrapping_add(7));
-        assert_eq!([0, 1].map(|slot| log.position(slot, &client(0))), [start.wrapping_add(7), start]);
+        assert_eq!([0, 1].map(|slot| log.start_position(slot, &client(0))), [start.wrapping_add(7), start]);
 
         log.record_pass(0, passed_at(1));
         log.record_pass(1, passed_at(2));
-        assert_eq!(log.passed(), [passed_at(2), passed_at(1)]);
+        assert_eq!(log.passed_checks(), [passed_at(2), passed_at(1)]);
     }
 
     #[test]
     fn damage_of_a_copy_ends_only_with_its_own_check_or_its_removal() {
         let mut storage = with_copies(&["usb"]);
         let mut log = CheckLog::default();
-        log.follow(&storage);
+        log.sync_with_storage(&storage);
         log.record_damage(&storage.copies()[0]);
         log.record_pass(0, passed_at(1));
         assert_eq!(log.damaged_copy(), Some("usb"));
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(repaired.damaged_copy(), None);
 
         storage.remove_copy(1).unwrap();
-        log.follow(&storage);
-        assert_eq!((log.damaged_copy(), log.passed()), (None, vec![passed_at(1)]));
+        log.sync_with_storage(&storage);
+        assert_eq!((log.damaged_copy(), log.passed_checks()), (None, vec![passed_at(1)]));
     }
 }

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 /// The choices made on a machine, at enrollment or later.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Consent {
+pub struct EscrowConsent {
     /// The machine's ownership.
     pub ownership: Ownership,
     /// The escrow key that was agreed to.
     pub escrow: Option<EscrowKey>,
 }
 
-impl Consent {
+impl EscrowConsent {
     /// The escrow key that the machine uses when its domain requests `requested`.
     pub fn effective_key(&self, requested: Option<EscrowKey>) -> Option<EscrowKey> {
         let follows_domain = self.ownership == Ownership::Company;
@@ -26,20 +26,20 @@ impl Consent {
 /// The empty extension of a `Health` whose client can use its domain's recovery key.
 const HAS_RECOVERY_KEY: u32 = 40;
 /// The first release that stores keys in its commits.
-const STORES_KEYS: semver::Version = semver::Version::new(0, 5, 0);
+const STORES_KEYS_SINCE: semver::Version = semver::Version::new(0, 5, 0);
 
 /// Marks a client's health if its domain has a recovery key, so that lists can give the key that name. For a client
 /// that has reported an older release, it is only an escrow key.
 pub fn mark_recovery_key(health: &mut Health, domain: Option<&Domain>) {
     let is_bound = domain.and_then(Domain::unverified_escrow).is_some_and(|escrow| escrow.binding().is_some());
-    if is_bound && !health.report.as_ref().is_some_and(|(_, report)| is_too_old(&report.agent)) {
+    if is_bound && !health.report.as_ref().is_some_and(|(_, report)| predates_stored_keys(&report.agent)) {
         health.more.set(HAS_RECOVERY_KEY, &());
     }
 }
 
-fn is_too_old(agent: &str) -> bool {
+fn predates_stored_keys(agent: &str) -> bool {
     let version = agent.strip_prefix("nuthatch/").and_then(|version| semver::Version::parse(version).ok());
-    version.is_some_and(|version| version < STORES_KEYS)
+    version.is_some_and(|version| version < STORES_KEYS_SINCE)
 }
 
 /// Whether the key of a client's domain is a recovery key for that client, and not only an escrow key.
@@ -55,14 +55,15 @@ mod tests {
 
     #[test]
     fn only_released_programs_that_store_no_keys_are_too_old() {
-        assert_eq!(["nuthatch/0.4.0", "nuthatch/0.5.0", "other"].map(is_too_old), [true, false, false]);
+        assert_eq!(["nuthatch/0.4.0", "nuthatch/0.5.0", "other"].map(predates_stored_keys), [true, false, false]);
     }
 
     #[test]
     fn only_personal_machines_need_consent_to_escrow() {
         let [first, second] = [1, 2].map(|byte| Some(EscrowKey(EncryptionKey([byte; 32]))));
-        let seals =
-            |ownership, escrow| [None, first, second].map(|asked| Consent { ownership, escrow }.effective_key(asked));
+        let seals = |ownership, escrow| {
+            [None, first, second].map(|asked| EscrowConsent { ownership, escrow }.effective_key(asked))
+        };
         assert_eq!(seals(Ownership::Personal, None), [None, None, None]);
         assert_eq!(seals(Ownership::Personal, first), [None, first, None]);
         assert_eq!(seals(Ownership::Company, None), [None, first, second]);

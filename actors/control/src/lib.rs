@@ -41,10 +41,10 @@ pub mod units;
 pub mod upgrade;
 pub mod voting;
 
-pub use access::authorization::{Standing, may};
+pub use access::authorization::{CallerRole, authorize};
 pub use ledger::{Ledger, OpenLease};
-pub use records::{Inserted, RecordSet};
-pub use voting::voters::{Step, Voters};
+pub use records::{InsertOutcome, RecordSet};
+pub use voting::voters::{MembershipChange, RaftMembership};
 
 #[cfg(test)]
 mod testing;

@@ -7,14 +7,14 @@ use std::time::Duration;
 use protocol::{
     failure::{Code, Failure},
     limits,
-    local::{Right, Rights, Status},
+    local::{LocalRight, Rights, Status},
     replicated::{ClientAttest, IssueKind, SnapshotRecord},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    policy::{Layers, shown_value},
+    policy::{PolicyLayers, shown_value},
     snapshots::DataState,
 };
 
@@ -23,7 +23,7 @@ const NOTIFY_INTERVAL_SECS: u64 = 23 * 3600 + 1800;
 
 /// The part of the policy that concerns a machine's users. The agent saves it, because it has no policy while offline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct LocalUserPolicy {
     /// The field `local_users`.
     pub rights: Rights,
     /// The field `sources` of all jobs.
@@ -34,15 +34,15 @@ pub struct Terms {
 }
 
 /// The terms of a machine that has not received a policy yet.
-impl Default for Terms {
+impl Default for LocalUserPolicy {
     fn default() -> Self {
-        Self { rights: Rights::from_iter([Right::Status]), folders: Vec::new(), late_after: None, since: None }
+        Self { rights: Rights::from_iter([LocalRight::Status]), folders: Vec::new(), late_after: None, since: None }
     }
 }
 
-impl Terms {
+impl LocalUserPolicy {
     /// The terms after a policy has arrived.
-    pub fn updated(&self, policy: &Layers, now: UnixMillis) -> Self {
+    pub fn updated(&self, policy: &PolicyLayers, now: UnixMillis) -> Self {
         let jobs = policy.jobs();
         let mut folders = Vec::new();
         for source in jobs.iter().flat_map(|job| job.layers.resolve().texts("sources")) {
@@ -66,15 +66,15 @@ impl Terms {
     }
 
     /// Fails unless the policy grants this right.
-    pub fn check(&self, right: Right) -> Result<(), Failure> {
+    pub fn check_right(&self, right: LocalRight) -> Result<(), Failure> {
         if self.rights.allows(right) {
             return Ok(());
         }
         let action = match right {
-            Right::Status => "see the state of its backups",
-            Right::Restore => "restore files",
-            Right::Backup => "start a backup",
-            Right::Pause => "pause or resume backups",
+            LocalRight::Status => "see the state of its backups",
+            LocalRight::Restore => "restore files",
+            LocalRight::Backup => "start a backup",
+            LocalRight::Pause => "pause or resume backups",
         };
         let name = right.name();
         Err(Failure::denied(format!(
@@ -85,7 +85,7 @@ impl Terms {
 
 /// The health issues that 0.4.0 shows to users. Its programs read and send them, so the list never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Concern {
+pub enum LegacyConcern {
     /// A hold keeps data that later backups lack.
     Held,
     /// A snapshot has missing chunks.
@@ -94,7 +94,7 @@ pub enum Concern {
     CheckFailed,
 }
 
-impl Concern {
+impl LegacyConcern {
     /// The extension of a status that has its concern.
     const EXTENSION: u32 = 2;
 
@@ -135,7 +135,7 @@ impl Concern {
 }
 
 /// Decides whether a user may start a backup. `since_last` is the time since a user last did so.
-pub fn check_backup(status: &Status, since_last: Option<Duration>) -> Result<(), Failure> {
+pub fn check_may_back_up(status: &Status, since_last: Option<Duration>) -> Result<(), Failure> {
     let interval = Duration::from_secs(limits::LOCAL_BACKUP_INTERVAL_SECS);
     let wait = since_last.map_or(Duration::ZERO, |passed| interval.saturating_sub(passed));
     if !status.is_scheduled {
@@ -189,44 +189,48 @@ mod tests {
 
     #[test]
     fn default_policy_grants_only_the_status() {
-        for terms in [Terms::default(), Terms::default().updated(&Layers::default(), NOW)] {
-            assert_eq!(Right::ALL.map(|right| terms.check(right).is_ok()), [true, false, false, false]);
+        for terms in [LocalUserPolicy::default(), LocalUserPolicy::default().updated(&PolicyLayers::default(), NOW)] {
+            assert_eq!(LocalRight::ALL.map(|right| terms.check_right(right).is_ok()), [true, false, false, false]);
         }
     }
 
     #[test]
     fn each_right_grants_itself_and_the_status() {
-        for granted in Right::ALL {
-            let terms = Terms { rights: Rights::from_iter([granted]), ..Terms::default() };
-            for right in Right::ALL {
-                assert_eq!(terms.check(right).is_ok(), right == granted || right == Right::Status);
+        for granted in LocalRight::ALL {
+            let terms = LocalUserPolicy { rights: Rights::from_iter([granted]), ..LocalUserPolicy::default() };
+            for right in LocalRight::ALL {
+                assert_eq!(terms.check_right(right).is_ok(), right == granted || right == LocalRight::Status);
             }
         }
-        assert!(Terms { rights: Rights::default(), ..Terms::default() }.check(Right::Status).is_err());
+        assert!(
+            LocalUserPolicy { rights: Rights::default(), ..LocalUserPolicy::default() }
+                .check_right(LocalRight::Status)
+                .is_err()
+        );
     }
 
     #[test]
     fn lateness_counts_from_the_last_complete_backup_or_the_first_policy() {
-        let daily = Layers::default();
-        let terms = Terms::default().updated(&daily, NOW).updated(&daily, NOW.plus_secs(HOUR));
+        let daily = PolicyLayers::default();
+        let terms = LocalUserPolicy::default().updated(&daily, NOW).updated(&daily, NOW.plus_secs(HOUR));
         assert_eq!(terms.late_from(None), Some(NOW.plus_secs(36 * HOUR)));
         assert_eq!(terms.late_from(Some(NOW.plus_secs(2 * HOUR))), Some(NOW.plus_secs(38 * HOUR)));
-        assert_eq!(Terms::default().late_from(Some(NOW)), None);
+        assert_eq!(LocalUserPolicy::default().late_from(Some(NOW)), None);
     }
 
     #[test]
     fn backup_needs_a_connection_no_admins_pause_and_a_quarter_of_an_hour() {
         let ready = Status { is_scheduled: true, is_connected: true, paused_by_user: Some(NOW), ..Status::default() };
-        assert_eq!(check_backup(&ready, None), Ok(()));
-        assert_eq!(check_backup(&ready, Some(Duration::from_secs(900))), Ok(()));
-        assert!(check_backup(&ready, Some(Duration::from_secs(899))).unwrap_err().message.ends_with("in 1 min"));
+        assert_eq!(check_may_back_up(&ready, None), Ok(()));
+        assert_eq!(check_may_back_up(&ready, Some(Duration::from_secs(900))), Ok(()));
+        assert!(check_may_back_up(&ready, Some(Duration::from_secs(899))).unwrap_err().message.ends_with("in 1 min"));
         for status in [
             Status { is_scheduled: false, ..ready.clone() },
             Status { is_connected: false, ..ready.clone() },
             Status { paused_by_admin: Some(NOW), ..ready.clone() },
             Status { running: Some(RunningBackup::default()), ..ready.clone() },
         ] {
-            assert!(check_backup(&status, None).is_err(), "{status:?}");
+            assert!(check_may_back_up(&status, None).is_err(), "{status:?}");
         }
     }
 

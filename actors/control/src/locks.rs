@@ -37,7 +37,7 @@ pub fn period_secs(status: &LockStatus) -> u64 {
 }
 
 /// Whether the leader should renew the locks now: an object is not locked, or a third of the lock period has passed.
-pub fn is_due(status: &LockStatus, now: UnixMillis) -> bool {
+pub fn is_renewal_due(status: &LockStatus, now: UnixMillis) -> bool {
     let period = period_secs(status);
     status.until < Some(now.plus_secs(period - period / PASSES_PER_PERIOD))
 }
@@ -103,7 +103,7 @@ mod tests {
         let findings = LockFindings { status: Some(status), obstacle: None };
         let issue_on = |number| issue(&location(Some(day(1))), &findings, day(number));
 
-        assert_eq!([100, 110, 111].map(|number| is_due(&status, day(number))), [false, false, true]);
+        assert_eq!([100, 110, 111].map(|number| is_renewal_due(&status, day(number))), [false, false, true]);
         assert_eq!(issue_on(115), None);
         assert!(issue_on(116).unwrap().text.contains("are locked until"));
         assert!(issue_on(130).unwrap().text.contains("are not locked"));
@@ -133,7 +133,7 @@ mod tests {
         let location = location(Some(day(100)));
         let status = LockStatus { period_days: 30, until: None };
         let mut findings = LockFindings { status: Some(status), obstacle: None };
-        assert!(is_due(&status, day(100)));
+        assert!(is_renewal_due(&status, day(100)));
         assert_eq!(issue(&location, &findings, day(100)), None);
         assert!(issue(&location, &findings, day(101)).is_some());
 

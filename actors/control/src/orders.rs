@@ -15,22 +15,22 @@ use protocol::{
 
 use crate::{
     Ledger, RecordSet,
-    ledger::{KeptOrder, RESTORE_PATH_BYTES_MAX},
-    policy::{Member, Selection},
+    ledger::{RESTORE_PATH_BYTES_MAX, StoredOrder},
+    policy::{ClientAttributes, SelectedPolicies},
 };
 
-impl KeptOrder {
+impl StoredOrder {
     /// Whether the order applies to a client.
-    pub fn is_for(&self, enrollment: &Enrollment, attributes: &Member) -> bool {
-        enrollment.at <= self.at && attributes.is_selected(&self.order.to)
+    pub fn applies_to(&self, enrollment: &Enrollment, attributes: &ClientAttributes) -> bool {
+        enrollment.at <= self.committed_at && attributes.matches(&self.order.to)
     }
 }
 
 /// A client's part in an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Participation {
+pub enum OrderParticipation {
     /// The order does not apply to it.
-    None,
+    NotAddressed,
     /// The order applies to it, and it has not answered.
     Waiting,
     /// It has answered.
@@ -41,18 +41,18 @@ pub enum Participation {
 pub fn participation(
     records: &RecordSet,
     ledger: &Ledger,
-    stored: &KeptOrder,
+    stored: &StoredOrder,
     enrollment: &Enrollment,
-) -> Participation {
-    if let Some(answer) = ledger.answer(&enrollment.client, &stored.order.id) {
-        return Participation::Answered(answer);
+) -> OrderParticipation {
+    if let Some(answer) = ledger.order_answer(&enrollment.client, &stored.order.id) {
+        return OrderParticipation::Answered(answer);
     }
-    let is_selected =
-        Selection::of(records, enrollment).is_ok_and(|selection| stored.is_for(enrollment, &selection.member));
-    if is_selected && !records.client_revoked(&enrollment.client) {
-        Participation::Waiting
+    let is_selected = SelectedPolicies::of(records, enrollment)
+        .is_ok_and(|selection| stored.applies_to(enrollment, &selection.attributes));
+    if is_selected && !records.is_client_revoked(&enrollment.client) {
+        OrderParticipation::Waiting
     } else {
-        Participation::None
+        OrderParticipation::NotAddressed
     }
 }
 
@@ -71,16 +71,16 @@ pub fn is_running(order: &Order, client: &ClientStatus, is_unanswered: bool, now
 }
 
 /// The order that an entry of the audit trail holds.
-pub fn of_act(cluster: &ClusterId, act: &Act) -> Option<Order> {
+pub fn from_audit_entry(cluster: &ClusterId, act: &Act) -> Option<Order> {
     let Act::Signed { record: Some(signed), .. } = act else { return None };
-    match Record::open(signed.clone(), cluster).ok()?.payload() {
+    match Record::verify(signed.clone(), cluster).ok()?.payload() {
         Payload::Order(order) => Some(order.clone()),
         _ => None,
     }
 }
 
 /// The words for an order in the audit log, the event log and the weekly report.
-pub fn action(task: Task) -> &'static str {
+pub fn audit_label(task: Task) -> &'static str {
     match task {
         Task::Restore => "restore ordered",
         Task::Pause(_) => "backups paused",
@@ -111,7 +111,7 @@ pub fn check_restore_path(path: &Path) -> Result<(), String> {
 
 /// Whether a client's last report came from a program that does not understand orders to restore.
 pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
-    ledger.reported(client).is_some_and(|reported| !reported.report.understands_restore_orders())
+    ledger.last_report(client).is_some_and(|reported| !reported.report.understands_restore_orders())
 }
 
 /// The unexpired orders to send to a client. At the limit, unanswered ones have priority, then admins', then newer
@@ -119,19 +119,21 @@ pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
 pub fn to_send<'a>(
     ledger: &'a Ledger,
     enrollment: &Enrollment,
-    attributes: &Member,
+    attributes: &ClientAttributes,
     now: UnixMillis,
-) -> Vec<&'a KeptOrder> {
-    let mut orders: Vec<_> =
-        ledger.orders().filter(|stored| now < stored.order.expires && stored.is_for(enrollment, attributes)).collect();
+) -> Vec<&'a StoredOrder> {
+    let mut orders: Vec<_> = ledger
+        .orders()
+        .filter(|stored| now < stored.order.expires && stored.applies_to(enrollment, attributes))
+        .collect();
     // An older client never answers an order that it cannot read, so those would crowd out the others.
     orders.retain(|stored| stored.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
     orders.sort_by_key(|stored| {
-        let is_unanswered = ledger.answer(&enrollment.client, &stored.order.id).is_none();
-        (is_unanswered, ledger.is_admin(&stored.record.head.author), stored.at)
+        let is_unanswered = ledger.order_answer(&enrollment.client, &stored.order.id).is_none();
+        (is_unanswered, ledger.is_admin(&stored.record.head.author), stored.committed_at)
     });
     let mut orders = orders.split_off(orders.len().saturating_sub(limits::ANSWERS_MAX));
-    orders.sort_by_key(|stored| stored.at);
+    orders.sort_by_key(|stored| stored.committed_at);
     orders
 }
 
@@ -139,7 +141,7 @@ pub fn to_send<'a>(
 pub fn verify(
     record: &Record,
     records: &RecordSet,
-    attributes: &Member,
+    attributes: &ClientAttributes,
     now: UnixMillis,
 ) -> Option<(Order, PublicKey)> {
     let Payload::Order(order) = record.payload() else { return None };
@@ -147,7 +149,7 @@ pub fn verify(
     let is_admin = records.keyset().is_some_and(|(_, keyset)| keyset.admins.iter().any(|admin| admin.key == *author));
     let is_authorized = is_admin || records.person(author).is_some_and(|person| person.may_order(&order.to, now));
     let is_current = now < order.expires && order.expires <= order.given.plus_secs(limits::ORDER_SECS_MAX);
-    (is_authorized && is_current && attributes.is_selected(&order.to)).then(|| (order.clone(), *author))
+    (is_authorized && is_current && attributes.matches(&order.to)).then(|| (order.clone(), *author))
 }
 
 #[cfg(test)]
@@ -182,7 +184,7 @@ mod tests {
             person(ADMINS[0], 85, None, 99),
             person(ORCHESTRATORS[0], 86, Some(Role::Operator), 99),
         ]);
-        let member = Member { client: client(0), domain: DomainId([1; 16]), tags: vec!["a".into()] };
+        let member = ClientAttributes { client: client(0), domain: DomainId([1; 16]), tags: vec!["a".into()] };
         let is_believed = |by, to: &Selector, expires| {
             let id = OrderId([1; 16]);
             let given = UnixMillis(1);

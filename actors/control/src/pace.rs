@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use protocol::wire::{RunningBackup, RunningRestore};
 
 /// The speed is that of this last period, so that the estimate follows a change of the link or of its limit.
-const WINDOW: Duration = Duration::from_secs(300);
+const RATE_WINDOW: Duration = Duration::from_secs(300);
 /// The least time between two samples that are kept, which bounds their number.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 /// A shorter measurement says too little.
@@ -29,7 +29,7 @@ impl RateWindow {
         if self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= SAMPLE_INTERVAL) {
             self.samples.push_back((now, done));
         }
-        while self.samples.front().is_some_and(|(at, _)| now.saturating_sub(*at) > WINDOW) {
+        while self.samples.front().is_some_and(|(at, _)| now.saturating_sub(*at) > RATE_WINDOW) {
             self.samples.pop_front();
         }
 
@@ -41,7 +41,7 @@ impl RateWindow {
 
 /// The position of a backup or restore that has not outgrown its expected total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Completion {
+pub struct ProgressEstimate {
     /// The share that is done, from 0 to 99.
     pub percent: u64,
     /// The expected size of all files.
@@ -50,7 +50,7 @@ pub struct Completion {
     pub ms_left: Option<u64>,
 }
 
-impl Completion {
+impl ProgressEstimate {
     /// Returns `None` without a total, and once the run has reached it.
     pub fn new(done: u64, expected: Option<u64>, bytes_per_sec: Option<u64>) -> Option<Self> {
         let bytes_expected = expected.filter(|expected| *expected > done)?;
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn completion_promises_nothing_that_is_unknown() {
-        let of = |done, expected, rate| Completion::new(done, expected, rate).map(|it| (it.percent, it.ms_left));
+        let of = |done, expected, rate| ProgressEstimate::new(done, expected, rate).map(|it| (it.percent, it.ms_left));
         assert_eq!(of(100, Some(400), Some(10)), Some((25, Some(30_000))));
         assert_eq!(of(100, Some(400), Some(0)), Some((25, None)));
         assert_eq!(of(u64::MAX - 1, Some(u64::MAX), None), Some((99, None)));

@@ -6,14 +6,14 @@ use protocol::{record::Selector, replicated::Enrollment};
 
 use crate::{
     Ledger, RecordSet,
-    advice::{Cure, client_word, sentences::fold, size_argument},
-    policy::Selection,
-    units::{Rounding, rounded_size},
+    advice::{Cure, client_word, sentences::with_details, size_argument},
+    policy::SelectedPolicies,
+    units::{SizeRounding, rounded_size},
 };
 
 /// A quota that a client has reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exceeded {
+pub struct ExceededQuota {
     /// The sentence that names the quota.
     pub text: String,
     /// The sentences that say how to go on.
@@ -26,16 +26,16 @@ pub fn is_field(name: &str) -> bool {
 }
 
 /// The quota that a client has reached, if any. `own` and `domain` are the limits of its policy.
-pub fn exceeded(
+pub fn exceeded_quota(
     (records, ledger): (&RecordSet, &Ledger),
     client: &Enrollment,
     own: Option<u64>,
     domain: Option<u64>,
-) -> Option<Exceeded> {
+) -> Option<ExceededQuota> {
     let over = |who: &str, field: &str, limit: u64, used: u64| {
-        (used >= limit).then(|| Exceeded {
-            text: format!("{who} stores {}, and its {field} is {}.", size(used), size(limit)),
-            advice: advice(records, client, field, used),
+        (used >= limit).then(|| ExceededQuota {
+            text: format!("{who} stores {}, and its {field} is {}.", size_for_message(used), size_for_message(limit)),
+            advice: raise_quota_advice(records, client, field, used),
         })
     };
     if let Some(limit) = own
@@ -46,9 +46,9 @@ pub fn exceeded(
     over("This client's domain", "domain_quota", domain?, ledger.bytes_of_domain(&client.domain))
 }
 
-fn advice(records: &RecordSet, client: &Enrollment, field: &str, used: u64) -> String {
+fn raise_quota_advice(records: &RecordSet, client: &Enrollment, field: &str, used: u64) -> String {
     let name = client_word(records.client_name(client), &client.client);
-    let selection = Selection::of(records, client).ok();
+    let selection = SelectedPolicies::of(records, client).ok();
     let mut policies = selection.iter().flat_map(|selection| selection.policies.iter().rev());
     let origin = policies.find(|(.., layer)| layer.settings.contains_key(field)).map(|(selector, ..)| selector);
     // The new value must go into a policy that no other one overrides.
@@ -68,10 +68,10 @@ fn advice(records: &RecordSet, client: &Enrollment, field: &str, used: u64) -> S
         forget = Cure::Forget(&name),
         measure_usage = Cure::MeasureUsage(storage)
     );
-    fold(&format!("An admin can raise the quota with {}.", Cure::SetPolicy(&policy, &setting)), &store_less)
+    with_details(&format!("An admin can raise the quota with {}.", Cure::SetPolicy(&policy, &setting)), &store_less)
 }
 
 /// A size for messages, in decimal units.
-pub(crate) fn size(bytes: u64) -> String {
-    rounded_size(bytes, Rounding::OneDecimal)
+pub(crate) fn size_for_message(bytes: u64) -> String {
+    rounded_size(bytes, SizeRounding::OneDecimal)
 }

@@ -26,7 +26,7 @@ pub fn is_failure(record: &RunRecord) -> bool {
 
 /// Merges two consecutive runs of a job into one record that counts both. Returns `None` unless both have failed for
 /// the same cause, and neither has made a snapshot.
-pub fn repeated(last: &RunRecord, next: &RunRecord) -> Option<RunRecord> {
+pub fn merge_repeated_failure(last: &RunRecord, next: &RunRecord) -> Option<RunRecord> {
     let is_same_cause = next.run.failed.is_some() && last.run.failed == next.run.failed;
     let is_repeated = is_same_cause && last.lease.is_none() && next.lease.is_none();
     is_repeated.then(|| RunRecord { key: last.key, count: last.count.saturating_add(next.count), ..*next })
@@ -64,7 +64,8 @@ pub fn list<'a>(
     numbered: impl IntoIterator<Item = (u64, RunRecord)>,
     snapshots: impl IntoIterator<Item = &'a SnapshotRecord>,
 ) -> Vec<ListedRun> {
-    let backups = snapshots.into_iter().filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none());
+    let backups =
+        snapshots.into_iter().filter(|snapshot| snapshot.commit.complete && snapshot.original_time().is_none());
     let mut unclaimed: BTreeMap<LeaseId, &SnapshotRecord> =
         backups.map(|snapshot| (snapshot.commit.lease, snapshot)).collect();
 

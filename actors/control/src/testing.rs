@@ -128,7 +128,7 @@ pub fn client(number: u8) -> ClientId {
 
 /// The first key certificate of a client with these keys.
 pub fn key_certificate(keys: &ClientKeys) -> Signed {
-    Kit([5; 32]).authorize(key(ROOT), ClientId::of_key(&keys.tls), keys.commit)
+    Kit([5; 32]).issue_first_certificate(key(ROOT), ClientId::of_key(&keys.tls), keys.commit)
 }
 
 pub fn redemption(token_number: u8, keys: ClientKeys, name: &str) -> Signed {
@@ -156,7 +156,7 @@ pub fn entry(at: u64, commands: Vec<Command>) -> Entry {
 
 /// Applies one command as the next entry.
 pub fn apply(ledger: &mut Ledger, at: u64, command: Command) -> Outcome {
-    let index = ledger.applied().map_or(1, |applied| applied + 1);
+    let index = ledger.applied_index().map_or(1, |applied| applied + 1);
     let before = ledger.clone();
     let outcome = ledger.apply(index, &entry(at, vec![command])).remove(0);
     assert_eq!(ledger.contradictions(&before), [""; 0]);
@@ -184,7 +184,7 @@ impl Stored {
     }
 
     pub fn follow(&mut self, before: Option<&Ledger>, now: &Ledger) {
-        for (key, bytes) in now.changed_since(before) {
+        for (key, bytes) in now.parts_changed_since(before) {
             let was = match &bytes {
                 Some(bytes) => self.0.insert(key, bytes.clone()),
                 None => self.0.remove(&key),
@@ -200,7 +200,7 @@ impl Stored {
     pub fn read(&self) -> Ledger {
         let mut ledger = empty();
         for (key, bytes) in &self.0 {
-            ledger.put_part(key, bytes).unwrap();
+            ledger.load_part(key, bytes).unwrap();
         }
         ledger
     }
@@ -227,7 +227,7 @@ pub fn enrolled(count: u8) -> Ledger {
 /// A lease request with an attempt id that this ledger has not seen.
 pub fn fresh_grant(ledger: &Ledger, number: u8, repository_number: u8) -> Command {
     let mut attempt = [0; 16];
-    attempt[..8].copy_from_slice(&ledger.applied().unwrap_or_default().to_le_bytes());
+    attempt[..8].copy_from_slice(&ledger.applied_index().unwrap_or_default().to_le_bytes());
     Command::GrantLease {
         client: client(number),
         repository: repository(repository_number),
@@ -310,14 +310,14 @@ pub fn raise_to(ledger: &mut Ledger, last: u8) {
 
 /// A layer with these changes, in which a field may be written as `FIELD@JOB`.
 pub fn layer_with_jobs(changes: &[&str]) -> protocol::record::Layer {
-    use super::policy::{Change, JobKey};
+    use super::policy::{FieldChange, JobKey};
 
     let mut layer = protocol::record::Layer::default();
     for change in changes {
         let (key, edit) = change.split_at(change.find(['+', '=']).unwrap());
         let JobKey { field, job } = JobKey::parse(key).unwrap();
         let mut single = protocol::record::Layer::default();
-        Change::apply_all(&[Change::parse(&format!("{field}{edit}")).unwrap()], &mut single, None, None);
+        FieldChange::apply_all(&[FieldChange::parse(&format!("{field}{edit}")).unwrap()], &mut single, None, None);
         layer.settings.extend(single.settings.into_values().map(|setting| (JobKey::of(field, &job), setting)));
     }
     layer
@@ -336,5 +336,5 @@ pub fn back_up_in(ledger: &mut Ledger, series: SeriesId, millis: u64) -> protoco
     let grant = Command::GrantLease { client, repository, series, attempt, after };
     let Ok(Applied::Granted(lease)) = apply(ledger, millis, grant) else { panic!("no lease") };
     apply(ledger, millis, Command::Commit { client, commit: commit_of(&lease, true) }).unwrap();
-    ledger.snapshot_newest(&client).unwrap().id
+    ledger.newest_complete_backup(&client).unwrap().id
 }

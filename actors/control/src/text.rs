@@ -5,8 +5,8 @@ use std::{borrow::Cow, fmt::Write as _};
 use protocol::replicated::ShareRead;
 
 /// Escapes the characters that a terminal would act on, as `\n`, `\x1b` or `\u{202e}`.
-pub fn safe(text: &str) -> Cow<'_, str> {
-    if !text.chars().any(acts) {
+pub fn escape_controls(text: &str) -> Cow<'_, str> {
+    if !text.chars().any(is_terminal_control) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 8);
@@ -16,8 +16,8 @@ pub fn safe(text: &str) -> Cow<'_, str> {
             '\t' => shown.push_str("\\t"),
             '\r' => shown.push_str("\\r"),
             // Writing into a string does not fail.
-            char if acts(char) && char.is_ascii() => _ = write!(shown, "\\x{:02x}", char as u32),
-            char if acts(char) => shown.extend(char.escape_unicode()),
+            char if is_terminal_control(char) && char.is_ascii() => _ = write!(shown, "\\x{:02x}", char as u32),
+            char if is_terminal_control(char) => shown.extend(char.escape_unicode()),
             char => shown.push(char),
         }
     }
@@ -26,7 +26,7 @@ pub fn safe(text: &str) -> Cow<'_, str> {
 
 /// Whether a terminal acts on a character instead of showing it: control characters,
 /// and those that change the direction of what follows or show nothing at all.
-pub fn acts(char: char) -> bool {
+pub fn is_terminal_control(char: char) -> bool {
     char.is_control()
         || matches!(char, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
@@ -74,7 +74,7 @@ pub fn share(share: ShareRead) -> String {
 }
 
 /// `40 seconds`, `2 minutes`, `30 hours`, `3 days` or `10 years`, of milliseconds.
-pub fn roughly(ms: u64) -> String {
+pub fn rough_duration(ms: u64) -> String {
     // Each unit with its milliseconds, and the count from which the next unit is used.
     const UNITS: [(&str, u64, u64); 4] =
         [("second", 1000, 60), ("minute", 60_000, 100), ("hour", 3_600_000, 48), ("day", 86_400_000, 730)];
@@ -112,7 +112,7 @@ mod tests {
             (3653 * 86_400_000, "10 years"),
             (u64::MAX, "584,542,046 years"),
         ] {
-            assert_eq!(roughly(ms), text);
+            assert_eq!(rough_duration(ms), text);
         }
     }
 }

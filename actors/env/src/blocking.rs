@@ -5,15 +5,15 @@ use std::{any::Any, panic};
 use crate::BoxFuture;
 
 /// A unit of work that may block its thread.
-pub type Job = Box<dyn FnOnce() + Send>;
+pub type BlockingTask = Box<dyn FnOnce() + Send>;
 
 /// Runs tasks off the asynchronous threads. A simulated node runs them inline.
 pub trait Blocking: Send + Sync {
     /// Starts `task`; it runs to its end even if nobody waits for it.
-    fn start(&self, task: Job);
+    fn start(&self, task: BlockingTask);
     /// Starts an optional task that mostly waits for a file system. Many of these run at once, whatever the number of
     /// cores, and they delay no other task. Nobody may wait for one to begin, because no thread may be available.
-    fn start_prefetch(&self, task: Job) {
+    fn start_prefetch(&self, task: BlockingTask) {
         self.start(task);
     }
     /// The number of tasks that can usefully run in parallel: the number of cores.

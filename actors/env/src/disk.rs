@@ -22,9 +22,9 @@ pub trait Disk: Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Takes the lock of this name until the guard is dropped; `WouldBlock` if
     /// another process or part of this one has it. Released by a crash.
-    fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>>;
+    fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLockGuard>>;
     /// The fingerprint that distinguishes a small file from its copies. `NotFound` if it does not exist.
-    fn marker(&self, name: &str) -> io::Result<Marker>;
+    fn marker(&self, name: &str) -> io::Result<CopyFingerprint>;
     /// The free and total space of the data directory's file system.
     fn space(&self) -> io::Result<DiskSpace>;
     /// The location of the data directory, for messages.
@@ -46,7 +46,7 @@ pub struct DiskSpace {
 
 /// A fingerprint for detecting copied files and rolled-back machines. Reads and reboots do not change it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Marker {
+pub struct CopyFingerprint {
     /// The inode number. A copy has a different one, unless the number was reused.
     pub inode: u64,
     /// The creation time in nanoseconds since 1970, if the file system records it. A copy has a later one.
@@ -58,4 +58,4 @@ pub struct Marker {
 }
 
 /// Holds a lock until it is dropped.
-pub trait Guard: fmt::Debug + Send + Sync {}
+pub trait DiskLockGuard: fmt::Debug + Send + Sync {}

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::path::{Path, PathBuf};
 
 /// The directory whose entries lead to the open directories of this process, also to those in a detached mount.
-pub const DESCRIPTORS: &str = "/proc/self/fd";
+pub const PROC_SELF_FD: &str = "/proc/self/fd";
 
 /// The paths that a backup will read.
 #[derive(Clone, Copy)]
-pub struct Scope<'a> {
+pub struct FsSnapshotScope<'a> {
     /// The sources, without symbolic links among their parents.
     pub sources: &'a BTreeSet<PathBuf>,
     /// Whether the walk of a source enters another file system at this path.
@@ -20,12 +20,12 @@ pub struct Scope<'a> {
 
 /// The state of the files at a mount point or subvolume, down to the next one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Volume {
+pub enum VolumeState {
     /// They are in a snapshot.
     Snapshot {
         /// The kind of snapshot, such as `btrfs`.
         method: &'static str,
-        /// The path at which the snapshot has them. Its only symbolic link may be an entry of [`DESCRIPTORS`].
+        /// The path at which the snapshot has them. Its only symbolic link may be an entry of [`PROC_SELF_FD`].
         location: PathBuf,
     },
     /// The backup does not read them.
@@ -42,13 +42,13 @@ pub enum Volume {
 }
 
 /// A volume that has no files of its own, and only leads to others.
-pub const ONLY_MOUNT_POINTS: Volume = Volume::Exempt("it holds only mount points");
+pub const ONLY_MOUNT_POINTS: VolumeState = VolumeState::Exempt("it holds only mount points");
 
 /// The snapshots of one backup.
 #[derive(Default)]
 pub struct Snapshots {
     /// The machine's volumes by path. Those without a snapshot are included, because no snapshot shows their files.
-    pub volumes: BTreeMap<PathBuf, Volume>,
+    pub volumes: BTreeMap<PathBuf, VolumeState>,
     /// Protects the snapshots from removal.
     pub guard: Option<Box<dyn SnapshotGuard>>,
 }
@@ -60,6 +60,6 @@ pub trait SnapshotGuard: Send + Sync {
 }
 
 /// The entry of a table of volumes that contains `path`.
-pub fn containing<'a, T>(volumes: &'a BTreeMap<PathBuf, T>, path: &Path) -> Option<(&'a PathBuf, &'a T)> {
+pub fn volume_containing<'a, T>(volumes: &'a BTreeMap<PathBuf, T>, path: &Path) -> Option<(&'a PathBuf, &'a T)> {
     path.ancestors().find_map(|above| volumes.get_key_value(above))
 }

@@ -7,7 +7,7 @@ use protocol::path::PathBuf;
 
 use crate::{
     Disk, Files,
-    fs_snapshot::{Scope, Snapshots},
+    fs_snapshot::{FsSnapshotScope, Snapshots},
 };
 
 /// The memory of a machine that does not report it. Every supported version of Windows and macOS needs this much.
@@ -31,7 +31,7 @@ pub trait Host: Send + Sync {
     /// Sets this process's nice value (0 to 19), as far as it is permitted to.
     fn set_nice(&self, nice: u8);
     /// Keeps a machine on mains power from sleeping for idleness, until the future is dropped. The system may show
-    /// `reason`. A run for which `is_waiting` stays true for minutes lets the machine sleep.
+    /// `reason`. A run for which `is_fenced` stays true for minutes lets the machine sleep.
     async fn keep_awake(&self, _reason: &str, _is_waiting: &(dyn Fn() -> bool + Sync)) -> Infallible {
         std::future::pending().await
     }
@@ -52,7 +52,7 @@ pub trait Host: Send + Sync {
         None
     }
     /// Takes a snapshot of each volume in the scope that can have one, and lists them in a journal on `disk`. Blocks.
-    fn take_snapshots(&self, _disk: &dyn Disk, _scope: Scope<'_>) -> Snapshots {
+    fn take_snapshots(&self, _disk: &dyn Disk, _scope: FsSnapshotScope<'_>) -> Snapshots {
         Snapshots::default()
     }
     /// Removes the snapshots in that journal unless they are in use, and returns warnings about the rest. Blocks.

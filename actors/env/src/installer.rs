@@ -9,14 +9,14 @@ use protocol::ids::Hash;
 #[env::boxed]
 pub trait Installer: Send + Sync {
     /// Prepares to download a version. Fails if the current executable cannot be replaced.
-    async fn prepare(&self, version: &str) -> Result<Box<dyn Candidate>, String>;
+    async fn prepare(&self, version: &str) -> Result<Box<dyn UpgradeCandidate>, String>;
     /// Downloads `address`. Fails if the content exceeds `len_max` bytes.
     async fn get(&self, address: &str, len_max: usize) -> Result<Vec<u8>, String>;
 }
 
 /// A new executable that is not yet installed. Dropping it removes its files.
 #[env::boxed]
-pub trait Candidate: Send {
+pub trait UpgradeCandidate: Send {
     /// The name of the release file that this machine needs.
     fn name(&self) -> &str;
     /// Downloads the file of `len` bytes without running it, and returns its BLAKE3 hash.

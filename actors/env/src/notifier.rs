@@ -12,7 +12,7 @@ pub struct Notice {
     /// The alerts that were raised or resolved, most severe first. Empty in a heartbeat and in a report.
     pub alerts: Vec<Alert>,
     /// The report that the message carries instead of alerts.
-    pub report: Option<Report>,
+    pub report: Option<RenderedReport>,
 }
 
 impl Notice {
@@ -22,14 +22,14 @@ impl Notice {
     }
 
     /// A message with a report.
-    pub fn of_report(id: String, cluster: String, report: Report) -> Self {
+    pub fn of_report(id: String, cluster: String, report: RenderedReport) -> Self {
         Self { id, cluster, alerts: Vec::new(), report: Some(report) }
     }
 }
 
 /// A report, in the forms that the channels need.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct RenderedReport {
     /// One sentence, without the cluster's name.
     pub title: String,
     /// Plain text for chats. Its last lines are left out if it exceeds the service's limit.

@@ -110,7 +110,7 @@ pub struct StoreSpace {
 ///
 /// Each string is one or two sentences for a person: the reason, and what to change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Deletion {
+pub enum DeleteEffect {
     /// The storage keeps deleted objects for a while, and the credential cannot remove them from there.
     Delayed,
     /// The credential can destroy an object at once.
@@ -196,8 +196,8 @@ pub trait ObjectStore: Send + Sync {
     async fn delete(&self, path: &str) -> Result<(), StoreError>;
     /// Finds out whether a delete can be undone. It may write and delete one small object below `cluster/probe`.
     /// A request without a clear answer is an error, never a verdict.
-    async fn deletion(&self) -> Result<Deletion, StoreError> {
-        Ok(Deletion::Immediate("This storage does not keep deleted objects. Use a versioned bucket.".into()))
+    async fn deletion(&self) -> Result<DeleteEffect, StoreError> {
+        Ok(DeleteEffect::Immediate("This storage does not keep deleted objects. Use a versioned bucket.".into()))
     }
     /// Whether the storage says that it refuses backups for lack of space, although it may still accept the
     /// orchestrators' writes. Only the built-in storage says so.

@@ -13,11 +13,11 @@ use protocol::{
 use quinn::{ClientConfig, Connection, EndpointConfig, ServerConfig, TransportConfig, VarInt};
 
 use super::{
-    fallback::Fallback,
-    peer::{CLOSE_DONE, Peer},
-    tls::Credentials,
+    fallback::RouteChoice,
+    peer::{CLOSE_DONE, PeerConnection},
+    tls::TlsCredentials,
 };
-use crate::identity::Identity;
+use crate::identity::NodeIdentity;
 
 /// The time that a closing server waits for its connections to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,14 +32,14 @@ const ADDRESSES_MAX: u32 = 8;
 
 /// A connection's keep-alive interval and idle timeout. The shorter timeout of the two sides applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pace {
+pub enum KeepAlivePace {
     /// Work is in progress, so failover must happen within 5 seconds.
     Busy,
     /// One of very many connections that mostly wait.
     Idle,
 }
 
-impl Pace {
+impl KeepAlivePace {
     const fn keep_alive(self) -> Duration {
         match self {
             Self::Busy => Duration::from_millis(700),
@@ -56,7 +56,7 @@ impl Pace {
 
     /// `streams` limits the streams that the other side may open. A dialer allows none; a server raises the limit once
     /// it has ranked the caller.
-    fn transport(self, streams: u32, window_bytes: u32) -> Arc<TransportConfig> {
+    fn transport_config(self, streams: u32, window_bytes: u32) -> Arc<TransportConfig> {
         let mut config = TransportConfig::default();
         config.max_idle_timeout(Some(VarInt::from_u32(self.idle_timeout_ms()).into()));
         config.keep_alive_interval(Some(self.keep_alive()));
@@ -70,20 +70,20 @@ impl Pace {
 
 /// Dials and accepts over one socket.
 #[derive(Clone)]
-pub struct Endpoint {
+pub struct QuicEndpoint {
     pub(super) quinn: quinn::Endpoint,
-    credentials: Arc<Credentials>,
+    credentials: Arc<TlsCredentials>,
     pub(super) env: Env,
-    pub(super) is_persons: bool,
-    pub(super) accepts: bool,
-    pub(super) fallback: Fallback,
+    pub(super) is_operator: bool,
+    pub(super) accepts_connections: bool,
+    pub(super) fallback: RouteChoice,
     /// Present if its socket is that of a listener for tunnels.
     pub(super) tunnels: Option<Arc<dyn TunnelListener>>,
 }
 
-impl Endpoint {
+impl QuicEndpoint {
     /// Binds `listen`. With `accepts`, others can dial it.
-    pub fn bind(env: &Env, identity: &Identity, listen: SocketAddr, accepts: bool) -> Result<Self, Failure> {
+    pub fn bind(env: &Env, identity: &NodeIdentity, listen: SocketAddr, accepts: bool) -> Result<Self, Failure> {
         let to_failure = |error: std::io::Error| {
             Failure::internal(format!("cannot listen on {listen}: {error}; is another program using that port?"))
         };
@@ -91,18 +91,18 @@ impl Endpoint {
     }
 
     /// Accepts connections that arrive in tunnels. It has no UDP socket, so it can send to nobody else.
-    pub fn for_tunnels(env: &Env, identity: &Identity, listener: Arc<dyn TunnelListener>) -> Result<Self, Failure> {
+    pub fn for_tunnels(env: &Env, identity: &NodeIdentity, listener: Arc<dyn TunnelListener>) -> Result<Self, Failure> {
         Self::new(env, identity, listener.socket(), true, Some(listener))
     }
 
     fn new(
         env: &Env,
-        identity: &Identity,
+        identity: &NodeIdentity,
         socket: Arc<dyn quinn::AsyncUdpSocket>,
         accepts: bool,
         tunnels: Option<Arc<dyn TunnelListener>>,
     ) -> Result<Self, Failure> {
-        let credentials = Arc::new(Credentials::new(identity, &*env.rng)?);
+        let credentials = Arc::new(TlsCredentials::new(identity, &*env.rng)?);
         // A reset key that survives restarts lets the node answer packets of its old connections with a stateless
         // reset, so that peers drop them at once.
         let reset_seed = blake3::derive_key("nuthatch v2 stateless reset", identity.tls_seed());
@@ -118,21 +118,21 @@ impl Endpoint {
             quinn,
             credentials,
             env: env.clone(),
-            is_persons: false,
-            accepts,
-            fallback: Fallback::default(),
+            is_operator: false,
+            accepts_connections: accepts,
+            fallback: RouteChoice::default(),
             tunnels,
         })
     }
 
     /// Makes dials ignore referrals, as those of a client do.
-    pub fn of_client(self) -> Self {
-        Self { is_persons: false, ..self }
+    pub fn for_client(self) -> Self {
+        Self { is_operator: false, ..self }
     }
 
     /// Makes dials follow referrals to the address for administrative commands.
-    pub fn of_person(self) -> Self {
-        Self { is_persons: true, ..self }
+    pub fn for_operator(self) -> Self {
+        Self { is_operator: true, ..self }
     }
 
     /// The address it is bound to.
@@ -165,8 +165,8 @@ impl Endpoint {
     }
 
     /// Replaces an IPv4 socket with one for both families, if these addresses may need it. Call it before any dial.
-    pub fn extend_to(&self, addresses: &[String]) -> Result<(), Failure> {
-        let needed = crate::any_port(addresses);
+    pub fn rebind_for_addresses(&self, addresses: &[String]) -> Result<(), Failure> {
+        let needed = crate::wildcard_address_for(addresses);
         if needed.is_ipv4() || self.address()?.is_ipv6() {
             return Ok(());
         }
@@ -181,16 +181,25 @@ impl Endpoint {
         &self,
         address: &str,
         pinned_key: Option<PublicKey>,
-        pace: Pace,
+        pace: KeepAlivePace,
         timeout: Duration,
-    ) -> Result<Peer, Failure> {
-        let dials = addresses::each(address).map(|single| self.dial_routes(single, pinned_key, pace, timeout));
-        let peer = first_of(dials).await?;
-        if self.is_persons && !peer.route().is_tunnel { self.follow(peer, pace, timeout).await } else { Ok(peer) }
+    ) -> Result<PeerConnection, Failure> {
+        let dials = addresses::split_list(address).map(|single| self.dial_routes(single, pinned_key, pace, timeout));
+        let peer = first_success(dials).await?;
+        if self.is_operator && !peer.route().is_tunnel {
+            self.follow_referral(peer, pace, timeout).await
+        } else {
+            Ok(peer)
+        }
     }
 
     /// Reconnects to the peer's address for administrative commands, if it has a separate one.
-    async fn follow(&self, peer: Peer, pace: Pace, timeout: Duration) -> Result<Peer, Failure> {
+    async fn follow_referral(
+        &self,
+        peer: PeerConnection,
+        pace: KeepAlivePace,
+        timeout: Duration,
+    ) -> Result<PeerConnection, Failure> {
         let mut referral: SocketAddr = match peer.call(wire::GetReferral {}, timeout).await {
             Ok(Some(referral)) => referral
                 .parse()
@@ -203,24 +212,24 @@ impl Endpoint {
             referral.set_ip(peer.connection().remote_address().ip().to_canonical());
         }
         peer.close();
-        let dialed = tokio::time::timeout(timeout, self.dial_one(referral, Some(*peer.key()), pace)).await;
+        let dialed = tokio::time::timeout(timeout, self.dial_socket_address(referral, Some(*peer.key()), pace)).await;
         let connection = dialed.unwrap_or_else(|_| Err("no answer on this UDP port".into())).map_err(|reason| {
             Failure::retry(format!(
                 "cannot reach {referral}, where {} accepts administrative commands: {reason}",
                 peer.address()
             ))
         })?;
-        Peer::of(connection, peer.address())
+        PeerConnection::of(connection, peer.address())
     }
 
     /// Dials `host:port`, racing its addresses, no longer than `timeout` in all.
-    pub(super) async fn dial_single(
+    pub(super) async fn dial_host(
         &self,
         address: &str,
         pinned_key: Option<PublicKey>,
-        pace: Pace,
+        pace: KeepAlivePace,
         timeout: Duration,
-    ) -> Result<Peer, Failure> {
+    ) -> Result<PeerConnection, Failure> {
         let unreachable = |reason: &str| Failure::retry(format!("cannot reach {address}: {reason}"));
         // Only the first address's error is reported. The others may be of a family that this machine or the server lacks.
         let mut failure = unreachable("no answer on this UDP port");
@@ -233,7 +242,7 @@ impl Endpoint {
                 if position > 0 {
                     self.env.clock.sleep(ADDRESS_HEAD_START * position).await;
                 }
-                (position, self.dial_one(candidate, pinned_key, pace).await)
+                (position, self.dial_socket_address(candidate, pinned_key, pace).await)
             });
             let mut attempts: FuturesUnordered<_> = attempts.collect();
             if attempts.is_empty() {
@@ -241,7 +250,7 @@ impl Endpoint {
             }
             while let Some((position, attempt)) = attempts.next().await {
                 match attempt {
-                    Ok(connection) => return Peer::of(connection, address),
+                    Ok(connection) => return PeerConnection::of(connection, address),
                     Err(reason) if position == 0 => failure = unreachable(&reason),
                     Err(_) => {}
                 }
@@ -252,15 +261,15 @@ impl Endpoint {
         dialed.unwrap_or(Err(failure))
     }
 
-    pub(super) async fn dial_one(
+    pub(super) async fn dial_socket_address(
         &self,
         address: SocketAddr,
         pinned_key: Option<PublicKey>,
-        pace: Pace,
+        pace: KeepAlivePace,
     ) -> Result<Connection, String> {
-        let crypto = self.credentials.client(pinned_key).map_err(|failure| failure.message)?;
+        let crypto = self.credentials.quic_client_config(pinned_key).map_err(|failure| failure.message)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(pace.transport(0, limits::WINDOW_BYTES_MAX));
+        config.transport_config(pace.transport_config(0, limits::WINDOW_BYTES_MAX));
         let connecting =
             self.quinn.connect_with(config, address, wire::SERVER_NAME).map_err(|error| error.to_string())?;
         connecting.await.map_err(|error| error.to_string())
@@ -270,7 +279,7 @@ impl Endpoint {
     #[env::boxed]
     pub async fn close(&self) {
         self.quinn.close(CLOSE_DONE, b"shutting down");
-        let timeout = if self.accepts { DRAIN_TIMEOUT } else { FLUSH_TIMEOUT };
+        let timeout = if self.accepts_connections { DRAIN_TIMEOUT } else { FLUSH_TIMEOUT };
         let _ = tokio::time::timeout(timeout, self.quinn.wait_idle()).await;
         if self.fallback.has_tunneled.load(std::sync::atomic::Ordering::Relaxed) {
             self.env.clock.sleep(FLUSH_TIMEOUT).await;
@@ -279,7 +288,7 @@ impl Endpoint {
 }
 
 /// Runs the attempts concurrently, and returns the first success. If all fail, the error joins their messages.
-pub async fn first_of<T, A>(attempts: impl IntoIterator<Item = A>) -> Result<T, Failure>
+pub async fn first_success<T, A>(attempts: impl IntoIterator<Item = A>) -> Result<T, Failure>
 where
     A: Future<Output = Result<T, Failure>>,
 {
@@ -298,19 +307,21 @@ where
     Err(Failure::new(code.unwrap_or(Code::Invalid), messages.join("; ")))
 }
 
-impl std::fmt::Debug for Endpoint {
+impl std::fmt::Debug for QuicEndpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Endpoint({:?})", self.quinn.local_addr())
     }
 }
 
 /// The settings for incoming connections, whose peers are unauthenticated at first.
-fn server_config(credentials: &Credentials, allows_migration: bool) -> Result<ServerConfig, Failure> {
-    let mut server = ServerConfig::with_crypto(Arc::new(credentials.server()?));
-    server.transport_config(Pace::Idle.transport(limits::STREAMS_PER_UNAUTHENTICATED_MAX, limits::WINDOW_BYTES_MIN));
+fn server_config(credentials: &TlsCredentials, allows_migration: bool) -> Result<ServerConfig, Failure> {
+    let mut server = ServerConfig::with_crypto(Arc::new(credentials.quic_server_config()?));
+    server.transport_config(
+        KeepAlivePace::Idle.transport_config(limits::STREAMS_PER_UNAUTHENTICATED_MAX, limits::WINDOW_BYTES_MIN),
+    );
     server.migration(allows_migration);
-    server.max_incoming(limits::KNOCKS_MAX);
-    server.incoming_buffer_size(limits::KNOCK_BYTES_MAX);
-    server.incoming_buffer_size_total(limits::KNOCKS_BYTES_MAX);
+    server.max_incoming(limits::QUEUED_CONNECTS_MAX);
+    server.incoming_buffer_size(limits::QUEUED_CONNECT_BYTES_MAX);
+    server.incoming_buffer_size_total(limits::CONNECT_QUEUE_BYTES_MAX);
     Ok(server)
 }

@@ -21,7 +21,7 @@ use protocol::{
     wire,
 };
 
-use super::{Endpoint, Pace, Peer, link::LastRoute};
+use super::{KeepAlivePace, PeerConnection, QuicEndpoint, link::LastRoute};
 
 /// The head start of each route over the next best.
 const HEAD_START: Duration = Duration::from_millis(150);
@@ -32,14 +32,14 @@ const PUBLIC_TUNNEL_TIME: Duration = Duration::from_millis(2500);
 
 /// An endpoint's state for choosing routes.
 #[derive(Clone, Default)]
-pub(super) struct Fallback {
+pub(super) struct RouteChoice {
     /// If set, only better routes are tried.
     pub better_than: Option<Route>,
     /// Whether the endpoint has opened a tunnel.
     pub has_tunneled: Arc<AtomicBool>,
 }
 
-impl Peer {
+impl PeerConnection {
     /// The route by which it was dialed.
     pub fn route(&self) -> Route {
         let is_tunnel = self.connection().remote_address() == tunnel::PEER;
@@ -47,40 +47,40 @@ impl Peer {
     }
 }
 
-impl Endpoint {
+impl QuicEndpoint {
     /// Dials `host:port` or a public address by every route that it has.
     pub(super) async fn dial_routes(
         &self,
         address: &str,
         pinned_key: Option<PublicKey>,
-        pace: Pace,
+        pace: KeepAlivePace,
         timeout: Duration,
-    ) -> Result<Peer, Failure> {
+    ) -> Result<PeerConnection, Failure> {
         // Only an endpoint that accepts no connections uses tunnels.
-        let dialer = if self.accepts { None } else { self.env.net.tunnels() };
+        let dialer = if self.accepts_connections { None } else { self.env.net.tunnels() };
         let (Some(dialer), Some(url)) = (dialer, TunnelUrl::parse(address)) else {
-            return self.dial_single(address, pinned_key, pace, timeout).await;
+            return self.dial_host(address, pinned_key, pace, timeout).await;
         };
         let is_public = addresses::is_public(address);
         // An error is `None` if the route was not tried, or if its failure says nothing new.
         let by_udp = Box::pin(async {
-            if !url.is_direct() || !self.wait_for_turn(Route { is_tunnel: false, is_public }).await {
+            if !url.is_direct() || !self.wait_for_better_routes(Route { is_tunnel: false, is_public }).await {
                 return Err(None);
             }
-            let dialed = self.dial_single(&url.authority, pinned_key, pace, timeout).await;
-            dialed.and_then(|peer| Peer::of(peer.connection().clone(), address)).map_err(Some)
+            let dialed = self.dial_host(&url.authority, pinned_key, pace, timeout).await;
+            dialed.and_then(|peer| PeerConnection::of(peer.connection().clone(), address)).map_err(Some)
         });
 
         let by_tunnel = Box::pin(async {
             let dial = async {
-                if !self.wait_for_turn(Route { is_tunnel: true, is_public }).await {
+                if !self.wait_for_better_routes(Route { is_tunnel: true, is_public }).await {
                     return Err(TunnelError::Unreachable("it was not tried".into()));
                 }
                 self.dial_tunnel(dialer, &url, address, pinned_key, pace, timeout).await
             };
             let timeout = if is_public { timeout + PUBLIC_TUNNEL_TIME } else { timeout };
             let dialed = tokio::time::timeout(timeout, dial).await;
-            match dialed.unwrap_or_else(|_| Err(no_answer(dialer, &url))) {
+            match dialed.unwrap_or_else(|_| Err(tunnel_timeout_error(dialer, &url))) {
                 Ok(peer) => Ok(peer),
                 Err(TunnelError::Unreachable(_)) if !is_public => Err(None),
                 Err(error) => Err(Some(error)),
@@ -104,7 +104,7 @@ impl Endpoint {
     }
 
     /// Gives the better routes their head start. Returns false if this one is not to be tried.
-    async fn wait_for_turn(&self, route: Route) -> bool {
+    async fn wait_for_better_routes(&self, route: Route) -> bool {
         if self.fallback.better_than.is_some_and(|current| route >= current) {
             return false;
         }
@@ -127,9 +127,9 @@ impl Endpoint {
         url: &TunnelUrl,
         address: &str,
         pinned_key: Option<PublicKey>,
-        pace: Pace,
+        pace: KeepAlivePace,
         timeout: Duration,
-    ) -> Result<Peer, TunnelError> {
+    ) -> Result<PeerConnection, TunnelError> {
         let socket = dialer.dial(url).await?;
         self.fallback.has_tunneled.store(true, Relaxed);
         // quinn keeps this endpoint, and with it the tunnel, until its one connection has ended.
@@ -137,9 +137,11 @@ impl Endpoint {
         inner.quinn =
             quinn::Endpoint::new_with_abstract_socket(Default::default(), None, socket, self.env.net.runtime())
                 .map_err(|error| TunnelError::Unreachable(error.to_string()))?;
-        let connection = inner.dial_one(tunnel::PEER, pinned_key, pace).await.map_err(TunnelError::Unreachable)?;
-        let peer = Peer::of(connection, address).map_err(|failure| TunnelError::Unreachable(failure.message))?;
-        if !self.is_persons {
+        let connection =
+            inner.dial_socket_address(tunnel::PEER, pinned_key, pace).await.map_err(TunnelError::Unreachable)?;
+        let peer =
+            PeerConnection::of(connection, address).map_err(|failure| TunnelError::Unreachable(failure.message))?;
+        if !self.is_operator {
             return Ok(peer);
         }
         match peer.call(wire::GetReferral {}, timeout).await {
@@ -154,7 +156,7 @@ impl Endpoint {
 }
 
 /// The error for a tunnel that has timed out.
-fn no_answer(dialer: &dyn TunnelDialer, url: &TunnelUrl) -> TunnelError {
+fn tunnel_timeout_error(dialer: &dyn TunnelDialer, url: &TunnelUrl) -> TunnelError {
     TunnelError::Unreachable(match dialer.proxy(url) {
         Some(proxy) => format!("no answer on this TCP port, with the proxy {proxy} set in HTTPS_PROXY"),
         None => "no answer on this TCP port".into(),

@@ -14,31 +14,31 @@ use std::{
     time::Duration,
 };
 
-use control::network::slots::Slots;
+use control::network::slots::ConnectionSlots;
 use protocol::limits;
 use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Enough for a few round trips with some packet loss.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handshakes that are under way. Clones share them.
 #[derive(Clone)]
-pub struct Handshakes {
+pub struct HandshakePool {
     /// The number of used slots from which addresses are validated, so that a spoofed flood takes no more.
     validation_threshold: usize,
     /// Eviction drops the slot's sender, which cancels its handshake.
-    slots: Arc<Mutex<Slots<oneshot::Sender<()>>>>,
-    of_peers: Arc<Semaphore>,
+    slots: Arc<Mutex<ConnectionSlots<oneshot::Sender<()>>>>,
+    peer_permits: Arc<Semaphore>,
 }
 
 /// An admitted handshake.
-pub(super) struct Handshake {
+pub(super) struct AdmittedHandshake {
     incoming: quinn::Incoming,
-    right: Right,
+    permit: HandshakePermit,
 }
 
-enum Right {
+enum HandshakePermit {
     /// A slot from the shared pool.
     Shared(HandshakeSlot),
     /// A slot reserved for orchestrators.
@@ -46,28 +46,28 @@ enum Right {
 }
 
 struct HandshakeSlot {
-    handshakes: Handshakes,
+    handshakes: HandshakePool,
     number: u64,
-    lost: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.handshakes.slots().give_back(self.number);
+        self.handshakes.slots().release(self.number);
     }
 }
 
-impl Handshakes {
+impl HandshakePool {
     /// Creates a pool with this many shared slots. An orchestrator uses `limits::HANDSHAKES_MAX`.
     pub fn new(capacity: usize) -> Self {
         Self {
             validation_threshold: capacity / 4,
-            slots: Arc::new(Mutex::new(Slots::new(capacity))),
-            of_peers: Arc::new(Semaphore::new(limits::HANDSHAKES_OF_PEERS_MAX)),
+            slots: Arc::new(Mutex::new(ConnectionSlots::new(capacity))),
+            peer_permits: Arc::new(Semaphore::new(limits::HANDSHAKES_OF_PEERS_MAX)),
         }
     }
 
-    fn slots(&self) -> MutexGuard<'_, Slots<oneshot::Sender<()>>> {
+    fn slots(&self) -> MutexGuard<'_, ConnectionSlots<oneshot::Sender<()>>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -77,9 +77,9 @@ impl Handshakes {
         incoming: quinn::Incoming,
         is_peer: impl Fn(SocketAddr) -> bool,
         now: Duration,
-    ) -> Option<Handshake> {
-        let from = crate::canonical(incoming.remote_address());
-        let is_crowded = self.slots().taken() >= self.validation_threshold;
+    ) -> Option<AdmittedHandshake> {
+        let from = crate::canonical_address(incoming.remote_address());
+        let is_crowded = self.slots().occupied_count() >= self.validation_threshold;
         if is_crowded && !incoming.remote_address_validated() {
             // It fails only for addresses that were validated.
             let _ = incoming.retry();
@@ -87,33 +87,33 @@ impl Handshakes {
         }
         if is_crowded
             && is_peer(from)
-            && let Ok(permit) = self.of_peers.clone().try_acquire_owned()
+            && let Ok(permit) = self.peer_permits.clone().try_acquire_owned()
         {
-            return Some(Handshake { incoming, right: Right::Peer(permit) });
+            return Some(AdmittedHandshake { incoming, permit: HandshakePermit::Peer(permit) });
         }
-        let Some(slot) = self.take(from, now) else {
+        let Some(slot) = self.take_shared_slot(from, now) else {
             incoming.refuse();
             return None;
         };
-        Some(Handshake { incoming, right: Right::Shared(slot) })
+        Some(AdmittedHandshake { incoming, permit: HandshakePermit::Shared(slot) })
     }
 
-    fn take(&self, from: SocketAddr, now: Duration) -> Option<HandshakeSlot> {
+    fn take_shared_slot(&self, from: SocketAddr, now: Duration) -> Option<HandshakeSlot> {
         let (keep_alive, evicted) = oneshot::channel();
-        let number = self.slots().take(keep_alive, from.ip(), now)?.number;
-        Some(HandshakeSlot { handshakes: self.clone(), number, lost: evicted })
+        let number = self.slots().acquire(keep_alive, from.ip(), now)?.number;
+        Some(HandshakeSlot { handshakes: self.clone(), number, evicted })
     }
 }
 
-impl Handshake {
+impl AdmittedHandshake {
     /// Completes the handshake. Returns `None` on failure, timeout or eviction.
-    pub(super) async fn done(mut self) -> Option<Connection> {
-        let connecting = tokio::time::timeout(TIMEOUT, self.incoming);
+    pub(super) async fn complete(mut self) -> Option<Connection> {
+        let connecting = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.incoming);
         let evicted = async {
-            match &mut self.right {
+            match &mut self.permit {
                 // This resolves only when the sender is dropped.
-                Right::Shared(slot) => drop((&mut slot.lost).await),
-                Right::Peer(_) => std::future::pending().await,
+                HandshakePermit::Shared(slot) => drop((&mut slot.evicted).await),
+                HandshakePermit::Peer(_) => std::future::pending().await,
             }
         };
         tokio::select! {

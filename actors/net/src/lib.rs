@@ -24,20 +24,20 @@ pub mod unreadable;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
-pub use connections::{Connections, Rank, Ranks};
-pub use endpoint::{Endpoint, Pace};
-pub use handshakes::Handshakes;
-pub use link::{Link, LinkReport, Trust};
-pub use peer::Peer;
-pub use peers::{PASS_ON_TIMEOUT, Peers, Process};
-pub use server::{Incoming, Meter, Service};
+pub use connections::{CallerRank, CallerRanker, IncomingConnections};
+pub use endpoint::{KeepAlivePace, QuicEndpoint};
+pub use handshakes::HandshakePool;
+pub use link::{ClusterLink, LinkReport, TrustAnchors};
+pub use peer::PeerConnection;
+pub use peers::{PASS_ON_TIMEOUT, PeerDialer, PeerProcess};
+pub use server::{CallService, IncomingCall, ReceivedBytes};
 
 /// This program and its version, as it introduces itself.
 pub const AGENT: &str = concat!("nuthatch/", env!("CARGO_PKG_VERSION"));
 
 /// Any port from which all of these addresses can be reached. A name may lead to either address family.
-pub fn any_port(addresses: &[String]) -> SocketAddr {
-    let mut singles = addresses.iter().flat_map(|address| control::network::addresses::each(address));
+pub fn wildcard_address_for(addresses: &[String]) -> SocketAddr {
+    let mut singles = addresses.iter().flat_map(|address| control::network::addresses::split_list(address));
     if singles.all(|address| address.parse::<SocketAddrV4>().is_ok()) {
         (Ipv4Addr::UNSPECIFIED, 0).into()
     } else {
@@ -46,7 +46,7 @@ pub fn any_port(addresses: &[String]) -> SocketAddr {
 }
 
 /// The address with IPv4 in its own form. A socket for both families shows it as `::ffff:192.0.2.1`.
-fn canonical(mut address: SocketAddr) -> SocketAddr {
+fn canonical_address(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());
     address
 }
@@ -57,9 +57,9 @@ mod tests {
 
     #[test]
     fn a_name_or_an_ipv6_address_needs_a_socket_for_both_families() {
-        assert!(any_port(&["192.0.2.1:7300,192.0.2.2:7300".into()]).is_ipv4());
+        assert!(wildcard_address_for(&["192.0.2.1:7300,192.0.2.2:7300".into()]).is_ipv4());
         for list in ["nas.example:7300", "192.0.2.1:7300,[2001:db8::1]:7300", "ws://nas.example:443,192.0.2.1:7300"] {
-            assert!(any_port(&[list.into()]).is_ipv6(), "{list}");
+            assert!(wildcard_address_for(&[list.into()]).is_ipv6(), "{list}");
         }
     }
 }

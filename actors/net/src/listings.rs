@@ -12,21 +12,21 @@ use protocol::{
     wire,
 };
 
-use crate::Link;
+use crate::ClusterLink;
 
 /// All pages of a client's snapshots with their marks.
 #[env::boxed]
-pub async fn review(
-    link: &Link,
+pub async fn review_snapshots(
+    link: &ClusterLink,
     client: ClientId,
     retention: Option<Vec<(String, String)>>,
 ) -> Result<wire::SnapshotReview, Failure> {
     let page = |after| link.call(wire::ReviewSnapshots { client, after, retention: retention.clone() });
-    all_pages(page, limits::LIST_ITEMS_MAX).await
+    join_review_pages(page, limits::LIST_ITEMS_MAX).await
 }
 
 /// Joins the pages of a review. It fails beyond `items_max`, because a part would lack the newest snapshots.
-async fn all_pages<F: Future<Output = Result<wire::SnapshotReview, Failure>>>(
+async fn join_review_pages<F: Future<Output = Result<wire::SnapshotReview, Failure>>>(
     page: impl Fn(Option<SnapshotId>) -> F,
     items_max: usize,
 ) -> Result<wire::SnapshotReview, Failure> {
@@ -53,7 +53,10 @@ async fn all_pages<F: Future<Output = Result<wire::SnapshotReview, Failure>>>(
 
 /// The snapshots that a domain's prune records name. None if there is no record. A damaged one names nothing.
 #[env::boxed]
-pub async fn purged(store: &dyn ObjectStore, domain: &DomainId) -> Result<Option<BTreeSet<SnapshotId>>, StoreError> {
+pub async fn purged_snapshots(
+    store: &dyn ObjectStore,
+    domain: &DomainId,
+) -> Result<Option<BTreeSet<SnapshotId>>, StoreError> {
     let mut purged = None;
     for (path, _) in store.list(&pruned::directory(domain)).await? {
         let all: &mut BTreeSet<SnapshotId> = purged.get_or_insert_default();
@@ -68,12 +71,12 @@ pub async fn purged(store: &dyn ObjectStore, domain: &DomainId) -> Result<Option
 
 /// Lists the caller's attestation results, or all clients' for an admin.
 #[env::boxed]
-pub async fn attests(link: &Link, lacking: bool) -> Result<Vec<ClientAttest>, Failure> {
+pub async fn list_attests(link: &ClusterLink, lacking: bool) -> Result<Vec<ClientAttest>, Failure> {
     let page = |last: Option<&ClientAttest>| {
         let after = last.map(|last| (last.client, last.repository));
         wire::ListAttests { after, lacking }
     };
-    link.list(page).await
+    link.list_all_pages(page).await
 }
 
 #[cfg(test)]
@@ -129,7 +132,7 @@ mod tests {
                 snapshots: wire::Page { items: rest.iter().copied().take(2).map(item).collect(), more: rest.len() > 2 },
             })
         };
-        let review = all_pages(page, items_max).await?;
+        let review = join_review_pages(page, items_max).await?;
         Ok(review.snapshots.items.iter().map(|item| item.record.id.0[0]).collect())
     }
 

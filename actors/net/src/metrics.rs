@@ -15,20 +15,20 @@ use protocol::time::UnixMillis;
 /// The upper bounds of the latency histograms. They reach the longest timeout of a request.
 const BUCKETS_MS: [u64; 12] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000, 60_000];
 
-type Source = Arc<dyn Fn(&mut Page) + Send + Sync>;
+type MetricsCollector = Arc<dyn Fn(&mut MetricsPage) + Send + Sync>;
 type ReadinessCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// The registry of each role's metrics. Clones share it.
 #[derive(Clone, Default)]
-pub struct Metrics {
-    sources: Arc<Mutex<BTreeMap<&'static str, Source>>>,
+pub struct MetricsRegistry {
+    collectors: Arc<Mutex<BTreeMap<&'static str, MetricsCollector>>>,
     readiness: Arc<Mutex<Option<ReadinessCheck>>>,
 }
 
-impl Metrics {
+impl MetricsRegistry {
     /// Sets or replaces a role's collector.
-    pub fn set(&self, role: &'static str, source: impl Fn(&mut Page) + Send + Sync + 'static) {
-        lock(&self.sources).insert(role, Arc::new(source));
+    pub fn set_collector(&self, role: &'static str, source: impl Fn(&mut MetricsPage) + Send + Sync + 'static) {
+        lock(&self.collectors).insert(role, Arc::new(source));
     }
 
     /// Sets or replaces the check of whether the node can serve clients. Its error is the reason why it cannot.
@@ -43,9 +43,9 @@ impl Metrics {
     }
 
     /// Renders all metrics. Blocks, because there may be many clients.
-    pub fn text(&self) -> String {
-        let sources: Vec<Source> = lock(&self.sources).values().cloned().collect();
-        let mut page = Page::default();
+    pub fn render(&self) -> String {
+        let sources: Vec<MetricsCollector> = lock(&self.collectors).values().cloned().collect();
+        let mut page = MetricsPage::default();
         page.gauge(
             "build_info",
             "Version of the running program; the value is always 1.",
@@ -59,7 +59,7 @@ impl Metrics {
     }
 }
 
-impl fmt::Debug for Metrics {
+impl fmt::Debug for MetricsRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Metrics")
     }
@@ -67,9 +67,9 @@ impl fmt::Debug for Metrics {
 
 /// Lines grouped by metric, as the format requires.
 #[derive(Default)]
-pub struct Page(BTreeMap<&'static str, String>);
+pub struct MetricsPage(BTreeMap<&'static str, String>);
 
-impl Page {
+impl MetricsPage {
     /// Adds a value, if it is known.
     pub fn gauge(&mut self, name: &'static str, help: &str, labels: &[(&str, &str)], value: Option<u64>) {
         let Some(value) = value else { return };
@@ -77,12 +77,12 @@ impl Page {
     }
 
     /// Adds a point in time, in seconds since 1970.
-    pub fn time(&mut self, name: &'static str, help: &str, labels: &[(&str, &str)], at: Option<UnixMillis>) {
+    pub fn timestamp(&mut self, name: &'static str, help: &str, labels: &[(&str, &str)], at: Option<UnixMillis>) {
         self.gauge(name, help, labels, at.map(|at| at.0 / 1000));
     }
 
     /// Adds the counter and the latency histogram of each kind of call that has been made.
-    pub fn calls(&mut self, names: &CallMetrics, labels: &[(&str, &str)], calls: &Calls) {
+    pub fn call_statistics(&mut self, names: &CallMetricNames, labels: &[(&str, &str)], calls: &CallRecorder) {
         let all = lock(&calls.by_kind).clone();
         for (kind, statistics) in all {
             let labels = [labels, &[(names.label, kind)]].concat();
@@ -97,11 +97,11 @@ impl Page {
             let lines = self.family(name, "histogram", help);
             let total: u64 = statistics.outcomes.values().sum();
             let bounds = BUCKETS_MS.map(|bound| Duration::from_millis(bound).as_secs_f64().to_string());
-            for (bound, count) in bounds.into_iter().zip(statistics.within).chain([("+Inf".into(), total)]) {
+            for (bound, count) in bounds.into_iter().zip(statistics.bucket_counts).chain([("+Inf".into(), total)]) {
                 let labels = [&labels[..], &[("le", &bound)]].concat();
                 write_sample(lines, &format!("{name}_bucket"), &labels, count);
             }
-            write_sample(lines, &format!("{name}_sum"), &labels, statistics.time.as_secs_f64());
+            write_sample(lines, &format!("{name}_sum"), &labels, statistics.total_time.as_secs_f64());
             write_sample(lines, &format!("{name}_count"), &labels, total);
         }
     }
@@ -122,7 +122,7 @@ fn write_sample(lines: &mut String, name: &str, labels: &[(&str, &str)], value: 
 }
 
 /// The names under which `CallRecorder` appear on the page.
-pub struct CallMetrics {
+pub struct CallMetricNames {
     /// The name and the description of the counter.
     pub counter: (&'static str, &'static str),
     /// The name and the description of the histogram.
@@ -133,7 +133,7 @@ pub struct CallMetrics {
 
 /// Counts and times calls. Kinds and outcomes are static strings, which bounds the series. Clones share the counts.
 #[derive(Clone)]
-pub struct Calls {
+pub struct CallRecorder {
     clock: Arc<dyn Clock>,
     by_kind: Arc<Mutex<BTreeMap<&'static str, CallStatistics>>>,
 }
@@ -142,11 +142,11 @@ pub struct Calls {
 struct CallStatistics {
     outcomes: BTreeMap<&'static str, u64>,
     /// The number of calls that took at most each of `BUCKETS_MS`.
-    within: [u64; BUCKETS_MS.len()],
-    time: Duration,
+    bucket_counts: [u64; BUCKETS_MS.len()],
+    total_time: Duration,
 }
 
-impl Calls {
+impl CallRecorder {
     /// Starts with no calls.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, by_kind: Arc::default() }
@@ -161,8 +161,8 @@ impl Calls {
         let mut by_kind = lock(&self.by_kind);
         let statistics = by_kind.entry(kind).or_default();
         *statistics.outcomes.entry(outcome).or_default() += 1;
-        statistics.time += took;
-        for (bound, count) in BUCKETS_MS.into_iter().zip(&mut statistics.within) {
+        statistics.total_time += took;
+        for (bound, count) in BUCKETS_MS.into_iter().zip(&mut statistics.bucket_counts) {
             *count += u64::from(took <= Duration::from_millis(bound));
         }
     }
@@ -170,7 +170,7 @@ impl Calls {
 
 /// A call in progress. If it is dropped, as by a timeout, the call counts with the outcome `abandoned`.
 pub struct CallTimer<'a> {
-    calls: &'a Calls,
+    calls: &'a CallRecorder,
     kind: &'static str,
     began: Duration,
     outcome: &'static str,
@@ -215,16 +215,16 @@ mod tests {
 
     #[test]
     fn buckets_are_cumulative_and_a_dropped_call_is_counted() {
-        let calls = Calls::new(Arc::new(StoppedClock));
+        let calls = CallRecorder::new(Arc::new(StoppedClock));
         calls.start("get").finish("ok");
         drop(calls.start("get"));
         calls.record("get", "ok", Duration::from_millis(250));
         calls.record("get", "refused", Duration::from_secs(61));
-        let names = CallMetrics { counter: ("gets_total", "A."), histogram: ("get_seconds", "B."), label: "call" };
-        let metrics = Metrics::default();
-        metrics.set("test", move |page| page.calls(&names, &[("at", "a")], &calls));
+        let names = CallMetricNames { counter: ("gets_total", "A."), histogram: ("get_seconds", "B."), label: "call" };
+        let metrics = MetricsRegistry::default();
+        metrics.set_collector("test", move |page| page.call_statistics(&names, &[("at", "a")], &calls));
 
-        let text = metrics.text();
+        let text = metrics.render();
         for line in [
             "# TYPE nuthatch_gets_total counter",
             r#"nuthatch_gets_total{at="a",call="get",outcome="ok"} 2"#,

@@ -24,13 +24,13 @@ pub(crate) const CLOSE_SILENT: VarInt = VarInt::from_u32(2);
 
 /// A peer that has proved to hold `key`.
 #[derive(Debug, Clone)]
-pub struct Peer {
+pub struct PeerConnection {
     connection: Connection,
     key: PublicKey,
     address: Arc<str>,
 }
 
-impl Peer {
+impl PeerConnection {
     /// The peer of an established connection, that was dialed at `address`.
     pub(super) fn of(connection: Connection, address: &str) -> Result<Self, Failure> {
         let key = tls::peer_key(&connection)
@@ -67,12 +67,12 @@ impl Peer {
     ///
     /// Fails with `Retry` if the request may or may not have been carried out.
     pub async fn call<C: Call>(&self, call: C, timeout: Duration) -> Result<C::Reply, Failure> {
-        reply_to::<C>(self.ask(call.into(), timeout).await?)
+        typed_reply::<C>(self.send_request(call.into(), timeout).await?)
     }
 
     /// Like `call`, but separates transport errors (outer result) from the peer's answer (inner result).
     #[env::boxed]
-    pub(super) async fn ask(&self, request: Request, timeout: Duration) -> Result<Answer, Failure> {
+    pub(super) async fn send_request(&self, request: Request, timeout: Duration) -> Result<Answer, Failure> {
         let name = request.name();
         let timeout_ms = timeout.as_millis().try_into().unwrap_or(u32::MAX);
         let frame = codec::encode(&Envelope { timeout_ms, request });
@@ -80,8 +80,8 @@ impl Peer {
             return Ok(Err(Failure::invalid(format!("a {name} request of {} bytes is too large", frame.len()))));
         }
 
-        let exchanged = match tokio::time::timeout(timeout, self.exchange(&frame)).await {
-            Ok(exchanged) => exchanged.map_err(|reason| self.broken(&reason)),
+        let exchanged = match tokio::time::timeout(timeout, self.exchange_frames(&frame)).await {
+            Ok(exchanged) => exchanged.map_err(|reason| self.lost_connection_error(&reason)),
             Err(_) => Err(Failure::retry(format!("{} did not reply within {timeout:?}", self.address()))),
         };
         let bytes = exchanged.inspect_err(|failure| tracing::debug!(call = name, %failure, "a call got no reply"))?;
@@ -91,7 +91,7 @@ impl Peer {
     }
 
     /// Classifies a lost connection: final if the peer denied access, and otherwise retryable.
-    fn broken(&self, reason: &str) -> Failure {
+    fn lost_connection_error(&self, reason: &str) -> Failure {
         match self.connection.close_reason() {
             Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_DENIED => Failure::denied(
                 format!("the orchestrator refused the connection: {}", String::from_utf8_lossy(&close.reason)),
@@ -100,7 +100,7 @@ impl Peer {
         }
     }
 
-    async fn exchange(&self, frame: &[u8]) -> Result<Vec<u8>, String> {
+    async fn exchange_frames(&self, frame: &[u8]) -> Result<Vec<u8>, String> {
         let (mut send, mut receive) = self.connection.open_bi().await.map_err(|error| error.to_string())?;
         send.write_all(frame).await.map_err(|error| error.to_string())?;
         send.finish().map_err(|error| error.to_string())?;
@@ -117,13 +117,13 @@ impl Peer {
     }
 
     /// Keying material of the TLS session, as RFC 8446 section 7.5 exports it.
-    pub fn exporter(&self, label: &[u8]) -> Result<[u8; 32], Failure> {
-        exporter(&self.connection, label)
+    pub fn export_keying_material(&self, label: &[u8]) -> Result<[u8; 32], Failure> {
+        export_keying_material(&self.connection, label)
     }
 }
 
 /// Takes a call's reply out of its answer. Everything before this step is untyped, so that it is compiled only once.
-pub(crate) fn reply_to<C: Call>(answer: Answer) -> Result<C::Reply, Failure> {
+pub(crate) fn typed_reply<C: Call>(answer: Answer) -> Result<C::Reply, Failure> {
     match C::reply(answer?) {
         Some(reply) => Ok(reply),
         None => Err(Failure::corrupt(format!("the peer sent an unexpected reply to {}", C::NAME))),
@@ -142,7 +142,7 @@ fn explain_unknown_call(failure: Failure, address: &str) -> Failure {
 }
 
 /// Keying material of a connection's TLS session.
-pub fn exporter(connection: &Connection, label: &[u8]) -> Result<[u8; 32], Failure> {
+pub fn export_keying_material(connection: &Connection, label: &[u8]) -> Result<[u8; 32], Failure> {
     let mut output = [0; 32];
     connection
         .export_keying_material(&mut output, label, b"")

@@ -14,7 +14,7 @@ pub const KEYS_CHANGED: &str = "this machine's keys have changed";
 
 /// One role of a node.
 #[derive(Clone)]
-pub struct Role {
+pub struct NodeRole {
     /// The name in messages.
     pub name: &'static str,
     /// Starts it, again if it fails.

@@ -22,14 +22,14 @@ use protocol::{
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 
 use super::{
-    connections::{Connections, Rank, Ranks},
-    endpoint::Endpoint,
-    handshakes::Handshakes,
-    peer::{CLOSE_DENIED, exporter},
-    peers::Process,
+    connections::{CallerRank, CallerRanker, IncomingConnections},
+    endpoint::QuicEndpoint,
+    handshakes::HandshakePool,
+    peer::{CLOSE_DENIED, export_keying_material},
+    peers::PeerProcess,
     tls,
 };
-use crate::tasks::Tasks;
+use crate::tasks::TaskGroup;
 
 /// The time allowed for a caller to send its request, and to read the reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// One call as it came in.
-pub struct Incoming {
+pub struct IncomingCall {
     /// The key that the caller has proved to hold.
     pub caller: PublicKey,
     /// The decoded request.
@@ -47,35 +47,40 @@ pub struct Incoming {
     connection: Connection,
 }
 
-impl Incoming {
+impl IncomingCall {
     /// The process that calls.
-    pub fn process(&self) -> Process {
-        Process::of(&self.connection)
+    pub fn process(&self) -> PeerProcess {
+        PeerProcess::of(&self.connection)
     }
 
     /// Keying material of the caller's TLS session.
     pub fn exporter(&self, label: &[u8]) -> Result<[u8; 32], Failure> {
-        exporter(&self.connection, label)
+        export_keying_material(&self.connection, label)
     }
 }
 
 /// Answers calls.
 #[env::boxed]
-pub trait Service: Ranks + Send + Sync + 'static {
+pub trait CallService: CallerRanker + Send + Sync + 'static {
     /// Answers one call. Dropped if its caller goes away.
-    async fn answer(&self, incoming: Incoming) -> Answer;
+    async fn answer(&self, incoming: IncomingCall) -> Answer;
     /// Takes one gossip message. Must not wait.
     fn gossip(&self, from: &PublicKey, message: Vec<u8>);
     /// Whether this is another orchestrator's address, which may use the reserved handshake slots.
     fn is_peer(&self, address: SocketAddr) -> bool;
     /// A connection has ended, after receiving this many bytes (UDP payloads).
-    fn left(&self, key: &PublicKey, received: u64);
+    fn on_disconnect(&self, key: &PublicKey, received: u64);
 }
 
 /// Accepts connections until the endpoint is closed.
 #[env::boxed]
-pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: Connections, handshakes: Handshakes) {
-    let connection_tasks = Tasks::new();
+pub async fn serve(
+    endpoint: QuicEndpoint,
+    service: Arc<dyn CallService>,
+    connections: IncomingConnections,
+    handshakes: HandshakePool,
+) {
+    let connection_tasks = TaskGroup::new();
     while let Some(incoming) = endpoint.accept().await {
         let is_peer = |address| service.is_peer(address);
         let Some(handshake) = handshakes.admit(incoming, is_peer, endpoint.now()) else { continue };
@@ -83,7 +88,7 @@ pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: C
         let service = service.clone();
         let connections = connections.clone();
         connection_tasks.spawn(async move {
-            if let Some(connection) = handshake.done().await {
+            if let Some(connection) = handshake.complete().await {
                 serve_connection(connection, service, connections, endpoint).await;
             }
         });
@@ -93,9 +98,9 @@ pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: C
 /// Accepts the calls and the gossip of one connection until it closes.
 async fn serve_connection(
     connection: Connection,
-    service: Arc<dyn Service>,
-    connections: Connections,
-    endpoint: Endpoint,
+    service: Arc<dyn CallService>,
+    connections: IncomingConnections,
+    endpoint: QuicEndpoint,
 ) {
     let Some(key) = tls::peer_key(&connection) else {
         connection.close(CLOSE_DENIED, b"the certificate holds no Ed25519 key");
@@ -103,12 +108,12 @@ async fn serve_connection(
     };
     let Some(_slot) = connections.add(key, &connection, &*service, endpoint.now()) else { return };
     let _exemption = match &endpoint.tunnels {
-        Some(tunnels) if matches!(service.rank(&key), Some(Rank::Client | Rank::Member)) => {
+        Some(tunnels) if matches!(service.rank(&key), Some(CallerRank::Client | CallerRank::Member)) => {
             Some(tunnels.exempt(connection.remote_address()))
         }
         _ => None,
     };
-    let calls = Tasks::new();
+    let calls = TaskGroup::new();
     loop {
         tokio::select! {
             stream = connection.accept_bi() => {
@@ -119,7 +124,7 @@ async fn serve_connection(
             }
             stream = connection.accept_uni() => {
                 let Ok(mut receive) = stream else { break };
-                if service.rank(&key) != Some(Rank::Member) {
+                if service.rank(&key) != Some(CallerRank::Member) {
                     // Already stopped, if this fails.
                     let _ = receive.stop(VarInt::from_u32(0));
                     continue;
@@ -135,7 +140,7 @@ async fn serve_connection(
             }
         }
     }
-    service.left(&key, connection.stats().udp_rx.bytes);
+    service.on_disconnect(&key, connection.stats().udp_rx.bytes);
 }
 
 /// Reads one request, has the service answer it, and sends the reply.
@@ -143,18 +148,18 @@ async fn serve_call(
     mut send: SendStream,
     mut receive: RecvStream,
     caller: PublicKey,
-    service: Arc<dyn Service>,
+    service: Arc<dyn CallService>,
     connection: Connection,
 ) {
     let rank = service.rank(&caller);
-    let bytes_max = rank.unwrap_or(Rank::Unauthenticated).request_bytes_max();
+    let bytes_max = rank.unwrap_or(CallerRank::Unauthenticated).request_bytes_max();
     let read = tokio::time::timeout(REQUEST_TIMEOUT, receive.read_to_end(bytes_max)).await;
     let answer = match read {
         Ok(Ok(bytes)) => match wire::read_call(&bytes) {
             Ok(Envelope { timeout_ms, request }) => {
                 let timeout = Duration::from_millis(timeout_ms.into()).min(TIMEOUT_MAX);
                 let name = request.name();
-                let incoming = Incoming { caller, request, timeout, connection };
+                let incoming = IncomingCall { caller, request, timeout, connection };
                 tokio::time::timeout(timeout, service.answer(incoming)).await.unwrap_or_else(|_| {
                     tracing::debug!(call = name, "a request timed out");
                     Err(Failure::retry("the request timed out on the orchestrator"))
@@ -189,15 +194,15 @@ async fn send_answer(send: &mut SendStream, answer: Answer) {
 
 /// Bytes received from peers of one kind, over connections open and closed.
 #[derive(Debug, Default)]
-pub struct Meter(AtomicU64);
+pub struct ReceivedBytes(AtomicU64);
 
-impl Meter {
+impl ReceivedBytes {
     /// Adds what a closed connection had received.
     pub fn add(&self, bytes: u64) {
         self.0.fetch_add(bytes, Ordering::Relaxed);
     }
     /// The bytes received over connections that have closed.
-    pub fn closed(&self) -> u64 {
+    pub fn total(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

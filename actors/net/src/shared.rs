@@ -5,9 +5,9 @@
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// A value with one writer.
-pub struct Shared<T>(Arc<RwLock<T>>);
+pub struct SingleWriter<T>(Arc<RwLock<T>>);
 
-impl<T> Shared<T> {
+impl<T> SingleWriter<T> {
     /// A shared value.
     pub fn new(value: T) -> Self {
         Self(Arc::new(RwLock::new(value)))
@@ -24,13 +24,13 @@ impl<T> Shared<T> {
     }
 }
 
-impl<T> Clone for Shared<T> {
+impl<T> Clone for SingleWriter<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<T> std::fmt::Debug for Shared<T> {
+impl<T> std::fmt::Debug for SingleWriter<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(std::any::type_name::<Self>())
     }

@@ -9,20 +9,20 @@ use control::network::addresses;
 use futures_util::future::{Either, join_all, select};
 use protocol::{failure::Failure, record::TunnelUrl};
 
-use crate::Endpoint;
+use crate::QuicEndpoint;
 
 /// A quicker lookup leaves a dial enough time.
 const SLOW_LOOKUP: Duration = Duration::from_millis(500);
 /// Enough for a resolver to give up on two name servers and to ask a third.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-impl Endpoint {
+impl QuicEndpoint {
     /// Runs `dial`, and runs it again if it fails while a name in the address list is slow to resolve.
-    pub async fn despite_slow_dns<T, A>(&self, address: &str, dial: impl Fn() -> A) -> Result<T, Failure>
+    pub async fn redial_if_dns_is_slow<T, A>(&self, address: &str, dial: impl Fn() -> A) -> Result<T, Failure>
     where
         A: Future<Output = Result<T, Failure>>,
     {
-        let lookups = join_all(addresses::each(address).map(|single| self.is_slow_to_resolve(single)));
+        let lookups = join_all(addresses::split_list(address).map(|single| self.is_slow_to_resolve(single)));
         let (dialed, are_slow) = match select(Box::pin(dial()), lookups).await {
             Either::Left((Ok(done), _)) => return Ok(done),
             Either::Left((Err(failure), lookups)) => (Err(failure), lookups.await),

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use env::{Disk, Env, disk::Guard, run_blocking};
+use env::{Disk, Env, disk::DiskLockGuard, run_blocking};
 use protocol::{
     codec,
     failure::{Code, Failure},
@@ -21,39 +21,39 @@ use crate::small_file;
 const LOCK_TRIES: u32 = 125;
 /// The attempts to read a file before a change replaces it, so that a passing I/O error loses nothing.
 const READ_TRIES: u32 = 5;
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A lock in the data directory. It is a file of its own, because a lock on a replaced file stays with the old inode.
 #[derive(Debug, Clone, Copy)]
-pub struct Lock {
+pub struct DataDirLock {
     /// The name of its file, whose content does not matter.
     pub name: &'static str,
 }
 
-impl Lock {
+impl DataDirLock {
     /// Takes the lock. Returns `None` if it is held.
-    pub fn try_take(self, disk: &dyn Disk) -> Result<Option<Box<dyn Guard>>, Failure> {
+    pub fn try_take(self, disk: &dyn Disk) -> Result<Option<Box<dyn DiskLockGuard>>, Failure> {
         match disk.lock(self.name) {
             Ok(guard) => Ok(Some(guard)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(small_file::failure("lock", disk, &error)),
+            Err(error) => Err(small_file::disk_failure("lock", disk, &error)),
         }
     }
 
     /// Takes the lock, and fails if it is held.
-    pub fn take(self, disk: &dyn Disk) -> Result<Box<dyn Guard>, Failure> {
+    pub fn take(self, disk: &dyn Disk) -> Result<Box<dyn DiskLockGuard>, Failure> {
         let busy = || Failure::retry("another nuthatch command is using this data directory: try again");
         self.try_take(disk)?.ok_or_else(busy)
     }
 
     /// Like `take`, but waits briefly for the current holder.
     #[env::boxed]
-    pub async fn take_soon(self, env: &Env) -> Result<Box<dyn Guard>, Failure> {
+    pub async fn take_soon(self, env: &Env) -> Result<Box<dyn DiskLockGuard>, Failure> {
         for _ in 0..LOCK_TRIES {
             if let Some(guard) = self.try_take(&*env.disk)? {
                 return Ok(guard);
             }
-            env.clock.sleep(RETRY_PAUSE).await;
+            env.clock.sleep(RETRY_DELAY).await;
         }
         self.take(&*env.disk)
     }
@@ -66,11 +66,11 @@ impl Lock {
 
 /// The way in which the writers of a file exclude each other.
 #[derive(Debug, Clone, Copy)]
-pub enum Locking {
+pub enum WriterLocking {
     /// Each change takes this lock.
-    PerChange(Lock),
+    PerChange(DataDirLock),
     /// The only writer holds this lock for as long as it runs.
-    HeldByWriter(Lock),
+    HeldByWriter(DataDirLock),
     /// The value is replaced whole, and the last writer wins.
     Unlocked,
 }
@@ -87,7 +87,7 @@ pub enum OnDamage<T> {
 pub struct StateFile<T> {
     /// Its name in the data directory.
     pub name: &'static str,
-    locking: Locking,
+    locking: WriterLocking,
     on_damage: OnDamage<T>,
     /// The effect of its loss, which ends the warning.
     pub consequence: &'static str,
@@ -97,13 +97,18 @@ pub struct StateFile<T> {
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
     /// Declares a file.
-    pub const fn new(name: &'static str, locking: Locking, on_damage: OnDamage<T>, consequence: &'static str) -> Self {
+    pub const fn new(
+        name: &'static str,
+        locking: WriterLocking,
+        on_damage: OnDamage<T>,
+        consequence: &'static str,
+    ) -> Self {
         Self { name, locking, on_damage, consequence, has_warned: AtomicBool::new(false) }
     }
 
     /// Reads the file, or responds to its damage as declared. Never writes.
     pub fn load(&self, disk: &dyn Disk) -> Option<T> {
-        self.read(disk).unwrap_or_else(|failure| self.respond(disk, &failure))
+        self.read(disk).unwrap_or_else(|failure| self.warn_and_substitute(disk, &failure))
     }
 
     /// Replaces the file without taking a lock. Blocks.
@@ -125,7 +130,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
         let guard = self.lock(env).await?;
         let read = self.read_with_retries(env).await;
         let is_lost = read.as_ref().is_err_and(is_damage);
-        let mut value = read.unwrap_or_else(|failure| self.respond(&*env.disk, &failure)).unwrap_or_default();
+        let mut value =
+            read.unwrap_or_else(|failure| self.warn_and_substitute(&*env.disk, &failure)).unwrap_or_default();
 
         let before = codec::encode(&value);
         let result = change(&mut value);
@@ -142,16 +148,16 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
             return Ok(());
         }
         let _guard = match self.locking {
-            Locking::PerChange(lock) => Some(lock.take(disk)?),
-            Locking::HeldByWriter(_) | Locking::Unlocked => None,
+            WriterLocking::PerChange(lock) => Some(lock.take(disk)?),
+            WriterLocking::HeldByWriter(_) | WriterLocking::Unlocked => None,
         };
         // The last holder of the lock may have replaced the file.
         let Err(failure) = self.read(disk) else { return Ok(()) };
 
-        match self.respond(disk, &failure) {
+        match self.warn_and_substitute(disk, &failure) {
             _ if !is_damage(&failure) => Ok(()),
             Some(substitute) => self.write(disk, &substitute),
-            None => disk.remove(self.name).map_err(|error| small_file::failure("write", disk, &error)),
+            None => disk.remove(self.name).map_err(|error| small_file::disk_failure("write", disk, &error)),
         }
     }
 
@@ -162,7 +168,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
     async fn read_with_retries(&self, env: &Env) -> Result<Option<T>, Failure> {
         for _ in 1..READ_TRIES {
             match self.read(&*env.disk) {
-                Err(failure) if !is_damage(&failure) => env.clock.sleep(RETRY_PAUSE).await,
+                Err(failure) if !is_damage(&failure) => env.clock.sleep(RETRY_DELAY).await,
                 read => return read,
             }
         }
@@ -170,7 +176,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
     }
 
     /// Warns once about a damaged or unreadable file, and returns the value that is declared to stand in for it.
-    fn respond(&self, disk: &dyn Disk, failure: &Failure) -> Option<T> {
+    fn warn_and_substitute(&self, disk: &dyn Disk, failure: &Failure) -> Option<T> {
         if !self.has_warned.swap(true, Relaxed) {
             let fault = if is_damage(failure) { "damaged".into() } else { format!("unreadable ({})", failure.message) };
             tracing::warn!("the file {} in {} is {fault}: {}", self.name, disk.location(), self.consequence);
@@ -181,14 +187,19 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
         }
     }
 
-    async fn lock(&self, env: &Env) -> Result<Option<Box<dyn Guard>>, Failure> {
+    async fn lock(&self, env: &Env) -> Result<Option<Box<dyn DiskLockGuard>>, Failure> {
         match self.locking {
-            Locking::PerChange(lock) => lock.take_soon(env).await.map(Some),
-            Locking::HeldByWriter(_) | Locking::Unlocked => Ok(None),
+            WriterLocking::PerChange(lock) => lock.take_soon(env).await.map(Some),
+            WriterLocking::HeldByWriter(_) | WriterLocking::Unlocked => Ok(None),
         }
     }
 
-    async fn write_and_unlock(&self, env: &Env, value: T, guard: Option<Box<dyn Guard>>) -> Result<(), Failure> {
+    async fn write_and_unlock(
+        &self,
+        env: &Env,
+        value: T,
+        guard: Option<Box<dyn DiskLockGuard>>,
+    ) -> Result<(), Failure> {
         let disk = env.disk.clone();
         let name = self.name;
         let write = move || {

@@ -9,9 +9,9 @@ use tokio::task::{AbortHandle, JoinSet};
 
 /// A set of tasks that end when the last handle to it is dropped.
 #[derive(Clone, Default)]
-pub struct Tasks(Arc<Mutex<JoinSet<()>>>);
+pub struct TaskGroup(Arc<Mutex<JoinSet<()>>>);
 
-impl Tasks {
+impl TaskGroup {
     /// An empty group.
     pub fn new() -> Self {
         Self::default()
@@ -49,7 +49,7 @@ impl Tasks {
     }
 }
 
-impl std::fmt::Debug for Tasks {
+impl std::fmt::Debug for TaskGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Tasks({})", self.len())
     }

@@ -6,19 +6,19 @@ use env::{Clock, store::Throttle};
 use tokio::sync::Mutex;
 
 /// The most credit that accrues while idle, to make up for imprecise timers.
-const SAVED_MAX: Duration = Duration::from_millis(50);
+const IDLE_CREDIT_MAX: Duration = Duration::from_millis(50);
 
 /// The time at which more bytes may be sent. A waiter holds the mutex, so transfers take turns.
 #[derive(Default)]
-pub struct Pacer(Mutex<Duration>);
+pub struct RatePacer(Mutex<Duration>);
 
-impl Pacer {
+impl RatePacer {
     /// Waits until `bytes` may be sent at `rate` bytes per second.
     pub async fn admit(&self, clock: &dyn Clock, bytes: usize, rate: u64) {
         let mut free_at = self.0.lock().await;
         let now = clock.monotonic();
         let duration = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
-        *free_at = now.saturating_sub(SAVED_MAX).max(*free_at) + duration;
+        *free_at = now.saturating_sub(IDLE_CREDIT_MAX).max(*free_at) + duration;
         if let Some(wait) = free_at.checked_sub(now) {
             clock.sleep(wait).await;
         }
@@ -29,13 +29,13 @@ impl Pacer {
 pub struct FixedRate {
     clock: Arc<dyn Clock>,
     rate: u64,
-    pacer: Pacer,
+    pacer: RatePacer,
 }
 
 impl FixedRate {
     /// A limit of `rate` bytes per second.
     pub fn new(clock: Arc<dyn Clock>, rate: u64) -> Self {
-        Self { clock, rate, pacer: Pacer::default() }
+        Self { clock, rate, pacer: RatePacer::default() }
     }
 }
 

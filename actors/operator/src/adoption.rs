@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use actors_net::{AGENT, Endpoint, Pace, any_port, identity::Identity};
+use actors_net::{AGENT, KeepAlivePace, QuicEndpoint, identity::NodeIdentity, wildcard_address_for};
 use env::Env;
 use protocol::{
     crypto::{
-        adoption::{AdoptionCode, Side},
+        adoption::{AdoptionCode, AdoptionSide},
         sign::Signer,
     },
     failure::{Code, Failure},
@@ -15,14 +15,14 @@ use protocol::{
     wire,
 };
 
-use super::{PAUSE, TIMEOUT};
+use super::{CALL_TIMEOUT, RETRY_DELAY};
 
 /// The time for which an adoption is retried, long enough for a node to restart.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node that is to be an orchestrator, as a person names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub struct AdoptionCandidate {
     /// The display name.
     pub name: String,
     /// The address on which it listens, as `host:port`.
@@ -36,19 +36,19 @@ pub struct Candidate {
 pub async fn init(
     env: &Env,
     name: &str,
-    candidates: &[Candidate],
+    candidates: &[AdoptionCandidate],
     root: &Signer,
     admin_seed: [u8; 32],
     admin_name: &str,
 ) -> Result<Record, Failure> {
     let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
-    let identity = Identity::of_operator(admin_seed);
-    let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
+    let identity = NodeIdentity::of_operator(admin_seed);
+    let endpoint = QuicEndpoint::bind(env, &identity, wildcard_address_for(&addresses), false)?.for_operator();
     let outcome = async {
         let mut orchestrators = Vec::new();
         let mut adopted = None;
         for candidate in candidates {
-            let (orchestrator, adopted_by) = meet(&endpoint, candidate, &root.public()).await?;
+            let (orchestrator, adopted_by) = verify_candidate(&endpoint, candidate, &root.public()).await?;
             orchestrators.push(orchestrator);
             adopted = adopted.or(adopted_by);
         }
@@ -63,7 +63,7 @@ pub async fn init(
         let cluster = ClusterId::of_root(&root.public());
         // If an interrupted attempt has adopted some nodes, reuse its keyset for the rest.
         let record = match adopted {
-            Some(record) if names_the_same(&record, &keyset) => record,
+            Some(record) if has_same_members(&record, &keyset) => record,
             Some(_) => {
                 return Err(Failure::invalid(
                     "this cluster was initialized with different orchestrators: name the same ones, or, if one of \
@@ -74,7 +74,7 @@ pub async fn init(
         };
         for (orchestrator, candidate) in orchestrators.iter().zip(candidates) {
             let adopted = adopt_one(env, &endpoint, orchestrator, &record, &candidate.code).await;
-            adopted.map_err(|failure| about(candidate, failure))?;
+            adopted.map_err(|failure| prefix_with_address(candidate, failure))?;
         }
         Ok(record)
     }
@@ -84,7 +84,7 @@ pub async fn init(
 }
 
 /// Whether a keyset was made for the same nodes and admins.
-pub(super) fn names_the_same(record: &Record, keyset: &Keyset) -> bool {
+pub(super) fn has_same_members(record: &Record, keyset: &Keyset) -> bool {
     let keys = |keyset: &Keyset| -> BTreeSet<PublicKey> {
         let nodes = keyset.orchestrators.iter().map(|orchestrator| orchestrator.key);
         nodes.chain(keyset.admins.iter().map(|admin| admin.key)).collect()
@@ -94,19 +94,19 @@ pub(super) fn names_the_same(record: &Record, keyset: &Keyset) -> bool {
 
 /// Verifies that a node has the candidate's adoption code, and returns its entry for a keyset. If this root key has
 /// already adopted the node, its keyset is returned too. Fails if the node belongs to another cluster.
-pub(super) async fn meet(
-    endpoint: &Endpoint,
-    candidate: &Candidate,
+pub(super) async fn verify_candidate(
+    endpoint: &QuicEndpoint,
+    candidate: &AdoptionCandidate,
     root: &PublicKey,
 ) -> Result<(Orchestrator, Option<Record>), Failure> {
     // Dial without pinning a key, so that a wrong key is not reported as an unreachable node.
-    let dial = || endpoint.dial(&candidate.address, None, Pace::Busy, TIMEOUT);
-    let dialed = endpoint.despite_slow_dns(&candidate.address, dial).await;
-    let peer = dialed.map_err(|failure| about(candidate, failure))?;
-    let hello = peer.call(wire::Hello { agent: AGENT.into() }, TIMEOUT).await;
-    let welcome = hello.map_err(|failure| about(candidate, failure))?;
-    let session = peer.exporter(wire::ADOPTION_EXPORTER)?;
-    if welcome.proof != candidate.code.prove(Side::Node, &session, peer.key()) {
+    let dial = || endpoint.dial(&candidate.address, None, KeepAlivePace::Busy, CALL_TIMEOUT);
+    let dialed = endpoint.redial_if_dns_is_slow(&candidate.address, dial).await;
+    let peer = dialed.map_err(|failure| prefix_with_address(candidate, failure))?;
+    let hello = peer.call(wire::Hello { agent: AGENT.into() }, CALL_TIMEOUT).await;
+    let welcome = hello.map_err(|failure| prefix_with_address(candidate, failure))?;
+    let session = peer.export_keying_material(wire::ADOPTION_EXPORTER)?;
+    if welcome.proof != candidate.code.prove(AdoptionSide::Node, &session, peer.key()) {
         peer.close();
         return Err(Failure::denied(format!(
             "the node at {} does not have the code {}: give the code that it printed at startup. If this is that \
@@ -115,7 +115,7 @@ pub(super) async fn meet(
         )));
     }
     let open_if_ours = |keyset| {
-        Record::open(keyset, &ClusterId::of_root(root)).ok().filter(|record| record.keyset_under(root).is_some())
+        Record::verify(keyset, &ClusterId::of_root(root)).ok().filter(|record| record.keyset_trusted_by(root).is_some())
     };
     let adopted = match welcome.keyset.map(open_if_ours) {
         None => None,
@@ -144,7 +144,7 @@ pub(super) async fn meet(
 /// Adopts one node, with retries, because a partly adopted cluster is useless.
 pub(super) async fn adopt_one(
     env: &Env,
-    endpoint: &Endpoint,
+    endpoint: &QuicEndpoint,
     node: &Orchestrator,
     keyset: &Record,
     code: &AdoptionCode,
@@ -153,23 +153,23 @@ pub(super) async fn adopt_one(
     let deadline = env.clock.monotonic() + ADOPT_TIMEOUT;
     loop {
         let attempt = async {
-            let peer = endpoint.dial(&node.address, Some(node.key), Pace::Busy, TIMEOUT).await?;
-            let session = peer.exporter(wire::ADOPTION_EXPORTER)?;
-            let proof = code.prove(Side::Operator(*keyset.hash()), &session, peer.key());
+            let peer = endpoint.dial(&node.address, Some(node.key), KeepAlivePace::Busy, CALL_TIMEOUT).await?;
+            let session = peer.export_keying_material(wire::ADOPTION_EXPORTER)?;
+            let proof = code.prove(AdoptionSide::Operator(*keyset.hash()), &session, peer.key());
             let adopt = wire::Adopt { keyset: keyset.signed().clone(), root, proof };
-            let adopted = peer.call(adopt, TIMEOUT).await;
+            let adopted = peer.call(adopt, CALL_TIMEOUT).await;
             peer.close();
             adopted
         };
         match attempt.await {
             Err(failure) if failure.code == Code::Retry && env.clock.monotonic() < deadline => {
-                env.clock.sleep(PAUSE).await;
+                env.clock.sleep(RETRY_DELAY).await;
             }
             done => return done,
         }
     }
 }
 
-fn about(candidate: &Candidate, failure: Failure) -> Failure {
+fn prefix_with_address(candidate: &AdoptionCandidate, failure: Failure) -> Failure {
     Failure::new(failure.code, format!("{}: {}", candidate.address, failure.message))
 }

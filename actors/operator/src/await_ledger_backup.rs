@@ -8,12 +8,12 @@ use protocol::{failure::Failure, ids::Hash, wire};
 use super::Operator;
 
 /// Longer than the delay before a requested ledger backup.
-const TIMEOUT: Duration = Duration::from_secs(90);
-const PAUSE: Duration = Duration::from_millis(250);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Operator {
     /// The highest applied log index of any orchestrator.
-    pub(super) async fn applied(&self) -> Result<u64, Failure> {
+    pub(super) async fn highest_applied_index(&self) -> Result<u64, Failure> {
         let applied = self.status().await?.into_iter().filter_map(|(_, status)| Some(status.ok()?.applied)).max();
         applied.ok_or_else(|| Failure::retry("no orchestrator responds"))
     }
@@ -21,19 +21,21 @@ impl Operator {
     /// Returns once the storages have a ledger backup with every change that an admin has made so far.
     #[env::boxed]
     pub async fn await_ledger_backup(&self) -> Result<(), Failure> {
-        self.wait_for_backup(self.applied().await?).await
+        self.await_backup_after(self.highest_applied_index().await?).await
     }
 
     /// Returns once a backup has all records that were submitted to a majority before this call.
     ///
     /// `applied` is the log position before they were submitted. It is used only for a leader of 0.1.0, which does not
     /// report the records of its backup. Records are not in the log, so the position need not advance with them.
-    pub(super) async fn wait_for_backup(&self, applied: u64) -> Result<(), Failure> {
+    pub(super) async fn await_backup_after(&self, applied: u64) -> Result<(), Failure> {
         let roster = self.roster().await?;
-        let deadline = self.env.clock.monotonic() + TIMEOUT;
+        let deadline = self.env.clock.monotonic() + BACKUP_TIMEOUT;
         loop {
-            let (inspections, statuses) =
-                futures_util::join!(self.ask_each(&roster, wire::Inspect {}), self.ask_each(&roster, wire::Status {}));
+            let (inspections, statuses) = futures_util::join!(
+                self.call_each_node(&roster, wire::Inspect {}),
+                self.call_each_node(&roster, wire::Status {})
+            );
             let digests: Vec<_> =
                 statuses.iter().map(|status| status.as_ref().ok().map(|answer| answer.records)).collect();
             let is_done = |(inspection, status): (Result<wire::Inspection, _>, Result<wire::NodeStatus, _>)| {
@@ -50,7 +52,7 @@ impl Operator {
                     Cure::ClusterStatus
                 )));
             }
-            self.env.clock.sleep(PAUSE).await;
+            self.env.clock.sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -17,7 +17,7 @@ use protocol::{
     wire,
 };
 
-use super::{Expect, Operator, PAUSE, UncopiedRewrite, copy_checks, write_marker};
+use super::{ExpectedMarker, Operator, RETRY_DELAY, UncopiedRewrite, copy_checks, write_marker};
 
 /// The first interval between two requests for a run's progress. It grows up to `RETRY_DELAY`.
 const POLL_FIRST: Duration = Duration::from_millis(5);
@@ -28,8 +28,8 @@ impl Operator {
     /// The newest record of a storage that a majority of the orchestrators can show.
     #[env::boxed]
     pub async fn storage(&self, repository: RepositoryId) -> Result<Storage, Failure> {
-        let records = self.known_to_most(&self.roster().await?, vec![Subject::Storage(repository)]).await?;
-        let storage = self.verified(records).await?.storage(&repository).cloned();
+        let records = self.records_from_majority(&self.roster().await?, vec![Subject::Storage(repository)]).await?;
+        let storage = self.authorized_records(records).await?.storage(&repository).cloned();
         storage.ok_or_else(|| Failure::not_found(format!("the cluster has no storage with repository {repository}")))
     }
 
@@ -65,12 +65,12 @@ impl Operator {
         self.require_copies().await?;
         let (mut storage, mut location) = self.plan_copy(copy, credential, settings).await?;
         copy_checks::refuse_alias(&self.env, &storage, &location, credential).await?;
-        write_marker(&self.env, &self.cluster, &location.storage, credential, Expect::ItselfOrNothing).await?;
+        write_marker(&self.env, &self.cluster, &location.storage, credential, ExpectedMarker::KnownOrNothing).await?;
         let id = SecretId::of_location(storage.repository, location.slot);
-        let credential = self.commit_to(codec::encode(credential));
+        let credential = self.salted_secret(codec::encode(credential));
         location.storage.credential = credential.hash(&id);
         storage.set_location(location.clone())?;
-        let secret = self.seal(id, &credential).await?;
+        let secret = self.encrypt_for_orchestrators(id, &credential).await?;
         self.submit(vec![Payload::Storage(storage), Payload::Secret(secret)]).await?;
         Ok(location)
     }
@@ -85,7 +85,7 @@ impl Operator {
     ) -> Result<(Storage, Location), Failure> {
         let mut storage = self.storage(copy.repository).await?;
         let earlier = storage.copies().into_iter().find(|known| known.storage.name == copy.name);
-        let is_same_location = earlier.as_ref().is_some_and(|earlier| earlier.storage.is_at(&copy));
+        let is_same_location = earlier.as_ref().is_some_and(|earlier| earlier.storage.has_same_address(&copy));
         let has_marker = copy_checks::check_contents(&self.env, &copy, credential, is_same_location).await?;
         // Each disk has a CA of its own, so a new CA at the same address may be an older disk.
         let is_other_disk = |earlier: &Location| {
@@ -107,14 +107,14 @@ impl Operator {
     }
 
     /// Carries a known storage's copies over to a record that updates its primary.
-    pub(super) async fn keep_copies(&self, storage: &mut Storage) -> Result<(), Failure> {
+    pub(super) async fn carry_over_copies(&self, storage: &mut Storage) -> Result<(), Failure> {
         let unverified = self.records(vec![Subject::Storage(storage.repository)]).await?;
-        let records = self.verified(unverified).await?;
+        let records = self.authorized_records(unverified).await?;
         let recorded = match records.winner(&Subject::Storage(storage.repository)).map(Record::payload) {
             Some(Payload::Storage(recorded)) if recorded.has_locations() => recorded,
             _ => return Ok(()),
         };
-        if let Some(copy) = recorded.copies().iter().find(|copy| copy.storage.is_at(storage)) {
+        if let Some(copy) = recorded.copies().iter().find(|copy| copy.storage.has_same_address(storage)) {
             return Err(Failure::invalid(format!(
                 "this is the copy {:?}: to store backups there, run `nuthatch storage copy promote`",
                 copy.storage.name
@@ -126,7 +126,7 @@ impl Operator {
 
     /// Replaces the settings of a copy or of the primary.
     #[env::boxed]
-    pub async fn set_copy(
+    pub async fn set_location_settings(
         &self,
         repository: RepositoryId,
         slot: Slot,
@@ -134,7 +134,7 @@ impl Operator {
     ) -> Result<(), Failure> {
         self.require_copies().await?;
         let mut storage = self.storage(repository).await?;
-        let location = storage.location(slot).ok_or_else(removed)?;
+        let location = storage.location(slot).ok_or_else(copy_removed_error)?;
         storage.set_location(Location { settings, ..location })?;
         self.submit(vec![Payload::Storage(storage)]).await
     }
@@ -143,7 +143,7 @@ impl Operator {
     #[env::boxed]
     pub async fn test_locks(&self, repository: RepositoryId, slot: Slot) -> Result<wire::LockTrial, Failure> {
         self.require_cluster_version(cluster_version::LOCK_RENEWAL, "renewing locks needs nuthatch 0.6.0").await?;
-        self.link.call_to_scrub(wire::TestLocks { repository, slot }).await
+        self.link.call_with_scrub_timeout(wire::TestLocks { repository, slot }).await
     }
 
     /// Removes a copy from the storage's record. No object is deleted.
@@ -164,14 +164,14 @@ impl Operator {
         let deadline = self.env.clock.monotonic() + SWEEP_TIMEOUT;
         let is_deleting = |state: LocationState| state.progress.is_some_and(|it| it.phase == CopyPhase::Deleting);
         while is_deleting(self.location_state(repository, slot).await?) && self.env.clock.monotonic() < deadline {
-            self.env.clock.sleep(PAUSE).await;
+            self.env.clock.sleep(RETRY_DELAY).await;
         }
         let mut storage = self.storage(repository).await?;
         if storage.primary().slot != slot {
             let state = self.location_state(repository, slot).await?;
             for client in self.clients().await?.iter().map(|status| status.enrollment.client) {
                 let review = self.review_snapshots(client, None).await?;
-                self.list_originals(client, &UncopiedRewrite::find(&review, repository, &state)).await?;
+                self.relist_originals(client, &UncopiedRewrite::find(&review, repository, &state)).await?;
             }
             storage.promote(slot, self.env.clock.now())?;
         }
@@ -199,7 +199,7 @@ impl Operator {
             }
             on_progress(state.progress.as_ref());
             self.env.clock.sleep(delay).await;
-            delay = PAUSE.min(delay * 9 / 8);
+            delay = RETRY_DELAY.min(delay * 9 / 8);
         }
     }
 
@@ -207,13 +207,14 @@ impl Operator {
     #[env::boxed]
     pub async fn location_state(&self, repository: RepositoryId, slot: Slot) -> Result<LocationState, Failure> {
         let storages = self.copies().await?;
-        let storage = storages.into_iter().find(|storage| storage.repository == repository).ok_or_else(removed)?;
+        let storage =
+            storages.into_iter().find(|storage| storage.repository == repository).ok_or_else(copy_removed_error)?;
         let mut locations = storage.copies.into_iter().chain([storage.primary]);
-        let location = locations.find(|location| location.slot == slot).ok_or_else(removed)?;
+        let location = locations.find(|location| location.slot == slot).ok_or_else(copy_removed_error)?;
         Ok(location.state)
     }
 }
 
-fn removed() -> Failure {
+fn copy_removed_error() -> Failure {
     Failure::not_found(format!("this copy has just been removed or replaced: {} shows the copies", Cure::ListCopies))
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use env::{Env, store::StoreError};
 use protocol::{
     failure::Failure,
-    format::{ledger::HEADS, marker},
+    format::{ledger::HEADS_PREFIX, marker},
     ids::Hash,
     limits,
     names::MARKER,
@@ -12,8 +12,8 @@ use protocol::{
 };
 
 use super::{
-    PAUSE,
-    storages_and_tokens::{refuse_parent, unusable},
+    RETRY_DELAY,
+    storages_and_tokens::{refuse_nested_repository, unusable_storage_error},
 };
 
 /// The number of attempts at a request that gets no clear answer.
@@ -30,7 +30,7 @@ pub async fn check_contents(
     credential: &StorageCredential,
     is_known_copy: bool,
 ) -> Result<bool, Failure> {
-    let store = env.storages.store(copy, credential).map_err(unusable)?;
+    let store = env.storages.store(copy, credential).map_err(unusable_storage_error)?;
     match with_retries(env, || store.get(MARKER, limits::MARKER_BYTES_MAX)).await {
         Ok(bytes) if marker::decode(&bytes).is_ok_and(|repository| repository == copy.repository) => return Ok(true),
         Ok(_) | Err(StoreError::TooLong { .. }) => {
@@ -41,11 +41,11 @@ pub async fn check_contents(
         }
         Err(StoreError::NotFound { .. }) if is_known_copy => return Ok(false),
         Err(StoreError::NotFound { .. }) => {}
-        Err(error) => return Err(unusable(error)),
+        Err(error) => return Err(unusable_storage_error(error)),
     }
-    refuse_parent(&*store, copy).await?;
-    for directory in [HEADS, "client", "domain"] {
-        if !with_retries(env, || store.list(directory)).await.map_err(unusable)?.is_empty() {
+    refuse_nested_repository(&*store, copy).await?;
+    for directory in [HEADS_PREFIX, "client", "domain"] {
+        if !with_retries(env, || store.list(directory)).await.map_err(unusable_storage_error)?.is_empty() {
             return Err(Failure::invalid(format!(
                 "{} holds objects of an unknown repository: choose an empty bucket or prefix. If you have copied \
                  them from the primary, copy its object `{MARKER}` too",
@@ -66,7 +66,7 @@ pub async fn refuse_alias(
     copy: &Location,
     credential: &StorageCredential,
 ) -> Result<(), Failure> {
-    let store = env.storages.store(&copy.storage, credential).map_err(unusable)?;
+    let store = env.storages.store(&copy.storage, credential).map_err(unusable_storage_error)?;
     // An alias shows the original's marker, so an empty location needs no test.
     if let Err(StoreError::NotFound { .. }) = with_retries(env, || store.head(MARKER)).await {
         return Ok(());
@@ -74,7 +74,7 @@ pub async fn refuse_alias(
     let path = format!("cluster/probe/{}", Hash(env.rng.array()));
     match with_retries(env, || store.put_new(&path, Bytes::from_static(TEST_BODY))).await {
         Ok(()) | Err(StoreError::Exists { .. }) => {}
-        Err(error) => return Err(unusable(error)),
+        Err(error) => return Err(unusable_storage_error(error)),
     }
     let mut original = None;
     for other in storage.locations() {
@@ -108,7 +108,7 @@ where
 {
     for _ in 1..ATTEMPTS_MAX {
         match request().await {
-            Err(StoreError::Unclear { .. }) => env.clock.sleep(PAUSE).await,
+            Err(StoreError::Unclear { .. }) => env.clock.sleep(RETRY_DELAY).await,
             done => return done,
         }
     }

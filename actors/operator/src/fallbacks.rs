@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use control::{
-    copies::Holdings,
-    snapshots::{Fallback, fallbacks},
+    copies::CopyContents,
+    snapshots::{FallbackOriginal, fallback_originals},
 };
 use protocol::{
     failure::Failure,
@@ -32,26 +32,26 @@ impl UncopiedRewrite {
         let records: Vec<&SnapshotRecord> = in_storage().map(|reviewed| &reviewed.record).collect();
         let dispositions: BTreeMap<SnapshotId, Disposition> =
             in_storage().filter_map(|reviewed| Some((reviewed.record.id, reviewed.disposition?))).collect();
-        let holdings = Holdings::of(state);
+        let holdings = CopyContents::of(state);
         let is_listed =
             |record: &SnapshotRecord| dispositions.get(&record.id).and_then(Disposition::forgotten).is_none();
         let is_stored = |record: &SnapshotRecord| {
             let is_purged = dispositions.get(&record.id).is_some_and(Disposition::is_purged);
-            !is_purged && holdings.restorable(record, record.at).is_possible()
+            !is_purged && holdings.restorability(record, record.at).is_possible()
         };
-        let rewrite = |Fallback { original, replacement }: Fallback<'_>| Self {
+        let rewrite = |FallbackOriginal { original, replacement }: FallbackOriginal<'_>| Self {
             original: original.clone(),
             replacement: replacement.id,
             is_pinned: dispositions.get(&replacement.id) == Some(&Disposition::Pinned),
         };
-        fallbacks(&records, &is_listed, &is_stored).into_iter().map(rewrite).collect()
+        fallback_originals(&records, &is_listed, &is_stored).into_iter().map(rewrite).collect()
     }
 }
 
 impl Operator {
     /// Lists each original with the pin of its replacement, and forgets the replacement. An interruption only ever
     /// leaves more listed or pinned.
-    pub(super) async fn list_originals(&self, client: ClientId, rewrites: &[UncopiedRewrite]) -> Result<(), Failure> {
+    pub(super) async fn relist_originals(&self, client: ClientId, rewrites: &[UncopiedRewrite]) -> Result<(), Failure> {
         let originals = rewrites.iter().map(|rewrite| rewrite.original.id).collect();
         let replacements = rewrites.iter().map(|rewrite| rewrite.replacement).collect();
         // An undelete pins, so either the original or the replacement has a pin too many.

@@ -30,13 +30,16 @@ mod survey;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, shared::Shared};
-pub use admins::{ChangedAdmins, Leaving};
-pub use adoption::{Candidate, init};
-pub use domains::Delivered;
+use actors_net::{
+    ClusterLink, KeepAlivePace, QuicEndpoint, TrustAnchors, identity::NodeIdentity, shared::SingleWriter,
+    wildcard_address_for,
+};
+pub use admins::{AdminRemoval, ChangedAdmins};
+pub use adoption::{AdoptionCandidate, init};
+pub use domains::SecretDelivery;
 use env::Env;
 pub use fallbacks::UncopiedRewrite;
-pub use policies::{Amended, Revision};
+pub use policies::{PolicyAmendment, PolicyEdit};
 use protocol::{
     codec,
     crypto::sign::{self, Signed, Signer},
@@ -52,36 +55,46 @@ use protocol::{
     time::UnixMillis,
     wire::{self, Call},
 };
-pub use rebuild::{OtherLocation, Rebuilt, Remains, Without, is_local, survivor};
+pub use rebuild::{
+    OtherLocation, RebuildExclusions, RebuiltCluster, RecoveredCluster, find_surviving_orchestrator, is_local_endpoint,
+};
 pub use recovery_tokens::NewRecoveryToken;
-pub use roster::{Changed, Roster};
-pub use storages_and_tokens::{Expect, NewToken, refuse_foreign, write_marker};
-pub use survey::Survey;
+pub use roster::{ClusterRoster, RosterChange};
+pub use storages_and_tokens::{ExpectedMarker, NewEnrollmentToken, refuse_foreign_repository, write_marker};
+pub use survey::ClusterSurvey;
 
 /// The timeout for a call to one node.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between attempts.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// An operator's connection to the cluster.
 pub struct Operator {
     env: Env,
     signer: Signer,
     cluster: ClusterId,
-    endpoint: Endpoint,
-    link: Link,
-    offline: Shared<offline::Offline>,
+    endpoint: QuicEndpoint,
+    link: ClusterLink,
+    offline_tracker: SingleWriter<offline::OfflineTracker>,
 }
 
 impl Operator {
     /// Connects when it is first needed.
-    pub fn new(env: &Env, admin_seed: [u8; 32], trust: Trust) -> Result<Self, Failure> {
-        let identity = Identity::of_operator(admin_seed);
-        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
+    pub fn new(env: &Env, admin_seed: [u8; 32], trust: TrustAnchors) -> Result<Self, Failure> {
+        let identity = NodeIdentity::of_operator(admin_seed);
+        let endpoint =
+            QuicEndpoint::bind(env, &identity, wildcard_address_for(&trust.addresses), false)?.for_operator();
         let cluster = trust.cluster();
-        let link = Link::new(env, endpoint.clone(), trust, Pace::Busy, addresses::REMEDY);
-        let offline = Shared::new(Default::default());
-        Ok(Self { env: env.clone(), signer: Signer::from_seed(&admin_seed), cluster, endpoint, link, offline })
+        let link = ClusterLink::new(env, endpoint.clone(), trust, KeepAlivePace::Busy, addresses::REMEDY);
+        let offline = SingleWriter::new(Default::default());
+        Ok(Self {
+            env: env.clone(),
+            signer: Signer::from_seed(&admin_seed),
+            cluster,
+            endpoint,
+            link,
+            offline_tracker: offline,
+        })
     }
 
     /// Closes the connection.
@@ -91,7 +104,7 @@ impl Operator {
     }
 
     /// The orchestrators' addresses and keys, as currently known.
-    pub fn trust(&self) -> Trust {
+    pub fn trust(&self) -> TrustAnchors {
         self.link.trust()
     }
 
@@ -105,7 +118,7 @@ impl Operator {
     pub async fn clients(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
         let page =
             |last: Option<&wire::ClientStatus>| wire::ListClients { after: last.map(|last| last.enrollment.client) };
-        self.link.list(page).await
+        self.link.list_all_pages(page).await
     }
 
     /// A client's committed snapshots.
@@ -115,27 +128,27 @@ impl Operator {
             client: Some(client),
             after: last.map(|last| last.id),
         };
-        self.link.list(page).await
+        self.link.list_all_pages(page).await
     }
 
     /// Lists the clients that have a snapshot which cannot be restored completely.
     #[env::boxed]
     pub async fn clients_missing_data(&self) -> Result<Vec<ClientAttest>, Failure> {
-        actors_net::listings::attests(&self.link, true).await
+        actors_net::listings::list_attests(&self.link, true).await
     }
 
     /// Lists all tokens, with their redemptions and revocations.
     #[env::boxed]
     pub async fn tokens(&self) -> Result<Vec<wire::TokenStatus>, Failure> {
         let page = |last: Option<&wire::TokenStatus>| wire::ListTokens { after: last.map(|last| last.token) };
-        self.link.list(page).await
+        self.link.list_all_pages(page).await
     }
 
     /// The audit trail, oldest first.
     #[env::boxed]
-    pub async fn audit(&self) -> Result<Vec<AuditEntry>, Failure> {
+    pub async fn audit_trail(&self) -> Result<Vec<AuditEntry>, Failure> {
         let page = |last: Option<&AuditEntry>| wire::ListAudit { after: last.map_or(0, |last| last.number) };
-        self.link.list(page).await
+        self.link.list_all_pages(page).await
     }
 
     /// Resets cluster time to the orchestrators' clocks if this machine's clock agrees. Returns the new time.
@@ -150,7 +163,7 @@ impl Operator {
     /// Revokes a client permanently, and closes its connections.
     #[env::boxed]
     pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
-        let revocation = Revocation::new(id, reason).dated(self.env.clock.now());
+        let revocation = Revocation::new(id, reason).with_time(self.env.clock.now());
         self.submit(vec![Payload::ClientRevocation(revocation)]).await
     }
 
@@ -158,8 +171,8 @@ impl Operator {
     /// its last audit entry, if the log still has one.
     #[env::boxed]
     pub async fn revocation_times(&self) -> Result<BTreeMap<ClientId, UnixMillis>, Failure> {
-        let records = self.verified(self.records(Vec::new()).await?).await?;
-        let audit = self.audit().await?;
+        let records = self.authorized_records(self.records(Vec::new()).await?).await?;
+        let audit = self.audit_trail().await?;
         let mut times = BTreeMap::new();
         for record in records.winners() {
             let Payload::ClientRevocation(revocation) = record.payload() else { continue };
@@ -167,7 +180,7 @@ impl Operator {
                 |entry: &&AuditEntry| matches!(&entry.act, Act::Signed { hash, .. } if hash == record.hash());
             let at = revocation.at().or_else(|| audit.iter().rfind(is_its_entry).map(|entry| entry.at));
             if let Some(at) = at
-                && records.client_revoked(&revocation.id)
+                && records.is_client_revoked(&revocation.id)
             {
                 times.insert(revocation.id, at);
             }
@@ -193,15 +206,18 @@ impl Operator {
     /// Revokes a client's current keys. Its recovery kit can issue new ones.
     #[env::boxed]
     pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
-        let revocation = Revocation::new(client.client, reason).through(client.certificate_number);
+        let revocation = Revocation::new(client.client, reason).through_certificate(client.certificate_number);
         self.submit(vec![Payload::ClientRevocation(revocation)]).await
     }
 
     /// The keys that a client has had, with their key rings.
     #[env::boxed]
-    pub async fn tenures(&self, client: ClientId) -> Result<Vec<Tenure>, Failure> {
+    pub async fn key_history(&self, client: ClientId) -> Result<Vec<Tenure>, Failure> {
         self.link
-            .list(|last: Option<&Tenure>| wire::ListTenures { client, after: last.map_or(0, |last| last.number) })
+            .list_all_pages(|last: Option<&Tenure>| wire::ListTenures {
+                client,
+                after: last.map_or(0, |last| last.number),
+            })
             .await
     }
 

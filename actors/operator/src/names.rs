@@ -14,10 +14,10 @@ use super::Operator;
 
 impl Operator {
     /// Submits records that claim a name to the first orchestrator of the roster that answers.
-    pub(super) async fn submit_named(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
-        let submit = self.submission(payloads).await?;
-        for node in self.located(&self.keyset_record().await?).await? {
-            match self.ask(&node, submit.clone()).await {
+    pub(super) async fn submit_with_unique_name(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
+        let submit = self.sign_submission(payloads).await?;
+        for node in self.locate_orchestrators(&self.keyset_record().await?).await? {
+            match self.call_node(&node, submit.clone()).await {
                 // One that lags may not know this admin yet.
                 Err(failure) if matches!(failure.code, Code::Retry | Code::Denied) => {}
                 done => return done,
@@ -29,7 +29,7 @@ impl Operator {
     /// Gives a client another name.
     #[env::boxed]
     pub async fn rename_client(&self, client: ClientId, name: &str) -> Result<(), Failure> {
-        control::ledger::check_name(name)?;
+        control::ledger::check_client_name(name)?;
         self.submit(vec![Payload::ClientName(ClientName { client, name: name.into(), more: Default::default() })]).await
     }
 }

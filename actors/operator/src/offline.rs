@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors_net::{Pace, Peer};
+use actors_net::{KeepAlivePace, PeerConnection};
 use control::network::addresses;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use protocol::{
@@ -28,9 +28,9 @@ const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The orchestrators that can confirm that one is offline, and the dials that have just failed.
 #[derive(Default)]
-pub(super) struct Offline {
+pub(super) struct OfflineTracker {
     pub roster: Vec<Orchestrator>,
-    failed: BTreeMap<NodeId, FailedDial>,
+    failed_dials: BTreeMap<NodeId, FailedDial>,
 }
 
 struct FailedDial {
@@ -40,17 +40,17 @@ struct FailedDial {
     until: Duration,
 }
 
-impl Offline {
+impl OfflineTracker {
     fn recent_failure(&self, node: &Orchestrator, now: Duration) -> Option<Failure> {
-        let failed = self.failed.get(&node.id())?;
+        let failed = self.failed_dials.get(&node.id())?;
         (failed.address == node.address && now < failed.until).then(|| failed.failure.clone())
     }
 }
 
 impl Operator {
     /// Opens a connection to one orchestrator.
-    pub(super) async fn dial(&self, node: &Orchestrator) -> Result<Peer, Failure> {
-        if let Some(failure) = self.offline.read().recent_failure(node, self.env.clock.monotonic()) {
+    pub(super) async fn dial(&self, node: &Orchestrator) -> Result<PeerConnection, Failure> {
+        if let Some(failure) = self.offline_tracker.read().recent_failure(node, self.env.clock.monotonic()) {
             return Err(failure);
         }
         let dialed = tokio::select! {
@@ -64,14 +64,14 @@ impl Operator {
         dialed.inspect_err(|failure| {
             let until = self.env.clock.monotonic() + FAILURE_LIFETIME;
             let failed = FailedDial { address: node.address.clone(), failure: failure.clone(), until };
-            self.offline.write(|offline| offline.failed.insert(node.id(), failed));
+            self.offline_tracker.write(|offline| offline.failed_dials.insert(node.id(), failed));
         })
     }
 
-    async fn dial_until_timeout(&self, node: &Orchestrator) -> Result<Peer, Failure> {
+    async fn dial_until_timeout(&self, node: &Orchestrator) -> Result<PeerConnection, Failure> {
         let address = addresses::with_public(node);
-        let dial = || self.endpoint.dial(&address, Some(node.key), Pace::Busy, DIAL_TIMEOUT);
-        self.endpoint.despite_slow_dns(&address, dial).await.inspect(|peer| self.link.note_reached(peer))
+        let dial = || self.endpoint.dial(&address, Some(node.key), KeepAlivePace::Busy, DIAL_TIMEOUT);
+        self.endpoint.redial_if_dns_is_slow(&address, dial).await.inspect(|peer| self.link.note_reached(peer))
     }
 
     async fn until_offline(&self, node: NodeId) {
@@ -84,11 +84,13 @@ impl Operator {
     /// Whether a majority of the roster reports that `node` is offline. It asks the connected orchestrator first, so
     /// that a dial that is merely slow causes no further dials.
     async fn is_confirmed_offline(&self, node: NodeId) -> bool {
-        let Some(connected) = self.link.peer().filter(|peer| NodeId::of_key(peer.key()) != node) else { return false };
+        let Some(connected) = self.link.current_peer().filter(|peer| NodeId::of_key(peer.key()) != node) else {
+            return false;
+        };
         if !reports_offline(&connected, node).await {
             return false;
         }
-        let roster = self.offline.read().roster.clone();
+        let roster = self.offline_tracker.read().roster.clone();
         let mut reports = FuturesUnordered::new();
         for other in &roster {
             if other.id() != node && other.key != *connected.key() {
@@ -114,7 +116,7 @@ impl Operator {
     }
 }
 
-async fn reports_offline(witness: &Peer, node: NodeId) -> bool {
+async fn reports_offline(witness: &PeerConnection, node: NodeId) -> bool {
     witness.call(wire::Status {}, DIAL_TIMEOUT).await.is_ok_and(|status| is_offline_in(&status, node))
 }
 

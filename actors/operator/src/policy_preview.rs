@@ -6,7 +6,7 @@ use control::{
     RecordSet,
     policy::{
         Policies,
-        preview::{Fleet, Preview, UnusableStorages},
+        preview::{ChangePreview, FleetFacts, UnusableStorages},
     },
 };
 use protocol::{
@@ -28,7 +28,7 @@ impl Operator {
     pub async fn storages_and_domains(&self) -> Result<RecordSet, Failure> {
         let mut records = self.records(Vec::new()).await?;
         records.retain(|record| matches!(record.subject(), Subject::Storage(_) | Subject::Domain(_)));
-        self.verified(records).await
+        self.authorized_records(records).await
     }
 
     /// Describes the fleet. The facts that are slow to read are read only if this change depends on them.
@@ -37,13 +37,14 @@ impl Operator {
         (before, after): (&Policies, &Policies),
         clients: &'a [ClientStatus],
         records: &'a RecordSet,
-    ) -> Fleet<'a> {
-        let mut fleet = Fleet { clients, records, now: self.env.clock.now(), domain_bytes: None, unusable: None };
+    ) -> FleetFacts<'a> {
+        let mut fleet =
+            FleetFacts { clients, records, now: self.env.clock.now(), domain_bytes: None, unusable_storages: None };
         if after.values().any(|layer| layer.settings.contains_key("domain_quota")) {
             fleet.domain_bytes = timeout(FACT_TIMEOUT, self.domain_bytes(clients)).await.ok().flatten();
         }
-        if Preview::new(before, after, Some(&fleet)).has_moves() {
-            fleet.unusable = timeout(FACT_TIMEOUT, self.unusable_storages()).await.ok().flatten();
+        if ChangePreview::new(before, after, Some(&fleet)).has_moves() {
+            fleet.unusable_storages = timeout(FACT_TIMEOUT, self.unusable_storages()).await.ok().flatten();
         }
         fleet
     }
@@ -57,7 +58,7 @@ impl Operator {
         }
 
         // Each client's measurement counts the chunks that it shares, so the domain's measurement replaces them all.
-        for storage in self.pruning().await.ok()?.storages {
+        for storage in self.pruning_status().await.ok()?.storages {
             for client in self.usage(storage.repository).await.ok()? {
                 let total = domains.entry(client.domain).or_default();
                 *total = total.saturating_sub(client.usage.own).saturating_sub(client.usage.shared);

@@ -1,6 +1,6 @@
 //! Sets and tests the public addresses of orchestrators and storages.
 
-use actors_net::Pace;
+use actors_net::KeepAlivePace;
 use protocol::{
     crypto::sign::Signer,
     failure::Failure,
@@ -8,14 +8,14 @@ use protocol::{
     record::{Payload, Storage, TunnelUrl},
 };
 
-use super::{Operator, Roster, TIMEOUT};
+use super::{CALL_TIMEOUT, ClusterRoster, Operator};
 
 impl Operator {
     /// Signs a keyset in which the orchestrator with this key has this public address, or none.
     #[env::boxed]
     pub async fn set_public_address(
         &self,
-        roster: &Roster,
+        roster: &ClusterRoster,
         key: PublicKey,
         address: Option<&TunnelUrl>,
         root: &Signer,
@@ -39,8 +39,8 @@ impl Operator {
     pub async fn test_tunnel(&self, key: PublicKey, address: &TunnelUrl) -> Result<(), Failure> {
         // An address with a path is never tried over UDP.
         let address = if address.is_direct() { format!("{address}/") } else { address.to_string() };
-        let endpoint = self.endpoint.clone().of_client();
-        let dial = || endpoint.dial(&address, Some(key), Pace::Busy, TIMEOUT / 2);
-        endpoint.despite_slow_dns(&address, dial).await.map(|peer| peer.close())
+        let endpoint = self.endpoint.clone().for_client();
+        let dial = || endpoint.dial(&address, Some(key), KeepAlivePace::Busy, CALL_TIMEOUT / 2);
+        endpoint.redial_if_dns_is_slow(&address, dial).await.map(|peer| peer.close())
     }
 }

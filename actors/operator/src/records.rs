@@ -12,7 +12,7 @@ use protocol::{
     wire,
 };
 
-use super::{Operator, PAUSE, roster};
+use super::{Operator, RETRY_DELAY, roster};
 
 /// The time that a lagging orchestrator may take to receive the newest keyset.
 const LAG_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,7 +21,7 @@ const RECORDS_PER_CALL: usize = limits::RECORDS_PER_FRAME_MAX - 1;
 const RECORDS_BYTES: usize = limits::RECORDS_BYTES_MAX / 2;
 
 /// Splits records into batches that each fit in one call.
-pub(super) fn batches(records: impl Iterator<Item = SignedRecord>) -> Vec<Vec<SignedRecord>> {
+pub(super) fn split_into_batches(records: impl Iterator<Item = SignedRecord>) -> Vec<Vec<SignedRecord>> {
     let mut batches: Vec<Vec<_>> = Vec::new();
     let mut bytes = 0;
     for record in records {
@@ -66,12 +66,12 @@ impl Operator {
             let after = records.last().map(Record::subject_and_author);
             let call = wire::GetRecords { after, ..call.clone() };
             let page = match node {
-                Some(node) => self.ask_much(node, call).await?,
+                Some(node) => self.call_node_in_bulk(node, call).await?,
                 None => self.call(call).await?,
             };
             let has_more = page.more && !page.items.is_empty();
             for signed in page.items {
-                let record = Record::open(signed, &self.cluster)?;
+                let record = Record::verify(signed, &self.cluster)?;
                 let is_out_of_order = after.is_some_and(|after| record.subject_and_author() <= after);
                 if is_out_of_order || records.len() >= limits::LIST_ITEMS_MAX {
                     return Err(Failure::new(
@@ -107,7 +107,7 @@ impl Operator {
             match newest.and_then(|newest| self.check_keyset(newest)) {
                 // A lagging orchestrator catches up within seconds.
                 Err(failure) if failure.code == Code::Retry && self.env.clock.monotonic() < deadline => {
-                    self.env.clock.sleep(PAUSE).await;
+                    self.env.clock.sleep(RETRY_DELAY).await;
                 }
                 checked => return checked,
             }
@@ -118,7 +118,7 @@ impl Operator {
     /// is built on it. A keyset of a rotated root key also updates the operator's trust.
     pub(super) fn check_keyset(&self, record: Record) -> Result<Record, Failure> {
         let trust = self.trust();
-        if record.keyset_under(&trust.newest_root()).is_none() {
+        if record.keyset_trusted_by(&trust.newest_root()).is_none() {
             return Err(Failure::retry("the orchestrator sent a keyset that the root key did not sign"));
         }
         let number = record.version().keyset;
@@ -137,12 +137,13 @@ impl Operator {
     /// Signs each payload with the next version of its record, and submits them together.
     #[env::boxed]
     pub async fn submit(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
-        self.call(self.submission(payloads).await?).await
+        self.call(self.sign_submission(payloads).await?).await
     }
 
     /// Signs each payload with the next version of its record, and returns the call that submits them.
-    pub(super) async fn submission(&self, payloads: Vec<Payload>) -> Result<wire::Submit, Failure> {
-        let (keyset_number, current_versions) = self.versions(payloads.iter().map(Payload::subject).collect()).await?;
+    pub(super) async fn sign_submission(&self, payloads: Vec<Payload>) -> Result<wire::Submit, Failure> {
+        let (keyset_number, current_versions) =
+            self.newest_versions(payloads.iter().map(Payload::subject).collect()).await?;
         // Use the time as the version, so that a secret and the record that commits to it win together, even against a
         // concurrent renewal. The later pair wins if the clocks are right.
         let counter_min = if payloads.iter().any(|payload| matches!(payload, Payload::Secret(_))) {
@@ -162,15 +163,15 @@ impl Operator {
     /// may lack it, and a new record that reuses a version number may lose against the existing one.
     /// Orchestrators that do not answer are left out, and so are records without an authorized signature.
     /// The result includes the keyset's number.
-    async fn versions(&self, subjects: Vec<Subject>) -> Result<(u64, BTreeMap<Subject, Version>), Failure> {
+    async fn newest_versions(&self, subjects: Vec<Subject>) -> Result<(u64, BTreeMap<Subject, Version>), Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
         let mut records = self.list_records(None, call.clone()).await?;
         let keyset_record = self.keyset_record().await?;
         let keyset = roster::keyset_of(&keyset_record)?;
-        let nodes = self.located(&keyset_record).await?;
-        let calls = nodes.iter().map(|node| self.ask(node, call.clone()));
+        let nodes = self.locate_orchestrators(&keyset_record).await?;
+        let calls = nodes.iter().map(|node| self.call_node(node, call.clone()));
         for page in futures_util::future::join_all(calls).await.into_iter().flatten() {
-            records.extend(page.items.into_iter().filter_map(|signed| Record::open(signed, &self.cluster).ok()));
+            records.extend(page.items.into_iter().filter_map(|signed| Record::verify(signed, &self.cluster).ok()));
         }
         let number = keyset_record.version().keyset;
         let root = self.trust().newest_root();
@@ -206,14 +207,14 @@ impl Operator {
     }
 
     /// A secret for orchestrators to share, to which a record can commit.
-    pub fn commit_to(&self, secret: Vec<u8>) -> Committed {
+    pub fn salted_secret(&self, secret: Vec<u8>) -> Committed {
         Committed::new(self.env.rng.array(), secret)
     }
 
     /// Seals a secret to every orchestrator of the newest keyset.
     #[env::boxed]
-    pub async fn seal(&self, id: SecretId, secret: &Committed) -> Result<SharedSecret, Failure> {
+    pub async fn encrypt_for_orchestrators(&self, id: SecretId, secret: &Committed) -> Result<SharedSecret, Failure> {
         let (_, keyset) = self.keyset().await?;
-        Ok(SharedSecret::seal(id, secret, keyset.orchestrators.iter().map(|node| node.sealing))?)
+        Ok(SharedSecret::encrypt(id, secret, keyset.orchestrators.iter().map(|node| node.sealing))?)
     }
 }

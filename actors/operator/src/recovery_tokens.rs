@@ -34,7 +34,7 @@ impl Operator {
         secrets: &Welcome,
     ) -> Result<RecoveryToken, Failure> {
         let enrollment = &new.client.enrollment;
-        let revoked = if new.client.is_ended() {
+        let revoked = if new.client.is_permanently_revoked() {
             Revoked::Client
         } else if new.client.revoked {
             Revoked::Keys
@@ -51,8 +51,8 @@ impl Operator {
         self.link.require_cluster_version(&*self.env.clock, cluster_version::RECOVERY, "a recovery token").await?;
 
         // Update the addresses that the token carries.
-        self.located(&self.keyset_record().await?).await?;
-        let token = RecoveryToken(self.trust().token(self.env.rng.array()));
+        self.locate_orchestrators(&self.keyset_record().await?).await?;
+        let token = RecoveryToken(self.trust().new_token(self.env.rng.array()));
         let recovery = RecoveryTerms {
             client: enrollment.client,
             certificate: enrollment.certificate_number,

@@ -10,7 +10,7 @@ use protocol::{
     wire::{self, ClientStatus},
 };
 
-use super::{Operator, PAUSE};
+use super::{Operator, RETRY_DELAY};
 
 /// The time that a new cluster may take to raise its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ impl Operator {
                      cluster status`"
                 )));
             }
-            self.env.clock.sleep(PAUSE).await;
+            self.env.clock.sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -50,7 +50,7 @@ impl Operator {
             let snapshots = self.snapshots(client.enrollment.client).await?;
             let count = snapshots.iter().filter(|snapshot| snapshot.repository == storage.repository).count();
             if count > 0 {
-                return in_use(has_snapshots(client, count));
+                return in_use(snapshots_remain_message(client, count));
             }
         }
         for record in self.records(Vec::new()).await? {
@@ -74,7 +74,7 @@ impl Operator {
     #[env::boxed]
     pub async fn remove_storage(&self, mut storage: Storage) -> Result<(), Failure> {
         self.require_new_orchestrators("removing a storage").await?;
-        storage.set(StorageFlag::Removed, true);
+        storage.set_flag(StorageFlag::Removed, true);
         self.submit(vec![Payload::Storage(storage)]).await
     }
 
@@ -85,9 +85,9 @@ impl Operator {
         for client in self.clients().await?.iter().filter(|client| client.enrollment.domain == domain.id) {
             let count = self.snapshots(client.enrollment.client).await?.len();
             if count > 0 {
-                return in_use(has_snapshots(client, count));
+                return in_use(snapshots_remain_message(client, count));
             }
-            if !client.is_ended() {
+            if !client.is_permanently_revoked() {
                 let name = &client.enrollment.name;
                 let id = client.enrollment.client.short();
                 return in_use(format!("{name:?} is a member. Run `nuthatch client revoke {id} --yes` first"));
@@ -107,7 +107,7 @@ impl Operator {
         self.revoke_tokens_of(&domain.id).await?;
         // A machine may have joined in the meantime.
         self.check_domain_unused(&domain).await?;
-        self.submit(vec![Payload::Domain(domain.removed())]).await
+        self.submit(vec![Payload::Domain(domain.into_removed())]).await
     }
 
     async fn revoke_tokens_of(&self, domain: &DomainId) -> Result<(), Failure> {
@@ -120,7 +120,7 @@ impl Operator {
     }
 }
 
-fn has_snapshots(client: &ClientStatus, count: usize) -> String {
+fn snapshots_remain_message(client: &ClientStatus, count: usize) -> String {
     let name = &client.enrollment.name;
     let id = client.enrollment.client.short();
     format!(

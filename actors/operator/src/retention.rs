@@ -1,6 +1,6 @@
 //! An operator's calls about retention, pruning and usage.
 
-use actors_net::listings::review;
+use actors_net::listings::review_snapshots;
 use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
@@ -24,7 +24,7 @@ impl Operator {
         client: ClientId,
         retention: Option<Vec<(String, String)>>,
     ) -> Result<wire::SnapshotReview, Failure> {
-        review(&self.link, client, retention).await
+        review_snapshots(&self.link, client, retention).await
     }
 
     /// Changes the marks of snapshots. It is refused if somebody else has changed the client's marks since `review`.
@@ -36,7 +36,7 @@ impl Operator {
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
         let batches = snapshots.chunks(limits::MARKS_AT_ONCE);
-        self.send_statements(batches.map(|batch| self.statement((client, review), action, batch)).collect()).await
+        self.send_statements(batches.map(|batch| self.next_statement((client, review), action, batch)).collect()).await
     }
 
     /// Forgets snapshots, and declares that all other backups of the client are given up too. The list may be empty.
@@ -48,8 +48,9 @@ impl Operator {
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
         let batches = snapshots.chunks(limits::MARKS_AT_ONCE);
-        let mut statements: Vec<_> = batches.map(|batch| self.statement((client, review), action, batch)).collect();
-        let mut last = statements.pop().unwrap_or_else(|| self.statement((client, review), action, &[]));
+        let mut statements: Vec<_> =
+            batches.map(|batch| self.next_statement((client, review), action, batch)).collect();
+        let mut last = statements.pop().unwrap_or_else(|| self.next_statement((client, review), action, &[]));
         last.set_gives_up_all(self.env.clock.now());
         statements.push(last);
         self.send_statements(statements).await
@@ -64,7 +65,7 @@ impl Operator {
     ) -> Result<(), Failure> {
         let mut statements = Vec::new();
         for batch in pairs.chunks(limits::MARKS_AT_ONCE) {
-            let mut statement = self.statement((client, review), DispositionAction::Forget, &[]);
+            let mut statement = self.next_statement((client, review), DispositionAction::Forget, &[]);
             statement.set_replacements(batch);
             statements.push(statement);
         }
@@ -78,7 +79,7 @@ impl Operator {
     }
 
     /// The statement that follows those in `review`.
-    fn statement(
+    fn next_statement(
         &self,
         (client, review): (ClientId, &wire::SnapshotReview),
         action: DispositionAction,
@@ -107,7 +108,7 @@ impl Operator {
     /// The attestation result of a client in a repository.
     #[env::boxed]
     pub async fn attest(&self, client: ClientId, repository: RepositoryId) -> Result<Attest, Failure> {
-        let all = actors_net::listings::attests(&self.link, false).await?;
+        let all = actors_net::listings::list_attests(&self.link, false).await?;
         let found = all.into_iter().find(|result| (result.client, result.repository) == (client, repository));
         Ok(found.map(|result| result.attest).unwrap_or_default())
     }
@@ -132,7 +133,7 @@ impl Operator {
             self.link.require_cluster_version(&*self.env.clock, cluster_version::SEPARATE_JOBS, what).await?;
         }
         let subject = Subject::ReleasedHolds(client);
-        let records = self.verified(self.records(vec![subject]).await?).await?;
+        let records = self.authorized_records(self.records(vec![subject]).await?).await?;
         let earlier = match records.winner(&subject).map(Record::payload) {
             Some(Payload::ReleasedHolds(earlier)) => earlier.clone(),
             _ => ReleasedHolds::none(client),
@@ -149,7 +150,7 @@ impl Operator {
 
     /// The state of pruning in every storage.
     #[env::boxed]
-    pub async fn pruning(&self) -> Result<wire::PruningStatus, Failure> {
+    pub async fn pruning_status(&self) -> Result<wire::PruningStatus, Failure> {
         self.call(wire::GetPruning {}).await
     }
 
@@ -159,7 +160,7 @@ impl Operator {
     pub async fn order_prune(&self, repository: RepositoryId, action: PruneAction) -> Result<(), Failure> {
         let mut attempts = 0;
         loop {
-            let wire::PruningStatus { incarnation, storages, .. } = self.pruning().await?;
+            let wire::PruningStatus { incarnation, storages, .. } = self.pruning_status().await?;
             let number = storages
                 .iter()
                 .find(|storage| storage.repository == repository)
@@ -202,6 +203,6 @@ impl Operator {
     pub async fn usage(&self, repository: RepositoryId) -> Result<Vec<wire::NamedUsage>, Failure> {
         let page =
             |last: Option<&wire::NamedUsage>| wire::ListUsage { repository, after: last.map(|last| last.client) };
-        self.link.list(page).await
+        self.link.list_all_pages(page).await
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: each step may be interrupted and the whole repeated. A keyset is signed on top of the newest that a
 //! majority shows.
 
-use actors_net::{AGENT, Pace};
+use actors_net::{AGENT, KeepAlivePace};
 use control::network::addresses;
 use futures_util::future::join_all;
 use protocol::{
@@ -15,7 +15,7 @@ use protocol::{
     wire,
 };
 
-use super::{ChangedAdmins, Operator, Roster, TIMEOUT, domains::with_escrow, roster::keyset_of};
+use super::{CALL_TIMEOUT, ChangedAdmins, ClusterRoster, Operator, domains::with_escrow, roster::keyset_of};
 
 impl Operator {
     /// Fails unless this is the root key of the newest keyset that was seen.
@@ -36,23 +36,23 @@ impl Operator {
     #[env::boxed]
     pub async fn rotate_root(&self, root: &Signer, next_root: &Signer) -> Result<u64, Failure> {
         let roster = self.roster().await?;
-        let applied_before = self.applied().await?;
-        let mut number = roster.record.version().keyset;
-        let was_rotated_by_earlier_attempt = *roster.record.author() == next_root.public();
+        let applied_before = self.highest_applied_index().await?;
+        let mut number = roster.keyset_record.version().keyset;
+        let was_rotated_by_earlier_attempt = *roster.keyset_record.author() == next_root.public();
         if !was_rotated_by_earlier_attempt {
             number += 1;
             self.hand_over_root(&roster, number, root, next_root).await?;
         }
 
         // The re-signed domain records may have overwritten a concurrent rotation.
-        for domain in self.wrap_for_admins(next_root).await? {
-            self.deliver(&domain).await?;
+        for domain in self.reencrypt_for_admins(next_root).await? {
+            self.deliver_secrets(&domain).await?;
         }
         // Until then only the old key opens a backup of the ledger.
         let is_in_use =
-            |payload: &Payload| matches!(payload, Payload::Storage(storage) if !storage.has(StorageFlag::Removed));
+            |payload: &Payload| matches!(payload, Payload::Storage(storage) if !storage.has_flag(StorageFlag::Removed));
         if self.records(Vec::new()).await?.iter().any(|record| is_in_use(record.payload())) {
-            self.wait_for_backup(applied_before).await?;
+            self.await_backup_after(applied_before).await?;
         }
         Ok(number)
     }
@@ -60,7 +60,7 @@ impl Operator {
     /// Signs the keyset with this number, which passes from `root` to `next_root`, and the domains' escrow keys again.
     async fn hand_over_root(
         &self,
-        roster: &Roster,
+        roster: &ClusterRoster,
         number: u64,
         root: &Signer,
         next_root: &Signer,
@@ -69,9 +69,9 @@ impl Operator {
         if self.call(wire::GetVersions {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
             return Err(Failure::invalid("not all orchestrators support root key rotation: upgrade nuthatch on them"));
         }
-        let mut records = self.trust().records();
-        let majority_records = self.known_to_most(roster, Vec::new()).await?;
-        records.insert_all(majority_records.into_iter().chain([roster.record.clone()]));
+        let mut records = self.trust().empty_record_set();
+        let majority_records = self.records_from_majority(roster, Vec::new()).await?;
+        records.insert_all(majority_records.into_iter().chain([roster.keyset_record.clone()]));
 
         // Clients accept only an escrow key that the newest root has signed.
         let mut renewed = Vec::new();
@@ -85,7 +85,7 @@ impl Operator {
         let mut keyset = roster.keyset.clone();
         // A thief of the old root key may have chosen the release key.
         keyset.set_release_key(None);
-        keyset.follow_root(self.cluster, root, next_root.public())?;
+        keyset.append_next_root(self.cluster, root, next_root.public())?;
         self.sign_keyset(roster, keyset, renewed, next_root).await?;
         Ok(())
     }
@@ -105,13 +105,13 @@ impl Operator {
 
     /// Makes this operator an admin by the root key alone, for a cluster in which no admin's key is left.
     #[env::boxed]
-    pub async fn regain(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
-        let (newest, reached) = self.keyset_of_most().await?;
+    pub async fn regain_admin_access(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
+        let (newest, reached) = self.keyset_from_majority().await?;
         self.check_root(root)?;
         let admin = Admin::new(name, self.key());
         let mut keyset = keyset_of(&newest)?;
         let record = if keyset.admins.iter().all(|known| known.key != admin.key) {
-            super::admins::check_newcomer(&keyset, &admin)?;
+            super::admins::check_new_admin(&keyset, &admin)?;
             keyset.admins.push(admin.clone());
             keyset.founds = false;
             Record::sign(root, self.cluster, Version::first(newest.version().keyset + 1), Payload::Keyset(keyset))
@@ -124,43 +124,42 @@ impl Operator {
         self.call(adopt.clone()).await?;
         // They may have moved and lost each other, and only an admin can introduce them. `replicate_keyset` checks the
         // result.
-        join_all(reached.iter().map(|node| self.ask(node, adopt.clone()))).await;
-        self.introduce(&reached).await;
-        self.spread(&record).await?;
+        join_all(reached.iter().map(|node| self.call_node(node, adopt.clone()))).await;
+        self.exchange_addresses(&reached).await;
+        self.replicate_keyset(&record).await?;
         self.add_admin(admin, root).await
     }
 
     /// Replicates a keyset that names this operator from one orchestrator to a majority.
-    async fn spread(&self, keyset: &Record) -> Result<(), Failure> {
+    async fn replicate_keyset(&self, keyset: &Record) -> Result<(), Failure> {
         let submit = wire::Submit { records: vec![keyset.signed().clone()] };
-        let submitted =
-            self.link.exchange(|peer| {
-                let submit = submit.clone();
-                // Other orchestrators do not know this operator yet, so a refusal causes failover.
-                async move {
-                    peer.call(submit, 3 * TIMEOUT).await.map_err(|failure| Failure::new(Code::Retry, failure.message))
-                }
-            });
+        let submitted = self.link.with_failover(|peer| {
+            let submit = submit.clone();
+            // Other orchestrators do not know this operator yet, so a refusal causes failover.
+            async move {
+                peer.call(submit, 3 * CALL_TIMEOUT).await.map_err(|failure| Failure::new(Code::Retry, failure.message))
+            }
+        });
         submitted.await?;
         self.link.learn_keyset(keyset.signed().clone())
     }
 
     /// The newest keyset in the orchestrators' `Hello` replies, and its members that replied, each with the address at
     /// which it did. They must be a majority.
-    async fn keyset_of_most(&self) -> Result<(Record, Vec<Orchestrator>), Failure> {
+    async fn keyset_from_majority(&self) -> Result<(Record, Vec<Orchestrator>), Failure> {
         // The first connection gives the link a roster, and the owner of each address that it was given.
         let hello = || wire::Hello { agent: AGENT.into() };
         self.call(hello()).await?;
         let calls = self.link.roster().into_iter().map(|node| async move {
             let all = addresses::with_public(&node);
-            let peer = self.endpoint.dial(&all, Some(node.key), Pace::Busy, TIMEOUT).await.ok()?;
-            let keyset = peer.call(hello(), TIMEOUT).await;
+            let peer = self.endpoint.dial(&all, Some(node.key), KeepAlivePace::Busy, CALL_TIMEOUT).await.ok()?;
+            let keyset = peer.call(hello(), CALL_TIMEOUT).await;
             peer.close();
-            let keyset = Record::open(keyset.ok()?.keyset?, &self.cluster).ok()?;
+            let keyset = Record::verify(keyset.ok()?.keyset?, &self.cluster).ok()?;
             Some((Orchestrator { address: peer.address().to_owned(), ..node }, keyset))
         });
         let (mut reached, keyset): (Vec<_>, Vec<_>) = join_all(calls).await.into_iter().flatten().unzip();
-        let mut records = self.trust().records();
+        let mut records = self.trust().empty_record_set();
         records.insert_all(keyset);
         let newest = records.keyset_record().ok_or_else(|| Failure::retry("no orchestrator sent a valid keyset"))?;
         self.link.learn_keyset(newest.signed().clone())?;

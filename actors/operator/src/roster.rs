@@ -21,8 +21,8 @@ use protocol::{
 };
 
 use super::{
-    Candidate, Operator, PAUSE, TIMEOUT,
-    adoption::{adopt_one, meet},
+    AdoptionCandidate, CALL_TIMEOUT, Operator, RETRY_DELAY,
+    adoption::{adopt_one, verify_candidate},
 };
 
 /// The time for a change to take effect, including a new node's download of the log.
@@ -30,9 +30,9 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The orchestrators and their statuses.
 #[derive(Debug, Clone)]
-pub struct Roster {
+pub struct ClusterRoster {
     /// The record of the newest keyset.
-    pub record: Record,
+    pub keyset_record: Record,
     /// The decoded keyset.
     pub keyset: Keyset,
     /// Its orchestrators, each with the address at which it answers, and with what it said of
@@ -42,7 +42,7 @@ pub struct Roster {
 
 /// The result of a roster change.
 #[derive(Debug, Clone)]
-pub struct Changed {
+pub struct RosterChange {
     /// The number of the keyset in force.
     pub keyset: u64,
     /// The node that was added or removed.
@@ -51,10 +51,10 @@ pub struct Changed {
     pub replaced: Option<Orchestrator>,
 }
 
-impl Roster {
+impl ClusterRoster {
     /// The input of the health checks.
     pub fn view(&self) -> ClusterView<'_> {
-        ClusterView::new(&self.record, &self.keyset, &self.nodes, self.voters())
+        ClusterView::new(&self.keyset_record, &self.keyset, &self.nodes, self.voters())
     }
 
     /// The ids of the nodes that answered.
@@ -91,7 +91,7 @@ impl Roster {
     }
 
     /// Fails if the others could not commit this removal. `is_replaced` means that a new node replaces it.
-    pub fn check_leave(&self, leaving: &Orchestrator, is_replaced: bool) -> Result<(), Failure> {
+    pub fn check_removal(&self, leaving: &Orchestrator, is_replaced: bool) -> Result<(), Failure> {
         let gone = BTreeSet::from([leaving.id()]);
         let staying: BTreeSet<NodeId> =
             self.keyset.orchestrators.iter().map(Orchestrator::id).filter(|node| !gone.contains(node)).collect();
@@ -130,13 +130,13 @@ impl Roster {
 impl Operator {
     /// Fetches the newest keyset from any orchestrator, and its members' statuses.
     #[env::boxed]
-    pub async fn roster(&self) -> Result<Roster, Failure> {
+    pub async fn roster(&self) -> Result<ClusterRoster, Failure> {
         let mut record = self.keyset_record().await?;
         // Nodes that claim a keyset which they cannot show. They are treated as failed.
         let mut liars: BTreeMap<NodeId, Failure> = BTreeMap::new();
         loop {
             let keyset = keyset_of(&record)?;
-            let mut nodes = self.ask_all(self.located(&record).await?).await;
+            let mut nodes = self.fetch_statuses(self.locate_orchestrators(&record).await?).await;
             for (node, status) in &mut nodes {
                 if let Some(failure) = liars.get(&node.id()) {
                     *status = Err(failure.clone());
@@ -146,8 +146,8 @@ impl Operator {
                 let status = status.as_ref().ok()?;
                 (status.keyset > record.version().keyset).then_some(node)
             });
-            let Some(node) = newer else { return Ok(Roster { keyset, record, nodes }) };
-            match self.shown_keyset(node, &record).await {
+            let Some(node) = newer else { return Ok(ClusterRoster { keyset, keyset_record: record, nodes }) };
+            match self.fetch_newer_keyset(node, &record).await {
                 Ok(shown) => record = shown,
                 Err(failure) => _ = liars.insert(node.id(), failure),
             }
@@ -155,14 +155,14 @@ impl Operator {
     }
 
     /// Fetches the keyset of an orchestrator that reports a newer one than `known`. Fails if it is not newer after all.
-    async fn shown_keyset(&self, node: &Orchestrator, known: &Record) -> Result<Record, Failure> {
-        let page = self.ask(node, wire::GetRecords::about(vec![Subject::Keyset])).await?;
+    async fn fetch_newer_keyset(&self, node: &Orchestrator, known: &Record) -> Result<Record, Failure> {
+        let page = self.call_node(node, wire::GetRecords::about(vec![Subject::Keyset])).await?;
         let record = page
             .items
             .into_iter()
             .next()
             .ok_or_else(|| Failure::retry("the orchestrator did not send the keyset that it reported"))?;
-        let record = self.check_keyset(Record::open(record, &self.cluster)?)?;
+        let record = self.check_keyset(Record::verify(record, &self.cluster)?)?;
         if record.version() > known.version() {
             Ok(record)
         } else {
@@ -172,8 +172,8 @@ impl Operator {
 
     /// Asks a waiting node for its keyset entry. The node must prove that it has the candidate's adoption code.
     #[env::boxed]
-    pub async fn identify(&self, candidate: &Candidate) -> Result<Orchestrator, Failure> {
-        meet(&self.endpoint, candidate, &self.trust().root).await.map(|(node, _)| node)
+    pub async fn identify_candidate(&self, candidate: &AdoptionCandidate) -> Result<Orchestrator, Failure> {
+        verify_candidate(&self.endpoint, candidate, &self.trust().root).await.map(|(node, _)| node)
     }
 
     /// Makes a waiting node an orchestrator, replacing the one that `replaces` names, if any. It returns once the node
@@ -181,25 +181,25 @@ impl Operator {
     #[env::boxed]
     pub async fn add_orchestrator(
         &self,
-        candidate: &Candidate,
+        candidate: &AdoptionCandidate,
         replaces: Option<&str>,
         root: &Signer,
-    ) -> Result<Changed, Failure> {
+    ) -> Result<RosterChange, Failure> {
         let roster = self.roster().await?;
-        let (newcomer, _) = meet(&self.endpoint, candidate, &self.trust().root).await?;
+        let (newcomer, _) = verify_candidate(&self.endpoint, candidate, &self.trust().root).await?;
         let existing = roster.keyset.orchestrators.iter().find(|node| node.key == newcomer.key);
         let (record, node, replaced) = match existing {
             // An earlier attempt came this far.
             Some(existing) => {
                 let at_given_address = Orchestrator { address: newcomer.address.clone(), ..existing.clone() };
-                (roster.record.clone(), at_given_address, None)
+                (roster.keyset_record.clone(), at_given_address, None)
             }
             None => {
-                let replaced = replaces.map(|name| named(&roster, name).cloned()).transpose()?;
-                check_newcomer(&roster, &newcomer, replaced.as_ref())?;
+                let replaced = replaces.map(|name| orchestrator_by_name(&roster, name).cloned()).transpose()?;
+                check_new_orchestrator(&roster, &newcomer, replaced.as_ref())?;
                 self.check_cluster_version(&roster, &newcomer).await?;
                 if let Some(leaving) = &replaced {
-                    roster.check_leave(leaving, true)?;
+                    roster.check_removal(leaving, true)?;
                 } else {
                     check_majority(&roster)?;
                 }
@@ -216,30 +216,30 @@ impl Operator {
         adopt_one(&self.env, &self.endpoint, &node, &record, &candidate.code)
             .await
             .map_err(|failure| Failure::new(failure.code, format!("{}: {}", node.address, failure.message)))?;
-        Ok(Changed { keyset: record.version().keyset, node, replaced })
+        Ok(RosterChange { keyset: record.version().keyset, node, replaced })
     }
 
     /// Takes an orchestrator out of the roster. It may be dead.
     #[env::boxed]
-    pub async fn remove_orchestrator(&self, name: &str, root: &Signer) -> Result<Changed, Failure> {
+    pub async fn remove_orchestrator(&self, name: &str, root: &Signer) -> Result<RosterChange, Failure> {
         let roster = self.roster().await?;
-        let leaving = named(&roster, name)?.clone();
-        roster.check_leave(&leaving, false)?;
+        let leaving = orchestrator_by_name(&roster, name)?.clone();
+        roster.check_removal(&leaving, false)?;
         let mut keyset = roster.keyset.clone();
         keyset.orchestrators.retain(|node| node.key != leaving.key);
         let record = self.sign_keyset(&roster, keyset, Vec::new(), root).await?;
         self.notify_removed(&leaving, &record).await;
-        Ok(Changed { keyset: record.version().keyset, node: leaving, replaced: None })
+        Ok(RosterChange { keyset: record.version().keyset, node: leaving, replaced: None })
     }
 
     /// Waits until the voters are those of the roster, each of them has the records and
     /// the log, and the shared secrets are sealed for all.
     #[env::boxed]
-    pub async fn settled(&self) -> Result<Roster, Failure> {
+    pub async fn await_roster_change(&self) -> Result<ClusterRoster, Failure> {
         let deadline = self.env.clock.monotonic() + SETTLE_TIMEOUT;
         loop {
             let reason = match self.roster().await {
-                Ok(roster) => match self.unsettled(&roster).await {
+                Ok(roster) => match self.pending_step(&roster).await {
                     Ok(None) => return Ok(roster),
                     Ok(Some(reason)) => reason,
                     Err(failure) => failure.message,
@@ -252,12 +252,12 @@ impl Operator {
                     "the new list of orchestrators is signed, but has not fully taken effect yet: {reason}"
                 )));
             }
-            self.env.clock.sleep(PAUSE).await;
+            self.env.clock.sleep(RETRY_DELAY).await;
         }
     }
 
     /// The reason why a roster is not in effect yet, if any.
-    async fn unsettled(&self, roster: &Roster) -> Result<Option<String>, Failure> {
+    async fn pending_step(&self, roster: &ClusterRoster) -> Result<Option<String>, Failure> {
         let wanted: BTreeSet<NodeId> = roster.keyset.orchestrators.iter().map(Orchestrator::id).collect();
         let voters = roster.voters();
         if let Some(late) = roster.keyset.orchestrators.iter().find(|node| !voters.contains(&node.id())) {
@@ -267,7 +267,7 @@ impl Operator {
             return Ok(Some("a removed orchestrator is still a voter".into()));
         }
         let with_newest_keyset =
-            roster.statuses().filter(|(_, status)| status.keyset == roster.record.version().keyset).count();
+            roster.statuses().filter(|(_, status)| status.keyset == roster.keyset_record.version().keyset).count();
         if with_newest_keyset <= wanted.len() / 2 {
             return Ok(Some("the new keyset has not reached a majority of the orchestrators".into()));
         }
@@ -281,16 +281,16 @@ impl Operator {
         if digests.any(|digest| Some(digest) != first) {
             return Ok(Some("the orchestrators have not finished synchronizing their records".into()));
         }
-        self.unsealed(&roster.keyset).await
+        self.missing_shared_secret(&roster.keyset).await
     }
 
     /// Describes the first orchestrator to which some shared secret is not yet encrypted. Returns `None` if there is
     /// none.
-    async fn unsealed(&self, keyset: &Keyset) -> Result<Option<String>, Failure> {
+    async fn missing_shared_secret(&self, keyset: &Keyset) -> Result<Option<String>, Failure> {
         let records = self.records(Vec::new()).await?;
         let secrets = records.iter().flat_map(|record| match record.payload() {
-            Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => {
-                storage.locations().iter().map(|location| Subject::Secret(location.secret())).collect()
+            Payload::Storage(storage) if !storage.has_flag(StorageFlag::Removed) => {
+                storage.locations().iter().map(|location| Subject::Secret(location.credential_id())).collect()
             }
             Payload::Domain(domain) => vec![Subject::Secret(SecretId::DomainIndex(domain.id))],
             _ => Vec::new(),
@@ -315,7 +315,7 @@ impl Operator {
     /// Signs `keyset` under the next number, and submits it together with the records in `other_records`.
     pub(super) async fn sign_keyset(
         &self,
-        roster: &Roster,
+        roster: &ClusterRoster,
         keyset: Keyset,
         other_records: Vec<SignedRecord>,
         root: &Signer,
@@ -323,7 +323,7 @@ impl Operator {
         if keyset.later_root() != Some(root.public()) {
             self.check_root(root)?;
         }
-        let number = roster.record.version().keyset + 1;
+        let number = roster.keyset_record.version().keyset + 1;
         let payload = Payload::Keyset(Keyset { founds: false, ..keyset });
         let record = Record::sign(root, self.cluster, Version::first(number), payload);
         let records = [record.signed().clone()].into_iter().chain(other_records).collect();
@@ -335,16 +335,16 @@ impl Operator {
 
     /// Notifies a removed node. One that is offline finds out when it returns.
     async fn notify_removed(&self, leaving: &Orchestrator, record: &Record) {
-        let submitted = self.ask(leaving, wire::Submit { records: vec![record.signed().clone()] }).await;
+        let submitted = self.call_node(leaving, wire::Submit { records: vec![record.signed().clone()] }).await;
         if let Err(failure) = submitted {
             tracing::debug!(%failure, "cannot notify the removed orchestrator");
         }
     }
 
     /// Asks each orchestrator for its status. One that answers is returned with the address at which it did.
-    async fn ask_all(&self, nodes: Vec<Orchestrator>) -> Vec<(Orchestrator, Result<NodeStatus, Failure>)> {
+    async fn fetch_statuses(&self, nodes: Vec<Orchestrator>) -> Vec<(Orchestrator, Result<NodeStatus, Failure>)> {
         let ask = |node: Orchestrator| async {
-            match self.ask_where(&node, wire::Status {}, TIMEOUT).await {
+            match self.call_node_with_address(&node, wire::Status {}, CALL_TIMEOUT).await {
                 Ok((address, status)) => (Orchestrator { address, ..node }, Ok(status)),
                 Err(failure) => (node, Err(failure)),
             }
@@ -353,18 +353,22 @@ impl Operator {
     }
 
     /// Sends the same call to every orchestrator. The answers are in the roster's order.
-    pub async fn ask_each<C: wire::Call + Clone>(&self, roster: &Roster, call: C) -> Vec<Result<C::Reply, Failure>> {
-        let calls = roster.nodes.iter().map(|(node, _)| self.ask(node, call.clone()));
+    pub async fn call_each_node<C: wire::Call + Clone>(
+        &self,
+        roster: &ClusterRoster,
+        call: C,
+    ) -> Vec<Result<C::Reply, Failure>> {
+        let calls = roster.nodes.iter().map(|(node, _)| self.call_node(node, call.clone()));
         futures_util::future::join_all(calls).await
     }
 
     /// Rejects a new node that does not support the cluster version.
-    async fn check_cluster_version(&self, roster: &Roster, newcomer: &Orchestrator) -> Result<(), Failure> {
-        let theirs = self.ask(newcomer, wire::GetVersions {}).await?.levels;
-        let answers = self.ask_each(roster, wire::GetVersions {}).await;
+    async fn check_cluster_version(&self, roster: &ClusterRoster, newcomer: &Orchestrator) -> Result<(), Failure> {
+        let theirs = self.call_node(newcomer, wire::GetVersions {}).await?.levels;
+        let answers = self.call_each_node(roster, wire::GetVersions {}).await;
         let level = answers.into_iter().flatten().filter_map(|supported| supported.active).max();
         match level {
-            Some(level) if !theirs.speaks(level) => Err(Failure::invalid(format!(
+            Some(level) if !theirs.supports(level) => Err(Failure::invalid(format!(
                 "the cluster version is {level}, but the program at {} supports {theirs}: nothing was changed; \
                  upgrade nuthatch on that node first",
                 newcomer.address
@@ -374,17 +378,21 @@ impl Operator {
     }
 
     /// Asks one orchestrator, over a connection of its own.
-    pub(super) async fn ask<C: wire::Call>(&self, node: &Orchestrator, call: C) -> Result<C::Reply, Failure> {
-        self.ask_where(node, call, TIMEOUT).await.map(|(_, answer)| answer)
+    pub(super) async fn call_node<C: wire::Call>(&self, node: &Orchestrator, call: C) -> Result<C::Reply, Failure> {
+        self.call_node_with_address(node, call, CALL_TIMEOUT).await.map(|(_, answer)| answer)
     }
 
     /// Like `call_node`, with a longer timeout for large requests or replies.
-    pub(super) async fn ask_much<C: wire::Call>(&self, node: &Orchestrator, call: C) -> Result<C::Reply, Failure> {
-        self.ask_where(node, call, BULK_TIMEOUT).await.map(|(_, answer)| answer)
+    pub(super) async fn call_node_in_bulk<C: wire::Call>(
+        &self,
+        node: &Orchestrator,
+        call: C,
+    ) -> Result<C::Reply, Failure> {
+        self.call_node_with_address(node, call, BULK_TIMEOUT).await.map(|(_, answer)| answer)
     }
 
     /// Like `call_node`, and also returns the address that answered.
-    async fn ask_where<C: wire::Call>(
+    async fn call_node_with_address<C: wire::Call>(
         &self,
         node: &Orchestrator,
         call: C,
@@ -409,12 +417,16 @@ pub(super) fn keyset_of(record: &Record) -> Result<Keyset, Failure> {
     }
 }
 
-fn named<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, Failure> {
+fn orchestrator_by_name<'a>(roster: &'a ClusterRoster, name: &str) -> Result<&'a Orchestrator, Failure> {
     roster.find(name).ok_or_else(|| Failure::not_found(format!("there is no orchestrator {name:?} in this cluster")))
 }
 
 /// Checks that the roster has room, and that the new node is distinct from the remaining ones.
-fn check_newcomer(roster: &Roster, newcomer: &Orchestrator, replaced: Option<&Orchestrator>) -> Result<(), Failure> {
+fn check_new_orchestrator(
+    roster: &ClusterRoster,
+    newcomer: &Orchestrator,
+    replaced: Option<&Orchestrator>,
+) -> Result<(), Failure> {
     let stays = |node: &&Orchestrator| replaced.is_none_or(|leaving| leaving.key != node.key);
     let remaining: Vec<&Orchestrator> = roster.keyset.orchestrators.iter().filter(stays).collect();
     if remaining.len() >= limits::ROSTER_MAX {
@@ -431,7 +443,7 @@ fn check_newcomer(roster: &Roster, newcomer: &Orchestrator, replaced: Option<&Or
     Ok(())
 }
 
-fn check_majority(roster: &Roster) -> Result<(), Failure> {
+fn check_majority(roster: &ClusterRoster) -> Result<(), Failure> {
     let voters = roster.voters();
     let answering = roster.answering();
     let available = voters.intersection(&answering).count();

@@ -14,24 +14,24 @@ use protocol::{
 use crate::context::Context;
 
 /// Handles a peer's report that it has reached this node at `address`.
-pub async fn take_peer_report(context: &Context, reporter: NodeId, address: &str) -> Result<(), Failure> {
-    let sightings = context.address.note(reporter, address);
+pub async fn handle_peer_report(context: &Context, reporter: NodeId, address: &str) -> Result<(), Failure> {
+    let sightings = context.address.record_sighting(reporter, address);
     if addresses::is_agreed(&sightings, address, context.peers.others().len()) {
         announce_address(context, Some(OwnAddress::Proved(address))).await?;
-    } else if context.peers.is_there(address, context.identity.key()).await {
+    } else if context.peers.has_key_at(address, context.identity.key()).await {
         // This proves little, since the node also reaches itself at a loopback address.
-        announce_address(context, Some(addresses::minority_report(&sightings, address))).await?;
+        announce_address(context, Some(addresses::classify_minority_address(&sightings, address))).await?;
     }
     Ok(())
 }
 
 /// Handles an admin's report that it has reached this node at `address`. The admin may be on another network than the
 /// peers, so the report counts only while there is no peer to ask.
-pub async fn take_admin_report(context: &Context, address: &str) -> Result<(), Failure> {
+pub async fn handle_admin_report(context: &Context, address: &str) -> Result<(), Failure> {
     let roster = context.records.set().read().roster();
     let own_entry = roster.iter().find(|node| node.id() == context.me);
     let is_listed =
-        own_entry.is_some_and(|own_entry| addresses::each(&own_entry.address).any(|listed| listed == address));
+        own_entry.is_some_and(|own_entry| addresses::split_list(&own_entry.address).any(|listed| listed == address));
     if !is_listed && context.peers.is_alone() {
         announce_address(context, Some(OwnAddress::Proved(address))).await?;
     }
@@ -46,9 +46,12 @@ pub async fn announce_address(context: &Context, learned: Option<OwnAddress<'_>>
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };
         let own_entry = keyset.orchestrators.iter().find(|node| node.id() == context.me);
         let Some(own_entry) = own_entry else { return Ok(()) };
-        let Some(announcement) =
-            addresses::announcement(own_entry, records.address(&context.me), context.address.named.as_deref(), learned)
-        else {
+        let Some(announcement) = addresses::next_announcement(
+            own_entry,
+            records.address(&context.me),
+            context.address.configured.as_deref(),
+            learned,
+        ) else {
             return Ok(());
         };
         tracing::info!(

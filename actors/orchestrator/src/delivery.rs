@@ -11,7 +11,7 @@ use protocol::{record::Target, replicated::HealthIssue};
 use crate::context::Context;
 
 /// The number of targets that a status names for their rejected recipients.
-const REPORTED_MAX: usize = 4;
+const REPORTED_TARGETS_MAX: usize = 4;
 /// The limit on a reason, most of which is a mail server's text.
 const REASON_BYTES_MAX: usize = 1000;
 
@@ -19,7 +19,7 @@ const REASON_BYTES_MAX: usize = 1000;
 pub async fn send(context: &Context, target: &Target, notice: &Notice, timeout: Duration) -> Result<(), SendError> {
     let sent = tokio::time::timeout(timeout, context.env.notifier.send(target, notice)).await;
     let sent = sent.map_err(|_| "the request timed out")?;
-    context.rejections.0.write(|rejections| match &sent {
+    context.rejected_recipients.0.write(|rejections| match &sent {
         Ok(()) => drop(rejections.remove(&target.name)),
         Err(SendError::Partial(why)) => {
             let why = why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
@@ -48,9 +48,9 @@ pub async fn send_to_any(
 
 /// A health issue for each target with rejected recipients, unless an admin has changed or removed the target since.
 pub fn rejection_issues(context: &Context) -> Vec<HealthIssue> {
-    let rejections = context.rejections.0.read().clone();
+    let rejections = context.rejected_recipients.0.read().clone();
     let records = context.records.set().read();
-    let is_current = |target: &Target| records.targets().any(|(current, _)| current == target);
+    let is_current = |target: &Target| records.alert_targets().any(|(current, _)| current == target);
     let current = rejections.values().filter(|(target, _)| is_current(target));
-    current.take(REPORTED_MAX).map(|(target, why)| issues::rejected_recipients(&target.name, why)).collect()
+    current.take(REPORTED_TARGETS_MAX).map(|(target, why)| issues::rejected_recipients(&target.name, why)).collect()
 }

@@ -12,14 +12,14 @@ use std::{
 
 use actors_net::{
     db,
-    db::{Db, Io},
+    db::{Db, DbResult},
 };
 use env::{Clock, Env};
 use protocol::{codec, failure::Failure, ids::TokenId, time::UnixMillis, wire::PutEnrollmentSecret};
 use redb::{Durability, ReadOnlyTable, ReadTransaction, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize};
 
-const DATABASE: db::What = db::What {
+const DATABASE: db::DbSpec = db::DbSpec {
     name: "vault",
     remedy: "stop this node, move the file away and start the node again; the other orchestrators hold the same \
              enrollment secrets. If this is the only orchestrator, replace all unused tokens with new ones",
@@ -29,14 +29,14 @@ const SECRETS: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("rel
 type SecretsTable = ReadOnlyTable<&'static [u8; 32], &'static [u8]>;
 
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredSecret {
     value: [u8; 32],
     expires: UnixMillis,
 }
 
 /// A secret is erased only after this process has seen its token as expired for this long without a break, so that a
 /// briefly wrong clock destroys no token.
-const EXPIRED_FOR: Duration = Duration::from_secs(3600);
+const ERASE_AFTER_EXPIRY: Duration = Duration::from_secs(3600);
 
 /// This node's enrollment secrets. redb serializes its writers, so this needs no actor.
 #[derive(Clone)]
@@ -44,28 +44,29 @@ pub struct EnrollmentSecrets {
     db: Db,
     clock: Arc<dyn Clock>,
     /// The monotonic time at which each token was first seen as expired.
-    expired: Arc<Mutex<BTreeMap<TokenId, Duration>>>,
+    expired_since: Arc<Mutex<BTreeMap<TokenId, Duration>>>,
 }
 
 impl EnrollmentSecrets {
     /// Opens the database in the node's data directory.
     pub async fn open(env: &Env) -> Result<Self, Failure> {
-        let secrets = Self { db: Db::open(env, DATABASE).await?, clock: env.clock.clone(), expired: Arc::default() };
+        let secrets =
+            Self { db: Db::open(env, DATABASE).await?, clock: env.clock.clone(), expired_since: Arc::default() };
         // The table exists from the start, so that readers never meet a missing one.
-        secrets.change(|_| Ok(())).await?;
+        secrets.write_table(|_| Ok(())).await?;
         Ok(secrets)
     }
 
-    async fn change<T, F>(&self, work: F) -> Result<T, Failure>
+    async fn write_table<T, F>(&self, work: F) -> Result<T, Failure>
     where
         T: Send + 'static,
-        F: FnOnce(&mut redb::Table<'_, &'static [u8; 32], &'static [u8]>) -> Io<T> + Send + 'static,
+        F: FnOnce(&mut redb::Table<'_, &'static [u8; 32], &'static [u8]>) -> DbResult<T> + Send + 'static,
     {
         let change = |transaction: &redb::WriteTransaction| work(&mut transaction.open_table(SECRETS)?);
         self.db.write(Durability::Immediate, change).await.map_err(|error| self.db.failure(&error))
     }
 
-    fn read<T>(&self, work: impl FnOnce(&SecretsTable) -> Io<T>) -> Result<T, Failure> {
+    fn read_table<T>(&self, work: impl FnOnce(&SecretsTable) -> DbResult<T>) -> Result<T, Failure> {
         let read = |transaction: &ReadTransaction| work(&transaction.open_table(SECRETS)?);
         // Retryable, because another orchestrator's disk may be healthy.
         let elsewhere = |error| Failure::retry(format!("{}; try another orchestrator", self.db.failure(&error)));
@@ -74,10 +75,10 @@ impl EnrollmentSecrets {
 
     /// Stores an enrollment secret until it expires.
     pub async fn put(&self, put: PutEnrollmentSecret) -> Result<(), Failure> {
-        self.change(move |table| {
+        self.write_table(move |table| {
             let is_stored = table.get(&put.token.0)?.is_some();
             if !is_stored {
-                let stored = Kept { value: put.value, expires: put.expires };
+                let stored = StoredSecret { value: put.value, expires: put.expires };
                 table.insert(&put.token.0, codec::encode(&stored).as_slice())?;
             }
             Ok(())
@@ -87,11 +88,11 @@ impl EnrollmentSecrets {
 
     /// All stored secrets, for transfer to another orchestrator.
     pub fn all(&self) -> Result<Vec<PutEnrollmentSecret>, Failure> {
-        self.read(|table| {
+        self.read_table(|table| {
             let mut all = Vec::new();
             for entry in table.iter()? {
                 let (token, bytes) = entry?;
-                let Kept { value, expires } = parse(bytes.value())?;
+                let StoredSecret { value, expires } = decode_secret(bytes.value())?;
                 all.push(PutEnrollmentSecret { token: TokenId(*token.value()), value, expires });
             }
             Ok(all)
@@ -100,22 +101,26 @@ impl EnrollmentSecrets {
 
     /// A token's enrollment secret, unless it has been erased.
     pub fn get(&self, token: &TokenId) -> Result<Option<[u8; 32]>, Failure> {
-        self.read(|table| {
+        self.read_table(|table| {
             let Some(bytes) = table.get(&token.0)? else { return Ok(None) };
-            Ok(Some(parse(bytes.value())?.value))
+            Ok(Some(decode_secret(bytes.value())?.value))
         })
     }
 
     /// Erases the secrets of finished tokens and, if the time is known, of tokens that expired `ERASE_AFTER_EXPIRY`
     /// ago.
-    pub async fn sweep(&self, now: Option<UnixMillis>, is_done: impl Fn(&TokenId) -> bool) -> Result<(), Failure> {
-        let to_erase = self.read(|table| {
+    pub async fn erase_unneeded(
+        &self,
+        now: Option<UnixMillis>,
+        is_done: impl Fn(&TokenId) -> bool,
+    ) -> Result<(), Failure> {
+        let to_erase = self.read_table(|table| {
             let mut to_erase = Vec::new();
             for entry in table.iter()? {
                 let (token, bytes) = entry?;
                 let id = TokenId(*token.value());
-                let expires = parse(bytes.value())?.expires;
-                if self.is_expired(id, now.is_some_and(|now| expires < now)) || is_done(&id) {
+                let expires = decode_secret(bytes.value())?.expires;
+                if self.has_stayed_expired(id, now.is_some_and(|now| expires < now)) || is_done(&id) {
                     to_erase.push(id.0);
                 }
             }
@@ -124,8 +129,8 @@ impl EnrollmentSecrets {
         if to_erase.is_empty() {
             return Ok(());
         }
-        self.expired(|expired| expired.retain(|token, _| !to_erase.contains(&token.0)));
-        self.change(move |table| {
+        self.with_expired_since(|expired| expired.retain(|token, _| !to_erase.contains(&token.0)));
+        self.write_table(move |table| {
             for token in &to_erase {
                 table.remove(token)?;
             }
@@ -136,22 +141,22 @@ impl EnrollmentSecrets {
 
     /// Whether a token has been expired for `ERASE_AFTER_EXPIRY` without a break. Each call starts or resets the
     /// token's timer, according to `is_past_expiry`.
-    fn is_expired(&self, token: TokenId, is_past_expiry: bool) -> bool {
+    fn has_stayed_expired(&self, token: TokenId, is_past_expiry: bool) -> bool {
         let now = self.clock.monotonic();
-        self.expired(|expired| {
+        self.with_expired_since(|expired| {
             if !is_past_expiry {
                 expired.remove(&token);
                 return false;
             }
-            now.saturating_sub(*expired.entry(token).or_insert(now)) >= EXPIRED_FOR
+            now.saturating_sub(*expired.entry(token).or_insert(now)) >= ERASE_AFTER_EXPIRY
         })
     }
 
-    fn expired<T>(&self, access: impl FnOnce(&mut BTreeMap<TokenId, Duration>) -> T) -> T {
-        access(&mut self.expired.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_expired_since<T>(&self, access: impl FnOnce(&mut BTreeMap<TokenId, Duration>) -> T) -> T {
+        access(&mut self.expired_since.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-fn parse(bytes: &[u8]) -> Io<Kept> {
+fn decode_secret(bytes: &[u8]) -> DbResult<StoredSecret> {
     codec::decode("enrollment secret", bytes).map_err(|error| redb::Error::Corrupted(error.to_string()))
 }

@@ -5,14 +5,14 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use actors_net::{
-    AGENT, Incoming, Meter, Rank, Ranks, Service,
-    identity::Identity,
-    metrics::{Calls, Metrics},
-    shared::Shared,
+    AGENT, CallService, CallerRank, CallerRanker, IncomingCall, ReceivedBytes,
+    identity::NodeIdentity,
+    metrics::{CallRecorder, MetricsRegistry},
+    shared::SingleWriter,
 };
-use control::Standing;
+use control::CallerRole;
 use protocol::{
-    crypto::adoption::{AdoptionCode, Side},
+    crypto::adoption::{AdoptionCode, AdoptionSide},
     failure::Failure,
     ids::{ClusterId, Hash, PublicKey},
     record::{Payload, Record, SignedRecord},
@@ -22,81 +22,93 @@ use protocol::{
 use ractor::ActorRef;
 use tokio::sync::{Semaphore, watch};
 
-use crate::{context::Context, message::Message, metrics, requests::Requests, settings::Settings};
+use crate::{
+    context::Context, message::OrchestratorMessage, metrics, requests::RequestHandlers, settings::OrchestratorSettings,
+};
 
 /// Effectively unlimited: the server already bounds the number of calls.
 const CALLS_MAX: u32 = u32::MAX >> 4;
 
 /// The service that receives all incoming calls.
-pub struct Gate {
-    identity: Identity,
+pub struct RequestGate {
+    identity: NodeIdentity,
     versions: ClusterVersions,
-    code: Option<AdoptionCode>,
-    state: Arc<State>,
-    metrics: Metrics,
-    client_bytes: Arc<Meter>,
-    actor: ActorRef<Message>,
+    adoption_code: Option<AdoptionCode>,
+    state: Arc<GateState>,
+    metrics: MetricsRegistry,
+    client_bytes: Arc<ReceivedBytes>,
+    actor: ActorRef<OrchestratorMessage>,
 }
 
 /// Whether the gate is open, and why not.
-struct State {
-    open: Shared<Option<Open>>,
+struct GateState {
+    open: SingleWriter<Option<OpenGate>>,
     /// The keyset that removed this node.
-    removed_by: Shared<Option<SignedRecord>>,
+    removed_by: SingleWriter<Option<SignedRecord>>,
     /// The reason why this node cannot participate: its disk fails or is unsafe to vote with.
-    unfit: Shared<Option<String>>,
+    unfit_reason: SingleWriter<Option<String>>,
 }
 
 /// The request handlers and the calls in progress, once the gate forwards calls.
 #[derive(Clone)]
-struct Open {
-    requests: Requests,
+struct OpenGate {
+    requests: RequestHandlers,
     /// Set to cancel the calls in progress.
-    ended: watch::Sender<bool>,
+    cancel: watch::Sender<bool>,
     /// One permit is taken by each call under way.
-    calls: Arc<Semaphore>,
+    call_permits: Arc<Semaphore>,
     /// The counts and durations of the calls since the gate opened.
-    measured: Calls,
+    call_metrics: CallRecorder,
 }
 
-impl Gate {
+impl RequestGate {
     /// Creates a closed gate, and makes it the node's readiness check.
-    pub fn new(identity: Identity, settings: &Settings, client_bytes: Arc<Meter>, actor: ActorRef<Message>) -> Self {
-        let state =
-            Arc::new(State { open: Shared::new(None), removed_by: Shared::new(None), unfit: Shared::new(None) });
+    pub fn new(
+        identity: NodeIdentity,
+        settings: &OrchestratorSettings,
+        client_bytes: Arc<ReceivedBytes>,
+        actor: ActorRef<OrchestratorMessage>,
+    ) -> Self {
+        let state = Arc::new(GateState {
+            open: SingleWriter::new(None),
+            removed_by: SingleWriter::new(None),
+            unfit_reason: SingleWriter::new(None),
+        });
         // The registry outlives this role, and must not keep its databases open.
         let watched = Arc::downgrade(&state);
         settings.metrics.set_readiness(move || watched.upgrade().ok_or("it is restarting")?.check_serves_clients());
         let versions = settings.cluster_versions;
-        let code = settings.code.clone();
-        Self { identity, versions, code, state, metrics: settings.metrics.clone(), client_bytes, actor }
+        let code = settings.adoption_code.clone();
+        Self { identity, versions, adoption_code: code, state, metrics: settings.metrics.clone(), client_bytes, actor }
     }
 
     /// Starts forwarding calls.
-    pub fn open(&self, requests: Requests) {
+    pub fn open(&self, requests: RequestHandlers) {
         let calls = Arc::new(Semaphore::new(CALLS_MAX as usize));
-        let call_metrics = Calls::new(requests.context.env.clock.clone());
+        let call_metrics = CallRecorder::new(requests.context.env.clock.clone());
         let reported = call_metrics.clone();
-        self.metrics.set("requests", move |page| metrics::requests(&reported, page));
-        let open = Open { requests, ended: watch::Sender::new(false), calls, measured: call_metrics };
+        self.metrics.set_collector("requests", move |page| metrics::add_requests(&reported, page));
+        let open = OpenGate { requests, cancel: watch::Sender::new(false), call_permits: calls, call_metrics };
         self.state.removed_by.write(|keyset| *keyset = None);
-        self.state.unfit.write(|unfit| *unfit = None);
+        self.state.unfit_reason.write(|unfit| *unfit = None);
         self.state.open.write(|slot| *slot = Some(open));
     }
 
     /// Marks this node as removed. Callers receive the keyset, which names the orchestrators to use instead.
-    pub fn removed(&self, keyset: SignedRecord) {
+    pub fn mark_removed(&self, keyset: SignedRecord) {
         self.state.removed_by.write(|removed_by| *removed_by = Some(keyset));
     }
 
     /// Sets the reason for not participating that callers receive until the gate opens.
-    pub fn unfit(&self, why: String) {
-        self.state.unfit.write(|unfit| *unfit = Some(why));
+    pub fn mark_unfit(&self, why: String) {
+        self.state.unfit_reason.write(|unfit| *unfit = Some(why));
     }
 
     /// Stops forwarding, cancels the calls in progress and waits for them to end.
     pub async fn close(&self) {
-        let Some(Open { requests, ended: cancel, calls, .. }) = self.state.open.write(Option::take) else { return };
+        let Some(OpenGate { requests, cancel, call_permits: calls, .. }) = self.state.open.write(Option::take) else {
+            return;
+        };
         drop(requests);
         cancel.send_replace(true);
         // It fails only if the semaphore is closed, which nobody does.
@@ -109,47 +121,49 @@ impl Gate {
     }
 
     /// The proof that one side of a connection has the code. None if there is no code.
-    fn proof(&self, incoming: &Incoming, side: Side) -> Result<Option<Hash>, Failure> {
+    fn adoption_proof(&self, incoming: &IncomingCall, side: AdoptionSide) -> Result<Option<Hash>, Failure> {
         let session = incoming.exporter(wire::ADOPTION_EXPORTER)?;
-        Ok(self.code.as_ref().map(|code| code.prove(side, &session, &self.identity.key())))
+        Ok(self.adoption_code.as_ref().map(|code| code.prove(side, &session, &self.identity.key())))
     }
 
-    fn welcome(&self, incoming: &Incoming) -> Result<wire::Welcome, Failure> {
+    fn welcome(&self, incoming: &IncomingCall) -> Result<wire::Welcome, Failure> {
         let keyset = self
             .context()
             .and_then(|context| context.records.set().read().keyset_record().map(|record| record.signed().clone()))
             .or_else(|| self.state.removed_by.read().clone());
-        let proof = self.proof(incoming, Side::Node)?.unwrap_or_default();
+        let proof = self.adoption_proof(incoming, AdoptionSide::Node)?.unwrap_or_default();
         Ok(wire::Welcome { agent: AGENT.into(), card: self.identity.card(), keyset, proof })
     }
 
     fn supported_versions(&self) -> wire::SupportedVersions {
         let context = self.context();
         let active = context.as_ref().map(|context| context.log.ledger().read().cluster_version());
-        let statement = context.map(|context| context.statement);
+        let statement = context.map(|context| context.version_statement);
         wire::SupportedVersions { levels: self.versions, active, statement }
     }
 
     /// Checks an adoption request, and passes it to the actor with whether the caller has proved the adoption code.
-    async fn adopt(&self, incoming: &Incoming, adopt: wire::Adopt) -> Result<(), Failure> {
+    async fn adopt(&self, incoming: &IncomingCall, adopt: wire::Adopt) -> Result<(), Failure> {
         // Verify outside the actor, so that unauthenticated peers cannot keep it busy.
         check_adoption(&adopt, &self.identity)?;
         let keyset = adopt.keyset.clone();
-        let is_proved = self.proof(incoming, Side::Operator(keyset.hash()))? == Some(adopt.proof);
-        ractor::call!(self.actor, |reply| Message::Adopt(Box::new(adopt), is_proved, reply))
+        let is_proved = self.adoption_proof(incoming, AdoptionSide::Operator(keyset.hash()))? == Some(adopt.proof);
+        ractor::call!(self.actor, |reply| OrchestratorMessage::Adopt(Box::new(adopt), is_proved, reply))
             .map_err(|_| Failure::retry("the node is restarting: try again"))??;
         // A node that was offline for long may know no current peer. The keyset names them.
         match self.context() {
-            Some(context) => context.records.insert(context.records.open(vec![keyset])?).await,
+            Some(context) => context.records.insert(context.records.verify(vec![keyset])?).await,
             None => Ok(()),
         }
     }
 
     /// Passes a call to the request handlers. Fails with `Retry` if the gate is closed, or closes during the call.
-    async fn forward(&self, incoming: Incoming) -> Answer {
+    async fn forward(&self, incoming: IncomingCall) -> Answer {
         let not_ready =
-            || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.state.readiness().1));
-        let Some(Open { requests, ended, calls, measured: call_metrics }) = self.state.open.read().clone() else {
+            || Failure::retry(format!("node {} is not ready: {}", self.identity.node_id(), self.state.readiness().1));
+        let Some(OpenGate { requests, cancel: ended, call_permits: calls, call_metrics }) =
+            self.state.open.read().clone()
+        else {
             return Err(not_ready());
         };
         let Ok(_permit) = calls.acquire().await else { return Err(not_ready()) };
@@ -168,10 +182,10 @@ impl Gate {
     }
 }
 
-impl State {
+impl GateState {
     /// This node's readiness, and the reason why the gate is closed.
     fn readiness(&self) -> (wire::Readiness, String) {
-        match (&*self.unfit.read(), &*self.removed_by.read()) {
+        match (&*self.unfit_reason.read(), &*self.removed_by.read()) {
             (Some(why), _) => (wire::Readiness::Unfit, why.clone()),
             (None, Some(_)) => (wire::Readiness::Removed, "it was removed from its cluster".into()),
             (None, None) => {
@@ -186,11 +200,11 @@ impl State {
     fn check_serves_clients(&self) -> Result<(), String> {
         let context = self.open.read().as_ref().map(|open| open.requests.context.clone());
         let context = context.ok_or_else(|| self.readiness().1)?;
-        if !context.log.takes_part() {
+        if !context.log.is_member() {
             return Err("it has not received the cluster's ledger yet".into());
         }
         let ledger = context.log.ledger().read();
-        if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+        if ledger.is_importing() || context.awaits_rebuild(&ledger) {
             return Err("the cluster's ledger is being rebuilt from its backup".into());
         }
         Ok(())
@@ -198,8 +212,8 @@ impl State {
 }
 
 #[env::boxed]
-impl Service for Gate {
-    async fn answer(&self, incoming: Incoming) -> Answer {
+impl CallService for RequestGate {
+    async fn answer(&self, incoming: IncomingCall) -> Answer {
         match &incoming.request {
             Request::Hello(_) => self.welcome(&incoming).map(Reply::Welcome),
             Request::GetVersions(_) => Ok(Reply::Versions(self.supported_versions())),
@@ -208,7 +222,7 @@ impl Service for Gate {
             Request::Inspect(_) if self.state.open.read().is_none() => {
                 let (readiness, why) = self.state.readiness();
                 let agent = AGENT.into();
-                let voter = self.identity.voter();
+                let voter = self.identity.voter_id();
                 let incarnation = 0;
                 let importing = false;
                 let backup = None;
@@ -220,43 +234,45 @@ impl Service for Gate {
 
     fn gossip(&self, from: &PublicKey, message: Vec<u8>) {
         if let Some(context) = self.context()
-            && let Standing::Orchestrator(node) = context.standing(from)
+            && let CallerRole::Orchestrator(node) = context.standing(from)
         {
-            context.gossip.take(node, &message);
+            context.gossip.receive(node, &message);
         }
     }
 
     fn is_peer(&self, address: SocketAddr) -> bool {
-        self.state.open.read().as_ref().is_some_and(|open| open.requests.context.peers.is_at(address))
+        self.state.open.read().as_ref().is_some_and(|open| open.requests.context.peers.is_peer_address(address))
     }
 
-    fn left(&self, key: &PublicKey, received: u64) {
-        if self.rank(key) != Some(Rank::Member) {
+    fn on_disconnect(&self, key: &PublicKey, received: u64) {
+        if self.rank(key) != Some(CallerRank::Member) {
             self.client_bytes.add(received);
         }
     }
 }
 
-impl Ranks for Gate {
-    fn rank(&self, key: &PublicKey) -> Option<Rank> {
+impl CallerRanker for RequestGate {
+    fn rank(&self, key: &PublicKey) -> Option<CallerRank> {
         let standing = self.state.open.read().as_ref().map(|open| open.requests.context.standing(key))?;
         Some(match standing {
-            Standing::Orchestrator(_) | Standing::Admin(_) => Rank::Member,
-            Standing::Client(_) | Standing::Guest(_) | Standing::Reader(_) | Standing::Person(_) => Rank::Client,
-            Standing::Revoked => Rank::Refused,
+            CallerRole::Orchestrator(_) | CallerRole::Admin(_) => CallerRank::Member,
+            CallerRole::Client(_) | CallerRole::Guest(_) | CallerRole::Reader(_) | CallerRole::Person(_) => {
+                CallerRank::Client
+            }
+            CallerRole::Revoked => CallerRank::Refused,
             // A replaced key may stay connected, so that each call can return the reason for its refusal.
-            Standing::Unauthenticated | Standing::Replaced => Rank::Unauthenticated,
+            CallerRole::Unauthenticated | CallerRole::Replaced => CallerRank::Unauthenticated,
         })
     }
 }
 
 /// Checks that the request has a root-signed keyset that lists this node with its current keys.
-fn check_adoption(adopt: &wire::Adopt, identity: &Identity) -> Result<(), Failure> {
-    let record = Record::open(adopt.keyset.clone(), &ClusterId::of_root(&adopt.root))?;
+fn check_adoption(adopt: &wire::Adopt, identity: &NodeIdentity) -> Result<(), Failure> {
+    let record = Record::verify(adopt.keyset.clone(), &ClusterId::of_root(&adopt.root))?;
     let Payload::Keyset(keyset) = record.payload() else {
         return Err(Failure::invalid("the adoption request contains a record that is not a keyset"));
     };
-    if record.keyset_under(&adopt.root).is_none() {
+    if record.keyset_trusted_by(&adopt.root).is_none() {
         return Err(Failure::denied("the keyset is not signed by the cluster's root key"));
     }
     let card = identity.card();

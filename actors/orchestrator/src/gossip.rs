@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::{Peers, shared::Shared, tasks::Tasks};
+use actors_net::{PeerDialer, shared::SingleWriter, tasks::TaskGroup};
 use async_trait::async_trait;
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, FailureDetectorConfig, Serializable,
@@ -35,33 +35,33 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::sync::{Mutex, mpsc};
 
-use crate::records::Records;
+use crate::records::RecordStore;
 
-const INTERVAL: Duration = Duration::from_millis(500);
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 /// The retention time of a dead node's state. chitchat's default is a day.
-const GRACE: Duration = Duration::from_secs(15 * 60);
+const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
 /// Gossip messages that wait to be read; more are dropped, as UDP would.
 const INBOX_MAX: usize = 256;
 const DIGEST_KEY: &str = "records";
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The dummy port of the synthetic addresses.
-const PORT: u16 = 1;
+const DUMMY_PORT: u16 = 1;
 /// The only seed address, which stands for each peer in turn. chitchat contacts a seed occasionally, and whenever it
 /// knows no peer.
-const ANYONE: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), PORT);
+const ANY_PEER: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), DUMMY_PORT);
 
-type Inbox = mpsc::Sender<(SocketAddr, ChitchatMessage)>;
+type GossipInbox = mpsc::Sender<(SocketAddr, ChitchatMessage)>;
 
 /// A handle to gossip.
 #[derive(Clone)]
-pub struct Gossip {
-    alive: Shared<BTreeSet<NodeId>>,
-    inbox: Shared<Option<Inbox>>,
+pub struct GossipHandle {
+    live_nodes: SingleWriter<BTreeSet<NodeId>>,
+    inbox: SingleWriter<Option<GossipInbox>>,
 }
 
 /// This node's gossip identity.
 #[derive(Clone)]
-pub struct Start {
+pub struct GossipIdentity {
     /// The cluster.
     pub cluster: ClusterId,
     /// This node.
@@ -70,40 +70,40 @@ pub struct Start {
     pub generation: u64,
 }
 
-impl Gossip {
+impl GossipHandle {
     /// Starts gossiping.
     pub async fn start(
         env: &Env,
-        identity: Start,
-        peers: Peers,
-        records: Records,
+        identity: GossipIdentity,
+        peers: PeerDialer,
+        records: RecordStore,
         supervisor: &ActorCell,
     ) -> Result<Self, Failure> {
-        let gossip = Self { alive: Shared::new(BTreeSet::new()), inbox: Shared::new(None) };
-        let (handle, inbox) = spawn(&identity, &peers).await?;
+        let gossip = Self { live_nodes: SingleWriter::new(BTreeSet::new()), inbox: SingleWriter::new(None) };
+        let (handle, inbox) = spawn_gossip(&identity, &peers).await?;
         gossip.inbox.write(|slot| *slot = Some(inbox));
-        let state = State {
+        let state = GossipState {
             env: env.clone(),
-            start: identity,
+            identity,
             peers,
             handle,
             gossip: gossip.clone(),
             records,
-            tasks: Tasks::new(),
+            tasks: TaskGroup::new(),
         };
-        Actor::spawn_linked(None, Gossiper, state, supervisor.clone())
+        Actor::spawn_linked(None, GossipActor, state, supervisor.clone())
             .await
             .map_err(|error| Failure::internal(format!("cannot start gossip: {error}")))?;
         Ok(gossip)
     }
 
     /// The nodes that failure detection believes alive.
-    pub fn alive(&self) -> BTreeSet<NodeId> {
-        self.alive.read().clone()
+    pub fn live_nodes(&self) -> BTreeSet<NodeId> {
+        self.live_nodes.read().clone()
     }
 
     /// Takes a message from an orchestrator. Never waits; a full inbox drops it.
-    pub fn take(&self, from: NodeId, message: &[u8]) {
+    pub fn receive(&self, from: NodeId, message: &[u8]) {
         let inbox = self.inbox.read().clone();
         if let (Some(inbox), Some(message)) = (inbox, read(message)) {
             let _ = inbox.try_send((address_of(from), message));
@@ -124,7 +124,7 @@ pub fn read(message: &[u8]) -> Option<ChitchatMessage> {
 
 /// A node's synthetic address in chitchat.
 fn address_of(node: NodeId) -> SocketAddr {
-    SocketAddr::from((Ipv6Addr::from(node.0), PORT))
+    SocketAddr::from((Ipv6Addr::from(node.0), DUMMY_PORT))
 }
 
 /// The inverse of `address_of`.
@@ -137,11 +137,11 @@ fn node_of(address: SocketAddr) -> Option<NodeId> {
 }
 
 /// Starts a gossip task, and makes the inbox that it reads.
-async fn spawn(identity: &Start, peers: &Peers) -> Result<(ChitchatHandle, Inbox), Failure> {
-    let Start { cluster, me, generation } = identity;
+async fn spawn_gossip(identity: &GossipIdentity, peers: &PeerDialer) -> Result<(ChitchatHandle, GossipInbox), Failure> {
+    let GossipIdentity { cluster, me, generation } = identity;
     let own = address_of(*me);
     let (inbox, receive) = mpsc::channel(INBOX_MAX);
-    let transport = Quic { peers: peers.clone(), receive: Mutex::new(Some(receive)) };
+    let transport = QuicTransport { peers: peers.clone(), receive: Mutex::new(Some(receive)) };
     let config = ChitchatConfig {
         chitchat_id: ChitchatId {
             node_id: me.to_string().into(),
@@ -149,15 +149,15 @@ async fn spawn(identity: &Start, peers: &Peers) -> Result<(ChitchatHandle, Inbox
             gossip_advertise_addr: own,
         },
         cluster_id: cluster.to_string(),
-        gossip_interval: INTERVAL,
+        gossip_interval: GOSSIP_INTERVAL,
         listen_addr: own,
-        seed_nodes: vec![ANYONE.to_string()],
+        seed_nodes: vec![ANY_PEER.to_string()],
         failure_detector_config: FailureDetectorConfig {
-            initial_interval: INTERVAL,
-            dead_node_grace_period: GRACE,
+            initial_interval: GOSSIP_INTERVAL,
+            dead_node_grace_period: DEAD_NODE_GRACE,
             ..Default::default()
         },
-        marked_for_deletion_grace_period: GRACE,
+        marked_for_deletion_grace_period: DEAD_NODE_GRACE,
         catchup_callback: None,
         extra_liveness_predicate: None,
     };
@@ -168,20 +168,20 @@ async fn spawn(identity: &Start, peers: &Peers) -> Result<(ChitchatHandle, Inbox
 }
 
 /// chitchat's transport: one unidirectional stream for each message.
-struct Quic {
-    peers: Peers,
+struct QuicTransport {
+    peers: PeerDialer,
     receive: Mutex<Option<mpsc::Receiver<(SocketAddr, ChitchatMessage)>>>,
 }
 
 struct QuicSocket {
-    peers: Peers,
+    peers: PeerDialer,
     receive: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
     /// The roster position that `ANY_PEER` last stood for.
     turn: usize,
 }
 
 #[async_trait]
-impl Transport for Quic {
+impl Transport for QuicTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let receive = self.receive.lock().await.take();
         let receive = receive.ok_or_else(|| anyhow::anyhow!("the gossip transport is already open"))?;
@@ -193,7 +193,7 @@ impl Transport for Quic {
 impl Socket for QuicSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         // chitchat may have learnt an address from a peer: only nodes of the roster are dialed.
-        let node = if to == ANYONE { self.next() } else { node_of(to) };
+        let node = if to == ANY_PEER { self.next_peer() } else { node_of(to) };
         if let Some(node) = node {
             self.peers.gossip(node, message.serialize_to_vec());
         }
@@ -207,47 +207,51 @@ impl Socket for QuicSocket {
 
 impl QuicSocket {
     /// Picks peers round-robin.
-    fn next(&mut self) -> Option<NodeId> {
+    fn next_peer(&mut self) -> Option<NodeId> {
         let others = self.peers.others();
         self.turn = self.turn.wrapping_add(1);
         others.get(self.turn.checked_rem(others.len())?).map(Orchestrator::id)
     }
 }
 
-enum Message {
+enum GossipMessage {
     Tick,
     Died(String),
     Restart,
 }
 
-struct Gossiper;
+struct GossipActor;
 
-struct State {
+struct GossipState {
     env: Env,
-    start: Start,
-    peers: Peers,
+    identity: GossipIdentity,
+    peers: PeerDialer,
     handle: ChitchatHandle,
-    gossip: Gossip,
-    records: Records,
-    tasks: Tasks,
+    gossip: GossipHandle,
+    records: RecordStore,
+    tasks: TaskGroup,
 }
 
-impl Actor for Gossiper {
-    type Msg = Message;
-    type State = State;
-    type Arguments = State;
+impl Actor for GossipActor {
+    type Msg = GossipMessage;
+    type State = GossipState;
+    type Arguments = GossipState;
 
-    async fn pre_start(&self, myself: ActorRef<Message>, state: State) -> Result<State, ActorProcessingErr> {
-        state.watch(&myself);
+    async fn pre_start(
+        &self,
+        myself: ActorRef<GossipMessage>,
+        state: GossipState,
+    ) -> Result<GossipState, ActorProcessingErr> {
+        state.watch_for_exit(&myself);
         let clock = state.env.clock.clone();
         let mut changes = state.records.changes();
         state.tasks.spawn(async move {
             loop {
-                if myself.cast(Message::Tick).is_err() {
+                if myself.cast(GossipMessage::Tick).is_err() {
                     return;
                 }
                 tokio::select! {
-                    () = clock.sleep(INTERVAL) => {}
+                    () = clock.sleep(GOSSIP_INTERVAL) => {}
                     changed = changes.changed() => if changed.is_err() { return },
                 }
             }
@@ -257,59 +261,59 @@ impl Actor for Gossiper {
 
     async fn handle(
         &self,
-        myself: ActorRef<Message>,
-        message: Message,
-        state: &mut State,
+        myself: ActorRef<GossipMessage>,
+        message: GossipMessage,
+        state: &mut GossipState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            Message::Tick => state.tick().await,
-            Message::Died(reason) => {
+            GossipMessage::Tick => state.tick().await,
+            GossipMessage::Died(reason) => {
                 tracing::warn!(reason, "the gossip task stopped; restarting it");
                 state.gossip.inbox.write(|slot| *slot = None);
-                state.gossip.alive.write(BTreeSet::clear);
+                state.gossip.live_nodes.write(BTreeSet::clear);
                 let clock = state.env.clock.clone();
                 state.tasks.spawn(async move {
-                    clock.sleep(RESTART_PAUSE).await;
-                    let _ = myself.cast(Message::Restart);
+                    clock.sleep(RESTART_DELAY).await;
+                    let _ = myself.cast(GossipMessage::Restart);
                 });
             }
-            Message::Restart => {
+            GossipMessage::Restart => {
                 // Start with empty state, since the old state may have caused the crash.
-                state.start.generation += 1;
-                let (handle, inbox) = spawn(&state.start, &state.peers).await?;
+                state.identity.generation += 1;
+                let (handle, inbox) = spawn_gossip(&state.identity, &state.peers).await?;
                 state.handle = handle;
                 state.gossip.inbox.write(|slot| *slot = Some(inbox));
-                state.watch(&myself);
+                state.watch_for_exit(&myself);
             }
         }
         Ok(())
     }
 
-    async fn post_stop(&self, _: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
+    async fn post_stop(&self, _: ActorRef<GossipMessage>, state: &mut GossipState) -> Result<(), ActorProcessingErr> {
         state.handle.abort();
         Ok(())
     }
 }
 
-impl State {
-    fn watch(&self, myself: &ActorRef<Message>) {
+impl GossipState {
+    fn watch_for_exit(&self, myself: &ActorRef<GossipMessage>) {
         let death = self.handle.termination_watcher();
         let watcher = myself.clone();
         self.tasks.spawn(async move {
             let reason = death.await.err().map_or_else(|| "it ended".to_owned(), |error| error.to_string());
-            let _ = watcher.cast(Message::Died(reason));
+            let _ = watcher.cast(GossipMessage::Died(reason));
         });
     }
 
     /// Updates the set of live nodes, and logs the changes for the operator.
-    fn note_alive(&self, live_now: BTreeSet<NodeId>) {
+    fn update_live_nodes(&self, live_now: BTreeSet<NodeId>) {
         let others = self.peers.others();
         let name = |node: &NodeId| others.iter().find(|other| other.id() == *node).map(|other| other.name.as_str());
-        self.gossip.alive.write(|live_before| {
-            for node in live_before.difference(&live_now).filter(|node| **node != self.start.me) {
+        self.gossip.live_nodes.write(|live_before| {
+            for node in live_before.difference(&live_now).filter(|node| **node != self.identity.me) {
                 tracing::warn!(name = name(node), %node, "an orchestrator went offline");
             }
-            for node in live_now.difference(live_before).filter(|node| **node != self.start.me) {
+            for node in live_now.difference(live_before).filter(|node| **node != self.identity.me) {
                 tracing::info!(name = name(node), %node, "an orchestrator is online");
             }
             *live_before = live_now;
@@ -321,18 +325,19 @@ impl State {
         if self.gossip.inbox.read().is_none() {
             return;
         }
-        let mine: Digests = self.records.set().read().shard_digests().map(|digest| first_eight(&digest)).collect();
-        let text = encode(&mine);
-        let me = self.start.me;
+        let mine: ShardDigests =
+            self.records.set().read().shard_digests().map(|digest| digest_prefix(&digest)).collect();
+        let text = encode_digests(&mine);
+        let me = self.identity.me;
         let others: BTreeSet<NodeId> = self.peers.others().iter().map(Orchestrator::id).collect();
         let mut live = self.handle.with_chitchat(|chitchat| exchange_digests(chitchat, &text)).await;
         // Ignore nodes that are not in the roster.
         live.retain(|(node, _)| *node == me || others.contains(node));
-        self.note_alive(live.iter().map(|(node, _)| *node).collect());
+        self.update_live_nodes(live.iter().map(|(node, _)| *node).collect());
 
         for (node, digests) in live {
             if node != me
-                && let Some(theirs) = digests.as_deref().and_then(decode)
+                && let Some(theirs) = digests.as_deref().and_then(decode_digests)
             {
                 let shards = differing_shards(&mine, &theirs);
                 if !shards.is_empty() {
@@ -344,7 +349,7 @@ impl State {
 }
 
 /// Eight bytes of each shard's digest, in hex: enough to see a difference.
-type Digests = Vec<[u8; 8]>;
+type ShardDigests = Vec<[u8; 8]>;
 
 /// Publishes this node's encoded digests, and returns each live node with those that it has published.
 fn exchange_digests(chitchat: &mut chitchat::Chitchat, digests: &str) -> Vec<(NodeId, Option<String>)> {
@@ -362,7 +367,7 @@ fn exchange_digests(chitchat: &mut chitchat::Chitchat, digests: &str) -> Vec<(No
     live
 }
 
-fn differing_shards(mine: &Digests, theirs: &Digests) -> Vec<Prefix> {
+fn differing_shards(mine: &ShardDigests, theirs: &ShardDigests) -> Vec<Prefix> {
     let mut differing = Vec::new();
     for (shard, (mine, theirs)) in Prefix::ALL.children().zip(mine.iter().zip(theirs)) {
         if mine != theirs {
@@ -372,17 +377,17 @@ fn differing_shards(mine: &Digests, theirs: &Digests) -> Vec<Prefix> {
     differing
 }
 
-fn first_eight(digest: &Hash) -> [u8; 8] {
+fn digest_prefix(digest: &Hash) -> [u8; 8] {
     let mut eight = [0; 8];
     eight.copy_from_slice(&digest.0[..8]);
     eight
 }
 
-fn encode(digests: &Digests) -> String {
+fn encode_digests(digests: &ShardDigests) -> String {
     digests.iter().flatten().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn decode(text: &str) -> Option<Digests> {
+fn decode_digests(text: &str) -> Option<ShardDigests> {
     let bytes: Vec<u8> = text
         .as_bytes()
         .chunks(2)

@@ -50,8 +50,8 @@ pub use self::gossip::read as read_gossip;
 pub use self::{
     actor::{is_adopted, start},
     consensus::disk_rollback::vouch,
-    message::Message,
-    settings::Settings,
+    message::OrchestratorMessage,
+    settings::OrchestratorSettings,
 };
 
 const CODE_FILE: &str = "adoption-code";

@@ -4,12 +4,12 @@
 
 use std::{ops::Range, sync::Arc};
 
-use actors_net::metrics::Calls;
+use actors_net::metrics::CallRecorder;
 use bytes::Bytes;
 use env::{
     ObjectStore,
     locks::{LockError, LockReport, LockTask},
-    store::{Deletion, ListVisitor, StoreError, StoreSpace},
+    store::{DeleteEffect, ListVisitor, StoreError, StoreSpace},
 };
 use protocol::{
     ids::Sha256,
@@ -20,7 +20,7 @@ use protocol::{
 /// A store whose calls are measured.
 pub struct MeasuredStore {
     pub store: Arc<dyn ObjectStore>,
-    pub calls: Calls,
+    pub calls: CallRecorder,
 }
 
 impl MeasuredStore {
@@ -31,12 +31,12 @@ impl MeasuredStore {
     ) -> Result<T, StoreError> {
         let timer = self.calls.start(operation);
         let result = call.await;
-        timer.finish(result.as_ref().map_or_else(outcome, |_| "ok"));
+        timer.finish(result.as_ref().map_or_else(outcome_label, |_| "ok"));
         result
     }
 }
 
-fn outcome(error: &StoreError) -> &'static str {
+fn outcome_label(error: &StoreError) -> &'static str {
     match error {
         StoreError::NotFound { .. } => "not_found",
         StoreError::Exists { .. } => "exists",
@@ -106,7 +106,7 @@ impl ObjectStore for MeasuredStore {
         self.measure("head", self.store.space()).await
     }
 
-    async fn deletion(&self) -> Result<Deletion, StoreError> {
+    async fn deletion(&self) -> Result<DeleteEffect, StoreError> {
         self.measure("check", self.store.deletion()).await
     }
 

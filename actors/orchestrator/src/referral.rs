@@ -4,39 +4,39 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use actors_net::{Incoming, Rank, Ranks, Service};
-use control::Standing;
+use actors_net::{CallService, CallerRank, CallerRanker, IncomingCall};
+use control::CallerRole;
 use protocol::{
     failure::Failure,
     ids::PublicKey,
     wire::{Answer, Reply, Request},
 };
 
-use crate::gate::Gate;
+use crate::gate::RequestGate;
 
 /// Filters calls before they reach the gate.
-pub struct Referral {
-    pub gate: Arc<Gate>,
+pub struct ReferralService {
+    pub gate: Arc<RequestGate>,
     /// The address for administrative commands.
-    pub to: SocketAddr,
+    pub admin_address: SocketAddr,
 }
 
-impl Referral {
+impl ReferralService {
     fn is_person(&self, key: &PublicKey) -> bool {
         let standing = self.gate.context().map(|context| context.standing(key));
-        matches!(standing, Some(Standing::Admin(_) | Standing::Person(_)))
+        matches!(standing, Some(CallerRole::Admin(_) | CallerRole::Person(_)))
     }
 }
 
 #[env::boxed]
-impl Service for Referral {
-    async fn answer(&self, incoming: Incoming) -> Answer {
+impl CallService for ReferralService {
+    async fn answer(&self, incoming: IncomingCall) -> Answer {
         match incoming.request {
-            Request::GetReferral(_) => Ok(Reply::Referred(Some(self.to.to_string()))),
+            Request::GetReferral(_) => Ok(Reply::Referred(Some(self.admin_address.to_string()))),
             _ if matches!(incoming.request, Request::Adopt(_)) || self.is_person(&incoming.caller) => {
                 Err(Failure::denied(format!(
                     "this orchestrator accepts administrative commands only at {}: update nuthatch",
-                    self.to
+                    self.admin_address
                 )))
             }
             _ => self.gate.answer(incoming).await,
@@ -51,13 +51,13 @@ impl Service for Referral {
         self.gate.is_peer(address)
     }
 
-    fn left(&self, key: &PublicKey, received: u64) {
-        self.gate.left(key, received);
+    fn on_disconnect(&self, key: &PublicKey, received: u64) {
+        self.gate.on_disconnect(key, received);
     }
 }
 
-impl Ranks for Referral {
-    fn rank(&self, key: &PublicKey) -> Option<Rank> {
+impl CallerRanker for ReferralService {
+    fn rank(&self, key: &PublicKey) -> Option<CallerRank> {
         self.gate.rank(key)
     }
 }

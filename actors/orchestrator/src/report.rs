@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control::report::{self, Reporter};
+use control::report::{self, ReportCollector};
 use protocol::{
     failure::Failure,
     replicated::Condition,
@@ -17,17 +17,17 @@ pub async fn page(context: &Context, call: &GetReport) -> Result<FleetReport, Fa
     if period.from >= period.until {
         return Err(Failure::invalid("the period of a report must end after it starts"));
     }
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     let is_first = call.after.is_none();
     let storages = if is_first { health::storages::describe(context) } else { Vec::new() };
     let issues = if is_first { cluster_issues(context) } else { Vec::new() };
-    let judge = health::judge(context);
+    let judge = health::judge_with_copies(context);
     let now = context.now();
 
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let storage = |health: StorageHealth| StorageReport {
-        growth: report::growth(&ledger, &health.repository, period, now),
+        growth: report::storage_growth(&ledger, &health.repository, period, now),
         health,
         more: Default::default(),
     };
@@ -35,7 +35,7 @@ pub async fn page(context: &Context, call: &GetReport) -> Result<FleetReport, Fa
         cluster: records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default(),
         period,
         at: now,
-        machines: Reporter::new(&records, &ledger, judge, period, now).page(call.after),
+        machines: ReportCollector::new(&records, &ledger, judge, period, now).page(call.after),
         storages: storages.into_iter().map(storage).collect(),
         issues,
         more: Default::default(),
@@ -46,8 +46,9 @@ pub async fn page(context: &Context, call: &GetReport) -> Result<FleetReport, Fa
 fn cluster_issues(context: &Context) -> Vec<Condition> {
     let open: BTreeMap<_, _> = {
         let ledger = context.log.ledger().read();
-        let open = ledger.alerts(None).filter(|(_, alert)| alert.condition.client.is_none() && alert.over.is_none());
+        let open =
+            ledger.alerts_after(None).filter(|(_, alert)| alert.condition.client.is_none() && alert.over.is_none());
         open.map(|(key, alert)| (*key, alert.condition.clone())).collect()
     };
-    context.health.issues.read().alerted(&open, context.env.clock.monotonic())
+    context.health.issues.read().conditions_to_alert(&open, context.env.clock.monotonic())
 }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use control::retention::{History, SignedDates};
+use control::retention::{RetentionHistory, SignedDates};
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     failure::Failure,
@@ -14,18 +14,23 @@ use protocol::{
 };
 
 use crate::{
-    commits::read_commit, context::Context, extents, index::store::READS_IN_FLIGHT, reads::Reads, state::SignedFacts,
+    commits::read_commit, context::Context, extents, index::store::READS_IN_FLIGHT, reads::ClientReads,
+    state::SignedFacts,
 };
 
 /// The time for measuring one client. The first snapshot of a series is read whole, as in an attestation.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A client's snapshots and rules, as this node knows them.
-pub fn history(context: &Context, client: &ClientId, overrides: &[(String, String)]) -> Result<History, Failure> {
+pub fn current_history(
+    context: &Context,
+    client: &ClientId,
+    overrides: &[(String, String)],
+) -> Result<RetentionHistory, Failure> {
     let now = context.now();
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    History::of((&records, &ledger), client, overrides, now)
+    RetentionHistory::of((&records, &ledger), client, overrides, now)
 }
 
 /// Returns a client's snapshots and retention rules, after measuring its new snapshots for at most `timeout`. Snapshots
@@ -35,34 +40,34 @@ pub async fn measured_history(
     client: &ClientId,
     overrides: &[(String, String)],
     timeout: Duration,
-    reads: &Reads,
-) -> Result<History, Failure> {
-    let current = history(context, client, overrides)?;
+    reads: &ClientReads,
+) -> Result<RetentionHistory, Failure> {
+    let current = current_history(context, client, overrides)?;
     if !current.needs_measuring() {
         return Ok(current);
     }
     let measured = tokio::time::timeout(timeout, Box::pin(extents::measure_new(context, client, reads))).await;
     if let Err(failure) = measured.unwrap_or_else(|_| Err(Failure::retry("it takes too long"))) {
-        if reads.is_exceeded() {
+        if reads.is_share_exceeded() {
             return Err(failure);
         }
         tracing::warn!(client = client.short(), %failure, "cannot measure snapshots, so they do not expire yet");
     }
-    context.log.sync().await?;
-    history(context, client, overrides)
+    context.log.catch_up().await?;
+    current_history(context, client, overrides)
 }
 
 /// The result of applying the policy.
-pub struct Evaluation {
+pub struct RetentionEvaluation {
     /// The history that was evaluated.
-    pub history: History,
+    pub history: RetentionHistory,
     /// The number of snapshots that were proposed to expire.
     pub expired: usize,
 }
 
 /// Brings a client's marks in line with its policy.
-pub async fn apply(context: &Context, client: &ClientId, reads: &Reads) -> Result<Evaluation, Failure> {
-    context.serve_committed().await?;
+pub async fn apply(context: &Context, client: &ClientId, reads: &ClientReads) -> Result<RetentionEvaluation, Failure> {
+    context.adopt_committed_policies().await?;
     let history = measured_history(context, client, &[], MEASURE_TIMEOUT, reads).await?;
     let mut expired = 0;
     for expiry in history.expiries(&judged_dates(context, &history, reads).await?) {
@@ -75,14 +80,18 @@ pub async fn apply(context: &Context, client: &ClientId, reads: &Reads) -> Resul
         expired += expiry.expire.len();
         context.log.propose(Command::ExpireSnapshots { expiry }).await?;
     }
-    Ok(Evaluation { history, expired })
+    Ok(RetentionEvaluation { history, expired })
 }
 
 /// The signed dates that an evaluation needs. Without rules it needs none.
-pub async fn judged_dates(context: &Context, history: &History, reads: &Reads) -> Result<SignedDates, Failure> {
+pub async fn judged_dates(
+    context: &Context,
+    history: &RetentionHistory,
+    reads: &ClientReads,
+) -> Result<SignedDates, Failure> {
     let mut snapshots = Vec::new();
-    if !history.keep.is_off() {
-        snapshots.extend(history.judged().map(|(snapshot, _)| snapshot.clone()));
+    if !history.rules.is_off() {
+        snapshots.extend(history.judged_snapshots().map(|(snapshot, _)| snapshot.clone()));
     }
     signed_dates(context, &history.client, snapshots, reads).await
 }
@@ -92,7 +101,7 @@ pub async fn signed_dates(
     context: &Context,
     client: &ClientId,
     snapshots: Vec<SnapshotRecord>,
-    reads: &Reads,
+    reads: &ClientReads,
 ) -> Result<SignedDates, Failure> {
     let facts = signed_facts(context, client, snapshots, reads).await?;
     Ok(facts.into_iter().map(|(id, facts)| (id, facts.taken_at)).collect())
@@ -101,13 +110,13 @@ pub async fn signed_dates(
 /// The complete imports that wait for acceptance, and whose originals were pinned.
 pub async fn pin_requests(
     context: &Context,
-    history: &History,
-    reads: &Reads,
+    history: &RetentionHistory,
+    reads: &ClientReads,
 ) -> Result<BTreeSet<SnapshotId>, Failure> {
     let accepted = context.records.set().read().accepted_imports(&history.client);
     let mut waiting = Vec::new();
-    for (snapshot, _) in history.judged() {
-        if snapshot.imported().is_some() && snapshot.commit.complete && Some(snapshot.commit.lease) > accepted {
+    for (snapshot, _) in history.judged_snapshots() {
+        if snapshot.original_time().is_some() && snapshot.commit.complete && Some(snapshot.commit.lease) > accepted {
             waiting.push(snapshot.clone());
         }
     }
@@ -121,7 +130,7 @@ async fn signed_facts(
     context: &Context,
     client: &ClientId,
     snapshots: Vec<SnapshotRecord>,
-    reads: &Reads,
+    reads: &ClientReads,
 ) -> Result<BTreeMap<SnapshotId, SignedFacts>, Failure> {
     forget_dropped_facts(context, client);
     let mut facts_by_snapshot = BTreeMap::new();

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use actors_net::{identity::Identity, metrics::Calls, shared::Shared};
+use actors_net::{identity::NodeIdentity, metrics::CallRecorder, shared::SingleWriter};
 use control::records::RecordSet;
 use env::{Env, ObjectStore};
 use protocol::{
@@ -24,52 +24,52 @@ use crate::{marker_check::VerifiedStore, measured_store::MeasuredStore};
 
 /// Decrypts the shared secrets, and caches the storage connections that use them.
 #[derive(Clone)]
-pub struct Secrets(Arc<Inner>);
+pub struct SharedSecrets(Arc<SecretsState>);
 
-struct Inner {
+struct SecretsState {
     env: Env,
-    identity: Identity,
-    records: Shared<RecordSet>,
+    identity: NodeIdentity,
+    records: SingleWriter<RecordSet>,
     /// The stores by repository and slot. The primary has the key `None`.
-    made: Mutex<BTreeMap<(RepositoryId, Option<Slot>), Made>>,
+    open_stores: Mutex<BTreeMap<(RepositoryId, Option<Slot>), OpenedLocation>>,
     /// The cache of `is_valid_for_all`: the record hash and commitment last verified for each secret.
-    good: Mutex<BTreeMap<SecretId, (Hash, Hash)>>,
+    verified: Mutex<BTreeMap<SecretId, (Hash, Hash)>>,
     /// The calls to each location. They outlive its store, which is replaced whenever the storage's record changes.
-    calls: Mutex<BTreeMap<LocationName, Calls>>,
+    calls: Mutex<BTreeMap<LocationName, CallRecorder>>,
 }
 
 /// The name of a storage, and that of its copy. The second is empty for the primary.
 pub type LocationName = (String, String);
 
-struct Made {
+struct OpenedLocation {
     /// The hash of the storage record that it was built from.
-    from: Hash,
+    record_hash: Hash,
     /// The location as that record describes it.
     location: Location,
     store: Arc<VerifiedStore>,
 }
 
-impl Secrets {
+impl SharedSecrets {
     /// Secrets of the storages in `records`.
-    pub fn new(env: &Env, identity: Identity, records: Shared<RecordSet>) -> Self {
+    pub fn new(env: &Env, identity: NodeIdentity, records: SingleWriter<RecordSet>) -> Self {
         let open_stores = Mutex::default();
         let verified = Mutex::default();
         let calls = Mutex::default();
-        Self(Arc::new(Inner { env: env.clone(), identity, records, made: open_stores, good: verified, calls }))
+        Self(Arc::new(SecretsState { env: env.clone(), identity, records, open_stores, verified, calls }))
     }
 
     /// The calls to each location that has been used.
-    pub fn storage_calls(&self) -> BTreeMap<LocationName, Calls> {
+    pub fn storage_calls(&self) -> BTreeMap<LocationName, CallRecorder> {
         lock(&self.0.calls).clone()
     }
 
     /// The store of a repository.
-    pub fn store(&self, repository: &RepositoryId) -> Result<Arc<dyn ObjectStore>, Failure> {
+    pub fn primary_store(&self, repository: &RepositoryId) -> Result<Arc<dyn ObjectStore>, Failure> {
         Ok(self.verified_store(repository)?)
     }
 
     /// The stores of all storages whose credential this orchestrator has.
-    pub fn stores(&self) -> Vec<Arc<VerifiedStore>> {
+    pub fn primary_stores(&self) -> Vec<Arc<VerifiedStore>> {
         let repositories: Vec<_> = self.0.records.read().storages().map(|storage| storage.repository).collect();
         repositories.iter().filter_map(|repository| self.verified_store(repository).ok()).collect()
     }
@@ -94,8 +94,8 @@ impl Secrets {
 
         // A store is reused until its record changes.
         let record_hash = *storage_record.hash();
-        let mut open_stores = lock(&inner.made);
-        if let Some(open) = open_stores.get(&(*repository, slot)).filter(|open| open.from == record_hash) {
+        let mut open_stores = lock(&inner.open_stores);
+        if let Some(open) = open_stores.get(&(*repository, slot)).filter(|open| open.record_hash == record_hash) {
             return Ok(open.store.clone());
         }
 
@@ -114,63 +114,67 @@ impl Secrets {
         let metric_labels = (storage.name.clone(), copy_name);
         let storage = if slot.is_some() { &location.storage } else { storage };
 
-        let opened = self.find(&records, &location.secret())?;
+        let opened = self.decrypt_from(&records, &location.credential_id())?;
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
         let store =
             inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
         let clock = &inner.env.clock;
-        let calls = lock(&inner.calls).entry(metric_labels).or_insert_with(|| Calls::new(clock.clone())).clone();
+        let calls = lock(&inner.calls).entry(metric_labels).or_insert_with(|| CallRecorder::new(clock.clone())).clone();
         let mut store = VerifiedStore::new(Arc::new(MeasuredStore { store, calls }), storage, clock.clone());
         store.is_credential_temporary = credential.session_token.is_some();
         if let Some(old) = open_stores.get(&(*repository, slot)) {
             let findings = old.store.lock_findings.read().after_change(&old.location, &location);
-            store.lock_findings = Shared::new(findings);
+            store.lock_findings = SingleWriter::new(findings);
         }
         let store = Arc::new(store);
-        open_stores.insert((*repository, slot), Made { from: record_hash, location, store: store.clone() });
+        open_stores.insert((*repository, slot), OpenedLocation { record_hash, location, store: store.clone() });
         Ok(store)
     }
 
     /// Decrypts a shared secret.
-    pub fn open(&self, id: &SecretId) -> Result<Committed, Failure> {
-        self.find(&self.0.records.read(), id)
+    pub fn decrypt(&self, id: &SecretId) -> Result<Committed, Failure> {
+        self.decrypt_from(&self.0.records.read(), id)
     }
 
     /// The index keys of a domain.
     pub fn index_keys(&self, domain: &DomainId) -> Result<IndexKeys, Failure> {
-        let opened = self.open(&SecretId::DomainIndex(*domain))?;
+        let opened = self.decrypt(&SecretId::DomainIndex(*domain))?;
         Ok(codec::decode("index keys", opened.secret())?)
     }
 
     /// Decrypts a shared secret from these records.
-    pub fn find(&self, records: &RecordSet, id: &SecretId) -> Result<Committed, Failure> {
+    pub fn decrypt_from(&self, records: &RecordSet, id: &SecretId) -> Result<Committed, Failure> {
         let missing = || Failure::retry(format!("the secret {id:?} has not reached this orchestrator yet"));
-        let commitment = records.commitment(id).ok_or_else(missing)?;
-        records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, &commitment)).ok_or_else(missing)
+        let commitment = records.secret_commitment(id).ok_or_else(missing)?;
+        records
+            .secret_records(*id)
+            .into_iter()
+            .find_map(|record| self.decrypt_own_box(record, id, &commitment))
+            .ok_or_else(missing)
     }
 
     /// Whether a record holds the secret with the commitment `commitment` for each of its recipients. The last success
     /// for each secret is cached.
-    pub fn is_good(&self, record: &Record, id: &SecretId, commitment: &Hash) -> bool {
+    pub fn is_valid_for_all(&self, record: &Record, id: &SecretId, commitment: &Hash) -> bool {
         let verified_hashes = (*record.hash(), *commitment);
-        if lock(&self.0.good).get(id) == Some(&verified_hashes) {
+        if lock(&self.0.verified).get(id) == Some(&verified_hashes) {
             return true;
         }
-        let opened = self.open_in(record, id, commitment);
+        let opened = self.decrypt_own_box(record, id, commitment);
         let is_good = opened.is_some_and(|opened| match record.payload() {
-            Payload::Secret(secret) => secret.is_of(&opened),
+            Payload::Secret(secret) => secret.all_boxes_contain(&opened),
             _ => false,
         });
         if is_good {
-            lock(&self.0.good).insert(*id, verified_hashes);
+            lock(&self.0.verified).insert(*id, verified_hashes);
         }
         is_good
     }
 
     /// Opens this orchestrator's box in a record. None if it has none, or another secret is in it.
-    fn open_in(&self, record: &Record, id: &SecretId, commitment: &Hash) -> Option<Committed> {
-        let key = self.0.identity.sealing();
-        let opened = key.open(box_for(record, key.public())?, &codec::encode(&Subject::Secret(*id))).ok()?;
+    fn decrypt_own_box(&self, record: &Record, id: &SecretId, commitment: &Hash) -> Option<Committed> {
+        let key = self.0.identity.decryption_key();
+        let opened = key.decrypt(box_for(record, key.public())?, &codec::encode(&Subject::Secret(*id))).ok()?;
         Committed::from_bytes(&opened).ok().filter(|opened| opened.hash(id) == *commitment)
     }
 }

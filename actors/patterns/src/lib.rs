@@ -18,10 +18,10 @@ use protocol::{
 
 pub use self::{
     review::{
-        DeadExceptions, Finding, Misspelling, Review, Usage, WalkReview, quoted, system_pattern_in_source,
-        unexpanded_variable,
+        DeadExceptions, Misspelling, PatternFinding, PatternReview, PatternUsage, WalkReview, quoted_list,
+        system_pattern_in_source, unexpanded_variable,
     },
-    syntax::{Dialect, Pattern, Route, escape_pattern},
+    syntax::{Pattern, PatternDialect, PatternPrefix, escape_pattern},
 };
 
 /// A name that is matched only by patterns that match every name.
@@ -35,10 +35,10 @@ pub type IsDirectory<'a> = &'a dyn Fn() -> bool;
 pub struct Patterns {
     list: Vec<Pattern>,
     globs: GlobSet,
-    /// Whether each pattern has matched a path in [`Self::decide`], or has been named by a review.
-    used: Vec<AtomicBool>,
+    /// Whether each pattern has matched a path in [`Self::deciding_pattern`], or has been named by a review.
+    is_used: Vec<AtomicBool>,
     /// The texts that were blank or comments.
-    dropped: Vec<String>,
+    skipped_lines: Vec<String>,
 }
 
 impl Patterns {
@@ -49,7 +49,12 @@ impl Patterns {
             builder.add(pattern.glob.clone());
         }
         let globs = builder.build().map_err(|error| error.kind().to_string())?;
-        Ok(Self { used: list.iter().map(|_| AtomicBool::new(false)).collect(), list, globs, dropped: Vec::new() })
+        Ok(Self {
+            is_used: list.iter().map(|_| AtomicBool::new(false)).collect(),
+            list,
+            globs,
+            skipped_lines: Vec::new(),
+        })
     }
 
     /// Compiles patterns from the command line or a policy. Blank lines and comments are skipped.
@@ -69,13 +74,13 @@ impl Patterns {
         let mut dropped = Vec::new();
         for (index, text) in texts.iter().enumerate() {
             let refuse = |reason| format!("the pattern {text:?} cannot be used: {reason}");
-            match Pattern::parse_cased(text, Dialect::Option, index >= exact.len()).map_err(refuse)? {
+            match Pattern::parse_cased(text, PatternDialect::Option, index >= exact.len()).map_err(refuse)? {
                 Some(pattern) => list.push(pattern),
                 None => dropped.push(text.clone()),
             }
         }
         let patterns = Self::new(list).map_err(|reason| format!("the patterns cannot be used: {reason}"))?;
-        Ok(Self { dropped, ..patterns })
+        Ok(Self { skipped_lines: dropped, ..patterns })
     }
 
     /// The patterns, in order.
@@ -84,8 +89,8 @@ impl Patterns {
     }
 
     /// The texts that were skipped, because they are blank or comments.
-    pub fn dropped(&self) -> &[String] {
-        &self.dropped
+    pub fn skipped_lines(&self) -> &[String] {
+        &self.skipped_lines
     }
 
     /// The indexes of the patterns that match a path relative to the directory of this list.
@@ -108,23 +113,23 @@ impl Patterns {
     }
 
     /// The pattern that decides among those that matched one path. All of them count as used.
-    pub fn decide(&self, matches: impl IntoIterator<Item = usize>) -> Option<&Pattern> {
+    pub fn deciding_pattern(&self, matches: impl IntoIterator<Item = usize>) -> Option<&Pattern> {
         let last = matches.into_iter().inspect(|index| self.count_as_used(*index)).max();
         last.map(|index| &self.list[index])
     }
 
     fn count_as_used(&self, index: usize) {
-        self.used[index].store(true, Ordering::Relaxed);
+        self.is_used[index].store(true, Ordering::Relaxed);
     }
 
     /// The patterns that have matched a path.
     pub fn used(&self) -> impl Iterator<Item = &Pattern> {
-        self.list.iter().zip(&self.used).filter(|(_, used)| used.load(Ordering::Relaxed)).map(|(pattern, _)| pattern)
+        self.list.iter().zip(&self.is_used).filter(|(_, used)| used.load(Ordering::Relaxed)).map(|(pattern, _)| pattern)
     }
 
     /// The patterns that have not matched any path, with their indexes.
     pub fn unused(&self) -> impl Iterator<Item = (usize, &Pattern)> {
-        self.list.iter().enumerate().filter(|(index, _)| !self.used[*index].load(Ordering::Relaxed))
+        self.list.iter().enumerate().filter(|(index, _)| !self.is_used[*index].load(Ordering::Relaxed))
     }
 }
 

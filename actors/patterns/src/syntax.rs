@@ -12,13 +12,13 @@ use unicode_normalization::UnicodeNormalization as _;
 use super::{below_root, candidate};
 
 /// The deepest nesting of braces. `globset` recurses into them, so unlimited nesting would overflow the stack.
-const BRACES_MAX: usize = 32;
+const BRACE_DEPTH_MAX: usize = 32;
 /// A character that no file name contains. A glob that requires it matches nothing.
-const NEVER: char = '\0';
+const UNMATCHABLE_CHAR: char = '\0';
 
 /// The treatment of malformed patterns. Well-formed patterns mean the same in both dialects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
+pub enum PatternDialect {
     /// A line of an ignore file, read as git reads it. A pattern that git never matches is an error.
     Git,
     /// A command-line option or a policy. It is valid exactly if release 0.1.0 accepts it, because clients of that
@@ -44,12 +44,12 @@ pub struct Pattern {
 
 impl Pattern {
     /// Parses a line. A blank line or a comment is `None`.
-    pub fn parse(text: &str, dialect: Dialect) -> Result<Option<Self>, String> {
+    pub fn parse(text: &str, dialect: PatternDialect) -> Result<Option<Self>, String> {
         Self::parse_cased(text, dialect, false)
     }
 
     /// Parses a line into a pattern that may ignore letter case.
-    pub fn parse_cased(text: &str, dialect: Dialect, ignores_case: bool) -> Result<Option<Self>, String> {
+    pub fn parse_cased(text: &str, dialect: PatternDialect, ignores_case: bool) -> Result<Option<Self>, String> {
         let line = trim_end(text, dialect);
         let (is_negated, body) = line.strip_prefix('!').map_or((false, line), |body| (true, body));
         if body.is_empty() || line.starts_with('#') {
@@ -57,7 +57,7 @@ impl Pattern {
         }
         let (is_directory_only, mut body) = body.strip_suffix('/').map_or((false, body), |body| (true, body));
         check_nesting(body)?;
-        if dialect == Dialect::Option {
+        if dialect == PatternDialect::Option {
             if is_directory_only {
                 body = body.strip_suffix('\\').unwrap_or(body);
             }
@@ -65,7 +65,7 @@ impl Pattern {
         }
         let mut glob = translate(body.strip_prefix('/').unwrap_or(body), dialect, ignores_case)?;
         if glob.is_empty() || glob.ends_with('/') {
-            glob.push(NEVER);
+            glob.push(UNMATCHABLE_CHAR);
         } else if !body.contains('/') {
             glob.insert_str(0, "**/");
         } else if glob.ends_with("/**") {
@@ -95,7 +95,7 @@ impl Pattern {
         if !self.is_path() || self.is_rooted || self.is_negated {
             return None;
         }
-        Self::parse_cased(&format!("**/{}", self.text), Dialect::Option, self.ignores_case).ok()?
+        Self::parse_cased(&format!("**/{}", self.text), PatternDialect::Option, self.ignores_case).ok()?
     }
 
     /// The compiled form, for matching one pattern by itself.
@@ -118,32 +118,32 @@ impl Pattern {
     }
 
     /// The directories that can contain a match.
-    pub fn route(&self) -> Route {
+    pub fn prefix(&self) -> PatternPrefix {
         let mut components = Vec::new();
         for component in self.glob.glob().split('/') {
             // A component does not compile if the slash was inside braces or a class.
             match compile_cased(component, self.ignores_case) {
                 Ok(glob) if !component.contains("**") => components.push(glob.compile_matcher()),
-                _ => return Route { components, is_open: true },
+                _ => return PatternPrefix { components, allows_any_depth: true },
             }
         }
-        Route { components, is_open: false }
+        PatternPrefix { components, allows_any_depth: false }
     }
 }
 
 /// The leading components of a pattern, which allow a search to skip directories.
-pub struct Route {
+pub struct PatternPrefix {
     components: Vec<globset::GlobMatcher>,
     /// Whether any depth may follow the components.
-    is_open: bool,
+    allows_any_depth: bool,
 }
 
-impl Route {
+impl PatternPrefix {
     /// Whether a match can be at or below a relative directory.
-    pub fn leads_through(&self, directory: &Path) -> bool {
+    pub fn may_match_below(&self, directory: &Path) -> bool {
         let mut components = self.components.iter();
         directory.iter().all(|name| {
-            components.next().map_or(self.is_open, |component| component.is_match_candidate(&candidate(name)))
+            components.next().map_or(self.allows_any_depth, |component| component.is_match_candidate(&candidate(name)))
         })
     }
 }
@@ -166,8 +166,8 @@ fn compile_cased(glob: &str, ignores_case: bool) -> Result<Glob, String> {
 }
 
 /// Removes trailing blanks, except for one that is escaped.
-fn trim_end(text: &str, dialect: Dialect) -> &str {
-    let trimmed = if dialect == Dialect::Git { text.trim_end_matches(' ') } else { text.trim_end() };
+fn trim_end(text: &str, dialect: PatternDialect) -> &str {
+    let trimmed = if dialect == PatternDialect::Git { text.trim_end_matches(' ') } else { text.trim_end() };
     let backslashes = trimmed.len() - trimmed.trim_end_matches('\\').len();
     let is_escaped = backslashes % 2 == 1 && text[trimmed.len()..].starts_with(' ');
     &text[..trimmed.len() + usize::from(is_escaped)]
@@ -179,7 +179,9 @@ fn check_nesting(body: &str) -> Result<(), String> {
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),
-            b'{' if depth == BRACES_MAX => return Err(format!("its braces are nested more than {BRACES_MAX} deep")),
+            b'{' if depth == BRACE_DEPTH_MAX => {
+                return Err(format!("its braces are nested more than {BRACE_DEPTH_MAX} deep"));
+            }
             b'{' => depth += 1,
             b'}' => depth = depth.saturating_sub(1),
             _ => {}
@@ -188,7 +190,7 @@ fn check_nesting(body: &str) -> Result<(), String> {
     Ok(())
 }
 
-enum Token {
+enum GlobToken {
     Literal(char),
     /// Text in the syntax of `globset`.
     Glob(String),
@@ -196,7 +198,7 @@ enum Token {
 
 /// Translates the body of a pattern into the syntax of `globset`. Braces and commas are first taken literally, and
 /// become alternatives when a `}` closes a group that has a comma.
-fn translate(body: &str, dialect: Dialect, ignores_case: bool) -> Result<String, String> {
+fn translate(body: &str, dialect: PatternDialect, ignores_case: bool) -> Result<String, String> {
     let mut tokens = Vec::new();
     let mut rest = body.chars();
     // For each open brace: its position, followed by the positions of its commas.
@@ -204,53 +206,53 @@ fn translate(body: &str, dialect: Dialect, ignores_case: bool) -> Result<String,
     let mut has_malformed_class = false;
     while let Some(letter) = rest.next() {
         let token = match letter {
-            '\\' => Token::Literal(rest.next().ok_or("it ends with a backslash")?),
-            '?' => Token::Glob("?".into()),
+            '\\' => GlobToken::Literal(rest.next().ok_or("it ends with a backslash")?),
+            '?' => GlobToken::Glob("?".into()),
             '*' if rest.as_str().starts_with('*') => {
                 rest = rest.as_str().trim_start_matches('*').chars();
-                Token::Glob("**".into())
+                GlobToken::Glob("**".into())
             }
-            '*' => Token::Glob("*".into()),
-            '[' if !has_malformed_class => match Class::parse(rest.clone()) {
+            '*' => GlobToken::Glob("*".into()),
+            '[' if !has_malformed_class => match BracketClass::parse(rest.clone()) {
                 Ok((class, after)) => {
                     rest = after;
-                    Token::Glob(class.glob())
+                    GlobToken::Glob(class.glob())
                 }
-                Err(reason) if dialect == Dialect::Git => return Err(reason.into()),
+                Err(reason) if dialect == PatternDialect::Git => return Err(reason.into()),
                 Err(_) => {
                     has_malformed_class = true;
-                    Token::Literal('[')
+                    GlobToken::Literal('[')
                 }
             },
             '}' => match groups.pop().filter(|positions| positions.len() > 1) {
                 Some(positions) => {
                     for (number, position) in positions.into_iter().enumerate() {
-                        tokens[position] = Token::Glob(if number == 0 { "{" } else { "," }.into());
+                        tokens[position] = GlobToken::Glob(if number == 0 { "{" } else { "," }.into());
                     }
-                    Token::Glob("}".into())
+                    GlobToken::Glob("}".into())
                 }
-                None => Token::Literal('}'),
+                None => GlobToken::Literal('}'),
             },
-            '{' if groups.len() == BRACES_MAX => return Err("its braces are nested too deeply".into()),
+            '{' if groups.len() == BRACE_DEPTH_MAX => return Err("its braces are nested too deeply".into()),
             '{' => {
                 groups.push(vec![tokens.len()]);
-                Token::Literal('{')
+                GlobToken::Literal('{')
             }
             ',' => {
                 if let Some(positions) = groups.last_mut() {
                     positions.push(tokens.len());
                 }
-                Token::Literal(',')
+                GlobToken::Literal(',')
             }
-            _ => Token::Literal(letter),
+            _ => GlobToken::Literal(letter),
         };
         tokens.push(token);
     }
     let mut glob = String::new();
     for token in tokens {
         match token {
-            Token::Literal(letter) => push_literal(&mut glob, letter, ignores_case),
-            Token::Glob(text) => glob.push_str(&text),
+            GlobToken::Literal(letter) => push_literal(&mut glob, letter, ignores_case),
+            GlobToken::Glob(text) => glob.push_str(&text),
         }
     }
     Ok(glob)
@@ -270,7 +272,7 @@ fn push_literal(glob: &mut String, letter: char, ignores_case: bool) {
 
 /// A bracket expression. As in git, it matches one byte, and never a slash.
 #[derive(Default)]
-struct Class {
+struct BracketClass {
     is_negated: bool,
     /// One bit for each ASCII member.
     ascii: u128,
@@ -278,7 +280,7 @@ struct Class {
     others: String,
 }
 
-impl Class {
+impl BracketClass {
     /// Parses the text after `[`, and returns the text after `]` as well.
     fn parse(mut rest: Chars<'_>) -> Result<(Self, Chars<'_>), &'static str> {
         const UNCLOSED: &str = "it has a [ without a ]; write \\[ for the character";
@@ -337,7 +339,7 @@ impl Class {
         let has = |letter: char| if letter == '/' { self.is_negated } else { self.ascii >> u32::from(letter) & 1 == 1 };
         let mut glob = String::from(if self.is_negated { "[!" } else { "[" });
         // `globset` has no escapes in a class: `]` must come first, `-` last, and `!` or `^` not first.
-        glob.push(if has(']') { ']' } else { NEVER });
+        glob.push(if has(']') { ']' } else { UNMATCHABLE_CHAR });
         glob.extend(('\x01'..='\x7f').filter(|letter| !"]-".contains(*letter) && has(*letter)));
         glob.push_str(&self.others);
         glob.push_str(if has('-') { "-]" } else { "]" });

@@ -7,7 +7,7 @@ fn patterns(texts: &[&str]) -> Result<Patterns, String> {
 /// Whether the list excludes a path, which is a directory if it ends with a slash.
 fn excludes(list: &Patterns, path: &str) -> Option<bool> {
     let matches = list.matches(path.trim_end_matches('/').as_ref(), &|| path.ends_with('/'));
-    list.decide(matches).map(|pattern| !pattern.is_negated)
+    list.deciding_pattern(matches).map(|pattern| !pattern.is_negated)
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn malformed_and_oversized_patterns_are_refused() {
     assert!(patterns(&["x"; limits::EXCLUDES_MAX + 1]).is_err());
     assert!(patterns(&[&"x".repeat(limits::EXCLUDES_BYTES_MAX + 1)]).is_err());
     let nested = |depth| format!("{}a{}", "{b,".repeat(depth), "}".repeat(depth));
-    for dialect in [Dialect::Git, Dialect::Option] {
+    for dialect in [PatternDialect::Git, PatternDialect::Option] {
         assert!(Pattern::parse(&nested(32), dialect).is_ok());
         assert!(Pattern::parse(&nested(33), dialect).is_err() && Pattern::parse(&nested(500_000), dialect).is_err());
         assert!(Pattern::parse(&"{a,b}".repeat(100), dialect).is_ok());

@@ -13,10 +13,10 @@ pub(crate) const fn ceiling(_: Limit) -> usize {
 }
 
 /// Shrinks nothing.
-pub fn shrink(_: impl FnMut(Limit) -> Option<usize>) {}
+pub fn shrink_limits(_: impl FnMut(Limit) -> Option<usize>) {}
 
 /// Switches nothing on.
-pub fn loosen(_: u64, _: impl Fn(Point) -> u32) {}
+pub fn enable_buggify(_: u64, _: impl Fn(Point) -> u32) {}
 
 /// No path was recorded.
 pub fn reached() -> Vec<(&'static str, u64)> {

@@ -20,7 +20,7 @@ use absent as switches;
 pub use limit::Limit;
 pub use point::Point;
 /// The simulator's switches and counters.
-pub use switches::{buggified, loosen, reached, shrink};
+pub use switches::{buggified, enable_buggify, reached, shrink_limits};
 
 /// Whether this build has probes at all.
 pub const LIVE: bool = cfg!(debug_assertions);

@@ -19,14 +19,14 @@ static REACHED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new())
 /// The largest value of each limit.
 static CEILINGS: [AtomicUsize; Limit::ALL.len()] = [const { AtomicUsize::new(usize::MAX) }; Limit::ALL.len()];
 
-struct Dice {
+struct PointState {
     share_ppm: AtomicU32,
     state: AtomicU64,
-    yes: AtomicU64,
+    fired_count: AtomicU64,
 }
 
-static DICE: [Dice; Point::ALL.len()] =
-    [const { Dice { share_ppm: AtomicU32::new(0), state: AtomicU64::new(0), yes: AtomicU64::new(0) } };
+static DICE: [PointState; Point::ALL.len()] =
+    [const { PointState { share_ppm: AtomicU32::new(0), state: AtomicU64::new(0), fired_count: AtomicU64::new(0) } };
         Point::ALL.len()];
 
 fn lock_reached() -> MutexGuard<'static, BTreeMap<&'static str, u64>> {
@@ -45,7 +45,7 @@ pub(crate) fn draw(point: Point) -> bool {
     }
     let drawn = mix(dice.state.fetch_add(GOLDEN, Relaxed));
     let yes = drawn % u64::from(ALWAYS_PPM) < u64::from(share);
-    dice.yes.fetch_add(u64::from(yes), Relaxed);
+    dice.fired_count.fetch_add(u64::from(yes), Relaxed);
     yes
 }
 
@@ -64,7 +64,7 @@ fn mix(state: u64) -> u64 {
 }
 
 /// Seeds `buggify`, and sets each point's probability in parts per million.
-pub fn loosen(seed: u64, share_ppm: impl Fn(Point) -> u32) {
+pub fn enable_buggify(seed: u64, share_ppm: impl Fn(Point) -> u32) {
     for (number, point) in (1_u64..).zip(Point::ALL) {
         let dice = &DICE[*point as usize];
         dice.share_ppm.store(share_ppm(*point).min(ALWAYS_PPM), Relaxed);
@@ -73,7 +73,7 @@ pub fn loosen(seed: u64, share_ppm: impl Fn(Point) -> u32) {
 }
 
 /// Sets each limit of this process to a smaller value, or to its usual one with `None`.
-pub fn shrink(mut size: impl FnMut(Limit) -> Option<usize>) {
+pub fn shrink_limits(mut size: impl FnMut(Limit) -> Option<usize>) {
     for limit in Limit::ALL {
         CEILINGS[*limit as usize].store(size(*limit).unwrap_or(usize::MAX).max(1), Relaxed);
     }
@@ -86,5 +86,5 @@ pub fn reached() -> Vec<(&'static str, u64)> {
 
 /// The number of times that each point has fired in this process.
 pub fn buggified() -> Vec<(Point, u64)> {
-    Point::ALL.iter().map(|point| (*point, DICE[*point as usize].yes.load(Relaxed))).collect()
+    Point::ALL.iter().map(|point| (*point, DICE[*point as usize].fired_count.load(Relaxed))).collect()
 }

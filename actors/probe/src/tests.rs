@@ -7,14 +7,14 @@ fn nothing_happens_until_it_is_switched_on_and_never_without_debug_assertions() 
     assert!(!buggify(rare));
     assert_eq!(reached(), Vec::new());
 
-    loosen(7, |point| if point == rare { ALWAYS_PPM } else { 0 });
+    enable_buggify(7, |point| if point == rare { ALWAYS_PPM } else { 0 });
     sometimes("tested");
     assert_eq!(buggify(rare), LIVE);
     assert!(!buggify(Point::ALL[1]));
     assert_eq!(reached(), if LIVE { vec![("tested", 1)] } else { Vec::new() });
 
     let draws = |seed| {
-        loosen(seed, |_| ALWAYS_PPM / 4);
+        enable_buggify(seed, |_| ALWAYS_PPM / 4);
         (0..1000).map(|_| buggify(rare)).collect::<Vec<_>>()
     };
     let yes = draws(1).into_iter().filter(|yes| *yes).count();
@@ -36,7 +36,7 @@ fn point_names_round_trip_and_paths_are_unique() {
 #[test]
 fn limit_shrinks_only_on_request_and_never_grows() {
     assert_eq!(limit(Limit::PackBytes, 100), 100);
-    shrink(|limit| (limit == Limit::PackBytes).then_some(10));
+    shrink_limits(|limit| (limit == Limit::PackBytes).then_some(10));
     assert_eq!(limit(Limit::PackBytes, 100), if LIVE { 10 } else { 100 });
     assert_eq!((limit(Limit::PackBytes, 5), limit(Limit::BatchBytes, 100)), (5, 100));
 }

@@ -12,18 +12,18 @@ use crate::error::RepoError;
 const WINDOW_BYTES: usize = 64;
 
 /// Finds where chunks end.
-pub struct Cutter {
+pub struct ChunkCutter {
     gear: Box<[u64; 256]>,
     /// Each entry of `gear` shifted left by one: the algorithm rolls two bytes at a time.
     gear_shifted: Box<[u64; 256]>,
-    min: usize,
-    average: usize,
-    max: usize,
+    min_len: usize,
+    average_len: usize,
+    max_len: usize,
     mask_strict: u64,
     mask_loose: u64,
 }
 
-impl Cutter {
+impl ChunkCutter {
     /// A cutter of these sizes; refuses sizes that FastCDC cannot cut by.
     pub fn new(chunker: &Chunker, gear: &[u64; 256]) -> Result<Self, RepoError> {
         let min = chunker.min as usize;
@@ -36,53 +36,61 @@ impl Cutter {
         }
         let (mask_strict, mask_loose) = select_masks(average, Normalization::Level1);
         let gear_shifted = Box::new(gear.map(|word| word << 1));
-        Ok(Self { gear: Box::new(*gear), gear_shifted, min, average, max, mask_strict, mask_loose })
+        Ok(Self {
+            gear: Box::new(*gear),
+            gear_shifted,
+            min_len: min,
+            average_len: average,
+            max_len: max,
+            mask_strict,
+            mask_loose,
+        })
     }
 
     /// The longest chunk.
-    pub fn max(&self) -> usize {
-        self.max
+    pub fn max_len(&self) -> usize {
+        self.max_len
     }
 
     /// The target average chunk size.
-    pub fn average(&self) -> usize {
-        self.average
+    pub fn average_len(&self) -> usize {
+        self.average_len
     }
 
     /// The length of the first chunk of the non-empty `data`, or `None` if more is needed. `is_end_of_input` marks the
     /// end of input. `scanned_len` is the length of the data for which an earlier call returned `None`, or zero.
-    pub fn cut(&self, data: &[u8], scanned_len: usize, is_end_of_input: bool) -> Option<usize> {
+    pub fn first_chunk_len(&self, data: &[u8], scanned_len: usize, is_end_of_input: bool) -> Option<usize> {
         // The scan takes two bytes at a time, so it may have left out the last one.
-        let resumed_boundary = self.scan_from(data, scanned_len.saturating_sub(1));
-        let len = resumed_boundary.unwrap_or_else(|| self.scan(data, self.min));
+        let resumed_boundary = self.resume_scan_at(data, scanned_len.saturating_sub(1));
+        let len = resumed_boundary.unwrap_or_else(|| self.scan_for_boundary(data, self.min_len));
         // A boundary within the data does not depend on the bytes that follow.
-        (len < data.len() || len == self.max || is_end_of_input).then_some(len)
+        (len < data.len() || len == self.max_len || is_end_of_input).then_some(len)
     }
 
     /// Whether the content has a boundary after `len` bytes. An earlier one is not looked for, so this reads only a
     /// few bytes.
     pub fn is_boundary(&self, data: &[u8], len: usize) -> bool {
         let Some(data) = data.get(..len + 2) else { return false };
-        len < self.max && self.scan_from(data, len) == Some(len)
+        len < self.max_len && self.resume_scan_at(data, len) == Some(len)
     }
 
     /// The first boundary from `position` on, or the end of the scan. `None` if only a scan from the start can tell.
-    fn scan_from(&self, data: &[u8], position: usize) -> Option<usize> {
+    fn resume_scan_at(&self, data: &[u8], position: usize) -> Option<usize> {
         // The scan takes two bytes at a time, so it starts at an even offset.
         let start = position.checked_sub(WINDOW_BYTES)? & !1;
-        if start < self.min {
+        if start < self.min_len {
             return None;
         }
         // Before `position`, the hash lacks a part of its window and may match by accident.
-        Some(self.scan(data, start)).filter(|len| *len >= position)
+        Some(self.scan_for_boundary(data, start)).filter(|len| *len >= position)
     }
 
-    fn scan(&self, data: &[u8], start: usize) -> usize {
+    fn scan_for_boundary(&self, data: &[u8], start: usize) -> usize {
         let (_, len) = cut_gear(
             data,
             start,
-            self.average,
-            self.max,
+            self.average_len,
+            self.max_len,
             self.mask_strict,
             self.mask_loose,
             self.mask_strict << 1,
@@ -99,14 +107,14 @@ mod tests {
     use super::*;
 
     /// A cutter of small chunks, and data for it.
-    fn sample() -> (Cutter, Vec<u8>) {
+    fn sample() -> (ChunkCutter, Vec<u8>) {
         let mut noise = blake3::Hasher::new().finalize_xof();
         let gear: [u64; 256] = std::array::from_fn(|_| {
             let mut word = [0; 8];
             noise.fill(&mut word);
             u64::from_le_bytes(word)
         });
-        let cutter = Cutter::new(&Chunker { min: 64, average: 256, max: 512 }, &gear).unwrap();
+        let cutter = ChunkCutter::new(&Chunker { min: 64, average: 256, max: 512 }, &gear).unwrap();
         let mut data = vec![0; 16 << 10];
         // The zeros at the end give chunks without a content-defined boundary.
         noise.fill(&mut data[..14 << 10]);
@@ -117,17 +125,21 @@ mod tests {
     fn a_boundary_is_the_same_however_much_data_follows() {
         let (cutter, data) = sample();
         let mut rest = &data[..];
-        while rest.len() > cutter.max() {
-            let len = cutter.cut(rest, 0, true).unwrap();
-            for available in 1..=cutter.max() {
-                if let Some(early) = cutter.cut(&rest[..available], 0, false) {
+        while rest.len() > cutter.max_len() {
+            let len = cutter.first_chunk_len(rest, 0, true).unwrap();
+            for available in 1..=cutter.max_len() {
+                if let Some(early) = cutter.first_chunk_len(&rest[..available], 0, false) {
                     assert_eq!(early, len, "with {available} bytes");
                     continue;
                 }
                 // The scan takes two bytes at a time.
-                assert!(available < (len + 2).min(cutter.max()), "{available} bytes for a chunk of {len}");
-                assert_eq!(cutter.cut(rest, available, false), Some(len), "resumed after {available} bytes");
-                assert_eq!(cutter.cut(&rest[..available], available, true), Some(available));
+                assert!(available < (len + 2).min(cutter.max_len()), "{available} bytes for a chunk of {len}");
+                assert_eq!(
+                    cutter.first_chunk_len(rest, available, false),
+                    Some(len),
+                    "resumed after {available} bytes"
+                );
+                assert_eq!(cutter.first_chunk_len(&rest[..available], available, true), Some(available));
             }
             rest = &rest[len..];
         }
@@ -138,10 +150,10 @@ mod tests {
         let (cutter, data) = sample();
         let mut rest = &data[..];
         let mut confirmed = 0;
-        while rest.len() > cutter.max() {
-            let len = cutter.cut(rest, 0, true).unwrap();
+        while rest.len() > cutter.max_len() {
+            let len = cutter.first_chunk_len(rest, 0, true).unwrap();
             assert!((0..len).all(|earlier| !cutter.is_boundary(rest, earlier)));
-            assert!(!cutter.is_boundary(rest, cutter.max()));
+            assert!(!cutter.is_boundary(rest, cutter.max_len()));
             assert!(!cutter.is_boundary(&rest[..len], len));
             confirmed += usize::from(cutter.is_boundary(rest, len));
             rest = &rest[len..];

@@ -7,16 +7,16 @@ use protocol::{limits, names::ObjectName};
 
 use crate::{
     damaged_objects::DamagedObjects,
-    keys::Keys,
-    objects::Objects,
-    relay::Relay,
-    spool::{DiskLimits, Spool},
+    keys::RepoKeys,
+    objects::RepoObjects,
+    relay::AgentRelay,
+    spool::{Spool, SpoolDiskLimits},
     window,
 };
 
 /// The environment and keys of a run.
 #[derive(Clone)]
-pub struct Context {
+pub struct RepoContext {
     /// Wall clock.
     pub clock: Arc<dyn Clock>,
     /// Randomness: for the keys of manifests, and for samples.
@@ -30,18 +30,18 @@ pub struct Context {
     /// The machine, which a long run keeps awake.
     pub host: Arc<dyn Host>,
     /// The store.
-    pub objects: Arc<dyn Objects>,
+    pub objects: Arc<dyn RepoObjects>,
     /// The client's keys.
-    pub keys: Arc<Keys>,
+    pub keys: Arc<RepoKeys>,
     /// The objects that the run found missing, damaged or forged.
-    pub damaged: Arc<DamagedObjects>,
+    pub damaged_objects: Arc<DamagedObjects>,
     /// The agent, if the run is a local user's. It then replaces the index and the store.
-    pub relay: Option<Arc<dyn Relay>>,
+    pub relay: Option<Arc<dyn AgentRelay>>,
 }
 
-impl Context {
+impl RepoContext {
     /// Takes what it needs of a node's environment.
-    pub fn new(env: &Env, objects: Arc<dyn Objects>, keys: Arc<Keys>) -> Self {
+    pub fn new(env: &Env, objects: Arc<dyn RepoObjects>, keys: Arc<RepoKeys>) -> Self {
         Self {
             clock: env.clock.clone(),
             rng: env.rng.clone(),
@@ -51,13 +51,12 @@ impl Context {
             host: env.host.clone(),
             objects,
             keys,
-            damaged: Arc::default(),
+            damaged_objects: Arc::default(),
             relay: None,
         }
     }
 
-    /// Runs blocking work and waits for it.
-    pub(crate) async fn run<T, F>(&self, work: F) -> T
+    pub(crate) async fn run_blocking<T, F>(&self, work: F) -> T
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
@@ -65,8 +64,7 @@ impl Context {
         run_blocking(&*self.blocking, work).await
     }
 
-    /// Creates an empty spool.
-    pub(crate) fn spool(&self, limits: DiskLimits) -> Spool<ObjectName> {
+    pub(crate) fn new_spool(&self, limits: SpoolDiskLimits) -> Spool<ObjectName> {
         Spool::new(self.cache.clone(), self.blocking.clone(), limits)
     }
 

@@ -15,18 +15,17 @@ use protocol::{
 /// The objects that a run treats as damaged: at most `limits::DAMAGED_OBJECTS_MAX`.
 #[derive(Debug, Default)]
 pub struct DamagedObjects {
-    objects: Mutex<BTreeMap<ObjectName, Object>>,
+    objects: Mutex<BTreeMap<ObjectName, DamageRecord>>,
     /// Index segments that must be read from the storage instead of the cache.
-    reread: Mutex<BTreeSet<ObjectName>>,
+    segments_to_reread: Mutex<BTreeSet<ObjectName>>,
     /// Another set that also receives this run's findings.
     listener: Option<Arc<DamagedObjects>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Object {
+struct DamageRecord {
     key: ObjectKey,
-    /// Whether this run found the damage, rather than an earlier one.
-    is_found: bool,
+    is_found_by_this_run: bool,
 }
 
 impl DamagedObjects {
@@ -35,30 +34,30 @@ impl DamagedObjects {
         Self { listener: Some(listener), ..Self::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectName, Object>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectName, DamageRecord>> {
         self.objects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes an object that an earlier run found.
-    pub fn note_earlier(&self, key: ObjectKey) {
-        self.lock().entry(key.name).or_insert(Object { key, is_found: false });
+    pub fn add_from_earlier_run(&self, key: ObjectKey) {
+        self.lock().entry(key.name).or_insert(DamageRecord { key, is_found_by_this_run: false });
     }
 
     /// Notes an index segment that an earlier run could not read.
-    pub fn reread(&self, segment: ObjectName) {
-        self.reread.lock().unwrap_or_else(PoisonError::into_inner).insert(segment);
+    pub fn bypass_cache_for(&self, segment: ObjectName) {
+        self.segments_to_reread.lock().unwrap_or_else(PoisonError::into_inner).insert(segment);
     }
 
     /// Whether the cached copy of an index segment may be used.
-    pub(crate) fn spares_cached(&self, segment: &ObjectName) -> bool {
-        !self.reread.lock().unwrap_or_else(PoisonError::into_inner).contains(segment)
+    pub(crate) fn may_use_cached(&self, segment: &ObjectName) -> bool {
+        !self.segments_to_reread.lock().unwrap_or_else(PoisonError::into_inner).contains(segment)
     }
 
     /// Notes an object that this run found.
     pub fn add(&self, key: ObjectKey) {
         let mut objects = self.lock();
         if objects.len() < limits::DAMAGED_OBJECTS_MAX || objects.contains_key(&key.name) {
-            objects.insert(key.name, Object { key, is_found: true });
+            objects.insert(key.name, DamageRecord { key, is_found_by_this_run: true });
         }
         drop(objects);
         if let Some(listener) = &self.listener {
@@ -67,7 +66,7 @@ impl DamagedObjects {
     }
 
     /// Whether an object of this name is not to be trusted.
-    pub fn has(&self, name: &ObjectName) -> bool {
+    pub fn contains(&self, name: &ObjectName) -> bool {
         self.lock().contains_key(name)
     }
 
@@ -77,7 +76,7 @@ impl DamagedObjects {
     }
 
     /// The objects that this run found damaged.
-    pub fn found(&self) -> Vec<ObjectKey> {
-        self.lock().values().filter(|object| object.is_found).map(|object| object.key).collect()
+    pub fn found_by_this_run(&self) -> Vec<ObjectKey> {
+        self.lock().values().filter(|object| object.is_found_by_this_run).map(|object| object.key).collect()
     }
 }

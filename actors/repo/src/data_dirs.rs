@@ -14,112 +14,112 @@ use protocol::path::OsStr;
 /// The number of companions that identifies a role. One alone may be a coincidence.
 pub const COMPANIONS_MIN: usize = 2;
 
-/// The names in [`ROLES`] that belong to directories. All others belong to regular files.
-const DIRECTORIES: [&str; 2] = ["access", "buckets"];
+/// The names in [`ROLE_LAYOUTS`] that belong to directories. All others belong to regular files.
+const DIRECTORY_NAMES: [&str; 2] = ["access", "buckets"];
 
 /// The subdirectories of a client's data directory in which checks and the self-test back up and restore files of their
 /// own. They hold no keys.
-pub const TEMPORARY: [&str; 2] = [client_files::SCRATCH, "self-test-files"];
+pub const SCRATCH_DIRECTORIES: [&str; 2] = [client_files::SCRATCH, "self-test-files"];
 
 /// The layout of one role's directory.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Role {
+pub struct RoleLayout {
     /// The directory, as a noun phrase for messages.
     pub title: &'static str,
     /// A file that every such directory has, and that is never empty.
-    pub anchor: &'static str,
+    pub anchor_file: &'static str,
     /// The entries of which it has at least [`COMPANIONS_MIN`].
     pub companions: &'static [&'static str],
     /// The lock files, of which it has at least one unless the list is empty. They have no content.
-    locks: &'static [&'static str],
+    lock_files: &'static [&'static str],
     /// The entries that hold keys.
-    pub keys: &'static [&'static str],
+    pub key_files: &'static [&'static str],
     /// The further entries that a restore must not replace, although they are backed up.
     irreplaceable: &'static [&'static str],
     /// Whether all other entries are the role's state, which is harmful at any other time than its own.
-    pub is_whole: bool,
+    pub owns_all_entries: bool,
 }
 
 /// All roles. A directory with several has the first.
-pub const ROLES: &[Role] = &[
-    Role {
+pub const ROLE_LAYOUTS: &[RoleLayout] = &[
+    RoleLayout {
         title: "a client's data directory",
-        anchor: client_files::KEYS,
+        anchor_file: client_files::KEYS,
         companions: &client_files::COMPANIONS,
-        locks: &[client_files::BACKUP_LOCK, client_files::ENROLL_LOCK, client_files::PROFILE_LOCK],
-        keys: &[client_files::KEYS],
+        lock_files: &[client_files::BACKUP_LOCK, client_files::ENROLL_LOCK, client_files::PROFILE_LOCK],
+        key_files: &[client_files::KEYS],
         irreplaceable: &[],
-        is_whole: true,
+        owns_all_entries: true,
     },
-    Role {
+    RoleLayout {
         title: "an orchestrator's data directory",
-        anchor: "identity",
+        anchor_file: "identity",
         companions: &["adoption-code", "cluster", "ledger", "records", "vault"],
-        locks: &["node", "log-began"],
-        keys: &["identity", "adoption-code", "ledger", "log", "records", "vault"],
+        lock_files: &["node", "log-began"],
+        key_files: &["identity", "adoption-code", "ledger", "log", "records", "vault"],
         irreplaceable: &[],
-        is_whole: true,
+        owns_all_entries: true,
     },
     // The objects are encrypted, and somebody may want a backup of another cluster's storage.
-    Role {
+    RoleLayout {
         title: "a built-in storage's data directory",
-        anchor: "id",
+        anchor_file: "id",
         companions: &["access", "buckets"],
-        locks: &["lock"],
-        keys: &["access"],
+        lock_files: &["lock"],
+        key_files: &["access"],
         irreplaceable: &[],
-        is_whole: false,
+        owns_all_entries: false,
     },
-    Role {
+    RoleLayout {
         title: "the web service's data directory",
-        anchor: "web.toml",
+        anchor_file: "web.toml",
         companions: &["admin.json", "cluster.json", "login.json"],
-        locks: &[],
-        keys: &["admin.json", "login.json", "tls.pem", "unlock.json"],
+        lock_files: &[],
+        key_files: &["admin.json", "login.json", "tls.pem", "unlock.json"],
         irreplaceable: &[],
-        is_whole: false,
+        owns_all_entries: false,
     },
     // Its keys can delete a copy, so no backup may hold them.
-    Role {
+    RoleLayout {
         title: "the login of a remote copy",
-        anchor: "remote-account",
+        anchor_file: "remote-account",
         companions: &["ssh_config", "ssh_key", "rclone.conf", "mount.log"],
-        locks: &[],
-        keys: &["ssh_key", "rclone.conf"],
+        lock_files: &[],
+        key_files: &["ssh_key", "rclone.conf"],
         irreplaceable: &[],
-        is_whole: false,
+        owns_all_entries: false,
     },
     // The root key is encrypted with its passphrase, and a backup may have its only copy.
-    Role {
+    RoleLayout {
         title: "an operator's directory",
-        anchor: "cluster.json",
+        anchor_file: "cluster.json",
         companions: &["admin.json", "lock", "root.json"],
-        locks: &["lock"],
-        keys: &["admin.json"],
+        lock_files: &["lock"],
+        key_files: &["admin.json"],
         irreplaceable: &["cluster.json", "root.json", "root-next.json"],
-        is_whole: false,
+        owns_all_entries: false,
     },
 ];
 
 /// A directory that belongs to a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataDir {
-    pub role: &'static Role,
+    pub role: &'static RoleLayout,
     /// Whether all entries belong to the role. In a directory that others can write to, only the keys do.
-    pub is_whole: bool,
+    pub owns_all_entries: bool,
 }
 
 impl DataDir {
     /// Examines a directory. With its sorted `names`, an ordinary one costs no system call. Blocks.
     pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<Self> {
-        let mut candidates = ROLES.iter().filter(|role| names.is_none_or(|names| role.is_suggested_by(names)));
+        let mut candidates = ROLE_LAYOUTS.iter().filter(|role| names.is_none_or(|names| role.matches_listing(names)));
         candidates.find_map(|role| Self::recognize_as(role, directory, names))
     }
 
     /// Tests whether a directory has the files of one role, and whether their owner can be trusted.
-    fn recognize_as(role: &'static Role, directory: &dyn Directory, names: Option<&Names>) -> Option<Self> {
+    fn recognize_as(role: &'static RoleLayout, directory: &dyn Directory, names: Option<&Names>) -> Option<Self> {
         let stat_any = |name: &str| {
-            if names.is_some_and(|names| !names.has(name.as_ref())) {
+            if names.is_some_and(|names| !names.contains(name.as_ref())) {
                 return None;
             }
             directory.stat_cached(Name::new(name).ok()?).ok()
@@ -127,9 +127,9 @@ impl DataDir {
         let stat_if_expected_type =
             |name: &str| stat_any(name).filter(|entry| is_of_expected_type(name, entry.kind == Kind::File));
 
-        let anchor = stat_if_expected_type(role.anchor).filter(|entry| entry.len > 0)?;
+        let anchor = stat_if_expected_type(role.anchor_file).filter(|entry| entry.len > 0)?;
         let is_lock = |name: &str| stat_if_expected_type(name).is_some_and(|entry| entry.len == 0);
-        let has_lock = role.locks.is_empty() || role.locks.iter().any(|name| is_lock(name));
+        let has_lock = role.lock_files.is_empty() || role.lock_files.iter().any(|name| is_lock(name));
         if !has_lock {
             return None;
         }
@@ -139,42 +139,44 @@ impl DataDir {
         }
 
         let metadata = directory.metadata().ok()?;
-        let is_private = !metadata.is_shared(|| directory.xattrs()) && [0, metadata.uid].contains(&anchor.uid);
+        let is_private =
+            !metadata.is_writable_by_others(|| directory.xattrs()) && [0, metadata.uid].contains(&anchor.uid);
         // Others can add files here, and must not make the files of another user count as keys.
         if !is_private {
-            let mut keys = role.keys.iter().chain(role.irreplaceable).filter_map(|name| stat_any(name));
+            let mut keys = role.key_files.iter().chain(role.irreplaceable).filter_map(|name| stat_any(name));
             if keys.any(|key| key.uid != anchor.uid) {
                 return None;
             }
         }
-        Some(Self { role, is_whole: role.is_whole && is_private })
+        Some(Self { role, owns_all_entries: role.owns_all_entries && is_private })
     }
 
     /// Whether backups leave out an entry.
-    pub fn withholds(self, name: &OsStr) -> bool {
-        self.is_whole || self.role.keys.iter().any(|key| name == *key)
+    pub fn is_left_out_of_backups(self, name: &OsStr) -> bool {
+        self.owns_all_entries || self.role.key_files.iter().any(|key| name == *key)
     }
 
     /// Whether an existing entry of `directory` is a role's key, which a restore must not replace. Blocks.
-    pub fn has_key(directory: &dyn Directory, name: &OsStr) -> bool {
-        let is_key = |role: &Role| role.keys.iter().chain(role.irreplaceable).any(|key| name == *key);
-        ROLES.iter().any(is_key) && Self::recognize(directory, None).is_some_and(|data_dir| is_key(data_dir.role))
+    pub fn is_irreplaceable_entry(directory: &dyn Directory, name: &OsStr) -> bool {
+        let is_key = |role: &RoleLayout| role.key_files.iter().chain(role.irreplaceable).any(|key| name == *key);
+        ROLE_LAYOUTS.iter().any(is_key)
+            && Self::recognize(directory, None).is_some_and(|data_dir| is_key(data_dir.role))
     }
 }
 
-impl Role {
-    fn is_suggested_by(&self, names: &Names) -> bool {
-        let is_listed = |name: &str| names.has(name.as_ref());
-        is_listed(self.anchor) && self.companions.iter().filter(|name| is_listed(name)).count() >= COMPANIONS_MIN
+impl RoleLayout {
+    fn matches_listing(&self, names: &Names) -> bool {
+        let is_listed = |name: &str| names.contains(name.as_ref());
+        is_listed(self.anchor_file) && self.companions.iter().filter(|name| is_listed(name)).count() >= COMPANIONS_MIN
     }
 }
 
 /// Whether a sorted listing has the names of some role's directory.
-pub fn is_suggested_by(names: &Names) -> bool {
-    ROLES.iter().any(|role| role.is_suggested_by(names))
+pub fn may_be_data_dir(names: &Names) -> bool {
+    ROLE_LAYOUTS.iter().any(|role| role.matches_listing(names))
 }
 
-/// Whether an entry with a name from [`ROLES`] can be the role's.
+/// Whether an entry with a name from [`ROLE_LAYOUTS`] can be the role's.
 pub fn is_of_expected_type(name: &str, is_file: bool) -> bool {
-    is_file != DIRECTORIES.contains(&name)
+    is_file != DIRECTORY_NAMES.contains(&name)
 }

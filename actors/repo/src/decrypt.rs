@@ -13,7 +13,7 @@ use protocol::{
 };
 use zstd::bulk::Decompressor;
 
-use crate::{error::RepoError, keys::Keys};
+use crate::{error::RepoError, keys::RepoKeys};
 
 /// Decrypts chunks, reusing one decompression context and one buffer.
 pub struct ChunkDecryptor {
@@ -30,31 +30,36 @@ impl ChunkDecryptor {
     }
 
     /// The plaintext of a chunk, checked against its id, its tag, its key and its length.
-    pub fn open(&mut self, keys: &Keys, encrypted: &[u8], reference: &ChunkRef) -> Result<Bytes, RepoError> {
+    pub fn decrypt_chunk(
+        &mut self,
+        keys: &RepoKeys,
+        encrypted: &[u8],
+        reference: &ChunkRef,
+    ) -> Result<Bytes, RepoError> {
         let mut plain = Vec::new();
-        self.open_into(keys, encrypted, reference, &mut plain)?;
+        self.decrypt_chunk_into(keys, encrypted, reference, &mut plain)?;
         Ok(plain.into())
     }
 
     /// A node, checked against its id, its tags, its key and its length.
-    pub fn open_node(&mut self, keys: &Keys, encrypted: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
+    pub fn decrypt_node(&mut self, keys: &RepoKeys, encrypted: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
         let keys = match reference.under {
             // A guest has none of the client's secrets, so only the reference can check the node.
-            _ if keys.excerpt.is_some() => None,
-            Under::Own(number) => Some(&keys.own(number)?.nodes),
-            Under::Generation(_) => Some(&keys.own(1)?.nodes),
+            _ if keys.guest_excerpt.is_some() => None,
+            Under::Own(number) => Some(&keys.own_secret_keys(number)?.nodes),
+            Under::Generation(_) => Some(&keys.own_secret_keys(1)?.nodes),
         };
-        self.open_node_with(keys, encrypted, reference)
+        self.decrypt_node_with(keys, encrypted, reference)
     }
 
     /// A node, checked against its reference alone.
-    pub(crate) fn open_node_as_guest(&mut self, encrypted: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
-        self.open_node_with(None, encrypted, reference)
+    pub(crate) fn decrypt_node_as_guest(&mut self, encrypted: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
+        self.decrypt_node_with(None, encrypted, reference)
     }
 
     /// Decrypts and decompresses a tree node. With `keys`, its content is also checked against them; without, only
     /// against its reference.
-    fn open_node_with(
+    fn decrypt_node_with(
         &mut self,
         keys: Option<&NodeKeys>,
         encrypted: &[u8],
@@ -66,7 +71,8 @@ impl ChunkDecryptor {
         if len > limits::CHUNK_BYTES_MAX {
             return Err(damage_error("its length exceeds the limit"));
         }
-        let decrypted = keys.map_or_else(|| node::open(encrypted, reference), |keys| keys.open(encrypted, reference));
+        let decrypted =
+            keys.map_or_else(|| node::decrypt(encrypted, reference), |keys| keys.decrypt(encrypted, reference));
         let (needs, codec, data) = decrypted.map_err(decoding_error)?;
         let body = match codec {
             PayloadCodec::Raw => data,
@@ -80,16 +86,17 @@ impl ChunkDecryptor {
         }
         let node = Node { needs, body };
         if let Some(keys) = keys {
-            keys.check(&node, reference).map_err(decoding_error)?;
+            keys.verify_plaintext(&node, reference).map_err(decoding_error)?;
         }
         Ok(node)
     }
 
     /// The manifest of a commit.
-    pub fn open_manifest(&mut self, keys: &Keys, commit: &CommitBody) -> Result<Manifest, RepoError> {
+    pub fn decrypt_manifest(&mut self, keys: &RepoKeys, commit: &CommitBody) -> Result<Manifest, RepoError> {
         let decoding_error = |error| RepoError::decoding("the manifest of a snapshot", error);
         let (codec, data) =
-            manifest::open(&keys.own(commit.own)?.secret, &commit.lease, &commit.manifest.0).map_err(decoding_error)?;
+            manifest::decrypt(&keys.own_secret_keys(commit.own)?.secret, &commit.lease, &commit.manifest.0)
+                .map_err(decoding_error)?;
         let bytes = match codec {
             PayloadCodec::Raw => data,
             PayloadCodec::Zstd => {
@@ -100,10 +107,10 @@ impl ChunkDecryptor {
         Manifest::decode(&bytes, &commit.nodes).map_err(decoding_error)
     }
 
-    /// Like [`ChunkDecryptor::open`], appended to `out`, which is left as it was on failure.
-    pub fn open_into(
+    /// Like [`ChunkDecryptor::decrypt_chunk`], appended to `out`, which is left as it was on failure.
+    pub fn decrypt_chunk_into(
         &mut self,
-        keys: &Keys,
+        keys: &RepoKeys,
         encrypted: &[u8],
         reference: &ChunkRef,
         out: &mut Vec<u8>,
@@ -114,7 +121,7 @@ impl ChunkDecryptor {
         if len > limits::CHUNK_BYTES_MAX {
             return Err(damage_error("its length exceeds the limit"));
         }
-        let (cipher, chunk_key) = keys.opening(reference.under)?;
+        let (cipher, chunk_key) = keys.cipher_and_chunk_key(reference.under)?;
         let start = out.len();
         let plain_len = match chunk::open(cipher, encrypted, reference, &mut self.payload).map_err(decoding_error)? {
             (PayloadCodec::Raw, plain) if plain.len() == len => {
@@ -128,9 +135,9 @@ impl ChunkDecryptor {
             }
         };
         let checked = match plain_len {
-            Ok(plain_len) if plain_len == len => {
-                chunk_key.map_or(Ok(()), |key| chunk::check(key, &out[start..], reference)).map_err(decoding_error)
-            }
+            Ok(plain_len) if plain_len == len => chunk_key
+                .map_or(Ok(()), |key| chunk::verify_plaintext(key, &out[start..], reference))
+                .map_err(decoding_error),
             Ok(_) => Err(damage_error("its length does not match its reference")),
             Err(error) => Err(damage_error("decompression failed").because(error)),
         };

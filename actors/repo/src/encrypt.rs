@@ -12,12 +12,12 @@ use protocol::{
 };
 use zstd::bulk::Compressor;
 
-use crate::{error::RepoError, keys::Keys};
+use crate::{error::RepoError, keys::RepoKeys};
 
 /// Encrypts chunks, reusing one compression context.
 pub struct ChunkEncryptor {
     compressor: Option<Compressor<'static>>,
-    scratch: Vec<u8>,
+    compressed: Vec<u8>,
 }
 
 impl ChunkEncryptor {
@@ -29,64 +29,73 @@ impl ChunkEncryptor {
                 RepoError::invalid(format!("the domain's compression level {level} cannot be used")).because(error)
             })?),
         };
-        Ok(Self { compressor, scratch: Vec::new() })
+        Ok(Self { compressor, compressed: Vec::new() })
     }
 
     /// Compresses `plain` if that shrinks it, encrypts it and appends it to `out`. `key` must be derived from `plain`
     /// with `chunk_key`.
-    pub fn seal(
+    pub fn encrypt_chunk(
         &mut self,
         (chunk_key, under): (&ChunkKey, Under),
         key: MessageKey,
         plain: &[u8],
         out: &mut Vec<u8>,
     ) -> ChunkRef {
-        let id = self.encrypt(chunk_key.cipher, &key, plain, out);
+        let id = self.append_encrypted(chunk_key.cipher, &key, plain, out);
         // Chunks are far below 4 GiB (`limits::CHUNK_BYTES_MAX`).
         ChunkRef { id, key, len: plain.len() as u32, under }
     }
 
     /// Whether `plain` encrypts to this chunk, which needs no key but the one in its reference. It says no if the
     /// chunk was compressed in another way.
-    pub(crate) fn reproduces(&mut self, cipher: Cipher, reference: &ChunkRef, plain: &[u8]) -> bool {
-        self.encrypt(cipher, &reference.key, plain, &mut Vec::new()) == reference.id
+    pub(crate) fn encrypts_to_chunk(&mut self, cipher: Cipher, reference: &ChunkRef, plain: &[u8]) -> bool {
+        self.append_encrypted(cipher, &reference.key, plain, &mut Vec::new()) == reference.id
     }
 
-    fn encrypt(&mut self, cipher: Cipher, key: &MessageKey, plain: &[u8], out: &mut Vec<u8>) -> ChunkId {
+    fn append_encrypted(&mut self, cipher: Cipher, key: &MessageKey, plain: &[u8], out: &mut Vec<u8>) -> ChunkId {
         let start = out.len();
-        let (codec, data) = self.smaller(plain);
+        let (codec, data) = self.compress_if_smaller(plain);
         chunk::begin(out, codec, data.len());
         out.extend_from_slice(data);
         chunk::seal(cipher, key, out, start)
     }
 
     /// Encrypts a node with its key, and returns its reference and ciphertext.
-    pub fn encrypt_node(&mut self, keys: &Keys, key: MessageKey, node: &Node) -> (ChunkRef, Vec<u8>) {
-        let encrypted = keys.secrets.own.nodes.seal(&key, &node.needs, self.smaller(&node.body));
+    pub fn encrypt_node(&mut self, keys: &RepoKeys, key: MessageKey, node: &Node) -> (ChunkRef, Vec<u8>) {
+        let encrypted = keys.secrets.own.nodes.encrypt(&key, &node.needs, self.compress_if_smaller(&node.body));
         // Nodes are cut at `tree::NODE_BYTES_MAX`.
         (
-            ChunkRef { id: chunk::id_of(&encrypted), key, len: node.body.len() as u32, under: keys.newest_own() },
+            ChunkRef {
+                id: chunk::id_of(&encrypted),
+                key,
+                len: node.body.len() as u32,
+                under: keys.newest_own_secret(),
+            },
             encrypted,
         )
     }
 
     /// Encrypts the manifest for a lease's commit. Also returns the nodes that the commit must list.
-    pub fn encrypt_manifest(&mut self, keys: &Keys, lease: &LeaseId, manifest: &Manifest) -> (Vec<u8>, Vec<ChunkId>) {
+    pub fn encrypt_manifest(
+        &mut self,
+        keys: &RepoKeys,
+        lease: &LeaseId,
+        manifest: &Manifest,
+    ) -> (Vec<u8>, Vec<ChunkId>) {
         let (bytes, nodes) = manifest.encode();
-        (manifest::seal(&keys.secrets.own.secret, lease, self.smaller(&bytes)), nodes)
+        (manifest::encrypt(&keys.secrets.own.secret, lease, self.compress_if_smaller(&bytes)), nodes)
     }
 
-    /// `plain`, compressed if that makes it smaller.
-    fn smaller<'a>(&'a mut self, plain: &'a [u8]) -> (PayloadCodec, &'a [u8]) {
-        if self.compress(plain) { (PayloadCodec::Zstd, &self.scratch) } else { (PayloadCodec::Raw, plain) }
+    fn compress_if_smaller<'a>(&'a mut self, plain: &'a [u8]) -> (PayloadCodec, &'a [u8]) {
+        if self.try_compress(plain) { (PayloadCodec::Zstd, &self.compressed) } else { (PayloadCodec::Raw, plain) }
     }
 
     /// Whether `compressed` now holds `plain`, compressed and smaller.
-    fn compress(&mut self, plain: &[u8]) -> bool {
+    fn try_compress(&mut self, plain: &[u8]) -> bool {
         let Some(compressor) = &mut self.compressor else { return false };
-        self.scratch.clear();
-        self.scratch.reserve(zstd::zstd_safe::compress_bound(plain.len()));
+        self.compressed.clear();
+        self.compressed.reserve(zstd::zstd_safe::compress_bound(plain.len()));
         // A failure of the compressor costs the saving, not the chunk.
-        compressor.compress_to_buffer(plain, &mut self.scratch).is_ok_and(|len| len < plain.len())
+        compressor.compress_to_buffer(plain, &mut self.compressed).is_ok_and(|len| len < plain.len())
     }
 }

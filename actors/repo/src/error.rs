@@ -10,7 +10,7 @@ use protocol::{
 
 /// The category of an error, which determines how the caller reacts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum RepoErrorKind {
     /// Try the whole run again later: storage or network did not answer.
     Retry,
     /// The lease has ended: get a new one and go on.
@@ -39,23 +39,23 @@ pub enum Kind {
 #[derive(Clone)]
 pub struct RepoError {
     /// The category of an error, which determines how the caller reacts.
-    pub kind: Kind,
+    pub kind: RepoErrorKind,
     /// A message for the user that names the failure, its subject and the next step.
     pub message: String,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
-    is_intended_archive: bool,
+    is_archived_on_purpose: bool,
     is_missing_source: bool,
     is_unconnected: bool,
 }
 
 impl RepoError {
     /// An error of this kind.
-    pub fn new(kind: Kind, message: impl Into<String>) -> Self {
+    pub fn new(kind: RepoErrorKind, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
             source: None,
-            is_intended_archive: false,
+            is_archived_on_purpose: false,
             is_missing_source: false,
             is_unconnected: false,
         }
@@ -68,8 +68,8 @@ impl RepoError {
     }
 
     /// Whether an object cannot be read because an admin has it archived on purpose.
-    pub fn is_intended_archive(&self) -> bool {
-        self.is_intended_archive
+    pub fn is_archived_on_purpose(&self) -> bool {
+        self.is_archived_on_purpose
     }
 
     /// Whether no connection to the storage could be opened.
@@ -79,7 +79,7 @@ impl RepoError {
 
     /// A path to back up does not exist.
     pub(crate) fn missing_source(message: String) -> Self {
-        Self { is_missing_source: true, ..Self::new(Kind::NotFound, message) }
+        Self { is_missing_source: true, ..Self::new(RepoErrorKind::NotFound, message) }
     }
 
     /// Whether the missing thing is a path to back up, and not stored data.
@@ -89,29 +89,31 @@ impl RepoError {
 
     /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
-        Self::new(Kind::Invalid, message)
+        Self::new(RepoErrorKind::Invalid, message)
     }
 
     /// Stored bytes are damaged.
     pub fn corrupt(message: impl Into<String>) -> Self {
-        Self::new(Kind::Corrupt, message)
+        Self::new(RepoErrorKind::Corrupt, message)
     }
 
     /// A defect.
     pub fn internal(message: impl Into<String>) -> Self {
-        Self::new(Kind::Internal, message)
+        Self::new(RepoErrorKind::Internal, message)
     }
 
     /// The run was cancelled.
     pub fn cancelled() -> Self {
-        Self::new(Kind::Cancelled, "cancelled")
+        Self::new(RepoErrorKind::Cancelled, "cancelled")
     }
 
     /// A decoding error in the named object.
     pub(crate) fn decoding(object: impl fmt::Display, error: DecodeError) -> Self {
         match error {
             // The program is too old, not the bytes damaged.
-            _ if error.is_ours() => Self::new(Kind::Invalid, format!("cannot read {object}")).because(error),
+            _ if error.is_reader_limitation() => {
+                Self::new(RepoErrorKind::Invalid, format!("cannot read {object}")).because(error)
+            }
             _ => Self::corrupt(format!("{object} is damaged")).because(error),
         }
     }
@@ -137,14 +139,14 @@ impl RepoError {
     /// The error code on the wire.
     pub fn code(&self) -> Code {
         match self.kind {
-            Kind::Retry | Kind::Busy | Kind::Cancelled => Code::Retry,
-            Kind::Fenced => Code::Fenced,
-            Kind::Superseded => Code::Superseded,
-            Kind::Denied => Code::Denied,
-            Kind::Invalid => Code::Invalid,
-            Kind::Corrupt | Kind::Poisoned => Code::Corrupt,
-            Kind::Internal => Code::Internal,
-            Kind::NotFound => Code::NotFound,
+            RepoErrorKind::Retry | RepoErrorKind::Busy | RepoErrorKind::Cancelled => Code::Retry,
+            RepoErrorKind::Fenced => Code::Fenced,
+            RepoErrorKind::Superseded => Code::Superseded,
+            RepoErrorKind::Denied => Code::Denied,
+            RepoErrorKind::Invalid => Code::Invalid,
+            RepoErrorKind::Corrupt | RepoErrorKind::Poisoned => Code::Corrupt,
+            RepoErrorKind::Internal => Code::Internal,
+            RepoErrorKind::NotFound => Code::NotFound,
         }
     }
 }
@@ -170,14 +172,14 @@ impl std::error::Error for RepoError {
 impl From<Failure> for RepoError {
     fn from(failure: Failure) -> Self {
         let kind = match failure.code {
-            Code::Retry | Code::Unavailable => Kind::Retry,
-            Code::Fenced => Kind::Fenced,
-            Code::Superseded => Kind::Superseded,
-            Code::Denied => Kind::Denied,
-            Code::Invalid => Kind::Invalid,
-            Code::Corrupt => Kind::Corrupt,
-            Code::Internal => Kind::Internal,
-            Code::NotFound => Kind::NotFound,
+            Code::Retry | Code::Unavailable => RepoErrorKind::Retry,
+            Code::Fenced => RepoErrorKind::Fenced,
+            Code::Superseded => RepoErrorKind::Superseded,
+            Code::Denied => RepoErrorKind::Denied,
+            Code::Invalid => RepoErrorKind::Invalid,
+            Code::Corrupt => RepoErrorKind::Corrupt,
+            Code::Internal => RepoErrorKind::Internal,
+            Code::NotFound => RepoErrorKind::NotFound,
         };
         Self::new(kind, failure.message)
     }
@@ -186,17 +188,17 @@ impl From<Failure> for RepoError {
 impl From<StoreError> for RepoError {
     fn from(error: StoreError) -> Self {
         let kind = match &error {
-            StoreError::NotFound { .. } => Kind::NotFound,
+            StoreError::NotFound { .. } => RepoErrorKind::NotFound,
             // Names contain the content hash, so uploaders treat `Exists` as success. Here it means a bad request.
-            StoreError::Exists { .. } | StoreError::Invalid { .. } => Kind::Invalid,
-            StoreError::Refused { .. } | StoreError::Full { .. } => Kind::Denied,
+            StoreError::Exists { .. } | StoreError::Invalid { .. } => RepoErrorKind::Invalid,
+            StoreError::Refused { .. } | StoreError::Full { .. } => RepoErrorKind::Denied,
             StoreError::Unclear { is_unconnected, .. } => {
-                return Self { is_unconnected: *is_unconnected, ..Self::new(Kind::Retry, error.to_string()) };
+                return Self { is_unconnected: *is_unconnected, ..Self::new(RepoErrorKind::Retry, error.to_string()) };
             }
-            StoreError::TooLong { .. } => Kind::Corrupt,
+            StoreError::TooLong { .. } => RepoErrorKind::Corrupt,
             // Runs go on without it, as they do without a damaged object.
             StoreError::Archived { is_intended, .. } => {
-                return Self { is_intended_archive: *is_intended, ..Self::corrupt(error.to_string()) };
+                return Self { is_archived_on_purpose: *is_intended, ..Self::corrupt(error.to_string()) };
             }
         };
         Self::new(kind, error.to_string())
@@ -216,9 +218,9 @@ mod tests {
     #[test]
     fn newer_format_is_not_reported_as_corrupt() {
         let newer = RepoError::decoding("a pack", DecodeError::UnknownVersion { what: "pack", found: 9, known: 2 });
-        assert_eq!(newer.kind, Kind::Invalid);
+        assert_eq!(newer.kind, RepoErrorKind::Invalid);
         assert!(newer.full_message().contains("upgrade nuthatch"), "{}", newer.full_message());
         let cut = RepoError::decoding("a pack", DecodeError::Trailing { what: "pack", extra: 1 });
-        assert_eq!(cut.kind, Kind::Corrupt);
+        assert_eq!(cut.kind, RepoErrorKind::Corrupt);
     }
 }

@@ -27,11 +27,11 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 use crate::error::RepoError;
 
 /// The keys of a client that creates snapshots.
-pub struct Author {
+pub struct AuthorKeys {
     /// Signs commits and index segments.
     pub signer: Signer,
     /// The client's own secrets, from which the keys of trees and manifests are derived.
-    pub own: Vec<OwnSecret>,
+    pub own_secrets: Vec<OwnSecret>,
     /// A `KeyCertificate` that binds the signer's key to a client.
     pub key_certificate: Signed,
     /// The key that wraps key rings for the client's recovery kit.
@@ -39,53 +39,53 @@ pub struct Author {
 }
 
 /// A client's keys, and the choices of its domain. Secrets are wiped when it is dropped.
-pub struct Keys {
+pub struct RepoKeys {
     pub(crate) repository: RepositoryId,
     pub(crate) domain: Domain,
     pub(crate) client: ClientId,
     /// The public keys that may have signed the client's commits and index segments.
     commit_keys: Vec<PublicKey>,
     /// The signing key, and the wrapped key ring that each commit carries. `None` for read-only keys.
-    writing: Option<(Signer, WrappedRing)>,
+    write_keys: Option<(Signer, WrappedRing)>,
     /// The ring key that each commit carries for the domain's recovery key, if the client uses one.
     pub(crate) stored_key: Option<EncryptedBox>,
     /// The shared excerpt, if these are a guest's keys. They then contain none of the client's secrets.
-    pub(crate) excerpt: Option<Excerpt>,
-    pub(crate) secrets: Secrets,
+    pub(crate) guest_excerpt: Option<Excerpt>,
+    pub(crate) secrets: DerivedSecrets,
 }
 
 /// The derived keys.
 #[derive(Zeroize, ZeroizeOnDrop)]
-pub(crate) struct Secrets {
+pub(crate) struct DerivedSecrets {
     #[zeroize(skip)]
     generations: BTreeMap<u32, ChunkKey>,
     /// The keys from the newest client secret, used for new data.
-    pub(crate) own: Own,
+    pub(crate) own: OwnSecretKeys,
     /// The keys from earlier client secrets, oldest first.
-    earlier: Vec<Own>,
-    pub(crate) gear: [u64; 256],
+    earlier_own: Vec<OwnSecretKeys>,
+    pub(crate) gear_table: [u64; 256],
     pub(crate) index: IndexKeys,
-    pub(crate) cache: [u8; 32],
+    pub(crate) cache_key: [u8; 32],
 }
 
 /// The keys derived from one client secret.
 #[derive(Zeroize, ZeroizeOnDrop)]
-pub(crate) struct Own {
+pub(crate) struct OwnSecretKeys {
     pub(crate) number: u32,
     pub(crate) secret: [u8; 32],
     chunks: ChunkKey,
     pub(crate) nodes: NodeKeys,
 }
 
-impl Own {
-    fn of(OwnSecret { number, secret }: &OwnSecret) -> Self {
+impl OwnSecretKeys {
+    fn derive(OwnSecret { number, secret }: &OwnSecret) -> Self {
         Self { number: *number, secret: *secret, chunks: keys::own_chunk_key(secret), nodes: NodeKeys::new(secret) }
     }
 }
 
-impl Secrets {
+impl DerivedSecrets {
     fn new(own: &[OwnSecret], generations: &[Generation], index: IndexKeys) -> Result<Self, RepoError> {
-        let mut earlier: Vec<Own> = own.iter().map(Own::of).collect();
+        let mut earlier: Vec<OwnSecretKeys> = own.iter().map(OwnSecretKeys::derive).collect();
         earlier.sort_by_key(|own| own.number);
         let own = earlier.pop().ok_or_else(|| RepoError::corrupt("a key ring contains no client secret"))?;
         let first_generation = generations.iter().min_by_key(|generation| generation.number);
@@ -94,31 +94,33 @@ impl Secrets {
                 .iter()
                 .map(|generation| (generation.number, keys::chunk_key(generation)))
                 .collect(),
-            gear: keys::gear_table(first_generation.map_or(&own.secret, |first_generation| &first_generation.secret)),
-            cache: keys::cache_key(&own.secret),
+            gear_table: keys::gear_table(
+                first_generation.map_or(&own.secret, |first_generation| &first_generation.secret),
+            ),
+            cache_key: keys::cache_key(&own.secret),
             own,
-            earlier,
+            earlier_own: earlier,
             index,
         })
     }
 
     /// The keys of every client secret, newest first.
-    pub(crate) fn all_own(&self) -> impl Iterator<Item = &Own> {
-        [&self.own].into_iter().chain(self.earlier.iter().rev())
+    pub(crate) fn all_own(&self) -> impl Iterator<Item = &OwnSecretKeys> {
+        [&self.own].into_iter().chain(self.earlier_own.iter().rev())
     }
 }
 
-impl std::fmt::Debug for Keys {
+impl std::fmt::Debug for RepoKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Keys({:?}, {:?}, ..)", self.client, self.domain.id)
     }
 }
 
-impl Keys {
+impl RepoKeys {
     /// Derives the keys for reading and writing.
     pub fn new(
         domain: Domain,
-        author: Author,
+        author: AuthorKeys,
         generations: &[Generation],
         index: IndexKeys,
     ) -> Result<Self, RepoError> {
@@ -128,30 +130,39 @@ impl Keys {
     /// Like `new`, for a machine that has separated. The key ring in its commits then opens its earlier snapshots too.
     pub fn with_former(
         domain: Domain,
-        author: Author,
+        author: AuthorKeys,
         generations: &[Generation],
         index: IndexKeys,
         former: Vec<FormerIdentity>,
     ) -> Result<Self, RepoError> {
-        let Author { signer, own, key_certificate: signed, ring_key } = author;
+        let AuthorKeys { signer, own_secrets: own, key_certificate: signed, ring_key } = author;
         let key_certificate =
-            KeyCertificate::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
+            KeyCertificate::verify(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
         if key_certificate.commit != signer.public() {
             return Err(RepoError::internal("the client's key certificate is for different keys"));
         }
         let mut ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
-        ring.add_former(former);
+        ring.add_former_identities(former);
         let keys = Self::of_ring(&ring, key_certificate.client, key_certificate.commit_keys())?;
-        Ok(Self { writing: Some((signer, WrappedRing::new(signed, &key_certificate, &ring_key, &ring))), ..keys })
+        Ok(Self { write_keys: Some((signer, WrappedRing::new(signed, &key_certificate, &ring_key, &ring))), ..keys })
     }
 
     /// Derives read-only keys from a key ring, for data signed with `commit_keys`.
     pub fn of_ring(ring: &Ring, client: ClientId, commit_keys: Vec<PublicKey>) -> Result<Self, RepoError> {
         let Ring { domain, generations, index, own, .. } = ring;
         let repository = domain.repository;
-        let secrets = Secrets::new(own, generations, index.clone().sealing_for(domain.generation))?;
+        let secrets = DerivedSecrets::new(own, generations, index.clone().encrypting_for(domain.generation))?;
         let domain = domain.clone();
-        Ok(Self { repository, domain, client, commit_keys, writing: None, stored_key: None, excerpt: None, secrets })
+        Ok(Self {
+            repository,
+            domain,
+            client,
+            commit_keys,
+            write_keys: None,
+            stored_key: None,
+            guest_excerpt: None,
+            secrets,
+        })
     }
 
     /// The same keys, whose commits carry this stored key.
@@ -174,10 +185,10 @@ impl Keys {
             domain,
             client: excerpt.commit.client,
             commit_keys: excerpt.commit_keys.clone(),
-            writing: None,
+            write_keys: None,
             stored_key: None,
-            excerpt: Some(excerpt),
-            secrets: Secrets::new(&[OwnSecret { number: 0, secret }], &[], index)?,
+            guest_excerpt: Some(excerpt),
+            secrets: DerivedSecrets::new(&[OwnSecret { number: 0, secret }], &[], index)?,
         })
     }
 
@@ -192,7 +203,7 @@ impl Keys {
     }
 
     /// The key that lets orchestrators see which chunks the client's snapshots need.
-    pub fn keeper(&self) -> KeeperKey {
+    pub fn keeper_key(&self) -> KeeperKey {
         *self.secrets.own.nodes.keeper()
     }
 
@@ -203,33 +214,33 @@ impl Keys {
 
     /// Signs commits and index segments.
     pub(crate) fn signer(&self) -> Result<&Signer, RepoError> {
-        self.writing().map(|(signer, _)| signer)
+        self.require_write_keys().map(|(signer, _)| signer)
     }
 
     /// The key certificate and wrapped key ring that each commit carries for the recovery kit.
-    pub fn for_kit(&self) -> Result<&WrappedRing, RepoError> {
-        self.writing().map(|(_, ring)| ring)
+    pub fn wrapped_ring(&self) -> Result<&WrappedRing, RepoError> {
+        self.require_write_keys().map(|(_, ring)| ring)
     }
 
-    fn writing(&self) -> Result<&(Signer, WrappedRing), RepoError> {
-        self.writing.as_ref().ok_or_else(|| RepoError::invalid("these keys are read-only and cannot create backups"))
+    fn require_write_keys(&self) -> Result<&(Signer, WrappedRing), RepoError> {
+        self.write_keys.as_ref().ok_or_else(|| RepoError::invalid("these keys are read-only and cannot create backups"))
     }
 
     /// The series of backups of these sources: those that build on each other, on whichever machine.
-    pub fn series(&self, sources: &[PathBuf]) -> SeriesId {
+    pub fn series_id(&self, sources: &[PathBuf]) -> SeriesId {
         let sources: Vec<&[u8]> = sources.iter().map(|path| path.as_os_str().as_encoded_bytes()).collect();
-        keys::series(&self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret, &sources)
+        keys::series_id(&self.secrets.earlier_own.first().unwrap_or(&self.secrets.own).secret, &sources)
     }
 
     /// A pad that hides a node's key from a local user. It survives restarts of the agent and rotations of the keys.
-    pub(crate) fn mask(&self, subject: &[u8]) -> [u8; 32] {
-        let secret = &self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret;
+    pub(crate) fn mask_pad(&self, subject: &[u8]) -> [u8; 32] {
+        let secret = &self.secrets.earlier_own.first().unwrap_or(&self.secrets.own).secret;
         let key = zeroize::Zeroizing::new(blake3::derive_key("nuthatch v2 local mask", secret));
         *blake3::keyed_hash(&key, subject).as_bytes()
     }
 
     /// The keys derived from the client secret with this number.
-    pub(crate) fn own(&self, number: u32) -> Result<&Own, RepoError> {
+    pub(crate) fn own_secret_keys(&self, number: u32) -> Result<&OwnSecretKeys, RepoError> {
         self.secrets.all_own().find(|own| own.number == number).ok_or_else(|| {
             RepoError::invalid(format!(
                 "it was encrypted with secret {number} of this client, which this machine does not have"
@@ -240,7 +251,7 @@ impl Keys {
     /// The chunk key for a client secret or domain generation.
     pub(crate) fn chunk_key(&self, under: Under) -> Result<&ChunkKey, RepoError> {
         match under {
-            Under::Own(number) => self.own(number).map(|own| &own.chunks),
+            Under::Own(number) => self.own_secret_keys(number).map(|own| &own.chunks),
             Under::Generation(number) => self.secrets.generations.get(&number).ok_or_else(|| {
                 RepoError::invalid(format!(
                     "this machine does not have generation {number} of the secret of domain {}: ask an admin to run \
@@ -252,8 +263,10 @@ impl Keys {
     }
 
     /// A chunk's cipher and, except for guests, the key for checking that its message key matches its plaintext.
-    pub(crate) fn opening(&self, under: Under) -> Result<(Cipher, Option<&ChunkKey>), RepoError> {
-        let Some(excerpt) = &self.excerpt else { return self.chunk_key(under).map(|key| (key.cipher, Some(key))) };
+    pub(crate) fn cipher_and_chunk_key(&self, under: Under) -> Result<(Cipher, Option<&ChunkKey>), RepoError> {
+        let Some(excerpt) = &self.guest_excerpt else {
+            return self.chunk_key(under).map(|key| (key.cipher, Some(key)));
+        };
         let cipher = match under {
             Under::Own(_) => Some(self.secrets.own.chunks.cipher),
             Under::Generation(number) => excerpt
@@ -271,13 +284,13 @@ impl Keys {
     }
 
     /// The secret for new file chunks: the domain's current generation, or a fallback if this client lacks it.
-    pub(crate) fn newest(&self) -> Under {
+    pub(crate) fn newest_data_secret(&self) -> Under {
         let mut up_to_current = self.secrets.generations.range(..=self.domain.generation);
-        up_to_current.next_back().map_or(self.newest_own(), |(newest, _)| Under::Generation(*newest))
+        up_to_current.next_back().map_or(self.newest_own_secret(), |(newest, _)| Under::Generation(*newest))
     }
 
     /// The secret for new tree nodes and private chunks.
-    pub(crate) fn newest_own(&self) -> Under {
+    pub(crate) fn newest_own_secret(&self) -> Under {
         Under::Own(self.secrets.own.number)
     }
 
@@ -287,22 +300,22 @@ impl Keys {
         self.domain.trust == Trust::Untrusting && file_len < limits::PRIVATE_FILE_BYTES_MAX
     }
 
-    pub(crate) fn pack(&self, name: ObjectName) -> ObjectKey {
+    pub(crate) fn pack_object(&self, name: ObjectName) -> ObjectKey {
         ObjectPrefix::Pack(self.domain.id).object(name)
     }
 
-    pub(crate) fn segment(&self, name: ObjectName) -> ObjectKey {
+    pub(crate) fn segment_object(&self, name: ObjectName) -> ObjectKey {
         ObjectPrefix::Index(self.domain.id).object(name)
     }
 
-    pub(crate) fn commit(&self, name: ObjectName) -> ObjectKey {
+    pub(crate) fn commit_object(&self, name: ObjectName) -> ObjectKey {
         ObjectPrefix::Snapshot(self.client).object(name)
     }
 
     /// The name of something in the local cache, which other repositories, clients
     /// and kinds never share.
     pub(crate) fn cache_name(&self, kind: &[u8; 4], parts: &[&[u8]]) -> [u8; 32] {
-        let mut hasher = blake3::Hasher::new_keyed(&self.secrets.cache);
+        let mut hasher = blake3::Hasher::new_keyed(&self.secrets.cache_key);
         hasher.update(kind).update(&self.repository.0).update(&self.client.0);
         for part in parts {
             hasher.update(&(part.len() as u64).to_le_bytes()).update(part);

@@ -1,7 +1,7 @@
 //! The data plane: backup (walk, chunk, encrypt, pack, index, upload), restore and verify.
 //!
 //! Invariant: nothing here knows an orchestrator, a ticket or a connection.
-//! Objects go through [`Objects`], everything else of the world through [`Context`].
+//! Objects go through [`RepoObjects`], everything else of the world through [`RepoContext`].
 //! Memory is bounded by the run's budget whatever the size or number of files.
 
 mod backup;
@@ -42,54 +42,58 @@ mod wildcard;
 mod window;
 
 pub use backup::{
-    BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,
-    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, PausedCount, ProtectedDirs, Rules, Shortfall, Skeleton,
-    SnapshotFiles, SnapshotPlan, StoredPack, Stream, backup, count, dry_run, from_kopia_pattern, is_unnamed_snapshot,
+    BackupCheckpoint, BackupOutcome, BackupRules, BackupRun, BackupStream, DefaultExclusions, DryRunEntry,
+    DryRunListener, DryRunOutcome, EntrySource, FsSnapshotFiles, FsSnapshotPlan, ImportEntry, ImportKind,
+    ImportMetadata, ImportOrigin, NoPackJournal, PackJournal, ProtectedDirs, SkeletonShape, StoredPack,
+    SuspendedSizeEstimate, UnreadDataCounts, backup, dry_run, estimate_size, from_kopia_pattern, is_unnamed_snapshot,
 };
-pub use chunker::Cutter;
+pub use chunker::ChunkCutter;
 pub use contains::{PathSearch, search_path};
-pub use context::Context;
+pub use context::RepoContext;
 pub use damaged_objects::DamagedObjects;
 pub use decrypt::ChunkDecryptor;
-pub use diff::{Addition, Additions, Change, DiffJob, DiffSummary, Difference, additions, compare, diff};
+pub use diff::{
+    AddedData, AddedPath, ChangeKind, DiffRun, DiffSummary, PathChange, compare_snapshots, diff, find_added_data,
+};
 pub use encrypt::ChunkEncryptor;
-pub use error::{Kind, RepoError};
-pub use excerpt::{ExcerptJob, excerpt};
-pub use find::{FoundPath, NamePattern, Search, SnapshotSet, Version};
-pub use index::{FallbackIndex, Index, ListedPack, Segments};
-pub use keys::{Author, Keys};
-pub use last_state::{LastState, Layer, is_stream, journals, sources};
-pub use ls::{ListJob, MeasuredVisitor, ls, ls_measured};
+pub use error::{RepoError, RepoErrorKind};
+pub use excerpt::{ExcerptRun, excerpt};
+pub use find::{FoundPath, NamePattern, PathVersion, SnapshotSearch, SnapshotSet};
+pub use index::{ChunkIndex, FallbackIndex, IndexSegments, ListedPack};
+pub use keys::{AuthorKeys, RepoKeys};
+pub use last_state::{LastState, SnapshotLayer, is_stream, journal_paths_of, sources};
+pub use ls::{ListRun, MeasuredVisitor, ls, ls_with_sizes};
 pub use objects::{
-    ExpectedObject, Objects, not_found,
-    uplink::{Transfer, UploadMeter},
+    ExpectedObject, RepoObjects, probe_lost_objects,
+    uplink::{MeteredUpload, UploadMeter},
 };
 pub use own_files::{GRANTED_EXCERPT_PATH, LocalUser, encrypted_chunks};
 pub use paths::{drive_directory, resolve_parents, with_drive_directory};
 pub use patterns::{Misspelling, escape_pattern};
-pub use problems::{Problem, Problems};
-pub use progress::{Access, Progress, Tally};
-pub use region::Region;
-pub use relay::Relay;
+pub use problems::{FileProblems, PathProblem};
+pub use progress::{FileAccess, ProgressCounter, RunProgress};
+pub use region::PathRegion;
+pub use relay::AgentRelay;
 pub use restore::{
-    ACCOUNTS, Affected, CloudOnlyItems, Continuation, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore,
-    HardLinks, Left, Limitations, LinkRelation, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob,
-    RestoreOptions, RestoreOutcome, Selection, StaleJournal, Superseded, Withdrawal, is_device_path, plan_deletion,
-    restore, restore_size, restore_with_total, withdraw,
+    AffectedEntries, CloudOnlyItems, ContinuedRestore, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore,
+    HardLinks, LinkRelation, OlderEntries, OverwritePolicy, PASSWD_PATH, RestoreAction, RestoreListener,
+    RestoreOptions, RestoreOutcome, RestoreRun, RestoreSelection, SkippedAttributes, StaleJournal, SupersededEntry,
+    TargetLimitations, WithdrawalOutcome, is_device_path, plan_deletion, restore, restore_size, restore_with_total,
+    withdraw_superseded,
 };
-pub use rewrite::{OtherName, OtherNameSearch, Removal, Replacement, Rewriter};
-pub use sizes::{Largest, Size, Sizes};
+pub use rewrite::{OtherName, OtherNameSearch, ReplacementSnapshot, SnapshotRemoval, SnapshotRewriter};
+pub use sizes::{DirectorySize, DirectorySizer, LargestItems};
 pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
 pub use tokio_util::sync::CancellationToken;
-pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};
+pub use verify::{DamageImpact, ReadData, ReportedDamage, VerifyReport, VerifyRun, verify};
 pub use view::{
-    Page, View,
+    DirectoryPage, SnapshotView,
     chunk_cache::ChunkCache,
-    file::FileReader,
+    file::SnapshotFileReader,
     prefetch::PrefetchingWalk,
-    snapshot::{Snapshot, show, show_all},
+    snapshot::{Snapshot, load_snapshot, load_snapshots},
     spelling::stored_spelling,
     trees::{DirectoryStream, TreeReader},
-    walk::{Event, Walk},
+    walk::{SnapshotWalk, WalkEvent},
 };
-pub use wildcard::{Expansion, Wildcard};
+pub use wildcard::{SourceWildcard, WildcardExpansion};

@@ -1,29 +1,29 @@
 //! Lists the contents of a snapshot.
 
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     names::ObjectName,
     path::{Path, PathBuf},
 };
 
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
-    index::Segments,
-    sizes::{Size, Sizes},
+    index::IndexSegments,
+    sizes::{DirectorySize, DirectorySizer},
     view::{
-        View,
-        walk::{Event, Walk},
+        SnapshotView,
+        walk::{SnapshotWalk, WalkEvent},
     },
 };
 
 /// The snapshot and path to list.
 #[derive(Debug, Clone)]
-pub struct ListJob {
+pub struct ListRun {
     /// The commit object of the snapshot.
     pub snapshot: ObjectName,
     /// The segments in which its chunks are.
-    pub segments: Segments,
+    pub segments: IndexSegments,
     /// An absolute path in the snapshot. A directory yields its entries, and anything else yields itself.
     pub path: PathBuf,
     /// Whether directories below are listed as well.
@@ -31,50 +31,50 @@ pub struct ListJob {
 }
 
 /// A callback for each path with its entry, and its size if it is a measured directory. It returns false to stop.
-pub type MeasuredVisitor<'a> = dyn FnMut(&Path, &Entry, Option<Size>) -> bool + Send + 'a;
+pub type MeasuredVisitor<'a> = dyn FnMut(&Path, &Entry, Option<DirectorySize>) -> bool + Send + 'a;
 
 /// Calls `visit` with the path and entry of everything that the run names, in
 /// order, until `visit` returns false.
 pub async fn ls(
-    context: &Context,
-    run: ListJob,
+    context: &RepoContext,
+    run: ListRun,
     visit: &mut (dyn FnMut(&Path, &Entry) -> bool + Send),
 ) -> Result<(), RepoError> {
-    ls_measured(context, run, &mut Sizes::within(0), &mut |path, entry, _| visit(path, entry)).await
+    ls_with_sizes(context, run, &mut DirectorySizer::with_budget(0), &mut |path, entry, _| visit(path, entry)).await
 }
 
 /// Like [`ls`], and measures each directory as far as `sizes` allows.
 #[env::boxed]
-pub async fn ls_measured(
-    context: &Context,
-    run: ListJob,
-    sizes: &mut Sizes,
+pub async fn ls_with_sizes(
+    context: &RepoContext,
+    run: ListRun,
+    sizes: &mut DirectorySizer,
     visit: &mut MeasuredVisitor<'_>,
 ) -> Result<(), RepoError> {
-    let view = View::new(context.clone(), run.segments);
-    let snapshot = view.snapshot(run.snapshot).await?;
-    let content = match view.entry(&snapshot, &run.path).await? {
-        None => snapshot.manifest.directory(),
-        Some(Entry { what: What::Directory { content }, .. }) => content,
+    let view = SnapshotView::new(context.clone(), run.segments);
+    let snapshot = view.open_snapshot(run.snapshot).await?;
+    let content = match view.entry_unless_root(&snapshot, &run.path).await? {
+        None => snapshot.manifest.root_directory(),
+        Some(Entry { what: EntryContent::Directory { content }, .. }) => content,
         Some(entry) => {
             visit(&run.path, &entry, None);
             return Ok(());
         }
     };
-    let mut walk = Walk::new(run.path, content);
+    let mut walk = SnapshotWalk::new(run.path, content);
     let mut first_damage = None;
     while let Some(event) = walk.next(&view.trees).await? {
         let should_continue = match event {
-            Event::Enter(path, entry) => {
+            WalkEvent::Enter(path, entry) => {
                 if !run.recursive {
-                    walk.skip();
+                    walk.skip_directory();
                 }
-                let size = sizes.of(&view, &entry).await?;
+                let size = sizes.size_of_directory(&view, &entry).await?;
                 visit(&path, &entry, size)
             }
-            Event::Other(path, entry) => visit(&path, &entry, None),
-            Event::Leave(_) | Event::Withheld(_) => true,
-            Event::Damaged(path, error) => {
+            WalkEvent::NonDirectory(path, entry) => visit(&path, &entry, None),
+            WalkEvent::Leave(_) | WalkEvent::Withheld(_) => true,
+            WalkEvent::Damaged(path, error) => {
                 let reason = format!("part of {} cannot be read and is not listed", path.display());
                 first_damage.get_or_insert(RepoError::corrupt(reason).because(error));
                 true

@@ -8,20 +8,20 @@ use protocol::{
     format::{
         index::PackRow,
         keys::IndexKeys,
-        pack::{self, End},
+        pack::{self, DecodedPackEnd},
     },
     limits,
     names::ObjectName,
 };
 
 /// A pack's table of contents.
-pub struct Table {
+pub struct PackTable {
     /// The pack.
     pub pack: PackRow,
     /// The number of the key that encrypts the table.
-    pub key: u32,
+    pub key_number: u32,
     /// Its chunks.
-    pub rows: Vec<pack::Row>,
+    pub rows: Vec<pack::PackedChunk>,
 }
 
 /// Reads a table that no index locates: first the pack's last `first_len` bytes, then the whole tail if it is longer.
@@ -31,19 +31,19 @@ pub async fn read_table<E, F: Future<Output = Result<Bytes, E>>>(
     (name, len): (ObjectName, u64),
     first_len: u64,
     read: impl Fn(Range<u64>) -> F,
-) -> Result<Result<Table, DecodeError>, E> {
+) -> Result<Result<PackTable, DecodeError>, E> {
     let mut tail_bytes = read(len.saturating_sub(first_len)..len).await?;
-    let mut decoded = pack::open_end(index, &tail_bytes, len);
-    if let Ok(End::Longer(tail_len)) = decoded {
+    let mut decoded = pack::decrypt_end(index, &tail_bytes, len);
+    if let Ok(DecodedPackEnd::NeedsBytes(tail_len)) = decoded {
         tail_bytes = read(len.saturating_sub(tail_len.into())..len).await?;
-        decoded = pack::open_end(index, &tail_bytes, len);
+        decoded = pack::decrypt_end(index, &tail_bytes, len);
     }
     // A pack whose table decodes has a key number, and its length fits into 32 bits.
     let key_number = pack::key_number(&tail_bytes).unwrap_or_default();
     let len = len as u32;
-    Ok(decoded.and_then(End::table).map(|(rows, tail)| Table {
+    Ok(decoded.and_then(DecodedPackEnd::into_table).map(|(rows, tail)| PackTable {
         pack: PackRow { name, len, tail },
-        key: key_number,
+        key_number,
         rows,
     }))
 }
@@ -109,7 +109,7 @@ impl RangeCosts {
 
     /// Adds the cost of a read, in bytes, and returns whether to read the whole pack instead. That happens only once,
     /// so that a spool without a disk does not download a pack again for each of its nodes.
-    pub fn justifies_whole(&mut self, pack: &PackRow, cost: u64) -> bool {
+    pub fn add_and_prefer_whole_pack(&mut self, pack: &PackRow, cost: u64) -> bool {
         if self.0.len() >= Self::PACKS_MAX {
             self.0.clear();
         }

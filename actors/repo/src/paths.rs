@@ -26,24 +26,24 @@ pub fn components(path: &Path) -> Result<Vec<Blob>, RepoError> {
     path.components()
         .filter_map(|component| match component {
             Component::RootDir | Component::CurDir => None,
-            Component::Normal(name) => Some(Ok(blob(name))),
+            Component::Normal(name) => Some(Ok(to_blob(name))),
             Component::ParentDir | Component::Prefix(_) => Some(Err(refuse())),
         })
         .collect()
 }
 
 /// A name as trees store it.
-pub fn blob(name: &OsStr) -> Blob {
+pub fn to_blob(name: &OsStr) -> Blob {
     Blob(name.as_bytes().to_vec())
 }
 
 /// A stored name as the file system takes it.
-pub fn os(name: &Blob) -> OsString {
+pub fn to_os_string(name: &Blob) -> OsString {
     OsString::from_vec(name.0.clone())
 }
 
 /// A stored name, to find or make something in a directory.
-pub fn name(name: &Blob) -> io::Result<Name<'_>> {
+pub fn to_entry_name(name: &Blob) -> io::Result<Name<'_>> {
     Name::new(OsStr::from_bytes(&name.0))
 }
 
@@ -53,7 +53,7 @@ pub fn join(directory: &Path, name: &Blob) -> PathBuf {
 }
 
 /// The part of `path` below `directory`, which must be one of its ancestors.
-pub fn below<'a>(path: &'a Path, directory: &Path) -> &'a Path {
+pub fn relative_to<'a>(path: &'a Path, directory: &Path) -> &'a Path {
     let rest = path.as_os_str().as_bytes().get(directory.as_os_str().len()..).unwrap_or_default();
     Path::new(OsStr::from_bytes(rest.strip_prefix(b"/").unwrap_or(rest)))
 }

@@ -1,6 +1,6 @@
 //! Per-file errors. They are counted and listed, and never stop a run.
 
-pub use protocol::format::manifest::Problem;
+pub use protocol::format::manifest::PathProblem;
 use protocol::{limits, path::Path};
 
 /// The limit on the total length of the problems in a manifest.
@@ -8,15 +8,15 @@ const BYTES_IN_MANIFEST: usize = 256 << 10;
 
 /// A run's problems. The count is exact, and the list is limited to `limits::PROBLEMS_NAMED_MAX`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Problems {
+pub struct FileProblems {
     /// The total number.
     pub count: u64,
     /// The first of them.
-    pub named: Vec<Problem>,
+    pub listed: Vec<PathProblem>,
 }
 
-impl Problems {
-    /// The reason of a database in use whose journal the backup leaves out. It starts as [`Problem::is_torn`] requires.
+impl FileProblems {
+    /// The reason of a database in use whose journal the backup leaves out. It starts as [`PathProblem::is_torn`] requires.
     pub const MISSING_JOURNAL: &str =
         "it changed while it was in use, and this backup leaves out its journal; back up both";
     /// The reason of a database whose writer has no journal file. It starts in the same way.
@@ -26,24 +26,24 @@ impl Problems {
     /// Counts a problem, and lists it if there is room.
     pub fn add(&mut self, path: &Path, reason: impl Into<String>) {
         self.count += 1;
-        if self.named.len() < limits::PROBLEMS_NAMED_MAX {
-            self.named.push(Problem { path: path.to_string_lossy().into_owned(), reason: reason.into() });
+        if self.listed.len() < limits::PROBLEMS_NAMED_MAX {
+            self.listed.push(PathProblem { path: path.to_string_lossy().into_owned(), reason: reason.into() });
         }
     }
 
     /// The problems that fit in a manifest.
-    pub(crate) fn for_manifest(&self) -> Vec<Problem> {
+    pub(crate) fn for_manifest(&self) -> Vec<PathProblem> {
         let mut bytes_left = BYTES_IN_MANIFEST;
-        let fits = |problem: &&Problem| {
+        let fits = |problem: &&PathProblem| {
             bytes_left = bytes_left.saturating_sub(problem.path.len() + problem.reason.len());
             bytes_left > 0
         };
-        self.named.iter().take_while(fits).cloned().collect()
+        self.listed.iter().take_while(fits).cloned().collect()
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
         self.count += other.count;
-        let free_slots = limits::PROBLEMS_NAMED_MAX.saturating_sub(self.named.len());
-        self.named.extend(other.named.into_iter().take(free_slots));
+        let free_slots = limits::PROBLEMS_NAMED_MAX.saturating_sub(self.listed.len());
+        self.listed.extend(other.listed.into_iter().take(free_slots));
     }
 }

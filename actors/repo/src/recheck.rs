@@ -6,21 +6,21 @@
 //! the others.
 
 use crate::{
-    context::Context,
-    error::{Kind, RepoError},
+    context::RepoContext,
+    error::{RepoError, RepoErrorKind},
     objects::ExpectedObject,
 };
 
 /// Fails if one of these objects is missing or has the wrong length.
 #[env::boxed]
-pub async fn recheck(context: &Context, objects: &[ExpectedObject]) -> Result<(), RepoError> {
-    let lost_objects = context.objects.gone(objects).await?;
+pub async fn recheck(context: &RepoContext, objects: &[ExpectedObject]) -> Result<(), RepoError> {
+    let lost_objects = context.objects.find_lost(objects).await?;
     for object in lost_objects.iter() {
-        context.damaged.add(object.key);
+        context.damaged_objects.add(object.key);
     }
     let Some(ExpectedObject { key, .. }) = lost_objects.first() else { return Ok(()) };
     Err(RepoError::new(
-        Kind::Poisoned,
+        RepoErrorKind::Poisoned,
         format!(
             "the storage has lost or truncated {key}, which this backup just uploaded: check its disk and any limit \
              on object size"

@@ -9,12 +9,12 @@ use protocol::path::{Path, PathBuf};
 
 /// A set of paths. The default is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Region {
+pub struct PathRegion {
     /// The paths at which the set begins (true) or ends (false). The nearest one at or above a path decides.
     borders: BTreeMap<PathBuf, bool>,
 }
 
-impl Region {
+impl PathRegion {
     /// The subtrees at these paths.
     pub fn of(roots: impl IntoIterator<Item = PathBuf>) -> Self {
         Self::of_borders(roots.into_iter().map(|root| (root, true)).collect())
@@ -83,8 +83,8 @@ impl Region {
 mod tests {
     use super::*;
 
-    fn of(roots: &[&str]) -> Region {
-        Region::of(roots.iter().map(PathBuf::from))
+    fn of(roots: &[&str]) -> PathRegion {
+        PathRegion::of(roots.iter().map(PathBuf::from))
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::error::RepoError;
 
 /// Reads on behalf of a run that has no keys.
 #[env::boxed]
-pub trait Relay: Send + Sync {
+pub trait AgentRelay: Send + Sync {
     /// The user's part of the snapshot with this commit.
     async fn excerpt(&self, commit: ObjectName) -> Result<Excerpt, RepoError>;
     /// One of the nodes above the home directory, which came with an excerpt.

@@ -10,22 +10,22 @@ use protocol::{
 };
 use unicode_normalization::UnicodeNormalization as _;
 
-fn folded(name: &str) -> impl Iterator<Item = char> {
+fn fold_case(name: &str) -> impl Iterator<Item = char> {
     name.nfd().flat_map(char::to_uppercase)
 }
 
 /// A key that is equal for names that are alike.
 pub fn folded_key(name: &Blob) -> Vec<u8> {
     match std::str::from_utf8(&name.0) {
-        Ok(text) if !text.is_ascii() => folded(text).collect::<String>().into_bytes(),
+        Ok(text) if !text.is_ascii() => fold_case(text).collect::<String>().into_bytes(),
         _ => name.0.to_ascii_uppercase(),
     }
 }
 
 /// Whether two names differ at most in case and Unicode normalization.
-pub fn is_alike(one: &[u8], other: &[u8]) -> bool {
+pub fn eq_ignoring_case(one: &[u8], other: &[u8]) -> bool {
     match (std::str::from_utf8(one), std::str::from_utf8(other)) {
-        (Ok(one), Ok(other)) if !one.is_ascii() || !other.is_ascii() => folded(one).eq(folded(other)),
+        (Ok(one), Ok(other)) if !one.is_ascii() || !other.is_ascii() => fold_case(one).eq(fold_case(other)),
         _ => one.eq_ignore_ascii_case(other),
     }
 }
@@ -33,7 +33,7 @@ pub fn is_alike(one: &[u8], other: &[u8]) -> bool {
 /// Like `Path::starts_with`, but ignores case and Unicode normalization.
 pub fn starts_with_ignoring_case(path: &Path, prefix: &Path) -> bool {
     let mut names = path.iter();
-    prefix.iter().all(|wanted| names.next().is_some_and(|name| is_alike(name.as_bytes(), wanted.as_bytes())))
+    prefix.iter().all(|wanted| names.next().is_some_and(|name| eq_ignoring_case(name.as_bytes(), wanted.as_bytes())))
 }
 
 /// Whether `path` starts with `prefix`, exactly or in any case.
@@ -43,16 +43,16 @@ pub fn starts_with(path: &Path, prefix: &Path, ignores_case: bool) -> bool {
 
 /// An absolute path with each name as its directory lists it. Names that cannot be found stay as they are. Blocks.
 pub fn on_disk_spelling(files: &dyn Files, path: &Path) -> PathBuf {
-    Speller::new(files).spell(path)
+    DiskSpeller::new(files).spell(path)
 }
 
 /// Finds the spelling of many paths. It keeps the listings above the last one, which the next one usually shares.
-pub struct Speller<'a> {
+pub struct DiskSpeller<'a> {
     files: &'a dyn Files,
     listings: Vec<(PathBuf, Names)>,
 }
 
-impl<'a> Speller<'a> {
+impl<'a> DiskSpeller<'a> {
     pub fn new(files: &'a dyn Files) -> Self {
         Self { files, listings: Vec::new() }
     }
@@ -80,13 +80,14 @@ impl<'a> Speller<'a> {
             self.listings.push((parent.to_path_buf(), names));
         }
         let (_, names) = self.listings.iter().find(|(directory, _)| directory.as_path() == parent)?;
-        if names.has(name) {
+        if names.contains(name) {
             return None;
         }
         let directory = self.files.directory(parent).ok()?;
-        let wanted_inode = identity(&*directory, name)?;
-        let is_same_file = |listed: &&OsStr| identity(&*directory, listed) == Some(wanted_inode);
-        let alike = names.iter().filter(|listed| is_alike(listed.as_bytes(), name.as_bytes())).find(is_same_file);
+        let wanted_inode = device_and_inode(&*directory, name)?;
+        let is_same_file = |listed: &&OsStr| device_and_inode(&*directory, listed) == Some(wanted_inode);
+        let alike =
+            names.iter().filter(|listed| eq_ignoring_case(listed.as_bytes(), name.as_bytes())).find(is_same_file);
         if alike.is_some() || !name.as_bytes().contains(&b'~') {
             return alike.map(OsStr::to_owned);
         }
@@ -97,7 +98,7 @@ impl<'a> Speller<'a> {
     }
 }
 
-fn identity(directory: &dyn Directory, name: &OsStr) -> Option<(u64, u64)> {
+fn device_and_inode(directory: &dyn Directory, name: &OsStr) -> Option<(u64, u64)> {
     let metadata = directory.stat(Name::new(name).ok()?).ok()?;
     Some((metadata.device, metadata.inode))
 }

@@ -4,7 +4,7 @@ use std::io;
 
 use env::Files;
 use globset::GlobMatcher;
-use patterns::{Dialect, Pattern, candidate};
+use patterns::{Pattern, PatternDialect, candidate};
 use protocol::{
     path::{OsString, Path, PathBuf},
     system::System,
@@ -16,28 +16,28 @@ use crate::spelling;
 const MATCHES_MAX: usize = 10_000;
 
 /// An absolute path in which some components contain `*`, `?` or `[...]`.
-pub struct Wildcard {
+pub struct SourceWildcard {
     /// The directory above the first such component.
     base: PathBuf,
-    components: Vec<Component>,
+    components: Vec<WildcardComponent>,
     ignores_case: bool,
 }
 
-enum Component {
+enum WildcardComponent {
     Literal(OsString),
     Glob(GlobMatcher),
 }
 
 /// The result of matching a wildcard against the file system.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Expansion {
+pub struct WildcardExpansion {
     /// The paths that match, sorted.
     pub paths: Vec<PathBuf>,
     /// A clause for each reason why matches may be missing.
     pub errors: Vec<String>,
 }
 
-impl Wildcard {
+impl SourceWildcard {
     /// Parses an absolute path. Returns `None` if it has no wildcard. A malformed component is taken literally.
     pub fn parse(text: &str) -> Option<Self> {
         Self::parse_on(text, System::Linux)
@@ -51,11 +51,11 @@ impl Wildcard {
         for name in text.split('/').filter(|name| !name.is_empty()) {
             let pattern = name
                 .contains(['*', '?', '['])
-                .then(|| Pattern::parse_cased(&format!("/{name}"), Dialect::Option, ignores_case));
+                .then(|| Pattern::parse_cased(&format!("/{name}"), PatternDialect::Option, ignores_case));
             match pattern {
-                Some(Ok(Some(pattern))) => components.push(Component::Glob(pattern.glob().compile_matcher())),
+                Some(Ok(Some(pattern))) => components.push(WildcardComponent::Glob(pattern.glob().compile_matcher())),
                 _ if components.is_empty() => base.push(name),
-                _ => components.push(Component::Literal(name.into())),
+                _ => components.push(WildcardComponent::Literal(name.into())),
             }
         }
         (!components.is_empty()).then_some(Self { base, components, ignores_case })
@@ -74,16 +74,16 @@ impl Wildcard {
         let mut names = path.iter().skip(self.base.iter().count());
         self.components.iter().all(|component| {
             names.next().is_some_and(|name| match component {
-                Component::Literal(literal) => {
+                WildcardComponent::Literal(literal) => {
                     spelling::starts_with(Path::new(name), Path::new(literal), self.ignores_case)
                 }
-                Component::Glob(glob) => glob.is_match_candidate(&candidate(name)),
+                WildcardComponent::Glob(glob) => glob.is_match_candidate(&candidate(name)),
             })
         })
     }
 
     /// Finds the paths that match. Blocks.
-    pub fn expand(&self, files: &dyn Files) -> Expansion {
+    pub fn expand(&self, files: &dyn Files) -> WildcardExpansion {
         let is_absent =
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
         let mut paths = vec![self.base.clone()];
@@ -91,23 +91,25 @@ impl Wildcard {
         for component in &self.components {
             for parent in std::mem::take(&mut paths) {
                 match component {
-                    Component::Literal(name) => paths.push(parent.join(name)),
-                    Component::Glob(glob) => match files.directory(&parent).and_then(|directory| directory.names()) {
-                        Ok(names) => {
-                            paths.extend(
-                                names
-                                    .iter()
-                                    .filter(|name| glob.is_match_candidate(&candidate(name)))
-                                    .map(|name| parent.join(name)),
-                            );
+                    WildcardComponent::Literal(name) => paths.push(parent.join(name)),
+                    WildcardComponent::Glob(glob) => {
+                        match files.directory(&parent).and_then(|directory| directory.names()) {
+                            Ok(names) => {
+                                paths.extend(
+                                    names
+                                        .iter()
+                                        .filter(|name| glob.is_match_candidate(&candidate(name)))
+                                        .map(|name| parent.join(name)),
+                                );
+                            }
+                            Err(error) if is_absent(&error) => {}
+                            Err(error) => errors.push(format!("cannot list {}: {error}", parent.display())),
                         }
-                        Err(error) if is_absent(&error) => {}
-                        Err(error) => errors.push(format!("cannot list {}: {error}", parent.display())),
-                    },
+                    }
                 }
                 if paths.len() > MATCHES_MAX {
                     let error = format!("more than {MATCHES_MAX} paths match; name the directory above them instead");
-                    return Expansion { paths: Vec::new(), errors: vec![error] };
+                    return WildcardExpansion { paths: Vec::new(), errors: vec![error] };
                 }
             }
         }
@@ -116,7 +118,7 @@ impl Wildcard {
         paths.sort();
         // A directory that changes while it is read may list a name twice.
         paths.dedup();
-        Expansion { paths, errors }
+        WildcardExpansion { paths, errors }
     }
 }
 
@@ -126,8 +128,8 @@ mod tests {
 
     #[test]
     fn wildcard_covers_its_matches_and_their_contents() {
-        assert!(Wildcard::parse("/home/ann").is_none());
-        let wildcard = Wildcard::parse("/home/*/Doc[su]").unwrap();
+        assert!(SourceWildcard::parse("/home/ann").is_none());
+        let wildcard = SourceWildcard::parse("/home/*/Doc[su]").unwrap();
         assert_eq!(wildcard.base(), Path::new("/home"));
         for (path, expected) in
             [("/home/ann/Docs", true), ("/home/.x/Docu/a", true), ("/home/ann", false), ("/home/a/b/Docs", false)]

@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 /// The factor by which a larger window must raise the throughput.
 const GAIN_MIN: f64 = 1.1;
 /// The rounds between a step back and the next attempt to grow.
-const REST_ROUNDS: u32 = 4;
+const COOLDOWN_ROUNDS: u32 = 4;
 /// Transfers that take this long show a slow link, on which more of them would only increase what an interruption loses.
 const SLOW_TRANSFER: Duration = Duration::from_secs(7);
 /// The bytes that each request counts for, so that many small ones are seen to gain from a larger window.
@@ -33,19 +33,19 @@ const RATED_BYTES_MIN: u64 = 4 << 20;
 
 /// The state of the search for the best window.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Window {
+pub(crate) struct TransferWindow {
     size: usize,
-    initial: usize,
-    max: usize,
+    initial_size: usize,
+    max_size: usize,
     running: usize,
     /// The sum of the seconds that all transfers had run at `updated_at`.
     busy_seconds: f64,
-    updated: Duration,
-    round: Round,
+    updated_at: Duration,
+    round: MeasuringRound,
     /// The size and the throughput before the last growth, until that has been judged.
     before_growth: Option<(usize, f64)>,
-    rest_rounds: u32,
-    retries: u64,
+    cooldown_rounds: u32,
+    retries_seen: u64,
     fast_rate: f64,
     /// Whether any transfer has reached that rate. Slower ones may only have waited for the processor.
     is_link_fast: bool,
@@ -53,7 +53,7 @@ pub(crate) struct Window {
 
 /// The totals of the transfers that began at the current size. A round ends with as many as the window holds.
 #[derive(Debug, Clone, Copy, Default)]
-struct Round {
+struct MeasuringRound {
     number: u64,
     /// Whether it follows a back-off. Failures of the transfers before it cause no second one.
     is_recovering: bool,
@@ -65,65 +65,65 @@ struct Round {
 
 /// The start of a transfer.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Started {
+pub(crate) struct TransferStart {
     round: u64,
     at: Duration,
     busy_seconds: f64,
 }
 
-impl Window {
+impl TransferWindow {
     /// A window that starts at `configured` and never exceeds it, or else one that starts small. `retries` is the
-    /// current value of [`Objects::retries`](crate::Objects::retries).
+    /// current value of [`Objects::retry_count`](crate::Objects::retry_count).
     pub fn new(configured: Option<usize>, cores: usize, retries: u64) -> Self {
         let configured = configured.map(|transfers| transfers.clamp(1, limits::TRANSFERS_MAX));
         let initial = configured.unwrap_or(limits::TRANSFERS_INITIAL);
         Self {
             size: initial,
-            initial,
-            max: configured.unwrap_or(limits::TRANSFERS_MAX),
+            initial_size: initial,
+            max_size: configured.unwrap_or(limits::TRANSFERS_MAX),
             running: 0,
             busy_seconds: 0.0,
-            updated: Duration::ZERO,
-            round: Round::default(),
+            updated_at: Duration::ZERO,
+            round: MeasuringRound::default(),
             before_growth: None,
-            rest_rounds: 0,
-            retries,
+            cooldown_rounds: 0,
+            retries_seen: retries,
             fast_rate: FAST_RATE_PER_CORE * cores as f64,
             is_link_fast: false,
         }
     }
 
     /// The transfers that deserve memory. On a fast link, a larger window helps only requests that are short.
-    pub fn long_transfers(&self) -> usize {
-        if self.is_link_fast { self.size.min(self.initial) } else { self.size }
+    pub fn transfers_needing_memory(&self) -> usize {
+        if self.is_link_fast { self.size.min(self.initial_size) } else { self.size }
     }
 
     pub fn size(&self) -> usize {
         self.size
     }
 
-    pub fn initial(&self) -> usize {
-        self.initial
+    pub fn initial_size(&self) -> usize {
+        self.initial_size
     }
 
-    pub fn max(&self) -> usize {
-        self.max
+    pub fn max_size(&self) -> usize {
+        self.max_size
     }
 
     pub fn running(&self) -> usize {
         self.running
     }
 
-    pub fn start(&mut self, now: Duration) -> Started {
-        self.advance(now);
+    pub fn start(&mut self, now: Duration) -> TransferStart {
+        self.accrue_busy_time(now);
         self.running += 1;
-        Started { round: self.round.number, at: now, busy_seconds: self.busy_seconds }
+        TransferStart { round: self.round.number, at: now, busy_seconds: self.busy_seconds }
     }
 
     /// Ends a transfer, which has moved `bytes` if it has succeeded. `retries` is the storage's count of retried
     /// requests; an increase is taken as throttling.
-    pub fn finish(&mut self, started: Started, now: Duration, bytes: Option<u64>, retries: u64) {
-        self.advance(now);
+    pub fn finish(&mut self, started: TransferStart, now: Duration, bytes: Option<u64>, retries: u64) {
+        self.accrue_busy_time(now);
         self.running -= 1;
 
         let seconds = now.saturating_sub(started.at).as_secs_f64();
@@ -131,8 +131,8 @@ impl Window {
         self.is_link_fast |= rated_bytes.is_some_and(|bytes| bytes as f64 / seconds > self.fast_rate);
 
         let is_of_current_round = started.round == self.round.number;
-        let is_throttled = retries > self.retries;
-        self.retries = retries;
+        let is_throttled = retries > self.retries_seen;
+        self.retries_seen = retries;
         // Failures of the transfers that began before a back-off cause no second one.
         if is_throttled && (is_of_current_round || !self.round.is_recovering) {
             return self.back_off();
@@ -152,22 +152,22 @@ impl Window {
     }
 
     /// Adds the time that the running transfers have spent since the last update to `busy_seconds`.
-    fn advance(&mut self, now: Duration) {
-        self.busy_seconds += now.saturating_sub(self.updated).as_secs_f64() * self.running as f64;
-        self.updated = self.updated.max(now);
+    fn accrue_busy_time(&mut self, now: Duration) {
+        self.busy_seconds += now.saturating_sub(self.updated_at).as_secs_f64() * self.running as f64;
+        self.updated_at = self.updated_at.max(now);
     }
 
     fn back_off(&mut self) {
         self.size = (self.size / 2).max(1);
         self.before_growth = None;
-        self.rest_rounds = REST_ROUNDS;
-        self.round = Round { number: self.round.number + 1, is_recovering: true, ..Round::default() };
+        self.cooldown_rounds = COOLDOWN_ROUNDS;
+        self.round = MeasuringRound { number: self.round.number + 1, is_recovering: true, ..MeasuringRound::default() };
     }
 
     /// Chooses the size for the next round. It undoes a growth that gained too little, waits out a cooldown, or else
     /// doubles a window that is below its initial size or is well used.
     fn end_round(&mut self) {
-        let next_round = Round { number: self.round.number + 1, ..Round::default() };
+        let next_round = MeasuringRound { number: self.round.number + 1, ..MeasuringRound::default() };
         let round = std::mem::replace(&mut self.round, next_round);
         let concurrency = round.busy_seconds / round.seconds;
         let throughput = round.bytes as f64 / round.seconds * concurrency;
@@ -176,57 +176,57 @@ impl Window {
             && throughput < earlier_throughput * GAIN_MIN
         {
             self.size = earlier_size;
-            self.rest_rounds = REST_ROUNDS;
+            self.cooldown_rounds = COOLDOWN_ROUNDS;
             return;
         }
-        if self.rest_rounds > 0 {
-            self.rest_rounds -= 1;
+        if self.cooldown_rounds > 0 {
+            self.cooldown_rounds -= 1;
             return;
         }
 
         let is_slow = round.seconds / round.transfers as f64 > SLOW_TRANSFER.as_secs_f64();
         // A window that is mostly empty waits for the disk or the processor.
         let is_well_used = concurrency * 2.0 >= self.size as f64;
-        if self.size < self.initial {
-            self.size = (self.size * 2).min(self.initial);
-        } else if self.size < self.max && is_well_used && !is_slow {
+        if self.size < self.initial_size {
+            self.size = (self.size * 2).min(self.initial_size);
+        } else if self.size < self.max_size && is_well_used && !is_slow {
             self.before_growth = Some((self.size, throughput));
-            self.size = (self.size * 2).min(self.max);
+            self.size = (self.size * 2).min(self.max_size);
         }
     }
 }
 
 /// A run's memory for data in flight, with a permit for each byte. It follows the window, up to the run's budget.
-pub(crate) struct Credit {
+pub(crate) struct MemoryCredit {
     pub permits: Arc<Semaphore>,
     initial_bytes: usize,
     bytes_max: usize,
-    bytes: AtomicUsize,
+    granted_bytes: AtomicUsize,
 }
 
-impl Credit {
+impl MemoryCredit {
     pub fn new(initial_bytes: usize, bytes_max: usize) -> Arc<Self> {
         let permits = Arc::new(Semaphore::new(initial_bytes));
-        Arc::new(Self { permits, initial_bytes, bytes_max, bytes: initial_bytes.into() })
+        Arc::new(Self { permits, initial_bytes, bytes_max, granted_bytes: initial_bytes.into() })
     }
 
     /// The memory that holds data now.
     pub fn bytes_in_use(&self) -> usize {
-        self.bytes.load(Relaxed).saturating_sub(self.permits.available_permits())
+        self.granted_bytes.load(Relaxed).saturating_sub(self.permits.available_permits())
     }
 
     /// Sets the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`. Memory that is in use is
     /// taken back by a later call. Calls must not overlap.
-    pub fn cover(&self, transfers: usize, transfer_bytes: usize) {
+    pub fn resize_for_transfers(&self, transfers: usize, transfer_bytes: usize) {
         let extra_transfers = transfers.saturating_sub(limits::TRANSFERS_INITIAL);
         let wanted =
             (self.initial_bytes + extra_transfers * transfer_bytes).min(self.bytes_max).max(self.initial_bytes);
-        let granted = self.bytes.load(Relaxed);
+        let granted = self.granted_bytes.load(Relaxed);
         if wanted > granted {
-            self.bytes.fetch_add(wanted - granted, Relaxed);
+            self.granted_bytes.fetch_add(wanted - granted, Relaxed);
             self.permits.add_permits(wanted - granted);
         } else {
-            self.bytes.fetch_sub(self.permits.forget_permits(granted - wanted), Relaxed);
+            self.granted_bytes.fetch_sub(self.permits.forget_permits(granted - wanted), Relaxed);
         }
     }
 }
@@ -247,12 +247,12 @@ mod tests {
 
     /// The sizes of a window in 30 rounds on a link with these rates, whose provider refuses more than `tolerated`.
     fn sizes(configured: Option<usize>, connection_rate: f64, link_rate: f64, tolerated: usize) -> Vec<usize> {
-        let mut window = Window::new(configured, 2, 0);
+        let mut window = TransferWindow::new(configured, 2, 0);
         let mut now = Duration::ZERO;
         let mut retries = 0;
         let round = |_| {
             let size = window.size();
-            let transfers: Vec<Started> = (0..size).map(|_| window.start(now)).collect();
+            let transfers: Vec<TransferStart> = (0..size).map(|_| window.start(now)).collect();
             now += Duration::from_secs_f64(16.0 * MB / connection_rate.min(link_rate / size as f64));
             for started in transfers {
                 retries += u64::from(size > tolerated);
@@ -284,32 +284,32 @@ mod tests {
     #[test]
     fn a_fast_link_gets_no_further_memory_unless_more_cores_can_use_it() {
         for (cores, expected) in [(2, 4), (16, 8)] {
-            let mut window = Window::new(None, cores, 0);
+            let mut window = TransferWindow::new(None, cores, 0);
             for started in [(); 4].map(|()| window.start(Duration::ZERO)) {
                 window.finish(started, Duration::from_millis(40), Some(16_000_000), 0);
             }
             assert_eq!(window.size(), 8);
-            assert_eq!(window.long_transfers(), expected);
+            assert_eq!(window.transfers_needing_memory(), expected);
         }
     }
 
     #[test]
     fn credit_that_is_in_use_is_taken_back_once_it_is_free() {
-        let credit = Credit::new(100, 200);
-        credit.cover(14, 10);
+        let credit = MemoryCredit::new(100, 200);
+        credit.resize_for_transfers(14, 10);
         let in_use = credit.permits.try_acquire_many(170).unwrap();
-        credit.cover(4, 10);
+        credit.resize_for_transfers(4, 10);
         drop(in_use);
-        credit.cover(4, 10);
+        credit.resize_for_transfers(4, 10);
         assert_eq!(credit.permits.available_permits(), 100);
     }
 
     #[test]
     fn credit_follows_the_window_within_the_budget_of_the_machine() {
         assert_eq!([256, 1024, 16 << 10, 64 << 10].map(|mib| memory_budget(mib << 20) >> 20), [96, 128, 224, 512]);
-        let credit = Credit::new(100, 200);
+        let credit = MemoryCredit::new(100, 200);
         for (transfers, bytes) in [(4, 100), (8, 140), (4, 100), (32, 200)] {
-            credit.cover(transfers, 10);
+            credit.resize_for_transfers(transfers, 10);
             assert_eq!(credit.permits.available_permits(), bytes);
         }
     }

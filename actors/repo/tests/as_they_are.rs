@@ -9,19 +9,19 @@ use protocol::{
     format::{
         content::Piece,
         manifest::Owner,
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     record::Chunker,
 };
-use repo::Overwrite;
+use repo::OverwritePolicy;
 
 use crate::support::{self, World, files::Happening, noise};
 
 const SOURCE: &[&str] = &["/src"];
 
 async fn entry(world: &World, path: &str) -> Entry {
-    let job = repo::ListJob {
-        snapshot: world.history.last().unwrap().facts.object,
+    let job = repo::ListRun {
+        snapshot: world.history.last().unwrap().commit_facts.object,
         segments: world.segments(),
         path: path.into(),
         recursive: false,
@@ -40,7 +40,7 @@ async fn assert_comes_back(world: &World, target: &str) {
     let restored = world.restore(Some("/src"), target).await.unwrap();
     assert_eq!(restored.problems.count, 0, "{:?}", restored.problems);
     assert_eq!(world.files.seen("/src"), world.files.seen(target));
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn short_files_need_no_chunks() {
     let second = world.backup(SOURCE).await;
     assert_eq!((world.files.opens() - opens, second.stats.files_unchanged), (0, 3003));
     world.files.write("/out/note-7", "the words of note !");
-    world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
+    world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
 
@@ -115,11 +115,11 @@ async fn snapshot_records_file_owners_and_omissions() {
     world.files.write("/src/locked", noise(2, 1000));
     world.files.deny("/src/locked");
     let outcome = world.backup(&["/"]).await;
-    let snapshot = repo::show(&world.context, outcome.facts.object).await.unwrap();
+    let snapshot = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap();
     let manifest = snapshot.manifest;
     assert_eq!(manifest.users, [Owner { id: 1000, name: Blob(b"user-1000".to_vec()) }]);
     assert_eq!(manifest.groups, [Owner { id: 1000, name: Blob(b"group-1000".to_vec()) }]);
-    assert_eq!(manifest.problems, outcome.problems.named);
+    assert_eq!(manifest.problems, outcome.problems.listed);
     assert_eq!((manifest.problems.len(), &*manifest.problems[0].path), (1, "/src/locked"));
     assert_eq!((manifest.root.attributes.mode, manifest.root.attributes.uid), (0o755, 1000));
     assert_eq!(manifest.volumes, [Blob(b"/".to_vec())]);
@@ -136,7 +136,7 @@ async fn the_holes_of_a_huge_file_cost_nothing() {
     let first = world.backup(SOURCE).await;
     assert_eq!((first.stats.bytes_source, first.problems.count), (2 * TIB, 0));
     assert!(first.stats.bytes_read < 4 << 20, "{:?}", first.stats);
-    let What::File { len: TIB, content } = entry(&world, "/src/hollow").await.what else { unreachable!() };
+    let EntryContent::File { len: TIB, content } = entry(&world, "/src/hollow").await.what else { unreachable!() };
     assert_eq!(content, [Piece::Hole(TIB)]);
     assert_comes_back(&world, "/out").await;
     let out = world.files.metadata("/out/disk".as_ref()).unwrap();
@@ -145,7 +145,7 @@ async fn the_holes_of_a_huge_file_cost_nothing() {
     let opens = world.files.opens();
     let second = world.backup(SOURCE).await;
     assert_eq!((world.files.opens() - opens, second.stats.files_unchanged), (0, 2));
-    assert!(world.verify_metadata().await.is_sound());
+    assert!(world.verify_metadata().await.is_intact());
 
     // Change only the end. The rest is deduplicated or still a hole.
     let pieces = [(0, noise(1, 100_000)), (5 << 30, noise(2, 3 << 20)), (TIB - 4096, noise(4, 4096))];
@@ -161,7 +161,7 @@ async fn file_with_many_holes_has_a_bounded_list() {
     let pieces: Vec<_> = (0..6000).map(|number| (number * (96 << 10), noise(number, 100))).collect();
     world.files.write_sparse("/src/sieve", 6000 * (96 << 10), &pieces);
     world.backup(SOURCE).await;
-    let What::File { content, .. } = entry(&world, "/src/sieve").await.what else { unreachable!() };
+    let EntryContent::File { content, .. } = entry(&world, "/src/sieve").await.what else { unreachable!() };
     assert!(content.len() < 64 && content.iter().all(|piece| matches!(piece, Piece::List(_))), "{content:?}");
     assert_comes_back(&world, "/out").await;
     let second = world.backup(SOURCE).await;
@@ -198,7 +198,7 @@ async fn file_that_keeps_changing_is_reported() {
         world.files.when_read(path, 9, Happening::Touched);
     }
     let outcome = world.backup(SOURCE).await;
-    let named: Vec<_> = outcome.problems.named.iter().map(|problem| problem.path.as_str()).collect();
+    let named: Vec<_> = outcome.problems.listed.iter().map(|problem| problem.path.as_str()).collect();
     assert_eq!((named, outcome.stats.files), (vec!["/src/huge", "/src/log", "/src/sparse"], 3));
     assert_eq!(world.files.opens(), 1 + 3 + 3, "huge ones are read once");
     let restored = world.restore(Some("/src"), "/out").await.unwrap();
@@ -234,7 +234,7 @@ async fn vanished_files_are_counted_and_read_errors_are_reported() {
     world.files.when_read("/src/f3", 9, Happening::Breaks);
     let outcome = world.backup(SOURCE).await;
     assert_eq!((outcome.stats.vanished, outcome.stats.files), (2, 3));
-    let named = |part: &str| outcome.problems.named.iter().find(|problem| problem.reason.contains(part));
+    let named = |part: &str| outcome.problems.listed.iter().find(|problem| problem.reason.contains(part));
     let named = ["the disk is broken", "lists it", "is online", "size of 0"].map(|part| &*named(part).unwrap().path);
     assert_eq!(named, ["/src/f3", "/src/na\u{fffd}ve", "/src/nas", "/src/made-when-read"]);
     assert_eq!(outcome.problems.count, 4, "{:?}", outcome.problems);
@@ -251,15 +251,15 @@ async fn forbidden_source_is_distinguished_from_a_missing_one() {
     world.files.deny("/locked");
     let outcome = world.backup(&["/src", "/locked", "/src/file/below"]).await;
     assert_eq!(outcome.problems.count, 2, "{:?}", outcome.problems);
-    assert!(outcome.problems.named[0].reason.contains("permission denied"), "{:?}", outcome.problems);
-    assert!(outcome.problems.named[1].reason.contains("is not a directory"), "{:?}", outcome.problems);
+    assert!(outcome.problems.listed[0].reason.contains("permission denied"), "{:?}", outcome.problems);
+    assert!(outcome.problems.listed[1].reason.contains("is not a directory"), "{:?}", outcome.problems);
     world.files.write("/other", "y");
     let outcome = world.backup(&["/src/file/below", "/locked", "/other"]).await;
-    let named: Vec<_> = outcome.problems.named.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();
+    let named: Vec<_> = outcome.problems.listed.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();
     assert_eq!(named[1], ("/src/file/below", "it does not exist"));
     // Otherwise the newest snapshot would be an empty directory.
     let error = world.try_backup(world.job(&["/locked"])).await.unwrap_err();
-    assert!(error.kind == repo::Kind::Invalid && error.message.contains("permission denied"), "{error:?}");
+    assert!(error.kind == repo::RepoErrorKind::Invalid && error.message.contains("permission denied"), "{error:?}");
 }
 
 #[tokio::test]
@@ -390,7 +390,7 @@ proptest! {
                 let restored = world.restore(Some("/src"), target).await.unwrap();
                 prop_assert_eq!(restored.problems.count, 0);
                 prop_assert_eq!(world.files.seen("/src"), world.files.seen(target));
-                prop_assert!(world.verify_all_data().await.is_sound());
+                prop_assert!(world.verify_all_data().await.is_intact());
                 world.backup(SOURCE).await;
             }
             Ok(())

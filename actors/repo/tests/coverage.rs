@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
-use repo::{BackupJob, Outcome, Progress, Rules};
+use repo::{BackupOutcome, BackupRules, BackupRun, RunProgress};
 
 use crate::support::World;
 
-async fn back_up(world: &mut World, sources: &[&str], rules: &Rules) -> (Outcome, String) {
-    let progress = Arc::new(Progress::default());
-    let job = BackupJob { rules: rules.clone(), ..world.job(sources) };
+async fn back_up(world: &mut World, sources: &[&str], rules: &BackupRules) -> (BackupOutcome, String) {
+    let progress = Arc::new(RunProgress::default());
+    let job = BackupRun { rules: rules.clone(), ..world.job(sources) };
     let outcome = repo::backup(world.context.clone(), job, &mut None, progress.clone()).await.unwrap();
     world.history.push(outcome.clone());
     (outcome, progress.warnings().join("\n"))
 }
 
-async fn lapsed(world: &mut World, sources: &[&str], rules: &Rules) -> Vec<String> {
+async fn lapsed(world: &mut World, sources: &[&str], rules: &BackupRules) -> Vec<String> {
     let (outcome, _) = back_up(world, sources, rules).await;
-    assert_eq!(outcome.shortfall.lapsed, outcome.problems.count);
-    outcome.problems.named.into_iter().map(|problem| problem.path).collect()
+    assert_eq!(outcome.shortfall.lapsed_paths, outcome.problems.count);
+    outcome.problems.listed.into_iter().map(|problem| problem.path).collect()
 }
 
-fn patterns(patterns: &[&str]) -> Rules {
-    Rules { patterns: patterns.iter().map(ToString::to_string).collect(), ..Rules::default() }
+fn patterns(patterns: &[&str]) -> BackupRules {
+    BackupRules { patterns: patterns.iter().map(ToString::to_string).collect(), ..BackupRules::default() }
 }
 
 fn world_with(paths: &[&str]) -> World {
@@ -35,7 +35,7 @@ fn world_with(paths: &[&str]) -> World {
 #[tokio::test]
 async fn link_in_place_of_stored_data_is_reported_until_somebody_decides() {
     let mut world = world_with(&["/src/config", "/src/inside/f", "/src/mail", "/src/music/f", "/src/photos/f"]);
-    let rules = Rules::default();
+    let rules = BackupRules::default();
     back_up(&mut world, &["/src"], &rules).await;
     for path in ["/disk/mail", "/disk/music/f", "/disk/photos/f", "/src/new/f"] {
         world.files.write(path, "content");
@@ -64,12 +64,12 @@ async fn link_in_place_of_stored_data_is_reported_until_somebody_decides() {
 async fn directory_that_becomes_an_excluded_mount_is_reported() {
     let mut world = world_with(&["/src/mounted/f", "/src/photos/f"]);
     world.files.change("/src/mounted", |found| found.device = 8);
-    back_up(&mut world, &["/src"], &Rules::default()).await;
+    back_up(&mut world, &["/src"], &BackupRules::default()).await;
     world.files.change("/src/photos", |found| found.device = 9);
-    let rules = Rules { one_file_system: true, ..Rules::default() };
+    let rules = BackupRules { one_file_system: true, ..BackupRules::default() };
     for is_first in [true, false] {
         let (outcome, warnings) = back_up(&mut world, &["/src"], &rules).await;
-        assert_eq!((outcome.problems.count, &*outcome.problems.named[0].path), (1, "/src/photos"));
+        assert_eq!((outcome.problems.count, &*outcome.problems.listed[0].path), (1, "/src/photos"));
         assert_eq!(warnings.contains("now excluded: /src/mounted."), is_first, "{warnings}");
     }
     assert_eq!(lapsed(&mut world, &["/src", "/src/photos"], &rules).await, [""; 0]);
@@ -78,16 +78,17 @@ async fn directory_that_becomes_an_excluded_mount_is_reported() {
 #[tokio::test]
 async fn file_that_outgrows_the_limit_and_new_exclusions_are_reported_once() {
     let mut world = world_with(&["/src/a.iso", "/src/mailbox", "/src/marked/f"]);
-    let limit = Rules { largest_file: Some(10), if_present: vec![".nobackup".into()], ..Rules::default() };
+    let limit =
+        BackupRules { largest_file: Some(10), marker_files: vec![".nobackup".into()], ..BackupRules::default() };
     back_up(&mut world, &["/src"], &limit).await;
     world.files.write("/src/mailbox", "more than ten bytes");
     for path in ["/src/marked/.nobackup", "/src/never.iso"] {
         world.files.write(path, "");
     }
 
-    let rules = Rules { patterns: vec!["*.iso".into()], ..limit };
+    let rules = BackupRules { patterns: vec!["*.iso".into()], ..limit };
     let (outcome, warnings) = back_up(&mut world, &["/src"], &rules).await;
-    assert_eq!((outcome.shortfall.lapsed, &*outcome.problems.named[0].path), (1, "/src/mailbox"));
+    assert_eq!((outcome.shortfall.lapsed_paths, &*outcome.problems.listed[0].path), (1, "/src/mailbox"));
     assert!(warnings.contains("now excluded: /src/a.iso, /src/marked."), "{warnings}");
     let (outcome, warnings) = back_up(&mut world, &["/src"], &rules).await;
     assert_eq!((outcome.problems.count, &*warnings), (0, ""));

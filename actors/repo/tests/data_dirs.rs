@@ -1,6 +1,6 @@
 //! The directories of Nuthatch's own roles, which are recognised by their contents.
 
-use repo::Overwrite;
+use repo::OverwritePolicy;
 
 use crate::support::World;
 
@@ -92,7 +92,7 @@ async fn restore_does_not_replace_the_keys_of_any_role() {
     world.backup(&["/src"]).await;
     write_roles(&world, "/live", "new");
 
-    let outcome = world.restore_over(Some("/src"), "/live", Overwrite::Always).await;
+    let outcome = world.restore_over(Some("/src"), "/live", OverwritePolicy::Always).await;
     assert_eq!(
         (outcome.skipped_data_dirs.len(), files_with(&world, "/live", "old")),
         (5, vec!["operator/notes".into()])

@@ -3,21 +3,21 @@
 use std::sync::atomic::Ordering;
 
 use env::files::Kind;
-use repo::{DiffJob, DiffSummary, Difference, RepoError};
+use repo::{ChangeKind, DiffRun, DiffSummary, RepoError};
 
 use crate::support::{World, noise};
 
-async fn diff(world: &World, path: &str) -> Result<(Vec<(Difference, String)>, DiffSummary), RepoError> {
+async fn diff(world: &World, path: &str) -> Result<(Vec<(ChangeKind, String)>, DiffSummary), RepoError> {
     let [.., before, after] = &world.history[..] else { unreachable!("two backups were made") };
-    let job = DiffJob {
-        before: before.facts.object,
-        after: after.facts.object,
+    let job = DiffRun {
+        before: before.commit_facts.object,
+        after: after.commit_facts.object,
         segments: world.segments(),
         path: path.into(),
     };
     let mut changes = Vec::new();
-    let mut visit = |change: &repo::Change<'_>| {
-        changes.push((change.difference, change.path.display().to_string()));
+    let mut visit = |change: &repo::PathChange<'_>| {
+        changes.push((change.kind, change.path.display().to_string()));
         true
     };
     let summary = repo::diff(&world.context, job, &mut visit).await?;
@@ -52,7 +52,7 @@ async fn each_kind_of_difference_is_reported_in_order() {
     files.write("/src/grown", [noise(3, 300_000), noise(5, 50_000)].concat());
     world.backup(&["/src"]).await;
     let (changes, summary) = diff(&world, "/").await.unwrap();
-    use Difference::{Added, Metadata, Modified, Removed, Type};
+    use ChangeKind::{Added, Metadata, Modified, Removed, Type};
     let expected = [
         (Modified, "content"),
         (Added, "dir/new"),
@@ -70,7 +70,10 @@ async fn each_kind_of_difference_is_reported_in_order() {
         (Modified, "tty"),
     ];
     assert_eq!(changes, expected.map(|(difference, path)| (difference, format!("/src/{path}"))));
-    assert_eq!((summary.added, summary.removed, summary.modified, summary.metadata, summary.types), (2, 4, 4, 3, 1));
+    assert_eq!(
+        (summary.added, summary.removed, summary.modified, summary.metadata_changed, summary.type_changed),
+        (2, 4, 4, 3, 1)
+    );
     // The file that grew has its old bytes still, but for the chunk at the old end.
     let grown = 25_000 + 1000 + 50_000..=25_000 + 1000 + 50_000 + 64_000;
     assert!(grown.contains(&summary.bytes_added), "{summary:?}");
@@ -83,7 +86,7 @@ async fn each_kind_of_difference_is_reported_in_order() {
     let (changes, _) = diff(&world, "/src/content").await.unwrap();
     assert_eq!(changes, [(Modified, "/src/content".into())]);
     assert_eq!(diff(&world, "/src/dir-gone/a").await.unwrap().0.len(), 2);
-    assert_eq!(diff(&world, "/src/nothing").await.unwrap_err().kind, repo::Kind::NotFound);
+    assert_eq!(diff(&world, "/src/nothing").await.unwrap_err().kind, repo::RepoErrorKind::NotFound);
     world.backup(&["/src"]).await;
     assert_eq!(diff(&world, "/").await.unwrap(), (Vec::new(), DiffSummary::default()));
 }
@@ -98,7 +101,7 @@ async fn data_moved_within_a_file_is_not_counted_as_added() {
     world.files.write("/src/f", [other, one].concat());
     world.backup(&["/src"]).await;
     let (changes, summary) = diff(&world, "/").await.unwrap();
-    assert_eq!(changes, [(Difference::Modified, "/src/f".into())]);
+    assert_eq!(changes, [(ChangeKind::Modified, "/src/f".into())]);
     // Only the chunks at the boundary differ.
     assert!(summary.bytes_added < 200_000 && summary.bytes_removed < 200_000, "{summary:?}");
 }
@@ -149,11 +152,11 @@ async fn consumer_can_stop_a_diff_early() {
     }
     world.backup(&["/"]).await;
     let [before, after] = &world.history[..] else { unreachable!("two backups were made") };
-    let before = before.facts.object;
-    let after = after.facts.object;
-    let job = DiffJob { before, after, segments: world.segments(), path: "/".into() };
+    let before = before.commit_facts.object;
+    let after = after.commit_facts.object;
+    let job = DiffRun { before, after, segments: world.segments(), path: "/".into() };
     let mut reported = 0;
-    let mut visit = |_: &repo::Change<'_>| {
+    let mut visit = |_: &repo::PathChange<'_>| {
         reported += 1;
         reported < 3
     };

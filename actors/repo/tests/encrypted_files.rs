@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use protocol::{ids::LeaseId, record::Chunker};
-use repo::{BackupJob, Journal, Outcome, StoredPack};
+use repo::{BackupOutcome, BackupRun, PackJournal, StoredPack};
 
 use crate::support::{World, noise};
 
@@ -37,23 +37,23 @@ async fn attacked(suffix: &str) -> World {
     world
 }
 
-async fn count(world: &World, outcome: &Outcome) -> u64 {
-    let snapshot = repo::show(&world.context, outcome.facts.object).await.unwrap();
+async fn count(world: &World, outcome: &BackupOutcome) -> u64 {
+    let snapshot = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap();
     snapshot.commit.file_counts().unwrap().encrypted
 }
 
 /// Commits one part of a backup, whose process then ends.
 async fn commit_part(world: &mut World) {
-    let part = world.try_backup(BackupJob { part_bytes: 1, ..world.job(SOURCE) }).await.unwrap();
-    assert!(!part.facts.complete && part.stats.files > 0, "{:?}", part.stats);
+    let part = world.try_backup(BackupRun { part_bytes_max: 1, ..world.job(SOURCE) }).await.unwrap();
+    assert!(!part.commit_facts.complete && part.stats.files > 0, "{:?}", part.stats);
     world.history.push(part);
 }
 
 #[derive(Default)]
 struct Recorder(Mutex<Vec<StoredPack>>);
 
-impl Journal for Recorder {
-    fn stored(&self, pack: StoredPack) {
+impl PackJournal for Recorder {
+    fn record_pack(&self, pack: StoredPack) {
         self.0.lock().unwrap().push(pack);
     }
 }
@@ -76,12 +76,12 @@ async fn encrypted_files_count_once_and_not_again_when_they_are_renamed() {
 async fn the_count_includes_the_packs_of_a_killed_backup() {
     let world = attacked(".locked").await;
     let journal = Arc::new(Recorder::default());
-    let killed = world.try_backup(BackupJob { journal: journal.clone(), ..world.job(SOURCE) }).await.unwrap();
+    let killed = world.try_backup(BackupRun { journal: journal.clone(), ..world.job(SOURCE) }).await.unwrap();
 
     let mut job = world.job(SOURCE);
-    job.lease.id = LeaseId { index: killed.facts.lease.index + 1, ..killed.facts.lease };
-    job.lease.view.left = vec![killed.facts.lease];
-    job.left = journal.0.lock().unwrap().clone();
+    job.lease.id = LeaseId { index: killed.commit_facts.lease.index + 1, ..killed.commit_facts.lease };
+    job.lease.view.left = vec![killed.commit_facts.lease];
+    job.uncommitted_packs = journal.0.lock().unwrap().clone();
     let resumed = world.try_backup(job).await.unwrap();
     assert_eq!((resumed.stats.packs, count(&world, &resumed).await), (0, FILES));
 }
@@ -104,8 +104,8 @@ async fn the_count_includes_the_parts_of_interrupted_backups() {
 async fn the_parts_of_one_backup_count_no_file_twice() {
     let mut world = attacked(".locked").await;
     let mut checkpoint = None;
-    let part = world.go_on(BackupJob { part_bytes: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
-    assert!(!part.facts.complete);
+    let part = world.go_on(BackupRun { part_bytes_max: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
+    assert!(!part.commit_facts.complete);
     world.history.push(part);
     let whole = world.go_on(world.job(SOURCE), &mut checkpoint).await.unwrap();
     assert_eq!(count(&world, &whole).await, FILES);

@@ -11,7 +11,7 @@ use protocol::{
     names::{ObjectKey, ObjectPrefix},
     record::Chunker,
 };
-use repo::{Kind, Objects, Progress, RepoError};
+use repo::{RepoError, RepoErrorKind, RepoObjects, RunProgress};
 
 use crate::support::{self, Exchanged, World, noise};
 
@@ -27,10 +27,14 @@ async fn a_store_that_fails_ends_the_backup_with_its_error() {
     for number in 0..4 {
         let world = World::new();
         sample(&world);
-        let error = RepoError::new(Kind::Denied, "the storage has no room");
+        let error = RepoError::new(RepoErrorKind::Denied, "the storage has no room");
         *world.objects.fail_put_from.lock().unwrap() = Some((number, error));
         let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
-        assert_eq!((error.kind, error.message.as_str()), (Kind::Denied, "the storage has no room"), "PUT {number}");
+        assert_eq!(
+            (error.kind, error.message.as_str()),
+            (RepoErrorKind::Denied, "the storage has no room"),
+            "PUT {number}"
+        );
         assert!(world.objects.paths("/snapshot/").is_empty());
     }
 }
@@ -42,18 +46,18 @@ async fn nothing_is_committed_that_the_store_has_lost_meanwhile() {
     world.context.objects =
         Arc::new(Exchanged(world.objects.clone(), |prefix| matches!(prefix, ObjectPrefix::Index(_)), |_| false));
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
+    assert_eq!(error.kind, RepoErrorKind::Poisoned, "{error:?}");
     assert!(world.objects.paths("/snapshot/").is_empty());
-    let distrusted = world.context.damaged.keys();
+    let distrusted = world.context.damaged_objects.keys();
     assert!(distrusted.iter().any(|key| matches!(key.prefix, ObjectPrefix::Pack(_))));
     assert!(distrusted.iter().all(|key| matches!(key.prefix, ObjectPrefix::Pack(_))));
 }
 
 /// A store that acknowledges every object, and drops the last byte of those of one kind.
-struct Truncating(Arc<dyn Objects>, fn(&ObjectPrefix) -> bool);
+struct Truncating(Arc<dyn RepoObjects>, fn(&ObjectPrefix) -> bool);
 
 #[env::boxed]
-impl Objects for Truncating {
+impl RepoObjects for Truncating {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.0.put(key, body).await
     }
@@ -74,9 +78,9 @@ async fn nothing_is_committed_that_the_store_has_truncated() {
         sample(&world);
         world.context.objects = Arc::new(Truncating(world.objects.clone(), is_truncated));
         let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
-        assert!(error.kind == Kind::Poisoned && error.message.contains("truncated"), "{error:?}");
+        assert!(error.kind == RepoErrorKind::Poisoned && error.message.contains("truncated"), "{error:?}");
         assert!(world.objects.paths("/snapshot/").is_empty());
-        let distrusted = world.context.damaged.keys();
+        let distrusted = world.context.damaged_objects.keys();
         assert!(!distrusted.is_empty() && distrusted.iter().all(|key| is_truncated(&key.prefix)));
     }
 }
@@ -90,7 +94,7 @@ async fn backup_fails_if_the_storage_disk_is_swapped_before_the_commit() {
         let is_commit = |prefix: &ObjectPrefix| matches!(prefix, ObjectPrefix::Snapshot(_));
         world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_commit, stays));
         let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
-        assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
+        assert_eq!(error.kind, RepoErrorKind::Poisoned, "{error:?}");
     }
     // Without new data, the parent is the newest object that the backup relies on.
     let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
@@ -100,7 +104,7 @@ async fn backup_fails_if_the_storage_disk_is_swapped_before_the_commit() {
     let stays = |path: &str| !path.contains("/snapshot/");
     world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_commit, stays));
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
+    assert_eq!(error.kind, RepoErrorKind::Poisoned, "{error:?}");
 }
 
 #[tokio::test]
@@ -108,21 +112,21 @@ async fn a_store_that_does_not_answer_ends_a_restore() {
     let mut world = World::new();
     sample(&world);
     world.backup(&["/src"]).await;
-    *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(Kind::Retry, "no answer"));
+    *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(RepoErrorKind::Retry, "no answer"));
     let error = world.restore(None, "/out").await.unwrap_err();
-    assert_eq!(error.kind, Kind::Retry);
+    assert_eq!(error.kind, RepoErrorKind::Retry);
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Retry);
+    assert_eq!(error.kind, RepoErrorKind::Retry);
 }
 
 #[tokio::test]
 async fn backup_with_nothing_to_store_is_an_error() {
     let world = World::new();
-    assert_eq!(world.try_backup(world.job(&["/missing"])).await.unwrap_err().kind, Kind::NotFound);
-    assert_eq!(world.try_backup(world.job(&["relative"])).await.unwrap_err().kind, Kind::NotFound);
+    assert_eq!(world.try_backup(world.job(&["/missing"])).await.unwrap_err().kind, RepoErrorKind::NotFound);
+    assert_eq!(world.try_backup(world.job(&["relative"])).await.unwrap_err().kind, RepoErrorKind::NotFound);
     world.files.dir("/there");
-    assert_eq!(world.try_backup(world.job(&["/there/.."])).await.unwrap_err().kind, Kind::NotFound);
-    assert_eq!(world.try_backup(world.job(&["/there", "/there/.."])).await.unwrap_err().kind, Kind::Invalid);
+    assert_eq!(world.try_backup(world.job(&["/there/.."])).await.unwrap_err().kind, RepoErrorKind::NotFound);
+    assert_eq!(world.try_backup(world.job(&["/there", "/there/.."])).await.unwrap_err().kind, RepoErrorKind::Invalid);
 }
 
 #[tokio::test]
@@ -131,7 +135,7 @@ async fn sources_that_do_not_exist_are_named_as_they_were_given() {
     sample(&world);
     let outcome = world.backup(&["/src", "/no/such/place", "/src-too"]).await;
     assert_eq!(outcome.stats.files, 60);
-    let named: Vec<_> = outcome.problems.named.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();
+    let named: Vec<_> = outcome.problems.listed.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();
     assert_eq!(named, [("/no/such/place", "it does not exist"), ("/src-too", "it does not exist")]);
 }
 
@@ -148,7 +152,7 @@ async fn cancelling_ends_a_backup_at_once() {
         }
         cancel.cancel();
     });
-    assert_eq!(ended.unwrap_err().kind, Kind::Cancelled);
+    assert_eq!(ended.unwrap_err().kind, RepoErrorKind::Cancelled);
 }
 
 #[tokio::test]
@@ -190,7 +194,7 @@ async fn a_damaged_commit_is_named() {
     let path = world.objects.paths("/snapshot/").remove(0);
     world.objects.damage(&path, |bytes| flip(bytes));
     let error = world.restore(None, "/out").await.unwrap_err();
-    assert_eq!(error.kind, Kind::Corrupt);
+    assert_eq!(error.kind, RepoErrorKind::Corrupt);
     assert!(error.message.contains(&path), "{error:?}");
     let report = world.verify_metadata().await;
     assert_eq!((report.damages_count, report.damages[0].object.as_str()), (1, path.as_str()));
@@ -213,7 +217,7 @@ async fn a_damaged_segment_is_named() {
     let outcome = world.restore(None, "/out").await.unwrap();
     assert!(outcome.problems.count > 0);
     let name = path.rsplit('/').next().unwrap();
-    assert!(outcome.problems.named[0].reason.contains(name), "{:?}", outcome.problems);
+    assert!(outcome.problems.listed[0].reason.contains(name), "{:?}", outcome.problems);
 }
 
 #[tokio::test]
@@ -243,14 +247,14 @@ async fn a_damaged_pack_costs_the_files_in_it_and_no_others() {
     world.objects.damage(&data, |bytes| flip(bytes));
 
     let structure = world.verify_metadata().await;
-    assert!(structure.is_sound(), "the structure is whole: {structure:?}");
+    assert!(structure.is_intact(), "the structure is whole: {structure:?}");
     let report = world.verify_all_data().await;
     assert_eq!((report.damages_count, report.damages[0].object.as_str()), (1, data.as_str()));
     assert_eq!(report.damages[0].files.len(), 1, "{report:?}");
 
     let outcome = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((outcome.files, outcome.problems.count), (59, 1));
-    let problem = &outcome.problems.named[0];
+    let problem = &outcome.problems.listed[0];
     assert!(problem.path.ends_with(report.damages[0].files[0].rsplit('/').next().unwrap()));
     assert!(problem.reason.contains(&data), "{problem:?}");
 
@@ -268,8 +272,8 @@ async fn a_file_is_replaced_only_by_a_whole_one() {
     world.backup(&["/src"]).await;
     world.files.write("/src/f07", noise(99, 50_000));
     let mut job = world.restore_job(Some("/src"), "/src");
-    job.options.overwrite = repo::Overwrite::IfChanged;
-    let outcome = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    job.options.overwrite = repo::OverwritePolicy::IfChanged;
+    let outcome = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!((outcome.files, outcome.unchanged, outcome.problems.count), (1, 59, 0));
     assert_eq!(world.files.read("/src/f07"), noise(7, 40_000));
 
@@ -281,10 +285,14 @@ async fn a_file_is_replaced_only_by_a_whole_one() {
         world.files.write(format!("/src/f{number:02}"), other(number));
     }
     let mut job = world.restore_job(Some("/src"), "/src");
-    job.options.overwrite = repo::Overwrite::IfChanged;
-    let outcome = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    job.options.overwrite = repo::OverwritePolicy::IfChanged;
+    let outcome = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!((outcome.files, outcome.problems.count), (0, 60));
-    assert!(outcome.problems.named[0].reason.contains("the existing file was kept"), "{:?}", outcome.problems.named[0]);
+    assert!(
+        outcome.problems.listed[0].reason.contains("the existing file was kept"),
+        "{:?}",
+        outcome.problems.listed[0]
+    );
     for number in 0..60 {
         assert_eq!(world.files.read(format!("/src/f{number:02}")), other(number));
     }
@@ -306,7 +314,7 @@ async fn a_damaged_tree_is_reported_and_the_rest_restored() {
     let first = packs.iter().filter(|path| path.contains("/000000010000000000000001-"));
     let tree = first.min_by_key(|path| world.objects.bytes(path)).unwrap().clone();
     world.objects.damage(&tree, |bytes| bytes[100] ^= 1);
-    assert!(!world.verify_metadata().await.is_sound());
+    assert!(!world.verify_metadata().await.is_intact());
     assert_eq!(world.restore(None, "/out").await.unwrap().problems.count, 0);
     assert_eq!(world.files.read("/out/other/file"), b"fine");
 }
@@ -324,15 +332,15 @@ async fn a_damaged_part_of_a_directory_costs_what_is_in_it() {
     world.objects.damage(&tree, |bytes| bytes[100] ^= 1);
     let restore = async |path: Option<&str>, target: &str| {
         let mut job = world.restore_job(path, target);
-        job.segments.last_resort = true;
-        repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await
+        job.segments.may_use_suspects = true;
+        repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await
     };
     let outcome = restore(None, "/out").await.unwrap();
     assert_eq!(outcome.problems.count, 1, "{:?}", outcome.problems);
     assert!((900..FILES).contains(&(outcome.files as usize)), "{outcome:?}");
     // Entries after the damage are found. A name in the damaged range is corrupt, not missing.
     assert_eq!(restore(Some("/src/f2999"), "/one").await.unwrap().files, 1);
-    for (unknown, kind) in [("/src/f0000x", Kind::Corrupt), ("/src/unknown", Kind::NotFound)] {
+    for (unknown, kind) in [("/src/f0000x", RepoErrorKind::Corrupt), ("/src/unknown", RepoErrorKind::NotFound)] {
         let error = restore(Some(unknown), "/two").await.unwrap_err();
         assert_eq!(error.kind, kind, "{error:?}");
     }
@@ -346,7 +354,7 @@ struct Slow {
 }
 
 #[env::boxed]
-impl Objects for Slow {
+impl RepoObjects for Slow {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         if !self.open.load(Ordering::SeqCst) {
             let _turn = self.held.acquire().await;
@@ -370,7 +378,7 @@ async fn a_slow_store_holds_the_reader_back() {
     world.context.objects = slow.clone();
     let mut job = world.job(&["/src"]);
     job.memory_bytes = limits::MEMORY_BYTES_MIN;
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RunProgress::default());
     let mut checkpoint = None;
     let backup = repo::backup(world.context.clone(), job, &mut checkpoint, progress.clone());
     let (outcome, ()) = tokio::join!(backup, async {
@@ -406,7 +414,7 @@ async fn a_pack_that_was_cut_short_is_named() {
         }
         let failed = match world.restore(Some("/src"), "/out").await {
             Ok(outcome) => outcome.problems.count > 0,
-            Err(error) => error.kind == Kind::Corrupt,
+            Err(error) => error.kind == RepoErrorKind::Corrupt,
         };
         assert!(failed, "{keeps} bytes are left of each pack, and nobody is told");
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use env::files::UNFINISHED_FILE_MODE;
-use repo::Overwrite;
+use repo::OverwritePolicy;
 
 use crate::support::{World, noise};
 
@@ -20,12 +20,12 @@ async fn full_disk_restores_files_that_fit_and_fetches_little_else() {
     world.backup(&["/src"]).await;
     world.files.limit_free_space(5 * MIB + MIB / 2);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
-    assert_eq!((full.files, full.no_room, full.problems.count), (65, 55, 55), "{full:?}");
+    assert_eq!((full.files, full.no_space_problems, full.problems.count), (65, 55, 55), "{full:?}");
     assert!(full.bytes_fetched < 50 * MIB as u64, "{} bytes were fetched", full.bytes_fetched);
     assert_eq!(world.files.metadata("/out/a".as_ref()).unwrap().mode, 0o755);
 
     world.files.limit_free_space(usize::MAX);
-    let rest = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+    let rest = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
     assert_eq!((rest.files, rest.unchanged, rest.problems.count), (55, 65, 0));
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
@@ -40,8 +40,8 @@ async fn a_large_file_is_not_fetched_to_its_end_and_leaves_its_room_to_small_one
     world.backup(&["/src"]).await;
     world.files.limit_free_space(12 * MIB);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
-    assert_eq!((full.files, full.no_room, full.problems.count), (100, 1, 1), "{full:?}");
-    assert_eq!(full.problems.named[0].path, "/out/large");
+    assert_eq!((full.files, full.no_space_problems, full.problems.count), (100, 1, 1), "{full:?}");
+    assert_eq!(full.problems.listed[0].path, "/out/large");
     assert!(full.bytes_fetched < 80 * MIB as u64, "{} bytes were fetched", full.bytes_fetched);
     let names = world.files.seen("/out");
     assert!(names.keys().all(|name| name.to_string_lossy().starts_with("small")), "{:?}", names.keys());
@@ -58,7 +58,7 @@ async fn small_files_get_disk_space_before_a_large_one() {
     // Simulate another writer taking the space first.
     world.files.refuse_at_end(1);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
-    assert_eq!((full.files, full.no_room, full.problems.count), (1, 1, 1), "{full:?}");
+    assert_eq!((full.files, full.no_space_problems, full.problems.count), (1, 1, 1), "{full:?}");
     assert_eq!(world.files.read("/out/a"), noise(1, MIB));
     assert_eq!(world.files.seen("/out").len(), 1);
 }
@@ -70,7 +70,7 @@ async fn a_hole_takes_no_room() {
     world.backup(&["/src"]).await;
     world.files.limit_free_space(MIB);
     let whole = world.restore(Some("/src"), "/out").await.unwrap();
-    assert_eq!((whole.files, whole.no_room, whole.problems.count), (1, 0, 0), "{whole:?}");
+    assert_eq!((whole.files, whole.no_space_problems, whole.problems.count), (1, 0, 0), "{whole:?}");
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
 
@@ -82,7 +82,7 @@ async fn file_over_the_size_limit_is_not_fully_fetched() {
     world.backup(&["/src"]).await;
     world.files.limit_length(4 * MIB as u64);
     let cut = world.restore(Some("/src"), "/out").await.unwrap();
-    assert_eq!((cut.files, cut.no_room, cut.problems.count), (1, 0, 1), "{cut:?}");
+    assert_eq!((cut.files, cut.no_space_problems, cut.problems.count), (1, 0, 1), "{cut:?}");
     assert!(cut.bytes_fetched < 80 * MIB as u64, "{} bytes were fetched", cut.bytes_fetched);
     assert_eq!(world.files.seen("/out").len(), 1);
 }
@@ -95,7 +95,7 @@ async fn write_back_error_is_reported() {
     world.files.break_disk();
     let reported = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((reported.files, reported.problems.count), (1, 1), "{reported:?}");
-    assert!(reported.problems.named[0].reason.contains("could not be flushed"), "{reported:?}");
+    assert!(reported.problems.listed[0].reason.contains("could not be flushed"), "{reported:?}");
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn an_error_that_only_an_early_flush_receives_is_reported() {
     world.files.break_disk();
     let outcome = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((outcome.files, outcome.problems.count), (1, 1), "{outcome:?}");
-    assert!(outcome.problems.named[0].reason.contains("could not be flushed"), "{outcome:?}");
+    assert!(outcome.problems.listed[0].reason.contains("could not be flushed"), "{outcome:?}");
 }
 
 #[tokio::test]
@@ -117,20 +117,20 @@ async fn full_disk_is_detected_when_a_file_is_finished() {
     world.backup(&["/src"]).await;
     world.files.refuse_at_end(2);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
-    assert_eq!((full.files, full.no_room, full.problems.count), (0, 1, 1), "{full:?}");
+    assert_eq!((full.files, full.no_space_problems, full.problems.count), (0, 1, 1), "{full:?}");
     assert!(world.files.seen("/out").is_empty());
 
     world.files.write("/out/f", "what was there");
     world.files.refuse_at_end(2);
-    let full = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
-    assert_eq!((full.files, full.no_room, full.problems.count), (0, 1, 1), "{full:?}");
+    let full = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
+    assert_eq!((full.files, full.no_space_problems, full.problems.count), (0, 1, 1), "{full:?}");
     assert_eq!(world.files.read("/out/f"), b"what was there");
     assert_eq!(world.files.seen("/out").len(), 1);
 
     // Another writer may have used the space only temporarily.
     world.files.refuse_at_end(1);
-    let restored = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
-    assert_eq!((restored.files, restored.no_room, restored.problems.count), (1, 0, 0), "{restored:?}");
+    let restored = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
+    assert_eq!((restored.files, restored.no_space_problems, restored.problems.count), (1, 0, 0), "{restored:?}");
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
 
@@ -145,7 +145,7 @@ async fn stale_temporary_file_is_removed_even_if_no_new_one_is_needed() {
     let draft = format!("/out/.nuthatch-restore-{}", &blake3::hash(b"f").to_hex()[..16]);
     world.files.write(&draft, "begun");
     world.files.change(&draft, |metadata| metadata.mode = UNFINISHED_FILE_MODE);
-    let rest = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+    let rest = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
     assert_eq!((rest.files, rest.unchanged, rest.problems.count), (1, 1, 0));
     assert!(world.files.metadata(Path::new(&draft)).is_err());
 }

@@ -69,8 +69,8 @@ async fn kept_by_backup(ignore_files: &[(&str, String)]) -> BTreeSet<String> {
     for (parent, text) in ignore_files {
         world.files.write(source.join(parent).join(".nuthatchignore"), text.clone());
     }
-    let snapshot = world.backup(&["/src"]).await.facts.object;
-    let job = repo::ListJob { snapshot, segments: world.segments(), path: source.into(), recursive: true };
+    let snapshot = world.backup(&["/src"]).await.commit_facts.object;
+    let job = repo::ListRun { snapshot, segments: world.segments(), path: source.into(), recursive: true };
     let mut paths = BTreeSet::new();
     repo::ls(&world.context, job, &mut |path, _| {
         paths.insert(path.strip_prefix(source).unwrap().to_str().unwrap().to_owned());

@@ -40,7 +40,7 @@ async fn everything_comes_back() {
     assert_eq!(restored.problems.count, 0, "{:?}", restored.problems);
     assert_eq!(world.files.seen("/home/u"), world.files.seen("/out/home/u"));
     assert_eq!(world.files.seen("/etc"), world.files.seen("/out/etc"));
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 /// Current readers must accept padding, which future writers may add to hide chunk lengths.
@@ -53,13 +53,13 @@ fn a_chunk_may_have_padding() {
     let padding = [&0x184D_2A50_u32.to_le_bytes()[..], &100_u32.to_le_bytes(), &[0; 100]].concat();
     let frames = [frame(&plain[..5000]), padding.clone(), frame(&plain[5000..]), padding].concat();
     let chunk_key = keys::chunk_key(&generation);
-    let key = chunk_key.of(&plain);
+    let key = chunk_key.message_key(&plain);
     let mut sealed = Vec::new();
     chunk::begin(&mut sealed, PayloadCodec::Zstd, frames.len());
     sealed.extend(frames);
     let id = chunk::seal(generation.cipher, &key, &mut sealed, 0);
     let reference = ChunkRef { id, key, len: 10_000, under: Under::Generation(generation.number) };
-    assert_eq!(ChunkDecryptor::new().unwrap().open(&world.context.keys, &sealed, &reference).unwrap(), plain);
+    assert_eq!(ChunkDecryptor::new().unwrap().decrypt_chunk(&world.context.keys, &sealed, &reference).unwrap(), plain);
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn a_path_comes_back_directly_into_the_target() {
     world.restore(Some("/home/u/notes.txt"), "/one").await.unwrap();
     assert_eq!(world.files.read("/one/notes.txt"), b"hello, nest");
     let error = world.restore(Some("/home/nobody"), "/two").await.unwrap_err();
-    assert_eq!(error.kind, repo::Kind::NotFound);
+    assert_eq!(error.kind, repo::RepoErrorKind::NotFound);
 }
 
 #[tokio::test]
@@ -86,16 +86,16 @@ async fn existing_paths_are_overwritten_only_on_request() {
     world.backup(&["/home/u"]).await;
     world.files.write("/out/mine", "precious");
     let error = world.restore(Some("/home/u"), "/out").await.unwrap_err();
-    assert_eq!(error.kind, repo::Kind::Invalid, "{error:?}");
+    assert_eq!(error.kind, repo::RepoErrorKind::Invalid, "{error:?}");
     world.files.write("/out/notes.txt", "old");
     // A symlink in place of a directory leads outside the target, and users may rely on it.
     world.files.dir("/elsewhere");
     world.files.link("/elsewhere", "/out/deep");
     let mut job = world.restore_job(Some("/home/u"), "/out");
-    job.options.overwrite = repo::Overwrite::IfChanged;
+    job.options.overwrite = repo::OverwritePolicy::IfChanged;
     let outcome = repo::restore(world.context.clone(), job, Default::default()).await.unwrap();
     assert_eq!(outcome.problems.count, 1, "{:?}", outcome.problems);
-    assert!(outcome.problems.named[0].reason.contains("a symbolic link to /elsewhere"), "{:?}", outcome.problems);
+    assert!(outcome.problems.listed[0].reason.contains("a symbolic link to /elsewhere"), "{:?}", outcome.problems);
     assert_eq!(world.files.read("/out/mine"), b"precious");
     assert_eq!(world.files.read("/out/notes.txt"), b"hello, nest");
     assert!(world.files.seen("/elsewhere").is_empty());
@@ -112,13 +112,13 @@ async fn a_huge_directory_and_a_long_file_have_indirect_lists() {
     world.backup(&["/d"]).await;
     world.restore(Some("/d"), "/out").await.unwrap();
     assert_eq!(world.files.seen("/d"), world.files.seen("/out"));
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 
     let opens = world.files.opens();
     let second = world.backup(&["/d"]).await;
     assert_eq!(world.files.opens(), opens, "unchanged files are not opened");
     assert_eq!((second.stats.files_unchanged, second.stats.packs), (5001, 0));
-    assert!(world.verify_metadata().await.is_sound());
+    assert!(world.verify_metadata().await.is_intact());
 }
 
 #[tokio::test]
@@ -126,13 +126,13 @@ async fn snapshots_are_listed_and_shown() {
     let mut world = World::new();
     sample(&world);
     let outcome = world.backup(&["/home/u"]).await;
-    let shown = repo::show(&world.context, outcome.facts.object).await.unwrap();
-    assert_eq!(shown.id, outcome.snapshot);
-    assert_eq!(shown.commit.facts(outcome.facts.object), outcome.facts);
+    let shown = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap();
+    assert_eq!(shown.id, outcome.snapshot_id);
+    assert_eq!(shown.commit.facts(outcome.commit_facts.object), outcome.commit_facts);
     assert_eq!((shown.manifest.host.as_str(), shown.manifest.stats.files), ("nest", 6));
     let mut paths = Vec::new();
-    let job = repo::ListJob {
-        snapshot: outcome.facts.object,
+    let job = repo::ListRun {
+        snapshot: outcome.commit_facts.object,
         segments: world.segments(),
         path: "/home/u/deep".into(),
         recursive: true,
@@ -194,7 +194,7 @@ proptest! {
             let restored = world.restore(Some("/src"), "/out").await.unwrap();
             prop_assert_eq!(restored.problems.count, 0);
             prop_assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
-            prop_assert!(world.verify_all_data().await.is_sound());
+            prop_assert!(world.verify_all_data().await.is_intact());
             Ok(())
         })?;
     }

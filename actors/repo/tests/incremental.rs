@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     names::{ObjectKey, ObjectPrefix},
     record::{Chunker, Codec, Domain},
 };
@@ -27,7 +27,7 @@ async fn unchanged_files_are_not_opened_and_little_is_fetched() {
     assert_eq!((second.stats.files_unchanged, second.stats.bytes_read, second.stats.chunks_new), (200, 0, 0));
     assert_eq!(world.objects.puts.load(Ordering::SeqCst) - puts, 1, "only the commit is written");
     assert_eq!(world.objects.gets.load(Ordering::SeqCst) - gets, 2, "the parent's commit, and that it is there");
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn one_change_costs_one_change() {
     assert!(second.stats.bytes_stored < first.stats.bytes_stored / 20, "{:?}", second.stats);
     world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn index_segment_that_survives_only_in_the_cache_is_not_reused() {
     for path in world.objects.paths("/domain/") {
         world.objects.remove(&path);
         if let Ok(ObjectKey { prefix: ObjectPrefix::Index(_), name }) = path.parse() {
-            world.context.damaged.reread(name);
+            world.context.damaged_objects.bypass_cache_for(name);
         }
     }
     world.backup(&["/src"]).await;
@@ -110,7 +110,7 @@ async fn a_large_file_that_changed_is_stored_by_its_changes() {
     let second = world.backup(SOURCE).await;
     assert_eq!(second.stats.bytes_read, (20 << 20) + 3000);
     assert!(second.stats.bytes_new < first.stats.bytes_new / 50, "{:?}", second.stats);
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 /// The chunks are long enough for their boundaries to be predicted, and the file spans several batches.
@@ -219,7 +219,7 @@ async fn files_that_cannot_be_read_are_named_and_no_more() {
     world.files.deny("/src/locked");
     world.files.when_read("/src/f5", 3, Happening::Touched);
     let outcome = world.backup(&["/src", "/missing"]).await;
-    let named: Vec<_> = outcome.problems.named.iter().map(|problem| problem.path.as_str()).collect();
+    let named: Vec<_> = outcome.problems.listed.iter().map(|problem| problem.path.as_str()).collect();
     // The walk is in order of names.
     assert_eq!(named, ["/missing", "/src/f3", "/src/f5", "/src/locked"]);
     assert_eq!((outcome.problems.count, outcome.stats.problems, outcome.stats.files), (4, 4, 9));
@@ -241,8 +241,8 @@ async fn hard_links_are_read_once_and_linked_again() {
     assert_eq!((restored.files, restored.others, restored.bytes), (1, 2, 100_000));
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
     let mut entries: Vec<Entry> = Vec::new();
-    let job = repo::ListJob {
-        snapshot: outcome.facts.object,
+    let job = repo::ListRun {
+        snapshot: outcome.commit_facts.object,
         segments: world.segments(),
         path: "/src".into(),
         recursive: false,
@@ -255,7 +255,9 @@ async fn hard_links_are_read_once_and_linked_again() {
     .unwrap();
     // Each name has the content, so that each can be restored alone.
     assert!(
-        entries.iter().all(|entry| matches!(&entry.what, What::File { len: 100_000, content } if !content.is_empty()))
+        entries
+            .iter()
+            .all(|entry| matches!(&entry.what, EntryContent::File { len: 100_000, content } if !content.is_empty()))
     );
 }
 

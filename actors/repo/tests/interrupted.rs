@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 
 use protocol::{ids::LeaseId, limits, names::ObjectPrefix, record::Chunker};
-use repo::{BackupJob, Journal, Kind, Outcome, RepoError, StoredPack};
+use repo::{BackupOutcome, BackupRun, PackJournal, RepoError, RepoErrorKind, StoredPack};
 
 use crate::support::{Exchanged, World, noise};
 
@@ -27,8 +27,8 @@ fn world() -> World {
 #[derive(Default)]
 struct Recorder(Mutex<Vec<StoredPack>>);
 
-impl Journal for Recorder {
-    fn stored(&self, pack: StoredPack) {
+impl PackJournal for Recorder {
+    fn record_pack(&self, pack: StoredPack) {
         self.0.lock().unwrap().push(pack);
     }
 }
@@ -44,10 +44,10 @@ async fn interrupt(world: &World, Interruption { lease, at_put }: Interruption) 
     let journal = Arc::new(Recorder::default());
     let mut job = job_under(world, lease, &[]);
     job.journal = journal.clone();
-    job.uploads = Some(1);
+    job.parallel_uploads = Some(1);
     let puts = world.objects.puts.load(std::sync::atomic::Ordering::SeqCst);
-    *world.objects.fail_put_from.lock().unwrap() = Some((puts + at_put, RepoError::new(Kind::Retry, "gone")));
-    assert_eq!(world.try_backup(job).await.unwrap_err().kind, Kind::Retry);
+    *world.objects.fail_put_from.lock().unwrap() = Some((puts + at_put, RepoError::new(RepoErrorKind::Retry, "gone")));
+    assert_eq!(world.try_backup(job).await.unwrap_err().kind, RepoErrorKind::Retry);
     *world.objects.fail_put_from.lock().unwrap() = None;
     let left = journal.0.lock().unwrap().clone();
     assert_eq!(left.len(), at_put.min(3));
@@ -59,7 +59,7 @@ fn lease_id(number: u64) -> LeaseId {
 }
 
 /// A job under `lease`, whose view lists the uncommitted leases `left`.
-fn job_under(world: &World, lease: u64, left: &[u64]) -> BackupJob {
+fn job_under(world: &World, lease: u64, left: &[u64]) -> BackupRun {
     let mut job = world.job(SOURCE);
     job.lease.id = lease_id(lease);
     job.lease.view.left = left.iter().copied().map(lease_id).collect();
@@ -91,7 +91,7 @@ async fn packs_of_ended_leases_are_not_uploaded_again() {
         left.extend(interrupt(&world, Interruption { lease: 2, at_put: 0 }).await);
         let stored = packs_len(&world);
         let mut job = job_under(&world, 3, &[1, 2]);
-        job.left = left;
+        job.uncommitted_packs = left;
         let outcome = world.try_backup(job).await.unwrap();
         world.history.push(outcome.clone());
         // A pack that was torn apart has a table, a trailer and chunk borders of its own.
@@ -100,10 +100,10 @@ async fn packs_of_ended_leases_are_not_uploaded_again() {
         assert_eq!(outcome.stats.bytes_read, FILES * FILE_LEN as u64);
         if put >= 3 {
             assert_eq!((packs_len(&world), outcome.stats.packs), (stored, 0), "everything was there, trees too");
-            assert_eq!(outcome.facts.segments.len(), 1, "one for all that is adopted");
+            assert_eq!(outcome.commit_facts.segments.len(), 1, "one for all that is adopted");
         }
         same_as_source(&world, "/out").await;
-        assert!(world.verify_all_data().await.is_sound());
+        assert!(world.verify_all_data().await.is_intact());
     }
 }
 
@@ -112,7 +112,7 @@ async fn adopted_packs_are_available_to_the_next_backup() {
     let mut world = world();
     let left = interrupt(&world, Interruption { lease: 1, at_put: 2 }).await;
     let mut job = job_under(&world, 2, &[1]);
-    job.left = left;
+    job.uncommitted_packs = left;
     let outcome = world.try_backup(job).await.unwrap();
     world.history.push(outcome);
     world.cache.pages.lock().unwrap().clear();
@@ -126,7 +126,7 @@ async fn backup_resumes_only_from_leases_in_the_view() {
     let world = world();
     let left = interrupt(&world, Interruption { lease: 1, at_put: 2 }).await;
     let mut job = job_under(&world, 2, &[7]);
-    job.left = left.clone();
+    job.uncommitted_packs = left.clone();
     assert!(world.try_backup(job).await.unwrap().stats.bytes_new >= FILES * FILE_LEN as u64);
 
     let mut job = job_under(&world, 3, &[1]);
@@ -134,7 +134,7 @@ async fn backup_resumes_only_from_leases_in_the_view() {
         .iter()
         .map(|left| protocol::replicated::SuspectObject { name: left.pack.name, epoch: 1, is_segment: false })
         .collect();
-    job.left = left;
+    job.uncommitted_packs = left;
     let outcome = world.try_backup(job).await.unwrap();
     assert!(outcome.stats.bytes_new >= FILES * FILE_LEN as u64, "a suspect pack is never reused");
 }
@@ -157,7 +157,7 @@ async fn packs_that_are_lost_or_damaged_are_stored_again() {
     invented.pack.len = invented.pack.tail.len - 1;
     left.push(invented);
     let mut job = job_under(&world, 2, &[1]);
-    job.left = left;
+    job.uncommitted_packs = left;
     let outcome = world.try_backup(job).await.unwrap();
     assert!(outcome.stats.bytes_new >= FILES * FILE_LEN as u64);
     world.history.push(outcome);
@@ -168,10 +168,10 @@ async fn packs_that_are_lost_or_damaged_are_stored_again() {
 async fn store_error_while_adopting_packs_fails_the_backup() {
     let world = world();
     let left = interrupt(&world, Interruption { lease: 1, at_put: 2 }).await;
-    *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(Kind::Retry, "no answer"));
+    *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(RepoErrorKind::Retry, "no answer"));
     let mut job = job_under(&world, 2, &[1]);
-    job.left = left;
-    assert_eq!(world.try_backup(job).await.unwrap_err().kind, Kind::Retry);
+    job.uncommitted_packs = left;
+    assert_eq!(world.try_backup(job).await.unwrap_err().kind, RepoErrorKind::Retry);
 }
 
 #[tokio::test]
@@ -181,17 +181,17 @@ async fn loss_of_an_adopted_pack_prevents_the_commit() {
     let is_index = |prefix: &ObjectPrefix| matches!(prefix, ObjectPrefix::Index(_));
     world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_index, |_| false));
     let mut job = job_under(&world, 2, &[1]);
-    job.left = left;
-    assert_eq!(world.try_backup(job).await.unwrap_err().kind, Kind::Poisoned);
+    job.uncommitted_packs = left;
+    assert_eq!(world.try_backup(job).await.unwrap_err().kind, RepoErrorKind::Poisoned);
     assert!(world.objects.paths("/snapshot/").is_empty());
 }
 
 /// Backs up in parts until it is complete.
-async fn in_parts(world: &mut World, part_bytes: u64) -> Vec<Outcome> {
+async fn in_parts(world: &mut World, part_bytes: u64) -> Vec<BackupOutcome> {
     let mut parts = Vec::new();
-    while parts.last().is_none_or(|part: &Outcome| !part.facts.complete) {
+    while parts.last().is_none_or(|part: &BackupOutcome| !part.commit_facts.complete) {
         let mut job = world.job(SOURCE);
-        job.part_bytes = part_bytes;
+        job.part_bytes_max = part_bytes;
         let part = world.try_backup(job).await.unwrap();
         world.history.push(part.clone());
         parts.push(part);
@@ -217,16 +217,16 @@ async fn a_long_backup_is_a_chain_of_parts() {
     let reach: Vec<u64> = parts.iter().map(|part| part.stats.bytes_source).collect();
     assert!(reach.is_sorted_by(|a, b| a < b), "{reach:?}");
     same_as_source(&world, "/out").await;
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
 async fn a_part_can_be_restored_as_far_as_it_goes() {
     let mut world = world();
     let mut job = world.job(SOURCE);
-    job.part_bytes = 5 << 20;
+    job.part_bytes_max = 5 << 20;
     let part = world.try_backup(job).await.unwrap();
-    assert!(!part.facts.complete && part.stats.files > 0);
+    assert!(!part.commit_facts.complete && part.stats.files > 0);
     world.history.push(part.clone());
     let restored = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((restored.files, restored.problems.count), (part.stats.files, 0));
@@ -245,9 +245,9 @@ async fn the_walk_finds_what_is_unchanged_in_both_parents() {
         world.files.write(format!("/src/d0/g{number:02}"), noise(1000 + number, FILE_LEN));
     }
     let mut job = world.job(SOURCE);
-    job.part_bytes = 8 << 20;
+    job.part_bytes_max = 8 << 20;
     let part = world.try_backup(job).await.unwrap();
-    assert!(!part.facts.complete);
+    assert!(!part.commit_facts.complete);
     world.history.push(part.clone());
     let opens = world.files.opens();
     let rest = in_parts(&mut world, u64::MAX).await;
@@ -264,11 +264,11 @@ async fn a_file_that_is_longer_than_a_part_is_stored_once() {
     let mut stored = 0;
     for part_bytes in [8 << 20, 16 << 20, u64::MAX] {
         let mut job = world.job(SOURCE);
-        job.part_bytes = part_bytes;
+        job.part_bytes_max = part_bytes;
         let part = world.try_backup(job).await.unwrap();
         assert!(part.stats.bytes_new > 4 << 20, "each part brings it on: {:?}", part.stats);
         stored += part.stats.bytes_new;
-        assert_eq!(part.facts.complete, part_bytes == u64::MAX);
+        assert_eq!(part.commit_facts.complete, part_bytes == u64::MAX);
         world.history.push(part);
     }
     assert!(stored < (24 << 20) + FILE_LEN as u64, "{stored}");
@@ -279,9 +279,9 @@ async fn a_file_that_is_longer_than_a_part_is_stored_once() {
 async fn a_backup_can_be_asked_to_wind_up() {
     let mut world = world();
     let job = world.job(SOURCE);
-    job.wind_up.cancel();
+    job.end_part.cancel();
     let part = world.try_backup(job).await.unwrap();
-    assert_eq!((part.facts.complete, part.stats.files, part.stats.bytes_read), (false, 0, 0));
+    assert_eq!((part.commit_facts.complete, part.stats.files, part.stats.bytes_read), (false, 0, 0));
     world.history.push(part);
     let rest = in_parts(&mut world, u64::MAX).await;
     assert_eq!((rest.len(), rest[0].stats.files), (1, FILES));
@@ -294,7 +294,7 @@ fn commit_limits_allow_for_data_in_flight() {
     // chunks has a row for about 26 bytes.
     let on_the_way = limits::MEMORY_BYTES_MAX / 256;
     let open = (limits::PACK_BYTES_TARGET + limits::TREE_PACK_BYTES_TARGET) / 26;
-    let segments = limits::SEGMENTS_WIND_UP + (on_the_way + open).div_ceil(limits::SEGMENT_ROWS_MAX) + 1;
+    let segments = limits::PARTIAL_COMMIT_SEGMENTS + (on_the_way + open).div_ceil(limits::SEGMENT_ROWS_MAX) + 1;
     assert!(segments < limits::SEGMENTS_PER_COMMIT_MAX, "{segments}");
-    const { assert!(limits::LEFT_SEGMENTS_MAX < limits::SEGMENTS_WIND_UP) };
+    const { assert!(limits::LEFTOVER_SEGMENTS_MAX < limits::PARTIAL_COMMIT_SEGMENTS) };
 }

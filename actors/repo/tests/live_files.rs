@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use repo::{BackupJob, Progress, Rules};
+use repo::{BackupRules, BackupRun, RunProgress};
 
 use crate::support::{World, files::Happening, noise};
 
@@ -66,8 +66,8 @@ async fn change_during_the_scan_of_mappings_does_not_tear_a_file() {
 }
 
 /// Rules with these settings for the whole machine.
-fn machine_wide(rules: Rules) -> Rules {
-    Rules { path_rules: vec![("/".into(), rules)], ..Rules::default() }
+fn machine_wide(rules: BackupRules) -> BackupRules {
+    BackupRules { path_rules: vec![("/".into(), rules)], ..BackupRules::default() }
 }
 
 #[tokio::test]
@@ -78,9 +78,9 @@ async fn allowed_inconsistency_is_not_reported_and_the_file_is_read_again() {
         world.files.when_read(path, 3, Happening::Touched);
     }
     let allow_inconsistent = vec!["/src/metrics".into(), "!ledger".into()];
-    let rules = machine_wide(Rules { allow_inconsistent, ..Rules::default() });
-    let outcome = world.try_backup(BackupJob { rules, ..world.job(&["/src"]) }).await.unwrap();
-    let reported: Vec<&str> = outcome.problems.named.iter().map(|problem| &*problem.path).collect();
+    let rules = machine_wide(BackupRules { allow_inconsistent, ..BackupRules::default() });
+    let outcome = world.try_backup(BackupRun { rules, ..world.job(&["/src"]) }).await.unwrap();
+    let reported: Vec<&str> = outcome.problems.listed.iter().map(|problem| &*problem.path).collect();
     assert_eq!(reported, ["/src/metrics/ledger", "/src/other"]);
     world.history.push(outcome);
     assert_eq!(world.backup(&["/src"]).await.stats.files_unchanged, 0);
@@ -105,8 +105,8 @@ async fn always_read_finds_changes_that_leave_the_times_alone() {
             world.files.store(format!("/src/vault/{name}"), 0, b"new");
         }
         let always_read = patterns.iter().map(ToString::to_string).collect();
-        let rules = machine_wide(Rules { always_read, ..Rules::default() });
-        let outcome = world.try_backup(BackupJob { rules, ..world.job(&["/src"]) }).await.unwrap();
+        let rules = machine_wide(BackupRules { always_read, ..BackupRules::default() });
+        let outcome = world.try_backup(BackupRun { rules, ..world.job(&["/src"]) }).await.unwrap();
         world.history.push(outcome);
         world.restore(Some("/src/vault"), "/out").await.unwrap();
         assert_eq!(
@@ -126,30 +126,30 @@ async fn always_read_applies_to_a_later_hard_link_and_reads_it_once() {
     }
     world.backup(&["/src"]).await;
     let opens = world.files.opens();
-    let rules = machine_wide(Rules { always_read: vec!["*.hc".into()], ..Rules::default() });
-    world.try_backup(BackupJob { rules, ..world.job(&["/src"]) }).await.unwrap();
+    let rules = machine_wide(BackupRules { always_read: vec!["*.hc".into()], ..BackupRules::default() });
+    world.try_backup(BackupRun { rules, ..world.job(&["/src"]) }).await.unwrap();
     assert_eq!(world.files.opens() - opens, 1);
 }
 
 #[tokio::test]
 async fn excluded_path_is_not_touched() {
-    let patterns = |pattern: &str| Rules { patterns: vec![pattern.into()], ..Rules::default() };
+    let patterns = |pattern: &str| BackupRules { patterns: vec![pattern.into()], ..BackupRules::default() };
     for (rules, ignore_file) in [
         (patterns("nas"), ""),
         (patterns("/src/nas/"), ""),
-        (Rules { path_rules: vec![("/".into(), patterns("/src/nas"))], ..Rules::default() }, ""),
-        (Rules { one_file_system: true, ..Rules::default() }, ""),
-        (Rules::default(), "nas/"),
+        (BackupRules { path_rules: vec![("/".into(), patterns("/src/nas"))], ..BackupRules::default() }, ""),
+        (BackupRules { one_file_system: true, ..BackupRules::default() }, ""),
+        (BackupRules::default(), "nas/"),
     ] {
         let world = World::new();
         world.files.write("/src/.nuthatchignore", ignore_file);
         world.files.write("/src/nas/file", "remote");
         world.files.change("/src/nas", |metadata| metadata.device = 8);
         world.files.on_access("/src/nas", || unreachable!("the excluded mount was touched"));
-        let job = BackupJob { rules, ..world.job(&["/src"]) };
+        let job = BackupRun { rules, ..world.job(&["/src"]) };
         let files = world.context.files.clone();
         let blocking = &*world.context.blocking;
-        repo::count(files, blocking, &job.sources, &job.rules, &Progress::default()).await;
+        repo::estimate_size(files, blocking, &job.sources, &job.rules, &RunProgress::default()).await;
         let stats = world.try_backup(job).await.unwrap().stats;
         assert_eq!((stats.files, stats.excluded), (1, 1));
     }
@@ -158,7 +158,7 @@ async fn excluded_path_is_not_touched() {
 #[tokio::test]
 async fn progress_names_the_path_that_is_being_accessed() {
     let world = World::new();
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RunProgress::default());
     let seen = Arc::new(Mutex::new(Vec::new()));
     world.files.write("/src/nas/file", "remote");
     let watched = progress.clone();

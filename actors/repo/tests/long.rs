@@ -16,8 +16,8 @@ use protocol::{
     time::UnixMillis,
 };
 use repo::{
-    BackupJob, Checkpoint, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin, Kind, Outcome,
-    RepoError, Stream,
+    BackupCheckpoint, BackupOutcome, BackupRun, BackupStream, EntrySource, ImportEntry, ImportKind, ImportMetadata,
+    ImportOrigin, RepoError, RepoErrorKind,
 };
 
 use crate::support::{World, noise};
@@ -40,13 +40,13 @@ fn world() -> World {
 }
 
 /// A backup of a stream, or else of the files.
-fn job(world: &World, stream: &Option<Stream>) -> BackupJob {
+fn job(world: &World, stream: &Option<BackupStream>) -> BackupRun {
     let sources: &[&str] = if stream.is_some() { &["/dump"] } else { SOURCE };
-    BackupJob { stream: stream.clone(), ..world.job(sources) }
+    BackupRun { stream: stream.clone(), ..world.job(sources) }
 }
 
-fn stream(world: &World) -> Stream {
-    Stream::new("dump".into(), world.tap(noise(2, HUGE), false)).unwrap()
+fn stream(world: &World) -> BackupStream {
+    BackupStream::new("dump".into(), world.tap(noise(2, HUGE), false)).unwrap()
 }
 
 /// The files of an import, in descending order of their names: a huge one between many short ones.
@@ -74,18 +74,18 @@ impl<I: Iterator<Item = (String, Vec<u8>)> + Send> EntrySource for Entries<I> {
     }
 }
 
-fn import() -> Stream {
+fn import() -> BackupStream {
     let origin =
         ImportOrigin { taken_at: UnixMillis(1000), name: "a test".into(), series: "test".into(), is_pinned: false };
-    Stream::import(origin, Box::new(Entries(imported_files(), Cursor::default())))
+    BackupStream::import(origin, Box::new(Entries(imported_files(), Cursor::default())))
 }
 
 /// Backs up in parts of so many bytes until it is complete.
-async fn in_parts(world: &mut World, stream: Option<Stream>, part_bytes: u64) -> Vec<Outcome> {
+async fn in_parts(world: &mut World, stream: Option<BackupStream>, part_bytes: u64) -> Vec<BackupOutcome> {
     let mut checkpoint = None;
     let mut parts = Vec::new();
-    while parts.last().is_none_or(|part: &Outcome| !part.facts.complete) {
-        let job = BackupJob { part_bytes, ..job(world, &stream) };
+    while parts.last().is_none_or(|part: &BackupOutcome| !part.commit_facts.complete) {
+        let job = BackupRun { part_bytes_max: part_bytes, ..job(world, &stream) };
         let part = world.go_on(job, &mut checkpoint).await.unwrap();
         world.history.push(part.clone());
         parts.push(part);
@@ -101,7 +101,7 @@ async fn comes_back(world: &World, is_stream: bool, target: &str) {
     } else {
         assert_eq!(world.files.seen("/src"), world.files.seen(format!("{target}/src")))
     }
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -126,7 +126,7 @@ async fn a_file_that_takes_many_parts_is_read_once() {
     world.restore(None, "/part").await.unwrap();
     assert_eq!(world.files.read("/part/src/a"), noise(1, 100_000));
     assert!(world.files.metadata("/part/src/d/huge".as_ref()).is_err());
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
     world.history = whole;
 
     // The next backup finds every file unchanged.
@@ -149,9 +149,9 @@ async fn a_part_of_an_import_needs_all_that_it_has_read() {
     assert_parts_need_all_chunks(&world, &parts).await;
 }
 
-async fn assert_parts_need_all_chunks(world: &World, parts: &[Outcome]) {
+async fn assert_parts_need_all_chunks(world: &World, parts: &[BackupOutcome]) {
     assert!(parts.len() >= 3, "{} parts", parts.len());
-    let keeper = world.context.keys.keeper();
+    let keeper = world.context.keys.keeper_key();
     let index = IndexKeys::new([6; 32]);
     for (number, part) in parts.iter().enumerate() {
         let mut nodes = BTreeMap::new();
@@ -159,16 +159,16 @@ async fn assert_parts_need_all_chunks(world: &World, parts: &[Outcome]) {
         for path in world.objects.paths("/pack/") {
             let name = path.parse::<ObjectKey>().unwrap().name;
             let bytes = world.objects.whole(&path);
-            for row in pack::open(&index, &bytes).unwrap().0 {
+            for row in pack::decrypt_table(&index, &bytes).unwrap().0 {
                 let sealed = &bytes[row.offset as usize..(row.offset + row.len) as usize];
-                match node::needs(&keeper, sealed) {
+                match node::decrypt_needs(&keeper, sealed) {
                     Ok(needs) => _ = nodes.insert(row.id, needs),
-                    Err(_) if name.lease <= part.facts.lease => _ = chunks.insert(row.id),
+                    Err(_) if name.lease <= part.commit_facts.lease => _ = chunks.insert(row.id),
                     Err(_) => {}
                 }
             }
         }
-        let commit = repo::show(&world.context, part.facts.object).await.unwrap().commit;
+        let commit = repo::load_snapshot(&world.context, part.commit_facts.object).await.unwrap().commit;
         let is_last = number + 1 == parts.len();
         assert_eq!(commit.held.is_empty(), is_last);
         let mut waiting = [commit.nodes, commit.held].concat();
@@ -203,11 +203,12 @@ fn lease(world: &World, number: u64, left: &[u64]) -> Lease {
 }
 
 /// Backs up under this lease until it ends, at the PUT of this number.
-async fn lose(world: &World, checkpoint: &mut Option<Checkpoint>, job: BackupJob, put: usize) {
+async fn lose(world: &World, checkpoint: &mut Option<BackupCheckpoint>, job: BackupRun, put: usize) {
     let puts = world.objects.puts.load(Ordering::SeqCst);
-    *world.objects.fail_put_from.lock().unwrap() = Some((puts + put, RepoError::new(Kind::Fenced, "too late")));
+    *world.objects.fail_put_from.lock().unwrap() =
+        Some((puts + put, RepoError::new(RepoErrorKind::Fenced, "too late")));
     let error = world.go_on(job, checkpoint).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Fenced, "{error:?}");
+    assert_eq!(error.kind, RepoErrorKind::Fenced, "{error:?}");
     assert!(checkpoint.is_some());
     *world.objects.fail_put_from.lock().unwrap() = None;
 }
@@ -217,11 +218,11 @@ async fn an_import_outlasts_its_leases_and_a_second_one_stores_nothing() {
     let mut world = World::with_chunker(CHUNKER);
     let stream = Some(import());
     let mut checkpoint = None;
-    lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 1, &[]), ..job(&world, &stream) }, 0).await;
+    lose(&world, &mut checkpoint, BackupRun { lease: lease(&world, 1, &[]), ..job(&world, &stream) }, 0).await;
     for (number, left, part_bytes) in [(2, &[1][..], 1), (3, &[], u64::MAX)] {
-        let next = BackupJob { lease: lease(&world, number, left), part_bytes, ..job(&world, &stream) };
+        let next = BackupRun { lease: lease(&world, number, left), part_bytes_max: part_bytes, ..job(&world, &stream) };
         let part = world.go_on(next, &mut checkpoint).await.unwrap();
-        let is_complete = part.facts.complete;
+        let is_complete = part.commit_facts.complete;
         world.history.push(part);
         if is_complete {
             break;
@@ -231,8 +232,8 @@ async fn an_import_outlasts_its_leases_and_a_second_one_stores_nothing() {
     for (path, content) in imported_files() {
         assert!(world.files.read(format!("/out/dump/{path}")) == content, "{path}");
     }
-    assert!(world.verify_all_data().await.is_sound());
-    let again = BackupJob { lease: lease(&world, 4, &[]), ..job(&world, &Some(import())) };
+    assert!(world.verify_all_data().await.is_intact());
+    let again = BackupRun { lease: lease(&world, 4, &[]), ..job(&world, &Some(import())) };
     let stats = world.try_backup(again).await.unwrap().stats;
     assert_eq!((stats.files, stats.packs), (600, 0));
 }
@@ -246,17 +247,17 @@ async fn a_lease_that_is_lost_in_the_middle_of_a_file_costs_nothing() {
             let opens = world.files.opens();
             let stream = is_stream.then(|| stream(&world));
             let mut checkpoint = None;
-            lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 1, &[]), ..job(&world, &stream) }, put)
+            lose(&world, &mut checkpoint, BackupRun { lease: lease(&world, 1, &[]), ..job(&world, &stream) }, put)
                 .await;
             // It is lost once more, at once, and goes on for a part.
-            lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 2, &[1]), ..job(&world, &stream) }, 0).await;
-            let third = BackupJob { lease: lease(&world, 3, &[1, 2]), part_bytes: 4 << 20, ..job(&world, &stream) };
+            lose(&world, &mut checkpoint, BackupRun { lease: lease(&world, 2, &[1]), ..job(&world, &stream) }, 0).await;
+            let third = BackupRun { lease: lease(&world, 3, &[1, 2]), part_bytes_max: 4 << 20, ..job(&world, &stream) };
             let part = world.go_on(third, &mut checkpoint).await.unwrap();
             world.history.push(part.clone());
-            if !part.facts.complete {
-                let last = BackupJob { lease: lease(&world, 4, &[]), ..job(&world, &stream) };
+            if !part.commit_facts.complete {
+                let last = BackupRun { lease: lease(&world, 4, &[]), ..job(&world, &stream) };
                 let part = world.go_on(last, &mut checkpoint).await.unwrap();
-                assert!(part.facts.complete);
+                assert!(part.commit_facts.complete);
                 world.history.push(part);
             }
             assert_eq!(world.files.opens() - opens, if is_stream { 0 } else { 53 }, "lost at {put}");
@@ -271,9 +272,9 @@ async fn commit_that_never_reached_the_ledger_is_repeated() {
     let mut world = world();
     let mut checkpoint = None;
     for (number, left) in [(1, &[][..]), (2, &[1])] {
-        let job = BackupJob { lease: lease(&world, number, left), ..world.job(SOURCE) };
+        let job = BackupRun { lease: lease(&world, number, left), ..world.job(SOURCE) };
         let outcome = world.go_on(job, &mut checkpoint).await.unwrap();
-        assert!(outcome.facts.complete);
+        assert!(outcome.commit_facts.complete);
         if number == 2 {
             assert_eq!((outcome.stats.packs, world.files.opens()), (0, 53));
             world.history.push(outcome);
@@ -288,14 +289,14 @@ async fn nothing_is_built_upon_what_was_lost_meanwhile() {
     for is_gone in [true, false] {
         let mut world = world();
         let mut checkpoint = None;
-        lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 1, &[]), ..world.job(SOURCE) }, 1).await;
+        lose(&world, &mut checkpoint, BackupRun { lease: lease(&world, 1, &[]), ..world.job(SOURCE) }, 1).await;
         if is_gone {
             world.objects.remove(&world.objects.paths("/pack/")[0]);
         }
         let next = lease(&world, 2, if is_gone { &[1] } else { &[] });
-        let error = world.go_on(BackupJob { lease: next, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap_err();
-        assert_eq!((error.kind, checkpoint.is_none()), (Kind::Poisoned, true), "{error:?}");
-        let anew = BackupJob { lease: lease(&world, 3, &[1, 2]), ..world.job(SOURCE) };
+        let error = world.go_on(BackupRun { lease: next, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap_err();
+        assert_eq!((error.kind, checkpoint.is_none()), (RepoErrorKind::Poisoned, true), "{error:?}");
+        let anew = BackupRun { lease: lease(&world, 3, &[1, 2]), ..world.job(SOURCE) };
         let outcome = world.go_on(anew, &mut checkpoint).await.unwrap();
         world.history.push(outcome);
         comes_back(&world, false, "/out").await;
@@ -309,15 +310,15 @@ async fn lost_chunks_that_were_read_again_survive_the_end_of_a_lease() {
     world.backup(SOURCE).await;
     for path in world.objects.paths("/pack/") {
         world.objects.remove(&path);
-        world.context.damaged.add(path.parse().unwrap());
+        world.context.damaged_objects.add(path.parse().unwrap());
     }
     let mut checkpoint = None;
-    lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 1, &[]), ..world.job(SOURCE) }, 0).await;
-    let next = BackupJob { lease: lease(&world, 2, &[1]), ..world.job(SOURCE) };
+    lose(&world, &mut checkpoint, BackupRun { lease: lease(&world, 1, &[]), ..world.job(SOURCE) }, 0).await;
+    let next = BackupRun { lease: lease(&world, 2, &[1]), ..world.job(SOURCE) };
     let outcome = world.go_on(next, &mut checkpoint).await.unwrap();
-    assert!(outcome.facts.complete);
+    assert!(outcome.commit_facts.complete);
     world.history.push(outcome);
-    world.context.damaged = Arc::default();
+    world.context.damaged_objects = Arc::default();
     comes_back(&world, false, "/out").await;
 }
 
@@ -334,8 +335,8 @@ async fn suspect_pack_affects_only_backups_that_need_it() {
         world.backup(&["/other"]).await;
         let others = world.objects.paths("/pack/");
         let mut checkpoint = None;
-        let part = world.go_on(BackupJob { part_bytes: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
-        assert!(!part.facts.complete);
+        let part = world.go_on(BackupRun { part_bytes_max: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
+        assert!(!part.commit_facts.complete);
         world.history.push(part);
         let (_, mut ours): (_, Vec<String>) =
             world.objects.paths("/pack/").into_iter().partition(|path| others.contains(path));
@@ -355,9 +356,9 @@ async fn suspect_pack_affects_only_backups_that_need_it() {
         }
         let done = world.go_on(next, &mut checkpoint).await;
         if is_ours || trees_are_gone {
-            assert_eq!(done.unwrap_err().kind, Kind::Poisoned, "{lost}")
+            assert_eq!(done.unwrap_err().kind, RepoErrorKind::Poisoned, "{lost}")
         } else {
-            assert!(done.unwrap().facts.complete)
+            assert!(done.unwrap().commit_facts.complete)
         }
     }
 }
@@ -386,8 +387,8 @@ async fn a_list_of_chunks_that_was_lost_is_made_again_by_a_backup_in_parts() {
     let suspects = SuspectObject { name: trees.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false };
     let mut checkpoint = None;
     let mut parts = 0;
-    while parts == 0 || !world.history.last().unwrap().facts.complete {
-        let mut next = BackupJob { part_bytes: 1, ..world.job(SOURCE) };
+    while parts == 0 || !world.history.last().unwrap().commit_facts.complete {
+        let mut next = BackupRun { part_bytes_max: 1, ..world.job(SOURCE) };
         next.lease.view.epoch = 1;
         next.lease.view.suspects = vec![suspects];
         // The first part's parent predates the loss. Later parts build on the previous part.
@@ -413,10 +414,10 @@ async fn a_damaged_list_of_an_unchanged_file_has_it_stored_again() {
     world.objects.damage(&trees, |bytes| bytes[100] ^= 1);
     world.cache.pages.lock().unwrap().clear();
     // The damage is found during this backup, which may already rely on other chunks of the pack.
-    assert_eq!(world.try_backup(world.job(SOURCE)).await.unwrap_err().kind, Kind::Poisoned);
+    assert_eq!(world.try_backup(world.job(SOURCE)).await.unwrap_err().kind, RepoErrorKind::Poisoned);
     world.backup(SOURCE).await;
     world.cache.pages.lock().unwrap().clear();
-    world.context.damaged = Arc::default();
+    world.context.damaged_objects = Arc::default();
     comes_back(&world, false, "/out").await;
 }
 
@@ -426,13 +427,13 @@ async fn a_backup_builds_upon_the_parent_that_is_there() {
     let mut world = world();
     world.backup(SOURCE).await;
     world.files.write("/src/more", noise(5, 6 * MIB));
-    let part = world.go_on(BackupJob { part_bytes: 1, ..world.job(SOURCE) }, &mut None).await.unwrap();
-    assert!(!part.facts.complete);
+    let part = world.go_on(BackupRun { part_bytes_max: 1, ..world.job(SOURCE) }, &mut None).await.unwrap();
+    assert!(!part.commit_facts.complete);
     let commit =
-        world.objects.paths("/snapshot/").into_iter().find(|path| path.contains(&part.facts.object.to_string()));
+        world.objects.paths("/snapshot/").into_iter().find(|path| path.contains(&part.commit_facts.object.to_string()));
     world.history.push(part);
     world.files.unlink("/src/more");
     world.objects.remove(&commit.unwrap());
     let again = world.try_backup(world.job(SOURCE)).await.unwrap();
-    assert_eq!((again.stats.bytes_read, again.facts.complete), (0, true));
+    assert_eq!((again.stats.bytes_read, again.commit_facts.complete), (0, true));
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use env::files::FileTime;
-use repo::{Outcome, Progress};
+use repo::{BackupOutcome, RunProgress};
 
 use crate::support::{World, files::Happening};
 
@@ -22,17 +22,17 @@ fn now(world: &World) -> FileTime {
 }
 
 /// Backs up while something happens, and returns the warnings too.
-async fn back_up(world: &mut World, happening: Happening) -> (Outcome, String) {
+async fn back_up(world: &mut World, happening: Happening) -> (BackupOutcome, String) {
     world.files.write(TRIGGER, "changed");
     world.files.when_read(TRIGGER, 1, happening);
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RunProgress::default());
     let outcome = repo::backup(world.context.clone(), world.job(&["/src"]), &mut None, progress.clone()).await.unwrap();
     world.history.push(outcome.clone());
     (outcome, progress.warnings().join("\n"))
 }
 
-fn problem_paths(outcome: &Outcome) -> Vec<&str> {
-    outcome.problems.named.iter().map(|problem| &*problem.path).collect()
+fn problem_paths(outcome: &BackupOutcome) -> Vec<&str> {
+    outcome.problems.listed.iter().map(|problem| &*problem.path).collect()
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use protocol::{
         content::Piece,
         keys::IndexKeys,
         node,
-        tree::{Branch, Entry, What},
+        tree::{Branch, Entry, EntryContent},
     },
     ids::ChunkId,
     local::files::{Chunks, OwnExcerpt, OwnNames},
@@ -18,7 +18,10 @@ use protocol::{
     system::System,
     time::UnixMillis,
 };
-use repo::{Context, Keys, Kind, ListJob, LocalUser, Relay, RepoError, RestoreJob, Segments, View};
+use repo::{
+    AgentRelay, IndexSegments, ListRun, LocalUser, RepoContext, RepoError, RepoErrorKind, RepoKeys, RestoreRun,
+    SnapshotView,
+};
 
 use crate::support::{MemoryCache, MemoryObjects, World, noise};
 
@@ -27,13 +30,13 @@ const BOB: u32 = 1001;
 
 /// The agent of one user and one snapshot, without a socket.
 pub struct Agent {
-    view: View,
+    view: SnapshotView,
     user: LocalUser,
     own: OwnExcerpt,
 }
 
 #[env::boxed]
-impl Relay for Agent {
+impl AgentRelay for Agent {
     async fn excerpt(&self, _: ObjectName) -> Result<Excerpt, RepoError> {
         Ok(self.own.excerpt.clone())
     }
@@ -43,7 +46,7 @@ impl Relay for Agent {
     }
 
     async fn names(&self, masked: &Branch) -> Result<OwnNames, RepoError> {
-        self.user.names(&self.view, masked.clone()).await
+        self.user.read_own_names(&self.view, masked.clone()).await
     }
 
     async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {
@@ -54,26 +57,26 @@ impl Relay for Agent {
 
 /// The agent for the newest snapshot, if that has files of the user.
 pub async fn agent(world: &World, name: &str, home: &str) -> Option<Arc<Agent>> {
-    agent_of(world, LocalUser { name: name.into(), home: home.into(), granted: Vec::new() }).await
+    agent_of(world, LocalUser { name: name.into(), home: home.into(), granted_folders: Vec::new() }).await
 }
 
 async fn grantee(world: &World, folders: &[&str]) -> Option<Arc<Agent>> {
     let granted = folders.iter().map(Into::into).collect();
-    agent_of(world, LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted }).await
+    agent_of(world, LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted_folders: granted }).await
 }
 
 async fn agent_of(world: &World, user: LocalUser) -> Option<Arc<Agent>> {
-    let view = View::new(world.context.clone(), world.segments());
-    let snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
-    let own = user.excerpt(&view, &snapshot).await.unwrap()?;
+    let view = SnapshotView::new(world.context.clone(), world.segments());
+    let snapshot = view.open_snapshot(world.history.last().unwrap().commit_facts.object).await.unwrap();
+    let own = user.own_excerpt(&view, &snapshot).await.unwrap()?;
     Some(Arc::new(Agent { view, user, own }))
 }
 
 /// The context of the user's process, which has an empty store and cache.
-pub fn context(world: &World, agent: &Arc<Agent>) -> Context {
+pub fn context(world: &World, agent: &Arc<Agent>) -> RepoContext {
     let OwnExcerpt { excerpt, domain } = agent.own.clone();
-    Context {
-        keys: Arc::new(Keys::of_guest(excerpt, domain, IndexKeys::new([0; 32]), [1; 32]).unwrap()),
+    RepoContext {
+        keys: Arc::new(RepoKeys::of_guest(excerpt, domain, IndexKeys::new([0; 32]), [1; 32]).unwrap()),
         objects: Arc::new(MemoryObjects::default()),
         cache: Arc::new(MemoryCache::default()),
         relay: Some(agent.clone()),
@@ -83,7 +86,7 @@ pub fn context(world: &World, agent: &Arc<Agent>) -> Context {
 
 async fn entries(world: &World, agent: &Arc<Agent>) -> Vec<(String, Entry)> {
     let snapshot = agent.own.excerpt.object;
-    let job = ListJob { snapshot, segments: Segments::default(), path: "/".into(), recursive: true };
+    let job = ListRun { snapshot, segments: IndexSegments::default(), path: "/".into(), recursive: true };
     let mut entries = Vec::new();
     let mut visit = |path: &Path, entry: &Entry| {
         entries.push((path.display().to_string(), entry.clone()));
@@ -120,7 +123,7 @@ fn machine() -> World {
 }
 
 fn branch_of(entry: &Entry) -> Branch {
-    let What::Directory { content } = &entry.what else { unreachable!("it is a directory") };
+    let EntryContent::Directory { content } = &entry.what else { unreachable!("it is a directory") };
     content[0].clone()
 }
 
@@ -180,11 +183,11 @@ async fn agent_on_a_mac_withholds_protected_folders() {
 
     // The reference to the home directory does not open it under the filter of a subdirectory, or of Linux.
     let (_, home) = entries(&world, &ann).await.into_iter().find(|(path, _)| path == "/Users/ann").unwrap();
-    let What::Directory { content } = home.what else { panic!("{home:?}") };
+    let EntryContent::Directory { content } = home.what else { panic!("{home:?}") };
     for under in [Under::Generation(2 * ANN + 1), Under::Own(ANN)] {
         let mut forged = content[0].clone();
         forged.node.under = under;
-        assert_eq!(ann.names(&forged).await.err().map(|error| error.kind), Some(Kind::Denied));
+        assert_eq!(ann.names(&forged).await.err().map(|error| error.kind), Some(RepoErrorKind::Denied));
     }
 }
 
@@ -192,15 +195,15 @@ async fn agent_on_a_mac_withholds_protected_folders() {
 async fn namesake_on_an_imported_host_is_somebody_else() {
     let mut world = machine();
     world.backup(&["/"]).await;
-    let view = View::new(world.context.clone(), world.segments());
-    let mut snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
+    let view = SnapshotView::new(world.context.clone(), world.segments());
+    let mut snapshot = view.open_snapshot(world.history.last().unwrap().commit_facts.object).await.unwrap();
     snapshot.commit = snapshot.commit.with_imported(Some(UnixMillis(1)));
-    let ann = LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted: Vec::new() };
+    let ann = LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted_folders: Vec::new() };
 
     snapshot.manifest.host = "another-host".into();
-    assert!(ann.excerpt(&view, &snapshot).await.unwrap().is_none());
+    assert!(ann.own_excerpt(&view, &snapshot).await.unwrap().is_none());
     snapshot.manifest.host = world.context.host.name().to_uppercase();
-    assert!(ann.excerpt(&view, &snapshot).await.unwrap().is_some());
+    assert!(ann.own_excerpt(&view, &snapshot).await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -226,7 +229,7 @@ async fn user_restores_large_files_and_directories_without_keys() {
     world.backup(&["/home"]).await;
 
     let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
-    let job = RestoreJob { segments: Segments::default(), ..world.restore_job(Some("/home/ann"), "/out") };
+    let job = RestoreRun { segments: IndexSegments::default(), ..world.restore_job(Some("/home/ann"), "/out") };
     let outcome = repo::restore(context(&world, &ann), job, Arc::default()).await.unwrap();
     assert_eq!((outcome.files, outcome.problems.count), (1501, 0));
     assert!(world.files.read("/out/large") == noise(1, 9 << 20));
@@ -241,8 +244,8 @@ async fn no_key_that_a_user_has_received_opens_a_stored_directory() {
     let mut received: BTreeSet<ChunkRef> = BTreeSet::new();
     for (_, entry) in entries(&world, &ann).await {
         match entry.what {
-            What::Directory { content } => received.extend(content.iter().map(|branch| branch.node)),
-            What::File { content, .. } => {
+            EntryContent::Directory { content } => received.extend(content.iter().map(|branch| branch.node)),
+            EntryContent::File { content, .. } => {
                 received
                     .extend(content.iter().filter_map(|it| if let Piece::Chunk(it) = it { Some(*it) } else { None }));
             }
@@ -251,13 +254,13 @@ async fn no_key_that_a_user_has_received_opens_a_stored_directory() {
     }
     assert_eq!(received.len(), 4);
 
-    let snapshot = ann.view.snapshot(ann.own.excerpt.object).await.unwrap();
+    let snapshot = ann.view.open_snapshot(ann.own.excerpt.object).await.unwrap();
     for path in ["/", "/etc", "/home", "/home/ann", "/home/ann/docs", "/home/ann/locked", "/home/bob"] {
-        let stored = branch_of(&ann.view.lookup(&snapshot, path.as_ref()).await.unwrap()).node;
+        let stored = branch_of(&ann.view.require_entry(&snapshot, path.as_ref()).await.unwrap()).node;
         let sealed = ann.chunks(vec![stored.id]).await.unwrap().remove(0).unwrap();
-        assert!(node::open(&sealed.0, &stored).is_ok());
+        assert!(node::decrypt(&sealed.0, &stored).is_ok());
         for reference in &received {
-            assert!(node::open(&sealed.0, &ChunkRef { key: reference.key, ..stored }).is_err(), "{path}");
+            assert!(node::decrypt(&sealed.0, &ChunkRef { key: reference.key, ..stored }).is_err(), "{path}");
         }
     }
 }
@@ -277,15 +280,15 @@ async fn grant_shows_its_folders_without_links_or_dot_names_and_its_references_e
     page.names(&bobs).await.unwrap();
     let narrowed = grantee(&world, &["/srv"]).await.unwrap();
     let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
-    let snapshot = page.view.snapshot(page.own.excerpt.object).await.unwrap();
-    let etc = branch_of(&page.view.lookup(&snapshot, "/etc".as_ref()).await.unwrap());
+    let snapshot = page.view.open_snapshot(page.own.excerpt.object).await.unwrap();
+    let etc = branch_of(&page.view.require_entry(&snapshot, "/etc".as_ref()).await.unwrap());
     for (agent, forged) in [
         (&narrowed, bobs.clone()),
         (&ann, bobs.clone()),
         (&page, Branch { node: ChunkRef { under: Under::Own(BOB), ..bobs.node }, ..bobs.clone() }),
         (&page, Branch { node: ChunkRef { key: bobs.node.key, under: bobs.node.under, ..etc.node }, ..etc.clone() }),
     ] {
-        assert_eq!(agent.names(&forged).await.unwrap_err().kind, Kind::Denied);
+        assert_eq!(agent.names(&forged).await.unwrap_err().kind, RepoErrorKind::Denied);
     }
 }
 
@@ -311,7 +314,7 @@ async fn reference_serves_only_its_account_filter_and_node() {
     let bobs = branch_of(&entries(&world, &bob).await[1].1);
     ann.names(&anns).await.unwrap();
 
-    let snapshot = ann.view.snapshot(ann.own.excerpt.object).await.unwrap();
+    let snapshot = ann.view.open_snapshot(ann.own.excerpt.object).await.unwrap();
     let with_filter = |under| Branch { node: ChunkRef { under, ..anns.node }, ..anns.clone() };
     for forged in [
         bobs.clone(),
@@ -319,11 +322,11 @@ async fn reference_serves_only_its_account_filter_and_node() {
         with_filter(Under::Own(BOB)),
         with_filter(Under::Generation(0)),
         Branch { node: ChunkRef { key: anns.node.key, under: anns.node.under, ..bobs.node }, ..bobs.clone() },
-        branch_of(&ann.view.lookup(&snapshot, "/etc".as_ref()).await.unwrap()),
+        branch_of(&ann.view.require_entry(&snapshot, "/etc".as_ref()).await.unwrap()),
     ] {
-        assert_eq!(ann.names(&forged).await.unwrap_err().kind, Kind::Denied, "{forged:?}");
+        assert_eq!(ann.names(&forged).await.unwrap_err().kind, RepoErrorKind::Denied, "{forged:?}");
     }
-    assert!(world.context.damaged.found().is_empty(), "a forged request counts as damage");
+    assert!(world.context.damaged_objects.found_by_this_run().is_empty(), "a forged request counts as damage");
 }
 
 #[tokio::test]

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use env::{Blocking, blocking::Job, files::FileTime};
-use repo::{BackupJob, Progress, Rules};
+use env::{Blocking, blocking::BlockingTask, files::FileTime};
+use repo::{BackupRules, BackupRun, RunProgress};
 
 use crate::support::{
     START_MS, World,
@@ -33,11 +33,11 @@ thread_local! {
 }
 
 impl Blocking for Pool {
-    fn start(&self, job: Job) {
+    fn start(&self, job: BlockingTask) {
         job();
     }
 
-    fn start_prefetch(&self, job: Job) {
+    fn start_prefetch(&self, job: BlockingTask) {
         let work = || {
             let was_worker = IS_WORKER.replace(true);
             job();
@@ -91,7 +91,7 @@ fn world(pool: Pool) -> World {
 }
 
 /// Fills a world with every kind of entry that workers treat differently.
-fn varied_job(world: &World) -> BackupJob {
+fn varied_job(world: &World) -> BackupRun {
     let files = &world.files;
     for directory in [
         "a",
@@ -131,13 +131,13 @@ fn varied_job(world: &World) -> BackupJob {
     files.change("/src/x/mapped", |metadata| metadata.ctime.secs = (START_MS / 1000).cast_signed() - 100);
     files.map("/src/x/mapped", true);
 
-    let rules = Rules {
+    let rules = BackupRules {
         patterns: vec!["skip".into()],
-        if_present: vec![".nobackup".into()],
+        marker_files: vec![".nobackup".into()],
         largest_file: Some(50_000),
-        ..Rules::default()
+        ..BackupRules::default()
     };
-    BackupJob { rules, ..world.job(&["/src", "/src/x/skip/named"]) }
+    BackupRun { rules, ..world.job(&["/src", "/src/x/skip/named"]) }
 }
 
 #[tokio::test]
@@ -150,7 +150,7 @@ async fn prefetching_stores_the_same_snapshot_and_touches_nothing_more() {
             let calls = record(&world, latency_ms);
             let outcome = world.try_backup(job).await.unwrap();
             let touched: Vec<_> = calls.lock().unwrap().counts.keys().cloned().collect();
-            (outcome.snapshot, touched)
+            (outcome.snapshot_id, touched)
         };
         let (expected, allowed) = run(Pool::Inline, 0).await;
         for pool in [Pool::Inline, Pool::Threads, Pool::Exhausted] {
@@ -167,8 +167,8 @@ async fn fast_file_system_gets_no_worker_and_one_stat_for_each_file() {
     let world = world(Pool::Inline);
     write_files(&world, "/src/a", 100);
     let calls = record(&world, 0);
-    let rules = Rules { one_file_system: true, ..Rules::default() };
-    world.try_backup(BackupJob { rules, ..world.job(&["/src"]) }).await.unwrap();
+    let rules = BackupRules { one_file_system: true, ..BackupRules::default() };
+    world.try_backup(BackupRun { rules, ..world.job(&["/src"]) }).await.unwrap();
 
     let calls = calls.lock().unwrap();
     assert_eq!(calls.by_workers, 0);
@@ -286,7 +286,7 @@ async fn size_estimate_pauses_when_the_backup_outruns_it() {
     write_files(&faster, "/src/a", 1500);
 
     // For each 1,000 files of the estimate, a backup adds 1,500 to the same progress.
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RunProgress::default());
     let shared = progress.clone();
     let stats = Arc::new(AtomicUsize::new(0));
     let counted = stats.clone();
@@ -303,11 +303,12 @@ async fn size_estimate_pauses_when_the_backup_outruns_it() {
         }
     });
     let sources = ["/src".into()];
-    let paused = repo::count(estimated.files.clone(), &Pool::Inline, &sources, &Rules::default(), &progress).await;
+    let paused =
+        repo::estimate_size(estimated.files.clone(), &Pool::Inline, &sources, &BackupRules::default(), &progress).await;
     assert!(stats.load(SeqCst) < 4000);
 
     // Once the backup is slower, the count goes on to its end.
-    let slower = Progress::default();
+    let slower = RunProgress::default();
     estimated.files.on_call(|_, _: &Path| {});
     assert!(paused.unwrap().resume(&Pool::Inline, &slower).await.is_none());
     assert!(slower.bytes_expected().is_some());

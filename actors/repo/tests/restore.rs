@@ -18,8 +18,8 @@ use protocol::{
     record::Chunker,
 };
 use repo::{
-    Context, Keys, Listing, Objects, Overwrite, Progress, RepoError, RestoreAction, RestoreJob, RestoreOutcome,
-    Selection,
+    OverwritePolicy, RepoContext, RepoError, RepoKeys, RepoObjects, RestoreAction, RestoreListener, RestoreOutcome,
+    RestoreRun, RestoreSelection, RunProgress,
 };
 
 use crate::support::{self, MemoryObjects, World, files::MemoryFiles, noise};
@@ -44,7 +44,7 @@ fn soft(len: usize) -> Vec<u8> {
 
 /// Counts the problems inside `/out`, ignoring any about the target directory itself.
 fn within(outcome: &RestoreOutcome) -> u64 {
-    outcome.problems.named.iter().filter(|reported| reported.path != "/out").count() as u64
+    outcome.problems.listed.iter().filter(|reported| reported.path != "/out").count() as u64
 }
 
 fn counts(outcome: &RestoreOutcome) -> (u64, u64, u64, u64) {
@@ -88,7 +88,7 @@ async fn entries_without_content_are_restored() {
         names(&world, "/src").iter().map(|name| inode(&world, &format!("/out/src/{name}"))).collect();
     files.change("/out/src/pipe", |metadata| metadata.mode = 0);
     files.change("/out/src/tty", |metadata| metadata.rdev = 0x502);
-    let outcome = world.restore_over(None, "/out", Overwrite::Always).await;
+    let outcome = world.restore_over(None, "/out", OverwritePolicy::Always).await;
     assert_eq!((outcome.problems.count, outcome.bytes_fetched), (0, 0), "{outcome:?}");
     assert_eq!(files.seen("/src"), files.seen("/out/src"));
     let after: Vec<u64> = names(&world, "/src").iter().map(|name| inode(&world, &format!("/out/src/{name}"))).collect();
@@ -110,7 +110,7 @@ async fn holes_stay_holes_and_differences_are_found_in_them() {
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
     assert!(outcome.bytes < 200_000);
 
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
     assert_eq!((counts(&outcome), outcome.bytes_fetched), ((0, 2, 0, 0), 0));
     // Something stands where the hole should be.
     world.files.write_sparse(
@@ -118,7 +118,7 @@ async fn holes_stay_holes_and_differences_are_found_in_them() {
         64 << 20,
         &[(8 << 20, noise(1, 100_000)), (30 << 20, vec![1]), (60 << 20, noise(2, 5000))],
     );
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
     assert_eq!((counts(&outcome), outcome.bytes_fetched), ((1, 1, 0, 0), 0), "what is there is copied, not fetched");
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
     assert!(allocated("/out/image") < 200_000, "{}", allocated("/out/image"));
@@ -137,13 +137,13 @@ async fn only_what_differs_is_written() {
     world.restore(Some("/src"), "/out").await.unwrap();
     let before: Vec<u64> = names(&world, "/out").iter().map(|name| inode(&world, &format!("/out/{name}"))).collect();
 
-    for overwrite in [Overwrite::IfChanged, Overwrite::Always] {
+    for overwrite in [OverwritePolicy::IfChanged, OverwritePolicy::Always] {
         let opens = world.files.opens();
         let outcome = world.restore_over(Some("/src"), "/out", overwrite).await;
         assert_eq!((counts(&outcome), outcome.bytes, outcome.bytes_fetched), ((0, 43, 0, 0), 0, 0), "{outcome:?}");
         assert_eq!(
             world.files.opens() > opens,
-            overwrite == Overwrite::Always,
+            overwrite == OverwritePolicy::Always,
             "only `always` reads what seems the same"
         );
     }
@@ -160,7 +160,7 @@ async fn only_what_differs_is_written() {
     world.files.write("/out/long", [noise(98, 100_000), vec![1; 50_000]].concat());
     world.files.write("/out/short", &noise(97, 200_000)[..90_000]);
     world.files.write("/out/f10", noise(10, 30_000));
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
     assert_eq!(counts(&outcome), (4, 39, 0, 0), "{outcome:?}");
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
     let fetched_most = 30_000 + 110_000 + 3 * 64_000 + 100_000;
@@ -176,11 +176,11 @@ async fn only_overwrite_always_compares_files_of_equal_size_and_mtime() {
     let time = mtime(&world, "/out/f");
     world.files.write("/out/f", noise(2, 50_000));
     world.files.change("/out/f", |metadata| (metadata.mtime, metadata.mode) = (time, 0o611));
-    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await), (0, 1, 0, 0));
+    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await), (0, 1, 0, 0));
     assert_eq!(world.files.read("/out/f"), noise(2, 50_000));
     let mode = |path: &str| world.files.metadata(path.as_ref()).unwrap().mode;
     assert_eq!(mode("/out/f"), mode("/src/f"), "its attributes are corrected all the same");
-    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", Overwrite::Always).await), (1, 0, 0, 0));
+    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await), (1, 0, 0, 0));
     assert_eq!(world.files.read("/out/f"), noise(1, 50_000));
 }
 
@@ -212,7 +212,7 @@ async fn names_that_are_there_are_kept_if_asked() {
         set_mtime(world, "/out/d", 9_000_000);
     };
     change(&world);
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Never).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Never).await;
     assert_eq!(counts(&outcome), (2, 0, 5, 0), "{outcome:?}");
     for (name, content) in [("old", b"mine".to_vec()), ("new", b"mine".to_vec()), ("gone", noise(1, 20_000))] {
         assert_eq!(world.files.read(format!("/out/d/{name}")), content, "{name}");
@@ -224,7 +224,7 @@ async fn names_that_are_there_are_kept_if_asked() {
     assert_eq!((directory.mode, directory.mtime.secs), (0o700, 9_000_000));
 
     change(&world);
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::IfNewer).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfNewer).await;
     assert_eq!(counts(&outcome).3, 0, "{outcome:?}");
     assert_eq!(world.files.read("/out/d/old"), noise(1, 20_000));
     assert_eq!(world.files.read("/out/d/new"), b"mine");
@@ -240,9 +240,11 @@ async fn case_insensitive_name_collision_overwrites_no_file() {
     world.files.hard_link("/src/Sub/f".as_ref(), "/src/makeFile".as_ref()).unwrap();
     world.backup(&["/src"]).await;
     world.files.ignore_case();
-    for overwrite in [Overwrite::IfChanged, Overwrite::IfChanged, Overwrite::Always, Overwrite::Never] {
+    for overwrite in
+        [OverwritePolicy::IfChanged, OverwritePolicy::IfChanged, OverwritePolicy::Always, OverwritePolicy::Never]
+    {
         let outcome = world.restore_over(Some("/src"), "/out", overwrite).await;
-        let mut named: Vec<_> = outcome.problems.named.iter().map(|problem| &*problem.path).collect();
+        let mut named: Vec<_> = outcome.problems.listed.iter().map(|problem| &*problem.path).collect();
         named.sort_unstable();
         assert_eq!(named, ["/out/makeFile", "/out/makefile", "/out/sub"], "{outcome:?}");
         assert_eq!(
@@ -268,21 +270,21 @@ async fn entry_of_another_type_is_replaced_or_reported() {
     world.files.link("/elsewhere", "/out/dir");
     world.files.write("/out/dir2", "a file");
     let mut job = world.restore_job(Some("/src"), "/out");
-    job.options.overwrite = Overwrite::Never;
-    let outcome = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    job.options.overwrite = OverwritePolicy::Never;
+    let outcome = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!(counts(&outcome), (0, 0, 4, 2), "{outcome:?}");
-    assert!(outcome.problems.named.iter().all(|problem| problem.reason.contains("nothing in it was restored")));
+    assert!(outcome.problems.listed.iter().all(|problem| problem.reason.contains("nothing in it was restored")));
 
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
     assert_eq!((outcome.files, outcome.problems.count), (4, 2), "{outcome:?}");
-    for (problem, name) in outcome.problems.named.iter().zip(["dir", "was-full-dir"]) {
+    for (problem, name) in outcome.problems.listed.iter().zip(["dir", "was-full-dir"]) {
         assert!(problem.path.ends_with(name) && problem.reason.contains("in the way"), "{problem:?}");
     }
     // The symlink stays, because the user's data may be behind it.
     assert_eq!(world.files.metadata("/out/dir".as_ref()).unwrap().kind, Kind::Symlink);
     world.files.unlink("/out/was-full-dir/x");
     world.files.unlink("/out/dir");
-    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await), (2, 4, 0, 0));
+    assert_eq!(counts(&world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await), (2, 4, 0, 0));
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
 
@@ -296,14 +298,14 @@ async fn a_file_over_many_waves_is_compared_and_amended() {
     let outcome = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((counts(&outcome), outcome.bytes), ((1, 0, 0, 0), 16 << 20));
     let before = inode(&world, "/out/big");
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
     assert_eq!((counts(&outcome), outcome.bytes_fetched, inode(&world, "/out/big")), ((0, 1, 0, 0), 0, before));
 
     let mut changed = whole.clone();
     changed[12 << 20] ^= 1;
     changed[15 << 20] ^= 1;
     world.files.write("/out/big", changed);
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
     assert_eq!(counts(&outcome), (1, 0, 0, 0), "{outcome:?}");
     assert!(outcome.bytes_fetched <= 8 << 20, "{}", outcome.bytes_fetched);
     assert!(world.files.read("/out/big") == whole);
@@ -322,23 +324,23 @@ async fn a_file_that_cannot_be_whole_does_not_look_whole() {
     let outcome = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(counts(&outcome), (1, 0, 0, 1));
     assert_eq!(names(&world, "/out"), ["big.nuthatch-damaged", "small"]);
-    let reason = &outcome.problems.named[0].reason;
+    let reason = &outcome.problems.listed[0].reason;
     assert!(reason.contains("/out/big.nuthatch-damaged") && reason.contains("missing bytes"), "{reason}");
     let salvaged = world.files.read("/out/big.nuthatch-damaged");
     let differ = salvaged.iter().zip(noise(1, 1 << 20)).filter(|(is, was)| **is != *was).count();
     assert!(salvaged.len() == 1 << 20 && differ > 0 && differ <= 64 << 10, "{differ}");
     assert!(!outcome.is_empty());
     // So that no backup relies on it any more.
-    let distrusted: Vec<String> = world.context.damaged.keys().iter().map(ToString::to_string).collect();
+    let distrusted: Vec<String> = world.context.damaged_objects.keys().iter().map(ToString::to_string).collect();
     assert_eq!(distrusted, std::slice::from_ref(&data));
 
     // A partially recovered file is not replaced by a less complete one.
-    world.context.damaged = Arc::default();
+    world.context.damaged_objects = Arc::default();
     world.objects.damage(&data, |bytes| bytes[100_000..400_000].fill(0));
-    let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Never).await;
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Never).await;
     assert_eq!(names(&world, "/out"), ["big.nuthatch-damaged", "small"]);
     assert!(world.files.read("/out/big.nuthatch-damaged") == salvaged, "{outcome:?}");
-    assert!(outcome.problems.named[0].reason.contains("damaged was kept"), "{outcome:?}");
+    assert!(outcome.problems.listed[0].reason.contains("damaged was kept"), "{outcome:?}");
     world.objects.remove(&data);
     let outcome = world.restore(Some("/src"), "/nothing").await.unwrap();
     assert!(outcome.is_empty() && outcome.problems.count == 2, "{outcome:?}");
@@ -359,7 +361,7 @@ fn draft() -> String {
 }
 
 #[env::boxed]
-impl Objects for Crowded {
+impl RepoObjects for Crowded {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await
     }
@@ -382,7 +384,7 @@ async fn temporary_file_of_a_concurrent_restore_is_not_used() {
     let mut context = world.context.clone();
     context.objects = Arc::new(Crowded { inner, files, left: AtomicUsize::new(1) });
     let job = world.restore_job(Some("/src"), "/out");
-    let outcome = repo::restore(context, job, Arc::new(Progress::default())).await.unwrap();
+    let outcome = repo::restore(context, job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!(counts(&outcome), (0, 0, 0, 1), "{outcome:?}");
     assert!(world.files.metadata(DRAFT_OF.as_ref()).is_err());
     assert_eq!(world.files.read(draft()), b"begun by another");
@@ -395,7 +397,7 @@ struct Silent {
 }
 
 #[env::boxed]
-impl Objects for Silent {
+impl RepoObjects for Silent {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await
     }
@@ -422,7 +424,7 @@ async fn a_restore_that_ends_early_leaves_no_file_that_looks_whole() {
         let target = format!("/out{reads}");
         let job = world.restore_job(Some("/src"), &target);
         let cancel = job.cancel.clone();
-        let restore = repo::restore(context, job, Arc::new(Progress::default()));
+        let restore = repo::restore(context, job, Arc::new(RunProgress::default()));
         let (ended, ()) = tokio::join!(restore, async {
             for _ in 0..200 {
                 tokio::task::yield_now().await;
@@ -438,7 +440,7 @@ async fn a_restore_that_ends_early_leaves_no_file_that_looks_whole() {
             continue;
         }
         found_draft = true;
-        let outcome = world.restore_over(Some("/src"), &target, Overwrite::IfChanged).await;
+        let outcome = world.restore_over(Some("/src"), &target, OverwritePolicy::IfChanged).await;
         assert_eq!(counts(&outcome), (2, 0, 0, 0));
         assert_eq!(names(&world, &target), ["big", "small"]);
     }
@@ -453,7 +455,7 @@ async fn a_file_that_a_kill_cut_short_is_written_again_whatever_is_kept() {
     world.files.write("/src/empty", noise(3, 30_000));
     set_mtime(&world, "/src/empty", 7_000_000);
     world.backup(&["/src"]).await;
-    for overwrite in [Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged] {
+    for overwrite in [OverwritePolicy::Never, OverwritePolicy::IfNewer, OverwritePolicy::IfChanged] {
         let target = format!("/{overwrite:?}");
         let begun = format!("{target}/f");
         world.files.write(&begun, &noise(1, 30_000)[..10_000]);
@@ -467,7 +469,7 @@ async fn a_file_that_a_kill_cut_short_is_written_again_whatever_is_kept() {
         assert!(world.files.read(&begun) == noise(1, 30_000), "{overwrite:?}");
         assert!(world.files.read(format!("{target}/empty")) == noise(3, 30_000), "{overwrite:?}");
         assert_eq!(world.files.metadata(begun.as_ref()).unwrap().mode, 0o644);
-        assert_eq!(world.files.read(format!("{target}/kept")).len() < 100, overwrite != Overwrite::IfChanged);
+        assert_eq!(world.files.read(format!("{target}/kept")).len() < 100, overwrite != OverwritePolicy::IfChanged);
     }
 }
 
@@ -478,30 +480,31 @@ async fn a_part_is_chosen_by_paths_and_patterns() {
         world.files.write(format!("/src/{path}"), noise(path.len() as u64, 20_000));
     }
     world.backup(&["/src"]).await;
-    let restore = async |selection: Selection, target: &str| {
+    let restore = async |selection: RestoreSelection, target: &str| {
         let mut job = world.restore_job(Some("/src"), target);
         job.options.selection = selection;
-        let restored = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await;
+        let restored = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await;
         restored.map(|outcome| (names(&world, target), outcome))
     };
     let strings = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let include = |patterns: &[&str]| Selection { include: strings(patterns), ..Selection::default() };
+    let include = |patterns: &[&str]| RestoreSelection { include: strings(patterns), ..RestoreSelection::default() };
     let (seen, _) = restore(include(&["*.txt"]), "/1").await.unwrap();
     // Directories in which nothing was chosen are not made.
     assert_eq!(seen, ["a", "a/deep", "a/deep/z.txt", "a/x.txt", "b", "b/x.txt", "c", "c/cache", "c/cache/t.txt"]);
     assert_eq!(mtime(&world, "/1/a/deep"), mtime(&world, "/src/a/deep"));
     let (seen, _) = restore(include(&["/a/", "!*.jpg"]), "/2").await.unwrap();
     assert_eq!(seen, ["a", "a/deep", "a/deep/z.txt", "a/x.txt"]);
-    let exclude = Selection { exclude: strings(&["cache/", "*.jpg"]), ..Selection::default() };
+    let exclude = RestoreSelection { exclude: strings(&["cache/", "*.jpg"]), ..RestoreSelection::default() };
     let (seen, outcome) = restore(exclude, "/3").await.unwrap();
     assert_eq!(seen, ["a", "a/deep", "a/deep/z.txt", "a/x.txt", "b", "b/only", "b/x.txt", "c"]);
     assert!(outcome.bytes_fetched < 70_000, "{}", outcome.bytes_fetched);
-    let paths = Selection { paths: vec!["b/only".into(), "c/cache/t.txt".into()], ..Selection::default() };
+    let paths =
+        RestoreSelection { paths: vec!["b/only".into(), "c/cache/t.txt".into()], ..RestoreSelection::default() };
     let (seen, _) = restore(paths, "/4").await.unwrap();
     assert_eq!(seen, ["b", "b/only", "b/only/w.jpg", "c", "c/cache", "c/cache/t.txt"]);
-    let absent = Selection { paths: vec!["b/nothing".into()], ..Selection::default() };
+    let absent = RestoreSelection { paths: vec!["b/nothing".into()], ..RestoreSelection::default() };
     let error = restore(absent, "/5").await.unwrap_err();
-    assert_eq!(error.kind, repo::Kind::NotFound);
+    assert_eq!(error.kind, repo::RepoErrorKind::NotFound);
     assert!(error.message.contains("/src/b/nothing"), "{error:?}");
 }
 
@@ -526,8 +529,8 @@ async fn directories_that_were_stored_together_are_fetched_together() {
     world.cache.pages.lock().unwrap().clear();
     let before = world.objects.gets.load(SeqCst);
     let mut job = world.restore_job(Some("/src"), "/out");
-    job.options.dry_run = Some(Listing::new(|_, _| ()));
-    let outcome = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    job.options.dry_run = Some(RestoreListener::new(|_, _| ()));
+    let outcome = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     let gets = world.objects.gets.load(SeqCst) - before;
     assert!(outcome.directories >= 200 && gets < 20, "{gets} requests for {} directories", outcome.directories);
 }
@@ -558,11 +561,11 @@ async fn a_dry_run_says_what_a_real_one_does() {
     let reported = Arc::new(Mutex::new(Vec::new()));
     let mut job = world.restore_job(Some("/src"), "/out");
     let list = reported.clone();
-    job.options.overwrite = Overwrite::IfChanged;
-    job.options.dry_run = Some(Listing::new(move |deed, path: &Path| {
+    job.options.overwrite = OverwritePolicy::IfChanged;
+    job.options.dry_run = Some(RestoreListener::new(move |deed, path: &Path| {
         list.lock().unwrap().push((deed, path.strip_prefix("/out").unwrap().display().to_string()));
     }));
-    let dry = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    let dry = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!(world.files.seen("/out"), before, "nothing was touched");
     let mut reported = reported.lock().unwrap().clone();
     reported.sort_by(|a, b| a.1.cmp(&b.1));
@@ -576,7 +579,7 @@ async fn a_dry_run_says_what_a_real_one_does() {
     ];
     assert_eq!(reported, expected.map(|(deed, path)| (deed, path.to_owned())));
     assert_eq!(dry.bytes_fetched, 0);
-    let real = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+    let real = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
     assert_eq!((counts(&dry), dry.directories, dry.others), (counts(&real), real.directories, real.others));
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
@@ -590,7 +593,7 @@ async fn hard_linked_file_is_not_modified_in_place() {
     // Someone else has the same file under another name, and has made it theirs.
     world.files.hard_link("/out/f".as_ref(), "/other".as_ref()).unwrap();
     world.files.change("/out/f", |metadata| metadata.mode = 0o600);
-    for overwrite in [Overwrite::IfChanged, Overwrite::Always] {
+    for overwrite in [OverwritePolicy::IfChanged, OverwritePolicy::Always] {
         let outcome = world.restore_over(Some("/src"), "/out", overwrite).await;
         assert_eq!((outcome.problems.count, outcome.bytes_fetched), (0, 0));
         assert_eq!(world.files.metadata("/other".as_ref()).unwrap().mode, 0o600);
@@ -612,8 +615,8 @@ async fn hard_links_over_the_link_limit_become_copies() {
     for (links_max, copied) in [(1, 6), (2, 2)] {
         world.files.limit_links(links_max);
         let target = format!("/out-{links_max}");
-        let outcome = world.restore_over(Some("/src"), &target, Overwrite::Refuse).await;
-        assert_eq!((outcome.problems.count, outcome.copied), (0, copied), "{outcome:?}");
+        let outcome = world.restore_over(Some("/src"), &target, OverwritePolicy::Refuse).await;
+        assert_eq!((outcome.problems.count, outcome.links_copied), (0, copied), "{outcome:?}");
         for name in ["a", "b", "c", "d"] {
             assert_eq!(world.files.read(format!("{target}/{name}")), noise(1, 3_000_000), "{name}");
             let restored = format!("{target}/{name}");
@@ -639,7 +642,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
         world.files.change("/out", |metadata| metadata.uid = 0);
         world.files.change("/out/home", |metadata| (metadata.uid, metadata.mode) = (owner_above, mode_above));
         world.files.change("/out/home/bob", |metadata| (metadata.uid, metadata.mode) = (1000, 0o700));
-        let outcome = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+        let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
         assert_eq!(within(&outcome), refused, "{owner_above} {mode_above:o}: {outcome:?}");
         assert_eq!(world.files.read("/out/home/bob/f"), b"his");
         let owner = world.files.metadata("/out/home/bob".as_ref()).unwrap().uid;
@@ -655,7 +658,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
             let list = [&[2, 0, 0, 0][..], &[2, 0, 7, 0, 232, 3, 0, 0], &[16, 0, 7, 0, 255, 255, 255, 255]].concat();
             world.files.label("/out/home", "system.posix_acl_access", list);
         }
-        let outcome = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+        let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
         assert_eq!(within(&outcome), refused, "{outcome:?}");
     }
     // An unfinished directory is resumed only if it was created for this name, even with an inherited group.
@@ -671,7 +674,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
     ] {
         world.files.change("/out/home/bob", |metadata| (metadata.uid, metadata.mode) = (began, mode));
         world.files.label(bob, "user.nuthatch.begun", at(begun_at));
-        let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Never).await;
+        let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Never).await;
         let found = world.files.metadata("/out/home/bob".as_ref()).unwrap();
         assert_eq!((within(&outcome), found.uid), (u64::from(owner != 1001), owner), "{begun_at}: {outcome:?}");
         assert!(owner != 1001 || found.mode == 0o755, "{:o}", found.mode);
@@ -682,7 +685,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
 struct Hanging(Arc<MemoryObjects>, AtomicUsize);
 
 #[env::boxed]
-impl Objects for Hanging {
+impl RepoObjects for Hanging {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.0.put(key, body).await
     }
@@ -712,17 +715,17 @@ async fn a_directory_has_its_new_owner_when_all_is_in_it() {
         let mut context = world.context.clone();
         context.cache = Arc::new(support::MemoryCache::default());
         context.objects = Arc::new(Hanging(world.objects.clone(), AtomicUsize::new(answered)));
-        let mut job = RestoreJob { memory_bytes: 1 << 20, ..world.restore_job(Some("/out"), "/out") };
-        job.options.overwrite = Overwrite::IfChanged;
-        let ended = repo::restore(context, job, Arc::new(Progress::default()));
+        let mut job = RestoreRun { memory_bytes: 1 << 20, ..world.restore_job(Some("/out"), "/out") };
+        job.options.overwrite = OverwritePolicy::IfChanged;
+        let ended = repo::restore(context, job, Arc::new(RunProgress::default()));
         let ended = tokio::time::timeout(std::time::Duration::from_millis(100), ended).await.is_ok();
         let app = world.files.metadata("/out/app".as_ref()).unwrap();
         assert_eq!((app.uid == 1001, app.mode & 0o020 != 0), (ended, ended), "after {answered}: {app:?}");
         assert!(ended || [0o755, 0o700].contains(&app.mode), "its group is not the one that may see it: {app:?}");
         seen.insert((ended, app.uid != 0));
         let began = world.files.metadata("/out".as_ref()).unwrap().mode != 0o755 || ended;
-        // An unfinished directory is completed even with `Overwrite::Never`.
-        let outcome = world.restore_over(Some("/out"), "/out", Overwrite::Never).await;
+        // An unfinished directory is completed even with `OverwritePolicy::Never`.
+        let outcome = world.restore_over(Some("/out"), "/out", OverwritePolicy::Never).await;
         let app = world.files.metadata("/out/app".as_ref()).unwrap();
         let expected = if seen.iter().any(|(_, began)| *began) { (0, 1001, 0o770) } else { (0, 0, 0o755) };
         assert_eq!((outcome.problems.count, app.uid, app.mode), expected, "after {answered}: {outcome:?}");
@@ -756,20 +759,20 @@ async fn target_keeps_its_attributes_when_another_directory_is_restored_into_it(
             world.files.write(format!("{path}/other"), "x");
             world.files.change(path, |metadata| (metadata.uid, metadata.mode) = (0, 0o755));
         }
-        let outcome = world.restore_over(Some("/home/ada"), path, Overwrite::IfChanged).await;
+        let outcome = world.restore_over(Some("/home/ada"), path, OverwritePolicy::IfChanged).await;
         assert_eq!((outcome.problems.count, target(&world, path)), (is_another, expected), "{path}: {outcome:?}");
         assert_eq!(world.files.read(format!("{path}/f")), b"hers");
     }
     world.files.dir("/disk/lost+found");
     world.files.change("/disk", |metadata| (metadata.uid, metadata.mode) = (0, 0o755));
-    world.restore_over(Some("/home/ada"), "/disk", Overwrite::IfChanged).await;
+    world.restore_over(Some("/home/ada"), "/disk", OverwritePolicy::IfChanged).await;
     assert_eq!(target(&world, "/disk"), (1001, 0o700), "a new disk becomes what is restored to it");
     // A target created for a whole snapshot or a single file is not given to another user.
     for (whole, path) in [(None, "/rescue"), (Some("/home/ada/f"), "/one")] {
         world.restore(whole, path).await.unwrap();
         assert_eq!(target(&world, path).1, 0o700);
         let before = target(&world, path);
-        world.restore_over(Some("/home/ada"), path, Overwrite::Never).await;
+        world.restore_over(Some("/home/ada"), path, OverwritePolicy::Never).await;
         assert_eq!(target(&world, path), before, "{path}");
     }
 }
@@ -788,14 +791,14 @@ async fn user_named_in_an_acl_gains_no_access_from_a_restore() {
     world.files.change("/srv/project", |metadata| (metadata.gid, metadata.mode) = (0, 0o775));
     world.files.label("/srv/project", "system.posix_acl_access", list.clone());
     world.files.change("/srv/project/mallory", |metadata| (metadata.uid, metadata.mode) = (0, 0o700));
-    let outcome = world.restore_over(Some("/srv"), "/srv", Overwrite::IfChanged).await;
+    let outcome = world.restore_over(Some("/srv"), "/srv", OverwritePolicy::IfChanged).await;
     let found = world.files.metadata("/srv/project/mallory".as_ref()).unwrap();
     assert_eq!((outcome.problems.count, found.uid, found.mode), (1, 0, 0o700), "{outcome:?}");
     // Root takes it away.
     for path in ["/srv/project/mallory/f", "/srv/project/mallory"] {
         world.files.unlink(path);
     }
-    let outcome = world.restore_over(Some("/srv"), "/srv", Overwrite::IfChanged).await;
+    let outcome = world.restore_over(Some("/srv"), "/srv", OverwritePolicy::IfChanged).await;
     let found = world.files.metadata("/srv/project/mallory".as_ref()).unwrap();
     assert_eq!((outcome.problems.count, found.uid), (0, 1001), "{outcome:?}");
     assert_eq!(world.files.xattrs("/srv/project".as_ref()).unwrap(), []);
@@ -818,13 +821,13 @@ async fn killed_restore_to_a_new_disk_resumes() {
         context.cache = Arc::new(support::MemoryCache::default());
         context.objects = Arc::new(Hanging(world.objects.clone(), AtomicUsize::new(answered)));
         let mut job = world.restore_job(Some("/srv/www"), &target);
-        job.options.overwrite = Overwrite::IfChanged;
-        let killed = repo::restore(context, job, Arc::new(Progress::default()));
+        job.options.overwrite = OverwritePolicy::IfChanged;
+        let killed = repo::restore(context, job, Arc::new(RunProgress::default()));
         let ended = tokio::time::timeout(std::time::Duration::from_millis(100), killed).await.is_ok();
         begun += u64::from(!ended && !world.files.xattrs(target.as_ref()).unwrap().is_empty());
         // Somebody has put something there meanwhile.
         world.files.write(format!("{target}/new"), "x");
-        let outcome = world.restore_over(Some("/srv/www"), &target, Overwrite::IfChanged).await;
+        let outcome = world.restore_over(Some("/srv/www"), &target, OverwritePolicy::IfChanged).await;
         let mode = world.files.metadata(target.as_ref()).unwrap().mode;
         // If the first restore had not started on the target, nothing marks it as the snapshot's directory.
         let expected = if ended || begun > 0 { (0, 0o2775) } else { (1, 0o755) };
@@ -846,7 +849,7 @@ async fn swap_checks_also_apply_to_kept_entries() {
     world.backup(&["/srv"]).await;
     world.files.unlink("/srv/team/private/f");
     world.files.change("/srv/team/private", |metadata| (metadata.uid, metadata.mode) = (1001, 0o755));
-    for overwrite in [Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged] {
+    for overwrite in [OverwritePolicy::Never, OverwritePolicy::IfNewer, OverwritePolicy::IfChanged] {
         let outcome = world.restore_over(Some("/srv/team"), "/srv/team", overwrite).await;
         assert_eq!(outcome.problems.count, 1, "{overwrite:?}: {outcome:?}");
         world.files.metadata("/srv/team/private/f".as_ref()).unwrap_err();
@@ -871,11 +874,11 @@ async fn root_resumes_an_unfinished_restore_for_another_user() {
         let mut context = world.context.clone();
         context.cache = Arc::new(support::MemoryCache::default());
         context.objects = Arc::new(Hanging(world.objects.clone(), AtomicUsize::new(answered)));
-        let job = RestoreJob { memory_bytes: 1 << 20, ..world.restore_job(Some("/src/bob"), &target) };
-        let killed = repo::restore(context, job, Arc::new(Progress::default()));
+        let job = RestoreRun { memory_bytes: 1 << 20, ..world.restore_job(Some("/src/bob"), &target) };
+        let killed = repo::restore(context, job, Arc::new(RunProgress::default()));
         let _ = tokio::time::timeout(std::time::Duration::from_millis(100), killed).await;
         begun += usize::from(world.files.metadata(format!("{target}/d").as_ref()).is_ok());
-        let outcome = world.restore_over(Some("/src/bob"), &target, Overwrite::IfChanged).await;
+        let outcome = world.restore_over(Some("/src/bob"), &target, OverwritePolicy::IfChanged).await;
         assert_eq!(outcome.problems.count, 0, "after {answered}: {outcome:?}");
         assert_eq!(world.files.seen(&target), world.files.seen("/whole"));
     }
@@ -904,13 +907,13 @@ async fn directories_that_others_may_have_exchanged_keep_their_permissions() {
         world.files.change("/out/team", |metadata| (metadata.gid, metadata.mode) = (group_of, mode));
         world.files.change("/out/team/private", |metadata| (metadata.uid, metadata.mode) = (1000, 0o755));
         world.files.change("/out/team/public", |metadata| (metadata.uid, metadata.mode) = (1000, 0o700));
-        let outcome = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
+        let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::IfChanged).await;
         assert_eq!((modes(&world), within(&outcome)), (expected, problems), "{mode:o}: {outcome:?}");
     }
     // The target is one of them.
     world.files.change("/out/team", |metadata| (metadata.gid, metadata.mode) = (50, 0o2775));
     world.files.change("/out/team/private", |metadata| metadata.mode = 0o711);
-    let outcome = world.restore_over(Some("/src/team/public"), "/out/team/private", Overwrite::IfChanged).await;
+    let outcome = world.restore_over(Some("/src/team/public"), "/out/team/private", OverwritePolicy::IfChanged).await;
     assert_eq!((modes(&world)[0], outcome.problems.count), (0o711, 1), "{outcome:?}");
 }
 
@@ -929,14 +932,14 @@ async fn a_target_that_somebody_else_may_have_prepared_is_refused() {
     {
         world.files.change("/tmp/desk", |metadata| (metadata.uid, metadata.mode) = (owner, 0o755));
         let mut job = world.restore_job(from, "/tmp/desk");
-        job.options.overwrite = Overwrite::IfChanged;
-        let restored = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await;
+        job.options.overwrite = OverwritePolicy::IfChanged;
+        let restored = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await;
         assert_eq!(restored.is_err(), is_refused, "{from:?} {owner}: {restored:?}");
     }
     // A shared directory is not given to one user either.
     let mut job = world.restore_job(Some("/home/ada"), "/tmp");
-    job.options.overwrite = Overwrite::IfChanged;
-    let error = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap_err();
+    job.options.overwrite = OverwritePolicy::IfChanged;
+    let error = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap_err();
     assert!(error.full_message().contains("shared by all users"), "{error:?}");
     assert_eq!(world.files.metadata("/tmp".as_ref()).unwrap().mode, 0o1777);
 }
@@ -990,7 +993,7 @@ async fn nothing_is_copied_from_a_file_that_others_may_write() {
         (0, group, 0o600, false),
     ] {
         world.files.change("/out/f", |metadata| (metadata.uid, metadata.gid, metadata.mode) = (uid, gid, mode));
-        let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
+        let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
         assert_eq!((outcome.problems.count, outcome.bytes_fetched > 0), (0, fetched), "{uid} {mode:o}: {outcome:?}");
         let found = world.files.metadata("/out/f".as_ref()).unwrap();
         assert_eq!((found.uid, found.mode), (0, 0o644));
@@ -1007,7 +1010,7 @@ async fn a_file_of_somebody_else_is_not_given_away() {
     world.restore(Some("/src"), "/out").await.unwrap();
     // A user who can rename there has swapped in root's file, with the same size, mtime and content.
     let mtime = world.files.metadata("/src/f".as_ref()).unwrap().mtime;
-    for overwrite in [Overwrite::IfChanged, Overwrite::Always] {
+    for overwrite in [OverwritePolicy::IfChanged, OverwritePolicy::Always] {
         for content in [noise(1, 30_000), noise(2, 30_000)] {
             let _ = world.files.remove("/secret".as_ref());
             world.files.write("/secret", content);
@@ -1035,18 +1038,19 @@ async fn a_kit_and_the_storage_restore_everything() {
     world.files.write("/src/short", "some words");
     let outcome = world.backup(&["/src"]).await;
     let client = world.context.keys.client();
-    let commit = ObjectPrefix::Snapshot(client).object(outcome.facts.object);
+    let commit = ObjectPrefix::Snapshot(client).object(outcome.commit_facts.object);
     let bytes = world.objects.get(&commit, None).await.unwrap();
-    let (commit, key_certificate) = CommitBody::with_key_certificate(&bytes, &client).unwrap();
-    let ring = key_certificate.open_ring(&support::KIT.ring_key(&key_certificate).unwrap(), &commit.ring.0).unwrap();
-    let keys = Keys::of_ring(&ring, client, key_certificate.commit_keys()).unwrap();
-    world.context = Context { keys: Arc::new(keys), cache: Arc::new(support::MemoryCache::default()), ..world.context };
+    let (commit, key_certificate) = CommitBody::verify_self_certified(&bytes, &client).unwrap();
+    let ring = key_certificate.unwrap_ring(&support::KIT.ring_key(&key_certificate).unwrap(), &commit.ring.0).unwrap();
+    let keys = RepoKeys::of_ring(&ring, client, key_certificate.commit_keys()).unwrap();
+    world.context =
+        RepoContext { keys: Arc::new(keys), cache: Arc::new(support::MemoryCache::default()), ..world.context };
     let restored = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(counts(&restored), (2, 0, 0, 0));
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
     // The commit key is nowhere but on the machine.
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
-    assert_eq!(error.kind, repo::Kind::Invalid, "{error:?}");
+    assert_eq!(error.kind, repo::RepoErrorKind::Invalid, "{error:?}");
 }
 
 #[tokio::test]
@@ -1070,12 +1074,12 @@ async fn a_file_never_replaces_a_device_node_nor_an_image_a_link() {
     files.special("/out/dev/vg/whiteout", Kind::CharDevice);
     files.link("../dm-0", "/out/dev/vg/link");
 
-    let outcome = world.restore_over(None, "/out", Overwrite::Always).await;
+    let outcome = world.restore_over(None, "/out", OverwritePolicy::Always).await;
     let kind = |name: &str| files.metadata(format!("/out/dev/vg/{name}").as_ref()).unwrap().kind;
     assert_eq!(nodes.map(|(name, _)| (name, kind(name))), nodes);
     assert_eq!((kind("link"), kind("whiteout")), (Kind::Symlink, Kind::File));
     assert_eq!(
-        outcome.problems.named.iter().filter(|it| it.reason.contains("never replaced")).count(),
+        outcome.problems.listed.iter().filter(|it| it.reason.contains("never replaced")).count(),
         4,
         "{outcome:?}"
     );
@@ -1088,7 +1092,7 @@ async fn an_image_does_not_become_a_file_among_the_device_nodes() {
     world.backup(&["/dev/vg/vm"]).await;
     world.files.unlink("/dev/vg/vm");
 
-    let outcome = world.restore_over(None, "/", Overwrite::Always).await;
+    let outcome = world.restore_over(None, "/", OverwritePolicy::Always).await;
     assert_eq!((outcome.files, outcome.problems.count), (0, 1));
     assert!(world.files.metadata("/dev/vg/vm".as_ref()).is_err());
 }

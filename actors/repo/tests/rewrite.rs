@@ -13,20 +13,20 @@ use protocol::{
     replicated::Lease,
     time::UnixMillis,
 };
-use repo::{OtherNameSearch, Outcome, Progress, Rewriter, Snapshot};
+use repo::{BackupOutcome, OtherNameSearch, RunProgress, Snapshot, SnapshotRewriter};
 
 use crate::support::{START_MS, World, files::Seen, noise};
 
 const REMOVED: [&str; 5] = ["/src/inline", "/src/many/f1500", "/src/private", "/src/private/key", "/src/one-name"];
 
-fn rewriter(world: &World, paths: &[&str]) -> Rewriter {
+fn rewriter(world: &World, paths: &[&str]) -> SnapshotRewriter {
     let paths: Vec<PathBuf> = paths.iter().map(Into::into).collect();
-    Rewriter::new(world.context.clone(), world.segments(), &paths, &[]).unwrap()
+    SnapshotRewriter::new(world.context.clone(), world.segments(), &paths, &[]).unwrap()
 }
 
-fn rewriter_matching(world: &World, patterns: &[&str]) -> Rewriter {
+fn rewriter_matching(world: &World, patterns: &[&str]) -> SnapshotRewriter {
     let patterns: Vec<String> = patterns.iter().map(|pattern| (*pattern).into()).collect();
-    Rewriter::new(world.context.clone(), world.segments(), &[], &patterns).unwrap()
+    SnapshotRewriter::new(world.context.clone(), world.segments(), &[], &patterns).unwrap()
 }
 
 /// Every read of a tree node asks the cache.
@@ -35,12 +35,12 @@ fn take_node_reads(world: &World) -> usize {
 }
 
 async fn show(world: &World, index: usize) -> Snapshot {
-    repo::show(&world.context, world.history[index].facts.object).await.unwrap()
+    repo::load_snapshot(&world.context, world.history[index].commit_facts.object).await.unwrap()
 }
 
 fn commit(world: &mut World, facts: CommitFacts) {
     let snapshot = SnapshotId(facts.object.hash.0);
-    world.history.push(Outcome { facts, snapshot, ..world.history[0].clone() });
+    world.history.push(BackupOutcome { commit_facts: facts, snapshot_id: snapshot, ..world.history[0].clone() });
 }
 
 /// Commits the replacements of these snapshots as one batch.
@@ -48,7 +48,7 @@ async fn rewrite(world: &mut World, originals: &[usize], paths: &[&str], adapt: 
     let mut rewriter = rewriter(world, paths);
     let mut batch = Vec::new();
     for index in originals {
-        batch.push(rewriter.prepare(show(world, *index).await, UnixMillis(START_MS)).await.unwrap());
+        batch.push(rewriter.prepare_replacement(show(world, *index).await, UnixMillis(START_MS)).await.unwrap());
     }
     for replacement in batch {
         let mut lease = world.lease();
@@ -61,8 +61,8 @@ async fn rewrite(world: &mut World, originals: &[usize], paths: &[&str], adapt: 
 async fn restored(world: &World, index: usize) -> BTreeMap<PathBuf, Seen> {
     let target = format!("/restored{index}");
     let mut job = world.restore_job(None, &target);
-    job.snapshot = world.history[index].facts.object;
-    let outcome = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    job.snapshot = world.history[index].commit_facts.object;
+    let outcome = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!(outcome.problems.count, 0);
     world.files.seen(target)
 }
@@ -70,9 +70,9 @@ async fn restored(world: &World, index: usize) -> BTreeMap<PathBuf, Seen> {
 /// Takes the packs of file data out of the storage.
 fn take_data_packs(world: &World) -> Vec<(String, Bytes)> {
     let is_data = |(path, bytes): &(String, Bytes)| {
-        let row = pack::open(&IndexKeys::new([6; 32]), bytes).unwrap().0[0];
+        let row = pack::decrypt_table(&IndexKeys::new([6; 32]), bytes).unwrap().0[0];
         let sealed = &bytes[row.offset as usize..][..row.len as usize];
-        let is_data = node::needs(&world.context.keys.keeper(), sealed).is_err();
+        let is_data = node::decrypt_needs(&world.context.keys.keeper_key(), sealed).is_err();
         if is_data {
             world.objects.remove(path);
         }
@@ -109,7 +109,7 @@ async fn replacements_equal_their_originals_without_the_paths_and_need_no_file_d
     assert!(!data_packs.is_empty());
     let stored_before = world.objects.bytes("/pack/");
     rewrite(&mut world, &[0, 1, 2], &REMOVED, |_| {}).await;
-    let segments: Vec<usize> = world.history[3..].iter().map(|outcome| outcome.facts.segments.len()).collect();
+    let segments: Vec<usize> = world.history[3..].iter().map(|outcome| outcome.commit_facts.segments.len()).collect();
     assert_eq!(segments, [1, 0, 0], "the first commit brings the nodes of all");
     let added = world.objects.bytes("/pack/") - stored_before;
     assert!(added < stored_before * 2 / 3, "{added} of {stored_before}: the large directory was written again");
@@ -118,7 +118,7 @@ async fn replacements_equal_their_originals_without_the_paths_and_need_no_file_d
     for index in 0..3 {
         let original = show(&world, index).await;
         let replacement = show(&world, index + 3).await;
-        let removal = checker.examine(&original).await.unwrap();
+        let removal = checker.find_removal(&original).await.unwrap();
         assert_eq!((removal.files(), removal.bytes()), (4, 14 + 400 + 50_000 + 20_000));
         assert!(checker.is_replacement(&original, &removal, &replacement).await.unwrap());
 
@@ -129,7 +129,7 @@ async fn replacements_equal_their_originals_without_the_paths_and_need_no_file_d
         let [files, directories, bytes] = stats(&original);
         assert_eq!(stats(&replacement), [files - 4, directories - 1, bytes - 50_414]);
         assert!(!replacement.is_foreign() && replacement.commit.taken_at() == UnixMillis(START_MS));
-        assert_eq!(checker.examine(&replacement).await.unwrap().removed_before.len(), REMOVED.len());
+        assert_eq!(checker.find_removal(&replacement).await.unwrap().removed_before.len(), REMOVED.len());
     }
 
     world.objects.objects.lock().unwrap().extend(data_packs);
@@ -143,7 +143,7 @@ async fn replacements_equal_their_originals_without_the_paths_and_need_no_file_d
         expected.get_mut(&PathBuf::from("src")).unwrap().links = found[&PathBuf::from("src")].links;
         assert!(found == expected, "replacement {index} differs");
     }
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -163,7 +163,7 @@ async fn check_rejects_a_replacement_that_lacks_more_or_less_or_is_of_another_sn
 
     let mut checker = rewriter(&world, &["/src/dir/b"]);
     let original = show(&world, 0).await;
-    let removal = checker.examine(&original).await.unwrap();
+    let removal = checker.find_removal(&original).await.unwrap();
     let right = show(&world, 2).await;
     assert!(checker.is_replacement(&original, &removal, &right).await.unwrap());
     for index in [0, 1, 3, 4, 5, 6] {
@@ -186,7 +186,7 @@ async fn nodes_that_a_lease_does_not_list_are_uploaded_again() {
         world.backup(&["/src"]).await;
     }
     rewrite(&mut world, &[0, 1], &["/src/secret"], |lease| lease.view.own.truncate(2)).await;
-    assert!(world.history[2..].iter().all(|outcome| outcome.facts.segments.len() == 1));
+    assert!(world.history[2..].iter().all(|outcome| outcome.commit_facts.segments.len() == 1));
 }
 
 #[tokio::test]
@@ -219,11 +219,11 @@ async fn other_names_are_found_in_snapshots_that_lack_the_removed_paths() {
 
     let snapshots = [show(&world, 0).await, show(&world, 1).await];
     let mut rewriters = [rewriter(&world, &["/src/private", "/src/linked"])];
-    assert!(rewriters[0].examine(&snapshots[0]).await.unwrap().is_empty());
-    rewriters[0].examine(&snapshots[1]).await.unwrap();
+    assert!(rewriters[0].find_removal(&snapshots[0]).await.unwrap().is_empty());
+    rewriters[0].find_removal(&snapshots[1]).await.unwrap();
     let mut search = OtherNameSearch::new(&mut rewriters).unwrap();
     for snapshot in &snapshots {
-        search.add(&rewriters[0], snapshot).await.unwrap();
+        search.search_snapshot(&rewriters[0], snapshot).await.unwrap();
     }
     let names = search.finish();
     assert_eq!(
@@ -265,21 +265,21 @@ async fn patterns_remove_what_a_backup_would_exclude() {
     let original = show(&world, 0).await;
     let mut rewriter = rewriter_matching(&world, &patterns);
     take_node_reads(&world);
-    let removal = rewriter.examine(&original).await.unwrap();
+    let removal = rewriter.find_removal(&original).await.unwrap();
     let matched = ["/src/a.iso", "/src/app/b.iso", "/src/app/node_modules", "/src/doc/old", "/src/tmp"];
     assert_eq!(removal.matched, matched.map(PathBuf::from));
     assert_eq!(rewriter.used_patterns().len(), patterns.len() - 1);
     take_node_reads(&world);
-    assert_eq!(rewriter.examine(&original).await.unwrap().matched, removal.matched);
+    assert_eq!(rewriter.find_removal(&original).await.unwrap().matched, removal.matched);
     assert_eq!(take_node_reads(&world), 4, "only /, /src, app and doc lead to a match");
 
-    let replacement = rewriter.prepare(original.clone(), UnixMillis(START_MS)).await.unwrap();
+    let replacement = rewriter.prepare_replacement(original.clone(), UnixMillis(START_MS)).await.unwrap();
     let facts = rewriter.store(&world.context, &world.lease(), &replacement).await.unwrap();
     commit(&mut world, facts);
     assert!(rewriter.is_replacement(&original, &removal, &show(&world, 2).await).await.unwrap());
     assert!(restored(&world, 2).await.keys().eq(restored(&world, 1).await.keys()));
 
-    let source_itself = rewriter_matching(&world, &["src"]).examine(&original).await.unwrap();
+    let source_itself = rewriter_matching(&world, &["src"]).find_removal(&original).await.unwrap();
     assert_eq!(source_itself.matched, [PathBuf::from("/src/app/src")]);
 }
 
@@ -293,8 +293,8 @@ async fn paths_and_patterns_of_windows_ignore_case() {
 
     let snapshot = show(&world, 0).await;
     let typed = ["/C:/users/ann/SECRET.TXT", "/C:/users/ann/Exact", "/C:/users/ann/absent"];
-    assert_eq!(rewriter(&world, &typed).examine(&snapshot).await.unwrap().files(), 2);
-    assert_eq!(rewriter_matching(&world, &["*.iso"]).examine(&snapshot).await.unwrap().files(), 1);
+    assert_eq!(rewriter(&world, &typed).find_removal(&snapshot).await.unwrap().files(), 2);
+    assert_eq!(rewriter_matching(&world, &["*.iso"]).find_removal(&snapshot).await.unwrap().files(), 1);
 }
 
 #[tokio::test]
@@ -314,9 +314,9 @@ async fn more_paths_in_a_directory_read_no_more_nodes() {
         rewrite(&mut world, &[0], &paths, |_| {}).await;
         let replacement = show(&world, world.history.len() - 1).await;
         let mut checker = rewriter(&world, &paths);
-        let removal = checker.examine(&original).await.unwrap();
+        let removal = checker.find_removal(&original).await.unwrap();
         assert!(checker.is_replacement(&original, &removal, &replacement).await.unwrap());
-        assert_eq!(checker.examine(&replacement).await.unwrap().removed_before.len(), paths.len());
+        assert_eq!(checker.find_removal(&replacement).await.unwrap().removed_before.len(), paths.len());
         reads.push(take_node_reads(&world));
     }
     assert!(reads[1] < 2 * reads[0], "eight times the paths: {reads:?}");

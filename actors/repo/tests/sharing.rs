@@ -12,16 +12,18 @@ use bytes::Bytes;
 use protocol::{
     crypto::sign::Signer,
     format::{
-        index::{self, ChunkRow, PackRow, Scope},
+        index::{self, ChunkRow, IndexScope, PackRow},
         keys::IndexKeys,
-        pack::{self, PackWriter, Tail},
+        pack::{self, PackTail, PackWriter},
     },
     ids::{ChunkId, ClientId, DomainId, Hash, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256},
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Chunker, Trust},
     replicated::{SharedSegment, SuspectObject},
 };
-use repo::{BackupJob, Context, Keys, Kind, Outcome, Progress, RepoError, RestoreJob, Segments};
+use repo::{
+    BackupOutcome, BackupRun, IndexSegments, RepoContext, RepoError, RepoErrorKind, RepoKeys, RestoreRun, RunProgress,
+};
 
 use crate::support::{self, World, domain, noise};
 
@@ -46,10 +48,14 @@ fn index_keys() -> IndexKeys {
 fn other(world: &World, trust: Trust) -> World {
     let client = ClientId::of_key(&PublicKey([33; 32]));
     let domain = protocol::record::Domain { trust, ..domain(CHUNKER) };
-    let keys = Keys::new(domain, support::author(client, 44, 77), &[support::generation()], index_keys()).unwrap();
+    let keys = RepoKeys::new(domain, support::author(client, 44, 77), &[support::generation()], index_keys()).unwrap();
     let cache = Arc::new(support::MemoryCache::default());
-    let context =
-        Context { cache: cache.clone(), keys: Arc::new(keys), damaged: Arc::default(), ..world.context.clone() };
+    let context = RepoContext {
+        cache: cache.clone(),
+        keys: Arc::new(keys),
+        damaged_objects: Arc::default(),
+        ..world.context.clone()
+    };
     World {
         files: world.files.clone(),
         objects: world.objects.clone(),
@@ -61,19 +67,20 @@ fn other(world: &World, trust: Trust) -> World {
 }
 
 /// The table of contents of each pack in the store.
-fn packs(world: &World) -> Vec<(PackRow, Vec<pack::Row>)> {
+fn packs(world: &World) -> Vec<(PackRow, Vec<pack::PackedChunk>)> {
     let objects = world.objects.objects.lock().unwrap();
     let of = |(path, bytes): (&String, &Bytes)| {
         let key: ObjectKey = path.parse().unwrap();
-        let (rows, tail) = pack::open_end(&index_keys(), bytes, bytes.len() as u64).unwrap().table().unwrap();
+        let (rows, tail) = pack::decrypt_end(&index_keys(), bytes, bytes.len() as u64).unwrap().into_table().unwrap();
         (PackRow { name: key.name, len: bytes.len() as u32, tail }, rows)
     };
     objects.iter().filter(|(path, _)| path.contains("/pack/")).map(of).collect()
 }
 
 /// Publishes these packs' rows in one segment, as a publisher does.
-fn publish(world: &World, packs: &[(PackRow, Vec<pack::Row>)]) -> SharedSegment {
-    let by_name: BTreeMap<ObjectName, &(PackRow, Vec<pack::Row>)> = packs.iter().map(|one| (one.0.name, one)).collect();
+fn publish(world: &World, packs: &[(PackRow, Vec<pack::PackedChunk>)]) -> SharedSegment {
+    let by_name: BTreeMap<ObjectName, &(PackRow, Vec<pack::PackedChunk>)> =
+        packs.iter().map(|one| (one.0.name, one)).collect();
     let mut rows = Vec::new();
     for (number, (_, table)) in by_name.values().enumerate() {
         rows.extend(table.iter().map(|row| ChunkRow {
@@ -91,8 +98,8 @@ fn publish(world: &World, packs: &[(PackRow, Vec<pack::Row>)]) -> SharedSegment 
 fn put_segment(world: &World, table: &[PackRow], rows: &[ChunkRow]) -> SharedSegment {
     static EDITION: AtomicU64 = AtomicU64::new(0);
     let edition = EDITION.fetch_add(1, Ordering::SeqCst);
-    let scope = Scope { repository: RepositoryId([1; 16]), domain: DOMAIN, edition };
-    let bytes = index::segment(scope, rows, table, &index_keys(), &Signer::from_seed(&[55; 32]));
+    let scope = IndexScope { repository: RepositoryId([1; 16]), domain: DOMAIN, edition };
+    let bytes = index::encode_segment(scope, rows, table, &index_keys(), &Signer::from_seed(&[55; 32]));
     let hash = Sha256::of(&bytes);
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 9_000 }, hash };
     world.objects.objects.lock().unwrap().insert(ObjectPrefix::Index(DOMAIN).object(name).to_string(), bytes.into());
@@ -101,7 +108,7 @@ fn put_segment(world: &World, table: &[PackRow], rows: &[ChunkRow]) -> SharedSeg
 }
 
 /// A first backup that may reuse these segments, under a lease of its own.
-fn job(world: &World, lease: u64, shared: &[SharedSegment]) -> BackupJob {
+fn job(world: &World, lease: u64, shared: &[SharedSegment]) -> BackupRun {
     let mut job = world.job(SOURCE);
     job.lease.id = LeaseId { incarnation: 1, index: lease };
     job.lease.series = SeriesId([8; 16]);
@@ -109,10 +116,10 @@ fn job(world: &World, lease: u64, shared: &[SharedSegment]) -> BackupJob {
     job
 }
 
-async fn restores(world: &World, outcome: &Outcome, segments: Segments, target: &str) {
+async fn restores(world: &World, outcome: &BackupOutcome, segments: IndexSegments, target: &str) {
     let options = world_options();
-    let job = RestoreJob {
-        snapshot: outcome.facts.object,
+    let job = RestoreRun {
+        snapshot: outcome.commit_facts.object,
         segments,
         path: None,
         target: target.into(),
@@ -121,7 +128,7 @@ async fn restores(world: &World, outcome: &Outcome, segments: Segments, target: 
         downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
-    let done = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    let done = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!(done.problems.count, 0, "{:?}", done.problems);
     for number in 0..3 {
         let restored = world.files.read(format!("{target}/src/f{number}"));
@@ -134,8 +141,8 @@ fn world_options() -> repo::RestoreOptions {
 }
 
 /// The index for reading: the client's own segments and the published ones.
-fn reading(outcome: &Outcome, shared: &[SharedSegment]) -> Segments {
-    Segments { own: outcome.facts.segments.clone(), shared: shared.to_vec(), ..Segments::default() }
+fn reading(outcome: &BackupOutcome, shared: &[SharedSegment]) -> IndexSegments {
+    IndexSegments { own: outcome.commit_facts.segments.clone(), shared: shared.to_vec(), ..IndexSegments::default() }
 }
 
 #[tokio::test]
@@ -170,9 +177,9 @@ async fn a_member_that_lies_is_noticed_before_the_commit() {
 
     let victim = other(&honest, Trust::Trusting);
     let error = victim.try_backup(job(&victim, 500, &shared)).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
+    assert_eq!(error.kind, RepoErrorKind::Poisoned, "{error:?}");
     assert!(error.message.contains(&key.to_string()), "the pack is named: {error:?}");
-    assert_eq!(victim.context.damaged.keys(), [key]);
+    assert_eq!(victim.context.damaged_objects.keys(), [key]);
     assert!(honest.objects.paths("client/").iter().filter(|path| path.contains("snapshot")).count() == 1, "no commit");
     // Again, without it: all is stored.
     let outcome = victim.try_backup(job(&victim, 501, &shared)).await.unwrap();
@@ -191,7 +198,7 @@ async fn chunk_is_read_from_any_surviving_pack() {
     assert!(both.len() > one.len());
     // Both copies are listed in one published segment, and then in two.
     let whole = publish(&first, &both);
-    let reading = |shared: &[SharedSegment]| Segments { shared: shared.to_vec(), ..Segments::default() };
+    let reading = |shared: &[SharedSegment]| IndexSegments { shared: shared.to_vec(), ..IndexSegments::default() };
     for (pack, _) in &one {
         first.objects.remove(&ObjectPrefix::Pack(DOMAIN).object(pack.name).to_string());
     }
@@ -212,9 +219,9 @@ async fn chunk_is_found_despite_a_wrong_offset_in_the_index() {
     }
     let lie = publish(&first, &reported);
     for shared in [[truth, lie], [lie, truth]] {
-        let reading = Segments { shared: shared.to_vec(), ..Segments::default() };
+        let reading = IndexSegments { shared: shared.to_vec(), ..IndexSegments::default() };
         restores(&first, &outcome, reading, &format!("/{}", lie.name == shared[0].name)).await;
-        assert_eq!(first.context.damaged.keys(), [], "the pack is as it should be");
+        assert_eq!(first.context.damaged_objects.keys(), [], "the pack is as it should be");
     }
 }
 
@@ -239,23 +246,23 @@ async fn lost_chunks_of_unchanged_files_are_stored_again() {
     let repaired = world.try_backup(job).await.unwrap();
     assert_eq!(repaired.stats.bytes_read, 3 << 20, "{:?}", repaired.stats);
     assert!(repaired.stats.bytes_new >= 2 << 20, "{:?}", repaired.stats);
-    let segments = Segments {
-        own: [first.facts.segments, repaired.facts.segments.clone()].concat(),
+    let segments = IndexSegments {
+        own: [first.commit_facts.segments, repaired.commit_facts.segments.clone()].concat(),
         suspects: [largest.name].into(),
-        last_resort: true,
-        ..Segments::default()
+        may_use_suspects: true,
+        ..IndexSegments::default()
     };
     restores(&world, &repaired, segments.clone(), "/target").await;
-    let job = repo::VerifyJob {
-        snapshots: vec![repaired.facts.object],
+    let job = repo::VerifyRun {
+        snapshots: vec![repaired.commit_facts.object],
         segments,
-        read: repo::ReadData::All,
+        read_data: repo::ReadData::All,
         memory_bytes: 96 << 20,
         downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
-    let report = repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
-    assert!(report.is_sound(), "{:?}", report.damages);
+    let report = repo::verify(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
+    assert!(report.is_intact(), "{:?}", report.damages);
 }
 
 #[tokio::test]
@@ -266,13 +273,13 @@ async fn strangers_keep_short_files_to_themselves() {
     let keys = |secret: u8| {
         let domain = protocol::record::Domain { trust: Trust::Untrusting, ..domain(CHUNKER) };
         let client = ClientId::of_key(&PublicKey([secret; 32]));
-        Keys::new(domain, support::author(client, secret, secret), &[support::generation()], index_keys()).unwrap()
+        RepoKeys::new(domain, support::author(client, secret, secret), &[support::generation()], index_keys()).unwrap()
     };
     first.context.keys = Arc::new(keys(1));
     first.try_backup(job(&first, 500, &[])).await.unwrap();
     let shared = [publish(&first, &packs(&first))];
     let second = World {
-        context: Context { keys: Arc::new(keys(2)), ..first.context.clone() },
+        context: RepoContext { keys: Arc::new(keys(2)), ..first.context.clone() },
         ..other(&plain, Trust::Untrusting)
     };
     let outcome = second.try_backup(job(&second, 501, &shared)).await.unwrap();
@@ -286,11 +293,11 @@ struct Names(Vec<ObjectName>);
 
 #[env::boxed]
 impl repo::FallbackIndex for Names {
-    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
+    async fn replaced_segments(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(self.0.clone())
     }
 
-    async fn published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
+    async fn newly_published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
         Ok(Vec::new())
     }
 }
@@ -304,11 +311,11 @@ struct Press {
 
 #[env::boxed]
 impl repo::FallbackIndex for Press {
-    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
+    async fn replaced_segments(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())
     }
 
-    async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
+    async fn newly_published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
         if self.awaited.fetch_add(usize::from(wait), Ordering::SeqCst) == 0 && !wait {
             return Ok(Vec::new());
         }
@@ -332,26 +339,26 @@ async fn a_chunk_that_is_in_no_segment_yet_is_waited_for() {
     let outcome = world.backup(SOURCE).await;
     // Two segments of every other row.
     let part = |odd: usize| {
-        let every_other = |rows: Vec<pack::Row>| rows.into_iter().skip(odd).step_by(2).collect();
+        let every_other = |rows: Vec<pack::PackedChunk>| rows.into_iter().skip(odd).step_by(2).collect();
         let packs: Vec<_> = packs(&world).into_iter().map(|(pack, rows)| (pack, every_other(rows))).collect();
         publish(&world, &packs)
     };
     let press = Press::new(vec![part(0), part(1)]);
-    restores(&world, &outcome, Segments::default().reading(press.clone()), "/target").await;
+    restores(&world, &outcome, IndexSegments::default().with_read_fallbacks(press.clone()), "/target").await;
     assert_eq!(press.awaited(), 2);
 
     // One that never comes is lost, and is waited for once.
     let press = Press::new(vec![part(0)]);
-    let job = repo::VerifyJob {
-        snapshots: vec![outcome.facts.object],
-        segments: Segments::default().reading(press.clone()),
-        read: repo::ReadData::All,
+    let job = repo::VerifyRun {
+        snapshots: vec![outcome.commit_facts.object],
+        segments: IndexSegments::default().with_read_fallbacks(press.clone()),
+        read_data: repo::ReadData::All,
         memory_bytes: 96 << 20,
         downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
-    let report = repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
-    assert!(!report.is_sound());
+    let report = repo::verify(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
+    assert!(!report.is_intact());
     assert_eq!(press.awaited(), 2);
 }
 
@@ -361,16 +368,20 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     let outcome = world.backup(SOURCE).await;
     let published = publish(&world, &packs(&world));
     let view = protocol::replicated::View { shared: vec![published], ..Default::default() };
-    let fallback_index = || Arc::new(Names(outcome.facts.segments.clone()));
-    restores(&world, &outcome, Segments::of_view(&view).reading(fallback_index()), "/before").await;
+    let fallback_index = || Arc::new(Names(outcome.commit_facts.segments.clone()));
+    restores(&world, &outcome, IndexSegments::of_view(&view).with_read_fallbacks(fallback_index()), "/before").await;
     world.objects.remove(&ObjectPrefix::Index(DOMAIN).object(published.name).to_string());
     world.cache.pages.lock().unwrap().clear();
-    restores(&world, &outcome, Segments::of_view(&view).reading(fallback_index()), "/after").await;
-    assert_eq!(world.context.damaged.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
+    restores(&world, &outcome, IndexSegments::of_view(&view).with_read_fallbacks(fallback_index()), "/after").await;
+    assert_eq!(
+        world.context.damaged_objects.keys(),
+        [ObjectPrefix::Index(DOMAIN).object(published.name)],
+        "it is told of"
+    );
 }
 
 /// Runs a backup, and returns the number of GET requests with the outcome.
-async fn asked(world: &World, job: BackupJob) -> (usize, Outcome) {
+async fn asked(world: &World, job: BackupRun) -> (usize, BackupOutcome) {
     let before = world.objects.gets.load(Ordering::SeqCst);
     let outcome = world.try_backup(job).await.unwrap();
     (world.objects.gets.load(Ordering::SeqCst) - before, outcome)
@@ -382,7 +393,7 @@ fn thousand(world: &World) -> Vec<SharedSegment> {
     let pack = PackRow {
         name: ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) },
         len: 9,
-        tail: Tail { len: 9, hash: Hash([9; 32]) },
+        tail: PackTail { len: 9, hash: Hash([9; 32]) },
     };
     let segment = |number: u32| {
         let id = |at: u32| {
@@ -430,15 +441,15 @@ async fn a_former_identity_finds_no_damage_in_the_unpublished_segments_of_its_su
     let successor = other(&former, Trust::Trusting);
     let second = successor.try_backup(job(&successor, 500, &[])).await.unwrap();
 
-    let own = [first.facts.segments.clone(), second.facts.segments].concat();
-    let job = repo::VerifyJob {
-        snapshots: vec![first.facts.object],
-        segments: Segments { own, ..Segments::default() }.reading(Arc::new(Names(Vec::new()))),
-        read: repo::ReadData::All,
+    let own = [first.commit_facts.segments.clone(), second.commit_facts.segments].concat();
+    let job = repo::VerifyRun {
+        snapshots: vec![first.commit_facts.object],
+        segments: IndexSegments { own, ..IndexSegments::default() }.with_read_fallbacks(Arc::new(Names(Vec::new()))),
+        read_data: repo::ReadData::All,
         memory_bytes: 96 << 20,
         downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
     let report = repo::verify(former.context.clone(), job, Arc::default()).await.unwrap();
-    assert!(report.is_sound(), "{report:?}");
+    assert!(report.is_intact(), "{report:?}");
 }

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use protocol::format::tree::Entry;
-use repo::{Additions, BackupJob, ListJob, Rules, Size, Sizes, View};
+use repo::{AddedData, BackupRules, BackupRun, DirectorySize, DirectorySizer, ListRun, SnapshotView};
 
 use crate::support::{World, noise};
 
 /// The directories below `path` in the newest snapshot, each with its size.
-async fn measured(world: &World, path: &str, mut sizes: Sizes) -> Vec<(String, Option<Size>)> {
-    let snapshot = world.history.last().unwrap().facts.object;
-    let job = ListJob { snapshot, segments: world.segments(), path: path.into(), recursive: true };
+async fn measured(world: &World, path: &str, mut sizes: DirectorySizer) -> Vec<(String, Option<DirectorySize>)> {
+    let snapshot = world.history.last().unwrap().commit_facts.object;
+    let job = ListRun { snapshot, segments: world.segments(), path: path.into(), recursive: true };
     let mut found = Vec::new();
     let mut visit = |path: &Path, entry: &Entry, size| {
         if entry.contents().next().is_none() {
@@ -18,16 +18,16 @@ async fn measured(world: &World, path: &str, mut sizes: Sizes) -> Vec<(String, O
         }
         true
     };
-    repo::ls_measured(&world.context, job, &mut sizes, &mut visit).await.unwrap();
+    repo::ls_with_sizes(&world.context, job, &mut sizes, &mut visit).await.unwrap();
     found
 }
 
-async fn additions(world: &World) -> Additions {
+async fn additions(world: &World) -> AddedData {
     let [.., before, after] = &world.history[..] else { unreachable!("two backups were made") };
-    let view = View::new(world.context.clone(), world.segments());
-    let before = view.snapshot(before.facts.object).await.unwrap();
-    let after = view.snapshot(after.facts.object).await.unwrap();
-    repo::additions(&view, &before, &after).await.unwrap()
+    let view = SnapshotView::new(world.context.clone(), world.segments());
+    let before = view.open_snapshot(before.commit_facts.object).await.unwrap();
+    let after = view.open_snapshot(after.commit_facts.object).await.unwrap();
+    repo::find_added_data(&view, &before, &after).await.unwrap()
 }
 
 #[tokio::test]
@@ -49,11 +49,11 @@ async fn directory_has_the_size_of_all_files_below_it() {
         ("/src/empty", 0, 0),
         ("/src/many", 1500, 600_000),
     ];
-    let expected = expected.map(|(path, files, bytes)| (path.to_owned(), Some(Size { files, bytes })));
-    assert_eq!(measured(&world, "/", Sizes::default()).await, expected);
+    let expected = expected.map(|(path, files, bytes)| (path.to_owned(), Some(DirectorySize { files, bytes })));
+    assert_eq!(measured(&world, "/", DirectorySizer::default()).await, expected);
 
     // Beyond the budget, a size is absent and never too small.
-    let partial = measured(&world, "/", Sizes::within(1)).await;
+    let partial = measured(&world, "/", DirectorySizer::with_budget(1)).await;
     assert_eq!(partial[0].1, None);
     assert!(partial.iter().zip(&expected).all(|(found, exact)| found.1.is_none() || found == exact), "{partial:?}");
 }
@@ -80,7 +80,7 @@ async fn largest_additions_are_named_with_patterns_that_exclude_them() {
 
     let added = additions(&world).await;
     assert_eq!(added.bytes, 1_001_000);
-    let named: Vec<_> = added.largest.iter().map(|it| (it.exclusion().unwrap(), it.bytes, it.is_new)).collect();
+    let named: Vec<_> = added.largest.iter().map(|it| (it.exclude_pattern().unwrap(), it.bytes, it.is_new)).collect();
     let expected = [
         (r"/src/new\ \[1\]/", 400_000, true),
         (r"/src/film\*.iso", 300_000, true),
@@ -89,8 +89,9 @@ async fn largest_additions_are_named_with_patterns_that_exclude_them() {
     ];
     assert_eq!(named, expected.map(|(pattern, bytes, is_new)| (pattern.to_owned(), bytes, is_new)));
 
-    let rules = Rules { patterns: named.into_iter().map(|(pattern, ..)| pattern).collect(), ..Rules::default() };
-    let excluded = world.try_backup(BackupJob { rules, ..world.job(&["/src"]) }).await.unwrap();
+    let rules =
+        BackupRules { patterns: named.into_iter().map(|(pattern, ..)| pattern).collect(), ..BackupRules::default() };
+    let excluded = world.try_backup(BackupRun { rules, ..world.job(&["/src"]) }).await.unwrap();
     assert_eq!((excluded.stats.files, excluded.stats.bytes_source), (2, 501_000));
 }
 
@@ -106,7 +107,7 @@ async fn source_is_never_offered_for_exclusion() {
     world.backup(&["/new/source", "/src"]).await;
 
     let added = additions(&world).await;
-    let named: Vec<_> = added.largest.iter().filter_map(|addition| addition.exclusion()).collect();
+    let named: Vec<_> = added.largest.iter().filter_map(|addition| addition.exclude_pattern()).collect();
     assert_eq!((added.bytes, named), (100_000, vec!["/new/source/film".to_owned()]));
 }
 
@@ -131,7 +132,9 @@ async fn size_of_a_restore_counts_only_what_it_selects() {
         let mut job = world.restore_job(path, "/out");
         job.options.selection.include = include.iter().map(|pattern: &&str| pattern.to_string()).collect();
         job.options.selection.exclude = exclude.iter().map(|pattern: &&str| pattern.to_string()).collect();
-        let size = repo::restore_size(repo::View::new(world.context.clone(), job.segments.clone()), job).await.unwrap();
+        let size = repo::restore_size(repo::SnapshotView::new(world.context.clone(), job.segments.clone()), job)
+            .await
+            .unwrap();
         assert_eq!(size, bytes, "{path:?} {include:?} {exclude:?}");
     }
 }

@@ -9,7 +9,9 @@ use std::{
 use bytes::Bytes;
 use env::Clock;
 use protocol::{limits::PACK_BYTES_TARGET, names::ObjectKey, record::Chunker, time::UnixMillis};
-use repo::{BackupJob, Checkpoint, Kind, Objects, Outcome, Progress, RepoError, Transfer};
+use repo::{
+    BackupCheckpoint, BackupOutcome, BackupRun, MeteredUpload, RepoError, RepoErrorKind, RepoObjects, RunProgress,
+};
 use tokio::time::Instant;
 
 use crate::support::{MemoryObjects, START_MS, World, noise};
@@ -25,7 +27,7 @@ const NEVER: u64 = u64::MAX;
 /// A link that all uploads share, with the storage behind it. Tokio's paused clock times it.
 struct Link {
     storage: Arc<MemoryObjects>,
-    progress: Arc<Progress>,
+    progress: Arc<RunProgress>,
     started: Instant,
     /// The bytes per second at a given second.
     rate: fn(u64) -> u64,
@@ -63,15 +65,15 @@ impl Clock for Link {
 
 impl Link {
     /// Returns whether all bytes arrived.
-    async fn attempt(&self, len: usize, transfer: &Transfer) -> bool {
+    async fn attempt(&self, len: usize, transfer: &MeteredUpload) -> bool {
         let period = || self.monotonic().as_secs() / self.period;
         let first_period = period();
-        let meter = transfer.attempt();
+        let meter = transfer.begin_attempt();
         let mut taken = 0;
         for arrived in (0..len).step_by(SLICE_BYTES) {
             while taken < len.min(arrived + BUFFERED_BYTES) {
                 let slice = SLICE_BYTES.min(len - taken);
-                meter.sent(slice);
+                meter.record_sent(slice);
                 taken += slice;
             }
             self.carry(SLICE_BYTES.min(len - arrived)).await;
@@ -79,7 +81,7 @@ impl Link {
                 return false;
             }
         }
-        meter.stored();
+        meter.record_stored();
         true
     }
 
@@ -91,7 +93,7 @@ impl Link {
         if seen.stored.is_empty() {
             seen.shown_early = self.progress.bytes_transferred();
         }
-        if self.progress.waiting().is_some() {
+        if self.progress.wait_reason().is_some() {
             seen.sent_while_waiting += bytes;
         }
     }
@@ -116,16 +118,16 @@ impl Drop for Running<'_> {
 }
 
 #[env::boxed]
-impl Objects for Link {
+impl RepoObjects for Link {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.storage.put(key, body).await
     }
 
-    async fn put_metered(&self, key: ObjectKey, body: Bytes, transfer: &Transfer) -> Result<(), RepoError> {
+    async fn put_metered(&self, key: ObjectKey, body: Bytes, transfer: &MeteredUpload) -> Result<(), RepoError> {
         let _running = Running::new(self);
         while !self.attempt(body.len(), transfer).await {
             assert!(self.monotonic().as_secs() < 3600, "the backup does not finish");
-            self.progress.wait_for(Some("the network has changed".into()));
+            self.progress.set_wait_reason(Some("the network has changed".into()));
         }
         self.seen.lock().unwrap().stored.push(body.len());
         self.put(key, body).await
@@ -155,14 +157,14 @@ fn machine(packs: usize, rate: fn(u64) -> u64, period: u64) -> (World, Arc<Link>
 async fn back_up(
     world: &World,
     link: &Arc<Link>,
-    job: BackupJob,
-    checkpoint: &mut Option<Checkpoint>,
-) -> Result<Outcome, RepoError> {
-    let context = repo::Context { clock: link.clone(), objects: link.clone(), ..world.context.clone() };
-    repo::backup(context, BackupJob { uploads: Some(UPLOADS), ..job }, checkpoint, link.progress.clone()).await
+    job: BackupRun,
+    checkpoint: &mut Option<BackupCheckpoint>,
+) -> Result<BackupOutcome, RepoError> {
+    let context = repo::RepoContext { clock: link.clone(), objects: link.clone(), ..world.context.clone() };
+    repo::backup(context, BackupRun { parallel_uploads: Some(UPLOADS), ..job }, checkpoint, link.progress.clone()).await
 }
 
-async fn assert_restores(world: &mut World, outcome: Outcome) {
+async fn assert_restores(world: &mut World, outcome: BackupOutcome) {
     world.history.push(outcome);
     world.restore(Some("/src"), "/back").await.unwrap();
     assert!(world.files.read("/back/video") == world.files.read("/src/video"));
@@ -208,11 +210,12 @@ async fn packs_grow_again_when_the_link_becomes_fast() {
 #[tokio::test(start_paused = true)]
 async fn rest_of_a_split_pack_is_stored_under_the_next_lease() {
     let (mut world, link) = machine(1, |_| TWO_MBIT, NEVER);
-    *world.objects.fail_put_from.lock().unwrap() = Some((2, RepoError::new(Kind::Fenced, "the lease has ended")));
+    *world.objects.fail_put_from.lock().unwrap() =
+        Some((2, RepoError::new(RepoErrorKind::Fenced, "the lease has ended")));
     let mut checkpoint = None;
     let first = world.job(&["/src"]);
     let ended = back_up(&world, &link, first.clone(), &mut checkpoint).await.unwrap_err();
-    assert_eq!(ended.kind, Kind::Fenced);
+    assert_eq!(ended.kind, RepoErrorKind::Fenced);
     assert!(world.objects.puts.load(SeqCst) > 2);
 
     *world.objects.fail_put_from.lock().unwrap() = None;

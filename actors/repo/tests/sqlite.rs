@@ -9,7 +9,7 @@ use std::{
 };
 
 use protocol::system::System;
-use repo::{BackupJob, Outcome, Problems, Progress, Rules};
+use repo::{BackupOutcome, BackupRules, BackupRun, FileProblems, RunProgress};
 
 use crate::support::{
     START_MS, World,
@@ -98,15 +98,15 @@ async fn restored(world: &World, journal: &str) -> (u8, Option<u8>) {
     (generation(&world.files, "/out/src/app"), has_journal.then(|| generation(&world.files, &journal)))
 }
 
-async fn back_up_well(world: &mut World) -> Outcome {
+async fn back_up_well(world: &mut World) -> BackupOutcome {
     let outcome = world.backup(SOURCE).await;
     assert_eq!(outcome.problems.count, 0, "{:?}", outcome.problems);
     world.files.dir("/out");
     outcome
 }
 
-fn assert_reported(outcome: &Outcome) {
-    let torn: Vec<_> = outcome.problems.named.iter().map(|problem| (&*problem.path, problem.is_torn())).collect();
+fn assert_reported(outcome: &BackupOutcome) {
+    let torn: Vec<_> = outcome.problems.listed.iter().map(|problem| (&*problem.path, problem.is_torn())).collect();
     assert_eq!(torn, [(DATABASE, true)]);
 }
 
@@ -154,7 +154,7 @@ async fn database_that_stays_inconsistent_is_reported_by_backup_and_restore() {
         assert_reported(&world.backup(SOURCE).await);
         let restored = world.restore(Some("/src"), "/out").await.unwrap();
         assert_eq!(restored.torn_files, [PathBuf::from(DATABASE)]);
-        assert_eq!(restored.never_saved, 1);
+        assert_eq!(restored.backup_problems, 1);
     }
 }
 
@@ -296,8 +296,8 @@ async fn pinned_wal_outlasts_a_pause() {
     world.files.write(BETWEEN, noise(1, 13 << 20));
     world.files.dir("/out");
     let mut checkpoint = None;
-    while world.history.last().is_none_or(|part| !part.facts.complete) {
-        let part = world.go_on(BackupJob { part_bytes: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
+    while world.history.last().is_none_or(|part| !part.commit_facts.complete) {
+        let part = world.go_on(BackupRun { part_bytes_max: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
         world.history.push(part);
         reset(&world.files);
     }
@@ -307,18 +307,18 @@ async fn pinned_wal_outlasts_a_pause() {
 
 #[tokio::test]
 async fn journal_that_is_left_out_is_not_opened_and_causes_a_warning() {
-    let excluding = Rules { patterns: vec!["*-wal".into()], ..Rules::default() };
+    let excluding = BackupRules { patterns: vec!["*-wal".into()], ..BackupRules::default() };
     for (sources, rules, files, warns) in [
         (SOURCE, excluding, 3, true),
-        (&[DATABASE][..], Rules::default(), 1, true),
-        (&[DATABASE, WAL][..], Rules::default(), 2, false),
+        (&[DATABASE][..], BackupRules::default(), 1, true),
+        (&[DATABASE, WAL][..], BackupRules::default(), 2, false),
     ] {
         let world = wal_world();
         if warns {
             world.files.on_access(WAL, || unreachable!("the excluded journal was touched"));
         }
-        let progress = Arc::new(Progress::default());
-        let job = BackupJob { rules, ..world.job(sources) };
+        let progress = Arc::new(RunProgress::default());
+        let job = BackupRun { rules, ..world.job(sources) };
         let outcome = repo::backup(world.context.clone(), job, &mut None, progress.clone()).await.unwrap();
         assert_eq!((outcome.stats.files, outcome.problems.count), (files, 0));
         assert_eq!(progress.warnings().iter().any(|warning| warning.contains(WAL)), warns, "{sources:?}");
@@ -331,25 +331,27 @@ async fn database_in_use_is_reported_if_its_journal_is_left_out() {
     make_recent(&world.files, DATABASE);
     let outcome = world.try_backup(world.job(&[DATABASE])).await.unwrap();
     assert_reported(&outcome);
-    assert_eq!(outcome.problems.named[0].reason, Problems::MISSING_JOURNAL);
+    assert_eq!(outcome.problems.listed[0].reason, FileProblems::MISSING_JOURNAL);
 }
 
 /// The number of problems of a backup, and whether it warns of this journal.
-async fn complaints(world: &World, job: BackupJob, journal: &str) -> (u64, bool) {
-    let progress = Arc::new(Progress::default());
+async fn complaints(world: &World, job: BackupRun, journal: &str) -> (u64, bool) {
+    let progress = Arc::new(RunProgress::default());
     let outcome = repo::backup(world.context.clone(), job, &mut None, progress.clone()).await.unwrap();
     (outcome.problems.count, progress.warnings().iter().any(|warning| warning.contains(journal)))
 }
 
 #[tokio::test]
 async fn journal_that_is_left_out_of_a_file_system_snapshot_causes_a_warning() {
-    let excluding = Rules { patterns: vec!["*-wal".into()], ..Rules::default() };
-    for (sources, rules, warns) in
-        [(SOURCE, excluding, true), (&[DATABASE][..], Rules::default(), true), (SOURCE, Rules::default(), false)]
-    {
+    let excluding = BackupRules { patterns: vec!["*-wal".into()], ..BackupRules::default() };
+    for (sources, rules, warns) in [
+        (SOURCE, excluding, true),
+        (&[DATABASE][..], BackupRules::default(), true),
+        (SOURCE, BackupRules::default(), false),
+    ] {
         let world = wal_world();
         world.files.pose_as_snapshot();
-        assert_eq!(complaints(&world, BackupJob { rules, ..world.job(sources) }, WAL).await, (0, warns));
+        assert_eq!(complaints(&world, BackupRun { rules, ..world.job(sources) }, WAL).await, (0, warns));
     }
 }
 
@@ -412,7 +414,8 @@ async fn dry_run_reads_no_part_of_a_database() {
     let context = world.context.clone();
     let sources = vec!["/src".into()];
     let listener = Arc::new(|_: &repo::DryRunEntry| ());
-    let run = repo::dry_run(context, sources, Rules::default(), None, listener, Arc::default(), Default::default());
+    let run =
+        repo::dry_run(context, sources, BackupRules::default(), None, listener, Arc::default(), Default::default());
     assert_eq!(run.await.unwrap().files, 4);
     assert_eq!(world.files.bytes_read(), 0);
 }

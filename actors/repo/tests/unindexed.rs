@@ -9,7 +9,7 @@ use protocol::{
     names::{ObjectKey, ObjectName},
     replicated::SharedSegment,
 };
-use repo::{FallbackIndex, ListedPack, Progress, ReadData, RepoError, Segments, VerifyJob};
+use repo::{FallbackIndex, IndexSegments, ListedPack, ReadData, RepoError, RunProgress, VerifyRun};
 
 use crate::support::{World, noise};
 
@@ -34,24 +34,24 @@ impl Packs {
 
 #[env::boxed]
 impl FallbackIndex for Packs {
-    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
+    async fn replaced_segments(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())
     }
-    async fn published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
+    async fn newly_published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
         let segment = |name| SharedSegment { name, first: 0, last: u32::MAX, private: true };
         Ok(std::mem::take(&mut *self.segments.lock().unwrap()).into_iter().map(segment).collect())
     }
-    async fn packs(&self) -> Result<Vec<ListedPack>, RepoError> {
+    async fn list_packs(&self) -> Result<Vec<ListedPack>, RepoError> {
         self.asked.fetch_add(1, Ordering::SeqCst);
         Ok(self.listed.clone())
     }
 }
 
-async fn restores(world: &World, segments: Segments, target: &str) {
+async fn restores(world: &World, segments: IndexSegments, target: &str) {
     let mut job = world.restore_job(None, target);
     job.segments = segments;
     world.cache.pages.lock().unwrap().clear();
-    let done = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
+    let done = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
     assert_eq!(done.problems.count, 0, "{:?}", done.problems);
     for number in 0..3 {
         assert!(world.files.read(format!("{target}/src/f{number}")) == noise(number, 300_000), "f{number}");
@@ -71,13 +71,13 @@ async fn everything_is_found_by_packs_alone() {
         world.objects.remove(path);
     }
     let packs = Packs::of(&world);
-    restores(&world, Segments::default().reading(packs.clone()), "/target").await;
+    restores(&world, IndexSegments::default().with_read_fallbacks(packs.clone()), "/target").await;
     assert_eq!(packs.asked.load(Ordering::SeqCst), 1, "they are asked once");
     // If the listing is empty too, the missing data is reported.
-    let none = Segments::default().reading(Arc::new(Packs::default()));
-    let job = repo::RestoreJob { segments: none, ..world.restore_job(None, "/none") };
+    let none = IndexSegments::default().with_read_fallbacks(Arc::new(Packs::default()));
+    let job = repo::RestoreRun { segments: none, ..world.restore_job(None, "/none") };
     world.cache.pages.lock().unwrap().clear();
-    let done = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await;
+    let done = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await;
     assert!(done.map_or(true, |done| done.problems.count > 0));
 }
 
@@ -91,7 +91,7 @@ async fn a_segment_that_is_not_understood_does_not_stop_a_restore() {
     world.backup(&["/src"]).await;
     let segment = world.objects.paths("/index/").pop().unwrap();
     world.objects.damage(&segment, |bytes| bytes[8] = 99);
-    restores(&world, world.segments().reading(Packs::of(&world)), "/target").await;
+    restores(&world, world.segments().with_read_fallbacks(Packs::of(&world)), "/target").await;
 }
 
 /// Backs everything up again, as if nothing were known of the first time. Returns the packs of that.
@@ -118,7 +118,7 @@ async fn second_copy_of_a_chunk_is_found_without_an_index() {
     for path in &twice(&mut world).await {
         world.objects.damage(path, |bytes| bytes[16..].fill(0));
     }
-    restores(&world, world.segments().reading(Packs::of(&world)), "/target").await;
+    restores(&world, world.segments().with_read_fallbacks(Packs::of(&world)), "/target").await;
 }
 
 /// Verification also falls back to the second copy.
@@ -132,15 +132,18 @@ async fn verify_reports_no_loss_if_a_second_copy_exists() {
     let segments = world.objects.paths("/index/").iter().map(|path| path.parse::<ObjectKey>().unwrap().name).collect();
     let segments = Mutex::new(segments);
     let listing = Arc::new(Packs { segments, ..Packs::default() });
-    let job = VerifyJob {
-        snapshots: world.history.iter().map(|outcome| outcome.facts.object).collect(),
-        segments: Segments::default().reading(listing),
-        read: ReadData::Nothing,
+    let job = VerifyRun {
+        snapshots: world.history.iter().map(|outcome| outcome.commit_facts.object).collect(),
+        segments: IndexSegments::default().with_read_fallbacks(listing),
+        read_data: ReadData::Nothing,
         memory_bytes: 0,
         downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
-    let report = repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
-    assert!(report.is_sound(), "{report:?}");
-    assert!(!world.context.damaged.found().is_empty(), "the orchestrators must hear of the lost packs");
+    let report = repo::verify(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
+    assert!(report.is_intact(), "{report:?}");
+    assert!(
+        !world.context.damaged_objects.found_by_this_run().is_empty(),
+        "the orchestrators must hear of the lost packs"
+    );
 }

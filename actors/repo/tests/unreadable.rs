@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use protocol::{names::ObjectKey, replicated::SuspectObject, time::UnixMillis};
-use repo::{BackupJob, Outcome, Rules};
+use repo::{BackupOutcome, BackupRules, BackupRun};
 
 use crate::support::{START_MS, World, files::Happening, noise};
 
@@ -11,19 +11,19 @@ const SOURCE: &[&str] = &["/src"];
 /// The start of the first backup. Each later one starts a second after its predecessor.
 const FIRST: UnixMillis = UnixMillis(START_MS);
 
-async fn back_up_with(world: &mut World, sources: &[&str], rules: Rules) -> Outcome {
+async fn back_up_with(world: &mut World, sources: &[&str], rules: BackupRules) -> BackupOutcome {
     let started = FIRST.plus_secs(world.history.len() as u64);
-    let outcome = world.try_backup(BackupJob { started, rules, ..world.job(sources) }).await.unwrap();
+    let outcome = world.try_backup(BackupRun { started_at: started, rules, ..world.job(sources) }).await.unwrap();
     world.history.push(outcome.clone());
     outcome
 }
 
-async fn back_up(world: &mut World) -> Outcome {
-    back_up_with(world, SOURCE, Rules::default()).await
+async fn back_up(world: &mut World) -> BackupOutcome {
+    back_up_with(world, SOURCE, BackupRules::default()).await
 }
 
-fn reported(outcome: &Outcome) -> Vec<&str> {
-    outcome.problems.named.iter().map(|problem| &*problem.path).collect()
+fn reported(outcome: &BackupOutcome) -> Vec<&str> {
+    outcome.problems.listed.iter().map(|problem| &*problem.path).collect()
 }
 
 /// A page of a database, or a journal of that length.
@@ -61,18 +61,21 @@ async fn unreadable_entries_keep_their_version_and_date_in_every_backup() {
     for _ in 0..3 {
         let outcome = back_up(&mut world).await;
         assert_eq!(reported(&outcome), ["/src/broken", "/src/closed", "/src/denied", "/src/ghost"]);
-        assert!(outcome.problems.named.iter().all(|problem| problem.reason.ends_with(&FIRST.utc())), "{outcome:?}");
-        assert_eq!((outcome.run().files, outcome.run().problems, outcome.shortfall.lapsed), (1, 6, 4));
+        assert!(outcome.problems.listed.iter().all(|problem| problem.reason.ends_with(&FIRST.utc())), "{outcome:?}");
+        assert_eq!(
+            (outcome.run_counts().files, outcome.run_counts().problems, outcome.shortfall.lapsed_paths),
+            (1, 6, 4)
+        );
     }
 
     let restored = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(world.files.seen("/out"), before);
     let older = ["broken", "closed", "denied", "ghost"].map(|name| (PathBuf::from("/out").join(name), FIRST));
-    assert_eq!((restored.older.files, &restored.older.named[..]), (5, &older[..]));
+    assert_eq!((restored.older_entries.files, &restored.older_entries.listed[..]), (5, &older[..]));
     for (path, target, named) in [("/src/closed/sub", "/sub", "/sub"), ("/src/closed/a", "/one", "/one/a")] {
-        assert_eq!(world.restore(Some(path), target).await.unwrap().older.named, [(named.into(), FIRST)]);
+        assert_eq!(world.restore(Some(path), target).await.unwrap().older_entries.listed, [(named.into(), FIRST)]);
     }
-    assert_eq!(world.restore(Some("/src/sound"), "/sound").await.unwrap().older.named, []);
+    assert_eq!(world.restore(Some("/src/sound"), "/sound").await.unwrap().older_entries.listed, []);
 }
 
 #[tokio::test]
@@ -95,7 +98,7 @@ async fn file_whose_data_contradicts_its_size_keeps_its_version() {
         write(&world, "zero", generation, 0);
         let outcome = back_up(&mut world).await;
         assert_eq!(reported(&outcome), ["/src/cut", "/src/overstated", "/src/zero"]);
-        assert!(outcome.problems.named[0].reason.starts_with("only 100 of its 1024 bytes"), "{outcome:?}");
+        assert!(outcome.problems.listed[0].reason.starts_with("only 100 of its 1024 bytes"), "{outcome:?}");
         assert_eq!(outcome.shortfall.kept_files, 2);
     }
     assert_eq!(generations(&world).await, ["cut=1", "overstated=3", "zero=1"]);
@@ -115,7 +118,7 @@ async fn kept_entries_end_when_they_are_deleted_or_excluded() {
     assert_eq!(back_up(&mut world).await.shortfall.kept_files, 3);
 
     world.files.unlink("/src/denied");
-    back_up_with(&mut world, SOURCE, Rules { patterns: vec!["*.tmp".into()], ..Rules::default() }).await;
+    back_up_with(&mut world, SOURCE, BackupRules { patterns: vec!["*.tmp".into()], ..BackupRules::default() }).await;
     assert_eq!(generations(&world).await, ["closed/b=1", "z=1"]);
 }
 
@@ -127,12 +130,12 @@ async fn source_below_an_unlistable_directory_is_still_read() {
         world.files.write(path, [1]);
     }
     let sources = ["/src", "/src/closed/m/inner"];
-    back_up_with(&mut world, &sources, Rules::default()).await;
+    back_up_with(&mut world, &sources, BackupRules::default()).await;
     for path in &paths {
         world.files.write(path, [2]);
     }
     world.files.deny("/src/closed");
-    back_up_with(&mut world, &sources, Rules::default()).await;
+    back_up_with(&mut world, &sources, BackupRules::default()).await;
     assert_eq!(generations(&world).await, ["closed/a=1", "closed/m/inner/new=2", "closed/m/other=1", "closed/z=1"]);
 }
 
@@ -151,14 +154,14 @@ async fn locked_directory_is_kept_and_is_current_again_once_it_is_unlocked() {
     world.files.rename("/src/ada/letter".as_ref(), ENCODED.as_ref()).unwrap();
     world.files.native(ENCODED, |native| native.lacks_key = true);
     let locked = back_up(&mut world).await;
-    assert!(locked.problems.named[0].reason.contains("encrypted and locked"), "{locked:?}");
+    assert!(locked.problems.listed[0].reason.contains("encrypted and locked"), "{locked:?}");
     assert_eq!(generations(&world).await, ["ada/letter=1", "hashes/0123456789abcdef0123456789abcdef=1"]);
 
     world.files.native(ENCODED, |native| native.lacks_key = false);
     world.files.rename(ENCODED.as_ref(), "/src/ada/letter".as_ref()).unwrap();
     let unlocked = back_up(&mut world).await;
     assert_eq!((unlocked.problems.count, unlocked.stats.files_unchanged), (0, 2));
-    assert_eq!(world.restore(Some("/src"), "/later").await.unwrap().older.named, []);
+    assert_eq!(world.restore(Some("/src"), "/later").await.unwrap().older_entries.listed, []);
 }
 
 #[tokio::test]
@@ -201,8 +204,8 @@ async fn kept_version_comes_from_the_complete_parent_and_outlasts_pauses() {
         world.files.write(path, page(2));
     }
     world.files.write("/src/big", [vec![2], noise(1, 13 << 20)].concat());
-    let part = world.try_backup(BackupJob { part_bytes: 1, ..world.job(SOURCE) }).await.unwrap();
-    assert!(!part.facts.complete);
+    let part = world.try_backup(BackupRun { part_bytes_max: 1, ..world.job(SOURCE) }).await.unwrap();
+    assert!(!part.commit_facts.complete);
     world.history.push(part);
 
     world.objects.accept_repeats.store(true, std::sync::atomic::Ordering::SeqCst);
@@ -211,8 +214,8 @@ async fn kept_version_comes_from_the_complete_parent_and_outlasts_pauses() {
         world.files.deny(path);
     }
     let mut checkpoint = None;
-    while !world.history.last().unwrap().facts.complete {
-        let part = world.go_on(BackupJob { part_bytes: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
+    while !world.history.last().unwrap().commit_facts.complete {
+        let part = world.go_on(BackupRun { part_bytes_max: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();
         world.history.push(part);
     }
     assert_eq!(generations(&world).await, ["a=1", "big=2", "closed/file=1"]);
@@ -234,7 +237,7 @@ async fn damaged_previous_version_is_not_kept() {
         vec![SuspectObject { name: data.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false }];
     let outcome = repo::backup(world.context.clone(), job, &mut None, Arc::default()).await.unwrap();
     assert_eq!((outcome.stats.files, outcome.problems.count), (0, 1));
-    assert!(outcome.problems.named[0].reason.contains("previous version is damaged"), "{outcome:?}");
-    let commit = repo::show(&world.context, outcome.facts.object).await.unwrap().commit;
+    assert!(outcome.problems.listed[0].reason.contains("previous version is damaged"), "{outcome:?}");
+    let commit = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap().commit;
     assert_eq!(commit.coverage().emptied.len(), 1, "retention is to hold the earlier snapshots");
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use protocol::{format::HEADER_LEN, limits, names::ObjectName, record::Chunker};
-use repo::{Cost, Progress, ReadData, RepoError, VerifyJob, VerifyReport};
+use repo::{DamageImpact, ReadData, RepoError, RunProgress, VerifyReport, VerifyRun};
 
 use crate::support::{World, noise};
 
@@ -27,26 +27,26 @@ fn tree_pack(world: &World) -> String {
 }
 
 async fn verify_as(world: &World, read: ReadData) -> Result<VerifyReport, RepoError> {
-    verify_some(world, world.history.iter().map(|outcome| outcome.facts.object).collect(), read).await
+    verify_some(world, world.history.iter().map(|outcome| outcome.commit_facts.object).collect(), read).await
 }
 
 async fn verify_some(world: &World, snapshots: Vec<ObjectName>, read: ReadData) -> Result<VerifyReport, RepoError> {
-    let job = VerifyJob {
+    let job = VerifyRun {
         snapshots,
-        segments: repo::Segments { last_resort: true, ..world.segments() },
-        read,
+        segments: repo::IndexSegments { may_use_suspects: true, ..world.segments() },
+        read_data: read,
         memory_bytes: limits::MEMORY_BYTES_MIN,
         downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
-    repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await
+    repo::verify(world.context.clone(), job, Arc::new(RunProgress::default())).await
 }
 
 /// The one damage found, and what it costs.
-fn only(report: &VerifyReport) -> (&str, Cost, &[String]) {
+fn only(report: &VerifyReport) -> (&str, DamageImpact, &[String]) {
     assert_eq!(report.damages_count, 1, "{report:?}");
     let damage = &report.damages[0];
-    (&damage.object, damage.cost, &damage.files)
+    (&damage.object, damage.impact, &damage.files)
 }
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn both_ends_of_every_pack_are_checked() {
                 bytes[offset] ^= 4;
             });
             let report = world.verify_metadata().await;
-            assert_eq!(only(&report), (path.as_str(), Cost::Nothing, only(&report).2), "at {at}");
+            assert_eq!(only(&report), (path.as_str(), DamageImpact::Nothing, only(&report).2), "at {at}");
             assert!(!report.damages[0].files.is_empty());
             assert_eq!(world.restore(None, "/out").await.unwrap().problems.count, 0, "nothing was lost by it");
         }
@@ -79,7 +79,8 @@ async fn a_restore_reports_a_lost_or_damaged_commit() {
             world.objects.damage(&path, |bytes| bytes[HEADER_LEN] ^= 4)
         }
         assert!(world.restore(None, "/out").await.is_err());
-        let found: Vec<String> = world.context.damaged.found().iter().map(ToString::to_string).collect();
+        let found: Vec<String> =
+            world.context.damaged_objects.found_by_this_run().iter().map(ToString::to_string).collect();
         assert_eq!(found, [path]);
     }
 }
@@ -96,12 +97,12 @@ async fn a_bad_sector_costs_what_lies_on_it() {
             Some((path.clone(), world.objects.bytes(&path) as u64 - before_end));
         world.cache.pages.lock().unwrap().clear();
         let mut job = world.restore_job(None, "/out");
-        job.segments.last_resort = true;
+        job.segments.may_use_suspects = true;
         let restored = repo::restore(world.context.clone(), job, Arc::default()).await.unwrap();
         assert_eq!((restored.problems.count, restored.files), (lost, 30 - lost), "{restored:?}");
         world.cache.pages.lock().unwrap().clear();
         let report = verify_as(&world, ReadData::All).await.unwrap();
-        let cost = if lost > 0 { Cost::Files } else { Cost::Nothing };
+        let cost = if lost > 0 { DamageImpact::Files } else { DamageImpact::Nothing };
         assert_eq!((only(&report).0, only(&report).1), (path.as_str(), cost), "{report:?}");
     }
 }
@@ -116,7 +117,7 @@ async fn packs_that_were_cut_or_swapped_are_found() {
     world.objects.damage(&path, |bytes| bytes.truncate(bytes.len() / 2));
     let report = world.verify_all_data().await;
     let (object, cost, files) = only(&report);
-    assert_eq!((object, cost), (path.as_str(), Cost::Files), "{report:?}");
+    assert_eq!((object, cost), (path.as_str(), DamageImpact::Files), "{report:?}");
     assert!(!files.is_empty());
     // Another pack of the same client under its name.
     let other = world.objects.paths("/pack/").into_iter().find(|other| *other != path).unwrap();
@@ -124,7 +125,7 @@ async fn packs_that_were_cut_or_swapped_are_found() {
     world.objects.damage(&path, |bytes| *bytes = swapped.to_vec());
     assert_eq!(only(&world.verify_all_data().await).0, path);
     world.objects.damage(&path, |bytes| *bytes = [&whole[..], b"more"].concat());
-    assert!(world.verify_all_data().await.is_sound(), "what stands behind a pack is never read");
+    assert!(world.verify_all_data().await.is_intact(), "what stands behind a pack is never read");
     world.objects.damage(&path, |bytes| *bytes = whole[..HEADER_LEN].to_vec());
     assert_eq!(only(&world.verify_metadata().await).0, path);
 }
@@ -134,9 +135,9 @@ async fn damaged_data_is_found_by_reading_it_and_named_by_file() {
     let world = sample().await;
     let path = data_pack(&world);
     world.objects.damage(&path, |bytes| bytes[300_000] ^= 1);
-    assert!(world.verify_metadata().await.is_sound());
+    assert!(world.verify_metadata().await.is_intact());
     let report = world.verify_all_data().await;
-    assert_eq!((only(&report).0, only(&report).1, only(&report).2.len()), (path.as_str(), Cost::Files, 1));
+    assert_eq!((only(&report).0, only(&report).1, only(&report).2.len()), (path.as_str(), DamageImpact::Files, 1));
     assert_eq!(report.packs_read, 1);
     assert_eq!(report.packs_read_named, std::slice::from_ref(&path));
     // A second snapshot, made without knowing of the first, stored it again.
@@ -144,29 +145,29 @@ async fn damaged_data_is_found_by_reading_it_and_named_by_file() {
     second.lease.view.own = Vec::new();
     second.lease.parent = None;
     let second = world.try_backup(second).await.unwrap();
-    let mut own = [world.segments().own, second.facts.segments.clone()].concat();
+    let mut own = [world.segments().own, second.commit_facts.segments.clone()].concat();
     let verify = async |own: &[protocol::names::ObjectName], read| {
-        let job = VerifyJob {
-            snapshots: vec![second.facts.object],
-            segments: repo::Segments { own: own.to_vec(), ..Default::default() },
-            read,
+        let job = VerifyRun {
+            snapshots: vec![second.commit_facts.object],
+            segments: repo::IndexSegments { own: own.to_vec(), ..Default::default() },
+            read_data: read,
             memory_bytes: limits::MEMORY_BYTES_MIN,
             downloads: Some(1),
             cancel: repo::CancellationToken::new(),
         };
-        let context = repo::Context { damaged: Arc::default(), ..world.context.clone() };
+        let context = repo::RepoContext { damaged_objects: Arc::default(), ..world.context.clone() };
         repo::verify(context, job, Arc::default()).await.unwrap()
     };
     // The newest segment is asked first.
-    assert!(verify(&own, ReadData::All).await.is_sound());
+    assert!(verify(&own, ReadData::All).await.is_intact());
     own.reverse();
     let report = verify(&own, ReadData::All).await;
-    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Nothing), "{report:?}");
+    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), DamageImpact::Nothing), "{report:?}");
     // Neither does a pack that cannot be read at all.
     *world.objects.unreadable.lock().unwrap() = Some(path.clone());
     for read in [ReadData::Nothing, ReadData::All] {
         let report = verify(&own, read).await;
-        assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Nothing), "{report:?}");
+        assert_eq!((only(&report).0, only(&report).1), (path.as_str(), DamageImpact::Nothing), "{report:?}");
     }
 }
 
@@ -187,13 +188,13 @@ async fn files_in_a_pack_that_cannot_be_read_are_lost_though_no_data_was_asked_f
     let path = data_pack(&world);
     *world.objects.unreadable.lock().unwrap() = Some(path.clone());
     let (report, found) = world.verify_with_suspects(ReadData::Nothing).await;
-    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Files), "{report:?}");
+    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), DamageImpact::Files), "{report:?}");
     assert_eq!(found, std::slice::from_ref(&path));
     // Likewise one of which little is left.
     *world.objects.unreadable.lock().unwrap() = None;
     world.objects.damage(&path, |bytes| bytes.truncate(100));
     let (report, found) = world.verify_with_suspects(ReadData::Nothing).await;
-    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Files), "{report:?}");
+    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), DamageImpact::Files), "{report:?}");
     assert_eq!(found, [path]);
 }
 
@@ -212,10 +213,10 @@ async fn a_damaged_index_costs_all_files() {
         let damage = report.damages.iter().find(|damage| damage.object == path);
         let damage = damage.unwrap_or_else(|| panic!("{path} {change}: {report:?}"));
         assert!(found.contains(&path));
-        assert_eq!(damage.cost, Cost::Files, "{report:?}");
+        assert_eq!(damage.impact, DamageImpact::Files, "{report:?}");
         world.objects.damage(&path, |bytes| *bytes = whole.to_vec());
     }
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -230,7 +231,7 @@ async fn a_lost_segment_is_one_damage_however_many_chunks_it_knew() {
     let outcome = world.restore(None, "/out").await.unwrap();
     assert!(outcome.is_empty() && outcome.problems.count == 1, "{outcome:?}");
     let name = path.rsplit('/').next().unwrap();
-    assert!(outcome.problems.named[0].reason.contains(name), "{outcome:?}");
+    assert!(outcome.problems.listed[0].reason.contains(name), "{outcome:?}");
 }
 
 #[tokio::test]
@@ -243,7 +244,7 @@ async fn a_segment_that_a_snapshot_does_not_need_is_checked_as_well() {
     world.backup(&["/other"]).await;
     world.cache.pages.lock().unwrap().clear();
     world.objects.damage(&path, |bytes| bytes[60] ^= 1);
-    let last = world.history.last().unwrap().facts.object;
+    let last = world.history.last().unwrap().commit_facts.object;
     let report = verify_some(&world, vec![last], ReadData::Nothing).await.unwrap();
     assert_eq!(only(&report).0, path);
 }
@@ -256,7 +257,7 @@ async fn a_lost_commit_costs_its_snapshot() {
     let path = world.objects.paths("/snapshot/").remove(0);
     world.objects.remove(&path);
     let report = world.verify_metadata().await;
-    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Snapshot));
+    assert_eq!((only(&report).0, only(&report).1), (path.as_str(), DamageImpact::Snapshot));
     assert_eq!(report.snapshots, 2);
 }
 
@@ -276,7 +277,7 @@ async fn a_sample_reads_some_packs_and_says_which() {
     let mut seen = BTreeSet::new();
     for _ in 0..40 {
         let report = verify_as(&world, ReadData::Sample(0.25)).await.unwrap();
-        assert!(report.is_sound() && report.packs == 12);
+        assert!(report.is_intact() && report.packs == 12);
         assert!((1..=2).contains(&report.packs_read), "{report:?}");
         let read: BTreeSet<String> = report.packs_read_named.into_iter().collect();
         assert_eq!(report.bytes_read, 300_000 * read.len() as u64);
@@ -302,7 +303,7 @@ async fn successive_slices_find_one_flipped_bit_in_any_pack_within_one_period() 
         world.files.write(format!("/src/f{number}"), noise(number, 100_000));
         world.backup(&["/src"]).await;
     }
-    let newest = world.history.last().unwrap().facts.object;
+    let newest = world.history.last().unwrap().commit_facts.object;
     let mut data = world.objects.paths("/pack/");
     data.retain(|path| world.objects.bytes(path) > 100_000);
     assert_eq!(data.len(), 8);
@@ -314,7 +315,7 @@ async fn successive_slices_find_one_flipped_bit_in_any_pack_within_one_period() 
         };
         let mut report = check(7).await.unwrap();
         for _ in 1..100 / PERCENT {
-            if !report.is_sound() {
+            if !report.is_intact() {
                 break;
             }
             // A check that has passed counts only the packs that it read, and the damaged one is not among them.

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use env::files::UNFINISHED_DIRECTORY_MODE;
 use protocol::path::Path;
-use repo::{Listing, Overwrite, RestoreAction, Selection};
+use repo::{OverwritePolicy, RestoreAction, RestoreListener, RestoreSelection};
 
 use crate::support::World;
 
@@ -23,15 +23,15 @@ async fn changed_home() -> World {
 }
 
 /// Restores in place. Returns the directories that the preview has listed, and the modes afterwards.
-async fn put_back(world: &World, selection: Selection) -> (Vec<String>, [u32; 3]) {
+async fn put_back(world: &World, selection: RestoreSelection) -> (Vec<String>, [u32; 3]) {
     let mut job = world.restore_job(Some("/home"), "/home");
-    job.options.overwrite = Overwrite::IfChanged;
+    job.options.overwrite = OverwritePolicy::IfChanged;
     job.options.selection = selection;
 
     let listed = Arc::new(Mutex::new(Vec::new()));
     let list = listed.clone();
     let mut preview = job.clone();
-    preview.options.dry_run = Some(Listing::new(move |action, path: &Path| {
+    preview.options.dry_run = Some(RestoreListener::new(move |action, path: &Path| {
         if action == RestoreAction::Adjusted {
             list.lock().unwrap().push(path.display().to_string());
         }
@@ -44,17 +44,17 @@ async fn put_back(world: &World, selection: Selection) -> (Vec<String>, [u32; 3]
     (listed, DIRECTORIES.map(|path| world.files.metadata(path.as_ref()).unwrap().mode))
 }
 
-fn path(path: &str) -> Selection {
-    Selection { paths: vec![path.into()], ..Selection::default() }
+fn path(path: &str) -> RestoreSelection {
+    RestoreSelection { paths: vec![path.into()], ..RestoreSelection::default() }
 }
 
 #[tokio::test]
 async fn only_selected_directories_change_and_the_preview_lists_them() {
     for (selection, changed) in [
         (path("ada/docs/letter"), 0),
-        (Selection { include: vec!["letter".into()], ..Selection::default() }, 0),
+        (RestoreSelection { include: vec!["letter".into()], ..RestoreSelection::default() }, 0),
         (path("ada/docs"), 1),
-        (Selection::default(), 3),
+        (RestoreSelection::default(), 3),
     ] {
         let (listed, modes) = put_back(&changed_home().await, selection).await;
         assert_eq!(listed, DIRECTORIES[3 - changed..]);

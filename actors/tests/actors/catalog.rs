@@ -9,8 +9,8 @@ use std::{
 };
 
 use actors_client::{
-    Reader, snapshots,
-    snapshots::{Catalog, SearchResults},
+    SnapshotReader, snapshots,
+    snapshots::{SearchResults, SnapshotCatalog},
 };
 use protocol::{
     failure::Failure,
@@ -19,7 +19,7 @@ use protocol::{
     replicated::SnapshotRecord,
     time::UnixMillis,
 };
-use repo::{CancellationToken, Context, Kind, NamePattern, RepoError, Search, Segments};
+use repo::{CancellationToken, IndexSegments, NamePattern, RepoContext, RepoError, RepoErrorKind, SnapshotSearch};
 
 use crate::support::World;
 
@@ -30,24 +30,24 @@ struct Cluster {
     is_down: AtomicBool,
 }
 
-struct MemoryReader(Arc<Cluster>, Context);
+struct MemoryReader(Arc<Cluster>, RepoContext);
 
 #[env::boxed]
-impl Reader for MemoryReader {
+impl SnapshotReader for MemoryReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(self.0.records.lock().unwrap().clone())
     }
 
-    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
+    async fn context_to_read(&mut self, _: &SnapshotRecord) -> Result<RepoContext, RepoError> {
         if self.0.is_down.load(SeqCst) {
-            Err(RepoError::new(Kind::Retry, "no orchestrator answers"))
+            Err(RepoError::new(RepoErrorKind::Retry, "no orchestrator answers"))
         } else {
-            Ok(Context { damaged: Arc::default(), ..self.1.clone() })
+            Ok(RepoContext { damaged_objects: Arc::default(), ..self.1.clone() })
         }
     }
 
-    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        Ok(Segments::of_snapshots(&self.0.records.lock().unwrap(), &snapshot.client, &snapshot.repository))
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
+        Ok(IndexSegments::of_snapshots(&self.0.records.lock().unwrap(), &snapshot.client, &snapshot.repository))
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {
@@ -58,7 +58,7 @@ impl Reader for MemoryReader {
 struct Machine {
     world: World,
     cluster: Arc<Cluster>,
-    catalog: Catalog,
+    catalog: SnapshotCatalog,
 }
 
 impl Machine {
@@ -66,7 +66,7 @@ impl Machine {
         let world = World::new();
         let cluster = Arc::new(Cluster::default());
         let reader = Box::new(MemoryReader(cluster.clone(), world.context.clone()));
-        Self { catalog: Catalog::new(reader, Default::default(), world.clock.clone()), world, cluster }
+        Self { catalog: SnapshotCatalog::new(reader, Default::default(), world.clock.clone()), world, cluster }
     }
 
     /// Backs up `/src`, empties the cache, and refreshes the catalog.
@@ -77,12 +77,12 @@ impl Machine {
     async fn back_up_paths(&mut self, sources: &[&str]) -> SnapshotRecord {
         let outcome = Box::pin(self.world.backup(sources)).await;
         let record = SnapshotRecord {
-            id: outcome.snapshot,
+            id: outcome.snapshot_id,
             client: ClientId([1; 16]),
             repository: RepositoryId([1; 16]),
-            at: UnixMillis(outcome.facts.sequence),
+            at: UnixMillis(outcome.commit_facts.sequence),
             epoch: 0,
-            commit: outcome.facts,
+            commit: outcome.commit_facts,
             adopted: Vec::new(),
             more: Default::default(),
         };
@@ -139,7 +139,7 @@ async fn matches_are_grouped_by_content() {
     assert_eq!(summary(&versions("/src/a").await.unwrap()), ["/src/a [1, 2]", "/src/a [0]"]);
     assert!(versions("/src/b/edited.txt/below").await.unwrap().paths.is_empty());
     cancel.cancel();
-    assert_eq!(versions("/src/a").await.unwrap_err().kind, Kind::Cancelled);
+    assert_eq!(versions("/src/a").await.unwrap_err().kind, RepoErrorKind::Cancelled);
 }
 
 #[tokio::test]
@@ -181,24 +181,24 @@ async fn shared_subtrees_are_read_once() {
         machine.world.files.write(format!("/src/d{round}/file"), "changed");
         machine.back_up().await;
     }
-    let nodes_read = async |mut search: Search| {
+    let nodes_read = async |mut search: SnapshotSearch| {
         let mut counts = Vec::new();
         for (position, listed) in machine.catalog.snapshots().iter().enumerate() {
             let view = machine.catalog.view(&listed.record).await.unwrap();
             let before = search.nodes_read();
-            search.add(&view, listed.contents.as_ref().unwrap(), position, &mut |_, _| {}).await.unwrap();
+            search.search_snapshot(&view, listed.contents.as_ref().unwrap(), position, &mut |_, _| {}).await.unwrap();
             counts.push(search.nodes_read() - before);
         }
         (counts, search.finish())
     };
-    let everything = Search::by_pattern(NamePattern::parse("*", false).unwrap(), Path::new("/"), 5000).unwrap();
+    let everything = SnapshotSearch::by_pattern(NamePattern::parse("*", false).unwrap(), Path::new("/"), 5000).unwrap();
     let (counts, found) = nodes_read(everything).await;
     // Each later snapshot costs `/`, `/src` and the directory that changed.
     assert!(counts[0] > 53 && counts[1..] == [3, 3, 3], "{counts:?}");
     assert_eq!(found.len(), 2 + 2 * 50 + 4000);
 
     let (counts, found) =
-        nodes_read(Search::by_path(Path::new("/src/many/with-a-rather-long-name-003000")).unwrap()).await;
+        nodes_read(SnapshotSearch::by_path(Path::new("/src/many/with-a-rather-long-name-003000")).unwrap()).await;
     assert!(counts[0] <= 4 && counts[1..] == [2, 2, 2], "{counts:?}");
     assert_eq!(found[0].versions[0].snapshots.count(), 4);
 }
@@ -253,12 +253,12 @@ async fn match_is_reported_before_older_snapshots_are_read() {
     let mut reported = Vec::new();
     let mut on_match = |snapshot, path: &Path, _: &Entry| {
         reported.push((snapshot, path.display().to_string()));
-        *objects.fail_gets.lock().unwrap() = Some(RepoError::new(Kind::Retry, "the storage is down"));
+        *objects.fail_gets.lock().unwrap() = Some(RepoError::new(RepoErrorKind::Retry, "the storage is down"));
     };
     let pattern = NamePattern::parse("file", false).unwrap();
     let never = CancellationToken::new();
     let found = snapshots::find(&machine.catalog, pattern, Path::new("/"), 10, &mut on_match, &never).await;
-    assert_eq!(found.unwrap_err().kind, Kind::Retry);
+    assert_eq!(found.unwrap_err().kind, RepoErrorKind::Retry);
     assert_eq!(reported, [(newest.id, "/src/file".to_owned())]);
 }
 
@@ -325,6 +325,6 @@ async fn path_search_examines_each_snapshot_of_a_wildcard_series() {
         let search =
             repo::search_path(&machine.world.context, machine.world.segments(), &newest_first, Path::new(path));
         let found = Box::pin(search).await.unwrap();
-        assert_eq!((found.first, found.whole), expected, "{path}");
+        assert_eq!((found.first_containing, found.first_complete), expected, "{path}");
     }
 }

@@ -9,12 +9,12 @@ use std::{
 };
 
 use actors_client::{
-    JobLimits, Reader as _, RestoreRequest, RingOpener, StorageReader,
-    snapshots::{self, Scope, SelectError},
+    ResourceLimits, RestoreRequest, RingOpener, SnapshotReader as _, StorageReader,
+    snapshots::{self, SelectError, SelectionScope},
 };
 use bytes::Bytes;
 use control::{
-    prune::{RecordMerge, RecordReading},
+    prune::{PruneRecordMerge, PruneRecordPass},
     snapshots::SnapshotAddress,
 };
 use env::{Env, ObjectStore, Storages, TicketedStore, store::StoreError};
@@ -33,7 +33,7 @@ use protocol::{
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
 };
-use repo::{Author, CancellationToken, Keys};
+use repo::{AuthorKeys, CancellationToken, RepoKeys};
 
 use crate::support::{MemoryObjects, World, generation};
 
@@ -117,22 +117,25 @@ fn kit(seed: u8) -> Kit {
 }
 
 /// A client's first keys, with the first kit.
-fn first_keys(client: ClientId) -> Author {
+fn first_keys(client: ClientId) -> AuthorKeys {
     let signer = Signer::from_seed(&[client.0[0]; 32]);
-    let key_certificate = kit(1).authorize(PublicKey([8; 32]), client, signer.public());
+    let key_certificate = kit(1).issue_first_certificate(PublicKey([8; 32]), client, signer.public());
     let own = vec![OwnSecret { number: 1, secret: [client.0[0]; 32] }];
-    Author { signer, own, key_certificate, ring_key: kit(1).first_ring_key() }
+    AuthorKeys { signer, own_secrets: own, key_certificate, ring_key: kit(1).first_ring_key() }
 }
 
 /// The keys that replace those, with the second kit.
-fn second_keys() -> Author {
+fn second_keys() -> AuthorKeys {
     let first = first_keys(CLIENT);
     let signer = Signer::from_seed(&[20; 32]);
-    let key_certificate =
-        kit(1).authorize_next(&KeyCertificate::open(&first.key_certificate).unwrap(), signer.public(), &kit(2));
-    let ring_key = kit(2).ring_key(&KeyCertificate::open(&key_certificate).unwrap()).unwrap();
-    let own = vec![first.own[0].clone(), OwnSecret { number: 2, secret: [21; 32] }];
-    Author { signer, own, key_certificate, ring_key }
+    let key_certificate = kit(1).issue_next_certificate(
+        &KeyCertificate::verify(&first.key_certificate).unwrap(),
+        signer.public(),
+        &kit(2),
+    );
+    let ring_key = kit(2).ring_key(&KeyCertificate::verify(&key_certificate).unwrap()).unwrap();
+    let own = vec![first.own_secrets[0].clone(), OwnSecret { number: 2, secret: [21; 32] }];
+    AuthorKeys { signer, own_secrets: own, key_certificate, ring_key }
 }
 
 /// A machine that backs up once an hour, and its storage.
@@ -157,9 +160,9 @@ impl History {
         history
     }
 
-    fn use_keys(&mut self, author: Author, former: Vec<FormerIdentity>) {
+    fn use_keys(&mut self, author: AuthorKeys, former: Vec<FormerIdentity>) {
         let domain = self.world.context.keys.domain().clone();
-        let keys = Keys::with_former(domain, author, &[generation()], IndexKeys::new([6; 32]), former);
+        let keys = RepoKeys::with_former(domain, author, &[generation()], IndexKeys::new([6; 32]), former);
         self.world.context.keys = Arc::new(keys.unwrap());
     }
 
@@ -179,7 +182,7 @@ impl History {
             job.lease.sequence = self.sequence;
             job.lease.previous = self.commits.last().map(|name| SnapshotId(name.hash.0));
             job.lease.granted = UnixMillis(self.world.clock.wall_ms.load(SeqCst));
-            self.commits.push(self.world.try_backup(job).await.unwrap().facts.object);
+            self.commits.push(self.world.try_backup(job).await.unwrap().commit_facts.object);
         }
     }
 
@@ -213,8 +216,8 @@ impl History {
         };
         let path = store(pruned::encode(&self.ids(positions)));
 
-        let mut reading = RecordReading::for_merge(self.store.listed(&directory));
-        let mut merge = RecordMerge::default();
+        let mut reading = PruneRecordPass::for_merge(self.store.listed(&directory));
+        let mut merge = PruneRecordMerge::default();
         let mut fetched = Vec::new();
         while let Some(paths) = reading.next_batch() {
             fetched.extend(paths.iter().filter_map(|path| reading.accept(path, &self.world.objects.whole(path))));
@@ -264,7 +267,7 @@ impl History {
             path: Some("/data/file".into()),
             target: format!("/restored-{position}").into(),
             options: Default::default(),
-            limits: JobLimits::default(),
+            limits: ResourceLimits::default(),
         };
         let restored = request.target.join("file");
         reader.restore(request, Arc::default(), CancellationToken::new()).await.unwrap();
@@ -279,7 +282,7 @@ impl History {
 async fn select(reader: &mut StorageReader, address: &str) -> Result<SnapshotRecord, SelectError> {
     let listed = reader.snapshots().await.unwrap();
     let address = SnapshotAddress::parse(address);
-    Ok(snapshots::select(reader, &Scope::of(&listed), &address, &[]).await?.snapshot)
+    Ok(snapshots::select(reader, &SelectionScope::of(&listed), &address, &[]).await?.snapshot)
 }
 
 async fn listed(reader: &StorageReader) -> Vec<SnapshotId> {
@@ -312,7 +315,7 @@ async fn kit_restores_within_200_requests_after_20000_backups_and_260_prunes() {
     let mut reader = history.open(&kit(1)).await;
     history.assert_restores(&mut reader, "latest", 19_999).await;
     assert_eq!(listed(&reader).await, history.ids(kept));
-    assert!(reader.damaged().is_empty() && reader.chain().missing.is_empty());
+    assert!(reader.damaged().is_empty() && reader.chain().missing_sequences.is_empty());
     assert_eq!(history.requests("/snapshot/"), 85 + 1, "the oldest and each unpurged commit are fetched once");
     let requests = history.requests("");
     println!("{requests} requests, {} for prune records", history.requests("/pruned/"));
@@ -360,7 +363,7 @@ async fn damaged_prune_record_hides_nothing_and_leaves_the_others_in_force() {
 
     let reader = history.open(&kit(1)).await;
     assert_eq!(listed(&reader).await, history.ids([0, 2, 3, 4]));
-    assert!(reader.chain().missing.is_empty());
+    assert!(reader.chain().missing_sequences.is_empty());
 }
 
 #[tokio::test]
@@ -372,10 +375,10 @@ async fn lost_commit_is_noticed_at_once_and_a_damaged_purged_one_when_all_are_re
     history.world.objects.damage(&history.path(6), |bytes| bytes[100] ^= 1);
 
     let mut reader = history.open(&kit(1)).await;
-    assert_eq!(reader.chain().missing, [3..=3]);
+    assert_eq!(reader.chain().missing_sequences, [3..=3]);
     assert!(reader.damaged().is_empty());
     reader.read_all_commits().await.unwrap();
-    assert_eq!(reader.chain().missing, [3..=3, 7..=7]);
+    assert_eq!(reader.chain().missing_sequences, [3..=3, 7..=7]);
     assert_eq!(reader.damaged().iter().map(|(key, _)| key.to_string()).collect::<Vec<_>>(), [history.path(6)]);
     assert_eq!(listed(&reader).await, history.ids([0, 4, 7]));
 }
@@ -396,7 +399,7 @@ async fn both_kits_work_when_the_commits_around_a_rotation_are_purged() {
 
     let mut reader = history.open(&kit(1)).await;
     assert_eq!(listed(&reader).await, history.ids([1]));
-    assert_eq!(reader.newer().count(), 3);
+    assert_eq!(reader.needing_newer_keys().count(), 3);
     history.assert_restores_by_prefix(&mut reader, 2).await;
 }
 
@@ -407,7 +410,7 @@ async fn key_that_only_a_purged_commit_has_is_found() {
     history.use_keys(second_keys(), Vec::new());
     history.back_up(1).await;
     let mut without_old_secret = second_keys();
-    without_old_secret.own.remove(0);
+    without_old_secret.own_secrets.remove(0);
     history.use_keys(without_old_secret, Vec::new());
     history.back_up(1).await;
     history.purge([2]);
@@ -423,7 +426,7 @@ async fn purged_commits_of_a_former_identity_are_skipped_and_can_be_read() {
     let mut history = History::new();
     history.use_keys(first_keys(client), Vec::new());
     history.back_up(5).await;
-    let Author { signer, own, .. } = first_keys(client);
+    let AuthorKeys { signer, own_secrets: own, .. } = first_keys(client);
     let until = LeaseId { incarnation: 1, index: history.lease + 1 };
     history
         .use_keys(first_keys(CLIENT), vec![FormerIdentity { client, until, commit_keys: vec![signer.public()], own }]);

@@ -1,5 +1,5 @@
-use actors_client::Profile;
-use actors_net::Trust;
+use actors_client::ClientProfile;
+use actors_net::TrustAnchors;
 use protocol::{
     failure::Code,
     ids::{DomainId, PublicKey, TokenId},
@@ -7,24 +7,24 @@ use protocol::{
 };
 use testkit::{CountingRng, MemoryDisk};
 
-fn trust(keyset_floor: u64, address: &str) -> Trust {
-    Trust::new(PublicKey([1; 32]), keyset_floor, vec![address.into()])
+fn trust(keyset_floor: u64, address: &str) -> TrustAnchors {
+    TrustAnchors::new(PublicKey([1; 32]), keyset_floor, vec![address.into()])
 }
 
-fn profile() -> Profile {
-    Profile::create(&CountingRng::default(), TokenId([2; 32]), &trust(3, "one"))
+fn profile() -> ClientProfile {
+    ClientProfile::create(&CountingRng::default(), TokenId([2; 32]), &trust(3, "one"))
 }
 
 #[test]
 fn saved_profile_round_trips() {
     let disk = MemoryDisk::default();
-    assert!(Profile::load(&disk).unwrap().is_none());
+    assert!(ClientProfile::load(&disk).unwrap().is_none());
     let made = profile();
     made.save(&disk).unwrap();
-    let read = Profile::load(&disk).unwrap().unwrap();
-    assert_eq!((read.keys(), read.client(), read.token()), (made.keys(), made.client(), made.token()));
+    let read = ClientProfile::load(&disk).unwrap().unwrap();
+    assert_eq!((read.public_keys(), read.client(), read.token()), (made.public_keys(), made.client(), made.token()));
     assert_eq!(read.trust().addresses, ["one"]);
-    let unfinished = Profile::enrolled(&disk).err().unwrap();
+    let unfinished = ClientProfile::load_enrolled(&disk).err().unwrap();
     assert!(unfinished.message.contains("nuthatch enroll"), "{unfinished}");
 }
 
@@ -49,8 +49,8 @@ fn older_record_versions_are_rejected() {
 #[test]
 fn the_keyset_floor_never_falls() {
     let mut profile = profile();
-    assert!(profile.learn(trust(7, "two")));
-    assert!(!profile.learn(trust(7, "two")));
-    profile.learn(trust(2, "two"));
+    assert!(profile.update_trust(trust(7, "two")));
+    assert!(!profile.update_trust(trust(7, "two")));
+    profile.update_trust(trust(2, "two"));
     assert_eq!((profile.trust().keyset_floor, profile.trust().addresses), (7, vec!["two".to_owned()]));
 }

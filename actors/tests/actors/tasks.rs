@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use tokio::sync::oneshot;
 
 /// Lets all ready tasks run on the single-threaded runtime.
@@ -12,7 +12,7 @@ async fn settle() {
 
 #[tokio::test]
 async fn tasks_end_with_their_group() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     let alive = Arc::new(());
     let held = alive.clone();
     tasks.spawn(async move {
@@ -33,9 +33,9 @@ async fn tasks_end_with_their_group() {
 #[tokio::test]
 async fn nested_group_ends_with_its_parent() {
     let (give, take) = oneshot::channel::<()>();
-    let outer = Tasks::new();
+    let outer = TaskGroup::new();
     outer.spawn(async move {
-        let inner = Tasks::new();
+        let inner = TaskGroup::new();
         inner.spawn(async move {
             std::future::pending::<()>().await;
             drop(give);
@@ -50,7 +50,7 @@ async fn nested_group_ends_with_its_parent() {
 
 #[tokio::test]
 async fn finished_tasks_are_not_kept() {
-    let tasks = Tasks::new();
+    let tasks = TaskGroup::new();
     for _ in 0..100 {
         tasks.spawn(async {});
         settle().await;

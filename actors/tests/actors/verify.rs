@@ -5,14 +5,14 @@ use std::sync::{
     atomic::{AtomicU8, Ordering::SeqCst},
 };
 
-use actors_client::{JobLimits, Reader};
+use actors_client::{ResourceLimits, SnapshotReader};
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
     replicated::SnapshotRecord,
     time::UnixMillis,
 };
-use repo::{CancellationToken, Context, Cost, ReadData, RepoError, Segments, VerifyReport};
+use repo::{CancellationToken, DamageImpact, IndexSegments, ReadData, RepoContext, RepoError, VerifyReport};
 
 use crate::support::{World, noise};
 
@@ -24,21 +24,21 @@ struct PrunedReader {
 }
 
 #[env::boxed]
-impl Reader for PrunedReader {
+impl SnapshotReader for PrunedReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(Vec::new())
     }
 
-    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
-        Ok(Context { damaged: Arc::default(), ..self.world.context.clone() })
+    async fn context_to_read(&mut self, _: &SnapshotRecord) -> Result<RepoContext, RepoError> {
+        Ok(RepoContext { damaged_objects: Arc::default(), ..self.world.context.clone() })
     }
 
-    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
         let mut own = snapshot.commit.segments.clone();
         let mut missing = own[0];
         missing.hash.0 = [self.views.fetch_add(1, SeqCst).min(self.prunes); 32];
         own.push(missing);
-        Ok(Segments { own, ..Segments::default() })
+        Ok(IndexSegments { own, ..IndexSegments::default() })
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {
@@ -51,32 +51,36 @@ async fn verify(prunes: u8, harm: impl FnOnce(&World)) -> VerifyReport {
     world.files.write("/src/file", noise(1, 100_000));
     let outcome = Box::pin(world.backup(&["/src"])).await;
     let record = SnapshotRecord {
-        id: outcome.snapshot,
+        id: outcome.snapshot_id,
         client: ClientId([1; 16]),
         repository: RepositoryId([1; 16]),
         at: UnixMillis(0),
         epoch: 0,
-        commit: outcome.facts,
+        commit: outcome.commit_facts,
         adopted: Vec::new(),
         more: Default::default(),
     };
     harm(&world);
     let mut reader = PrunedReader { world, prunes, views: AtomicU8::new(0) };
     let cancel = CancellationToken::new();
-    reader.verify(&[record], ReadData::All, JobLimits::default(), Arc::default(), cancel).await.unwrap()
+    reader.verify(&[record], ReadData::All, ResourceLimits::default(), Arc::default(), cancel).await.unwrap()
 }
 
 #[tokio::test]
 async fn segments_that_prunes_keep_replacing_are_not_damage() {
     let report = verify(u8::MAX, |_| {}).await;
-    assert!(report.is_sound() && report.bytes_read >= 100_000, "{report:?}");
+    assert!(report.is_intact() && report.bytes_read >= 100_000, "{report:?}");
 }
 
 #[tokio::test]
 async fn a_missing_segment_of_the_current_index_is_damage() {
     for prunes in 0..=2 {
         let report = verify(prunes, |_| {}).await;
-        assert_eq!((report.damages_count, report.damages[0].cost), (1, Cost::Nothing), "{prunes}: {report:?}");
+        assert_eq!(
+            (report.damages_count, report.damages[0].impact),
+            (1, DamageImpact::Nothing),
+            "{prunes}: {report:?}"
+        );
     }
 }
 
@@ -88,5 +92,5 @@ async fn prunes_do_not_hide_the_loss_of_a_file() {
         }
     };
     let report = verify(u8::MAX, lose_packs).await;
-    assert!(report.damages.iter().any(|damage| damage.cost > Cost::Nothing), "{report:?}");
+    assert!(report.damages.iter().any(|damage| damage.impact > DamageImpact::Nothing), "{report:?}");
 }

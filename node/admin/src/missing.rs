@@ -2,9 +2,9 @@
 //!
 //! `setup` and the fleet page both show this list.
 
-use control::health::verdict::{Grade, MachineVerdict};
+use control::health::verdict::{HealthGrade, MachineVerdict};
 use node_host::{human, text};
-use node_session::{command, error::CliError, home::sheet::Sheet, session::OperatorSession};
+use node_session::{command, error::CliError, home::sheet::ClusterSheet, session::OperatorSession};
 use protocol::{
     replicated::IssueKind,
     wire::{ClientStatus, NodeStatus, StorageHealth},
@@ -15,7 +15,7 @@ const NAMED_MAX: usize = 3;
 
 /// Something that a cluster should have besides its backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Safeguard {
+pub enum ClusterSafeguard {
     /// A saved recovery kit for each machine.
     Kit,
     /// A confirmed copy of the root key.
@@ -28,7 +28,7 @@ pub enum Safeguard {
     Check,
 }
 
-impl Safeguard {
+impl ClusterSafeguard {
     /// Its name in the list.
     pub fn name(self) -> &'static str {
         match self {
@@ -53,15 +53,15 @@ impl Safeguard {
 }
 
 /// One missing safeguard.
-pub struct Missing {
+pub struct MissingSafeguard {
     /// Its kind.
-    pub safeguard: Safeguard,
+    pub safeguard: ClusterSafeguard,
     /// The sentences that say how to add it, with commands in backticks.
     pub step: String,
 }
 
 /// The state from which the list follows.
-pub struct Facts<'a> {
+pub struct SafeguardFacts<'a> {
     /// All machines.
     pub clients: &'a [ClientStatus],
     /// The storages, or none while they are being checked.
@@ -73,39 +73,40 @@ pub struct Facts<'a> {
 }
 
 /// Asks the cluster, and lists what is missing.
-pub async fn gather(session: &OperatorSession) -> Result<Vec<Missing>, CliError> {
+pub async fn gather(session: &OperatorSession) -> Result<Vec<MissingSafeguard>, CliError> {
     let roster = session.operator.roster().await?;
     let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-    Ok(find(&Facts {
+    Ok(find(&SafeguardFacts {
         has_alert_target: statuses.filter_map(NodeStatus::has_alert_target).max(),
         clients: &session.operator.clients().await?,
-        storages: &crate::cluster::status::storages(&roster),
-        lacks_sheet: Sheet::is_missing(session).await?,
+        storages: &crate::cluster::status::storage_health(&roster),
+        lacks_sheet: ClusterSheet::is_missing(session).await?,
     }))
 }
 
 /// Lists what is missing. The copy comes first, because the kits and the sheet name its location.
-pub fn find(facts: &Facts<'_>) -> Vec<Missing> {
-    let is_judged =
-        |client: &&ClientStatus| !matches!(MachineVerdict::of_client(client).grade, Grade::Revoked | Grade::Unknown);
+pub fn find(facts: &SafeguardFacts<'_>) -> Vec<MissingSafeguard> {
+    let is_judged = |client: &&ClientStatus| {
+        !matches!(MachineVerdict::of_client(client).grade, HealthGrade::Revoked | HealthGrade::Unknown)
+    };
     let machines_that = |matches: fn(&ClientStatus) -> bool| {
         let matching = facts.clients.iter().filter(is_judged).filter(|client| matches(client));
-        names(matching.map(|client| client.enrollment.name.as_str()).collect())
+        name_list(matching.map(|client| client.enrollment.name.as_str()).collect())
     };
     let mut missing = Vec::new();
-    let mut add = |safeguard, step: String| missing.push(Missing { safeguard, step });
+    let mut add = |safeguard, step: String| missing.push(MissingSafeguard { safeguard, step });
 
     let uncopied = facts.storages.iter().filter(|storage| storage.copies.is_empty());
-    if let Some(names) = names(uncopied.map(|storage| storage.name.as_str()).collect()) {
+    if let Some(names) = name_list(uncopied.map(|storage| storage.name.as_str()).collect()) {
         let step = format!(
             "To copy the storage {names} to a disk or a bucket, see {}.",
             command!("nuthatch storage copy add --help").as_written()
         );
-        add(Safeguard::Copy, step);
+        add(ClusterSafeguard::Copy, step);
     }
     if let Some(names) = machines_that(lacks_kit) {
         add(
-            Safeguard::Kit,
+            ClusterSafeguard::Kit,
             format!(
                 "On {names}, run {}, then {}.",
                 command!("nuthatch key export").as_written(),
@@ -115,22 +116,22 @@ pub fn find(facts: &Facts<'_>) -> Vec<Missing> {
     }
     if facts.lacks_sheet {
         let step = format!(
-            "Without the root key, a lost server cannot be rebuilt. Run {}, print that page, and confirm it as it \
+            "Without the root key, a lost server cannot be rebuilt. Run {}, print that page, and confirm it \
              says.",
             command!("nuthatch sheet --page sheet.html").as_written()
         );
-        add(Safeguard::Sheet, step);
+        add(ClusterSafeguard::Sheet, step);
     }
     if facts.has_alert_target == Some(false) {
         let step = format!(
             "To hear of failed backups by email or chat, see {}.",
             command!("nuthatch alert add --help").as_written()
         );
-        add(Safeguard::AlertTarget, step);
+        add(ClusterSafeguard::AlertTarget, step);
     }
     if let Some(names) = machines_that(|client| client.last_passed_check().is_none()) {
         let step = format!("No check has proved yet that {names} can be restored. One follows the first backup.");
-        add(Safeguard::Check, step);
+        add(ClusterSafeguard::Check, step);
     }
     missing
 }
@@ -140,9 +141,10 @@ fn lacks_kit(client: &ClientStatus) -> bool {
 }
 
 /// Returns "a, b and 3 others", or `None` if there are no names.
-fn names(names: Vec<&str>) -> Option<String> {
+fn name_list(names: Vec<&str>) -> Option<String> {
     // A backtick in a name would mark it as a command.
-    let mut parts: Vec<String> = names.iter().take(NAMED_MAX).map(|name| text::safe(name).replace('`', "'")).collect();
+    let mut parts: Vec<String> =
+        names.iter().take(NAMED_MAX).map(|name| text::escape_controls(name).replace('`', "'")).collect();
     if names.len() > NAMED_MAX {
         parts.push(human::counted((names.len() - NAMED_MAX) as u64, "other"));
     }

@@ -1,22 +1,22 @@
 //! The `orchestrator` command: adding, removing and listing orchestrators.
 
-use actors_operator::{Candidate, Roster};
+use actors_operator::{AdoptionCandidate, ClusterRoster};
 use control::cluster_health::{
     quorum,
-    redundancy::{SinglePoint, single_points},
+    redundancy::{SinglePointOfFailure, single_points},
 };
 use node_host::{human, text};
 use node_session::{
     command,
-    error::{CliError, Exit},
-    lookup::{choose, choose::Preview},
+    error::{CliError, CommandExit},
+    lookup::{choose, choose::PreviewJson},
     options::{
         args::{HomeArgs, RootChangeArgs, RootKeyArgs},
         value_parsers,
     },
-    session::{OperatorSession, again},
+    session::{OperatorSession, resumable_error},
     storage::storages,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{failure::Failure, record::Orchestrator, wire::NodeStatus};
 use schemars::JsonSchema;
@@ -25,25 +25,25 @@ use serde::Serialize;
 /// Add, remove and list orchestrators.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each variant's arguments carry its help")]
-pub enum Command {
+pub enum OrchestratorCommand {
     #[command(visible_alias = "invite", alias = "join")]
-    Add(AddArgs),
-    Remove(RemoveArgs),
-    List(ListArgs),
+    Add(OrchestratorAddArgs),
+    Remove(OrchestratorRemoveArgs),
+    List(OrchestratorListArgs),
 }
 
 /// Runs an `orchestrator` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: OrchestratorCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Add(args) => {
+        OrchestratorCommand::Add(args) => {
             OperatorSession::with(&args.home, async |session| add(session, &args, output).await).await?
         }
-        Command::Remove(args) => {
+        OrchestratorCommand::Remove(args) => {
             OperatorSession::with(&args.change.home, async |session| remove(session, &args, output).await).await?
         }
-        Command::List(args) => list(args, output).await?,
+        OrchestratorCommand::List(args) => list(args, output).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// Add an orchestrator, or replace a lost one.
@@ -55,15 +55,15 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
 /// With --replace, the node replaces another orchestrator in one step; without --yes that only shows a preview. If the
 /// command is interrupted, run it again to resume.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Added<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<OrchestratorAddReport<'_>>>("\
 Examples:
   nuthatch orchestrator add four=10.0.0.4:7300#k7qm-2xpa-nd4e-w6zt
   nuthatch orchestrator add three=10.0.0.9:7300#nn4t-yq6s-2bga-5ejz \\
     --replace three --yes"))]
-pub struct AddArgs {
+pub struct OrchestratorAddArgs {
     /// The new node, with the code that it printed at startup.
     #[arg(value_name = "[NAME=]HOST:PORT#CODE", value_parser = value_parsers::candidate)]
-    candidate: Candidate,
+    candidate: AdoptionCandidate,
     /// The orchestrator that the new node replaces.
     #[arg(long, value_name = "NAME", value_parser = value_parsers::label)]
     replace: Option<String>,
@@ -77,61 +77,68 @@ pub struct AddArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct AddPlan<'a> {
+struct OrchestratorAddPlan<'a> {
     name: &'a str,
     address: &'a str,
     replaced: Option<&'a str>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Added<'a> {
+struct OrchestratorAddReport<'a> {
     #[serde(flatten)]
-    plan: AddPlan<'a>,
+    plan: OrchestratorAddPlan<'a>,
     node: String,
     key: String,
     keyset: u64,
     voters: usize,
 }
 
-async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Result<(), CliError> {
+async fn add(session: &OperatorSession, args: &OrchestratorAddArgs, output: CommandOutput) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let candidate = &args.candidate;
     if let Some(name) = &args.replace {
         let roster = session.operator.roster().await?;
         // An interrupted attempt may have made the replacement already.
-        let newcomer = session.operator.identify(candidate).await?;
+        let newcomer = session.operator.identify_candidate(candidate).await?;
         let has_joined = roster.keyset.orchestrators.iter().any(|node| node.key == newcomer.key);
         if !has_joined {
-            let leaving = find(&roster, name)?;
-            roster.check_leave(leaving, true)?;
+            let leaving = find_orchestrator(&roster, name)?;
+            roster.check_removal(leaving, true)?;
             let would = [
-                format!("remove {} ({}) from the cluster", text::safe(&leaving.name), leaving.address),
-                format!("add {} ({}) as its replacement", text::safe(&candidate.name), candidate.address),
+                format!("remove {} ({}) from the cluster", text::escape_controls(&leaving.name), leaving.address),
+                format!("add {} ({}) as its replacement", text::escape_controls(&candidate.name), candidate.address),
             ];
-            let plan = AddPlan { name: &candidate.name, address: &candidate.address, replaced: Some(&leaving.name) };
-            if !choose::decided(output, args.yes, &would, plan) {
+            let plan = OrchestratorAddPlan {
+                name: &candidate.name,
+                address: &candidate.address,
+                replaced: Some(&leaving.name),
+            };
+            if !choose::proceed_or_preview(output, args.yes, &would, plan) {
                 return Ok(());
             }
         }
     }
     let root = args.root.unlock(session)?;
-    let changed = session.operator.add_orchestrator(candidate, args.replace.as_deref(), &root).await.map_err(again)?;
+    let changed =
+        session.operator.add_orchestrator(candidate, args.replace.as_deref(), &root).await.map_err(resumable_error)?;
     let node = &changed.node;
-    let name = text::safe(&changed.node.name);
+    let name = text::escape_controls(&changed.node.name);
     output.note(&format!("Signed keyset {}. Waiting for {name} to catch up and vote ...", changed.keyset));
-    let roster = session.operator.settled().await.map_err(again)?;
+    let roster = session.operator.await_roster_change().await.map_err(resumable_error)?;
     let voters = roster.voters().len();
     let replaced = changed.replaced.as_ref().map(|node| node.name.as_str());
-    let report = Added {
-        plan: AddPlan { name: &node.name, address: &node.address, replaced },
+    let report = OrchestratorAddReport {
+        plan: OrchestratorAddPlan { name: &node.name, address: &node.address, replaced },
         node: node.id().to_string(),
         key: node.key.to_string(),
         keyset: changed.keyset,
         voters,
     };
     output.result(report, || match replaced {
-        Some(replaced) => format!("Replaced {} with {name}. {}", text::safe(replaced), size(voters)),
-        None => format!("Added {name}. {}", size(voters)),
+        Some(replaced) => {
+            format!("Replaced {} with {name}. {}", text::escape_controls(replaced), cluster_size_text(voters))
+        }
+        None => format!("Added {name}. {}", cluster_size_text(voters)),
     });
     if voters == 2 {
         output.note_verbatim(&format!(
@@ -166,12 +173,14 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
     Ok(())
 }
 
-fn single_point_advice(point: &SinglePoint) -> String {
+fn single_point_advice(point: &SinglePointOfFailure) -> String {
     let cure = match point {
-        SinglePoint::Orchestrators { .. } => "Run each orchestrator on a machine of its own.",
-        SinglePoint::Storage { .. } => "docs/three-machines.md shows how to move to a storage on three machines.",
+        SinglePointOfFailure::Orchestrators { .. } => "Run each orchestrator on a machine of its own.",
+        SinglePointOfFailure::Storage { .. } => {
+            "docs/three-machines.md shows how to move to a storage on three machines."
+        }
     };
-    format!("Note: Backups still depend on {}. {cure}", text::safe(&point.to_string()))
+    format!("Note: Backups still depend on {}. {cure}", text::escape_controls(&point.to_string()))
 }
 
 /// Remove an orchestrator, whether it is running or not.
@@ -181,11 +190,11 @@ fn single_point_advice(point: &SinglePoint) -> String {
 ///
 /// This needs the root key. Without --yes it only shows a preview.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Removed<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<OrchestratorRemoveReport<'_>>>("\
 Examples:
   nuthatch orchestrator remove three
   nuthatch orchestrator remove three --yes"))]
-pub struct RemoveArgs {
+pub struct OrchestratorRemoveArgs {
     /// The orchestrator's name, address or id prefix.
     #[arg(value_name = "NAME")]
     name: String,
@@ -194,47 +203,60 @@ pub struct RemoveArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Identity<'a> {
+struct NodeIdentityJson<'a> {
     name: &'a str,
     address: &'a str,
     node: String,
 }
 
-impl<'a> Identity<'a> {
+impl<'a> NodeIdentityJson<'a> {
     fn of(node: &'a Orchestrator) -> Self {
         Self { name: &node.name, address: &node.address, node: node.id().to_string() }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Removed<'a> {
+struct OrchestratorRemoveReport<'a> {
     acted: bool,
     #[serde(flatten)]
-    identity: Identity<'a>,
+    identity: NodeIdentityJson<'a>,
     keyset: u64,
     voters: usize,
 }
 
-async fn remove(session: &OperatorSession, args: &RemoveArgs, output: Output) -> Result<(), CliError> {
+async fn remove(
+    session: &OperatorSession,
+    args: &OrchestratorRemoveArgs,
+    output: CommandOutput,
+) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let roster = session.operator.roster().await?;
-    let leaving = find(&roster, &args.name)?;
-    roster.check_leave(leaving, false)?;
+    let leaving = find_orchestrator(&roster, &args.name)?;
+    roster.check_removal(leaving, false)?;
     let others = roster.keyset.orchestrators.iter().filter(|node| node.key != leaving.key);
-    let name = text::safe(&leaving.name);
+    let name = text::escape_controls(&leaving.name);
     let others = others.map(|node| node.name.as_str()).collect::<Vec<_>>();
     let would = [
         format!("remove {name} ({}) from the cluster, so that it stops serving clients", leaving.address),
-        format!("leave {}: {}", human::counted(others.len() as u64, "orchestrator"), text::safe(&others.join(", "))),
+        format!(
+            "leave {}: {}",
+            human::counted(others.len() as u64, "orchestrator"),
+            text::escape_controls(&others.join(", "))
+        ),
     ];
-    if !choose::decided(output, args.change.yes, &would, Identity::of(leaving)) {
+    if !choose::proceed_or_preview(output, args.change.yes, &would, NodeIdentityJson::of(leaving)) {
         return Ok(());
     }
     let root = args.change.root.unlock(session)?;
-    let changed = session.operator.remove_orchestrator(&leaving.name, &root).await.map_err(again)?;
-    let voters = session.operator.settled().await.map_err(again)?.voters().len();
-    let report = Removed { acted: true, identity: Identity::of(&changed.node), keyset: changed.keyset, voters };
-    output.result(report, || format!("Removed {name}. {}", size(voters)));
+    let changed = session.operator.remove_orchestrator(&leaving.name, &root).await.map_err(resumable_error)?;
+    let voters = session.operator.await_roster_change().await.map_err(resumable_error)?.voters().len();
+    let report = OrchestratorRemoveReport {
+        acted: true,
+        identity: NodeIdentityJson::of(&changed.node),
+        keyset: changed.keyset,
+        voters,
+    };
+    output.result(report, || format!("Removed {name}. {}", cluster_size_text(voters)));
     output.note(&credential_advice(leaving));
     if quorum::tolerated_failures(voters) == 0 {
         output.note("Note: With fewer than three orchestrators, backups stop while any one of them is down.");
@@ -242,7 +264,7 @@ async fn remove(session: &OperatorSession, args: &RemoveArgs, output: Output) ->
     Ok(())
 }
 
-fn size(voters: usize) -> String {
+fn cluster_size_text(voters: usize) -> String {
     format!("The cluster now has {}.", human::counted(voters as u64, "voting orchestrator"))
 }
 
@@ -250,12 +272,12 @@ fn credential_advice(removed: &Orchestrator) -> String {
     format!(
         "{} still has the storage credentials. If its disk may be in other hands, create new credentials at the \
          storage and set them with {}.",
-        text::safe(&removed.name),
+        text::escape_controls(&removed.name),
         command!("nuthatch storage add --adopt")
     )
 }
 
-fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, CliError> {
+fn find_orchestrator<'a>(roster: &'a ClusterRoster, name: &str) -> Result<&'a Orchestrator, CliError> {
     roster.find(name).ok_or_else(|| {
         CliError::not_found(format!("there is no orchestrator {name:?}"))
             .hint(format!("Run {} to see them all.", command!("nuthatch orchestrator list")))
@@ -264,24 +286,24 @@ fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, CliError
 
 /// List the orchestrators and their state.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+#[command(after_long_help = json_help::with_keys::<OrchestratorListReport<'_>>("\
 Example:
   nuthatch orchestrator list"))]
-pub struct ListArgs {
+pub struct OrchestratorListArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listing<'a> {
+struct OrchestratorListReport<'a> {
     keyset: u64,
-    orchestrators: Vec<Listed<'a>>,
+    orchestrators: Vec<OrchestratorJson<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listed<'a> {
+struct OrchestratorJson<'a> {
     #[serde(flatten)]
-    identity: Identity<'a>,
+    identity: NodeIdentityJson<'a>,
     key: String,
     reachable: bool,
     voter: bool,
@@ -293,11 +315,11 @@ struct Listed<'a> {
     error: Option<&'a str>,
 }
 
-async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+async fn list(args: OrchestratorListArgs, output: CommandOutput) -> Result<(), CliError> {
     let roster = OperatorSession::with(&args.home, async |session| Ok(session.operator.roster().await?)).await?;
     let voters = roster.voters();
-    let listed = roster.nodes.iter().map(|(node, status)| Listed {
-        identity: Identity::of(node),
+    let listed = roster.nodes.iter().map(|(node, status)| OrchestratorJson {
+        identity: NodeIdentityJson::of(node),
         key: node.key.to_string(),
         reachable: status.is_ok(),
         voter: voters.contains(&node.id()),
@@ -305,19 +327,22 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         applied: status.as_ref().ok().map(|status| status.applied),
         error: status.as_ref().err().map(|failure| failure.message.as_str()),
     });
-    output.result(Listing { keyset: roster.record.version().keyset, orchestrators: listed.collect() }, || {
-        let mut rows = vec![["NAME", "ADDRESS", "STATE", "KEY"].map(String::from).to_vec()];
-        rows.extend(roster.nodes.iter().map(|(node, status)| {
-            let state = state(node, status, voters.contains(&node.id()));
-            vec![node.name.clone(), node.address.clone(), state.into(), node.key.to_string()]
-        }));
-        human::columns(&rows, &[])
-    });
+    output.result(
+        OrchestratorListReport { keyset: roster.keyset_record.version().keyset, orchestrators: listed.collect() },
+        || {
+            let mut rows = vec![["NAME", "ADDRESS", "STATE", "KEY"].map(String::from).to_vec()];
+            rows.extend(roster.nodes.iter().map(|(node, status)| {
+                let state = state_word(node, status, voters.contains(&node.id()));
+                vec![node.name.clone(), node.address.clone(), state.into(), node.key.to_string()]
+            }));
+            human::columns(&rows, &[])
+        },
+    );
     Ok(())
 }
 
 /// An orchestrator's state, for a table.
-pub fn state(node: &Orchestrator, status: &Result<NodeStatus, Failure>, is_voter: bool) -> &'static str {
+pub fn state_word(node: &Orchestrator, status: &Result<NodeStatus, Failure>, is_voter: bool) -> &'static str {
     match status {
         Err(_) => "unreachable",
         Ok(_) if !is_voter => "catching up",

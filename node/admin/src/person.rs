@@ -5,12 +5,12 @@ use std::time::Duration;
 use node_host::{human, text};
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::{choose, clients},
     options::{args::HomeArgs, value_parsers},
     session::OperatorSession,
     settings::units,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     ids::PublicKey,
@@ -22,20 +22,20 @@ use serde::Serialize;
 /// Give people limited roles, such as read-only access.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each variant's arguments carry its help")]
-pub enum Command {
-    Add(AddArgs),
-    Remove(RemoveArgs),
-    List(ListArgs),
+pub enum PersonCommand {
+    Add(PersonAddArgs),
+    Remove(PersonRemoveArgs),
+    List(PersonListArgs),
 }
 
 /// Runs a `person` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: PersonCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Add(args) => add(args, output).await?,
-        Command::Remove(args) => remove(args, output).await?,
-        Command::List(args) => list(args, output).await?,
+        PersonCommand::Add(args) => add(args, output).await?,
+        PersonCommand::Remove(args) => remove(args, output).await?,
+        PersonCommand::List(args) => list(args, output).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// Give a person a role for a limited time, or renew it.
@@ -43,11 +43,11 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
 /// A viewer can see the cluster, its clients, its policies and its alerts. An operator can also give orders, but
 /// cannot change any settings. An owner can see one machine and give it orders. No role has access to secrets.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Listed<'_>>("\
+#[command(after_long_help = json_help::with_keys::<PersonJson<'_>>("\
 Examples:
   nuthatch person add helpdesk KEY --role operator --expires 90d
   nuthatch person add ada KEY --role owner --client ada-laptop"))]
-pub struct AddArgs {
+pub struct PersonAddArgs {
     /// The person's name.
     #[arg(value_parser = value_parsers::label)]
     name: String,
@@ -67,7 +67,7 @@ pub struct AddArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listed<'a> {
+struct PersonJson<'a> {
     name: &'a str,
     key: String,
     role: String,
@@ -75,17 +75,17 @@ struct Listed<'a> {
     expires_ms: u64,
 }
 
-impl<'a> Listed<'a> {
+impl<'a> PersonJson<'a> {
     fn of(person: &'a Person) -> Self {
         let (role, client) = match person.role {
             Some(Role::Owner(client)) => ("owner".into(), Some(client.to_string())),
-            _ => (role(person), None),
+            _ => (role_text(person), None),
         };
         Self { name: &person.name, key: person.key.to_string(), role, client, expires_ms: person.expires.0 }
     }
 }
 
-async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
+async fn add(args: PersonAddArgs, output: CommandOutput) -> Result<(), CliError> {
     let person = OperatorSession::with(&args.home, async |session| {
         let role = match (args.role.as_str(), &args.client) {
             ("viewer", None) => Role::Viewer,
@@ -112,18 +112,23 @@ async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
         Ok(person)
     })
     .await?;
-    output.result(Listed::of(&person), || {
-        format!("{} has the role {} until {}.", text::safe(&person.name), role(&person), human::time(person.expires))
+    output.result(PersonJson::of(&person), || {
+        format!(
+            "{} has the role {} until {}.",
+            text::escape_controls(&person.name),
+            role_text(&person),
+            human::time(person.expires)
+        )
     });
     Ok(())
 }
 
 /// Take away a person's role.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Removed<'_>>("\
+#[command(after_long_help = json_help::with_keys::<PersonRemoveReport<'_>>("\
 Example:
   nuthatch person remove ada"))]
-pub struct RemoveArgs {
+pub struct PersonRemoveArgs {
     /// The person's name, or a prefix of their key.
     person: String,
     #[command(flatten)]
@@ -131,12 +136,12 @@ pub struct RemoveArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Removed<'a> {
+struct PersonRemoveReport<'a> {
     name: &'a str,
     key: String,
 }
 
-async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
+async fn remove(args: PersonRemoveArgs, output: CommandOutput) -> Result<(), CliError> {
     let person = OperatorSession::with(&args.home, async |session| {
         let people = session.operator.people().await?;
         let list_command = "nuthatch person list";
@@ -153,7 +158,7 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
         // A web service has a role, and may also have an admin key under this name.
         let admin_name = format!("{}-admin", person.name);
         if keyset.admins.iter().any(|listed| listed.name == admin_name) {
-            let quoted = text::word(&admin_name);
+            let quoted = text::shell_word(&admin_name);
             output.note(&format!(
                 "Note: The admin key {quoted} stays valid until {}.",
                 command!("nuthatch admin remove {}", admin_name)
@@ -162,47 +167,48 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
         Ok(person.clone())
     })
     .await?;
-    output.result(Removed { name: &person.name, key: person.key.to_string() }, || {
-        format!("Removed the role of {}. Their pending orders will not be carried out.", text::safe(&person.name))
+    output.result(PersonRemoveReport { name: &person.name, key: person.key.to_string() }, || {
+        format!(
+            "Removed the role of {}. Their pending orders will not be carried out.",
+            text::escape_controls(&person.name)
+        )
     });
     Ok(())
 }
 
 /// List the people who have a role.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+#[command(after_long_help = json_help::with_keys::<PersonListReport<'_>>("\
 Example:
   nuthatch person list"))]
-pub struct ListArgs {
+pub struct PersonListArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listing<'a> {
-    people: Vec<Listed<'a>>,
+struct PersonListReport<'a> {
+    people: Vec<PersonJson<'a>>,
 }
 
-async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+async fn list(args: PersonListArgs, output: CommandOutput) -> Result<(), CliError> {
     let mut people = OperatorSession::with(&args.home, async |session| Ok(session.operator.people().await?)).await?;
     people.sort_by(|one, other| one.name.cmp(&other.name));
-    output.result(Listing { people: people.iter().map(Listed::of).collect() }, || {
+    output.result(PersonListReport { people: people.iter().map(PersonJson::of).collect() }, || {
         if people.is_empty() {
             return format!("Nobody has a role. To see the admins, run {}.", command!("nuthatch admin list"));
         }
         let mut rows = vec![["NAME", "KEY", "ROLE", "EXPIRES"].map(String::from).to_vec()];
-        rows.extend(
-            people
-                .iter()
-                .map(|person| vec![person.name.clone(), person.key.short(), role(person), human::time(person.expires)]),
-        );
+        rows.extend(people.iter().map(|person| {
+            vec![person.name.clone(), person.key.short(), role_text(person), human::time(person.expires)]
+        }));
         human::columns(&rows, &[])
     });
     Ok(())
 }
 
 /// A person's role in words.
-pub fn role(person: &Person) -> String {
+pub fn role_text(person: &Person) -> String {
     match person.role {
         Some(Role::Viewer) => "viewer".into(),
         Some(Role::Operator) => "operator".into(),

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use node_host::text::safe_path;
 use node_session::{
-    error::{CliError, Exit},
-    home::sheet::Sheet,
+    error::{CliError, CommandExit},
+    home::sheet::ClusterSheet,
     options::args::HomeArgs,
     session::OperatorSession,
     terminal::{
         json_help,
-        output::{Output, write_new},
+        output::{CommandOutput, write_secret_file},
     },
 };
 use schemars::JsonSchema;
@@ -21,12 +21,12 @@ use serde::Serialize;
 /// The sheet has the root key, encrypted with its passphrase, and the command that rebuilds the server from each
 /// location. Keep it away from this machine.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<SheetReport<'_>>("\
 Examples:
   nuthatch sheet | lpr
   nuthatch sheet --page sheet.html
   nuthatch sheet --confirm k7qm-2xpa"))]
-pub struct Args {
+pub struct SheetArgs {
     /// Write the sheet to this new file, as a web page with a QR code.
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
@@ -38,23 +38,23 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct SheetReport<'a> {
     sheet: Option<&'a str>,
     /// Whether this machine has the root key, and nobody has confirmed a current sheet with it.
     sheet_missing: bool,
 }
 
 /// Runs `sheet`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SheetArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     OperatorSession::with(&args.home, async |session| {
         let (text, is_sheet) = match save_or_confirm(session, args.page.as_deref(), args.confirm.as_deref()).await? {
             Some(result) => (result, false),
-            None => (Sheet::of(session).await?.text(), true),
+            None => (ClusterSheet::of(session).await?.text(), true),
         };
-        let sheet_missing = Sheet::is_missing(session).await?;
-        let report = Report { sheet: is_sheet.then_some(text.as_str()), sheet_missing };
+        let sheet_missing = ClusterSheet::is_missing(session).await?;
+        let report = SheetReport { sheet: is_sheet.then_some(text.as_str()), sheet_missing };
         output.result(report, || text.clone());
-        Ok(Exit::Success)
+        Ok(CommandExit::Success)
     })
     .await
 }
@@ -66,10 +66,10 @@ pub(crate) async fn save_or_confirm(
     code: Option<&str>,
 ) -> Result<Option<String>, CliError> {
     if let Some(code) = code {
-        Sheet::confirm(session, code).await?;
+        ClusterSheet::confirm(session, code).await?;
         return Ok(Some("The recovery sheet is confirmed. Keep it away from this machine.".into()));
     }
     let Some(file) = page else { return Ok(None) };
-    write_new(file, &Sheet::of(session).await?.page()?)?;
+    write_secret_file(file, &ClusterSheet::of(session).await?.page()?)?;
     Ok(Some(format!("Wrote the recovery sheet to {}. Print it, and follow its last paragraph.", safe_path(file))))
 }

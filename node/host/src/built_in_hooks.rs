@@ -10,8 +10,8 @@ use crate::text_file;
 /// The variable in which a hook finds the program that runs it.
 pub(crate) const PROGRAM_VARIABLE: &str = "NUTHATCH_PROGRAM";
 
-const CONTAINERS: &str = include_str!("../../../deploy/actions/containers");
-const DATABASES: &str = include_str!("../../../deploy/actions/dump-databases");
+const CONTAINERS_SCRIPT: &str = include_str!("../../../deploy/actions/containers");
+const DATABASES_SCRIPT: &str = include_str!("../../../deploy/actions/dump-databases");
 
 /// A hook whose script is part of the program.
 #[derive(Debug, Clone, Copy)]
@@ -26,10 +26,10 @@ pub struct BuiltInHook {
 
 /// All built-in hooks.
 pub const ALL: [BuiltInHook; 4] = [
-    BuiltInHook { name: "dump-containers", set: "containers", script: CONTAINERS },
-    BuiltInHook { name: "stop-containers", set: "containers", script: CONTAINERS },
-    BuiltInHook { name: "start-containers", set: "containers", script: CONTAINERS },
-    BuiltInHook { name: "dump-databases", set: "databases", script: DATABASES },
+    BuiltInHook { name: "dump-containers", set: "containers", script: CONTAINERS_SCRIPT },
+    BuiltInHook { name: "stop-containers", set: "containers", script: CONTAINERS_SCRIPT },
+    BuiltInHook { name: "start-containers", set: "containers", script: CONTAINERS_SCRIPT },
+    BuiltInHook { name: "dump-databases", set: "databases", script: DATABASES_SCRIPT },
 ];
 
 impl BuiltInHook {
@@ -65,7 +65,7 @@ pub(crate) fn is_dump_stub(name: &str, program: &Path) -> bool {
 }
 
 /// A path of this process's program. It also works after an upgrade has replaced the file during a backup.
-pub(crate) fn running_program() -> String {
+pub(crate) fn running_program_path() -> String {
     format!("/proc/{}/exe", std::process::id())
 }
 

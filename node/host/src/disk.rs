@@ -13,7 +13,7 @@ use std::{
 use ::env::{
     Disk,
     client_files::RESERVE,
-    disk::{DiskSpace, Guard, Marker},
+    disk::{CopyFingerprint, DiskLockGuard, DiskSpace},
 };
 use protocol::path::{StoredPath, StoredPathBuf, from_host};
 use redb::{StorageBackend, backends::FileBackend};
@@ -21,11 +21,11 @@ use zeroize::Zeroizing;
 
 use super::{
     os::{self, lock_file, private_dir, sync_dir},
-    secrets::{self, Secrets},
+    secrets::{self, KeyFileCipher},
 };
 
 /// The suffix of temporary files.
-const NEW: &str = ".new";
+const TEMP_SUFFIX: &str = ".new";
 const RESERVE_BYTES: u64 = 1 << 20;
 const RESERVE_STEP_BYTES: u64 = 64 << 10;
 
@@ -37,7 +37,7 @@ pub struct DataDir {
     // Replacements of one file must not share their temporary name; they are rare
     // enough to go one at a time.
     replacing: Mutex<()>,
-    secrets: Secrets,
+    secrets: KeyFileCipher,
 }
 
 impl DataDir {
@@ -48,16 +48,16 @@ impl DataDir {
             path: path.to_path_buf(),
             stored_path: from_host(path),
             replacing: Mutex::new(()),
-            secrets: Secrets::of(path),
+            secrets: KeyFileCipher::of(path),
         })
     }
 
     /// Re-encrypts the key files with a new passphrase, or decrypts them, and returns their number. The caller must
     /// have exclusive access.
     pub fn change_passphrase(&self, passphrase: Option<&str>) -> io::Result<usize> {
-        let key = passphrase.map(|passphrase| self.secrets.add(passphrase)).transpose()?;
+        let key = passphrase.map(|passphrase| self.secrets.add_passphrase(passphrase)).transpose()?;
         let mut contents = Vec::new();
-        for name in self.secrets.names()? {
+        for name in self.secrets.key_file_names()? {
             // A planted link must not make root read another user's file.
             if !os::is_own_file(&self.path.join(&name))? {
                 return Err(io::Error::other(format!(
@@ -70,8 +70,8 @@ impl DataDir {
         // Nothing has changed yet. Each file decrypts independently, so an interruption from here on loses no key.
         for (name, content) in &contents {
             match &key {
-                Some(key) => self.write(name, &secrets::sealed(key, name, content))?,
-                None => self.write(name, content)?,
+                Some(key) => self.replace_using_reserve(name, &secrets::encrypt(key, name, content))?,
+                None => self.replace_using_reserve(name, content)?,
             }
         }
         Ok(contents.len())
@@ -79,41 +79,41 @@ impl DataDir {
 
     /// Reserves space so that small files can be replaced on a full disk, which the machine must still report.
     pub fn keep_reserve(&self) -> io::Result<()> {
-        fill(&self.reserve(true)?)
+        fill_reserve(&self.open_reserve(true)?)
     }
 
-    fn reserve(&self, create: bool) -> io::Result<File> {
+    fn open_reserve(&self, create: bool) -> io::Result<File> {
         // A planted link must not make root truncate another file.
         os::open_plain_file(&self.path.join(RESERVE), create)?
             .ok_or_else(|| io::Error::other("it is not a regular file with a single link"))
     }
 
     /// Replaces a file atomically. On a full disk, it gives up the reserve step by step until the write succeeds.
-    fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+    fn replace_using_reserve(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let _replacing = self.replacing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let mut result = self.write_once(name, bytes);
-        let Ok(reserve) = self.reserve(false) else { return result };
+        let mut result = self.replace_atomically(name, bytes);
+        let Ok(reserve) = self.open_reserve(false) else { return result };
         let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
         // Release small steps, because the process that filled the disk may take any freed space.
         while result.as_ref().is_err_and(is_full)
             && let len @ 1.. = reserve.metadata()?.len()
         {
             reserve.set_len(len.saturating_sub(RESERVE_STEP_BYTES))?;
-            result = self.write_once(name, bytes);
+            result = self.replace_atomically(name, bytes);
         }
         // Refill the reserve as far as space allows.
-        let _ = fill(&reserve);
+        let _ = fill_reserve(&reserve);
         result
     }
 
-    fn write_once(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let target = component(&self.path, name)?;
-        let temp_path = component(&self.path, &format!("{name}{NEW}"))?;
+    fn replace_atomically(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let target = join_plain_name(&self.path, name)?;
+        let temp_path = join_plain_name(&self.path, &format!("{name}{TEMP_SUFFIX}"))?;
         // A temporary file that a crash left behind may have wider permissions or be a link.
-        remove_if_there(&temp_path)?;
+        remove_if_exists(&temp_path)?;
         if let Err(error) = os::replace(&target, &temp_path, bytes) {
             // The error that matters is the first one.
-            let _ = remove_if_there(&temp_path);
+            let _ = remove_if_exists(&temp_path);
             return Err(error);
         }
         sync_dir(&self.path)
@@ -122,7 +122,7 @@ impl DataDir {
 
 impl Disk for DataDir {
     fn file(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
-        let file = os::open_or_create(&component(&self.path, name)?)?;
+        let file = os::open_or_create(&join_plain_name(&self.path, name)?)?;
         os::try_lock(&file)?;
         sync_dir(&self.path)?;
         let backend = FileBackend::new(file).map_err(io::Error::other)?;
@@ -130,30 +130,30 @@ impl Disk for DataDir {
     }
 
     fn exists(&self, name: &str) -> io::Result<bool> {
-        component(&self.path, name)?.try_exists()
+        join_plain_name(&self.path, name)?.try_exists()
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        let mut file = os::open_for_reading(&component(&self.path, name)?)?;
+        let mut file = os::open_for_reading(&join_plain_name(&self.path, name)?)?;
         if !file.metadata()?.is_file() {
             return Err(io::Error::other(format!("{name} is not a regular file")));
         }
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut file, &mut bytes)?;
-        self.secrets.open(name, bytes)
+        self.secrets.decrypt_if_needed(name, bytes)
     }
 
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.write(name, &self.secrets.seal(name, bytes)?)
+        self.replace_using_reserve(name, &self.secrets.encrypt_if_needed(name, bytes)?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        remove_if_there(&component(&self.path, name)?)?;
+        remove_if_exists(&join_plain_name(&self.path, name)?)?;
         sync_dir(&self.path)
     }
 
-    fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>> {
-        let path = component(&self.path, name)?;
+    fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLockGuard>> {
+        let path = join_plain_name(&self.path, name)?;
         if !cfg!(windows) {
             return Ok(Box::new(lock_file(&path)?));
         }
@@ -167,8 +167,8 @@ impl Disk for DataDir {
     }
 
     #[cfg(target_os = "linux")]
-    fn marker(&self, name: &str) -> io::Result<Marker> {
-        crate::disk_marker::of(&component(&self.path, name)?)
+    fn marker(&self, name: &str) -> io::Result<CopyFingerprint> {
+        crate::disk_marker::of(&join_plain_name(&self.path, name)?)
     }
 
     /// Only orchestrators ask for it, and they run on Linux.
@@ -202,8 +202,7 @@ pub fn read_json_or_warn<T: serde::de::DeserializeOwned>(disk: &dyn Disk, name: 
     None
 }
 
-/// Allocates the reserve's disk space.
-fn fill(reserve: &File) -> io::Result<()> {
+fn fill_reserve(reserve: &File) -> io::Result<()> {
     const BLOCK_BYTES: u64 = 4096;
     for offset in (reserve.metadata()?.len()..RESERVE_BYTES).step_by(BLOCK_BYTES as usize) {
         // On macOS, each `fallocate` would add the file's whole length to its allocation.
@@ -218,7 +217,7 @@ fn fill(reserve: &File) -> io::Result<()> {
     Ok(())
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match os::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -226,7 +225,7 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
 }
 
 /// `directory/name`, if `name` is one plain path component.
-fn component(directory: &Path, name: &str) -> io::Result<PathBuf> {
+fn join_plain_name(directory: &Path, name: &str) -> io::Result<PathBuf> {
     let forbidden: &[char] = if cfg!(windows) { &['/', '\0', '\\', ':'] } else { &['/', '\0'] };
     let is_plain = !name.is_empty() && name != "." && name != ".." && !name.contains(forbidden);
     if is_plain {

@@ -17,7 +17,7 @@ use std::{
 use tokio::sync::{Semaphore, oneshot, watch};
 
 /// Enough for the retries at every address of a full roster while DNS does not answer.
-static THREADS: Semaphore = Semaphore::const_new(256);
+static LOOKUP_THREADS: Semaphore = Semaphore::const_new(256);
 static LAST_ANSWERS: Mutex<BTreeMap<String, watch::Sender<Vec<SocketAddr>>>> = Mutex::new(BTreeMap::new());
 /// The names whose answers are kept: far more than a cluster has. Beyond that, all are forgotten.
 const NAMES_MAX: usize = 256;
@@ -40,9 +40,9 @@ where
 {
     let parts = host_and_port.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let (host, port) = parts.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is not HOST:PORT"))?;
-    let last_answer = last_answer(host);
+    let last_answer = last_answer_channel(host);
     let mut answers = last_answer.subscribe();
-    let fresh_lookup = ask(host.to_owned(), resolve, last_answer);
+    let fresh_lookup = resolve_on_thread(host.to_owned(), resolve, last_answer);
     tokio::pin!(fresh_lookup);
     let mut addresses = match tokio::time::timeout(FRESH_ANSWER_TIMEOUT, &mut fresh_lookup).await {
         Ok(addresses) => addresses?,
@@ -62,7 +62,7 @@ where
 }
 
 /// The channel that holds the last addresses of a host. Its value is empty until a lookup has succeeded.
-fn last_answer(host: &str) -> watch::Sender<Vec<SocketAddr>> {
+fn last_answer_channel(host: &str) -> watch::Sender<Vec<SocketAddr>> {
     let mut names = LAST_ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
     if names.len() >= NAMES_MAX {
         names.clear();
@@ -71,11 +71,15 @@ fn last_answer(host: &str) -> watch::Sender<Vec<SocketAddr>> {
 }
 
 /// Asks the resolver, and keeps its answer even if the caller has given up.
-async fn ask<R>(host: String, resolve: R, last_answer: watch::Sender<Vec<SocketAddr>>) -> io::Result<Vec<SocketAddr>>
+async fn resolve_on_thread<R>(
+    host: String,
+    resolve: R,
+    last_answer: watch::Sender<Vec<SocketAddr>>,
+) -> io::Result<Vec<SocketAddr>>
 where
     R: FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
 {
-    let permit = THREADS.acquire().await.map_err(io::Error::other)?;
+    let permit = LOOKUP_THREADS.acquire().await.map_err(io::Error::other)?;
     let (sender, answer) = oneshot::channel();
     std::thread::Builder::new().name("dns".into()).spawn(move || {
         let resolved = resolve(&host);
@@ -112,7 +116,7 @@ mod tests {
     #[tokio::test]
     async fn late_answer_serves_the_next_caller_until_a_newer_one_arrives() {
         for (address, expected) in [("192.0.2.1:0", "192.0.2.1:443"), ("192.0.2.2:0", "192.0.2.2:443")] {
-            let mut answers = last_answer("slow.example").subscribe();
+            let mut answers = last_answer_channel("slow.example").subscribe();
             let (late, slow) = resolver();
             assert!(lookup_with("slow.example:7300", slow).now_or_never().is_none());
             late.send(Ok(at(address))).unwrap();

@@ -19,13 +19,13 @@ use tokio::{
 
 #[cfg(target_os = "linux")]
 use crate::built_in_hooks;
-use crate::{os, process_group::Group};
+use crate::{os, process_group::ProcessGroup};
 
-const DIRECTORY: &str = "/etc/nuthatch/actions";
+const HOOKS_DIRECTORY: &str = "/etc/nuthatch/actions";
 /// Bytes kept from the end of a hook's stderr.
-const WARNINGS_BYTES: usize = 4000;
+const STDERR_TAIL_BYTES: usize = 4000;
 /// Those of them that a failed hook's error has.
-const ERROR_BYTES: usize = 400;
+const ERROR_TAIL_BYTES: usize = 400;
 /// Marks a line of a hook's stderr as a warning for the user.
 const WARNING_PREFIX: &str = "Warning: ";
 /// The timeout for draining the output after a hook exits, because its children may keep the pipes open.
@@ -37,16 +37,16 @@ const WINDOWS_EXTENSIONS: [&str; 4] = ["exe", "cmd", "bat", "ps1"];
 
 /// A directory of hooks.
 #[derive(Debug, Clone)]
-pub struct Hooks(pub PathBuf);
+pub struct HookRunner(pub PathBuf);
 
-impl Default for Hooks {
+impl Default for HookRunner {
     fn default() -> Self {
-        let default = || if cfg!(windows) { os::system_data_dir().join("actions") } else { DIRECTORY.into() };
+        let default = || if cfg!(windows) { os::system_data_dir().join("actions") } else { HOOKS_DIRECTORY.into() };
         Self(std::env::var_os("NUTHATCH_ACTIONS_DIR").map_or_else(default, PathBuf::from))
     }
 }
 
-impl Hooks {
+impl HookRunner {
     /// Runs a hook to completion. The error is a message for the user.
     pub async fn run(&self, hook: Hook<'_>) -> Result<(), String> {
         let report = self.run_with_report(hook).await?;
@@ -66,7 +66,7 @@ impl Hooks {
     async fn run_with_grace(&self, hook: Hook<'_>, grace: Duration) -> Result<HookReport, String> {
         let name = control::policy::action(hook.name)?;
         let cannot_run = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
-        let program = self.trusted(&name);
+        let program = self.resolve_trusted(&name);
         #[cfg(target_os = "linux")]
         let program = program.map_err(|error| built_in_hooks::advise_installation(&name, error));
         let program = program.map_err(cannot_run)?;
@@ -74,17 +74,17 @@ impl Hooks {
         let makes_dumps = built_in_hooks::is_dump_stub(&name, &program);
         #[cfg(not(target_os = "linux"))]
         let makes_dumps = false;
-        let mut command = command(&program);
+        let mut command = hook_command(&program);
         #[cfg(target_os = "linux")]
-        command.env(built_in_hooks::PROGRAM_VARIABLE, built_in_hooks::running_program());
+        command.env(built_in_hooks::PROGRAM_VARIABLE, built_in_hooks::running_program_path());
         command
             .envs(hook.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let (mut child, mut group) = Group::spawn(&mut command).map_err(cannot_run)?;
+        let (mut child, mut group) = ProcessGroup::spawn(&mut command).map_err(cannot_run)?;
         let input = child.stdin.take();
-        let mut output = Output::of(&mut child);
+        let mut output = HookPipes::of(&mut child);
         let write_input = async move {
             // A hook need not read its input, so a failed write is no error.
             if let Some(mut input) = input {
@@ -102,7 +102,7 @@ impl Hooks {
         let has_timed_out = ended.is_err();
         let failure = match ended {
             Ok(ended) => {
-                group.has_ended();
+                group.mark_ended();
                 let status = ended.map_err(cannot_run)?;
                 (!status.success()).then(|| format!("failed ({status})"))
             }
@@ -124,12 +124,12 @@ impl Hooks {
         let stderr = output.finish().await;
         let stderr_tail = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
         if !makes_dumps && let Some(reason) = &failure {
-            return Err(format!("the hook {name} {reason}: {}", stderr_tail(ERROR_BYTES).trim())
+            return Err(format!("the hook {name} {reason}: {}", stderr_tail(ERROR_TAIL_BYTES).trim())
                 .trim_end_matches(": ")
                 .into());
         }
         let mut report = HookReport::default();
-        for line in stderr_tail(WARNINGS_BYTES).lines().filter(|line| !line.trim().is_empty()) {
+        for line in stderr_tail(STDERR_TAIL_BYTES).lines().filter(|line| !line.trim().is_empty()) {
             match line.strip_prefix(WARNING_PREFIX) {
                 Some(warning) => report.warnings.push(warning.to_owned()),
                 None if failure.is_some() => report.failed_dumps.push(format!("{name}: {line}")),
@@ -145,7 +145,7 @@ impl Hooks {
     }
 
     /// Resolves a hook's path, and fails if another user could modify it.
-    fn trusted(&self, name: &str) -> io::Result<PathBuf> {
+    fn resolve_trusted(&self, name: &str) -> io::Result<PathBuf> {
         let directory = os::canonical(&self.0)?;
         let mut program = directory.join(name);
         // This lets one policy name a hook for machines of every system.
@@ -170,7 +170,7 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 }
 
 /// The command that runs a hook's file, with its working directory.
-fn command(program: &Path) -> Command {
+fn hook_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     if !cfg!(windows) {
         command.current_dir("/");
@@ -187,16 +187,16 @@ fn command(program: &Path) -> Command {
 }
 
 /// The pipes on which a hook writes. A service that it starts in the background inherits them.
-struct Output {
+struct HookPipes {
     stdout: Option<ChildStdout>,
     stderr: Option<ChildStderr>,
     /// The end of what was read from `stderr`.
-    tail: Vec<u8>,
+    stderr_tail: Vec<u8>,
 }
 
-impl Output {
+impl HookPipes {
     fn of(child: &mut Child) -> Self {
-        Self { stdout: child.stdout.take(), stderr: child.stderr.take(), tail: Vec::new() }
+        Self { stdout: child.stdout.take(), stderr: child.stderr.take(), stderr_tail: Vec::new() }
     }
 
     /// Reads both pipes until they close.
@@ -204,8 +204,8 @@ impl Output {
         // Our stdout is reserved for the command's result.
         let show = |bytes: &[u8]| _ = io::stderr().write_all(bytes);
         let keep = |bytes: &[u8]| {
-            self.tail.extend(bytes);
-            self.tail.drain(..self.tail.len().saturating_sub(WARNINGS_BYTES));
+            self.stderr_tail.extend(bytes);
+            self.stderr_tail.drain(..self.stderr_tail.len().saturating_sub(STDERR_TAIL_BYTES));
         };
         tokio::join!(read_until_closed(&mut self.stdout, show), read_until_closed(&mut self.stderr, keep));
     }
@@ -219,7 +219,7 @@ impl Output {
         if let Some(stderr) = self.stderr {
             discard_rest(stderr);
         }
-        self.tail
+        self.stderr_tail
     }
 }
 
@@ -270,7 +270,7 @@ mod tests {
     async fn time_out(text: &str, grace: Duration) -> (String, tempfile::TempDir) {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
         script(&dir.path().join("hook"), &format!("cd '{}'\n{text}", dir.path().display()), 0o755);
-        let actions = Hooks(dir.path().into());
+        let actions = HookRunner(dir.path().into());
         let timeout = Duration::from_secs(3600);
         let expire = async {
             let mut poll = interval(POLL);
@@ -315,7 +315,7 @@ mod tests {
     #[tokio::test]
     async fn hooks_need_safe_permissions_and_time_out() {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
-        let actions = Hooks(dir.path().into());
+        let actions = HookRunner(dir.path().into());
         let run = async |name, millis| {
             let variables = &[("WORD", "word".to_owned())];
             let timeout = Duration::from_millis(millis);

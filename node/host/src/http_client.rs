@@ -9,7 +9,7 @@ use reqx::{
     prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
 };
 
-use crate::proxy::Proxy;
+use crate::proxy::HttpProxy;
 
 /// `https://host[:port]` of an address.
 pub fn origin(url: &str) -> Result<String, String> {
@@ -23,22 +23,24 @@ pub fn origin(url: &str) -> Result<String, String> {
 /// A client without retries that trusts the machine's CAs, or the bundled browser CAs if the machine has none.
 /// It bypasses a proxy that cannot be reached.
 pub async fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String> {
-    let proxy = Proxy::for_origin(origin);
-    let proxy = if proxy.is_reachable().await { proxy } else { Proxy::NONE };
+    let proxy = HttpProxy::for_origin(origin);
+    let proxy = if proxy.is_reachable().await { proxy } else { HttpProxy::NONE };
     let client = |roots| {
         let builder = Client::builder(origin).client_name("nuthatch").tls_root_store(roots).auto_accept_encoding(false);
         let builder = if roots == TlsRootStore::System { crate::tls_roots::trust_system(builder) } else { builder };
         let builder = builder.retry_policy(RetryPolicy::disabled()).redirect_policy(redirects);
         proxy.apply(builder.default_status_policy(StatusPolicy::Response)).build()
     };
-    client(TlsRootStore::System).or_else(|_| client(TlsRootStore::WebPki)).map_err(|error| failed(origin, &error))
+    client(TlsRootStore::System)
+        .or_else(|_| client(TlsRootStore::WebPki))
+        .map_err(|error| describe_failure(origin, &error))
 }
 
 /// Describes a failed request for the user.
-pub fn failed(origin: &str, error: &reqx::Error) -> String {
+pub fn describe_failure(origin: &str, error: &reqx::Error) -> String {
     let cause = std::iter::successors(Error::source(error), |&cause| cause.source()).last();
     let cause = cause.map_or_else(|| format!("{:?}", error.code()), ToString::to_string);
-    match Proxy::for_origin(origin).address() {
+    match HttpProxy::for_origin(origin).address() {
         Some(proxy) => format!("no answer from {origin}, for which the proxy {proxy} is set: {cause}"),
         None => format!("no answer from {origin}: {cause}"),
     }

@@ -3,19 +3,19 @@
 use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, Row, Table, presets};
-pub use control::text::{count, counted, percent, roughly, share};
-use control::units::{Rounding, rounded_size};
+pub use control::text::{count, counted, percent, rough_duration, share};
+use control::units::{SizeRounding, rounded_size};
 use jiff::{Timestamp, tz::TimeZone};
 use protocol::time::{FileTime, UnixMillis};
 
 use super::text;
 
 /// The zone in which times are shown. Without one, they have the form `2026-01-31 12:00:00Z`.
-static ZONE: OnceLock<TimeZone> = OnceLock::new();
+static DISPLAY_ZONE: OnceLock<TimeZone> = OnceLock::new();
 
 /// Shows times in the zone of this machine, or of `TZ`, from now on. Output for scripts does not call this.
 pub fn use_local_time() {
-    ZONE.get_or_init(system_zone);
+    DISPLAY_ZONE.get_or_init(system_zone);
 }
 
 /// The zone of this machine, or of `TZ`.
@@ -25,7 +25,7 @@ pub fn system_zone() -> TimeZone {
 
 /// `1.2 GB`: three digits at most, in powers of a thousand, as disks are sold.
 pub fn bytes(count: u64) -> String {
-    rounded_size(count, Rounding::ThreeDigits)
+    rounded_size(count, SizeRounding::ThreeDigits)
 }
 
 /// `350 MB/s`.
@@ -46,12 +46,15 @@ pub fn seconds(seconds: f64) -> String {
 
 /// `4.2 s`, `2 h 07 min`, `3 days`, `10 years`, of milliseconds.
 pub fn span(ms: u64) -> String {
-    if ms < 2 * 86_400_000 { seconds(ms as f64 / 1000.0) } else { roughly(ms) }
+    if ms < 2 * 86_400_000 { seconds(ms as f64 / 1000.0) } else { rough_duration(ms) }
 }
 
 /// `2026-01-31 13:00:00 CET`: see [`use_local_time`].
 pub fn time(at: UnixMillis) -> String {
-    i64::try_from(at.0 / 1000).ok().and_then(|seconds| in_zone(seconds, ZONE.get()?)).unwrap_or_else(|| at.to_string())
+    i64::try_from(at.0 / 1000)
+        .ok()
+        .and_then(|seconds| format_in_zone(seconds, DISPLAY_ZONE.get()?))
+        .unwrap_or_else(|| at.to_string())
 }
 
 /// `2026-01-31`, in the zone of [`time`].
@@ -61,19 +64,19 @@ pub fn date(at: UnixMillis) -> String {
 
 /// The time at which a [`date`] begins.
 pub fn start_of_date(date: &str) -> Option<UnixMillis> {
-    let zone = ZONE.get().cloned().unwrap_or(TimeZone::UTC);
+    let zone = DISPLAY_ZONE.get().cloned().unwrap_or(TimeZone::UTC);
     let midnight = date.parse::<jiff::civil::Date>().ok()?.at(0, 0, 0, 0);
     u64::try_from(zone.to_timestamp(midnight).ok()?.as_millisecond()).ok().map(UnixMillis)
 }
 
 /// The same as [`time`] for a file.
 pub fn file_time(at: FileTime) -> String {
-    ZONE.get().and_then(|zone| in_zone(at.secs, zone)).unwrap_or_else(|| at.to_string())
+    DISPLAY_ZONE.get().and_then(|zone| format_in_zone(at.secs, zone)).unwrap_or_else(|| at.to_string())
 }
 
 /// Rewrites the UTC times in an orchestrator's message as [`time`] shows them.
 pub fn with_local_times(message: &str) -> String {
-    ZONE.get().map_or_else(|| message.to_owned(), |zone| with_times_in(message, zone))
+    DISPLAY_ZONE.get().map_or_else(|| message.to_owned(), |zone| with_times_in(message, zone))
 }
 
 fn with_times_in(message: &str, zone: &TimeZone) -> String {
@@ -81,13 +84,13 @@ fn with_times_in(message: &str, zone: &TimeZone) -> String {
         let start = piece.len().checked_sub("2026-01-31 12:00:00 UTC".len())?;
         let (before, time) = piece.split_at_checked(start)?;
         let at: Timestamp = format!("{}Z", time.strip_suffix(" UTC")?).parse().ok()?;
-        Some(format!("{before}{}", in_zone(at.as_second(), zone)?))
+        Some(format!("{before}{}", format_in_zone(at.as_second(), zone)?))
     };
     message.split_inclusive(" UTC").map(|piece| convert(piece).unwrap_or_else(|| piece.to_owned())).collect()
 }
 
 /// Formats seconds since 1970, unless they lie beyond the year 9999.
-fn in_zone(seconds: i64, zone: &TimeZone) -> Option<String> {
+fn format_in_zone(seconds: i64, zone: &TimeZone) -> Option<String> {
     let local = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(zone.clone());
     Some(local.strftime("%Y-%m-%d %H:%M:%S %Z").to_string())
 }
@@ -106,7 +109,7 @@ pub fn columns(rows: &[Vec<String>], right_aligned: &[usize]) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     for cells in rows {
-        let mut row = Row::from(cells.iter().take(padded_count).map(|cell| text::safe(cell)));
+        let mut row = Row::from(cells.iter().take(padded_count).map(|cell| text::escape_controls(cell)));
         row.max_height(1);
         table.add_row(row);
     }
@@ -120,7 +123,7 @@ pub fn columns(rows: &[Vec<String>], right_aligned: &[usize]) -> String {
     let mut rendered = String::new();
     for cells in rows {
         let mut line = lines.next().unwrap_or_default();
-        line.push_str(&text::safe(cells.get(padded_count).map_or("", String::as_str)));
+        line.push_str(&text::escape_controls(cells.get(padded_count).map_or("", String::as_str)));
         rendered.push_str(line.trim_end());
         rendered.push('\n');
     }
@@ -161,9 +164,9 @@ mod tests {
     #[test]
     fn times_are_local_and_name_their_zone() {
         let berlin = TimeZone::get("Europe/Berlin").unwrap();
-        assert_eq!(in_zone(1_769_860_800, &berlin).unwrap(), "2026-01-31 13:00:00 CET");
-        assert_eq!(in_zone(1_769_860_800, &TimeZone::UTC).unwrap(), "2026-01-31 12:00:00 UTC");
-        assert_eq!(in_zone(i64::MAX, &berlin), None);
+        assert_eq!(format_in_zone(1_769_860_800, &berlin).unwrap(), "2026-01-31 13:00:00 CET");
+        assert_eq!(format_in_zone(1_769_860_800, &TimeZone::UTC).unwrap(), "2026-01-31 12:00:00 UTC");
+        assert_eq!(format_in_zone(i64::MAX, &berlin), None);
         assert_eq!(
             with_times_in("Days are in UTC. It is late since 2026-01-31 23:30:00 UTC.", &berlin),
             "Days are in UTC. It is late since 2026-02-01 00:30:00 CET."

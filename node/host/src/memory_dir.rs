@@ -9,7 +9,7 @@ use std::{
 
 use ::env::{
     Disk,
-    disk::{DiskSpace, Guard, Marker},
+    disk::{CopyFingerprint, DiskLockGuard, DiskSpace},
 };
 use redb::StorageBackend;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -22,11 +22,11 @@ pub struct MemoryDir {
 }
 
 #[derive(Debug)]
-struct Held {
+struct MemoryLock {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Guard for Held {}
+impl DiskLockGuard for MemoryLock {}
 
 impl MemoryDir {
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
@@ -62,14 +62,14 @@ impl Disk for MemoryDir {
         Ok(())
     }
 
-    fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>> {
+    fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLockGuard>> {
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
         let lock = locks.entry(name.into()).or_insert_with(|| Arc::new(Semaphore::new(1)));
         let permit = lock.clone().try_acquire_owned().map_err(|_| ErrorKind::WouldBlock)?;
-        Ok(Box::new(Held { _permit: permit }))
+        Ok(Box::new(MemoryLock { _permit: permit }))
     }
 
-    fn marker(&self, _: &str) -> io::Result<Marker> {
+    fn marker(&self, _: &str) -> io::Result<CopyFingerprint> {
         Err(no_directory())
     }
 

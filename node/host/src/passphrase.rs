@@ -29,15 +29,15 @@ const LANES_MAX: u32 = 64;
 #[derive(Clone)]
 pub struct Passphrase {
     normalized: Zeroizing<String>,
-    others: Vec<Zeroizing<String>>,
+    other_spellings: Vec<Zeroizing<String>>,
 }
 
 impl Passphrase {
     /// Takes a passphrase as it was typed.
     pub fn new(text: &str) -> Self {
-        let mut passphrase = Self { normalized: Zeroizing::new(text.nfc().collect()), others: Vec::new() };
-        passphrase.also_try(text);
-        passphrase.also_try(&Zeroizing::new(text.nfd().collect::<String>()));
+        let mut passphrase = Self { normalized: Zeroizing::new(text.nfc().collect()), other_spellings: Vec::new() };
+        passphrase.add_spelling(text);
+        passphrase.add_spelling(&Zeroizing::new(text.nfd().collect::<String>()));
         passphrase
     }
 
@@ -53,7 +53,7 @@ impl Passphrase {
         };
         let mut passphrase = text_file::first_line(&text).map(Self::new);
         if let Some((passphrase, raw)) = passphrase.as_mut().zip(raw) {
-            passphrase.also_try(raw);
+            passphrase.add_spelling(raw);
         }
         Ok(passphrase)
     }
@@ -65,12 +65,12 @@ impl Passphrase {
 
     /// The spellings to try on an existing key. An ASCII passphrase from a plain file has only one.
     pub fn spellings(&self) -> impl Iterator<Item = &str> {
-        [&self.normalized].into_iter().chain(&self.others).map(|text| text.as_str())
+        [&self.normalized].into_iter().chain(&self.other_spellings).map(|text| text.as_str())
     }
 
-    fn also_try(&mut self, text: &str) {
+    fn add_spelling(&mut self, text: &str) {
         if self.spellings().all(|spelling| spelling != text) {
-            self.others.push(Zeroizing::new(text.into()));
+            self.other_spellings.push(Zeroizing::new(text.into()));
         }
     }
 }
@@ -104,13 +104,13 @@ impl Kdf {
     pub fn to_bytes(&self) -> Result<[u8; 22], Failure> {
         let mut bytes = self.memory_kib.to_be_bytes().to_vec();
         for number in [self.passes, self.lanes] {
-            bytes.push(number.try_into().map_err(|_| damaged())?);
+            bytes.push(number.try_into().map_err(|_| damaged_kdf_error())?);
         }
-        bytes.extend(HEXLOWER.decode(self.salt.as_bytes()).map_err(|_| damaged())?);
+        bytes.extend(HEXLOWER.decode(self.salt.as_bytes()).map_err(|_| damaged_kdf_error())?);
         if self.name != "argon2id" {
-            return Err(damaged());
+            return Err(damaged_kdf_error());
         }
-        bytes.try_into().map_err(|_| damaged())
+        bytes.try_into().map_err(|_| damaged_kdf_error())
     }
 
     /// Parses the binary form that `to_bytes` writes.
@@ -131,19 +131,19 @@ impl Kdf {
             && self.passes <= PASSES_MAX
             && self.lanes <= LANES_MAX;
         if !is_supported {
-            return Err(damaged());
+            return Err(damaged_kdf_error());
         }
-        let salt = HEXLOWER.decode(self.salt.as_bytes()).map_err(|_| damaged())?;
+        let salt = HEXLOWER.decode(self.salt.as_bytes()).map_err(|_| damaged_kdf_error())?;
         let mut key = Zeroizing::new([0; 32]);
-        let params = Params::new(self.memory_kib, self.passes, self.lanes, None).map_err(|_| damaged())?;
+        let params = Params::new(self.memory_kib, self.passes, self.lanes, None).map_err(|_| damaged_kdf_error())?;
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
             .hash_password_into(passphrase.as_bytes(), &salt, &mut *key)
-            .map_err(|_| damaged())?;
+            .map_err(|_| damaged_kdf_error())?;
         Ok(key)
     }
 }
 
-fn damaged() -> Failure {
+fn damaged_kdf_error() -> Failure {
     Failure::corrupt("the file's key derivation parameters are damaged: restore it from a copy")
 }
 

@@ -7,24 +7,24 @@ use hyper_util::client::proxy::matcher::Matcher;
 use reqx::ClientBuilder;
 
 /// The time that a proxy has to accept a connection. It allows for one lost packet.
-const REACH_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The proxy for one server, with its login; or none.
 #[derive(Debug, Clone)]
-pub struct Proxy(pub(crate) Option<(Uri, Option<HeaderValue>)>);
+pub struct HttpProxy(pub(crate) Option<(Uri, Option<HeaderValue>)>);
 
-impl Proxy {
+impl HttpProxy {
     /// A direct connection.
     pub const NONE: Self = Self(None);
 
     /// Reads the environment for `scheme://host[:port]`.
     pub fn for_origin(origin: &str) -> Self {
-        let address = |name| escape_login(&variable(name));
+        let address = |name| escape_login(&proxy_variable(name));
         let matcher = Matcher::builder()
             .all(address("ALL_PROXY"))
             .http(address("HTTP_PROXY"))
             .https(address("HTTPS_PROXY"))
-            .no(variable("NO_PROXY"))
+            .no(proxy_variable("NO_PROXY"))
             .build_lossy();
         Self::choose(&matcher, origin)
     }
@@ -61,7 +61,7 @@ impl Proxy {
     #[env::boxed]
     pub async fn is_reachable(&self) -> bool {
         let Some(address) = self.address() else { return false };
-        let connected = tokio::time::timeout(REACH_TIMEOUT, crate::tunnel::tcp::connect_directly(&address)).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, crate::tunnel::tcp::connect_directly(&address)).await;
         matches!(connected, Ok(Ok(_)))
     }
 
@@ -76,7 +76,7 @@ impl Proxy {
 }
 
 /// The value of an environment variable, or else of its lowercase twin.
-fn variable(name: &str) -> String {
+fn proxy_variable(name: &str) -> String {
     std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default()
 }
 
@@ -104,11 +104,11 @@ mod tests {
     #[test]
     fn no_proxy_and_loopback_are_reached_directly() {
         let matcher = Matcher::builder().https("http://ada:pw@proxy.example:3128").no(".lan,10.0.0.0/8").build_lossy();
-        let (uri, login) = Proxy::choose(&matcher, "https://s3.example.org").0.unwrap();
+        let (uri, login) = HttpProxy::choose(&matcher, "https://s3.example.org").0.unwrap();
         assert_eq!(uri.authority().unwrap(), "proxy.example:3128");
         assert_eq!(login.unwrap(), "Basic YWRhOnB3");
         for direct in ["https://nas.lan", "https://10.1.2.3:9300", "https://127.0.0.1:1", "http://s3.example.org"] {
-            assert!(Proxy::choose(&matcher, direct).0.is_none(), "{direct}");
+            assert!(HttpProxy::choose(&matcher, direct).0.is_none(), "{direct}");
         }
     }
 
@@ -116,7 +116,7 @@ mod tests {
     fn a_login_works_with_and_without_percent_encoding() {
         for login in [r"http://CORP\ada:p@s#1/x", r"CORP\ada:p@s#1/x", "http://CORP%5Cada:p%40s%231%2Fx"] {
             let matcher = Matcher::builder().https(escape_login(&format!("{login}@proxy.example:3128/"))).build_lossy();
-            let (uri, header) = Proxy::choose(&matcher, "https://s3.example.org").0.unwrap();
+            let (uri, header) = HttpProxy::choose(&matcher, "https://s3.example.org").0.unwrap();
             assert_eq!(uri.authority().unwrap(), "proxy.example:3128");
             assert_eq!(header.unwrap(), "Basic Q09SUFxhZGE6cEBzIzEveA==");
         }
@@ -125,6 +125,6 @@ mod tests {
     #[test]
     fn a_socks_proxy_is_not_used() {
         let matcher = Matcher::builder().all("socks5://proxy.example:1080").build_lossy();
-        assert!(Proxy::choose(&matcher, "https://s3.example.org").0.is_none());
+        assert!(HttpProxy::choose(&matcher, "https://s3.example.org").0.is_none());
     }
 }

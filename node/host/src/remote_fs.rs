@@ -10,13 +10,13 @@ use crate::mount_table;
 
 /// The program behind a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Program {
+enum MountProgram {
     Sshfs,
     Rclone,
     Davfs,
 }
 
-impl Program {
+impl MountProgram {
     fn of(file_system: &str, source: &str) -> Option<Self> {
         match file_system {
             "fuse.sshfs" => Some(Self::Sshfs),
@@ -27,7 +27,7 @@ impl Program {
         }
     }
 
-    fn at(path: &Path) -> Option<Self> {
+    fn serving(path: &Path) -> Option<Self> {
         let path = path.canonicalize().ok()?;
         let table = mount_table::read().ok()?;
         let mount = path.ancestors().find_map(|above| table.get(above))?;
@@ -42,15 +42,15 @@ pub fn is_mounted(point: &Path) -> bool {
 
 /// Whether an existing path is on a mount of sshfs, rclone or davfs2.
 pub fn is_remote(path: &Path) -> bool {
-    Program::at(path).is_some()
+    MountProgram::serving(path).is_some()
 }
 
 /// Whether files in an existing directory can be synced and closed before they have reached the remote.
 pub fn has_write_cache(directory: &Path) -> io::Result<bool> {
-    match Program::at(directory) {
-        Some(Program::Davfs) => Ok(true),
-        Some(Program::Rclone) => can_resize_open_file(directory),
-        Some(Program::Sshfs) | None => Ok(false),
+    match MountProgram::serving(directory) {
+        Some(MountProgram::Davfs) => Ok(true),
+        Some(MountProgram::Rclone) => can_resize_open_file(directory),
+        Some(MountProgram::Sshfs) | None => Ok(false),
     }
 }
 
@@ -80,9 +80,9 @@ mod tests {
 
     #[test]
     fn only_network_programs_count_among_fuse_file_systems() {
-        assert_eq!(Program::of("fuse", "https://cloud.example.org/dav"), Some(Program::Davfs));
-        assert_eq!(Program::of("fuse.rclone", "cloud:"), Some(Program::Rclone));
-        assert_eq!(Program::of("fuse", "/srv/bound"), None);
-        assert_eq!(Program::of("fuseblk", "/dev/sdb1"), None);
+        assert_eq!(MountProgram::of("fuse", "https://cloud.example.org/dav"), Some(MountProgram::Davfs));
+        assert_eq!(MountProgram::of("fuse.rclone", "cloud:"), Some(MountProgram::Rclone));
+        assert_eq!(MountProgram::of("fuse", "/srv/bound"), None);
+        assert_eq!(MountProgram::of("fuseblk", "/dev/sdb1"), None);
     }
 }

@@ -14,7 +14,7 @@ const BACKLOG: i32 = 1024;
 
 /// Listens on a TCP address. The socket does not block.
 pub fn tcp_listener(address: SocketAddr) -> io::Result<TcpListener> {
-    with_fallback(address, |address| {
+    with_ipv4_fallback(address, |address| {
         let socket = new_socket(address, Type::STREAM)?;
         // A restarted server must not wait for its old connections. On Windows, the option lets others take the port.
         socket.set_reuse_address(cfg!(unix))?;
@@ -31,7 +31,7 @@ pub fn async_tcp_listener(address: SocketAddr) -> io::Result<tokio::net::TcpList
 
 /// Binds a UDP socket that does not block, and returns what `prepare` makes of it.
 pub fn udp_socket<T>(address: SocketAddr, prepare: impl Fn(std::net::UdpSocket) -> io::Result<T>) -> io::Result<T> {
-    with_fallback(address, |address| {
+    with_ipv4_fallback(address, |address| {
         let socket = new_socket(address, Type::DGRAM)?;
         socket.bind(&address.into())?;
         prepare(socket.into())
@@ -48,7 +48,7 @@ fn new_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
 }
 
 /// Repeats a failed `bind` of `[::]` with IPv4. Systems report the lack of IPv6 with many different errors.
-fn with_fallback<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+fn with_ipv4_fallback<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
     match bind(address) {
         Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != io::ErrorKind::AddrInUse => {
             tracing::debug!(%error, "cannot use IPv6");
@@ -66,7 +66,7 @@ mod tests {
 
     fn bind_with_ipv6_error(address: &str, kind: io::ErrorKind) -> Result<String, io::ErrorKind> {
         let bind = |address: SocketAddr| if address.is_ipv6() { Err(kind.into()) } else { Ok(address.to_string()) };
-        with_fallback(address.parse().unwrap(), bind).map_err(|error| error.kind())
+        with_ipv4_fallback(address.parse().unwrap(), bind).map_err(|error| error.kind())
     }
 
     #[test]

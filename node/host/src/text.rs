@@ -9,8 +9,8 @@ use std::{
     fmt::{self, Write as _},
 };
 
-use control::text::acts;
-pub use control::text::safe;
+pub use control::text::escape_controls;
+use control::text::is_terminal_control;
 use protocol::path::{self, OsStrExt as _};
 use tracing_subscriber::{
     field::RecordFields,
@@ -21,7 +21,7 @@ use tracing_subscriber::{
 ///
 /// The notation `\u001b` is that of JSON and TOML strings, so output in those formats keeps its meaning.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    let is_escaped = |char: char| acts(char) && !matches!(char, '\n' | '\t');
+    let is_escaped = |char: char| is_terminal_control(char) && !matches!(char, '\n' | '\t');
     if !text.chars().any(is_escaped) {
         return Cow::Borrowed(text);
     }
@@ -45,7 +45,7 @@ impl<'writer> FormatFields<'writer> for SafeFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&safe(&text))
+        writer.write_str(&escape_controls(&text))
     }
 }
 
@@ -90,7 +90,7 @@ fn typed_form(bytes: &[u8]) -> Cow<'_, path::OsStr> {
 pub fn safe_path(path: &(impl PathBytes + ?Sized)) -> String {
     let mut shown = String::new();
     for chunk in typed_form(path.path_bytes()).as_bytes().utf8_chunks() {
-        shown.push_str(&safe(chunk.valid()));
+        shown.push_str(&escape_controls(chunk.valid()));
         for byte in chunk.invalid() {
             // Writing into a string does not fail.
             let _ = write!(shown, "\\x{byte:02x}");
@@ -115,14 +115,14 @@ pub const OPTION_BREAK: &str = if cfg!(windows) { " " } else { " \\\n    " };
 /// A path as one word of a shell's command line, in the form that users type.
 pub fn path_word(path: &(impl PathBytes + ?Sized)) -> String {
     let typed = typed_form(path.path_bytes());
-    if cfg!(windows) || typed.to_str().is_some_and(|text| !text.chars().any(acts)) {
-        return word(&typed.to_string_lossy()).into_owned();
+    if cfg!(windows) || typed.to_str().is_some_and(|text| !text.chars().any(is_terminal_control)) {
+        return shell_word(&typed.to_string_lossy()).into_owned();
     }
     format!("$'{}'", typed.as_bytes().escape_ascii())
 }
 
 /// A text as one word of a command line, for the shells of this system.
-pub fn word(text: &str) -> Cow<'_, str> {
+pub fn shell_word(text: &str) -> Cow<'_, str> {
     if cfg!(windows) { windows_word(text) } else { unix_word(text) }
 }
 
@@ -134,7 +134,7 @@ fn windows_word(text: &str) -> Cow<'_, str> {
     }
     let mut quoted = String::from('"');
     let mut backslashes = 0;
-    for char in safe(text).chars() {
+    for char in escape_controls(text).chars() {
         match char {
             // Backslashes are escapes only before a quotation mark.
             '"' => quoted.extend(std::iter::repeat_n('\\', backslashes).chain(['"'])),
@@ -150,9 +150,9 @@ fn windows_word(text: &str) -> Cow<'_, str> {
 
 /// Quotes for a POSIX shell, unless the text has control characters, which would reach the terminal.
 fn unix_word(text: &str) -> Cow<'_, str> {
-    if text.chars().any(acts) {
+    if text.chars().any(is_terminal_control) {
         // bash, zsh and ksh understand `$'...'`, and its escapes keep control characters from reaching the terminal.
-        return Cow::Owned(format!("$'{}'", safe(&text.replace('\\', "\\\\").replace('\'', "\\'"))));
+        return Cow::Owned(format!("$'{}'", escape_controls(&text.replace('\\', "\\\\").replace('\'', "\\'"))));
     }
     Cow::Owned(control::advice::word(text))
 }
@@ -163,12 +163,12 @@ mod tests {
 
     #[test]
     fn terminal_control_characters_are_escaped() {
-        assert_eq!(safe("plain, ünïcode 日本"), "plain, ünïcode 日本");
-        assert_eq!(safe("a\nb\x1b[31mred\u{9b}2J"), "a\\nb\\x1b[31mred\\u{9b}2J");
-        assert_eq!(safe("evil\u{202e}txt.exe"), "evil\\u{202e}txt.exe");
+        assert_eq!(escape_controls("plain, ünïcode 日本"), "plain, ünïcode 日本");
+        assert_eq!(escape_controls("a\nb\x1b[31mred\u{9b}2J"), "a\\nb\\x1b[31mred\\u{9b}2J");
+        assert_eq!(escape_controls("evil\u{202e}txt.exe"), "evil\\u{202e}txt.exe");
         assert_eq!(safe_path(OsStr::from_bytes(b"caf\xe9\x07/x")), "caf\\xe9\\x07/x");
         let all: String = (0..0x3000).filter_map(char::from_u32).collect();
-        assert!(!safe(&all).chars().any(acts));
+        assert!(!escape_controls(&all).chars().any(is_terminal_control));
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(printable("a\n\tb\r\x1b[2J"), "a\n\tb\\u000d\\u001b[2J");
         let all: String = (0..=0xffff).filter_map(char::from_u32).collect();
         let printed = printable(&serde_json::to_string(&all).unwrap()).into_owned();
-        assert!(!printed.chars().any(acts));
+        assert!(!printed.chars().any(is_terminal_control));
         assert_eq!(serde_json::from_str::<String>(&printed).unwrap(), all);
     }
 
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn words_survive_a_shell() {
         for text in ["plain-1.2/x", "two words", "it's", "$HOME `id`", "", "new\nline", "back\\slash", "t\u{e4}g"] {
-            let script = format!("printf %s {}", word(text));
+            let script = format!("printf %s {}", shell_word(text));
             let printed = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
             assert_eq!(String::from_utf8(printed.stdout).unwrap(), text, "{script}");
         }

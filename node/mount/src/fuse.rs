@@ -15,15 +15,15 @@ use fuser::{
     Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags,
     ReplyAttr, ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyXattr, Request,
 };
-use protocol::format::tree::What;
+use protocol::format::tree::EntryContent;
 use tokio::runtime::Handle;
 
 use super::{
-    inodes::Inodes,
-    listing::OpenDirectory,
+    inodes::InodeTable,
+    listing::DirectoryWindow,
     lock,
-    node::{Node, Role, STORED_TTL},
-    tree::Tree,
+    node::{MountNode, MountNodeRole, STORED_TTL},
+    tree::MountTree,
 };
 
 /// Inode numbers are never reused for another file.
@@ -34,34 +34,34 @@ const SEEK_HOLE: i32 = 4;
 /// Every listing starts with `.` and `..`.
 const DOT_ENTRIES: u64 = 2;
 
-pub struct Fuse {
-    state: Arc<State>,
+pub struct FuseAdapter {
+    state: Arc<FuseState>,
     runtime: Handle,
     enforces_acls: bool,
     /// Whether the kernel can read files without opening them first.
     can_skip_open: bool,
-    directories: Mutex<Directories>,
+    directories: Mutex<DirectoryHandles>,
 }
 
-struct State {
-    tree: Arc<Tree>,
-    inodes: Mutex<Inodes>,
+struct FuseState {
+    tree: Arc<MountTree>,
+    inodes: Mutex<InodeTable>,
 }
 
 /// The directories that programs have open.
 #[derive(Default)]
-struct Directories {
-    open: BTreeMap<FileHandle, Arc<tokio::sync::Mutex<OpenDirectory>>>,
+struct DirectoryHandles {
+    open: BTreeMap<FileHandle, Arc<tokio::sync::Mutex<DirectoryWindow>>>,
     last_handle: u64,
 }
 
-impl Fuse {
-    pub fn new(tree: Arc<Tree>, enforces_acls: bool) -> Self {
-        let state = Arc::new(State { inodes: Mutex::new(Inodes::new(tree.mount_point())), tree });
+impl FuseAdapter {
+    pub fn new(tree: Arc<MountTree>, enforces_acls: bool) -> Self {
+        let state = Arc::new(FuseState { inodes: Mutex::new(InodeTable::new(tree.mount_point())), tree });
         Self { state, runtime: Handle::current(), enforces_acls, can_skip_open: false, directories: Mutex::default() }
     }
 
-    fn node(&self, number: INodeNo) -> Option<Arc<Node>> {
+    fn node(&self, number: INodeNo) -> Option<Arc<MountNode>> {
         lock(&self.state.inodes).get(number)
     }
 
@@ -81,11 +81,11 @@ impl Fuse {
     }
 }
 
-impl State {
+impl FuseState {
     /// Adds entries until the reply is full. An entry's offset is the position at which the listing continues.
     async fn list(
         &self,
-        directory: &mut OpenDirectory,
+        directory: &mut DirectoryWindow,
         offset: u64,
         reply: &mut ReplyDirectoryPlus,
     ) -> Result<(), Errno> {
@@ -108,7 +108,7 @@ impl State {
 
         for (next_offset, child) in (position + DOT_ENTRIES + 1..).zip(entries) {
             // The attributes of a hard link are those under which the kernel first saw it.
-            let (number, first_seen) = inodes.reference(child.clone());
+            let (number, first_seen) = inodes.add_reference(child.clone());
             let attributes = first_seen.attributes(number);
             let attributes_ttl = first_seen.attributes_ttl();
             let is_full = reply.add_with_ttls(
@@ -130,7 +130,7 @@ impl State {
     }
 }
 
-impl Filesystem for Fuse {
+impl Filesystem for FuseAdapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let acls = if self.enforces_acls { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
         let optional = (InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_CACHE_SYMLINKS) & config.capabilities();
@@ -147,7 +147,7 @@ impl Filesystem for Fuse {
         self.run_request(async move {
             match state.tree.lookup(&parent, &name).await {
                 Ok(Some(node)) => {
-                    let (number, node) = lock(&state.inodes).reference(node);
+                    let (number, node) = lock(&state.inodes).add_reference(node);
                     reply.entry_with_ttls(
                         &node.attributes_ttl(),
                         &node.name_ttl(),
@@ -156,7 +156,7 @@ impl Filesystem for Fuse {
                     );
                 }
                 // Number 0 lets the kernel remember that the name does not exist.
-                Ok(None) if matches!(parent.role, Role::Stored(_)) => {
+                Ok(None) if matches!(parent.role, MountNodeRole::Stored(_)) => {
                     reply.entry(&STORED_TTL, &parent.attributes(INodeNo(0)), GENERATION);
                 }
                 Ok(None) => reply.error(Errno::ENOENT),
@@ -181,7 +181,7 @@ impl Filesystem for Fuse {
     fn readlink(&self, _: &Request, number: INodeNo, reply: ReplyData) {
         let Some(node) = self.node(number) else { return reply.error(Errno::ESTALE) };
         match &node.entry.what {
-            What::Symlink { target } => reply.data(&target.0),
+            EntryContent::Symlink { target } => reply.data(&target.0),
             _ => reply.error(Errno::EINVAL),
         }
     }
@@ -236,7 +236,7 @@ impl Filesystem for Fuse {
         let mut directories = lock(&self.directories);
         directories.last_handle += 1;
         let handle = FileHandle(directories.last_handle);
-        directories.open.insert(handle, Arc::new(OpenDirectory::new(node).into()));
+        directories.open.insert(handle, Arc::new(DirectoryWindow::new(node).into()));
         reply.opened(handle, FopenFlags::empty());
     }
 

@@ -6,43 +6,43 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use fuser::INodeNo;
 
-use super::node::{Key, Node};
+use super::node::{MountNode, MountNodeKey};
 
 /// Marks the numbers of hard links, which keeps them apart from the counted ones.
 const HARD_LINK_BIT: u64 = 1 << 62;
 
-pub struct Inodes {
-    slots: BTreeMap<INodeNo, Slot>,
-    numbers: BTreeMap<Key, INodeNo>,
+pub struct InodeTable {
+    slots: BTreeMap<INodeNo, InodeSlot>,
+    numbers: BTreeMap<MountNodeKey, INodeNo>,
     last_number: u64,
 }
 
-struct Slot {
-    node: Arc<Node>,
+struct InodeSlot {
+    node: Arc<MountNode>,
     references: u64,
 }
 
-impl Inodes {
+impl InodeTable {
     /// Creates a table in which `root` has number 1, as FUSE requires.
-    pub fn new(root: Arc<Node>) -> Self {
+    pub fn new(root: Arc<MountNode>) -> Self {
         let mut inodes = Self { slots: BTreeMap::new(), numbers: BTreeMap::new(), last_number: 0 };
-        inodes.reference(root);
+        inodes.add_reference(root);
         inodes
     }
 
-    pub fn get(&self, number: INodeNo) -> Option<Arc<Node>> {
+    pub fn get(&self, number: INodeNo) -> Option<Arc<MountNode>> {
         self.slots.get(&number).map(|slot| slot.node.clone())
     }
 
-    pub fn number_of(&self, node: &Node) -> Option<INodeNo> {
+    pub fn number_of(&self, node: &MountNode) -> Option<INodeNo> {
         self.numbers.get(&node.key).copied()
     }
 
     /// Counts a reference of the kernel. Returns the number, and the node that was first known under the same key.
-    pub fn reference(&mut self, node: Arc<Node>) -> (INodeNo, Arc<Node>) {
+    pub fn add_reference(&mut self, node: Arc<MountNode>) -> (INodeNo, Arc<MountNode>) {
         let number = self.number_of(&node).unwrap_or_else(|| self.new_number(&node));
         self.numbers.insert(node.key, number);
-        let slot = self.slots.entry(number).or_insert(Slot { node, references: 0 });
+        let slot = self.slots.entry(number).or_insert(InodeSlot { node, references: 0 });
         slot.references += 1;
         (number, slot.node.clone())
     }
@@ -50,7 +50,7 @@ impl Inodes {
     /// Numbers ascend in the order of listings, because `cp` reads a directory in the order of inode numbers and
     /// should follow the read-ahead. A hard link's number comes from its key instead: it must be the same for the
     /// next name, even if the kernel has forgotten the first.
-    fn new_number(&mut self, node: &Node) -> INodeNo {
+    fn new_number(&mut self, node: &MountNode) -> INodeNo {
         if !node.is_hard_link() {
             self.last_number += 1;
             return INodeNo(self.last_number);
@@ -74,22 +74,22 @@ impl Inodes {
 
 #[cfg(test)]
 mod tests {
-    use protocol::format::tree::{Entry, What};
+    use protocol::format::tree::{Entry, EntryContent};
 
     use super::*;
-    use crate::node::Role;
+    use crate::node::MountNodeRole;
 
-    fn node(key: Key, links: u64) -> Arc<Node> {
-        let mut entry = Entry { what: What::Fifo, ..Entry::default() };
+    fn node(key: MountNodeKey, links: u64) -> Arc<MountNode> {
+        let mut entry = Entry { what: EntryContent::Fifo, ..Entry::default() };
         entry.attributes.links = links;
-        Node::new(key, Role::MountPoint, entry, None)
+        MountNode::new(key, MountNodeRole::MountPoint, entry, None)
     }
 
     #[test]
     fn a_node_is_dropped_with_its_last_reference() {
-        let mut inodes = Inodes::new(node(0, 1));
-        let (number, _) = inodes.reference(node(7, 1));
-        assert_eq!(inodes.reference(node(7, 1)).0, number);
+        let mut inodes = InodeTable::new(node(0, 1));
+        let (number, _) = inodes.add_reference(node(7, 1));
+        assert_eq!(inodes.add_reference(node(7, 1)).0, number);
         inodes.forget(number, 1);
         assert!(inodes.get(number).is_some());
         inodes.forget(number, 1);
@@ -98,10 +98,10 @@ mod tests {
 
     #[test]
     fn a_hard_link_keeps_its_number_and_never_shares_it() {
-        let mut inodes = Inodes::new(node(0, 1));
-        let (number, _) = inodes.reference(node(7, 2));
+        let mut inodes = InodeTable::new(node(0, 1));
+        let (number, _) = inodes.add_reference(node(7, 2));
         inodes.forget(number, 1);
-        assert_eq!(inodes.reference(node(7, 2)).0, number);
-        assert_ne!(inodes.reference(node(7 + (1 << 64), 2)).0, number);
+        assert_eq!(inodes.add_reference(node(7, 2)).0, number);
+        assert_ne!(inodes.add_reference(node(7 + (1 << 64), 2)).0, number);
     }
 }

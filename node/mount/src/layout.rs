@@ -6,14 +6,14 @@ use std::{
     time::Duration,
 };
 
-use actors_client::snapshots::{ListedSnapshot, Listing};
-use actors_net::tasks::Tasks;
+use actors_client::snapshots::{ListedSnapshot, SnapshotListing};
+use actors_net::tasks::TaskGroup;
 use env::Clock;
 use jiff::{Timestamp, tz::TimeZone};
 use node_session::reader::ReaderSession;
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Directory, Entry, What},
+    format::tree::{Directory, Entry, EntryContent},
     ids::SnapshotId,
     time::UnixMillis,
 };
@@ -21,11 +21,11 @@ use repo::RepoError;
 
 use super::{
     lock,
-    node::{self, MountedSnapshot, Node, Role},
+    node::{self, MountNode, MountNodeRole, MountedSnapshot},
 };
 
-const IDS: &str = "ids";
-const TIMES: &str = "snapshots";
+const IDS_DIRECTORY: &str = "ids";
+const TIMES_DIRECTORY: &str = "snapshots";
 const LATEST: &str = "latest";
 /// A listing, or a name that is not known, asks for new snapshots unless that was done this recently.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
@@ -35,50 +35,50 @@ const LATEST_AGE_MAX: Duration = Duration::from_secs(10);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The snapshots of a session, as the top directories of a mount.
-pub struct Layout {
+pub struct MountLayout {
     pub(crate) session: Arc<ReaderSession>,
     clock: Arc<dyn Clock>,
-    names: Arc<Mutex<Arc<Names>>>,
+    names: Arc<Mutex<Arc<SnapshotNames>>>,
     /// The monotonic time at which the last refresh ended. It is locked while one is under way.
-    refreshed: Arc<tokio::sync::Mutex<Duration>>,
-    tasks: Tasks,
+    refreshed_at: Arc<tokio::sync::Mutex<Duration>>,
+    tasks: TaskGroup,
 }
 
 /// The names of the snapshots in one listing, each with its position there.
-struct Names {
-    listing: Listing,
+struct SnapshotNames {
+    listing: SnapshotListing,
     ids: BTreeMap<String, usize>,
     times: BTreeMap<String, usize>,
     latest: Option<usize>,
 }
 
-impl Layout {
+impl MountLayout {
     /// Lists the snapshots. The session shows their cautions, now and whenever a new snapshot has further ones.
     pub async fn open(session: Arc<ReaderSession>) -> Result<Self, RepoError> {
-        let names = Arc::new(Mutex::new(Arc::new(Names::list(&session).await?)));
+        let names = Arc::new(Mutex::new(Arc::new(SnapshotNames::list(&session).await?)));
         let clock = session.env().clock.clone();
         // The first listing always refreshes, so that a snapshot made right after mounting appears at once.
-        Ok(Self { session, clock, names, refreshed: Arc::default(), tasks: Tasks::new() })
+        Ok(Self { session, clock, names, refreshed_at: Arc::default(), tasks: TaskGroup::new() })
     }
 
-    pub(crate) fn mount_point(&self) -> Arc<Node> {
-        Node::new(0, Role::MountPoint, directory_entry("", self.clock.now()), None)
+    pub(crate) fn mount_point(&self) -> Arc<MountNode> {
+        MountNode::new(0, MountNodeRole::MountPoint, directory_entry("", self.clock.now()), None)
     }
 
     /// Returns all nodes in one of the layout's directories.
-    pub(crate) async fn list(&self, parent: &Arc<Node>) -> Vec<Arc<Node>> {
+    pub(crate) async fn list(&self, parent: &Arc<MountNode>) -> Vec<Arc<MountNode>> {
         self.refresh(LISTING_AGE_MAX).await;
         let names = lock(&self.names).clone();
         let listed: Vec<&str> = match parent.role {
-            Role::MountPoint => vec![IDS, LATEST, TIMES],
-            Role::ById => names.ids.keys().map(String::as_str).collect(),
+            MountNodeRole::MountPoint => vec![IDS_DIRECTORY, LATEST, TIMES_DIRECTORY],
+            MountNodeRole::ById => names.ids.keys().map(String::as_str).collect(),
             _ => names.times.keys().map(String::as_str).chain([LATEST]).collect(),
         };
         listed.into_iter().filter_map(|name| names.child(parent, name)).collect()
     }
 
     /// Returns the node with this name in one of the layout's directories.
-    pub(crate) async fn lookup(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {
+    pub(crate) async fn lookup(&self, parent: &Arc<MountNode>, name: &str) -> Option<Arc<MountNode>> {
         if name == LATEST {
             self.refresh(LATEST_AGE_MAX).await;
         }
@@ -97,7 +97,7 @@ impl Layout {
     /// Lists the snapshots again in the background, unless that was done within `age_max`, and waits briefly for it.
     async fn refresh(&self, age_max: Duration) {
         // If another refresh is under way, the orchestrators may be unreachable. Only its own request waits for it.
-        let Ok(mut refreshed) = self.refreshed.clone().try_lock_owned() else { return };
+        let Ok(mut refreshed) = self.refreshed_at.clone().try_lock_owned() else { return };
         if !refreshed.is_zero() && self.clock.monotonic() < *refreshed + age_max {
             return;
         }
@@ -105,26 +105,26 @@ impl Layout {
         let clock = self.clock.clone();
         let names = self.names.clone();
         self.tasks.spawn(async move {
-            match Box::pin(Names::list(&session)).await {
+            match Box::pin(SnapshotNames::list(&session)).await {
                 Ok(listed) => *lock(&names) = Arc::new(listed),
                 Err(error) => tracing::warn!("cannot check for new snapshots: {}", error.full_message()),
             }
             *refreshed = clock.monotonic();
         });
         tokio::select! {
-            _ = self.refreshed.lock() => {}
+            _ = self.refreshed_at.lock() => {}
             () = self.clock.sleep(REFRESH_TIMEOUT) => {}
         }
     }
 }
 
-impl Names {
+impl SnapshotNames {
     async fn list(session: &ReaderSession) -> Result<Self, RepoError> {
         let (listing, latest) = session.list_with_latest().await?;
         Ok(Self::new(listing, latest))
     }
 
-    fn new(listing: Listing, latest: Option<SnapshotId>) -> Self {
+    fn new(listing: SnapshotListing, latest: Option<SnapshotId>) -> Self {
         let mut ids = BTreeMap::new();
         let mut times = BTreeMap::new();
         let zone = TimeZone::system();
@@ -141,14 +141,14 @@ impl Names {
         Self { listing, ids, times, latest }
     }
 
-    fn child(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {
+    fn child(&self, parent: &Arc<MountNode>, name: &str) -> Option<Arc<MountNode>> {
         match (&parent.role, name) {
-            (Role::MountPoint, IDS) => Some(subdirectory(parent, name, Role::ById)),
-            (Role::MountPoint, TIMES) => Some(subdirectory(parent, name, Role::ByTime)),
-            (Role::MountPoint, LATEST) => self.latest_link(parent, &self.ids, &format!("{IDS}/")),
-            (Role::ByTime, LATEST) => self.latest_link(parent, &self.times, ""),
-            (Role::ByTime, _) => Some(snapshot_root(parent, name, self.by_time(name)?)),
-            (Role::ById, _) => Some(snapshot_root(parent, name, self.by_id(name)?)),
+            (MountNodeRole::MountPoint, IDS_DIRECTORY) => Some(subdirectory(parent, name, MountNodeRole::ById)),
+            (MountNodeRole::MountPoint, TIMES_DIRECTORY) => Some(subdirectory(parent, name, MountNodeRole::ByTime)),
+            (MountNodeRole::MountPoint, LATEST) => self.latest_link(parent, &self.ids, &format!("{IDS_DIRECTORY}/")),
+            (MountNodeRole::ByTime, LATEST) => self.latest_link(parent, &self.times, ""),
+            (MountNodeRole::ByTime, _) => Some(snapshot_root(parent, name, self.by_time(name)?)),
+            (MountNodeRole::ById, _) => Some(snapshot_root(parent, name, self.by_id(name)?)),
             _ => None,
         }
     }
@@ -167,44 +167,49 @@ impl Names {
 
     /// The link `latest`, whose target is `prefix` and the latest snapshot's name in `names`. The key of its node
     /// includes the target, because the kernel caches the target of an inode.
-    fn latest_link(&self, parent: &Arc<Node>, names: &BTreeMap<String, usize>, prefix: &str) -> Option<Arc<Node>> {
+    fn latest_link(
+        &self,
+        parent: &Arc<MountNode>,
+        names: &BTreeMap<String, usize>,
+        prefix: &str,
+    ) -> Option<Arc<MountNode>> {
         let (name, position) = names.iter().find(|(_, position)| Some(**position) == self.latest)?;
         let target = format!("{prefix}{name}");
-        let key = node::key(parent.key, format!("{LATEST}/{target}").as_bytes());
-        let what = What::Symlink { target: Blob(target.into()) };
+        let key = node::child_key(parent.key, format!("{LATEST}/{target}").as_bytes());
+        let what = EntryContent::Symlink { target: Blob(target.into()) };
         let entry = node::synthetic_entry(LATEST, what, self.listing.get(*position)?.record.taken_at());
-        Some(Node::new(key, Role::Latest, entry, Some(parent.clone())))
+        Some(MountNode::new(key, MountNodeRole::Latest, entry, Some(parent.clone())))
     }
 }
 
-fn subdirectory(parent: &Arc<Node>, name: &str, role: Role) -> Arc<Node> {
+fn subdirectory(parent: &Arc<MountNode>, name: &str, role: MountNodeRole) -> Arc<MountNode> {
     let mut entry = parent.entry.clone();
     entry.name = Blob(name.into());
-    Node::new(node::key(parent.key, name.as_bytes()), role, entry, Some(parent.clone()))
+    MountNode::new(node::child_key(parent.key, name.as_bytes()), role, entry, Some(parent.clone()))
 }
 
 /// The top directory of a snapshot, under `name`. Its key changes when the snapshot's manifest becomes readable or
 /// unreadable.
-fn snapshot_root(parent: &Arc<Node>, name: &str, listed: &ListedSnapshot) -> Arc<Node> {
+fn snapshot_root(parent: &Arc<MountNode>, name: &str, listed: &ListedSnapshot) -> Arc<MountNode> {
     let record = &listed.record;
-    let key = node::key(parent.key, format!("{name}/{}/{}", record.id, listed.contents.is_ok()).as_bytes());
+    let key = node::child_key(parent.key, format!("{name}/{}/{}", record.id, listed.contents.is_ok()).as_bytes());
     let mut entry = directory_entry(name, record.taken_at());
     let role = match &listed.contents {
         Ok(snapshot) => {
-            let root = snapshot.manifest.directory();
-            if let Some(stored) = snapshot.root() {
+            let root = snapshot.manifest.root_directory();
+            if let Some(stored) = snapshot.root_if_backed_up() {
                 entry = Entry { name: entry.name, ..stored };
             }
-            entry.what = What::Directory { content: root.clone() };
-            Role::Stored(Arc::new(MountedSnapshot { key, record: record.clone(), root }))
+            entry.what = EntryContent::Directory { content: root.clone() };
+            MountNodeRole::Stored(Arc::new(MountedSnapshot { key, record: record.clone(), root }))
         }
-        Err(error) => Role::Unreadable(error.clone()),
+        Err(error) => MountNodeRole::Unreadable(error.clone()),
     };
-    Node::new(key, role, entry, Some(parent.clone()))
+    MountNode::new(key, role, entry, Some(parent.clone()))
 }
 
 fn directory_entry(name: &str, time: UnixMillis) -> Entry {
-    node::synthetic_entry(name, What::Directory { content: Directory::new() }, time)
+    node::synthetic_entry(name, EntryContent::Directory { content: Directory::new() }, time)
 }
 
 /// Returns the local time in RFC 3339 format, marked if the snapshot may lack files.

@@ -20,19 +20,19 @@ use std::{
     time::Duration,
 };
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use env::Clock;
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use node_host::{
     SNAPSHOT_MOUNT_SOURCE,
-    text::{safe_path, word},
+    text::{safe_path, shell_word},
 };
 use node_session::error::{CliError, ErrorCode};
 use rustix::{fs::Access, io::Errno};
 use tokio::sync::watch;
 
-pub use self::layout::Layout;
-use self::{fuse::Fuse, tree::Tree};
+pub use self::layout::MountLayout;
+use self::{fuse::FuseAdapter, tree::MountTree};
 
 const FUSE_DEVICE: &str = "/dev/fuse";
 /// The timeout for the kernel to end the session after the unmount. It takes longer only if the mount is in use.
@@ -40,19 +40,19 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 const WITHOUT_FUSE: &str = "`nuthatch restore` and `nuthatch dump` work without FUSE.";
 
 /// A mounted file system. Dropping it unmounts it.
-pub struct Mount {
+pub struct SnapshotMount {
     directory: PathBuf,
-    tree: Arc<Tree>,
+    tree: Arc<MountTree>,
     clock: Arc<dyn Clock>,
     unmounter: SessionUnmounter,
     /// The outcome of the session with the kernel, once it has ended.
     ended: watch::Receiver<Option<Result<(), String>>>,
-    _tasks: Tasks,
+    _tasks: TaskGroup,
 }
 
-/// The outcome of [`Mount::unmount`].
+/// The outcome of [`SnapshotMount::unmount`].
 #[derive(Debug, Clone, Copy)]
-pub struct Unmounted {
+pub struct UnmountOutcome {
     /// Whether programs still had files or directories of the mount open.
     pub was_busy: bool,
     /// The number of requests that were answered with an I/O error.
@@ -84,7 +84,7 @@ fn check_fuse_device() -> Result<(), CliError> {
 
 /// The error for a mount point that cannot be read.
 fn unusable_mount_point(directory: &Path, error: &io::Error) -> CliError {
-    let quoted = word(&directory.to_string_lossy()).into_owned();
+    let quoted = shell_word(&directory.to_string_lossy()).into_owned();
     let failure = CliError::file("mount on", directory, error);
     match error.kind() {
         io::ErrorKind::NotFound => failure.hint(format!("Create the directory first: mkdir -p {quoted}")),
@@ -110,18 +110,18 @@ fn mount_config(allow_other: bool) -> Config {
     config
 }
 
-impl Mount {
+impl SnapshotMount {
     /// Mounts the layout's snapshots on a directory that has passed [`check_mount_point`].
     ///
     /// Only the user who mounts has access, and can read every file. With `allow_other`, all users have access, and
     /// the kernel enforces the stored owners, modes and ACLs.
-    pub fn new(layout: Layout, directory: &Path, allow_other: bool) -> Result<Self, CliError> {
-        let tasks = Tasks::new();
+    pub fn new(layout: MountLayout, directory: &Path, allow_other: bool) -> Result<Self, CliError> {
+        let tasks = TaskGroup::new();
         let clock = layout.session.env().clock.clone();
-        let tree = Tree::start(layout, clock.clone(), &tasks);
+        let tree = MountTree::start(layout, clock.clone(), &tasks);
 
         let failed = |error: io::Error| mount_failed(directory, &error);
-        let file_system = Fuse::new(tree.clone(), allow_other);
+        let file_system = FuseAdapter::new(tree.clone(), allow_other);
         let mut session = Session::new(file_system, directory, &mount_config(allow_other)).map_err(failed)?;
         let unmounter = session.unmount_callable();
 
@@ -143,18 +143,18 @@ impl Mount {
     }
 
     /// Detaches the file system, also if it is in use. Files that are still open fail from then on.
-    pub async fn unmount(mut self) -> Result<Unmounted, CliError> {
+    pub async fn unmount(mut self) -> Result<UnmountOutcome, CliError> {
         self.unmounter.unmount().map_err(|error| CliError::file("unmount", &self.directory, &error))?;
         let clock = self.clock.clone();
         let was_busy = tokio::select! {
             ended = self.ended() => ended.map(|()| false)?,
             () = clock.sleep(UNMOUNT_TIMEOUT) => true,
         };
-        Ok(Unmounted { was_busy, failed_requests: self.tree.failed_requests() })
+        Ok(UnmountOutcome { was_busy, failed_requests: self.tree.failed_requests() })
     }
 }
 
-impl Drop for Mount {
+impl Drop for SnapshotMount {
     fn drop(&mut self) {
         // After `unmount`, which reports errors, this does nothing.
         _ = self.unmounter.unmount();

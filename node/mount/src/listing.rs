@@ -5,12 +5,12 @@ use std::{collections::VecDeque, sync::Arc};
 use fuser::Errno;
 use protocol::codec::blob::Blob;
 
-use super::{node::Node, tree::Tree};
+use super::{node::MountNode, tree::MountTree};
 
-pub struct OpenDirectory {
-    node: Arc<Node>,
+pub struct DirectoryWindow {
+    node: Arc<MountNode>,
     /// The kernel may ask again for entries of the last reply, so they stay until it asks for later ones.
-    window: VecDeque<Arc<Node>>,
+    window: VecDeque<Arc<MountNode>>,
     /// The position in the directory of the window's first entry.
     start: u64,
     last_name: Option<Blob>,
@@ -18,19 +18,19 @@ pub struct OpenDirectory {
     is_damaged: bool,
 }
 
-impl OpenDirectory {
-    pub fn new(node: Arc<Node>) -> Self {
+impl DirectoryWindow {
+    pub fn new(node: Arc<MountNode>) -> Self {
         Self { node, window: VecDeque::new(), start: 0, last_name: None, has_more: true, is_damaged: false }
     }
 
-    pub fn node(&self) -> &Arc<Node> {
+    pub fn node(&self) -> &Arc<MountNode> {
         &self.node
     }
 
     /// Returns some of the entries from `position` on, or none at the end.
     ///
     /// A damaged directory lists all that can be read, and then fails instead of ending.
-    pub async fn entries(&mut self, tree: &Tree, position: u64) -> Result<&VecDeque<Arc<Node>>, Errno> {
+    pub async fn entries(&mut self, tree: &MountTree, position: u64) -> Result<&VecDeque<Arc<MountNode>>, Errno> {
         if position < self.start {
             *self = Self::new(self.node.clone());
         }

@@ -13,7 +13,7 @@ use protocol::{
     codec::{self, blob::Blob},
     format::{
         content::Piece,
-        tree::{Attributes, Directory, Entry, What},
+        tree::{Directory, Entry, EntryAttributes, EntryContent},
     },
     replicated::SnapshotRecord,
     time::{FileTime, UnixMillis},
@@ -28,18 +28,18 @@ const LAYOUT_TTL: Duration = Duration::from_secs(1);
 const IO_BLOCK_BYTES: u32 = 128 << 10;
 
 /// Identifies a node for the lifetime of the mount. It is a hash of the node's path, or of its hard link group.
-pub type Key = u128;
+pub type MountNodeKey = u128;
 
 /// One appearance of a snapshot in the mount.
 pub struct MountedSnapshot {
-    pub key: Key,
+    pub key: MountNodeKey,
     pub record: SnapshotRecord,
     pub root: Directory,
 }
 
 /// The part of the mount to which a node belongs.
 #[derive(Clone)]
-pub enum Role {
+pub enum MountNodeRole {
     MountPoint,
     /// The directory of snapshots by id.
     ById,
@@ -54,39 +54,39 @@ pub enum Role {
 }
 
 /// A file or directory.
-pub struct Node {
-    pub key: Key,
-    pub role: Role,
+pub struct MountNode {
+    pub key: MountNodeKey,
+    pub role: MountNodeRole,
     pub entry: Entry,
-    pub parent: Option<Arc<Node>>,
+    pub parent: Option<Arc<MountNode>>,
     /// The bytes outside holes. For a file with chunk lists it is unset until those have been read.
     pub allocated_bytes: OnceLock<u64>,
 }
 
 /// Derives a key from a parent's key and what distinguishes the child.
-pub fn key(parent: Key, child: &[u8]) -> Key {
+pub fn child_key(parent: MountNodeKey, child: &[u8]) -> MountNodeKey {
     let mut hash = [0; 16];
     blake3::Hasher::new().update(&parent.to_le_bytes()).update(child).finalize_xof().fill(&mut hash);
-    Key::from_le_bytes(hash)
+    MountNodeKey::from_le_bytes(hash)
 }
 
 /// Returns an entry that is not stored in any snapshot. It belongs to the user who mounts.
-pub fn synthetic_entry(name: &str, what: What, time: UnixMillis) -> Entry {
+pub fn synthetic_entry(name: &str, what: EntryContent, time: UnixMillis) -> Entry {
     let time = FileTime { secs: (time.0 / 1000).cast_signed(), nanos: 0 };
-    let attributes = Attributes {
-        mode: if matches!(what, What::Symlink { .. }) { 0o777 } else { 0o555 },
+    let attributes = EntryAttributes {
+        mode: if matches!(what, EntryContent::Symlink { .. }) { 0o777 } else { 0o555 },
         uid: rustix::process::geteuid().as_raw(),
         gid: rustix::process::getegid().as_raw(),
         mtime: time,
         ctime: time,
         links: 1,
-        ..Attributes::default()
+        ..EntryAttributes::default()
     };
     Entry::new(Blob(name.into()), attributes, what)
 }
 
-impl Node {
-    pub fn new(key: Key, role: Role, entry: Entry, parent: Option<Arc<Self>>) -> Arc<Self> {
+impl MountNode {
+    pub fn new(key: MountNodeKey, role: MountNodeRole, entry: Entry, parent: Option<Arc<Self>>) -> Arc<Self> {
         let allocated_bytes = match bytes_outside_holes(&entry) {
             Some(bytes) => OnceLock::from(bytes),
             None => OnceLock::new(),
@@ -96,15 +96,15 @@ impl Node {
 
     /// Returns the node of an entry in a directory of a snapshot.
     pub fn stored(parent: &Arc<Self>, snapshot: &Arc<MountedSnapshot>, entry: Entry) -> Arc<Self> {
-        let Attributes { volume, inode, uid, gid, .. } = entry.attributes;
+        let EntryAttributes { volume, inode, uid, gid, .. } = entry.attributes;
         // As in a restore, a file that changed between two of its names during the backup is two files.
         let key = if is_hard_link(&entry) {
             // The inverted key cannot collide with that of a name in the snapshot's root.
-            key(!snapshot.key, &codec::encode(&(volume, inode, uid, gid, &entry.what)))
+            child_key(!snapshot.key, &codec::encode(&(volume, inode, uid, gid, &entry.what)))
         } else {
-            key(parent.key, &entry.name.0)
+            child_key(parent.key, &entry.name.0)
         };
-        Self::new(key, Role::Stored(snapshot.clone()), entry, Some(parent.clone()))
+        Self::new(key, MountNodeRole::Stored(snapshot.clone()), entry, Some(parent.clone()))
     }
 
     pub fn name(&self) -> &OsStr {
@@ -119,7 +119,7 @@ impl Node {
     }
 
     fn is_below_snapshot_root(&self) -> bool {
-        self.parent.as_ref().is_some_and(|parent| matches!(parent.role, Role::Stored(_)))
+        self.parent.as_ref().is_some_and(|parent| matches!(parent.role, MountNodeRole::Stored(_)))
     }
 
     pub fn is_hard_link(&self) -> bool {
@@ -136,7 +136,7 @@ impl Node {
         match (&self.role, self.allocated_bytes.get()) {
             (_, None) => Duration::ZERO,
             // If this process is killed, `stat` of the mount point must fail, so that a backup recognises it.
-            (Role::MountPoint, _) => LAYOUT_TTL,
+            (MountNodeRole::MountPoint, _) => LAYOUT_TTL,
             _ => STORED_TTL,
         }
     }
@@ -144,14 +144,14 @@ impl Node {
     pub fn attributes(&self, number: INodeNo) -> FileAttr {
         let stored = &self.entry.attributes;
         let (kind, size, device) = match &self.entry.what {
-            What::File { len, .. } => (FileType::RegularFile, *len, 0),
-            What::Directory { .. } => (FileType::Directory, 0, 0),
-            What::Symlink { target } => (FileType::Symlink, target.0.len() as u64, 0),
-            What::Fifo => (FileType::NamedPipe, 0, 0),
+            EntryContent::File { len, .. } => (FileType::RegularFile, *len, 0),
+            EntryContent::Directory { .. } => (FileType::Directory, 0, 0),
+            EntryContent::Symlink { target } => (FileType::Symlink, target.0.len() as u64, 0),
+            EntryContent::Fifo => (FileType::NamedPipe, 0, 0),
             // An entry of an unknown kind appears as a socket, which cannot be opened either.
-            What::Socket | What::Other => (FileType::Socket, 0, 0),
-            What::CharDevice { rdev } => (FileType::CharDevice, 0, *rdev),
-            What::BlockDevice { rdev } => (FileType::BlockDevice, 0, *rdev),
+            EntryContent::Socket | EntryContent::Other => (FileType::Socket, 0, 0),
+            EntryContent::CharDevice { rdev } => (FileType::CharDevice, 0, *rdev),
+            EntryContent::BlockDevice { rdev } => (FileType::BlockDevice, 0, *rdev),
         };
         let major = rustix::fs::major(device);
         let minor = rustix::fs::minor(device);
@@ -180,7 +180,7 @@ impl Node {
 /// The bytes of a file's content that are not holes, or 0 for other entries. Returns `None` for a file with chunk
 /// lists, because they may contain holes and have not been read.
 fn bytes_outside_holes(entry: &Entry) -> Option<u64> {
-    let What::File { content, .. } = &entry.what else { return Some(0) };
+    let EntryContent::File { content, .. } = &entry.what else { return Some(0) };
     let mut bytes = 0;
     for piece in content {
         match piece {
@@ -193,7 +193,7 @@ fn bytes_outside_holes(entry: &Entry) -> Option<u64> {
 }
 
 fn is_hard_link(entry: &Entry) -> bool {
-    entry.attributes.links > 1 && !matches!(entry.what, What::Directory { .. })
+    entry.attributes.links > 1 && !matches!(entry.what, EntryContent::Directory { .. })
 }
 
 fn system_time(time: FileTime) -> SystemTime {

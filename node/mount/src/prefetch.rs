@@ -9,10 +9,10 @@ use std::{
     sync::Arc,
 };
 
-use protocol::format::tree::What;
-use repo::{ChunkCache, Event, PrefetchingWalk, RepoError, View, Walk};
+use protocol::format::tree::EntryContent;
+use repo::{ChunkCache, PrefetchingWalk, RepoError, SnapshotView, SnapshotWalk, WalkEvent};
 
-use super::node::{Key, Node, Role};
+use super::node::{MountNode, MountNodeKey, MountNodeRole};
 
 /// Walks that are kept, so that two programs can read at the same time, or one can compare two snapshots.
 const WALKS_MAX: usize = 2;
@@ -22,17 +22,17 @@ const ASCENDING_FILES_MIN: u32 = 2;
 const SKIPPED_FILES_MAX: usize = 32;
 
 /// A file whose start is being read, and the view that reads it.
-pub type FileStarted = (Arc<Node>, Arc<View>);
+pub type FileStarted = (Arc<MountNode>, Arc<SnapshotView>);
 
-pub struct Prefetcher {
+pub struct MountPrefetcher {
     cache: ChunkCache,
     /// The most recently used comes first, with the key of its snapshot.
-    walks: VecDeque<(Key, PrefetchingWalk)>,
+    walks: VecDeque<(MountNodeKey, PrefetchingWalk)>,
     last_path: PathBuf,
     ascending_files: u32,
 }
 
-impl Prefetcher {
+impl MountPrefetcher {
     pub fn new(cache: ChunkCache) -> Self {
         Self { cache, walks: VecDeque::new(), last_path: PathBuf::new(), ascending_files: 0 }
     }
@@ -40,7 +40,7 @@ impl Prefetcher {
     /// Handles the start of a file. It moves the walk that foresaw the file past it, or starts a walk behind it if
     /// enough files were read in ascending order.
     pub async fn follow(&mut self, (node, view): FileStarted) -> Result<(), RepoError> {
-        let Role::Stored(snapshot) = &node.role else { return Ok(()) };
+        let MountNodeRole::Stored(snapshot) = &node.role else { return Ok(()) };
         let path = node.path();
         self.ascending_files = if path >= self.last_path { self.ascending_files.saturating_add(1) } else { 0 };
         self.last_path.clone_from(&path);
@@ -49,9 +49,9 @@ impl Prefetcher {
             advance_past(&mut walk, &path).await?;
             walk
         } else if self.ascending_files > ASCENDING_FILES_MIN {
-            let walk = Walk::after(&view.trees, snapshot.root.clone(), &path).await?;
+            let walk = SnapshotWalk::after(&view.trees, snapshot.root.clone(), &path).await?;
             let mut walk = PrefetchingWalk::new(view, self.cache.clone(), walk);
-            walk.fill().await?;
+            walk.fill_window().await?;
             walk
         } else {
             return Ok(());
@@ -62,7 +62,7 @@ impl Prefetcher {
     }
 
     /// Removes and returns the walk through this snapshot that is about to reach `path`.
-    fn take_walk_before(&mut self, snapshot: Key, path: &Path) -> Option<PrefetchingWalk> {
+    fn take_walk_before(&mut self, snapshot: MountNodeKey, path: &Path) -> Option<PrefetchingWalk> {
         let position = self.walks.iter().position(|(key, walk)| *key == snapshot && comes_soon(walk, path))?;
         let (_, walk) = self.walks.remove(position)?;
         Some(walk)
@@ -83,9 +83,11 @@ fn comes_soon(walk: &PrefetchingWalk, path: &Path) -> bool {
 }
 
 /// Returns the path of a file that has content. The kernel never reads the others.
-fn file_path(event: &Event) -> Option<&Path> {
+fn file_path(event: &WalkEvent) -> Option<&Path> {
     match event {
-        Event::Other(path, entry) if matches!(entry.what, What::File { len: 1.., .. }) => Some(path.as_path()),
+        WalkEvent::NonDirectory(path, entry) if matches!(entry.what, EntryContent::File { len: 1.., .. }) => {
+            Some(path.as_path())
+        }
         _ => None,
     }
 }

@@ -5,38 +5,38 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use repo::FileReader;
+use repo::SnapshotFileReader;
 
-use super::node::Key;
+use super::node::MountNodeKey;
 
 /// Each reader holds one chunk outside the cache. A file whose reader was displaced restarts its read-ahead.
 const READERS_MAX: usize = 16;
 
-pub type SharedReader = Arc<tokio::sync::Mutex<FileReader>>;
+pub type SharedReader = Arc<tokio::sync::Mutex<SnapshotFileReader>>;
 
 #[derive(Default)]
-pub struct Readers {
+pub struct RecentReaders {
     /// The most recently used comes first.
-    slots: VecDeque<Slot>,
+    slots: VecDeque<ReaderSlot>,
 }
 
-struct Slot {
-    key: Key,
+struct ReaderSlot {
+    key: MountNodeKey,
     reader: SharedReader,
     was_used: bool,
 }
 
-impl Readers {
-    pub fn get(&mut self, key: Key) -> Option<SharedReader> {
+impl RecentReaders {
+    pub fn get(&mut self, key: MountNodeKey) -> Option<SharedReader> {
         self.remove(key).map(|reader| self.push(key, reader))
     }
 
     /// Adds a reader, unless a concurrent request has done so, and returns the one to use.
-    pub fn insert(&mut self, key: Key, reader: FileReader) -> SharedReader {
+    pub fn insert(&mut self, key: MountNodeKey, reader: SnapshotFileReader) -> SharedReader {
         self.get(key).unwrap_or_else(|| self.push(key, Arc::new(reader.into())))
     }
 
-    pub fn remove(&mut self, key: Key) -> Option<SharedReader> {
+    pub fn remove(&mut self, key: MountNodeKey) -> Option<SharedReader> {
         let position = self.slots.iter().position(|slot| slot.key == key)?;
         self.slots.remove(position).map(|slot| slot.reader)
     }
@@ -46,8 +46,8 @@ impl Readers {
         self.slots.retain_mut(|slot| std::mem::take(&mut slot.was_used));
     }
 
-    fn push(&mut self, key: Key, reader: SharedReader) -> SharedReader {
-        self.slots.push_front(Slot { key, reader: reader.clone(), was_used: true });
+    fn push(&mut self, key: MountNodeKey, reader: SharedReader) -> SharedReader {
+        self.slots.push_front(ReaderSlot { key, reader: reader.clone(), was_used: true });
         self.slots.truncate(READERS_MAX);
         reader
     }

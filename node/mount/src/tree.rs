@@ -10,22 +10,22 @@ use std::{
     time::Duration,
 };
 
-use actors_client::snapshots::Catalog;
-use actors_net::tasks::Tasks;
+use actors_client::snapshots::SnapshotCatalog;
+use actors_net::tasks::TaskGroup;
 use bytes::Bytes;
 use env::Clock;
 use fuser::Errno;
 use node_host::text::safe_path;
-use protocol::{codec::blob::Blob, format::tree::What};
-use repo::{ChunkCache, FileReader, RepoError, View};
+use protocol::{codec::blob::Blob, format::tree::EntryContent};
+use repo::{ChunkCache, RepoError, SnapshotFileReader, SnapshotView};
 use tokio::sync::mpsc;
 
 use super::{
-    layout::Layout,
+    layout::MountLayout,
     lock,
-    node::{Node, Role},
-    prefetch::{FileStarted, Prefetcher},
-    readers::{Readers, SharedReader},
+    node::{MountNode, MountNodeRole},
+    prefetch::{FileStarted, MountPrefetcher},
+    readers::{RecentReaders, SharedReader},
 };
 
 /// Entries that an open directory reads at a time: about one tree node.
@@ -35,11 +35,11 @@ const STARTED_FILES_MAX: usize = 256;
 /// Readers and walks are dropped after about this long without use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub struct Tree {
-    catalog: Arc<Catalog>,
-    layout: Layout,
+pub struct MountTree {
+    catalog: Arc<SnapshotCatalog>,
+    layout: MountLayout,
     cache: ChunkCache,
-    readers: Mutex<Readers>,
+    readers: Mutex<RecentReaders>,
     started_files: mpsc::Sender<FileStarted>,
     failed_requests: AtomicU64,
     /// The kernel retries a failed read page by page, which should not repeat the warning.
@@ -48,15 +48,15 @@ pub struct Tree {
 }
 
 /// A part of a directory.
-pub struct Page {
-    pub nodes: Vec<Arc<Node>>,
+pub struct MountDirectoryPage {
+    pub nodes: Vec<Arc<MountNode>>,
     pub has_more: bool,
     pub is_damaged: bool,
 }
 
-impl Tree {
+impl MountTree {
     /// Creates the tree, and starts its background work in `tasks`.
-    pub fn start(layout: Layout, clock: Arc<dyn Clock>, tasks: &Tasks) -> Arc<Self> {
+    pub fn start(layout: MountLayout, clock: Arc<dyn Clock>, tasks: &TaskGroup) -> Arc<Self> {
         let (started_files, started) = mpsc::channel(STARTED_FILES_MAX);
         let tree = Arc::new(Self {
             catalog: layout.session.catalog.clone(),
@@ -74,7 +74,7 @@ impl Tree {
 
     /// Prefetches behind each started file, and frees what was not used during a whole period.
     async fn run_background(self: Arc<Self>, clock: Arc<dyn Clock>, mut started: mpsc::Receiver<FileStarted>) {
-        let mut prefetcher: Option<Prefetcher> = None;
+        let mut prefetcher: Option<MountPrefetcher> = None;
         loop {
             let mut period = clock.sleep(IDLE_TIMEOUT);
             let mut was_used = false;
@@ -85,7 +85,7 @@ impl Tree {
                 };
                 was_used = true;
                 // The read that needs the data reports the error.
-                _ = prefetcher.get_or_insert_with(|| Prefetcher::new(self.cache.clone())).follow(file).await;
+                _ = prefetcher.get_or_insert_with(|| MountPrefetcher::new(self.cache.clone())).follow(file).await;
             }
             if !was_used {
                 prefetcher = None;
@@ -94,7 +94,7 @@ impl Tree {
         }
     }
 
-    pub fn mount_point(&self) -> Arc<Node> {
+    pub fn mount_point(&self) -> Arc<MountNode> {
         self.layout.mount_point()
     }
 
@@ -112,17 +112,17 @@ impl Tree {
         self.failed_requests.load(Ordering::Relaxed)
     }
 
-    pub async fn lookup(&self, parent: &Arc<Node>, name: &OsStr) -> Result<Option<Arc<Node>>, Errno> {
+    pub async fn lookup(&self, parent: &Arc<MountNode>, name: &OsStr) -> Result<Option<Arc<MountNode>>, Errno> {
         match (&parent.role, &parent.entry.what) {
-            (Role::Stored(snapshot), What::Directory { content }) => {
+            (MountNodeRole::Stored(snapshot), EntryContent::Directory { content }) => {
                 let view = self.view(parent).await?;
                 let path = [Blob(name.as_bytes().to_vec())];
-                let found = view.trees.find(content.clone(), &path).await;
+                let found = view.trees.find_path(content.clone(), &path).await;
                 let entry = found.map_err(|error| self.record_failure(parent, &error))?;
-                Ok(entry.map(|entry| Node::stored(parent, snapshot, entry)))
+                Ok(entry.map(|entry| MountNode::stored(parent, snapshot, entry)))
             }
-            (Role::Unreadable(error), _) => Err(self.record_failure(parent, error)),
-            (Role::MountPoint | Role::ById | Role::ByTime, _) => {
+            (MountNodeRole::Unreadable(error), _) => Err(self.record_failure(parent, error)),
+            (MountNodeRole::MountPoint | MountNodeRole::ById | MountNodeRole::ByTime, _) => {
                 Ok(self.layout.lookup(parent, &name.to_string_lossy()).await)
             }
             _ => Err(Errno::ENOTDIR),
@@ -130,30 +130,30 @@ impl Tree {
     }
 
     /// Returns the nodes of a directory whose names follow `after`.
-    pub async fn list(&self, parent: &Arc<Node>, after: Option<Blob>) -> Result<Page, Errno> {
+    pub async fn list(&self, parent: &Arc<MountNode>, after: Option<Blob>) -> Result<MountDirectoryPage, Errno> {
         match (&parent.role, &parent.entry.what) {
-            (Role::Stored(snapshot), What::Directory { content }) => {
+            (MountNodeRole::Stored(snapshot), EntryContent::Directory { content }) => {
                 let view = self.view(parent).await?;
-                let page = view.list(content.clone(), after, PAGE_ENTRIES).await;
+                let page = view.list_page(content.clone(), after, PAGE_ENTRIES).await;
                 let page = page.map_err(|error| self.record_failure(parent, &error))?;
                 if let Some(error) = &page.damage {
                     self.record_failure(parent, error);
                 }
-                Ok(Page {
+                Ok(MountDirectoryPage {
                     is_damaged: page.damage.is_some(),
-                    nodes: page.entries.into_iter().map(|entry| Node::stored(parent, snapshot, entry)).collect(),
+                    nodes: page.entries.into_iter().map(|entry| MountNode::stored(parent, snapshot, entry)).collect(),
                     has_more: page.has_more,
                 })
             }
-            (Role::Unreadable(error), _) => Err(self.record_failure(parent, error)),
-            (Role::MountPoint | Role::ById | Role::ByTime, _) => {
-                Ok(Page { nodes: self.layout.list(parent).await, has_more: false, is_damaged: false })
+            (MountNodeRole::Unreadable(error), _) => Err(self.record_failure(parent, error)),
+            (MountNodeRole::MountPoint | MountNodeRole::ById | MountNodeRole::ByTime, _) => {
+                Ok(MountDirectoryPage { nodes: self.layout.list(parent).await, has_more: false, is_damaged: false })
             }
             _ => Err(Errno::ENOTDIR),
         }
     }
 
-    pub async fn read(&self, node: &Arc<Node>, offset: u64, len: usize) -> Result<Bytes, Errno> {
+    pub async fn read(&self, node: &Arc<MountNode>, offset: u64, len: usize) -> Result<Bytes, Errno> {
         let reader = self.reader(node, offset == 0).await?;
         let mut reader = reader.lock().await;
         let bytes = reader.read_at(offset, len).await.map_err(|error| self.record_failure(node, &error))?;
@@ -164,11 +164,11 @@ impl Tree {
     }
 
     /// Implements `SEEK_HOLE` and `SEEK_DATA`.
-    pub async fn seek(&self, node: &Arc<Node>, offset: u64, wants_hole: bool) -> Result<u64, Errno> {
+    pub async fn seek(&self, node: &Arc<MountNode>, offset: u64, wants_hole: bool) -> Result<u64, Errno> {
         let open_reader = lock(&self.readers).get(node.key);
         let reader = match open_reader {
             Some(reader) => reader,
-            None => Arc::new(self.open(node, self.view(node).await?)?.into()),
+            None => Arc::new(self.open_reader(node, self.view(node).await?)?.into()),
         };
         let mut reader = reader.lock().await;
         if offset >= reader.size() {
@@ -180,19 +180,20 @@ impl Tree {
     }
 
     /// Reads the chunk lists of a large file to count its blocks. If that fails, the file appears without holes.
-    pub async fn count_blocks(&self, node: &Node) {
+    pub async fn count_blocks(&self, node: &MountNode) {
         if node.allocated_bytes.get().is_none()
-            && let Role::Stored(snapshot) = &node.role
-            && let What::File { content, .. } = &node.entry.what
+            && let MountNodeRole::Stored(snapshot) = &node.role
+            && let EntryContent::File { content, .. } = &node.entry.what
             && let Ok(view) = self.catalog.view(&snapshot.record).await
-            && let Ok(bytes) = FileReader::new(view, self.cache.clone(), content.clone()).allocated_bytes().await
+            && let Ok(bytes) =
+                SnapshotFileReader::new(view, self.cache.clone(), content.clone()).allocated_bytes().await
         {
             node.allocated_bytes.get_or_init(|| bytes);
         }
     }
 
     /// Returns the file's reader, and opens one if needed. A read of the first byte also starts the prefetcher.
-    async fn reader(&self, node: &Arc<Node>, is_start: bool) -> Result<SharedReader, Errno> {
+    async fn reader(&self, node: &Arc<MountNode>, is_start: bool) -> Result<SharedReader, Errno> {
         let open_reader = lock(&self.readers).get(node.key);
         if let Some(reader) = open_reader {
             return Ok(reader);
@@ -201,26 +202,28 @@ impl Tree {
         if is_start {
             _ = self.started_files.try_send((node.clone(), view.clone()));
         }
-        let reader = self.open(node, view)?;
+        let reader = self.open_reader(node, view)?;
         Ok(lock(&self.readers).insert(node.key, reader))
     }
 
-    fn open(&self, node: &Node, view: Arc<View>) -> Result<FileReader, Errno> {
-        let What::File { content, .. } = &node.entry.what else { return Err(Errno::EINVAL) };
-        node.entry.understood().map_err(|error| self.record_failure(node, &RepoError::invalid(error.to_string())))?;
-        Ok(FileReader::new(view, self.cache.clone(), content.clone()))
+    fn open_reader(&self, node: &MountNode, view: Arc<SnapshotView>) -> Result<SnapshotFileReader, Errno> {
+        let EntryContent::File { content, .. } = &node.entry.what else { return Err(Errno::EINVAL) };
+        node.entry
+            .check_critical()
+            .map_err(|error| self.record_failure(node, &RepoError::invalid(error.to_string())))?;
+        Ok(SnapshotFileReader::new(view, self.cache.clone(), content.clone()))
     }
 
-    async fn view(&self, node: &Node) -> Result<Arc<View>, Errno> {
-        let Role::Stored(snapshot) = &node.role else { return Err(Errno::EINVAL) };
+    async fn view(&self, node: &MountNode) -> Result<Arc<SnapshotView>, Errno> {
+        let MountNodeRole::Stored(snapshot) = &node.role else { return Err(Errno::EINVAL) };
         self.catalog.view(&snapshot.record).await.map_err(|error| self.record_failure(node, &error))
     }
 
     /// Counts and logs a failed request, and returns the error for the kernel.
-    fn record_failure(&self, node: &Node, error: &RepoError) -> Errno {
+    fn record_failure(&self, node: &MountNode, error: &RepoError) -> Errno {
         self.failed_requests.fetch_add(1, Ordering::Relaxed);
         let subject = match &node.role {
-            Role::Stored(snapshot) => format!("{}:{}", snapshot.record.id.short(), safe_path(&node.path())),
+            MountNodeRole::Stored(snapshot) => format!("{}:{}", snapshot.record.id.short(), safe_path(&node.path())),
             _ => format!("snapshot {}", safe_path(node.name())),
         };
         let warning = format!("cannot read {subject}: {}", error.full_message());

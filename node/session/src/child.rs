@@ -22,16 +22,16 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const LOG_LINES: usize = 5;
 
 /// A node that runs.
-pub struct Process {
+pub struct ChildNode {
     /// Its name in messages.
     pub name: String,
-    config: PathBuf,
+    config_path: PathBuf,
     log: PathBuf,
-    keep: bool,
+    outlives_parent: bool,
     child: Child,
 }
 
-impl Process {
+impl ChildNode {
     /// Starts a node, waits until it has printed a line that starts with each of `line_prefixes`, and returns the rest
     /// of those lines. With `outlives_parent`, the node outlives this process.
     pub async fn start<const N: usize>(
@@ -41,21 +41,21 @@ impl Process {
         line_prefixes: [&str; N],
     ) -> Result<(Self, [String; N]), CliError> {
         let log = config.with_extension("log");
-        let child = spawn(config, &log, outlives_parent)?;
-        let mut process = Self { name: name.into(), config: config.into(), log, keep: outlives_parent, child };
-        let values = process.listen(line_prefixes).await?;
+        let child = spawn_node(config, &log, outlives_parent)?;
+        let mut process = Self { name: name.into(), config_path: config.into(), log, outlives_parent, child };
+        let values = process.read_startup_lines(line_prefixes).await?;
         Ok((process, values))
     }
 
     /// Starts it again, after it was killed.
     pub async fn restart(&mut self) -> Result<(), CliError> {
-        self.child = spawn(&self.config, &self.log, self.keep)?;
-        self.listen(["listening on "]).await.map(drop)
+        self.child = spawn_node(&self.config_path, &self.log, self.outlives_parent)?;
+        self.read_startup_lines(["listening on "]).await.map(drop)
     }
 
     /// Reads the node's output until a line has started with each of `line_prefixes`, and returns the rest of those
     /// lines. An error shows the end of its log.
-    async fn listen<const N: usize>(&mut self, line_prefixes: [&str; N]) -> Result<[String; N], CliError> {
+    async fn read_startup_lines<const N: usize>(&mut self, line_prefixes: [&str; N]) -> Result<[String; N], CliError> {
         let failed = |reason: &str| {
             let log = read_file(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
@@ -90,7 +90,7 @@ impl Process {
     }
 
     /// Kills it, and waits until nothing of it is left.
-    pub async fn end(&mut self) {
+    pub async fn kill_and_wait(&mut self) {
         // It may already have exited.
         let _ = self.child.kill().await;
     }
@@ -102,11 +102,11 @@ impl Process {
         if let Some(pid) = pid {
             _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
-        self.ended().await;
+        self.wait_for_exit().await;
     }
 
     /// Waits until it ends by itself.
-    pub async fn ended(&mut self) {
+    pub async fn wait_for_exit(&mut self) {
         let _ = self.child.wait().await;
     }
 
@@ -121,7 +121,7 @@ impl Process {
     }
 }
 
-fn spawn(config: &Path, log: &Path, outlives_parent: bool) -> Result<Child, CliError> {
+fn spawn_node(config: &Path, log: &Path, outlives_parent: bool) -> Result<Child, CliError> {
     let exe =
         std::env::current_exe().map_err(|error| CliError::internal(format!("cannot find this program: {error}")))?;
     let log =
@@ -138,6 +138,6 @@ fn spawn(config: &Path, log: &Path, outlives_parent: bool) -> Result<Child, CliE
 }
 
 /// Parses an address that a node printed.
-pub fn address(text: &str) -> Result<SocketAddr, CliError> {
+pub fn parse_address(text: &str) -> Result<SocketAddr, CliError> {
     text.parse().map_err(|_| CliError::internal(format!("a node reported the invalid address {text:?}")))
 }

@@ -7,13 +7,13 @@ use std::{error::Error, fmt, io, path::Path, process::ExitCode};
 use control::{
     advice::{
         Cure,
-        sentences::{self, Lockout},
+        sentences::{self, KeyLockout},
     },
     damage::Rescue,
 };
 use env::store::StoreError;
 use protocol::failure::{Code, Failure};
-use repo::{Kind, RepoError};
+use repo::{RepoError, RepoErrorKind};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ use crate::advice;
 
 /// The program's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exit {
+pub enum CommandExit {
     /// All well: 0.
     Success,
     /// Failed: 1.
@@ -32,13 +32,13 @@ pub enum Exit {
     FileErrors,
 }
 
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
+impl From<CommandExit> for ExitCode {
+    fn from(exit: CommandExit) -> Self {
         Self::from(match exit {
-            Exit::Success => 0,
-            Exit::Failed => 1,
-            Exit::Usage => 2,
-            Exit::FileErrors => 3,
+            CommandExit::Success => 0,
+            CommandExit::Failed => 1,
+            CommandExit::Usage => 2,
+            CommandExit::FileErrors => 3,
         })
     }
 }
@@ -195,7 +195,7 @@ impl CliError {
     }
 
     /// Adds the chain of causes.
-    fn because(mut self, mut source: Option<&(dyn Error + 'static)>) -> Self {
+    fn with_causes(mut self, mut source: Option<&(dyn Error + 'static)>) -> Self {
         while let Some(error) = source {
             let text = error.to_string();
             if !self.message.contains(&text) && !self.causes.iter().any(|cause| cause.contains(&text)) {
@@ -207,7 +207,7 @@ impl CliError {
     }
 
     /// The same error, with its commands adapted to the reader.
-    pub(crate) fn rendered(&self) -> Self {
+    pub(crate) fn with_rendered_advice(&self) -> Self {
         let mut error = self.clone();
         for text in error.causes.iter_mut().chain(&mut error.hint).chain([&mut error.message]) {
             *text = advice::render(text);
@@ -216,8 +216,8 @@ impl CliError {
     }
 
     /// The exit status for this error.
-    pub fn exit(&self) -> Exit {
-        if self.code == ErrorCode::Usage { Exit::Usage } else { Exit::Failed }
+    pub fn exit(&self) -> CommandExit {
+        if self.code == ErrorCode::Usage { CommandExit::Usage } else { CommandExit::Failed }
     }
 
     /// As one object, for scripts.
@@ -245,11 +245,12 @@ impl fmt::Display for CliError {
 }
 
 /// The hint for unreachable orchestrators or storage.
-const AGAIN: &str = "No stored data was lost. Try again when the network, the orchestrators and the storage are up.";
+const RETRY_HINT: &str =
+    "No stored data was lost. Try again when the network, the orchestrators and the storage are up.";
 
-fn hint_of(code: ErrorCode) -> Option<String> {
+fn default_hint(code: ErrorCode) -> Option<String> {
     match code {
-        ErrorCode::Retry => Some(AGAIN.into()),
+        ErrorCode::Retry => Some(RETRY_HINT.into()),
         ErrorCode::Fenced => Some("No stored data was lost. Run the command again to continue.".into()),
         ErrorCode::Superseded => Some(
             "Another backup of this client was started with --take-over, or from a copy of its data directory. It \
@@ -272,12 +273,12 @@ fn lockout_hint(code: ErrorCode, message: &str) -> Option<String> {
     if code != ErrorCode::Denied {
         return None;
     }
-    Some(match sentences::lockout(message)? {
-        Lockout::Revoked => format!(
+    Some(match sentences::classify_lockout(message)? {
+        KeyLockout::Revoked => format!(
             "If only its keys were revoked, run {} here instead, which keeps its snapshots.",
             Cure::RecoverWithNewKit
         ),
-        Lockout::Replaced => format!(
+        KeyLockout::Replaced => format!(
             "If the client has a newer recovery kit by now, you need the recovery key or keys from escrow: \
              ask an admin to run {recovery_token}, and then run {recover_by_token}.",
             recovery_token = Cure::RecoveryToken,
@@ -290,7 +291,7 @@ impl From<Failure> for CliError {
     fn from(failure: Failure) -> Self {
         let code = ErrorCode::from(failure.code);
         // Damaged bytes of a call are not damaged bytes of the repository.
-        let hint = if code == ErrorCode::Corrupt { None } else { hint_of(code) };
+        let hint = if code == ErrorCode::Corrupt { None } else { default_hint(code) };
         let hint = hint.or_else(|| lockout_hint(code, &failure.message));
         Self { hint, ..Self::new(code, failure.message) }
     }
@@ -299,12 +300,12 @@ impl From<Failure> for CliError {
 impl From<RepoError> for CliError {
     fn from(error: RepoError) -> Self {
         let code = match error.kind {
-            Kind::Cancelled => ErrorCode::Cancelled,
-            Kind::Busy => ErrorCode::Busy,
+            RepoErrorKind::Cancelled => ErrorCode::Cancelled,
+            RepoErrorKind::Busy => ErrorCode::Busy,
             _ => ErrorCode::from(error.code()),
         };
-        let hint = hint_of(code).or_else(|| lockout_hint(code, &error.message));
-        Self { hint, ..Self::new(code, error.message.clone()) }.because(error.source())
+        let hint = default_hint(code).or_else(|| lockout_hint(code, &error.message));
+        Self { hint, ..Self::new(code, error.message.clone()) }.with_causes(error.source())
     }
 }
 

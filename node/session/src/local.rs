@@ -30,7 +30,7 @@ impl DataArgs {
 }
 
 /// Sends a request that the agent answers at once.
-pub async fn ask<T: DeserializeOwned>(agent: &LocalLink, request: &Request) -> Result<T, Failure> {
+pub async fn call_agent<T: DeserializeOwned>(agent: &LocalLink, request: &Request) -> Result<T, Failure> {
     let answered = tokio::time::timeout(ANSWER_TIMEOUT, agent.call(request)).await;
     answered.unwrap_or_else(|_| Err(Failure::new(Code::Unavailable, "this machine's backup agent does not answer")))
 }
@@ -38,13 +38,13 @@ pub async fn ask<T: DeserializeOwned>(agent: &LocalLink, request: &Request) -> R
 /// Asks for the state of the machine's backups.
 #[env::boxed]
 pub async fn status(agent: &LocalLink) -> Result<Status, Failure> {
-    ask(agent, &Request::Status).await
+    call_agent(agent, &Request::Status).await
 }
 
 /// Converts the failure of a call to the agent, with advice for its user.
-pub fn explain(failure: Failure) -> CliError {
+pub fn agent_error(failure: Failure) -> CliError {
     let hint = match failure.code {
-        Code::Unavailable => format!("To start the agent, run {}.", advice::start_machine_agent()),
+        Code::Unavailable => format!("To start the agent, run {}.", advice::start_machine_agent_phrase()),
         Code::Denied => format!("Ask your admin, or run the command {AS_ADMIN}."),
         _ => return CliError { hint: None, ..failure.into() },
     };
@@ -52,7 +52,7 @@ pub fn explain(failure: Failure) -> CliError {
 }
 
 /// The error of a command that needs the machine's keys, for a user who cannot read them.
-pub fn needs_keys() -> CliError {
+pub fn needs_keys_error() -> CliError {
     CliError::invalid(format!("this command needs the machine's keys, which belong to {SYSTEM_OWNER}"))
         .hint(format!("Run it {AS_ADMIN}."))
 }

@@ -4,8 +4,8 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use env::{Clock, Disk, Env};
 use node_host::{
-    CacheSettings, DataDir, Hooks, HostFiles, MemoryDir, OsRandom, PageCache, SystemClock, ThisHost, ThreadPool,
-    UdpNet, notify::Notifiers,
+    CacheSettings, DataDir, HookRunner, HostFiles, MemoryDir, OsRandom, PageCache, SystemClock, ThisHost, ThreadPool,
+    UdpNet, notify::ChannelNotifier,
 };
 use node_s3::client::S3Storages;
 
@@ -41,7 +41,7 @@ impl RealEnv {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let blocking = Arc::new(ThreadPool::new()?);
         let cache = Arc::new(PageCache::open(cache).await?);
-        let notifier = Arc::new(Notifiers { clock: clock.clone(), actions: Hooks::default() });
+        let notifier = Arc::new(ChannelNotifier { clock: clock.clone(), hooks: HookRunner::default() });
         let env = Env {
             clock: clock.clone(),
             rng: Arc::new(OsRandom),
@@ -51,7 +51,7 @@ impl RealEnv {
             storages: Arc::new(S3Storages::new(clock, blocking.clone())),
             cache: cache.clone(),
             blocking,
-            host: Arc::new(ThisHost { data, actions: Hooks::default() }),
+            host: Arc::new(ThisHost { data_dir: data, hooks: HookRunner::default() }),
             notifier,
         };
         Ok(Self { env, cache })

@@ -3,7 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use actors_client::Client;
-use actors_net::Pace;
+use actors_net::KeepAlivePace;
 use actors_operator::Operator;
 use control::advice::Cure;
 use env::Env;
@@ -14,7 +14,7 @@ use crate::{
     command,
     error::CliError,
     home,
-    home::Home,
+    home::OperatorHome,
     options::args::{DataArgs, HomeArgs},
     platform::{AS_ADMIN, SYSTEM_OWNER},
     real_env::{EnvSettings, RealEnv},
@@ -34,7 +34,7 @@ pub const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";
 pub struct OperatorSession {
     real: RealEnv,
     /// The operator's directory.
-    pub home: Home,
+    pub home: OperatorHome,
     /// The connection to the cluster.
     pub operator: Operator,
 }
@@ -44,14 +44,17 @@ pub struct OperatorSession {
 pub async fn operator_env(path: &Path) -> Result<RealEnv, CliError> {
     // Operators read no index pages.
     let cache = CacheSettings { directory: None, memory_bytes: NO_CACHE_BYTES, disk_bytes: 0 };
-    open(EnvSettings { data: path.to_path_buf(), cache }).await
+    open_env(EnvSettings { data: path.to_path_buf(), cache }).await
 }
 
 /// The environment of a client's command.
 #[env::boxed]
 pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
-    open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join(actors_client::state::CACHE.name)) })
-        .await
+    open_env(EnvSettings {
+        data: path.to_path_buf(),
+        cache: client_cache(&path.join(actors_client::state::CACHE.name)),
+    })
+    .await
 }
 
 /// The environment of a command that only reads. Its cache is in memory, because `path` may hold only a copy of the
@@ -68,7 +71,7 @@ pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
              kit with --kit-file.",
         ));
     }
-    open(EnvSettings { data: path.to_path_buf(), cache: reader_cache() }).await
+    open_env(EnvSettings { data: path.to_path_buf(), cache: reader_cache() }).await
 }
 
 /// The environment of a reader that has other keys than a data directory's, or none.
@@ -81,13 +84,13 @@ fn reader_cache() -> CacheSettings {
     CacheSettings { directory: None, memory_bytes: READER_MEMORY_BYTES, disk_bytes: 0 }
 }
 
-async fn open(settings: EnvSettings) -> Result<RealEnv, CliError> {
+async fn open_env(settings: EnvSettings) -> Result<RealEnv, CliError> {
     let opened = RealEnv::open(&settings).await;
     opened.map_err(|error| CliError::file("use the directory", &settings.data, &error))
 }
 
 /// Converts the failure of a resumable operation, with the advice to run the command again.
-pub fn again(failure: Failure) -> CliError {
+pub fn resumable_error(failure: Failure) -> CliError {
     let code = failure.code;
     let error = CliError::from(failure);
     match code {
@@ -105,7 +108,7 @@ impl HomeArgs {
             CliError::usage(format!("cannot locate the operator's directory: {USER_VARIABLE} is not set"))
                 .hint("Give it with --home DIR.")
         })?;
-        absolute(&path)
+        absolute_path(&path)
     }
 }
 
@@ -113,7 +116,7 @@ impl DataArgs {
     /// The client's data directory.
     pub fn path(&self) -> Result<PathBuf, CliError> {
         match &self.data_dir {
-            Some(path) => absolute(path),
+            Some(path) => absolute_path(path),
             None if os::is_elevated() => Ok(os::system_data_dir()),
             None => os::user_data_dir().ok_or_else(|| {
                 CliError::usage(format!("cannot locate the data directory: {USER_VARIABLE} is not set"))
@@ -126,7 +129,7 @@ impl DataArgs {
     #[env::boxed]
     pub async fn open(&self) -> Result<ClientSession, CliError> {
         if self.agent().is_some() {
-            return Err(crate::local::needs_keys());
+            return Err(crate::local::needs_keys_error());
         }
         ClientSession::open(&self.path()?).await
     }
@@ -134,7 +137,7 @@ impl DataArgs {
 
 /// Makes a path absolute without resolving symbolic links. If it contains `..`, its directory is canonicalized, because
 /// the meaning of `a/..` depends on whether `a` is a link.
-pub fn absolute(path: &Path) -> Result<PathBuf, CliError> {
+pub fn absolute_path(path: &Path) -> Result<PathBuf, CliError> {
     let refuse = |error| CliError::file("find", path, &error);
     let absolute_path = std::path::absolute(path).map_err(refuse)?;
     if !absolute_path.components().any(|part| part == Component::ParentDir) {
@@ -178,8 +181,8 @@ impl OperatorSession {
             return Err(no_operator_directory(path));
         }
         let real = operator_env(path).await?;
-        let home = Home::of(real.env());
-        let (seed, cluster) = home.admin()?;
+        let home = OperatorHome::of(real.env());
+        let (seed, cluster) = home.admin_key_and_cluster()?;
         let operator = Operator::new(real.env(), *seed, cluster.trust()?)?;
         Ok(Self { real, home, operator })
     }
@@ -187,7 +190,7 @@ impl OperatorSession {
     /// A second connection from the same directory, with another key. End it with [`Operator::close`].
     pub fn with_key(&self, seed: &[u8; 32]) -> Result<Self, CliError> {
         let operator = Operator::new(self.env(), *seed, self.operator.trust())?;
-        Ok(Self { real: self.real.clone(), home: Home::of(self.env()), operator })
+        Ok(Self { real: self.real.clone(), home: OperatorHome::of(self.env()), operator })
     }
 
     /// The session's environment.
@@ -209,9 +212,9 @@ impl OperatorSession {
     #[env::boxed]
     pub async fn disconnect(&self) -> Result<(), CliError> {
         let current_trust = self.operator.trust();
-        let saved = self.home.admin().and_then(|(_, cluster)| {
+        let saved = self.home.admin_key_and_cluster().and_then(|(_, cluster)| {
             let mut stored_trust = cluster.trust()?;
-            if stored_trust.learn(current_trust) {
+            if stored_trust.merge_if_newer(current_trust) {
                 self.home.save_cluster(&cluster.name, &stored_trust)
             } else {
                 Ok(())
@@ -246,7 +249,7 @@ impl ClientSession {
 
     /// The client in an environment.
     pub fn of(real: RealEnv) -> Result<Self, CliError> {
-        Ok(Self { client: Client::open(real.env(), Pace::Busy)?, real })
+        Ok(Self { client: Client::open(real.env(), KeepAlivePace::Busy)?, real })
     }
 
     /// The client, and the environment that it needs.

@@ -55,28 +55,28 @@ pub fn hint(kind: ErrorKind, args: &[OsString]) -> Option<String> {
     let words: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).filter(|arg| *arg != "--json").collect();
     let words = words.split(|word| *word == "--").next()?;
     match kind {
-        ErrorKind::InvalidSubcommand => command(words).map(String::from),
-        ErrorKind::UnknownArgument => retention(words).or_else(|| repository(words)),
+        ErrorKind::InvalidSubcommand => command_hint(words).map(String::from),
+        ErrorKind::UnknownArgument => retention_hint(words).or_else(|| repository_hint(words)),
         _ => None,
     }
 }
 
-fn command(words: &[&str]) -> Option<&'static str> {
+fn command_hint(words: &[&str]) -> Option<&'static str> {
     let is_typed = |command: &str| words.starts_with(&Vec::from_iter(command.split(' ')));
     COMMANDS.iter().find(|(command, _)| is_typed(command)).map(|(_, hint)| *hint)
 }
 
 /// The name of an option, and its value if that follows an equals sign.
-fn option(word: &str) -> Option<(&str, Option<&str>)> {
+fn split_option(word: &str) -> Option<(&str, Option<&str>)> {
     let option = word.strip_prefix('-')?.trim_start_matches('-');
     Some(option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value))))
 }
 
 /// Turns the options that say what to keep into the fields of a policy.
-fn retention(words: &[&str]) -> Option<String> {
+fn retention_hint(words: &[&str]) -> Option<String> {
     let mut settings = Vec::new();
     for (index, typed) in words.iter().enumerate() {
-        let Some((name, value)) = option(typed) else { continue };
+        let Some((name, value)) = split_option(typed) else { continue };
         let field = match name {
             "keep-latest" => "keep_last".to_owned(),
             "keep-annual" => "keep_yearly".to_owned(),
@@ -94,8 +94,8 @@ fn retention(words: &[&str]) -> Option<String> {
     Some(format!("Retention is a policy, which applies by itself. For all machines, run {set}. Its other rules stay."))
 }
 
-fn repository(words: &[&str]) -> Option<String> {
-    let mut names = words.iter().filter_map(|word| Some(option(word)?.0));
+fn repository_hint(words: &[&str]) -> Option<String> {
+    let mut names = words.iter().filter_map(|word| Some(split_option(word)?.0));
     names
         .any(|name| REPOSITORY_OPTIONS.contains(&name))
         .then(|| format!("An enrolled machine knows its storage and has its keys, so it needs neither. {ENROLL}"))

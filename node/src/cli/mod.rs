@@ -11,11 +11,11 @@ use std::{ffi::OsString, process::ExitCode};
 use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use node_session::{
     advice,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::windows_shells,
     terminal::{
         json_help, output,
-        output::{Output, say},
+        output::{CommandOutput, print_stderr},
     },
 };
 use protocol::system::System;
@@ -97,10 +97,10 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
     let mut program = named_command(&args).unwrap_or_else(all_commands);
     let matches = program.try_get_matches_from_mut(&args);
     if let Ok(matches) = &matches {
-        advice::remember(&program, matches, all_commands);
+        advice::remember_invocation(&program, matches, all_commands);
     }
     // To clap, a request for help is an error. Only then is the complete help needed.
-    let matches = matches.or_else(|_| commands::help::grouped().try_get_matches_from(&args));
+    let matches = matches.or_else(|_| commands::help::with_grouped_help().try_get_matches_from(&args));
     let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     cli.map_err(|error| print_help_or_error(&error, &args).into())
 }
@@ -117,9 +117,9 @@ fn all_commands() -> clap::Command {
 }
 
 /// Answers a command line that asks for help or is wrong.
-fn print_help_or_error(error: &clap::Error, args: &[OsString]) -> Exit {
+fn print_help_or_error(error: &clap::Error, args: &[OsString]) -> CommandExit {
     let is_wrong = error.use_stderr();
-    let output = Output::new(args.iter().any(|arg| arg == "--json"));
+    let output = CommandOutput::new(args.iter().any(|arg| arg == "--json"));
     let words = args.get(1..).unwrap_or_default();
     if let Some(refusal) = linux_only::refusal(System::CURRENT, words) {
         output.error(&refusal);
@@ -128,13 +128,13 @@ fn print_help_or_error(error: &clap::Error, args: &[OsString]) -> Exit {
     } else if is_wrong && output.is_json() {
         output.error(&usage_error(error));
     } else if is_wrong {
-        say(&error.to_string());
+        print_stderr(&error.to_string());
     } else if error.kind() == ErrorKind::DisplayHelp && words.iter().any(|word| word == "-h") {
         output::record_write(short_help::of(words).print_help());
     } else {
         output::record_write(error.print());
     }
-    output.finish(if is_wrong { Exit::Usage } else { Exit::Success })
+    output.finish(if is_wrong { CommandExit::Usage } else { CommandExit::Success })
 }
 
 /// Converts clap's error. It keeps only the first paragraph, because the rest is the general usage.
@@ -146,10 +146,10 @@ fn usage_error(error: &clap::Error) -> CliError {
 
 /// Deals with the quoting and the variables of the Windows shells, before clap can misread them.
 fn review_windows_args(args: &mut [OsString]) -> Result<(), ExitCode> {
-    let output = Output::new(args.iter().any(|arg| arg == "--json"));
+    let output = CommandOutput::new(args.iter().any(|arg| arg == "--json"));
     if let Err(error) = windows_shells::repair_quotes(args) {
         output.error(&error);
-        return Err(output.finish(Exit::Usage).into());
+        return Err(output.finish(CommandExit::Usage).into());
     }
     let mut own = args.iter().take_while(|arg| *arg != "--");
     if let Some(warning) = own.find_map(|arg| windows_shells::variable_warning(arg.to_str()?)) {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use node_host::human;
-use node_session::{error::CliError, settings::LogLevel, terminal::output::Output};
+use node_session::{error::CliError, settings::LogLevel, terminal::output::CommandOutput};
 #[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
@@ -15,7 +15,7 @@ use super::{
 
 /// Runs a parsed command line.
 pub fn run(cli: Cli) -> ExitCode {
-    let output = Output::new(cli.global.json);
+    let output = CommandOutput::new(cli.global.json);
     #[cfg(windows)]
     let has_no_console = is_menu_entry() && node_sys::windows::desktop::close_own_console();
     if !cli.global.json {
@@ -24,7 +24,7 @@ pub fn run(cli: Cli) -> ExitCode {
     #[cfg(unix)]
     disable_core_dumps();
     // A node's log follows its configuration.
-    let is_node = matches!(cli.command, Command::Node(node::Command::Run(_)));
+    let is_node = matches!(cli.command, Command::Node(node::NodeCommand::Run(_)));
     if !is_node {
         log_warnings();
     }

@@ -12,22 +12,22 @@ const LINES_MAX: usize = 24;
 
 /// The command that these arguments name, with a short help that fits.
 pub fn of(args: &[OsString]) -> Command {
-    let mut root = help::grouped();
+    let mut root = help::with_grouped_help();
     root.build();
     let mut command = &root;
     for word in args {
         command = command.find_subcommand(word).unwrap_or(command);
     }
-    if std::ptr::eq(command, &root) { help::overview() } else { shortened(command.clone()) }
+    if std::ptr::eq(command, &root) { help::with_overview_help() } else { shortened(command.clone()) }
 }
 
-fn fits(command: &mut Command) -> bool {
+fn fits_one_screen(command: &mut Command) -> bool {
     command.render_help().to_string().lines().count() <= LINES_MAX
 }
 
 /// Keeps the first sentence of each argument, and then hides as many options as it must.
 fn shortened(mut command: Command) -> Command {
-    if fits(&mut command) {
+    if fits_one_screen(&mut command) {
         return command;
     }
     let name = command.get_bin_name().unwrap_or("nuthatch").to_owned();
@@ -40,7 +40,7 @@ fn shortened(mut command: Command) -> Command {
         let sentence = first_sentence(&help).0.trim_end_matches('.').to_owned();
         arg.help(sentence).help_heading(None::<&'static str>)
     });
-    while !fits(&mut command)
+    while !fits_one_screen(&mut command)
         && let Some(least) = optional.pop()
     {
         command = command.mut_args(|arg| if *arg.get_id() == least { arg.hide_short_help(true) } else { arg });
@@ -85,14 +85,14 @@ mod tests {
         fn check(command: &Command) {
             for below in command.get_subcommands() {
                 let mut short = shortened(below.clone().term_width(100));
-                assert!(fits(&mut short), "{}", short.render_help());
+                assert!(fits_one_screen(&mut short), "{}", short.render_help());
                 check(below);
             }
         }
-        let mut root = help::grouped();
+        let mut root = help::with_grouped_help();
         root.build();
         check(&root);
-        assert!(fits(&mut of(&["-h".into()]).term_width(80)));
+        assert!(fits_one_screen(&mut of(&["-h".into()]).term_width(80)));
 
         let restore = of(&["restore".into(), "-h".into()]).term_width(100).render_help().to_string();
         assert!(restore.contains("--overwrite") && restore.contains("`nuthatch restore --help`"), "{restore}");

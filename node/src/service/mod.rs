@@ -20,21 +20,21 @@ pub(crate) mod supervisor;
 
 use std::{path::Path, process::Command, sync::Arc};
 
-use ::env::{Clock as _, Disk, Env, disk::Guard, local::LocalListener};
-use actors::System;
+use ::env::{Clock as _, Disk, Env, disk::DiskLockGuard, local::LocalListener};
+use actors::RunningNode;
 use actors_client::{
     AgentDuties, AgentSettings,
     agent::{upgrade, upgrade::Upgrader},
 };
-use actors_net::{AGENT, metrics::Metrics};
-use control::upgrade::Start;
+use actors_net::{AGENT, metrics::MetricsRegistry};
+use control::upgrade::StartupState;
 use futures_util::FutureExt as _;
-use node_host::{CacheSettings, DataDir, REPORTED, SystemClock, ThisProgram, Unwritten, client_cache};
+use node_host::{CacheSettings, DataDir, SystemClock, TRIAL_REPORTED_PREFIX, ThisProgram, TrialDataDir, client_cache};
 use node_session::{
     error::CliError,
     real_env::{EnvSettings, RealEnv},
-    settings::{LogFormat, LogLevel, RoleName, Settings},
-    terminal::{output::line, signals::StopSignals},
+    settings::{LogFormat, LogLevel, NodeSettings, RoleName},
+    terminal::{output::print_line, signals::StopSignals},
 };
 use repo::CancellationToken;
 use tokio::net::TcpListener;
@@ -42,10 +42,11 @@ use tracing_subscriber::EnvFilter;
 
 #[cfg(target_os = "macos")]
 pub use self::manager::run_as_application;
-pub(crate) use self::process::go_on_as;
+pub(crate) use self::process::replace_process;
 
 /// Default log directives for libraries.
-const QUIET: &str = "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,chitchat=warn,quinn=warn,s3s=off";
+const LIBRARY_LOG_LEVELS: &str =
+    "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,chitchat=warn,quinn=warn,s3s=off";
 /// Index pages that a node keeps in memory, in bytes, if it reads none.
 const CACHE_BYTES: usize = 1 << 20;
 /// The directory in which an orchestrator keeps encrypted tree nodes.
@@ -69,7 +70,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     if options.with_parent {
         process::end_with_parent()?;
     }
-    let mut settings = Settings::load(config)?;
+    let mut settings = NodeSettings::load(config)?;
     start_log(&settings)?;
     if options.trial {
         // On Windows, a job object ends the trial with its parent.
@@ -94,13 +95,13 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;
     let unusable = |error| CliError::file("use the data directory", &settings.data_dir, &error);
     let disk = Arc::new(DataDir::open(&settings.data_dir).map_err(unusable)?);
-    let guard = if options.trial { None } else { Some(hold(&*disk, &settings)?) };
+    let guard = if options.trial { None } else { Some(lock_data_dir(&*disk, &settings)?) };
     if follows_schedule && let Err(error) = disk.keep_reserve() {
         tracing::info!(%error, "cannot reserve space for when this disk is full");
     }
     let program = if follows_schedule { upgradable_program(config, &settings) } else { None };
     if let Some(program) = &program
-        && is_taken_back(program, &disk).await
+        && roll_back_if_crashing(program, &disk).await
     {
         drop(guard);
         return restart(&program.path, options);
@@ -110,7 +111,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await.map_err(unusable)?;
     let mut env = real.env().clone();
     if options.trial {
-        env.disk = Arc::new(Unwritten(env.disk));
+        env.disk = Arc::new(TrialDataDir(env.disk));
     }
     let serving = serve(&env, &settings, program.as_ref(), options, &mut signals);
     #[cfg(target_os = "linux")]
@@ -119,17 +120,17 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     real.close().await;
     match (done?, program) {
         // A stop signal that has arrived meanwhile takes precedence over the restart.
-        (Ended::Replaced, Some(program)) if signals.next().now_or_never().is_none() => {
+        (StopReason::ProgramReplaced, Some(program)) if signals.next().now_or_never().is_none() => {
             drop(guard);
             return restart(&program.path, options);
         }
-        (_, Some(_)) => upgrade::stop(&*disk),
+        (_, Some(_)) => upgrade::record_clean_stop(&*disk),
         (_, None) => {}
     }
     Ok(())
 }
 
-fn upgradable_program(config: &Path, settings: &Settings) -> Option<ThisProgram> {
+fn upgradable_program(config: &Path, settings: &NodeSettings) -> Option<ThisProgram> {
     match ThisProgram::new(config, &settings.data_dir) {
         Ok(program) => Some(program),
         Err(error) => {
@@ -139,7 +140,7 @@ fn upgradable_program(config: &Path, settings: &Settings) -> Option<ThisProgram>
     }
 }
 
-fn cache_settings(settings: &Settings, follows_schedule: bool) -> CacheSettings {
+fn cache_settings(settings: &NodeSettings, follows_schedule: bool) -> CacheSettings {
     if follows_schedule {
         // The agent has a separate cache, so that commands can lock theirs while it runs.
         client_cache(&settings.data_dir.join(actors_client::state::AGENT_CACHE.name))
@@ -151,28 +152,28 @@ fn cache_settings(settings: &Settings, follows_schedule: bool) -> CacheSettings 
 }
 
 /// Counts this start. Returns true if a new program has restarted too often and was rolled back.
-async fn is_taken_back(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
-    match upgrade::start(&**disk, SystemClock::new().now()) {
-        Start::Proven => false,
-        Start::OnProbation => {
-            die_of_panics(disk.clone());
+async fn roll_back_if_crashing(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
+    match upgrade::record_start(&**disk, SystemClock::new().now()) {
+        StartupState::Proven => false,
+        StartupState::OnProbation => {
+            abort_on_panic(disk.clone());
             program.finish_installing().await;
             false
         }
-        Start::TakeBack => {
+        StartupState::RollBack => {
             tracing::warn!("the upgraded program keeps crashing; rolling back to the previous version");
-            program.take_back().await.inspect_err(|why| tracing::warn!(why, "the rollback failed")).is_ok()
+            program.roll_back().await.inspect_err(|why| tracing::warn!(why, "the rollback failed")).is_ok()
         }
     }
 }
 
 /// Makes a panic abort the process while an upgraded program is on probation. Only process starts count towards a
 /// rollback, so a role that restarts within the process would go unnoticed.
-fn die_of_panics(disk: Arc<DataDir>) {
+fn abort_on_panic(disk: Arc<DataDir>) {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         previous_hook(panic);
-        if !actors_net::db::is_guarded() && actors_client::runs::upgrades(&*disk).is_on_probation() {
+        if !actors_net::db::is_catching_panics() && actors_client::runs::load_upgrades(&*disk).is_on_probation() {
             std::process::abort();
         }
     }));
@@ -181,21 +182,26 @@ fn die_of_panics(disk: Arc<DataDir>) {
 /// Continues with the program that an upgrade or a rollback has installed. A supervised node only returns, because the
 /// Windows service starts it again.
 fn restart(program: &Path, options: RunOptions) -> Result<(), CliError> {
-    if options.supervised { Ok(()) } else { Err(go_on_as(Command::new(program).args(std::env::args_os().skip(1)))) }
+    if options.supervised {
+        Ok(())
+    } else {
+        Err(replace_process(Command::new(program).args(std::env::args_os().skip(1))))
+    }
 }
 
 /// Records that a stopped node's data directory is the one that it last ran with.
-pub async fn vouch(settings: &Settings) -> Result<(), CliError> {
+pub async fn vouch(settings: &NodeSettings) -> Result<(), CliError> {
     let cache = CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
     let real = real.map_err(|error| CliError::file("use the data directory", &settings.data_dir, &error))?;
-    let vouched = hold(&*real.env().disk, settings).and_then(|_guard| Ok(actors_orchestrator::vouch(real.env())?));
+    let vouched =
+        lock_data_dir(&*real.env().disk, settings).and_then(|_guard| Ok(actors_orchestrator::vouch(real.env())?));
     real.close().await;
     vouched
 }
 
 /// Locks the data directory. Two nodes that shared it could cast conflicting votes as one voter.
-fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError> {
+fn lock_data_dir(disk: &dyn Disk, settings: &NodeSettings) -> Result<Box<dyn DiskLockGuard>, CliError> {
     disk.lock(actors_client::state::NODE_LOCK.name).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
             CliError::retry(format!("another node is using the data directory {}", disk.location()))
@@ -206,14 +212,14 @@ fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError
 }
 
 /// The reason for a graceful stop.
-enum Ended {
+enum StopReason {
     Requested,
     /// The executable was replaced.
-    Replaced,
+    ProgramReplaced,
 }
 
 /// Whether a policy may upgrade this client. `None` if neither the configuration nor another role decides it.
-fn allows_upgrades(settings: &Settings) -> Option<bool> {
+fn allows_upgrades(settings: &NodeSettings) -> Option<bool> {
     // Their units run the same program, and are upgraded one at a time.
     let has_other_roles = cfg!(target_os = "linux")
         && ["/var/lib/nuthatch-orchestrator", "/var/lib/nuthatch-storage"]
@@ -226,22 +232,25 @@ fn allows_upgrades(settings: &Settings) -> Option<bool> {
 /// replaced.
 async fn serve(
     env: &Env,
-    settings: &Settings,
+    settings: &NodeSettings,
     program: Option<&ThisProgram>,
     options: RunOptions,
     signals: &mut StopSignals,
-) -> Result<Ended, CliError> {
+) -> Result<StopReason, CliError> {
     let reported = CancellationToken::new();
     let mut roles = Vec::new();
     let mut lines = Vec::new();
-    let metrics = Metrics::default();
+    let metrics = MetricsRegistry::default();
     for name in &settings.roles {
         match name {
             RoleName::Orchestrator => {
-                let role_settings = actors_orchestrator::Settings {
+                let role_settings = actors_orchestrator::OrchestratorSettings {
                     address: settings.address.clone(),
-                    for_people: settings.admin_listen.map(|listen| actors::for_people(env, listen)).transpose()?,
-                    for_tunnels: for_tunnels(env, settings).await?,
+                    admin_endpoint: settings
+                        .admin_listen
+                        .map(|listen| actors::bind_admin_endpoint(env, listen))
+                        .transpose()?,
+                    tunnel_endpoint: listen_for_tunnels(env, settings).await?,
                     metrics: metrics.clone(),
                     ..Default::default()
                 };
@@ -256,11 +265,11 @@ async fn serve(
                     regular_duties(settings, program)
                 };
                 let role_settings = AgentSettings {
-                    refresh: settings.client_refresh,
+                    refresh_interval: settings.client_refresh,
                     duties,
                     restore_dir: settings.client_restore_dir.as_deref().map(protocol::path::from_host),
                     metrics: metrics.clone(),
-                    local: if options.trial { None } else { for_local_users(settings) },
+                    local_listener: if options.trial { None } else { listen_for_local_users(settings) },
                 };
                 let (id, role) = actors_client::agent(env, role_settings)?;
                 lines.push(format!("client {id}"));
@@ -287,7 +296,7 @@ async fn serve(
     }
     if settings.roles.contains(&RoleName::Orchestrator) {
         // This line is the last, because scripts read the others by their position.
-        lines.push(format!("key {}", actors_net::identity::Identity::load_or_create(&*env.disk, &*env.rng)?.key()));
+        lines.push(format!("key {}", actors_net::identity::NodeIdentity::load_or_create(&*env.disk, &*env.rng)?.key()));
     }
 
     let serves_storage = settings.roles.contains(&RoleName::Storage);
@@ -297,9 +306,9 @@ async fn serve(
             None => std::future::pending().await,
         }
     };
-    let mut system = System::start(env, roles).await?;
+    let mut system = RunningNode::start(env, roles).await?;
     for text in &lines {
-        line(text);
+        print_line(text);
     }
     tracing::info!(roles = ?settings.roles, data_dir = %settings.data_dir.display(), "the node has started");
 
@@ -314,15 +323,15 @@ async fn serve(
             .hint("The last errors in the log on standard error show why.")
     };
     let ended = tokio::select! {
-        () = system.ended() => return Err(failed()),
+        () = system.until_ended() => return Err(failed()),
         () = metrics_server => return Err(failed()),
-        () = signals.next() => Ended::Requested,
-        () = process::stop_request(), if options.supervised => Ended::Requested,
+        () = signals.next() => StopReason::Requested,
+        () = process::stop_request(), if options.supervised => StopReason::Requested,
         () = reported.cancelled() => {
-            line(&format!("{REPORTED}{AGENT}"));
-            Ended::Requested
+            print_line(&format!("{TRIAL_REPORTED_PREFIX}{AGENT}"));
+            StopReason::Requested
         }
-        () = replaced => Ended::Replaced,
+        () = replaced => StopReason::ProgramReplaced,
         never = self_test::run_while_required(env, &settings.data_dir), if tests_itself => match never {},
     };
     tracing::info!("the node is stopping");
@@ -330,7 +339,7 @@ async fn serve(
     Ok(ended)
 }
 
-fn regular_duties(settings: &Settings, program: Option<&ThisProgram>) -> AgentDuties {
+fn regular_duties(settings: &NodeSettings, program: Option<&ThisProgram>) -> AgentDuties {
     if !settings.client_schedule {
         return AgentDuties::None;
     }
@@ -340,7 +349,7 @@ fn regular_duties(settings: &Settings, program: Option<&ThisProgram>) -> AgentDu
 }
 
 /// Listens on the local socket, if this agent has one. Backups do not need it, so a failure is only a warning.
-fn for_local_users(settings: &Settings) -> Option<Arc<dyn LocalListener>> {
+fn listen_for_local_users(settings: &NodeSettings) -> Option<Arc<dyn LocalListener>> {
     let address = node_host::local::address_of(&settings.data_dir)?;
     let warn = |error: &std::io::Error| {
         tracing::warn!(%error, "cannot listen on {}, so users cannot see this machine's backups", address.display());
@@ -349,14 +358,14 @@ fn for_local_users(settings: &Settings) -> Option<Arc<dyn LocalListener>> {
 }
 
 /// Binds `tcp_listen`, if it is set.
-async fn for_tunnels(env: &Env, settings: &Settings) -> Result<Option<actors_net::Endpoint>, CliError> {
+async fn listen_for_tunnels(env: &Env, settings: &NodeSettings) -> Result<Option<actors_net::QuicEndpoint>, CliError> {
     let Some(address) = settings.tcp_listen else { return Ok(None) };
     let listener = node_host::tunnel::WebSocketListener::bind(address, settings.tcp_storage, env.clock.clone()).await;
     let listener = listener.map_err(|error| {
         CliError::invalid(format!("cannot listen on TCP {address}: {error}")).hint("Change or remove `tcp_listen`.")
     })?;
-    let identity = actors_net::identity::Identity::load_or_create(&*env.disk, &*env.rng)?;
-    Ok(Some(actors_net::Endpoint::for_tunnels(env, &identity, Arc::new(listener))?))
+    let identity = actors_net::identity::NodeIdentity::load_or_create(&*env.disk, &*env.rng)?;
+    Ok(Some(actors_net::QuicEndpoint::for_tunnels(env, &identity, Arc::new(listener))?))
 }
 
 /// Lets the `info` messages of the target `events` through if the level is `warn`, which `setup` configures.
@@ -365,11 +374,11 @@ fn with_events(directives: &str) -> String {
     if is_warn { format!("events=info,{directives}") } else { directives.to_owned() }
 }
 
-fn start_log(settings: &Settings) -> Result<(), CliError> {
+fn start_log(settings: &NodeSettings) -> Result<(), CliError> {
     let level = std::env::var("NUTHATCH_LOG").unwrap_or_else(|_| settings.log_level.clone());
     let LogLevel { directives, warning } = LogLevel::read(&level, "info");
     // Libraries log only internals below the warning level. The user's directives come later, and so win.
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", with_events(&directives))).map_err(|error| {
+    let filter = EnvFilter::try_new(format!("{LIBRARY_LOG_LEVELS},{}", with_events(&directives))).map_err(|error| {
         CliError::usage(format!("log.level = {level:?} cannot be used: {error}"))
             .hint("Use error, warn, info, debug or trace.")
     })?;

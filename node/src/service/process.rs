@@ -7,7 +7,7 @@ use node_session::error::CliError;
 /// Replaces this process with a command, so that its supervisor keeps tracking it. Returns only on failure.
 ///
 /// Windows cannot do that, so there the process waits for the command and exits with its code.
-pub fn go_on_as(command: &mut Command) -> CliError {
+pub fn replace_process(command: &mut Command) -> CliError {
     #[cfg(unix)]
     let error = std::os::unix::process::CommandExt::exec(command);
     #[cfg(windows)]

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use actors_client::{LocalBackup, self_test::is_required};
+use actors_client::{LocalBackupProgress, self_test::is_required};
 use env::Env;
 use node_host::private_dir;
 use tokio::{process::Command, time::timeout};
@@ -27,7 +27,7 @@ pub(super) async fn run_while_required(env: &Env, data: &Path) -> Infallible {
     loop {
         env.clock.sleep(POLL_INTERVAL).await;
         let lacks_pass = || is_required(&*env.disk, &env.host.name(), env.files.system());
-        if !lacks_pass() || LocalBackup::load(env).is_some() {
+        if !lacks_pass() || LocalBackupProgress::load(env).is_some() {
             continue;
         }
         let report = run(env, data).await.unwrap_or_else(|error| error.to_string());

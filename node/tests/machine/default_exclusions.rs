@@ -1,32 +1,32 @@
 //! The default exclusions of each system, from the policy to the snapshot of an in-memory machine.
 
 use actors_client::policy::path_rules;
-use control::policy::{Change, Layers};
+use control::policy::{FieldChange, PolicyLayers};
 use protocol::{
     record::{Layer, Selector},
     system::System,
 };
-use repo::Rules;
+use repo::BackupRules;
 
 use crate::support::World;
 
 /// Backs up the sources by a policy with these changes. Returns the stored paths; those of directories end with `/`.
 async fn stored(world: &mut World, system: System, sources: &[&str], changes: &[&str]) -> Vec<String> {
-    let changes: Vec<Change> = changes.iter().map(|text| Change::parse(text).unwrap()).collect();
+    let changes: Vec<FieldChange> = changes.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
     let mut layer = Layer::default();
-    Change::apply_all(&changes, &mut layer, None, None);
-    let layers = Layers { system, layers: vec![(Selector::Cluster, layer)], ..Layers::default() };
-    let rules = Rules { path_rules: path_rules(&layers, |resolved| resolved), ..Rules::default() };
+    FieldChange::apply_all(&changes, &mut layer, None, None);
+    let layers = PolicyLayers { system, layers: vec![(Selector::Cluster, layer)], ..PolicyLayers::default() };
+    let rules = BackupRules { path_rules: path_rules(&layers, |resolved| resolved), ..BackupRules::default() };
     world.files.set_system(system);
-    let outcome = world.try_backup(repo::BackupJob { rules, ..world.job(sources) }).await.unwrap();
+    let outcome = world.try_backup(repo::BackupRun { rules, ..world.job(sources) }).await.unwrap();
     assert_eq!(outcome.problems.count, 0, "{:?}", outcome.problems);
 
-    let snapshot = outcome.facts.object;
+    let snapshot = outcome.commit_facts.object;
     world.history.push(outcome);
-    let job = repo::ListJob { snapshot, segments: world.segments(), path: "/".into(), recursive: true };
+    let job = repo::ListRun { snapshot, segments: world.segments(), path: "/".into(), recursive: true };
     let mut paths = Vec::new();
     repo::ls(&world.context, job, &mut |path, entry| {
-        let is_directory = matches!(entry.what, protocol::format::tree::What::Directory { .. });
+        let is_directory = matches!(entry.what, protocol::format::tree::EntryContent::Directory { .. });
         paths.push(format!("{}{}", path.display(), if is_directory { "/" } else { "" }));
         true
     })

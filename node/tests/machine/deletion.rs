@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use env::{
     Storages as _,
-    store::{Deletion, StoreError},
+    store::{DeleteEffect, StoreError},
 };
 use futures_util::{StreamExt as _, stream};
-use node_s3::client::{UndeleteError, UndeleteStats, Verdict};
+use node_s3::client::{ProbeVerdict, UndeleteError, UndeleteStats};
 use protocol::{names::MARKER, record::StorageCredential, time::UnixMillis};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ async fn built_in_storage_delays_deletion() {
     let directory = TempDir::new().unwrap();
     let running = start_with(arguments(directory.path(), "127.0.0.1:0")).await;
     let store = storages().store(&running.storage, &credential()).unwrap();
-    assert_eq!(store.deletion().await, Ok(Deletion::Delayed));
+    assert_eq!(store.deletion().await, Ok(DeleteEffect::Delayed));
     assert_eq!(store.list("").await.unwrap(), []);
     assert_eq!(node_s3::server::trash::empty(directory.path(), true).unwrap().objects, 1);
     let undeleted = storages().undelete(&running.storage, &credential(), UnixMillis(0), false).await;
@@ -41,7 +41,7 @@ fn answer(status: u16, headers: &str, code: &str) -> String {
 }
 
 /// Probes a server that gives these answers in turn. An empty answer closes the connection.
-async fn probe_scripted(answers: &[String]) -> Result<Deletion, StoreError> {
+async fn probe_scripted(answers: &[String]) -> Result<DeleteEffect, StoreError> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let storage = storage(format!("http://{}", listener.local_addr().unwrap()), "bucket", "");
     let store = storages().store(&storage, &credential()).unwrap();
@@ -76,7 +76,7 @@ fn delaying_bucket() -> [String; 6] {
 
 #[tokio::test]
 async fn failed_request_is_never_a_verdict() {
-    assert_eq!(probe_scripted(&delaying_bucket()).await, Ok(Deletion::Delayed));
+    assert_eq!(probe_scripted(&delaying_bucket()).await, Ok(DeleteEffect::Delayed));
     for step in 0..5 {
         for failure in [
             String::new(),
@@ -98,7 +98,7 @@ async fn failed_request_is_never_a_verdict() {
 async fn bucket_at_its_quota_is_judged_by_its_delete_marker() {
     let [_, _, marker, denied, _, rules] = delaying_bucket();
     let full = answer(403, "", "QuotaExceeded");
-    assert_eq!(probe_scripted(&[full.clone(), marker, denied, rules]).await, Ok(Deletion::Delayed));
+    assert_eq!(probe_scripted(&[full.clone(), marker, denied, rules]).await, Ok(DeleteEffect::Delayed));
     let verdict = probe_scripted(&[full, answer(204, "", "")]).await;
     assert!(matches!(verdict, Err(StoreError::Full { .. })), "{verdict:?}");
 }
@@ -107,7 +107,7 @@ async fn bucket_at_its_quota_is_judged_by_its_delete_marker() {
 async fn object_lock_does_not_hide_the_right_to_delete_versions() {
     let [put, head, marker, denied, ..] = delaying_bucket();
     let verdict = probe_scripted(&[put, head, marker.clone(), answer(204, "", ""), denied, marker]).await;
-    assert!(matches!(verdict, Ok(Deletion::Immediate(_))), "{verdict:?}");
+    assert!(matches!(verdict, Ok(DeleteEffect::Immediate(_))), "{verdict:?}");
 }
 
 fn document(body: &str) -> String {
@@ -122,7 +122,7 @@ async fn one_day_of_old_versions_is_not_delayed_deletion() {
          <NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>",
     );
     let verdict = probe_scripted(&answers).await;
-    assert!(matches!(&verdict, Ok(Deletion::Immediate(why)) if why.contains("after 1 day")), "{verdict:?}");
+    assert!(matches!(&verdict, Ok(DeleteEffect::Immediate(why)) if why.contains("after 1 day")), "{verdict:?}");
     answers[5] = answer(503, "", "SlowDown");
     probe_scripted(&answers).await.unwrap_err();
 }
@@ -133,7 +133,7 @@ async fn versioning_without_delete_markers_is_recognised() {
         let setting =
             document(&format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>"));
         let verdict = probe_scripted(&[answer(200, "", ""), answer(200, "", ""), answer(204, "", ""), setting]).await;
-        assert!(matches!(&verdict, Ok(Deletion::Immediate(why)) if why.contains(words)), "{verdict:?}");
+        assert!(matches!(&verdict, Ok(DeleteEffect::Immediate(why)) if why.contains(words)), "{verdict:?}");
     }
 }
 
@@ -184,7 +184,8 @@ async fn verdict_follows_versioning_and_permissions() {
     let other = Other::open().await;
     let owner = other.store();
     let limited = storages().store(&other.storage, &minter()).unwrap();
-    let is_immediate = |verdict, words: &str| matches!(verdict, Ok(Deletion::Immediate(why)) if why.contains(words));
+    let is_immediate =
+        |verdict, words: &str| matches!(verdict, Ok(DeleteEffect::Immediate(why)) if why.contains(words));
 
     other.set("policy", documented_policy(&other)).await;
     assert!(is_immediate(limited.deletion().await, "If versioning is off"));
@@ -192,10 +193,10 @@ async fn verdict_follows_versioning_and_permissions() {
     set_versioning(&other, "Enabled").await;
     // A versioned bucket without this rule gets a warning.
     other.set("lifecycle", documented_lifecycle()).await;
-    assert_eq!(limited.deletion().await, Ok(Deletion::Delayed));
+    assert_eq!(limited.deletion().await, Ok(DeleteEffect::Delayed));
     assert!(is_immediate(owner.deletion().await, "may delete old versions"));
     let findings = storages().probe(&other.storage, &minter(), [7; 16]).await.unwrap();
-    assert!(findings.iter().all(|finding| finding.verdict < Verdict::Warning), "{findings:?}");
+    assert!(findings.iter().all(|finding| finding.verdict < ProbeVerdict::Warning), "{findings:?}");
 
     set_versioning(&other, "Suspended").await;
     assert!(is_immediate(limited.deletion().await, "If versioning is off"));
@@ -203,7 +204,7 @@ async fn verdict_follows_versioning_and_permissions() {
 
     other.set("policy", documented_policy(&other).replace(", \"s3:DeleteObject\"", "")).await;
     let verdict = limited.deletion().await;
-    assert!(matches!(verdict, Ok(Deletion::Refused(_))), "{verdict:?}");
+    assert!(matches!(verdict, Ok(DeleteEffect::Refused(_))), "{verdict:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -219,7 +220,10 @@ async fn documented_lifecycle_rule_is_good() {
     assert_eq!(limited.expiry().await, Ok(None));
     let findings = storages().probe(&other.storage, &minter(), [7; 16]).await.unwrap();
     let lifecycle = findings.iter().find(|finding| finding.check == "lifecycle").unwrap();
-    assert!(lifecycle.verdict == Verdict::Good && lifecycle.found.contains("after 14 days"), "{lifecycle:?}");
+    assert!(
+        lifecycle.verdict == ProbeVerdict::Good && lifecycle.observation.contains("after 14 days"),
+        "{lifecycle:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -241,7 +245,7 @@ async fn undelete_restores_recent_deletes_across_pages() {
     store.delete("domain/deleted-earlier").await.unwrap();
     // Some servers keep times in whole seconds.
     let since = UnixMillis(now().plus_secs(1).0 / 1000 * 1000);
-    tokio::time::sleep(Duration::from_millis(since.since(now()) + 1)).await;
+    tokio::time::sleep(Duration::from_millis(since.millis_since(now()) + 1)).await;
     let more = ["client/older-than-versioning", "cluster/elsewhere"].map(String::from);
     let delete = async |path: &String| store.delete(path).await.unwrap();
     stream::iter(many.iter().chain(&more)).for_each_concurrent(8, delete).await;

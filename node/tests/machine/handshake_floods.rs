@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::{Connections, Endpoint, Handshakes, Pace, identity::Identity, server};
+use actors_net::{HandshakePool, IncomingConnections, KeepAlivePace, QuicEndpoint, identity::NodeIdentity, server};
 use env::Env;
 use node_host::CacheSettings;
 use node_session::real_env::{EnvSettings, RealEnv};
@@ -46,7 +46,8 @@ impl Siege {
     async fn lay(env: &Env, target: SocketAddr, sources: Vec<Ipv4Addr>) -> Self {
         let mut tasks = JoinSet::new();
         let front = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-        let stranger = Endpoint::bind(env, &Identity::of_operator([9; 32]), "127.0.0.1:0".parse().unwrap(), false);
+        let stranger =
+            QuicEndpoint::bind(env, &NodeIdentity::of_operator([9; 32]), "127.0.0.1:0".parse().unwrap(), false);
         let stranger = stranger.unwrap();
         let (heard, judged) = watch::channel(BTreeSet::new());
         let mut backs = Vec::new();
@@ -85,7 +86,8 @@ impl Siege {
             let stranger = stranger.clone();
             tasks.spawn(async move {
                 loop {
-                    let dialed = stranger.dial(&door.to_string(), None, Pace::Idle, Duration::from_secs(5)).await;
+                    let dialed =
+                        stranger.dial(&door.to_string(), None, KeepAlivePace::Idle, Duration::from_secs(5)).await;
                     assert!(dialed.is_err(), "a handshake came to its end");
                 }
             });
@@ -119,21 +121,26 @@ async fn dials_through(sources: Vec<Ipv4Addr>, dialer: Dialer) -> usize {
     let cache = CacheSettings { directory: None, memory_bytes: 1 << 20, disk_bytes: 0 };
     let real = RealEnv::open(&EnvSettings { data: home.path().join("data"), cache }).await.unwrap();
     let env = real.env();
-    let identity = Identity::load_or_create(&*env.disk, &*env.rng).unwrap();
-    let bind = |identity: &Identity| Endpoint::bind(env, identity, "127.0.0.1:0".parse().unwrap(), true).unwrap();
+    let identity = NodeIdentity::load_or_create(&*env.disk, &*env.rng).unwrap();
+    let bind =
+        |identity: &NodeIdentity| QuicEndpoint::bind(env, identity, "127.0.0.1:0".parse().unwrap(), true).unwrap();
     let here = bind(&identity);
-    let there = bind(&Identity::of_operator([7; 32]));
+    let there = bind(&NodeIdentity::of_operator([7; 32]));
     let peer_address = (dialer == Dialer::Orchestrator).then(|| there.address().unwrap());
     let desk = Arc::new(Desk::with_peer(peer_address));
-    let serving =
-        tokio::spawn(server::serve(here.clone(), desk, Connections::default(), Handshakes::new(HANDSHAKE_SLOTS)));
+    let serving = tokio::spawn(server::serve(
+        here.clone(),
+        desk,
+        IncomingConnections::default(),
+        HandshakePool::new(HANDSHAKE_SLOTS),
+    ));
 
     let mut siege = Siege::lay(env, here.address().unwrap(), sources).await;
     siege.stands().await;
     let through = AtomicUsize::new(0);
     for _ in 0..10 {
         let address = here.address().unwrap().to_string();
-        if let Ok(peer) = there.dial(&address, Some(identity.key()), Pace::Busy, TIMEOUT).await {
+        if let Ok(peer) = there.dial(&address, Some(identity.key()), KeepAlivePace::Busy, TIMEOUT).await {
             through.fetch_add(1, Ordering::Relaxed);
             peer.close();
         }

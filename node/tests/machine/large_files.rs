@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use node_host::HostFiles;
 use protocol::{names::ObjectKey, record::Chunker};
-use repo::{Kind, Objects, Overwrite, Progress, RepoError};
+use repo::{OverwritePolicy, RepoError, RepoErrorKind, RepoObjects, RunProgress};
 use tempfile::TempDir;
 
 use crate::support::{World, noise};
@@ -22,13 +22,13 @@ const LEN: u64 = 32 * MIB;
 
 /// A storage that fails for good at its third long read, once the restore has written what it has.
 struct Failing {
-    inner: Arc<dyn Objects>,
-    progress: Arc<Progress>,
+    inner: Arc<dyn RepoObjects>,
+    progress: Arc<RunProgress>,
     bytes_sent: std::sync::atomic::AtomicU64,
 }
 
 #[env::boxed]
-impl Objects for Failing {
+impl RepoObjects for Failing {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await
     }
@@ -40,7 +40,7 @@ impl Objects for Failing {
         while self.progress.bytes.get() < LEN / 4 {
             tokio::task::yield_now().await;
         }
-        Err(RepoError::new(Kind::Retry, "the storage does not answer"))
+        Err(RepoError::new(RepoErrorKind::Retry, "the storage does not answer"))
     }
 }
 
@@ -56,7 +56,7 @@ async fn snapshot_of(path: &str, content: &[u8]) -> World {
 /// Returns a target in which a restore has failed, and its temporary file.
 async fn interrupted(world: &World) -> (TempDir, PathBuf) {
     let target = TempDir::new().unwrap();
-    let progress = Arc::<Progress>::default();
+    let progress = Arc::<RunProgress>::default();
     let mut context = world.context.clone();
     context.objects = Arc::new(Failing { inner: context.objects, progress: progress.clone(), bytes_sent: 0.into() });
     let job = world.restore_job(Some("/src/image"), target.path().to_str().unwrap());
@@ -75,7 +75,7 @@ fn open(path: &Path) -> File {
 
 /// Restores again, checks the result, and returns the downloaded bytes.
 async fn repeat(world: &World, target: &Path, content: &[u8]) -> u64 {
-    let outcome = world.restore_over(Some("/src/image"), target.to_str().unwrap(), Overwrite::IfChanged).await;
+    let outcome = world.restore_over(Some("/src/image"), target.to_str().unwrap(), OverwritePolicy::IfChanged).await;
     assert_eq!((outcome.files, outcome.problems.count), (1, 0), "{outcome:?}");
     assert!(fs::read(target.join("image")).unwrap() == content);
     assert_eq!(fs::read_dir(target).unwrap().count(), 1);
@@ -103,7 +103,8 @@ async fn resumed_file_keeps_only_its_verified_prefix() {
     assert_eq!(repeat(&world, target.path(), &content).await, 0);
 
     fs::write(&temporary, "left by the restore of another snapshot").unwrap();
-    let outcome = world.restore_over(Some("/src/image"), target.path().to_str().unwrap(), Overwrite::IfChanged).await;
+    let outcome =
+        world.restore_over(Some("/src/image"), target.path().to_str().unwrap(), OverwritePolicy::IfChanged).await;
     assert!(outcome.unchanged == 1 && !temporary.exists());
 }
 
@@ -157,7 +158,7 @@ async fn files_that_are_hard_links_only_in_the_target_are_both_amended() {
     // The kernel's timestamps are coarse.
     std::thread::sleep(std::time::Duration::from_millis(20));
 
-    let outcome = world.restore_over(Some("/src"), target.path().to_str().unwrap(), Overwrite::Always).await;
+    let outcome = world.restore_over(Some("/src"), target.path().to_str().unwrap(), OverwritePolicy::Always).await;
     assert_eq!((outcome.files, outcome.problems.count), (2, 0), "{outcome:?}");
     assert!([a, b].iter().all(|path| fs::read(path).unwrap() == content));
 }

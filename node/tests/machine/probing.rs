@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use env::Storages as _;
-use node_s3::client::{ProbeResult, Verdict};
+use node_s3::client::{ProbeResult, ProbeVerdict};
 use protocol::record::{Storage, StorageCredential};
 use tempfile::TempDir;
 
@@ -17,7 +17,7 @@ async fn probe(storage: &Storage, credential: &StorageCredential) -> BTreeMap<&'
     found.into_iter().map(|finding| (finding.check, finding)).collect()
 }
 
-fn verdicts(found: &BTreeMap<&'static str, ProbeResult>) -> Vec<(&'static str, Verdict)> {
+fn verdicts(found: &BTreeMap<&'static str, ProbeResult>) -> Vec<(&'static str, ProbeVerdict)> {
     found.values().map(|finding| (finding.check, finding.verdict)).collect()
 }
 
@@ -39,9 +39,9 @@ async fn the_built_in_storage_is_strict_and_delays_deletion() {
     let running = start_with(arguments(directory.path(), "127.0.0.1:0")).await;
     let found = probe(&running.storage, &credential()).await;
     for check in ENFORCED.iter().chain(&["unsigned_headers", "overwrite", "delete", "versioning"]) {
-        assert_eq!(found[check].verdict, Verdict::Good, "{:?}", found[check]);
+        assert_eq!(found[check].verdict, ProbeVerdict::Good, "{:?}", found[check]);
     }
-    assert!(found.values().all(|finding| finding.follows.is_empty() == (finding.verdict == Verdict::Good)));
+    assert!(found.values().all(|finding| finding.consequence.is_empty() == (finding.verdict == ProbeVerdict::Good)));
     // Nothing stays.
     let store = storages().store(&running.storage, &credential()).unwrap();
     assert_eq!(store.list("").await.unwrap(), []);
@@ -72,10 +72,10 @@ async fn probe_detects_the_enforcement_of_an_external_storage() {
     let other = Other::open().await;
     let found = probe(&other.storage, &other.credential).await;
     for check in ["clock", "expired_tickets", "listing", "private", "read_after_write", "signed_headers", "body_hash"] {
-        assert_eq!(found[check].verdict, Verdict::Good, "{:?}", found[check]);
+        assert_eq!(found[check].verdict, ProbeVerdict::Good, "{:?}", found[check]);
     }
     for check in ["delete", "overwrite"] {
-        assert_eq!(found[check].verdict, Verdict::Warning, "{:?}", verdicts(&found));
+        assert_eq!(found[check].verdict, ProbeVerdict::Warning, "{:?}", verdicts(&found));
     }
     let store = other.store();
     assert_eq!(store.list("").await.unwrap(), []);
@@ -86,14 +86,14 @@ async fn probe_detects_the_enforcement_of_an_external_storage() {
 async fn probe_detects_bucket_versioning() {
     let other = Other::open().await;
     let found = probe(&other.storage, &other.credential).await;
-    assert!(found["versioning"].found.starts_with("Off"), "{:?}", found["versioning"]);
+    assert!(found["versioning"].observation.starts_with("Off"), "{:?}", found["versioning"]);
     let on = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
     other.set("versioning", on.into()).await;
     let found = probe(&other.storage, &other.credential).await;
-    assert!(found["versioning"].found.starts_with("On"), "{:?}", found["versioning"]);
-    assert_eq!(found["overwrite"].verdict, Verdict::Note, "{:?}", found["overwrite"]);
+    assert!(found["versioning"].observation.starts_with("On"), "{:?}", found["versioning"]);
+    assert_eq!(found["overwrite"].verdict, ProbeVerdict::Note, "{:?}", found["overwrite"]);
     // The bucket's owner may delete versions too.
-    assert_eq!(found["delete"].verdict, Verdict::Warning, "{:?}", found["delete"]);
+    assert_eq!(found["delete"].verdict, ProbeVerdict::Warning, "{:?}", found["delete"]);
 }
 
 /// A key that a policy lets only put, get and list, which is enough without pruning.
@@ -109,7 +109,7 @@ async fn probe_detects_a_key_without_delete_permission() {
     other.set("policy", policy).await;
     let credential = StorageCredential::new(variable("S3_MINTER_ACCESS_KEY"), variable("S3_MINTER_SECRET_KEY"));
     let found = probe(&other.storage, &credential).await;
-    assert_eq!(found["delete"].verdict, Verdict::Note, "{:?}", found["delete"]);
-    assert!(found["delete"].found.contains("remain under cluster/probe/"), "{:?}", found["delete"]);
-    assert!(found["versioning"].found.contains("may not read"), "{:?}", found["versioning"]);
+    assert_eq!(found["delete"].verdict, ProbeVerdict::Note, "{:?}", found["delete"]);
+    assert!(found["delete"].observation.contains("remain under cluster/probe/"), "{:?}", found["delete"]);
+    assert!(found["versioning"].observation.contains("may not read"), "{:?}", found["versioning"]);
 }

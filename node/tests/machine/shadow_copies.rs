@@ -10,13 +10,13 @@ use std::{
 
 use env::{
     Disk, Env, Files, Host,
-    fs_snapshot::{Scope, Snapshots},
+    fs_snapshot::{FsSnapshotScope, Snapshots},
     host::Hook,
 };
 use jiff::tz::TimeZone;
 use node_host::shadow_copy::{self, TIMEOUT};
 use protocol::system::System;
-use repo::{Context, Outcome, Progress, RepoError, Rules, SnapshotFiles, SnapshotPlan};
+use repo::{BackupOutcome, BackupRules, FsSnapshotFiles, FsSnapshotPlan, RepoContext, RepoError, RunProgress};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::support::World;
@@ -56,7 +56,7 @@ impl Host for FakeWindows {
     fn scratch(&self) -> io::Result<PathBuf> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn take_snapshots(&self, _: &dyn Disk, scope: Scope<'_>) -> Snapshots {
+    fn take_snapshots(&self, _: &dyn Disk, scope: FsSnapshotScope<'_>) -> Snapshots {
         let mut command = Command::new("sh");
         command.args(["-c", &self.script, "requester"]).current_dir(&self.directory);
         shadow_copy::take(command, self.files.clone(), scope, self.timeout)
@@ -73,7 +73,7 @@ enum Requirement {
 struct Machine {
     world: World,
     directory: tempfile::TempDir,
-    progress: Arc<Progress>,
+    progress: Arc<RunProgress>,
 }
 
 impl Machine {
@@ -88,9 +88,10 @@ impl Machine {
         Self { world, directory: tempfile::tempdir().unwrap(), progress: Arc::default() }
     }
 
-    fn take(&self, script: &str, timeout: Duration, requirement: Requirement) -> SnapshotFiles {
+    fn take(&self, script: &str, timeout: Duration, requirement: Requirement) -> FsSnapshotFiles {
         let files = self.world.context.files.clone();
-        let plan = SnapshotPlan::new(&*files, &SOURCES.map(PathBuf::from), &Rules::default(), &self.progress).unwrap();
+        let plan =
+            FsSnapshotPlan::new(&*files, &SOURCES.map(PathBuf::from), &BackupRules::default(), &self.progress).unwrap();
         let host = FakeWindows {
             script: script.into(),
             timeout,
@@ -98,11 +99,11 @@ impl Machine {
             files: files.clone(),
         };
         let env = Env { files, host: Arc::new(host), clock: self.world.clock.clone(), ..testkit::env(Arc::default()) };
-        plan.take(&env, requirement == Requirement::Required, &self.progress)
+        plan.take_snapshots(&env, requirement == Requirement::Required, &self.progress)
     }
 
-    async fn back_up(&mut self, files: SnapshotFiles) -> Result<Outcome, RepoError> {
-        let context = Context { files: Arc::new(files), ..self.world.context.clone() };
+    async fn back_up(&mut self, files: FsSnapshotFiles) -> Result<BackupOutcome, RepoError> {
+        let context = RepoContext { files: Arc::new(files), ..self.world.context.clone() };
         let outcome = repo::backup(context, self.world.job(&SOURCES), &mut None, self.progress.clone()).await?;
         self.world.history.push(outcome.clone());
         Ok(outcome)
@@ -141,7 +142,7 @@ async fn backup_reads_the_copy_under_the_live_paths_and_releases_it() {
     machine.world.files.deny("/C:/Users/file");
     let outcome = machine.back_up(machine.take(SUCCEEDS, TIMEOUT, Requirement::Optional)).await.unwrap();
     assert_eq!(machine.stored().await, ["copied", "copied", "live", "live"]);
-    let readings: Vec<_> = outcome.readings.iter().map(|it| (&*it.path, &*it.method, &*it.reason)).collect();
+    let readings: Vec<_> = outcome.read_methods.iter().map(|it| (&*it.path, &*it.method, &*it.reason)).collect();
     let expected = [
         ("/D:/Photos", "live", "it is FAT"),
         ("/UNC:/host/share", "live", "only local drives have shadow copies"),

@@ -101,7 +101,7 @@ impl Other {
     fn at(&self, variable_of_endpoint: &str, prefix: &str) -> Storage {
         let endpoint = variable(variable_of_endpoint);
         let pem = std::fs::read(variable("S3_CA_FILE")).unwrap();
-        let ca_certificates = node_s3::client::certificates(&pem).unwrap();
+        let ca_certificates = node_s3::client::parse_certificates(&pem).unwrap();
         Storage { endpoint, ca_certificates, prefix: prefix.into(), ..self.storage.clone() }
     }
 }

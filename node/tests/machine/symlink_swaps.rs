@@ -28,7 +28,7 @@ use protocol::{
     names::ObjectKey,
     time::{FileTime, UnixMillis},
 };
-use repo::{Objects, Overwrite, RepoError};
+use repo::{OverwritePolicy, RepoError, RepoObjects};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use tempfile::TempDir;
 
@@ -65,10 +65,10 @@ impl Accomplice {
     }
 }
 
-struct SlowStorage(Arc<dyn Objects>, Arc<Accomplice>);
+struct SlowStorage(Arc<dyn RepoObjects>, Arc<Accomplice>);
 
 #[env::boxed]
-impl Objects for SlowStorage {
+impl RepoObjects for SlowStorage {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.1.moment();
         self.0.put(key, body).await
@@ -197,7 +197,7 @@ fn differences(before: &BTreeMap<PathBuf, Seen>, after: &BTreeMap<PathBuf, Seen>
 }
 
 /// Runs one restore for each possible swap point. Returns the number of swaps.
-async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &Path)) -> usize {
+async fn restore_at_each_moment(overwrite: OverwritePolicy, prepare: impl Fn(&Path, &Path)) -> usize {
     let (_source, source) = ground();
     make_tree(&source.join("sub"), Sample { mark: "mine", owner: ACCOMPLICE, mode: 0o640, has_large_file: true });
     // The attacker owns the restored directory, and so can swap entries until the end.
@@ -227,7 +227,7 @@ async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &P
         }
         if accomplice.struck.load(Ordering::SeqCst) > 0 {
             // A symlink that was already present at the first check is kept and reported.
-            if done.problems.named.iter().any(|problem| problem.reason.contains("in the way of a directory")) {
+            if done.problems.listed.iter().any(|problem| problem.reason.contains("in the way of a directory")) {
                 continue;
             }
             struck += 1;
@@ -251,7 +251,7 @@ async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &P
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_restore_writes_nothing_through_a_link_that_appears() {
-    let struck = restore_at_each_moment(Overwrite::Refuse, |_, victim| {
+    let struck = restore_at_each_moment(OverwritePolicy::Refuse, |_, victim| {
         // Following the link could create missing entries or change the attributes of existing ones.
         fs::create_dir_all(victim.join("a-dir")).unwrap();
         fs::set_permissions(victim.join("a-dir"), fs::Permissions::from_mode(0o700)).unwrap();
@@ -262,7 +262,7 @@ async fn a_restore_writes_nothing_through_a_link_that_appears() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn restore_over_existing_files_changes_nothing_behind_a_link_that_appears() {
-    for overwrite in [Overwrite::IfChanged, Overwrite::Always] {
+    for overwrite in [OverwritePolicy::IfChanged, OverwritePolicy::Always] {
         let struck = restore_at_each_moment(overwrite, |target, victim| {
             make_tree(
                 &target.join("sub"),

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use askama::Template;
-use node_host::text::{path_word, safe, word};
+use node_host::text::{escape_controls, path_word, shell_word};
 use protocol::path::{OsStr, OsStrExt as _};
 
-use crate::page::Page;
+use crate::page::PageContext;
 
 /// A command line with a button to copy it. Templates insert it with `|safe`; it escapes its own text.
 #[derive(Debug, Clone, Template)]
@@ -28,7 +28,7 @@ pub(super) struct CommandLine {
     ext = "html",
     source = r#"{% if is_shown %}<details class="cli"><summary>Show the command</summary>{{ command|safe }}</details>{% endif %}"#
 )]
-pub(super) struct Folded<'a> {
+pub(super) struct FoldedCommand<'a> {
     command: &'a CommandLine,
     is_shown: bool,
 }
@@ -55,7 +55,7 @@ impl CommandLine {
     }
 
     /// Adds an option that says where the keys are. Such options come last.
-    pub(super) fn located(mut self, flag: &str, path: Option<&Path>) -> Self {
+    pub(super) fn location_option(mut self, flag: &str, path: Option<&Path>) -> Self {
         self.location.extend(path.map(|path| format!("{flag} {}", path_word(path))));
         self
     }
@@ -64,8 +64,8 @@ impl CommandLine {
     pub(super) fn arg(mut self, value: impl AsRef<OsStr>) -> Self {
         self.needs_separator |= value.as_ref().as_bytes().starts_with(b"-");
         // A value with a backslash is in its typed form already, or is a pattern whose escapes must stay.
-        let typed = value.as_ref().to_str().filter(|text| text.contains('\\') && safe(text) == *text);
-        self.arguments.push(typed.map_or_else(|| path_word(value.as_ref()), |text| word(text).into_owned()));
+        let typed = value.as_ref().to_str().filter(|text| text.contains('\\') && escape_controls(text) == *text);
+        self.arguments.push(typed.map_or_else(|| path_word(value.as_ref()), |text| shell_word(text).into_owned()));
         self
     }
 
@@ -90,8 +90,8 @@ impl CommandLine {
     }
 
     /// The command as an alternative to a button or a form. A household's page leaves it out.
-    pub(super) fn folded(&self, page: &Page) -> Folded<'_> {
-        Folded { command: self, is_shown: !page.is_household() }
+    pub(super) fn folded(&self, page: &PageContext) -> FoldedCommand<'_> {
+        FoldedCommand { command: self, is_shown: !page.is_household() }
     }
 
     /// The command line as plain text.
@@ -130,7 +130,8 @@ mod tests {
 
     #[test]
     fn values_with_a_leading_hyphen_are_not_read_as_options() {
-        let line = CommandLine::new("find").located("--data-dir", Some(Path::new("/a b"))).option("--tag", "-x");
+        let line =
+            CommandLine::new("find").location_option("--data-dir", Some(Path::new("/a b"))).option("--tag", "-x");
         assert_eq!(line.clone().arg("*.txt").text(), "nuthatch find '*.txt' --tag=-x --data-dir '/a b'");
         assert_eq!(line.arg("-rf").text(), "nuthatch find --tag=-x --data-dir '/a b' -- -rf");
     }

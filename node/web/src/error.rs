@@ -13,7 +13,7 @@ use node_session::{
 use protocol::failure::Failure;
 use repo::RepoError;
 
-use super::page::{Page, Prose};
+use super::page::{MessageHtml, PageContext};
 
 /// The reason why a page cannot be shown or an action was not done.
 #[derive(Debug, Clone)]
@@ -28,7 +28,7 @@ pub(super) struct PageError {
 #[derive(Template)]
 #[template(path = "error.html")]
 struct ErrorPage<'a> {
-    page: Page,
+    page: PageContext,
     error: &'a PageError,
 }
 
@@ -56,8 +56,8 @@ impl PageError {
     }
 
     /// The message and the hint, for a template.
-    pub(super) fn prose(&self) -> Prose {
-        Prose::new(&format!("{} {}", self.message, self.hint))
+    pub(super) fn prose(&self) -> MessageHtml {
+        MessageHtml::new(&format!("{} {}", self.message, self.hint))
     }
 
     /// Whether the same request may succeed later.
@@ -65,7 +65,7 @@ impl PageError {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 
-    pub(super) fn render(&self, page: Page) -> Response {
+    pub(super) fn render(&self, page: PageContext) -> Response {
         self.respond(ErrorPage { page, error: self }.render())
     }
 
@@ -107,7 +107,7 @@ impl From<CliError> for PageError {
             (error.code == ErrorCode::Denied)
                 .then(|| "The role of this page's key does not allow it. Ask an administrator for help.".into())
         });
-        let message = sentence(&error.to_string());
+        let message = as_sentence(&error.to_string());
         let hint = hint.unwrap_or_default();
         Self { status, title, message: advice::render(&message), hint: advice::render(&hint) }
     }
@@ -132,7 +132,7 @@ impl From<StoreError> for PageError {
 }
 
 /// Turns a message for the terminal into a sentence. A first word that is a name or a path keeps its spelling.
-fn sentence(message: &str) -> String {
+fn as_sentence(message: &str) -> String {
     let mut text = message.to_owned();
     let is_word = message.split(' ').next().is_some_and(|word| word.bytes().all(|byte| byte.is_ascii_lowercase()));
     if is_word && let Some(first) = text.get_mut(..1) {

@@ -23,10 +23,10 @@ use std::{
 
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::args::{DataArgs, HomeArgs},
     reader::KitArgs,
-    terminal::{json_help, output, output::Output, signals::StopSignals},
+    terminal::{json_help, output, output::CommandOutput, signals::StopSignals},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 pub use self::{
     enroll::EnrollServer,
     fleet::{SampleHistory, fleet_html},
-    server::{Options, Server},
+    server::{WebServer, WebServerOptions},
 };
 
 /// Open a web page for the fleet and for restoring files.
@@ -50,16 +50,16 @@ pub use self::{
 /// The printed link works once, within 15 minutes. Press Enter for another. To use the page from a different machine,
 /// choose a port and forward it with SSH. For a fleet page that is always there, see `nuthatch web init`.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<WebLinkReport>("\
 Examples:
   nuthatch web
   nuthatch web --open
   nuthatch web --kit-file - --orchestrator nas.lan:7300
   ssh -t -L 8600:127.0.0.1:8600 backup-admin nuthatch web --port 8600"))]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Args {
+pub struct WebPageArgs {
     #[command(subcommand)]
-    command: Option<service::commands::Command>,
+    command: Option<service::commands::WebServiceCommand>,
     /// The port on 127.0.0.1. Default: any free port.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
@@ -76,7 +76,7 @@ pub struct Args {
 
 /// Printed at the start, and again for each line on standard input.
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct WebLinkReport {
     url: String,
     port: u16,
     fleet: bool,
@@ -84,38 +84,42 @@ struct Report {
 }
 
 /// Runs `web` until it is interrupted.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: WebPageArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     if let Some(command) = args.command {
-        return service::commands::run(command, output).await.map(|()| Exit::Success);
+        return service::commands::run(command, output).await.map(|()| CommandExit::Success);
     }
     let server = match args.kit.open(&args.data, output).await? {
-        Some(source) => Server::start_with_kit(args.port, source, &args.kit, &args.data).await?,
-        None if is_for_user(&args) => Server::start_for_user(args.port, args.data.agent()).await?,
-        None => Server::start(options(&args)?).await?,
+        Some(source) => WebServer::start_with_kit(args.port, source, &args.kit, &args.data).await?,
+        None if serves_my_backups(&args) => WebServer::start_for_user(args.port, args.data.agent()).await?,
+        None => WebServer::start(find_directories(&args)?).await?,
     };
     let mut signals =
         StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
     if args.open {
-        open(server, output, signals.next()).await?;
+        open_in_browser(server, output, signals.next()).await?;
     } else {
         serve(server, output, signals.next()).await?;
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// Whether to serve the page "My backups". That is the fallback on a machine with an agent if the user has no cluster
 /// or client directory. With `--open`, as from the menu entry, either of the two conditions is enough.
-fn is_for_user(args: &Args) -> bool {
+fn serves_my_backups(args: &WebPageArgs) -> bool {
     if args.home.home.is_some() || args.data.data_dir.is_some() {
         return false;
     }
-    let has_own_pages = options(args).is_ok();
+    let has_own_pages = find_directories(args).is_ok();
     let has_agent = args.data.agent().is_some();
     if args.open { has_agent || !has_own_pages } else { has_agent && !has_own_pages }
 }
 
 /// Opens the browser, and serves until the page is idle or `stop` completes. Then closes the server.
-async fn open(server: Server, output: Output, stop: impl Future<Output = ()>) -> Result<(), CliError> {
+async fn open_in_browser(
+    server: WebServer,
+    output: CommandOutput,
+    stop: impl Future<Output = ()>,
+) -> Result<(), CliError> {
     if output.is_json() {
         print_link(&server, output);
     }
@@ -128,12 +132,12 @@ async fn open(server: Server, output: Output, stop: impl Future<Output = ()>) ->
 }
 
 /// Finds the directories to show.
-fn options(args: &Args) -> Result<Options, CliError> {
+fn find_directories(args: &WebPageArgs) -> Result<WebServerOptions, CliError> {
     let home = args.home.path()?;
     let data_dir = args.data.path()?;
-    let options = Options {
-        home: wanted(home.clone(), "cluster.json", args.home.home.is_some()),
-        data_dir: wanted(data_dir.clone(), "client", args.data.data_dir.is_some()),
+    let options = WebServerOptions {
+        home: directory_if_used(home.clone(), "cluster.json", args.home.home.is_some()),
+        data_dir: directory_if_used(data_dir.clone(), "client", args.data.data_dir.is_some()),
         port: args.port,
         sample: SampleHistory::default(),
     };
@@ -163,12 +167,12 @@ fn options(args: &Args) -> Result<Options, CliError> {
 /// Returns the directory if it has the file that marks it as in use.
 ///
 /// A directory that the user named and that cannot be examined is returned too, so that opening it reports why.
-fn wanted(directory: PathBuf, marker: &str, is_named: bool) -> Option<PathBuf> {
+fn directory_if_used(directory: PathBuf, marker: &str, is_named: bool) -> Option<PathBuf> {
     directory.join(marker).try_exists().unwrap_or(is_named).then_some(directory)
 }
 
 /// Prints a link, and another for each line on standard input, until `stop` completes. Then closes the server.
-pub async fn serve(server: Server, output: Output, stop: impl Future<Output = ()>) -> Result<(), CliError> {
+pub async fn serve(server: WebServer, output: CommandOutput, stop: impl Future<Output = ()>) -> Result<(), CliError> {
     let mut lines = input_lines();
     print_link(&server, output);
     output.status("The link works once. Press Enter for another, or Ctrl-C to stop.");
@@ -185,16 +189,16 @@ pub async fn serve(server: Server, output: Output, stop: impl Future<Output = ()
     server.close().await
 }
 
-fn print_link(server: &Server, output: Output) {
+fn print_link(server: &WebServer, output: CommandOutput) {
     let (fleet, restore) = server.sections();
-    let report = Report { url: server.link(), port: server.port(), fleet, restore };
+    let report = WebLinkReport { url: server.new_link(), port: server.port(), fleet, restore };
     if output.is_json() {
-        // `Output` would hold the object back until the command ends.
+        // `CommandOutput` would hold the object back until the command ends.
         let mut object = serde_json::json!(report);
         object["ok"] = true.into();
-        output::line(&object.to_string());
+        output::print_line(&object.to_string());
     } else {
-        output::line(&format!("Open {}", report.url));
+        output::print_line(&format!("Open {}", report.url));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The context that every page gets: the path prefix, the navigation, and the notice about the last action.
 //!
-//! A handler takes a [`Page`] as an argument, stores it in the field `page` of a template that extends `base.html`,
+//! A handler takes a [`PageContext`] as an argument, stores it in the field `page` of a template that extends `base.html`,
 //! and returns [`render`] of that template.
 
 use std::{
@@ -23,11 +23,11 @@ use node_session::error::CliError;
 use protocol::ids::ClientId;
 use tokio::time::Instant;
 
-use super::{command::CommandLine, error::PageError, fleet::Effects};
+use super::{command::CommandLine, error::PageError, fleet::PolicyEffectsView};
 
 /// The role of the server's key. It only selects what is shown; the orchestrators enforce it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum KeyRole {
     Admin,
     Operator,
     #[default]
@@ -37,7 +37,7 @@ pub(super) enum Access {
 
 /// The properties of a server that pages need.
 #[derive(Default)]
-pub(super) struct Site {
+pub(super) struct SiteConfig {
     /// The secret prefix of all pages, such as `/3q2-7w`. The service has none.
     pub(super) base: String,
     /// The cluster's name, if the fleet pages are served.
@@ -54,7 +54,7 @@ pub(super) struct Site {
     /// Whether the server has only the enrollment pages.
     pub(super) is_enrollment: bool,
     /// The last known role.
-    pub(super) access: Mutex<Access>,
+    pub(super) access: Mutex<KeyRole>,
     /// Whether the cluster is known to have a single orchestrator, and so no quorum to watch.
     pub(super) has_one_orchestrator: AtomicBool,
     /// Whether the service is known to have an admin key that a passphrase unlocks.
@@ -69,28 +69,28 @@ pub(super) struct Site {
 
 /// The state of one browser.
 #[derive(Default)]
-pub(super) struct Session {
-    notice: Mutex<Option<Notice>>,
+pub(super) struct BrowserSession {
+    notice: Mutex<Option<ActionNotice>>,
     /// The time at which the service locks again, if this browser has unlocked it.
     locks_at: Option<Instant>,
 }
 
-impl Session {
+impl BrowserSession {
     pub(super) fn unlocked_until(locks_at: Instant) -> Self {
         Self { notice: Mutex::default(), locks_at: Some(locks_at) }
     }
 }
 
 /// The result of an action, which the next page shows once.
-pub(super) struct Notice {
+pub(super) struct ActionNotice {
     pub(super) text: String,
     pub(super) command: CommandLine,
     /// A new token, which is kept only until it has been shown.
     pub(super) token: Option<NoticeToken>,
     /// Warnings and next steps.
-    pub(super) notes: Vec<Prose>,
+    pub(super) notes: Vec<MessageHtml>,
     /// The effects of a policy change.
-    pub(super) effects: Option<Effects>,
+    pub(super) effects: Option<PolicyEffectsView>,
 }
 
 /// The text of a token that was just created.
@@ -99,14 +99,14 @@ pub(super) enum NoticeToken {
     Recovery(String),
 }
 
-impl Notice {
+impl ActionNotice {
     pub(super) fn new(text: impl Into<String>, command: CommandLine) -> Self {
         Self { text: text.into(), command, token: None, notes: Vec::new(), effects: None }
     }
 }
 
 /// An entry of the navigation bar.
-pub(super) struct Tab {
+pub(super) struct NavigationTab {
     pub(super) href: String,
     pub(super) label: &'static str,
     pub(super) is_current: bool,
@@ -114,17 +114,17 @@ pub(super) struct Tab {
 
 /// The context of one request.
 #[derive(Clone)]
-pub(super) struct Page {
+pub(super) struct PageContext {
     /// The prefix of every link and form action: `href="{{ page.base }}/restore"`.
     pub(super) base: String,
-    site: Arc<Site>,
-    session: Arc<Session>,
+    site: Arc<SiteConfig>,
+    session: Arc<BrowserSession>,
     /// The path after the prefix, such as `policies/history`.
     path: String,
 }
 
-impl Page {
-    pub(super) fn new(site: Arc<Site>, session: Arc<Session>, path: &str) -> Self {
+impl PageContext {
+    pub(super) fn new(site: Arc<SiteConfig>, session: Arc<BrowserSession>, path: &str) -> Self {
         let path = path.strip_prefix(site.base.as_str()).unwrap_or(path).trim_start_matches('/').to_owned();
         Self { base: site.base.clone(), site, session, path }
     }
@@ -181,7 +181,7 @@ impl Page {
     }
 
     /// Makes a household's locked page ask for the password, where other pages offer a command instead of their form.
-    pub(super) fn unlock_for_household(&self) -> Result<(), PageError> {
+    pub(super) fn require_household_unlock(&self) -> Result<(), PageError> {
         if self.is_household() && self.can_unlock() {
             return Err(CliError::denied("the page is locked").into());
         }
@@ -198,11 +198,11 @@ impl Page {
         self.session.locks_at.map(|locks_at| locks_at.saturating_duration_since(Instant::now()).as_secs())
     }
 
-    fn access(&self) -> Access {
+    fn access(&self) -> KeyRole {
         *self.site.access.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set_access(&self, access: Access) {
+    pub(super) fn set_access(&self, access: KeyRole) {
         *self.site.access.lock().unwrap_or_else(PoisonError::into_inner) = access;
     }
 
@@ -211,19 +211,19 @@ impl Page {
     }
 
     pub(super) fn is_admin(&self) -> bool {
-        self.access() == Access::Admin
+        self.access() == KeyRole::Admin
     }
 
     pub(super) fn may_order(&self) -> bool {
-        self.access() != Access::Viewer
+        self.access() != KeyRole::Viewer
     }
 
     /// Whether the server has the fleet pages, and its role may see more than an owner's own machine.
     pub(super) fn sees_cluster(&self) -> bool {
-        self.site.cluster.is_some() && self.access() != Access::Owner
+        self.site.cluster.is_some() && self.access() != KeyRole::Owner
     }
 
-    pub(super) fn tabs(&self) -> Vec<Tab> {
+    pub(super) fn tabs(&self) -> Vec<NavigationTab> {
         let shows_all_sections = self.sees_cluster() && !self.is_household();
         let sections = [
             ("fleet", "Machines", self.site.cluster.is_some()),
@@ -237,7 +237,7 @@ impl Page {
             ("my-backups", "My backups", self.site.has_my_backups),
             ("restore", "Restore", self.site.has_restore),
         ];
-        let tab = |(section, label, _): (&str, &'static str, bool)| Tab {
+        let tab = |(section, label, _): (&str, &'static str, bool)| NavigationTab {
             href: format!("{}/{section}", self.base),
             label,
             is_current: self.path.starts_with(section),
@@ -247,14 +247,14 @@ impl Page {
 
     /// Starts the command line of an operator's command, such as `order backup`.
     pub(super) fn operator_command(&self, command: &str) -> CommandLine {
-        CommandLine::new(command).with_sudo(self.site.needs_sudo).located("--home", self.site.home.as_deref())
+        CommandLine::new(command).with_sudo(self.site.needs_sudo).location_option("--home", self.site.home.as_deref())
     }
 
     /// Starts the command line of a client's command, such as `restore`.
     pub(super) fn client_command(&self, command: &str) -> CommandLine {
-        let line = CommandLine::new(command).located("--data-dir", self.site.data_dir.as_deref());
+        let line = CommandLine::new(command).location_option("--data-dir", self.site.data_dir.as_deref());
         let options = self.site.kit_options.iter();
-        options.fold(line, |line, (flag, value)| line.located(flag, Some(Path::new(value))))
+        options.fold(line, |line, (flag, value)| line.location_option(flag, Some(Path::new(value))))
     }
 
     /// Whether the snapshots are those of another machine, which cannot be backed up from here.
@@ -263,22 +263,22 @@ impl Page {
     }
 
     /// Ends an action: redirects to `path`, which follows the prefix, and shows there what was done.
-    pub(super) fn done(&self, path: &str, text: impl Into<String>, command: CommandLine) -> Response {
-        self.redirect(path, Notice::new(text, command))
+    pub(super) fn redirect_with_result(&self, path: &str, text: impl Into<String>, command: CommandLine) -> Response {
+        self.redirect_with_notice(path, ActionNotice::new(text, command))
     }
 
     /// Redirects to `path`, which lacks the site's prefix, and stores the notice for the next page to show.
-    pub(super) fn redirect(&self, path: &str, notice: Notice) -> Response {
+    pub(super) fn redirect_with_notice(&self, path: &str, notice: ActionNotice) -> Response {
         *self.session.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(notice);
         Redirect::to(&format!("{}{path}", self.base)).into_response()
     }
 
-    pub(super) fn take_notice(&self) -> Option<Notice> {
+    pub(super) fn take_notice(&self) -> Option<ActionNotice> {
         self.session.notice.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Page {
+impl<S: Send + Sync> FromRequestParts<S> for PageContext {
     type Rejection = StatusCode;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, StatusCode> {
@@ -298,11 +298,11 @@ pub(super) fn render(template: &impl Template) -> Result<Response, PageError> {
     ext = "html",
     source = "{% for (text, code) in parts %}{{ text }}{% if !code.is_empty() %}<code>{{ code }}</code>{% endif %}{% endfor %}"
 )]
-pub(super) struct Prose {
+pub(super) struct MessageHtml {
     parts: Vec<(String, String)>,
 }
 
-impl Prose {
+impl MessageHtml {
     /// Converts a line that was written for a terminal. A `nuthatch` command after a colon is marked as code.
     pub(super) fn of_line(line: &str) -> Self {
         match line.split_once(": nuthatch ") {

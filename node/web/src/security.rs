@@ -24,17 +24,17 @@ use tokio::time::Instant;
 
 use super::{
     error::PageError,
-    page::{Page, Session, Site},
+    page::{BrowserSession, PageContext, SiteConfig},
 };
 
 /// An unused link expires, because it stays in terminal scrollback and logs.
 const LINK_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// The most unused links, and the most sessions. One person needs few; the oldest makes room for a new one.
-const KEPT_MAX: usize = 32;
+const SECRETS_KEPT_MAX: usize = 32;
 const LINK_PREFIX: &str = "/open/";
-const COOKIE: &str = "nuthatch";
+const COOKIE_NAME: &str = "nuthatch";
 
-const HEADERS: [(&str, &str); 7] = [
+const SECURITY_HEADERS: [(&str, &str); 7] = [
     (
         "content-security-policy",
         "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -50,7 +50,7 @@ const HEADERS: [(&str, &str); 7] = [
 ];
 
 /// Returns 192 random bits, in characters that are safe in URLs and cookies.
-pub(super) fn secret() -> String {
+pub(super) fn new_secret() -> String {
     let rng: &dyn Rng = &OsRandom;
     BASE64URL_NOPAD.encode(&rng.array::<24>())
 }
@@ -61,72 +61,73 @@ fn digest(secret: &str) -> blake3::Hash {
 }
 
 /// The links and sessions of one server.
-pub(super) struct Gate {
-    pub(super) site: Arc<Site>,
-    secrets: Mutex<Secrets>,
+pub(super) struct LinkGate {
+    pub(super) site: Arc<SiteConfig>,
+    secrets: Mutex<GateSecrets>,
 }
 
 #[derive(Default)]
-struct Secrets {
+struct GateSecrets {
     /// Unused links, with their expiry.
     links: VecDeque<(blake3::Hash, Instant)>,
-    sessions: VecDeque<(blake3::Hash, Arc<Session>)>,
+    sessions: VecDeque<(blake3::Hash, Arc<BrowserSession>)>,
 }
 
 fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
-    if queue.len() == KEPT_MAX {
+    if queue.len() == SECRETS_KEPT_MAX {
         queue.pop_front();
     }
     queue.push_back(item);
 }
 
-impl Gate {
-    pub(super) fn new(site: Site) -> Self {
+impl LinkGate {
+    pub(super) fn new(site: SiteConfig) -> Self {
         Self { site: Arc::new(site), secrets: Mutex::default() }
     }
 
-    fn secrets(&self) -> MutexGuard<'_, Secrets> {
+    fn secrets(&self) -> MutexGuard<'_, GateSecrets> {
         self.secrets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the path of a new one-time link.
     pub(super) fn new_link(&self) -> String {
-        let secret = secret();
+        let secret = new_secret();
         push_bounded(&mut self.secrets().links, (digest(&secret), Instant::now() + LINK_LIFETIME));
         format!("{LINK_PREFIX}{secret}")
     }
 
     /// Invalidates all links and sessions.
     pub(super) fn close(&self) {
-        *self.secrets() = Secrets::default();
+        *self.secrets() = GateSecrets::default();
     }
 
     /// Uses up a link, and returns the cookie value of a new session.
-    fn redeem(&self, link: &str) -> Option<String> {
+    fn redeem_link(&self, link: &str) -> Option<String> {
         let mut secrets = self.secrets();
         let wanted = digest(link);
         let index = secrets.links.iter().position(|(link, expiry)| *link == wanted && Instant::now() < *expiry)?;
         secrets.links.remove(index);
-        let cookie = secret();
+        let cookie = new_secret();
         push_bounded(&mut secrets.sessions, (digest(&cookie), Arc::default()));
         Some(cookie)
     }
 
     /// Returns the session of a request that has both the prefix and a valid cookie.
-    fn session(&self, path: &str, headers: &HeaderMap) -> Option<Arc<Session>> {
+    fn find_session(&self, path: &str, headers: &HeaderMap) -> Option<Arc<BrowserSession>> {
         if digest(path.get(..self.site.base.len())?) != digest(&self.site.base) {
             return None;
         }
-        let offered: Vec<blake3::Hash> = cookies(headers, COOKIE).iter().map(|cookie| digest(cookie)).collect();
+        let offered: Vec<blake3::Hash> =
+            cookie_values(headers, COOKIE_NAME).iter().map(|cookie| digest(cookie)).collect();
         self.secrets().sessions.iter().find(|(cookie, _)| offered.contains(cookie)).map(|(_, session)| session.clone())
     }
 
     /// Answers a one-time link.
-    fn open(&self, link: &str) -> Result<Response, PageError> {
-        let cookie = self.redeem(link).ok_or_else(|| signed_out("This link has been used or has expired"))?;
+    fn open_link(&self, link: &str) -> Result<Response, PageError> {
+        let cookie = self.redeem_link(link).ok_or_else(|| signed_out("This link has been used or has expired"))?;
         let base = &self.site.base;
         // `Strict` would withhold the cookie if the link was clicked in a web terminal. `check_source` is stricter.
-        let cookie = format!("{COOKIE}={cookie}; Path={base}/; HttpOnly; SameSite=Lax");
+        let cookie = format!("{COOKIE_NAME}={cookie}; Path={base}/; HttpOnly; SameSite=Lax");
         Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&format!("{base}/"))).into_response())
     }
 }
@@ -140,7 +141,7 @@ fn signed_out(title: &'static str) -> PageError {
 }
 
 /// All values of a cookie. Servers on other ports can set cookies of the same name, so each must be tried.
-pub(super) fn cookies(headers: &HeaderMap, name: &str) -> Vec<String> {
+pub(super) fn cookie_values(headers: &HeaderMap, name: &str) -> Vec<String> {
     let pairs = headers.get_all(header::COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
     let values = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='));
     values.map(str::to_owned).collect()
@@ -184,14 +185,14 @@ pub(super) fn check_origin(method: &Method, headers: &HeaderMap, own_origin: &st
 }
 
 /// The middleware around every route.
-pub(super) async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
-    finish(admit(&gate, request, next).await)
+pub(super) async fn guard(State(gate): State<Arc<LinkGate>>, request: Request, next: Next) -> Response {
+    finish_response(admit(&gate, request, next).await)
 }
 
 /// Renders a refusal, and adds the security headers.
-pub(super) fn finish(admitted: Result<Response, PageError>) -> Response {
+pub(super) fn finish_response(admitted: Result<Response, PageError>) -> Response {
     let mut response = admitted.unwrap_or_else(|error| error.render_signed_out());
-    for (name, value) in HEADERS {
+    for (name, value) in SECURITY_HEADERS {
         // Appending keeps a handler's own content policy, and the browser enforces both.
         response.headers_mut().append(name, HeaderValue::from_static(value));
     }
@@ -200,7 +201,7 @@ pub(super) fn finish(admitted: Result<Response, PageError>) -> Response {
 
 /// Checks the source of a request, and then serves an asset, redeems a one-time link, or runs a page for a valid
 /// session.
-async fn admit(gate: &Gate, request: Request, next: Next) -> Result<Response, PageError> {
+async fn admit(gate: &LinkGate, request: Request, next: Next) -> Result<Response, PageError> {
     check_source(request.method(), request.headers())?;
     let path = request.uri().path().to_owned();
     if path.starts_with("/assets/") {
@@ -209,17 +210,23 @@ async fn admit(gate: &Gate, request: Request, next: Next) -> Result<Response, Pa
     if let Some(link) = path.strip_prefix(LINK_PREFIX)
         && request.method() == Method::GET
     {
-        return gate.open(link);
+        return gate.open_link(link);
     }
-    let session = gate.session(&path, request.headers()).ok_or_else(|| signed_out("You need a link to sign in"))?;
+    let session =
+        gate.find_session(&path, request.headers()).ok_or_else(|| signed_out("You need a link to sign in"))?;
     Ok(run_page(gate.site.clone(), session, request, next).await)
 }
 
 /// Runs the handler of an admitted request, and renders its error with the navigation.
-pub(super) async fn run_page(site: Arc<Site>, session: Arc<Session>, mut request: Request, next: Next) -> Response {
+pub(super) async fn run_page(
+    site: Arc<SiteConfig>,
+    session: Arc<BrowserSession>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     // A page that updates itself in the background must not use up the notice that the next page shows.
     let session = if request.headers().contains_key("x-background") { Arc::default() } else { session };
-    let page = Page::new(site, session, request.uri().path());
+    let page = PageContext::new(site, session, request.uri().path());
     request.extensions_mut().insert(page.clone());
     let mut response = next.run(request).await;
     match response.extensions_mut().remove::<PageError>() {
@@ -232,8 +239,8 @@ pub(super) async fn run_page(site: Arc<Site>, session: Arc<Session>, mut request
 mod tests {
     use super::*;
 
-    fn gate() -> Gate {
-        Gate::new(Site { base: "/prefix".into(), has_restore: true, ..Site::default() })
+    fn gate() -> LinkGate {
+        LinkGate::new(SiteConfig { base: "/prefix".into(), has_restore: true, ..SiteConfig::default() })
     }
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
@@ -245,22 +252,22 @@ mod tests {
     async fn a_link_works_once_and_expires() {
         let gate = gate();
         let [first, second] = [(); 2].map(|()| gate.new_link().replace(LINK_PREFIX, ""));
-        assert!(gate.redeem(&first).is_some());
-        assert!(gate.redeem(&first).is_none());
+        assert!(gate.redeem_link(&first).is_some());
+        assert!(gate.redeem_link(&first).is_none());
         tokio::time::advance(LINK_LIFETIME).await;
-        assert!(gate.redeem(&second).is_none());
+        assert!(gate.redeem_link(&second).is_none());
     }
 
     #[tokio::test]
     async fn a_session_needs_the_prefix_and_the_cookie() {
         let gate = gate();
-        let cookie = gate.redeem(&gate.new_link().replace(LINK_PREFIX, "")).unwrap();
+        let cookie = gate.redeem_link(&gate.new_link().replace(LINK_PREFIX, "")).unwrap();
         let valid = headers(&[("cookie", &format!("nuthatch=other; name=caf\u{e9}; nuthatch={cookie}"))]);
-        assert!(gate.session("/prefix/fleet", &valid).is_some());
-        assert!(gate.session("/other/fleet", &valid).is_none());
-        assert!(gate.session("/prefix/fleet", &headers(&[("cookie", "nuthatch=other")])).is_none());
+        assert!(gate.find_session("/prefix/fleet", &valid).is_some());
+        assert!(gate.find_session("/other/fleet", &valid).is_none());
+        assert!(gate.find_session("/prefix/fleet", &headers(&[("cookie", "nuthatch=other")])).is_none());
         gate.close();
-        assert!(gate.session("/prefix/fleet", &valid).is_none());
+        assert!(gate.find_session("/prefix/fleet", &valid).is_none());
     }
 
     #[test]

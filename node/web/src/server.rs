@@ -7,7 +7,7 @@ use std::{
 };
 
 use actors_client::{KitReader, LocalLink};
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use axum::{
     Router,
     http::header,
@@ -19,25 +19,25 @@ use node_session::{
     error::CliError,
     home,
     options::args::DataArgs,
-    reader::{KitArgs, Source},
+    reader::{KitArgs, ReaderSource},
 };
 use tokio::net::TcpListener;
 
 use super::{
     error::PageError,
-    fleet::{self, Fleet, SampleHistory},
+    fleet::{self, FleetState, SampleHistory},
     my_backups::{
         self,
         browser::{self, LastUse},
     },
-    page::{Page, Site},
+    page::{PageContext, SiteConfig},
     restore,
-    security::{self, Gate},
+    security::{self, LinkGate},
 };
 
 /// The directories that a server shows, and its port.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct WebServerOptions {
     /// The operator's directory, for the fleet pages.
     pub home: Option<PathBuf>,
     /// A client's data directory, for the restore pages.
@@ -49,32 +49,32 @@ pub struct Options {
 }
 
 /// A running server.
-pub struct Server {
-    gate: Arc<Gate>,
+pub struct WebServer {
+    gate: Arc<LinkGate>,
     port: u16,
-    fleet: Option<Arc<Fleet>>,
-    restore: Option<Arc<restore::State>>,
+    fleet: Option<Arc<FleetState>>,
+    restore: Option<Arc<restore::RestorePagesState>>,
     pub(super) last_use: LastUse,
-    tasks: Tasks,
+    tasks: TaskGroup,
 }
 
-impl Server {
+impl WebServer {
     /// Opens the directories, which may ask for a passphrase, and starts to serve.
-    pub async fn start(options: Options) -> Result<Self, CliError> {
+    pub async fn start(options: WebServerOptions) -> Result<Self, CliError> {
         let (listener, port) = listen(options.port).await?;
         let mut fleet = None;
         let mut restore = None;
         if let Some(home) = &options.home {
-            let mut state = Fleet::open(home, false).await?;
-            state.sample.clone_from(&options.sample);
+            let mut state = FleetState::open(home, false).await?;
+            state.sample_history.clone_from(&options.sample);
             state.data_dir.clone_from(&options.data_dir);
             fleet = Some(Arc::new(state));
         }
         if let Some(data_dir) = &options.data_dir {
-            restore = Some(Arc::new(restore::State::open(data_dir).await?));
+            restore = Some(Arc::new(restore::RestorePagesState::open(data_dir).await?));
         }
-        let site = Site {
-            base: format!("/{}", security::secret()),
+        let site = SiteConfig {
+            base: format!("/{}", security::new_secret()),
             cluster: fleet.as_ref().map(|fleet| fleet.cluster_name.clone()),
             has_restore: restore.is_some(),
             own_client: restore.as_ref().and_then(|restore| restore.client),
@@ -84,7 +84,7 @@ impl Server {
                 "NUTHATCH_DATA_DIR",
                 DataArgs { data_dir: None }.path().ok(),
             ),
-            ..Site::default()
+            ..SiteConfig::default()
         };
         Ok(Self::serve(listener, port, site, fleet, restore))
     }
@@ -92,19 +92,19 @@ impl Server {
     /// Starts to serve the snapshots that a recovery kit has opened.
     pub(super) async fn start_with_kit(
         port: u16,
-        source: Source<KitReader>,
+        source: ReaderSource<KitReader>,
         kit: &KitArgs,
         data: &DataArgs,
     ) -> Result<Self, CliError> {
         let (listener, port) = listen(port).await?;
-        let site = Site {
-            base: format!("/{}", security::secret()),
+        let site = SiteConfig {
+            base: format!("/{}", security::new_secret()),
             has_restore: true,
             data_dir: unless_default(data.data_dir.as_deref(), "NUTHATCH_DATA_DIR", None),
             kit_options: kit.options(),
-            ..Site::default()
+            ..SiteConfig::default()
         };
-        Ok(Self::serve(listener, port, site, None, Some(Arc::new(restore::State::of_kit(source, data)))))
+        Ok(Self::serve(listener, port, site, None, Some(Arc::new(restore::RestorePagesState::of_kit(source, data)))))
     }
 
     /// Starts to serve the page "My backups". `link` leads to the agent, if the machine is enrolled.
@@ -112,14 +112,14 @@ impl Server {
         let (listener, port) = listen(port).await?;
         // The agent checks the policy at each request, so the pages follow it, and work once the agent is back.
         let restore = match &link {
-            Some(link) => Some(Arc::new(restore::State::of_agent(link).await?)),
+            Some(link) => Some(Arc::new(restore::RestorePagesState::of_agent(link).await?)),
             None => None,
         };
-        let site = Site {
-            base: format!("/{}", security::secret()),
+        let site = SiteConfig {
+            base: format!("/{}", security::new_secret()),
             has_my_backups: true,
             has_restore: restore.is_some(),
-            ..Site::default()
+            ..SiteConfig::default()
         };
         Ok(Self::serve(listener, port, site, None, restore))
     }
@@ -127,9 +127,9 @@ impl Server {
     fn serve(
         listener: TcpListener,
         port: u16,
-        site: Site,
-        fleet: Option<Arc<Fleet>>,
-        restore: Option<Arc<restore::State>>,
+        site: SiteConfig,
+        fleet: Option<Arc<FleetState>>,
+        restore: Option<Arc<restore::RestorePagesState>>,
     ) -> Self {
         let mut pages = Router::new();
         if let Some(state) = &fleet {
@@ -143,9 +143,9 @@ impl Server {
         }
         let last_use = LastUse::default();
         let pages = pages.layer(middleware::from_fn_with_state(last_use.clone(), browser::record_use));
-        let gate = Arc::new(Gate::new(site));
+        let gate = Arc::new(LinkGate::new(site));
         let app = application(gate.clone(), pages);
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         tasks.spawn(async move {
             // axum retries failed accepts, so this does not return.
             let _ = axum::serve(listener, app).await;
@@ -154,7 +154,7 @@ impl Server {
     }
 
     /// Creates a one-time link.
-    pub fn link(&self) -> String {
+    pub fn new_link(&self) -> String {
         format!("http://127.0.0.1:{}{}", self.port, self.gate.new_link())
     }
 
@@ -204,14 +204,14 @@ fn unless_default(directory: Option<&Path>, variable: &str, default: Option<Path
 }
 
 /// Puts the pages below the secret prefix, and everything behind the security layer.
-pub(super) fn application(gate: Arc<Gate>, pages: Router) -> Router {
+pub(super) fn application(gate: Arc<LinkGate>, pages: Router) -> Router {
     let base = &gate.site.base;
     common_routes(base).nest(base, pages).layer(middleware::from_fn_with_state(gate.clone(), security::guard))
 }
 
 /// The assets, the start page and the answer to an unknown path.
 pub(super) fn common_routes(base: &str) -> Router {
-    let start = get(|page: Page| async move { Redirect::to(&page.start()) });
+    let start = get(|page: PageContext| async move { Redirect::to(&page.start()) });
     Router::new()
         .route("/assets/style.css", asset("text/css; charset=utf-8", include_str!("../assets/style.css")))
         .route("/assets/report.css", asset("text/css; charset=utf-8", include_str!("../assets/report.css")))

@@ -41,7 +41,7 @@ impl<'de> Deserialize<'de> for Extensions {
 
 impl Extensions {
     /// Fails if a critical (odd) tag is not in `known`. `what` names the value in the error.
-    pub fn understood(&self, what: &'static str, known: &[u32]) -> Result<(), DecodeError> {
+    pub fn check_critical(&self, what: &'static str, known: &[u32]) -> Result<(), DecodeError> {
         match self.0.iter().find(|extension| extension.tag % 2 == 1 && !known.contains(&extension.tag)) {
             None => Ok(()),
             Some(extension) => Err(DecodeError::UnknownExtension { what, tag: extension.tag }),
@@ -100,8 +100,8 @@ mod tests {
     fn unknown_critical_extension_is_refused_with_its_tag() {
         let extensions = read(&[extension(2, 1), extension(3, 2), extension(4, 3)]).unwrap();
         assert_eq!((extensions.get(3), extensions.get(5)), (Some(&[7, 7][..]), None));
-        assert_eq!(extensions.understood("a thing", &[3]), Ok(()));
-        let refused = extensions.understood("a thing", &[2, 4, 5]).unwrap_err();
+        assert_eq!(extensions.check_critical("a thing", &[3]), Ok(()));
+        let refused = extensions.check_critical("a thing", &[2, 4, 5]).unwrap_err();
         assert_eq!(refused, DecodeError::UnknownExtension { what: "a thing", tag: 3 });
     }
 

@@ -88,7 +88,7 @@ pub enum DecodeError {
 
 impl DecodeError {
     /// Whether the error is due to this program's version or keys, so that the bytes may be intact.
-    pub fn is_ours(&self) -> bool {
+    pub fn is_reader_limitation(&self) -> bool {
         matches!(
             self,
             Self::UnknownVersion { .. }

@@ -11,7 +11,7 @@ const SUM_LEN: usize = 4;
 
 /// A kind of text-encoded value, such as a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Text {
+pub struct TextFormat {
     /// The name in error messages.
     pub what: &'static str,
     /// The prefix that identifies the kind.
@@ -23,18 +23,18 @@ pub struct Text {
 pub enum TextError {
     /// The prefix is wrong.
     #[error("this is not a valid {}: it must start with \"{}\"", .0.what, .0.prefix)]
-    Other(Text),
+    Other(TextFormat),
     /// Mistyped or cut short.
     #[error("the {} is garbled: a character is wrong or missing; copy all of it again", .0.what)]
-    Garbled(Text),
+    Garbled(TextFormat),
     /// Made by a newer program.
     #[error("the {} has version {}, which this program does not support: upgrade nuthatch", .0.what, .1)]
-    UnknownVersion(Text, u8),
+    UnknownVersion(TextFormat, u8),
 }
 
-impl Text {
+impl TextFormat {
     /// Encodes a value as text.
-    pub fn write<T: Serialize>(self, version: u8, value: &T) -> String {
+    pub fn encode<T: Serialize>(self, version: u8, value: &T) -> String {
         let mut bytes = Zeroizing::new([&[version], &Zeroizing::new(super::encode(value))[..], &[0; SUM_LEN]].concat());
         let end = bytes.len() - SUM_LEN;
         let sum = blake3::hash(&bytes[..end]);
@@ -46,14 +46,14 @@ impl Text {
 
     /// Reads a value of which there is only version 1.
     pub fn read<T: DeserializeOwned>(self, text: &str) -> Result<T, TextError> {
-        match self.open(text)? {
+        match self.decode_versioned(text)? {
             (1, body) => self.decode(&body),
             (version, _) => Err(TextError::UnknownVersion(self, version)),
         }
     }
 
     /// Checks the prefix and checksum, and returns the version and the encoded value.
-    pub fn open(self, text: &str) -> Result<(u8, Zeroizing<Vec<u8>>), TextError> {
+    pub fn decode_versioned(self, text: &str) -> Result<(u8, Zeroizing<Vec<u8>>), TextError> {
         let digits = text.trim().strip_prefix(self.prefix).ok_or(TextError::Other(self))?;
         let bytes = BASE32_NOPAD.decode(Zeroizing::new(digits.to_ascii_uppercase()).as_bytes());
         let bytes = Zeroizing::new(bytes.map_err(|_| TextError::Garbled(self))?);
@@ -72,7 +72,7 @@ impl Text {
     }
 
     /// Finds the words with this prefix in arbitrary text.
-    pub fn find(self, text: &str) -> impl Iterator<Item = &str> {
+    pub fn find_in(self, text: &str) -> impl Iterator<Item = &str> {
         text.split(|letter: char| !letter.is_alphanumeric() && letter != '-')
             .filter(move |word| word.starts_with(self.prefix))
     }

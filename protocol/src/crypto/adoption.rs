@@ -14,7 +14,7 @@ use crate::ids::{Hash, PublicKey};
 /// 80 random bits, which resist an offline search against a captured proof.
 const LEN: usize = 10;
 /// Characters between two dashes.
-const GROUP: usize = 4;
+const GROUP_LEN: usize = 4;
 
 /// The code that a node displays and its operator types.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
@@ -22,7 +22,7 @@ pub struct AdoptionCode([u8; LEN]);
 
 /// The party that proves knowledge of the code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum AdoptionSide {
     /// The node, before the operator signs anything.
     Node,
     /// The operator, for this keyset.
@@ -36,10 +36,10 @@ impl AdoptionCode {
     }
 
     /// The proof that one side has the code. `session` is the exporter of the connection (`wire::ADOPTION_EXPORTER`).
-    pub fn prove(&self, side: Side, session: &[u8; 32], node: &PublicKey) -> Hash {
+    pub fn prove(&self, side: AdoptionSide, session: &[u8; 32], node: &PublicKey) -> Hash {
         let (side, keyset) = match side {
-            Side::Node => (0, Hash::default()),
-            Side::Operator(keyset) => (1, keyset),
+            AdoptionSide::Node => (0, Hash::default()),
+            AdoptionSide::Operator(keyset) => (1, keyset),
         };
         let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 adoption code");
         hasher.update(&self.0).update(&[side]).update(session).update(&node.0).update(&keyset.0);
@@ -50,7 +50,7 @@ impl AdoptionCode {
 impl fmt::Display for AdoptionCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = BASE32_NOPAD.encode(&self.0).to_lowercase();
-        let groups: Vec<&str> = (0..text.len()).step_by(GROUP).map(|at| &text[at..at + GROUP]).collect();
+        let groups: Vec<&str> = (0..text.len()).step_by(GROUP_LEN).map(|at| &text[at..at + GROUP_LEN]).collect();
         f.write_str(&groups.join("-"))
     }
 }
@@ -64,15 +64,15 @@ impl fmt::Debug for AdoptionCode {
 /// The text is not a valid adoption code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected the code that the node prints at startup: 16 letters and digits, as in k7qm-2xpa-nd4e-w6zt")]
-pub struct NotACode;
+pub struct InvalidAdoptionCode;
 
 impl FromStr for AdoptionCode {
-    type Err = NotACode;
+    type Err = InvalidAdoptionCode;
 
-    fn from_str(text: &str) -> Result<Self, NotACode> {
+    fn from_str(text: &str) -> Result<Self, InvalidAdoptionCode> {
         let bare: String = text.chars().filter(|c| *c != '-').collect();
-        let bytes = BASE32_NOPAD.decode(bare.to_uppercase().as_bytes()).map_err(|_| NotACode)?;
-        bytes.try_into().map(Self).map_err(|_| NotACode)
+        let bytes = BASE32_NOPAD.decode(bare.to_uppercase().as_bytes()).map_err(|_| InvalidAdoptionCode)?;
+        bytes.try_into().map(Self).map_err(|_| InvalidAdoptionCode)
     }
 }
 
@@ -88,7 +88,7 @@ mod tests {
             assert!(typed.parse::<AdoptionCode>() == Ok(code.clone()), "{typed}");
         }
         for wrong in ["", "k7qm-2xpa-nd4e", "k7qm-2xpa-nd4e-w6z1", "k7qm-2xpa-nd4e-w6zt-aaaa"] {
-            assert_eq!(wrong.parse::<AdoptionCode>().err(), Some(NotACode), "{wrong}");
+            assert_eq!(wrong.parse::<AdoptionCode>().err(), Some(InvalidAdoptionCode), "{wrong}");
         }
     }
 
@@ -99,12 +99,12 @@ mod tests {
         let keyset = Hash([3; 32]);
         let node = PublicKey([4; 32]);
         let proofs = [
-            code.prove(Side::Node, &[5; 32], &node),
-            code.prove(Side::Operator(keyset), &[5; 32], &node),
-            code.prove(Side::Operator(Hash([6; 32])), &[5; 32], &node),
-            code.prove(Side::Operator(keyset), &[6; 32], &node),
-            code.prove(Side::Operator(keyset), &[5; 32], &PublicKey([6; 32])),
-            other.prove(Side::Operator(keyset), &[5; 32], &node),
+            code.prove(AdoptionSide::Node, &[5; 32], &node),
+            code.prove(AdoptionSide::Operator(keyset), &[5; 32], &node),
+            code.prove(AdoptionSide::Operator(Hash([6; 32])), &[5; 32], &node),
+            code.prove(AdoptionSide::Operator(keyset), &[6; 32], &node),
+            code.prove(AdoptionSide::Operator(keyset), &[5; 32], &PublicKey([6; 32])),
+            other.prove(AdoptionSide::Operator(keyset), &[5; 32], &node),
         ];
         let all: std::collections::BTreeSet<Hash> = proofs.into_iter().collect();
         assert_eq!(all.len(), proofs.len());

@@ -43,9 +43,9 @@ pub struct EncryptedBox {
 }
 
 /// Adapts the caller's source of randomness for `hpke`.
-struct Entropy<'a>(&'a mut dyn FnMut(&mut [u8]));
+struct RngAdapter<'a>(&'a mut dyn FnMut(&mut [u8]));
 
-impl rand_core::TryRng for Entropy<'_> {
+impl rand_core::TryRng for RngAdapter<'_> {
     type Error = Infallible;
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
         let mut bytes = [0; 4];
@@ -63,10 +63,10 @@ impl rand_core::TryRng for Entropy<'_> {
     }
 }
 
-impl rand_core::TryCryptoRng for Entropy<'_> {}
+impl rand_core::TryCryptoRng for RngAdapter<'_> {}
 
 /// Encrypts `plaintext` to `to`, with randomness from `fill`. Decryption needs the same context string `info`.
-pub fn seal_to(
+pub fn encrypt_to(
     to: &EncryptionKey,
     info: &[u8],
     plaintext: &[u8],
@@ -80,7 +80,7 @@ pub fn seal_to(
         info,
         plaintext,
         &[],
-        &mut Entropy(fill),
+        &mut RngAdapter(fill),
     )
     .map_err(refuse)?;
     Ok(EncryptedBox { algorithm: ALGORITHM, to: *to, encapsulated: encapsulated.to_bytes().to_vec(), ciphertext })
@@ -98,8 +98,8 @@ pub struct EncryptedToMany {
 impl EncryptedToMany {
     const WHAT: &str = "encrypted secret";
 
-    /// Like [`seal_to`], for several recipients.
-    pub fn seal(
+    /// Like [`encrypt_to`], for several recipients.
+    pub fn encrypt(
         to: &[EncryptionKey],
         info: &[u8],
         plaintext: &[u8],
@@ -107,15 +107,15 @@ impl EncryptedToMany {
     ) -> Result<Self, DecodeError> {
         let mut key = Zeroizing::new([0; 32]);
         fill(&mut *key);
-        let boxes = to.iter().map(|to| seal_to(to, info, &*key, fill)).collect::<Result<_, _>>()?;
+        let boxes = to.iter().map(|to| encrypt_to(to, info, &*key, fill)).collect::<Result<_, _>>()?;
         Ok(Self { boxes, ciphertext: Blob(siv::seal(&key, info, plaintext)) })
     }
 
     /// Decrypts the message with one recipient's key.
-    pub fn open(&self, secret: &DecryptionKey, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
+    pub fn decrypt(&self, secret: &DecryptionKey, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
         let own = self.boxes.iter().find(|sealed| sealed.to == secret.public);
         let own = own.ok_or(DecodeError::Forged { what: Self::WHAT, reason: "it is encrypted to other keys" })?;
-        let key: Zeroizing<[u8; 32]> = Zeroizing::new(codec::decode(Self::WHAT, &secret.open(own, info)?)?);
+        let key: Zeroizing<[u8; 32]> = Zeroizing::new(codec::decode(Self::WHAT, &secret.decrypt(own, info)?)?);
         siv::open(Self::WHAT, &key, info, &self.ciphertext.0).map(Zeroizing::new)
     }
 }
@@ -148,7 +148,7 @@ impl DecryptionKey {
     }
 
     /// Decrypts a box that was encrypted to this key with the same `info`.
-    pub fn open(&self, sealed: &EncryptedBox, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
+    pub fn decrypt(&self, sealed: &EncryptedBox, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
         const WHAT: &str = "encrypted message";
         if sealed.algorithm != ALGORITHM {
             return Err(DecodeError::UnknownKind { what: WHAT, number: sealed.algorithm });
@@ -170,7 +170,7 @@ impl DecryptionKey {
 }
 
 /// A 96-bit counter nonce, for keys that encrypt a numbered sequence.
-pub fn nonce(number: u64) -> [u8; 12] {
+pub fn counter_nonce(number: u64) -> [u8; 12] {
     let mut nonce = [0; 12];
     nonce[4..].copy_from_slice(&number.to_be_bytes());
     nonce

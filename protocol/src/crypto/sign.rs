@@ -14,55 +14,55 @@ use crate::{
 
 /// The domain separation string for one kind of signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Context(pub &'static str);
+pub struct SignatureContext(pub &'static str);
 
 /// A converging record (`record`).
-pub const RECORD: Context = Context("nuthatch v2 record");
+pub const RECORD: SignatureContext = SignatureContext("nuthatch v2 record");
 /// The redemption of a token, by the token's own key.
-pub const REDEMPTION: Context = Context("nuthatch v2 redemption");
+pub const REDEMPTION: SignatureContext = SignatureContext("nuthatch v2 redemption");
 /// A commit object, by the client's commit key.
-pub const COMMIT: Context = Context("nuthatch v2 commit");
+pub const COMMIT: SignatureContext = SignatureContext("nuthatch v2 commit");
 /// A client's key certificate, by its recovery kit (`format::kit`).
-pub const KEY_CERTIFICATE: Context = Context("nuthatch v2 authority");
+pub const KEY_CERTIFICATE: SignatureContext = SignatureContext("nuthatch v2 authority");
 /// An index object, by its author.
-pub const INDEX: Context = Context("nuthatch v2 index object");
+pub const INDEX: SignatureContext = SignatureContext("nuthatch v2 index object");
 
 /// The authorization to rebuild a lost ledger, by the root (`replicated::ledger`).
-pub const CHARTER: Context = Context("nuthatch v2 charter");
+pub const CHARTER: SignatureContext = SignatureContext("nuthatch v2 charter");
 /// The ledger's own backup, by the orchestrator that wrote it.
-pub const LEDGER: Context = Context("nuthatch v2 ledger backup");
+pub const LEDGER: SignatureContext = SignatureContext("nuthatch v2 ledger backup");
 /// The cluster versions that an orchestrator supports, by that orchestrator (`replicated::cluster_version`).
-pub const CLUSTER_VERSIONS: Context = Context("nuthatch v2 levels");
+pub const CLUSTER_VERSIONS: SignatureContext = SignatureContext("nuthatch v2 levels");
 
 /// A clone's request to become a separate client, by its new TLS key.
-pub const SEPARATION: Context = Context("nuthatch v2 separation");
+pub const SEPARATION: SignatureContext = SignatureContext("nuthatch v2 separation");
 /// A separating clone's new TLS key, by its old commit key.
-pub const WARRANT: Context = Context("nuthatch v2 separation warrant");
+pub const WARRANT: SignatureContext = SignatureContext("nuthatch v2 separation warrant");
 /// A statement of the current time, by the root (`replicated::ledger`).
-pub const TIME: Context = Context("nuthatch v2 time");
+pub const TIME: SignatureContext = SignatureContext("nuthatch v2 time");
 /// The next root key, by the previous one (`record::NextRoot`).
-pub const NEXT_ROOT: Context = Context("nuthatch v2 next root");
+pub const NEXT_ROOT: SignatureContext = SignatureContext("nuthatch v2 next root");
 /// A domain's escrow key, by the root (`format::escrow`).
-pub const ESCROW: Context = Context("nuthatch v2 escrow");
+pub const ESCROW: SignatureContext = SignatureContext("nuthatch v2 escrow");
 
 /// A proof of possession of a recovery kit, by the kit.
-pub const KIT_PROOF: Context = Context("nuthatch v2 kit proof");
+pub const KIT_PROOF: SignatureContext = SignatureContext("nuthatch v2 kit proof");
 /// The replacement of a client's keys, by its recovery kit.
-pub const SUCCESSION: Context = Context("nuthatch v2 succession");
+pub const SUCCESSION: SignatureContext = SignatureContext("nuthatch v2 succession");
 /// The next recovery kit, by the previous one (`format::kit`).
-pub const NEXT_KIT: Context = Context("nuthatch v2 next kit");
+pub const NEXT_KIT: SignatureContext = SignatureContext("nuthatch v2 next kit");
 /// A key ring deposit, by the client's commit key.
-pub const DEPOSITION: Context = Context("nuthatch v2 deposition");
+pub const DEPOSITION: SignatureContext = SignatureContext("nuthatch v2 deposition");
 /// A change to a share, by the client's commit key.
-pub const OFFER: Context = Context("nuthatch v2 offer");
+pub const OFFER: SignatureContext = SignatureContext("nuthatch v2 offer");
 /// The programs of a version, by the release key.
-pub const RELEASE: Context = Context("nuthatch v2 release");
+pub const RELEASE: SignatureContext = SignatureContext("nuthatch v2 release");
 /// A change to the marks of snapshots, by an admin or the machine's owner.
-pub const DISPOSITIONS: Context = Context("nuthatch v2 snapshot marks");
+pub const DISPOSITIONS: SignatureContext = SignatureContext("nuthatch v2 snapshot marks");
 /// An instruction about pruning, by an admin.
-pub const PRUNE: Context = Context("nuthatch v2 prune");
+pub const PRUNE: SignatureContext = SignatureContext("nuthatch v2 prune");
 /// The admission of a reader, by a recovery kit or a recovery token.
-pub const ADMISSION: Context = Context("nuthatch v2 admission");
+pub const ADMISSION: SignatureContext = SignatureContext("nuthatch v2 admission");
 
 /// An Ed25519 key that signs. Its bytes are wiped when it is dropped.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ impl Signer {
     }
 
     /// The X25519 key pair that belongs to this one.
-    pub fn sealing(&self) -> DecryptionKey {
+    pub fn decryption_key(&self) -> DecryptionKey {
         let mut scalar = self.0.to_scalar_bytes();
         let secret = DecryptionKey::from_scalar(&scalar);
         scalar.zeroize();
@@ -88,8 +88,8 @@ impl Signer {
     }
 
     /// Signs `body` in a context.
-    pub fn sign(&self, context: Context, body: &[u8]) -> Signature {
-        Signature::from_bytes(self.0.sign(&message(context, body)).to_bytes())
+    pub fn sign(&self, context: SignatureContext, body: &[u8]) -> Signature {
+        Signature::from_bytes(self.0.sign(&signed_message(context, body)).to_bytes())
     }
 }
 
@@ -135,7 +135,7 @@ pub fn to_x25519(key: &PublicKey) -> Result<EncryptionKey, DecodeError> {
     Ok(EncryptionKey(key.to_montgomery().to_bytes()))
 }
 
-fn message(context: Context, body: &[u8]) -> Vec<u8> {
+fn signed_message(context: SignatureContext, body: &[u8]) -> Vec<u8> {
     let mut message = Vec::with_capacity(1 + context.0.len() + body.len());
     message.push(context.0.len() as u8);
     message.extend_from_slice(context.0.as_bytes());
@@ -146,7 +146,7 @@ fn message(context: Context, body: &[u8]) -> Vec<u8> {
 /// Checks a signature strictly (RFC 8032, no small-order keys).
 pub fn verify(
     what: &'static str,
-    context: Context,
+    context: SignatureContext,
     key: &PublicKey,
     body: &[u8],
     signature: &Signature,
@@ -154,7 +154,7 @@ pub fn verify(
     let forged = |reason| DecodeError::Forged { what, reason };
     let key = VerifyingKey::from_bytes(&key.0).map_err(|_| forged("its author is not a valid public key"))?;
     let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
-    key.verify_strict(&message(context, body), &signature).map_err(|_| forged("the signature does not match"))
+    key.verify_strict(&signed_message(context, body), &signature).map_err(|_| forged("the signature does not match"))
 }
 
 /// A signed message with its author.
@@ -171,18 +171,22 @@ pub struct Signed {
 
 impl Signed {
     /// Signs a body.
-    pub fn new(signer: &Signer, context: Context, body: Vec<u8>) -> Self {
+    pub fn new(signer: &Signer, context: SignatureContext, body: Vec<u8>) -> Self {
         let signature = signer.sign(context, &body);
         Self { author: signer.public(), body, signature }
     }
 
     /// Checks the signature, but not whether the author is authorized.
-    pub fn verify(&self, what: &'static str, context: Context) -> Result<(), DecodeError> {
+    pub fn verify(&self, what: &'static str, context: SignatureContext) -> Result<(), DecodeError> {
         verify(what, context, &self.author, &self.body, &self.signature)
     }
 
     /// Checks the signature and decodes the body.
-    pub fn open<T: DeserializeOwned>(&self, what: &'static str, context: Context) -> Result<T, DecodeError> {
+    pub fn verify_and_decode<T: DeserializeOwned>(
+        &self,
+        what: &'static str,
+        context: SignatureContext,
+    ) -> Result<T, DecodeError> {
         self.verify(what, context)?;
         codec::decode(what, &self.body)
     }

@@ -18,7 +18,7 @@ struct Keys {
 }
 
 impl Keys {
-    fn of(key: &[u8; 32]) -> Self {
+    fn derive(key: &[u8; 32]) -> Self {
         let mut keys = [[0; 32]; 2];
         blake3::Hasher::new_derive_key("nuthatch v2 siv").update(key).finalize_xof().fill(keys.as_flattened_mut());
         let [tag, stream] = keys;
@@ -31,7 +31,7 @@ impl Keys {
     }
 
     /// XORs the key stream into `bytes`, which both encrypts and decrypts.
-    fn apply(&self, tag: &[u8; TAG_LEN], bytes: &mut [u8]) {
+    fn apply_keystream(&self, tag: &[u8; TAG_LEN], bytes: &mut [u8]) {
         let mut stream = blake3::Hasher::new_keyed(&self.stream).update(tag).finalize_xof();
         let mut buffer = vec![0; bytes.len().min(STREAM_BYTES)];
         for piece in bytes.chunks_mut(STREAM_BYTES) {
@@ -43,9 +43,9 @@ impl Keys {
 
 /// Encrypts `bytes` in place, and returns the tag that must be stored with them.
 pub fn seal_in_place(key: &[u8; 32], associated: &[u8], bytes: &mut [u8]) -> [u8; TAG_LEN] {
-    let keys = Keys::of(key);
+    let keys = Keys::derive(key);
     let tag = *keys.tag(associated, bytes).as_bytes();
-    keys.apply(&tag, bytes);
+    keys.apply_keystream(&tag, bytes);
     tag
 }
 
@@ -57,8 +57,8 @@ pub fn open_in_place(
     tag: &[u8; TAG_LEN],
     bytes: &mut [u8],
 ) -> Result<(), DecodeError> {
-    let keys = Keys::of(key);
-    keys.apply(tag, bytes);
+    let keys = Keys::derive(key);
+    keys.apply_keystream(tag, bytes);
     // Compared in constant time.
     if keys.tag(associated, bytes) == *tag {
         return Ok(());
@@ -78,10 +78,10 @@ pub fn seal(key: &[u8; 32], associated: &[u8], plain: &[u8]) -> Vec<u8> {
 }
 
 /// Decrypts the first `N` bytes without authenticating them. Trust them only after [`open`] has succeeded.
-pub fn peek<const N: usize>(key: &[u8; 32], sealed: &[u8]) -> Option<[u8; N]> {
+pub fn peek_unauthenticated<const N: usize>(key: &[u8; 32], sealed: &[u8]) -> Option<[u8; N]> {
     let (tag, sealed) = sealed.split_first_chunk()?;
     let mut start = *sealed.first_chunk()?;
-    Keys::of(key).apply(tag, &mut start);
+    Keys::derive(key).apply_keystream(tag, &mut start);
     Some(start)
 }
 

@@ -91,13 +91,13 @@ pub struct ChunkKey {
 
 impl ChunkKey {
     /// The key of the chunk with this plaintext.
-    pub fn of(&self, plain: &[u8]) -> MessageKey {
+    pub fn message_key(&self, plain: &[u8]) -> MessageKey {
         MessageKey(*blake3::keyed_hash(&self.secret, blake3::hash(plain).as_bytes()).as_bytes())
     }
 }
 
 /// Derives a chunk's cipher key and nonce key.
-fn derived(key: &MessageKey) -> ([u8; 32], [u8; 32]) {
+fn derive_subkeys(key: &MessageKey) -> ([u8; 32], [u8; 32]) {
     let mut keys = [[0; 32]; 2];
     blake3::Hasher::new_derive_key("nuthatch v2 chunk").update(&key.0).finalize_xof().fill(keys.as_flattened_mut());
     (keys[0], keys[1])
@@ -113,7 +113,7 @@ pub fn begin(buffer: &mut Vec<u8>, codec: PayloadCodec, data_len: usize) {
 
 /// Encrypts the chunk in `buffer[start..]` in place, and returns its id.
 pub fn seal(cipher: Cipher, key: &MessageKey, buffer: &mut Vec<u8>, start: usize) -> ChunkId {
-    let (cipher_key, nonce_key) = derived(key);
+    let (cipher_key, nonce_key) = derive_subkeys(key);
     let (nonce_field, payload) = buffer[start..].split_at_mut(NONCE_LEN);
     let mut nonce = [0; NONCE_LEN];
     nonce.copy_from_slice(&blake3::keyed_hash(&nonce_key, payload).as_bytes()[..NONCE_LEN]);
@@ -129,7 +129,7 @@ pub fn id_of(sealed: &[u8]) -> ChunkId {
 }
 
 /// Decrypts a chunk into the reusable `buffer`, and returns its codec and data. The caller must pass the decompressed
-/// plaintext to [`check`].
+/// plaintext to [`verify_plaintext`].
 pub fn open<'a>(
     cipher: Cipher,
     sealed: &[u8],
@@ -143,15 +143,15 @@ pub fn open<'a>(
     let (nonce, payload) = sealed.split_first_chunk().ok_or_else(|| forged("it is shorter than its nonce"))?;
     buffer.clear();
     buffer.extend_from_slice(payload);
-    let payload = cipher.open(&derived(&reference.key).0, *nonce, buffer);
+    let payload = cipher.open(&derive_subkeys(&reference.key).0, *nonce, buffer);
     let payload = payload.ok_or_else(|| forged("its key does not decrypt it"))?;
     let codec = PayloadCodec::of(WHAT, payload.first().copied())?;
     Ok((codec, &payload[1..]))
 }
 
 /// Checks that the plaintext yields the reference's message key.
-pub fn check(chunk_key: &ChunkKey, plain: &[u8], reference: &ChunkRef) -> Result<(), DecodeError> {
-    if chunk_key.of(plain) == reference.key {
+pub fn verify_plaintext(chunk_key: &ChunkKey, plain: &[u8], reference: &ChunkRef) -> Result<(), DecodeError> {
+    if chunk_key.message_key(plain) == reference.key {
         Ok(())
     } else {
         Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" })

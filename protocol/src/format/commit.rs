@@ -92,7 +92,7 @@ pub struct CommitObject;
 
 impl CommitObject {
     /// Signs and encodes a commit object.
-    pub fn seal(body: &CommitBody, signer: &Signer) -> Vec<u8> {
+    pub fn sign(body: &CommitBody, signer: &Signer) -> Vec<u8> {
         let signed = Signed::new(signer, sign::COMMIT, codec::encode(body));
         let mut bytes = format::begin(MAGIC, 0);
         bytes.extend_from_slice(&codec::encode(&signed));
@@ -101,7 +101,7 @@ impl CommitObject {
     }
 
     /// Decodes a commit object, and checks that one of `commit_keys` signed it. Nothing is decrypted.
-    pub fn open(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<CommitBody, DecodeError> {
+    pub fn verify(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<CommitBody, DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
         if !commit_keys.contains(&signed.author) {
@@ -112,8 +112,8 @@ impl CommitObject {
         if body.segments.len() > limits::SEGMENTS_PER_COMMIT_MAX {
             return Err(DecodeError::Malformed { what, reason: format!("{} segments", body.segments.len()) });
         }
-        body.more.understood(what, &[])?;
-        if body.nodes.len() > list::SHORT_MAX || body.held.len() > list::SHORT_MAX {
+        body.more.check_critical(what, &[])?;
+        if body.nodes.len() > list::INLINE_ITEMS_MAX || body.held.len() > list::INLINE_ITEMS_MAX {
             return Err(DecodeError::Malformed { what, reason: format!("{} nodes of its root", body.nodes.len()) });
         }
         Ok(body)
@@ -200,7 +200,7 @@ impl CommitBody {
     }
 
     /// The original time of the backup, if this commit imports it from elsewhere.
-    pub fn imported(&self) -> Option<UnixMillis> {
+    pub fn original_time(&self) -> Option<UnixMillis> {
         self.more.read(MAGIC.name, Self::IMPORTED).ok().flatten()
     }
 
@@ -228,16 +228,16 @@ impl CommitBody {
 
     /// The time at which the files were backed up, by the client's clock. It is never later than the commit.
     pub fn taken_at(&self) -> UnixMillis {
-        self.imported().map_or(self.at, |original| original.min(self.at))
+        self.original_time().map_or(self.at, |original| original.min(self.at))
     }
 
     /// Decodes a commit, and verifies it against its embedded key certificate. The caller must check that the
     /// certificate's recovery kit is the client's.
-    pub fn with_key_certificate(bytes: &[u8], client: &ClientId) -> Result<(Self, KeyCertificate), DecodeError> {
+    pub fn verify_self_certified(bytes: &[u8], client: &ClientId) -> Result<(Self, KeyCertificate), DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
-        let body = CommitObject::open(bytes, &[signed.author])?;
-        let key_certificate = KeyCertificate::open(&body.key_certificate)?;
+        let body = CommitObject::verify(bytes, &[signed.author])?;
+        let key_certificate = KeyCertificate::verify(&body.key_certificate)?;
         if (key_certificate.client, body.client, key_certificate.commit) == (*client, *client, signed.author) {
             Ok((body, key_certificate))
         } else {

@@ -12,7 +12,7 @@ use crate::{
     format::{
         chunk::ChunkRef,
         list::{self, Item},
-        node::{ChunkPositions, Finder, Kind, Node, PositionedRef, malformed},
+        node::{ChunkPositions, Node, NodeKind, PositionedRef, ReferenceResolver, malformed},
     },
     limits,
 };
@@ -72,8 +72,8 @@ impl Piece {
 }
 
 impl Item for Piece {
-    fn above(items: &[Self], node: ChunkRef) -> Self {
-        Self::List(PieceList { len: total(items), node })
+    fn parent_item(items: &[Self], node: ChunkRef) -> Self {
+        Self::List(PieceList { len: total_len(items), node })
     }
 
     fn reference(&self) -> Option<(&ChunkRef, bool)> {
@@ -84,11 +84,11 @@ impl Item for Piece {
         }
     }
 
-    fn node(items: &[Self]) -> Node {
+    fn encode_node(items: &[Self]) -> Node {
         let mut positions = ChunkPositions::default();
         let stored: Vec<Piece<PositionedRef>> =
             items.iter().cloned().map(|piece| positioned(piece, &mut positions)).collect();
-        let mut body = vec![Kind::Pieces as u8];
+        let mut body = vec![NodeKind::Pieces as u8];
         body.extend_from_slice(&codec::encode(&stored));
         Node { needs: positions.finish(), body }
     }
@@ -101,7 +101,7 @@ fn positioned(piece: Piece, positions: &mut ChunkPositions) -> Piece<PositionedR
 }
 
 /// The total length of the pieces in bytes.
-pub fn total(pieces: &[Piece]) -> u64 {
+pub fn total_len(pieces: &[Piece]) -> u64 {
     // Forged lengths could overflow.
     pieces.iter().fold(0, |sum, piece| sum.saturating_add(piece.len()))
 }
@@ -118,15 +118,15 @@ pub(super) fn check(pieces: &[Piece]) -> Result<(), DecodeError> {
 
 /// Reads the node of a list.
 pub fn decode(node: &Node, list: &PieceList) -> Result<Vec<Piece>, DecodeError> {
-    let (Kind::Pieces, body) = node.read()? else { return Err(malformed("it has no pieces of a file")) };
+    let (NodeKind::Pieces, body) = node.split_kind()? else { return Err(malformed("it has no pieces of a file")) };
     let stored: Vec<Piece<PositionedRef>> = codec::decode("list of pieces", body)?;
-    let mut finder = Finder::new(&node.needs);
-    let pieces = stored.into_iter().map(|piece| piece.map(&mut |stored, is_node| finder.find(stored, is_node)));
+    let mut finder = ReferenceResolver::new(&node.needs);
+    let pieces = stored.into_iter().map(|piece| piece.map(&mut |stored, is_node| finder.resolve(stored, is_node)));
     let pieces: Vec<Piece> = pieces.collect::<Result<_, _>>()?;
     finder.finish()?;
     list::check_node(&pieces)?;
     check(&pieces)?;
-    if total(&pieces) == list.len {
+    if total_len(&pieces) == list.len {
         Ok(pieces)
     } else {
         Err(malformed("its pieces do not add up to the expected length"))

@@ -40,7 +40,7 @@ pub fn directory(domain: &DomainId) -> String {
 
 impl DeletionRecord {
     /// As many records as are needed to name these objects.
-    pub fn naming(at: UnixMillis, segments: &[ObjectName], packs: &[ObjectName]) -> Vec<Self> {
+    pub fn for_objects(at: UnixMillis, segments: &[ObjectName], packs: &[ObjectName]) -> Vec<Self> {
         let part = |names: &[ObjectName], number: usize| {
             names.chunks(limits::PRUNE_BATCH_MAX).nth(number).unwrap_or_default().to_vec()
         };
@@ -61,7 +61,7 @@ impl DeletionRecord {
     /// Decodes an object.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let record: Self = codec::decode(MAGIC.name, format::body(MAGIC, bytes)?)?;
-        record.more.understood(MAGIC.name, &[]).map(|()| record)
+        record.more.check_critical(MAGIC.name, &[]).map(|()| record)
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn record_keeps_its_bytes() {
-        let record = DeletionRecord::naming(UnixMillis(9), &[], &[NAME]).remove(0);
+        let record = DeletionRecord::for_objects(UnixMillis(9), &[], &[NAME]).remove(0);
         let bytes = record.encode();
         let body = [&[9, 0, 1, 1, 2][..], &[7; 32], &[0]].concat();
         assert!(bytes.starts_with(b"nuthdele") && bytes[format::HEADER_LEN..] == body);
@@ -84,9 +84,9 @@ mod tests {
 
     #[test]
     fn long_list_is_split_into_several_records() {
-        let records = DeletionRecord::naming(UnixMillis(9), &vec![NAME; limits::PRUNE_BATCH_MAX + 1], &[NAME]);
+        let records = DeletionRecord::for_objects(UnixMillis(9), &vec![NAME; limits::PRUNE_BATCH_MAX + 1], &[NAME]);
         let counts: Vec<_> = records.iter().map(|record| (record.segments.len(), record.packs.len())).collect();
         assert_eq!(counts, [(limits::PRUNE_BATCH_MAX, 1), (1, 0)]);
-        assert!(DeletionRecord::naming(UnixMillis(9), &[], &[]).is_empty());
+        assert!(DeletionRecord::for_objects(UnixMillis(9), &[], &[]).is_empty());
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     codec::{
         self, DecodeError,
         extensions::Extensions,
-        text::{Text, TextError},
+        text::{TextError, TextFormat},
     },
     crypto::{
         encryption::{self, DecryptionKey, EncryptedBox},
@@ -25,13 +25,13 @@ use crate::{
 };
 
 /// The text form of an `EscrowKey`.
-pub const KEY: Text = Text { what: "escrow key", prefix: "nuthatch-escrow-key-" };
+pub const KEY: TextFormat = TextFormat { what: "escrow key", prefix: "nuthatch-escrow-key-" };
 /// One `KeyPart`.
-pub const PART: Text = Text { what: "part of an escrow key", prefix: "nuthatch-escrow-part-" };
+pub const PART: TextFormat = TextFormat { what: "part of an escrow key", prefix: "nuthatch-escrow-part-" };
 /// A `WrappedRing` on its way to the machine that is offline.
-pub const REQUEST: Text = Text { what: "escrow request", prefix: "nuthatch-escrow-request-" };
+pub const REQUEST: TextFormat = TextFormat { what: "escrow request", prefix: "nuthatch-escrow-request-" };
 /// An `OpenRing` on its way back.
-pub const ANSWER: Text = Text { what: "key from escrow", prefix: "nuthatch-escrow-answer-" };
+pub const ANSWER: TextFormat = TextFormat { what: "key from escrow", prefix: "nuthatch-escrow-answer-" };
 
 const WHAT: &str = "escrow";
 
@@ -41,7 +41,7 @@ pub struct EscrowKey(pub EncryptionKey);
 
 impl fmt::Display for EscrowKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&KEY.write(1, self))
+        f.write_str(&KEY.encode(1, self))
     }
 }
 
@@ -98,9 +98,9 @@ impl Escrow {
     }
 
     /// Decodes it, and checks that this root has signed it for this domain.
-    pub fn open(signed: &Signed, root: &PublicKey, domain: &DomainId) -> Result<Self, DecodeError> {
-        let escrow: Self = signed.open(WHAT, sign::ESCROW)?;
-        escrow.more.understood(WHAT, &[])?;
+    pub fn verify(signed: &Signed, root: &PublicKey, domain: &DomainId) -> Result<Self, DecodeError> {
+        let escrow: Self = signed.verify_and_decode(WHAT, sign::ESCROW)?;
+        escrow.more.check_critical(WHAT, &[])?;
         if signed.author == *root && escrow.domain == *domain {
             Ok(escrow)
         } else {
@@ -120,27 +120,28 @@ pub struct OpenRing {
 
 impl EscrowKey {
     /// Wraps the ring key of a key certificate for this escrow key.
-    pub fn seal(
+    pub fn wrap_ring_key(
         &self,
         key_certificate: &Signed,
         key: &RingKey,
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<EncryptedBox, DecodeError> {
-        encryption::seal_to(&self.0, &info(key_certificate), &key.0, fill)
+        encryption::encrypt_to(&self.0, &hpke_info(key_certificate), &key.0, fill)
     }
 }
 
 impl OpenRing {
     /// Recovers a ring's key with a private escrow key. Returns `None` if the ring has no box for that key.
-    pub fn of(ring: WrappedRing, secret: &DecryptionKey) -> Option<Result<Self, DecodeError>> {
+    pub fn from_escrow(ring: WrappedRing, secret: &DecryptionKey) -> Option<Result<Self, DecodeError>> {
         let sealed = ring.escrow.iter().find(|sealed| sealed.to == secret.public())?;
-        let key =
-            secret.open(sealed, &info(&ring.key_certificate)).and_then(|key| codec::decode::<RingKey>(WHAT, &key));
-        Some(key.and_then(|key| ring.open(&key).map(|_| Self { ring, key })))
+        let key = secret
+            .decrypt(sealed, &hpke_info(&ring.key_certificate))
+            .and_then(|key| codec::decode::<RingKey>(WHAT, &key));
+        Some(key.and_then(|key| ring.decrypt(&key).map(|_| Self { ring, key })))
     }
 }
 
 /// HPKE's `info`.
-fn info(key_certificate: &Signed) -> Vec<u8> {
+fn hpke_info(key_certificate: &Signed) -> Vec<u8> {
     [&b"nuthatch v2 escrow"[..], &key_certificate.hash().0].concat()
 }

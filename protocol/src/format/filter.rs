@@ -15,11 +15,11 @@ const PROBES: usize = 7;
 
 /// A set of chunk ids with false positives but no false negatives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Filter {
+pub struct BloomFilter {
     bits: Blob,
 }
 
-impl Filter {
+impl BloomFilter {
     /// An empty filter for about this many ids.
     pub fn with_capacity(ids: usize) -> Self {
         Self { bits: Blob(vec![0; (ids * BITS_PER_ID).div_ceil(8).max(8)]) }

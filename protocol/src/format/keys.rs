@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::chunk::ChunkKey;
-use crate::{codec::DecodeError, crypto::aead::Cipher, format::Fields, ids::SeriesId};
+use crate::{codec::DecodeError, crypto::aead::Cipher, format::FieldReader, ids::SeriesId};
 
 /// One generation of the secret that encrypts a domain's shared chunks. A rotation adds the next.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ impl IndexKeys {
     }
 
     /// A set of keys, given in any order. Returns `None` if there are none.
-    pub fn of(mut keys: Vec<IndexKey>) -> Option<Self> {
+    pub fn from_keys(mut keys: Vec<IndexKey>) -> Option<Self> {
         keys.sort_unstable_by_key(|key| key.number);
         Some(Self { newest: keys.pop()?, older: keys })
     }
@@ -67,7 +67,7 @@ impl IndexKeys {
     }
 
     /// Adds the missing keys. An existing number keeps its key.
-    pub fn add(&mut self, others: &Self) {
+    pub fn add_missing(&mut self, others: &Self) {
         self.older.push(self.newest.clone());
         add_missing(&mut self.older, &others.iter().cloned().collect::<Vec<_>>(), |key| key.number);
         if let Some(newest) = self.older.pop() {
@@ -77,7 +77,7 @@ impl IndexKeys {
 
     /// Makes `newest` return the key of `generation`, or else the last one before it, so that new objects are encrypted
     /// with that key. All keys stay available for decryption.
-    pub fn sealing_for(mut self, generation: u32) -> Self {
+    pub fn encrypting_for(mut self, generation: u32) -> Self {
         if self.newest.number > Self::number_of(generation)
             && let Some(named) = self.older.iter_mut().rfind(|key| key.number <= Self::number_of(generation))
         {
@@ -145,7 +145,7 @@ pub fn own_chunk_key(client_secret: &[u8; 32]) -> ChunkKey {
 pub fn gear_table(convergence: &[u8; 32]) -> [u64; 256] {
     let mut bytes = [0; 256 * 8];
     blake3::Hasher::new_derive_key("nuthatch v2 gear table").update(convergence).finalize_xof().fill(&mut bytes);
-    let mut fields = Fields::new("gear table", &bytes);
+    let mut fields = FieldReader::new("gear table", &bytes);
     // The output has exactly the bytes of 256 words.
     std::array::from_fn(|_| fields.u64().unwrap_or_default())
 }
@@ -156,7 +156,7 @@ pub fn manifest_key(client_secret: &[u8; 32]) -> [u8; 32] {
 }
 
 /// The series of backups of these sources: absolute paths, in any order.
-pub fn series(client_secret: &[u8; 32], sources: &[&[u8]]) -> SeriesId {
+pub fn series_id(client_secret: &[u8; 32], sources: &[&[u8]]) -> SeriesId {
     let mut sources = sources.to_vec();
     sources.sort_unstable();
     sources.dedup();

@@ -15,7 +15,7 @@ use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::{
         encryption::{DecryptionKey, EncryptedBox},
-        sign::{self, Context, Signed, Signer},
+        sign::{self, SignatureContext, Signed, Signer},
         siv,
     },
     format::keys::{self, Generation, IndexKeys},
@@ -28,11 +28,11 @@ use crate::{
 const KEY_CERTIFICATE: &str = "client key certificate";
 const RING: &str = "key ring";
 /// The critical certificate extension that lists the client's earlier commit keys.
-const EARLIER: u32 = 1;
+const EARLIER_KEYS_TAG: u32 = 1;
 /// The certificate extension in which the previous kit, or a recovery token, signs a new kit.
-const HANDED_OVER: u32 = 2;
+const HANDOVER_TAG: u32 = 2;
 /// The ring extension that lists `FormerIdentity`s, the latest first.
-const FORMER: u32 = 2;
+const FORMER_IDENTITIES_TAG: u32 = 2;
 
 /// The secret of a recovery kit.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
@@ -131,23 +131,23 @@ impl std::fmt::Debug for Ring {
 impl Ring {
     /// Adds the missing keys from a later ring of the same client. Existing keys are never replaced, because the later
     /// ring may come from a compromised machine.
-    pub fn add(&mut self, later: &Self) {
-        self.add_welcome(&later.welcome());
+    pub fn add_missing_keys(&mut self, later: &Self) {
+        self.add_domain_secrets(&later.domain_secrets());
         self.add_own(&later.own);
-        self.add_former(later.former());
+        self.add_former_identities(later.former_identities());
     }
 
     /// The client's former identities, the latest first.
-    pub fn former(&self) -> Vec<FormerIdentity> {
-        self.more.read(RING, FORMER).ok().flatten().unwrap_or_default()
+    pub fn former_identities(&self) -> Vec<FormerIdentity> {
+        self.more.read(RING, FORMER_IDENTITIES_TAG).ok().flatten().unwrap_or_default()
     }
 
     /// Appends the missing former identities, as far as they fit into `limits::FORMER_IDENTITIES_BYTES_MAX`.
-    pub fn add_former(&mut self, others: Vec<FormerIdentity>) {
+    pub fn add_former_identities(&mut self, others: Vec<FormerIdentity>) {
         if others.is_empty() {
             return;
         }
-        let mut all = self.former();
+        let mut all = self.former_identities();
         for other in others {
             if all.iter().any(|known| known.client == other.client) {
                 continue;
@@ -157,13 +157,13 @@ impl Ring {
                 all.pop();
             }
         }
-        self.more.set(FORMER, &all);
+        self.more.set(FORMER_IDENTITIES_TAG, &all);
     }
 
     /// Adds the missing secrets of the domain.
-    pub fn add_welcome(&mut self, later: &Welcome) {
+    pub fn add_domain_secrets(&mut self, later: &Welcome) {
         keys::add_missing(&mut self.generations, &later.generations, |generation| generation.number);
-        self.index.add(&later.index);
+        self.index.add_missing(&later.index);
     }
 
     fn add_own(&mut self, later: &[OwnSecret]) {
@@ -171,7 +171,7 @@ impl Ring {
     }
 
     /// The domain's secrets in this ring.
-    pub fn welcome(&self) -> Welcome {
+    pub fn domain_secrets(&self) -> Welcome {
         Welcome { generations: self.generations.clone(), index: self.index.clone(), more: Extensions::default() }
     }
 }
@@ -183,9 +183,9 @@ impl WrappedRing {
     }
 
     /// Verifies the key certificate and decrypts the ring.
-    pub fn open(&self, key: &RingKey) -> Result<(KeyCertificate, Ring), DecodeError> {
-        let key_certificate = KeyCertificate::open(&self.key_certificate)?;
-        let ring = key_certificate.open_ring(key, &self.ring.0)?;
+    pub fn decrypt(&self, key: &RingKey) -> Result<(KeyCertificate, Ring), DecodeError> {
+        let key_certificate = KeyCertificate::verify(&self.key_certificate)?;
+        let ring = key_certificate.unwrap_ring(key, &self.ring.0)?;
         Ok((key_certificate, ring))
     }
 }
@@ -214,12 +214,12 @@ impl Kit {
     }
 
     /// The kit's public keys.
-    pub fn keys(&self) -> KitKeys {
-        KitKeys { opening: self.opener().public(), signing: self.signer().public() }
+    pub fn public_keys(&self) -> KitKeys {
+        KitKeys { opening: self.decryption_key().public(), signing: self.signer().public() }
     }
 
     /// The private key that decrypts messages to the kit.
-    pub fn opener(&self) -> DecryptionKey {
+    pub fn decryption_key(&self) -> DecryptionKey {
         DecryptionKey::from_seed(&Zeroizing::new(blake3::derive_key("nuthatch v2 kit opening key", &self.0)))
     }
 
@@ -228,33 +228,33 @@ impl Kit {
     }
 
     /// Signs a value with the kit's signing key.
-    pub fn sign<T: Serialize>(&self, context: Context, value: &T) -> Signed {
+    pub fn sign<T: Serialize>(&self, context: SignatureContext, value: &T) -> Signed {
         Signed::new(&self.signer(), context, codec::encode(value))
     }
 
     /// Issues a new client's first key certificate.
-    pub fn authorize(&self, root: PublicKey, client: ClientId, commit: PublicKey) -> Signed {
+    pub fn issue_first_certificate(&self, root: PublicKey, client: ClientId, commit: PublicKey) -> Signed {
         let key_certificate =
-            KeyCertificate { root, client, number: 1, commit, kit: self.keys(), more: Extensions::default() };
+            KeyCertificate { root, client, number: 1, commit, kit: self.public_keys(), more: Extensions::default() };
         self.sign(sign::KEY_CERTIFICATE, &key_certificate)
     }
 
     /// Issues the certificate that follows `last`, listing the earlier commit keys. `next` may be this kit or a new
     /// one.
-    pub fn authorize_next(&self, last: &KeyCertificate, commit: PublicKey, next: &Self) -> Signed {
+    pub fn issue_next_certificate(&self, last: &KeyCertificate, commit: PublicKey, next: &Self) -> Signed {
         if next == self {
-            self.sign(sign::KEY_CERTIFICATE, &last.next(commit, self.keys()))
+            self.sign(sign::KEY_CERTIFICATE, &last.next(commit, self.public_keys()))
         } else {
-            next.take_over(last, commit, &self.signer())
+            next.issue_handover_certificate(last, commit, &self.signer())
         }
     }
 
     /// Issues the certificate that follows `last` as a new kit. `from` signs the handover: it is the key of the
     /// previous kit, or of a recovery token.
-    pub fn take_over(&self, last: &KeyCertificate, commit: PublicKey, from: &Signer) -> Signed {
-        let mut key_certificate = last.next(commit, self.keys());
-        let signature = from.sign(sign::NEXT_KIT, &key_certificate.handover());
-        key_certificate.more.set(HANDED_OVER, &signature);
+    pub fn issue_handover_certificate(&self, last: &KeyCertificate, commit: PublicKey, from: &Signer) -> Signed {
+        let mut key_certificate = last.next(commit, self.public_keys());
+        let signature = from.sign(sign::NEXT_KIT, &key_certificate.handover_message());
+        key_certificate.more.set(HANDOVER_TAG, &signature);
         self.sign(sign::KEY_CERTIFICATE, &key_certificate)
     }
 
@@ -276,16 +276,16 @@ impl Kit {
 
 impl KeyCertificate {
     /// Decodes a certificate and checks its self-signature. The caller must check that the kit is the client's.
-    pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
-        let key_certificate: Self = signed.open(KEY_CERTIFICATE, sign::KEY_CERTIFICATE)?;
+    pub fn verify(signed: &Signed) -> Result<Self, DecodeError> {
+        let key_certificate: Self = signed.verify_and_decode(KEY_CERTIFICATE, sign::KEY_CERTIFICATE)?;
         if key_certificate.kit.signing != signed.author {
             return Err(DecodeError::Forged {
                 what: KEY_CERTIFICATE,
                 reason: "it is not signed by the recovery kit that it names",
             });
         }
-        key_certificate.more.read::<Vec<PublicKey>>(KEY_CERTIFICATE, EARLIER)?;
-        key_certificate.more.understood(KEY_CERTIFICATE, &[EARLIER]).map(|()| key_certificate)
+        key_certificate.more.read::<Vec<PublicKey>>(KEY_CERTIFICATE, EARLIER_KEYS_TAG)?;
+        key_certificate.more.check_critical(KEY_CERTIFICATE, &[EARLIER_KEYS_TAG]).map(|()| key_certificate)
     }
 
     /// Whether the certificate names `kit`, or `kit` has signed the handover to the kit that it names.
@@ -295,25 +295,27 @@ impl KeyCertificate {
 
     /// Whether this key has signed the handover to the certificate's kit.
     pub fn is_handed_over_by(&self, key: &PublicKey) -> bool {
-        let verify = |signature| sign::verify(KEY_CERTIFICATE, sign::NEXT_KIT, key, &self.handover(), &signature);
-        self.more.read(KEY_CERTIFICATE, HANDED_OVER).ok().flatten().is_some_and(|signature| verify(signature).is_ok())
+        let verify =
+            |signature| sign::verify(KEY_CERTIFICATE, sign::NEXT_KIT, key, &self.handover_message(), &signature);
+        self.more.read(KEY_CERTIFICATE, HANDOVER_TAG).ok().flatten().is_some_and(|signature| verify(signature).is_ok())
     }
 
     /// The certificate that follows this one, without a handover.
     fn next(&self, commit: PublicKey, kit: KitKeys) -> Self {
         let mut more = Extensions::default();
-        more.set(EARLIER, &self.commit_keys());
+        more.set(EARLIER_KEYS_TAG, &self.commit_keys());
         Self { number: self.number.saturating_add(1), commit, kit, more, ..*self }
     }
 
     /// The bytes that the previous kit, or a recovery token, signs to hand the client over to this certificate's kit.
-    fn handover(&self) -> Vec<u8> {
+    fn handover_message(&self) -> Vec<u8> {
         codec::encode(&(self.client, self.number, self.kit))
     }
 
     /// The commit keys that the client has had so far, this one's last.
     pub fn commit_keys(&self) -> Vec<PublicKey> {
-        let mut keys: Vec<PublicKey> = self.more.read(KEY_CERTIFICATE, EARLIER).ok().flatten().unwrap_or_default();
+        let mut keys: Vec<PublicKey> =
+            self.more.read(KEY_CERTIFICATE, EARLIER_KEYS_TAG).ok().flatten().unwrap_or_default();
         keys.push(self.commit);
         keys
     }
@@ -324,9 +326,9 @@ impl KeyCertificate {
     }
 
     /// Decrypts a key ring that was wrapped under this certificate.
-    pub fn open_ring(&self, key: &RingKey, ring: &[u8]) -> Result<Ring, DecodeError> {
+    pub fn unwrap_ring(&self, key: &RingKey, ring: &[u8]) -> Result<Ring, DecodeError> {
         let ring: Ring = codec::decode(RING, &Zeroizing::new(siv::open(RING, &key.0, &self.associated_data(), ring)?))?;
-        ring.more.understood(RING, &[]).map(|()| ring)
+        ring.more.check_critical(RING, &[]).map(|()| ring)
     }
 
     /// The associated data that binds a ring to this certificate.

@@ -1,8 +1,8 @@
 //! Ledger backups, from which a cluster is rebuilt when all orchestrators are lost.
 //!
 //! A *head* lists *volumes*, and later volumes override earlier ones. An incremental backup writes only the changes,
-//! and lists the previous backup's volumes again. A head is `header ‖ postcard(Signed)` with the body `postcard(Head)`.
-//! A volume is `header ‖ postcard(EncryptedBox)`, which holds `postcard(Vec<Kept>)`.
+//! and lists the previous backup's volumes again. A head is `header ‖ postcard(Signed)` with the body `postcard(LedgerBackupHead)`.
+//! A volume is `header ‖ postcard(EncryptedBox)`, which holds `postcard(Vec<VolumeItem>)`.
 //!
 //! Invariant: only the root's private key decrypts a backup; its author and the storage cannot. A head is signed by its
 //! author's TLS key.
@@ -31,16 +31,16 @@ const VOLUME: Magic = Magic { bytes: b"nuthvolm", name: "volume of a ledger back
 const INFO: &[u8] = b"nuthatch v2 ledger backup";
 
 /// The limit on items in a volume: twice as many as a volume of the smallest parts holds.
-const KEPT_MAX: usize = 512 << 10;
+const VOLUME_ITEMS_MAX: usize = 512 << 10;
 
 /// The prefix of heads, relative to the repository's.
-pub const HEADS: &str = "cluster/ledger";
+pub const HEADS_PREFIX: &str = "cluster/ledger";
 /// The prefix of volumes.
-pub const VOLUMES: &str = "cluster/volume";
+pub const VOLUMES_PREFIX: &str = "cluster/volume";
 
 /// The metadata and volume list of a ledger backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct LedgerBackupHead {
     /// The cluster.
     pub cluster: ClusterId,
     /// The ledger's incarnation, which each rebuild raises.
@@ -65,7 +65,7 @@ pub struct Head {
 
 /// One item in a volume.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kept {
+pub enum VolumeItem {
     /// A converging record, as it was signed.
     Record(SignedRecord),
     /// A secret that the orchestrators share.
@@ -85,7 +85,7 @@ pub enum Kept {
 }
 
 /// Secrets are not printed.
-impl std::fmt::Debug for Kept {
+impl std::fmt::Debug for VolumeItem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Record(signed) => write!(f, "Record({:?})", signed.hash()),
@@ -104,17 +104,17 @@ pub fn name(incarnation: u32, applied: u64, hash: Sha256) -> ObjectName {
 /// The key to which backups are encrypted: the root's Ed25519 key as an X25519 key. Using one
 /// key pair for both is sound (Thormarker, "On using the same key pair for Ed25519 and an
 /// X25519 based KEM", 2021).
-pub fn sealing_key(root: &PublicKey) -> Result<EncryptionKey, DecodeError> {
+pub fn encryption_key(root: &PublicKey) -> Result<EncryptionKey, DecodeError> {
     sign::to_x25519(root)
 }
 
 /// Writes a volume, for the holder of the root's private key.
 pub fn encrypt_volume(
     root: &EncryptionKey,
-    kept: &[Kept],
+    kept: &[VolumeItem],
     fill: &mut dyn FnMut(&mut [u8]),
 ) -> Result<Vec<u8>, DecodeError> {
-    let sealed = codec::encode(&encryption::seal_to(root, INFO, &codec::encode(&kept), fill)?);
+    let sealed = codec::encode(&encryption::encrypt_to(root, INFO, &codec::encode(&kept), fill)?);
     let mut bytes = format::begin(VOLUME, sealed.len());
     bytes.extend_from_slice(&sealed);
     format::finish(&mut bytes);
@@ -122,22 +122,22 @@ pub fn encrypt_volume(
 }
 
 /// Reads a volume.
-pub fn open_volume(root: &DecryptionKey, bytes: &[u8]) -> Result<Vec<Kept>, DecodeError> {
+pub fn decrypt_volume(root: &DecryptionKey, bytes: &[u8]) -> Result<Vec<VolumeItem>, DecodeError> {
     let sealed: EncryptedBox = codec::decode(VOLUME.name, format::body(VOLUME, bytes)?)?;
-    let Volume { kept } = codec::decode(VOLUME.name, &root.open(&sealed, INFO)?)?;
+    let VolumePlaintext { kept } = codec::decode(VOLUME.name, &root.decrypt(&sealed, INFO)?)?;
     Ok(kept)
 }
 
 /// The plaintext of a volume.
 #[derive(Deserialize)]
-struct Volume {
+struct VolumePlaintext {
     #[serde(deserialize_with = "codec::at_most::<KEPT_MAX, _, _>")]
-    kept: Vec<Kept>,
+    kept: Vec<VolumeItem>,
 }
 
-impl Head {
+impl LedgerBackupHead {
     /// Signs and encodes the head.
-    pub fn seal(&self, author: &Signer) -> Vec<u8> {
+    pub fn sign(&self, author: &Signer) -> Vec<u8> {
         let mut bytes = format::begin(HEAD, 0);
         bytes.extend_from_slice(&codec::encode(&Signed::new(author, sign::LEDGER, codec::encode(self))));
         format::finish(&mut bytes);
@@ -145,7 +145,7 @@ impl Head {
     }
 
     /// Decodes and verifies a head. Also returns its author, which must be an orchestrator in the head's keyset.
-    pub fn open(bytes: &[u8], cluster: &ClusterId) -> Result<(PublicKey, Self), DecodeError> {
+    pub fn verify(bytes: &[u8], cluster: &ClusterId) -> Result<(PublicKey, Self), DecodeError> {
         let what = HEAD.name;
         let signed: Signed = codec::decode(what, format::body(HEAD, bytes)?)?;
         signed.verify(what, sign::LEDGER)?;
@@ -158,12 +158,14 @@ impl Head {
             let reason = format!("{} volumes, {} of them different", head.volumes.len(), volumes.len());
             return Err(DecodeError::Malformed { what, reason });
         }
-        head.more.understood(what, &[])?;
+        head.more.check_critical(what, &[])?;
         // Check the author before any volume is read.
-        let keyset = Record::open(head.keyset.clone(), cluster)?;
+        let keyset = Record::verify(head.keyset.clone(), cluster)?;
         let is_author = |node: &Orchestrator| node.key == signed.author;
         match keyset.payload() {
-            Payload::Keyset(named) if keyset.roots().is_some() && named.orchestrators.iter().any(is_author) => {
+            Payload::Keyset(named)
+                if keyset.verified_roots().is_some() && named.orchestrators.iter().any(is_author) =>
+            {
                 Ok((signed.author, head))
             }
             _ => Err(DecodeError::Forged { what, reason: "it was not written by an orchestrator of this cluster" }),

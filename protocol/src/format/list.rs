@@ -1,7 +1,7 @@
 //! Lists of any length: the pieces of a file, the nodes of a directory.
 //!
 //! A short list is stored in its entry. A longer one is split into nodes, recursively, so that an entry never holds
-//! more than [`SHORT_MAX`] items.
+//! more than [`INLINE_ITEMS_MAX`] items.
 //!
 //! Invariant: node boundaries are content-defined, by the keys in the references, so an edit changes only nearby nodes.
 
@@ -14,22 +14,22 @@ use crate::{
 };
 
 /// The limit on items stored directly in an entry: about 4 KiB.
-pub const SHORT_MAX: usize = 64;
+pub const INLINE_ITEMS_MAX: usize = 64;
 /// A node is not cut before it has this many items.
-const NODE_MIN: usize = 256;
+const NODE_ITEMS_MIN: usize = 256;
 /// A node is cut when it has this many: under 300 KiB.
-const NODE_MAX: usize = 4096;
+const NODE_ITEMS_MAX: usize = 4096;
 /// One item in 1024 ends a node.
 const NODE_MASK: u32 = 1023;
 
 /// An element of a list.
 pub trait Item: Clone {
     /// The parent item that refers to `node`, which holds `items`.
-    fn above(items: &[Self], node: ChunkRef) -> Self;
+    fn parent_item(items: &[Self], node: ChunkRef) -> Self;
     /// The item's reference, if any, and whether it points to a node.
     fn reference(&self) -> Option<(&ChunkRef, bool)>;
     /// Encodes items as a node.
-    fn node(items: &[Self]) -> Node;
+    fn encode_node(items: &[Self]) -> Node;
 }
 
 /// Builds a list. Each full node is passed to a callback for encryption, and becomes an item one level up.
@@ -46,7 +46,7 @@ impl<T> Default for ListBuilder<T> {
 
 impl<T: Item> ListBuilder<T> {
     /// The references that are not in a finished node yet, each with whether it points to a node.
-    pub fn waiting(&self) -> impl Iterator<Item = (&ChunkRef, bool)> {
+    pub fn pending_references(&self) -> impl Iterator<Item = (&ChunkRef, bool)> {
         self.levels.iter().flatten().filter_map(Item::reference)
     }
 
@@ -64,7 +64,7 @@ impl<T: Item> ListBuilder<T> {
             if !ends_here {
                 return Ok(());
             }
-            carry = T::above(items, seal(T::node(items))?);
+            carry = T::parent_item(items, seal(T::encode_node(items))?);
             items.clear();
         }
         Ok(())
@@ -76,11 +76,11 @@ impl<T: Item> ListBuilder<T> {
         loop {
             let is_top = level + 1 >= self.levels.len();
             let items = self.levels.get_mut(level).map(std::mem::take).unwrap_or_default();
-            if is_top && items.len() <= SHORT_MAX {
+            if is_top && items.len() <= INLINE_ITEMS_MAX {
                 return Ok(items);
             }
             if !items.is_empty() {
-                let above = T::above(&items, seal(T::node(&items))?);
+                let above = T::parent_item(&items, seal(T::encode_node(&items))?);
                 if is_top {
                     self.levels.push(Vec::new());
                 }
@@ -91,19 +91,19 @@ impl<T: Item> ListBuilder<T> {
     }
 }
 
-/// Whether a node of `len` items ends after `last`: at `NODE_MAX`, or from `NODE_MIN` on at a content-defined boundary.
+/// Whether a node of `len` items ends after `last`: at `NODE_ITEMS_MAX`, or from `NODE_ITEMS_MIN` on at a content-defined boundary.
 fn ends_node<T: Item>(len: usize, last: &T) -> bool {
     // An item without a reference, such as a hole, is never a content-defined boundary.
     let is_boundary = last.reference().is_some_and(|(reference, _)| {
         let [a, b, c, d, ..] = reference.key.0;
         u32::from_le_bytes([a, b, c, d]) & NODE_MASK == 0
     });
-    len >= NODE_MAX || len >= NODE_MIN && is_boundary
+    len >= NODE_ITEMS_MAX || len >= NODE_ITEMS_MIN && is_boundary
 }
 
 /// Refuses a node that is empty or has too many items.
 pub(super) fn check_node<T>(items: &[T]) -> Result<(), DecodeError> {
-    if items.is_empty() || items.len() > NODE_MAX {
+    if items.is_empty() || items.len() > NODE_ITEMS_MAX {
         return Err(malformed(&format!("it has {} items", items.len())));
     }
     Ok(())
@@ -111,11 +111,11 @@ pub(super) fn check_node<T>(items: &[T]) -> Result<(), DecodeError> {
 
 /// Goes through a list in order, without recursion and without holding more than one node of each level.
 #[derive(Debug, Clone)]
-pub struct Cursor<T> {
+pub struct ListCursor<T> {
     stack: Vec<std::vec::IntoIter<T>>,
 }
 
-impl<T> Cursor<T> {
+impl<T> ListCursor<T> {
     /// A cursor at the first item.
     pub fn new(items: Vec<T>) -> Self {
         Self { stack: vec![items.into_iter()] }
@@ -127,7 +127,7 @@ impl<T> Cursor<T> {
     }
 }
 
-impl<T> Iterator for Cursor<T> {
+impl<T> Iterator for ListCursor<T> {
     type Item = T;
 
     fn next(&mut self) -> Option<T> {

@@ -13,8 +13,8 @@ use crate::{
     format::{
         chunk::PayloadCodec,
         keys,
-        node::{ChunkPositions, Finder, Needs, PositionedRef},
-        tree::{Directory, Entry, What},
+        node::{ChunkPositions, NodeNeeds, PositionedRef, ReferenceResolver},
+        tree::{Directory, Entry, EntryContent},
     },
     ids::{ChunkId, LeaseId, SnapshotId},
     limits,
@@ -26,12 +26,12 @@ const WHAT: &str = "manifest";
 const GRANTED_TAG: u32 = 60;
 /// The extension that holds the `ExcludedFiles`, unless there are none.
 const EXCLUDED_TAG: u32 = 64;
-/// The extension that holds the `Original` of a rewritten snapshot.
+/// The extension that holds the `RewriteOriginal` of a rewritten snapshot.
 const ORIGINAL_TAG: u32 = 66;
 
 /// The snapshot that a rewritten one replaces. The removed paths are not recorded, because a name can be a secret too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Original {
+pub struct RewriteOriginal {
     /// Its id.
     pub id: SnapshotId,
     /// Whether its files were backed up by another program, however often it has been rewritten since.
@@ -75,7 +75,7 @@ pub struct Manifest {
     /// The program and version that wrote it.
     pub program: String,
     /// The backup's statistics.
-    pub stats: Stats,
+    pub stats: BackupStats,
     /// The paths of the file systems that entries refer to by index. An empty path marks an unused index.
     pub volumes: Vec<Blob>,
     /// The names of the users that own entries.
@@ -83,7 +83,7 @@ pub struct Manifest {
     /// The names of the groups.
     pub groups: Vec<Owner>,
     /// The paths that could not be read. The list may be truncated.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<PathProblem>,
     /// Extensions added by later releases.
     pub more: Extensions,
     /// The root directory, `/`. It has no name.
@@ -102,7 +102,7 @@ pub struct Owner {
 
 /// An error that affected one path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
+pub struct PathProblem {
     /// Its path, for people: bytes that are not UTF-8 are replaced.
     pub path: String,
     /// The error message.
@@ -111,7 +111,7 @@ pub struct Problem {
 
 /// The statistics of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stats {
+pub struct BackupStats {
     /// Regular files.
     pub files: u64,
     /// Of them: taken over from the parent snapshot without being opened.
@@ -215,15 +215,15 @@ impl Manifest {
     /// Decodes a manifest, given the nodes that its commit lists.
     pub fn decode(bytes: &[u8], nodes: &[ChunkId]) -> Result<Self, DecodeError> {
         let (manifest, root): (Self, Entry<PositionedRef>) = codec::decode(WHAT, bytes)?;
-        let needs = Needs { nodes: nodes.to_vec(), chunks: Vec::new() };
-        let mut finder = Finder::new(&needs);
-        let root = root.map(&mut |stored, is_node| finder.find(stored, is_node))?;
+        let needs = NodeNeeds { nodes: nodes.to_vec(), chunks: Vec::new() };
+        let mut finder = ReferenceResolver::new(&needs);
+        let root = root.map(&mut |stored, is_node| finder.resolve(stored, is_node))?;
         finder.finish()?;
         root.check()?;
-        manifest.more.understood(WHAT, &[])?;
+        manifest.more.check_critical(WHAT, &[])?;
         let is_sane = manifest.volumes.len() <= limits::VOLUMES_MAX
             && [&manifest.users, &manifest.groups].iter().all(|owners| owners.len() <= limits::OWNERS_MAX)
-            && matches!(root.what, What::Directory { .. });
+            && matches!(root.what, EntryContent::Directory { .. });
         if is_sane {
             Ok(Self { root, ..manifest })
         } else {
@@ -235,12 +235,12 @@ impl Manifest {
     }
 
     /// The cluster time at which the backup's lease was granted. Releases before 0.4.0 did not record it.
-    pub fn granted(&self) -> Option<UnixMillis> {
+    pub fn lease_granted_at(&self) -> Option<UnixMillis> {
         self.more.read(WHAT, GRANTED_TAG).ok().flatten()
     }
 
     /// Records the cluster time at which the backup's lease was granted.
-    pub fn set_granted(&mut self, granted: UnixMillis) {
+    pub fn set_lease_granted_at(&mut self, granted: UnixMillis) {
         self.more.set(GRANTED_TAG, &granted);
     }
 
@@ -257,29 +257,33 @@ impl Manifest {
     }
 
     /// The snapshot that this one claims to replace, if it was rewritten.
-    pub fn original(&self) -> Option<Original> {
+    pub fn original(&self) -> Option<RewriteOriginal> {
         self.more.read(WHAT, ORIGINAL_TAG).ok().flatten()
     }
 
     /// Records the snapshot that this rewritten one replaces.
-    pub fn set_original(&mut self, original: Original) {
+    pub fn set_original(&mut self, original: RewriteOriginal) {
         self.more.set(ORIGINAL_TAG, &original);
     }
 
     /// The nodes of the root directory.
-    pub fn directory(&self) -> Directory {
-        if let What::Directory { content } = &self.root.what { content.clone() } else { Directory::new() }
+    pub fn root_directory(&self) -> Directory {
+        if let EntryContent::Directory { content } = &self.root.what { content.clone() } else { Directory::new() }
     }
 }
 
 /// Encrypts an encoded manifest and binds it to the lease.
-pub fn seal(client_secret: &[u8; 32], lease: &LeaseId, (codec, data): (PayloadCodec, &[u8])) -> Vec<u8> {
+pub fn encrypt(client_secret: &[u8; 32], lease: &LeaseId, (codec, data): (PayloadCodec, &[u8])) -> Vec<u8> {
     let payload = [&[codec as u8], data].concat();
     siv::seal(&keys::manifest_key(client_secret), &codec::encode(lease), &payload)
 }
 
 /// Decrypts the manifest of a lease's commit, and returns its codec and data.
-pub fn open(client_secret: &[u8; 32], lease: &LeaseId, sealed: &[u8]) -> Result<(PayloadCodec, Vec<u8>), DecodeError> {
+pub fn decrypt(
+    client_secret: &[u8; 32],
+    lease: &LeaseId,
+    sealed: &[u8],
+) -> Result<(PayloadCodec, Vec<u8>), DecodeError> {
     let mut payload = siv::open(WHAT, &keys::manifest_key(client_secret), &codec::encode(lease), sealed)?;
     let codec = PayloadCodec::of(WHAT, payload.first().copied())?;
     payload.drain(..1);

@@ -13,7 +13,7 @@ const MAGIC: Magic = Magic { bytes: b"nuthatch", name: "repository marker" };
 const DRAFT: u32 = 0;
 
 #[derive(Serialize, Deserialize)]
-struct Marker {
+struct RepositoryMarker {
     repository: RepositoryId,
     draft: u32,
     more: Extensions,
@@ -21,7 +21,7 @@ struct Marker {
 
 /// The bytes of a repository's marker.
 pub fn encode(repository: &RepositoryId) -> Vec<u8> {
-    let marker = Marker { repository: *repository, draft: DRAFT, more: Extensions::default() };
+    let marker = RepositoryMarker { repository: *repository, draft: DRAFT, more: Extensions::default() };
     let mut bytes = format::begin(MAGIC, 0);
     bytes.extend(codec::encode(&marker));
     format::finish(&mut bytes);
@@ -31,9 +31,9 @@ pub fn encode(repository: &RepositoryId) -> Vec<u8> {
 /// Decodes a marker, and returns its repository's id.
 pub fn decode(bytes: &[u8]) -> Result<RepositoryId, DecodeError> {
     let what = MAGIC.name;
-    let Marker { repository, draft, more } = codec::decode(what, format::body(MAGIC, bytes)?)?;
+    let RepositoryMarker { repository, draft, more } = codec::decode(what, format::body(MAGIC, bytes)?)?;
     if draft != DRAFT {
         return Err(DecodeError::Draft { what });
     }
-    more.understood(what, &[]).map(|()| repository)
+    more.check_critical(what, &[]).map(|()| repository)
 }

@@ -62,20 +62,20 @@ pub fn finish(bytes: &mut [u8]) {
 /// follows it.
 pub fn check_header(magic: Magic, bytes: &[u8]) -> Result<usize, DecodeError> {
     let what = magic.name;
-    let mut fields = Fields::new(what, bytes);
+    let mut fields = FieldReader::new(what, bytes);
     if fields.take(8)? != magic.bytes {
         return Err(DecodeError::Malformed { what, reason: "it does not start with its magic bytes".into() });
     }
     match fields.take(4)? {
         [VERSION, 0, 0, 0] => Ok(fields.u32()? as usize),
         [VERSION, ..] => Err(DecodeError::Malformed { what, reason: "its reserved bytes are not zero".into() }),
-        [version, ..] => Err(other_version(what, *version)),
-        [] => Err(fields.short()),
+        [version, ..] => Err(version_error(what, *version)),
+        [] => Err(fields.truncated_error()),
     }
 }
 
 /// The error for a version other than [`VERSION`].
-fn other_version(what: &'static str, found: u8) -> DecodeError {
+fn version_error(what: &'static str, found: u8) -> DecodeError {
     match found {
         1 => DecodeError::Draft { what },
         _ => DecodeError::UnknownVersion { what, found, known: VERSION },
@@ -97,22 +97,22 @@ pub fn body(magic: Magic, bytes: &[u8]) -> Result<&[u8], DecodeError> {
 }
 
 /// Reads fixed-width fields, little-endian, front to back.
-pub(crate) struct Fields<'a> {
+pub(crate) struct FieldReader<'a> {
     what: &'static str,
     rest: &'a [u8],
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     pub(crate) fn new(what: &'static str, bytes: &'a [u8]) -> Self {
         Self { what, rest: bytes }
     }
 
-    fn short(&self) -> DecodeError {
+    fn truncated_error(&self) -> DecodeError {
         DecodeError::Malformed { what: self.what, reason: "it ends too early".into() }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
-        let (taken, rest) = self.rest.split_at_checked(len).ok_or_else(|| self.short())?;
+        let (taken, rest) = self.rest.split_at_checked(len).ok_or_else(|| self.truncated_error())?;
         self.rest = rest;
         Ok(taken)
     }

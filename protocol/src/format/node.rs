@@ -16,7 +16,7 @@ use crate::{
     codec::DecodeError,
     crypto::siv,
     format::{
-        Fields,
+        FieldReader,
         chunk::{self, ChunkRef, MessageKey, PayloadCodec, Under},
         keys::{self, KeeperKey},
     },
@@ -25,14 +25,14 @@ use crate::{
 
 pub(super) const WHAT: &str = "tree node";
 /// Length of the wrapped listing key with which a node begins.
-const START_LEN: usize = siv::TAG_LEN + 32;
+const WRAPPED_KEY_LEN: usize = siv::TAG_LEN + 32;
 /// The limit on each of a node's two lists of needs. Writers never exceed it.
 const NEEDS_MAX: usize = 1 << 14;
 
 /// The kind of a node's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
+pub enum NodeKind {
     /// Entries of a directory.
     Entries = 0,
     /// Nodes of a directory.
@@ -45,14 +45,14 @@ pub enum Kind {
 
 /// The distinct chunks that a node refers to, in order of first reference.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Needs {
+pub struct NodeNeeds {
     /// Child nodes.
     pub nodes: Vec<ChunkId>,
     /// Chunks of file data.
     pub chunks: Vec<ChunkId>,
 }
 
-impl Needs {
+impl NodeNeeds {
     /// Collects references, each given with whether it points to a node.
     pub fn of<'a>(references: impl Iterator<Item = (&'a ChunkRef, bool)>) -> Self {
         let mut positions = ChunkPositions::default();
@@ -73,7 +73,7 @@ impl Needs {
 
     /// Reads the first eight bytes, and returns the encoded length and the two counts.
     fn len(start: [u8; 8]) -> Result<(usize, [usize; 2]), DecodeError> {
-        let mut fields = Fields::new(WHAT, &start);
+        let mut fields = FieldReader::new(WHAT, &start);
         let counts = [fields.u32()? as usize, fields.u32()? as usize];
         if counts.iter().any(|count| *count > NEEDS_MAX) {
             return Err(malformed("it lists more chunks than a node may have"));
@@ -84,10 +84,10 @@ impl Needs {
     /// Decrypts the needs at the start of `sealed`, and returns them with the remaining bytes.
     fn open<'a>(key: &[u8; 32], sealed: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
         let short = || malformed("it is too short for the chunks that it lists");
-        let (len, [nodes, chunks]) = Self::len(siv::peek(key, sealed).ok_or_else(short)?)?;
+        let (len, [nodes, chunks]) = Self::len(siv::peek_unauthenticated(key, sealed).ok_or_else(short)?)?;
         let (sealed, rest) = sealed.split_at_checked(siv::TAG_LEN + len).ok_or_else(short)?;
         let bytes = siv::open(WHAT, key, b"", sealed)?;
-        let mut fields = Fields::new(WHAT, &bytes[8..]);
+        let mut fields = FieldReader::new(WHAT, &bytes[8..]);
         let mut ids = |count| (0..count).map(|_| fields.array().map(ChunkId)).collect::<Result<Vec<_>, _>>();
         Ok((Self { nodes: ids(nodes)?, chunks: ids(chunks)? }, rest))
     }
@@ -96,7 +96,7 @@ impl Needs {
 /// A reference as it is encoded in a node, with a position instead of an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PositionedRef {
-    /// The index into `Needs::nodes` or `Needs::chunks`.
+    /// The index into `NodeNeeds::nodes` or `NodeNeeds::chunks`.
     pub position: u32,
     /// The key that decrypts the chunk.
     pub key: MessageKey,
@@ -109,8 +109,8 @@ pub struct PositionedRef {
 /// Builds a node's needs, and assigns each chunk its position in them.
 #[derive(Debug, Clone, Default)]
 pub struct ChunkPositions {
-    needs: Needs,
-    known: BTreeMap<(bool, ChunkId), u32>,
+    needs: NodeNeeds,
+    position_by_id: BTreeMap<(bool, ChunkId), u32>,
 }
 
 impl ChunkPositions {
@@ -118,7 +118,7 @@ impl ChunkPositions {
     pub fn positioned(&mut self, reference: ChunkRef, is_node: bool) -> PositionedRef {
         let ChunkRef { id, key, len, under } = reference;
         let list = if is_node { &mut self.needs.nodes } else { &mut self.needs.chunks };
-        let position = *self.known.entry((is_node, id)).or_insert_with(|| {
+        let position = *self.position_by_id.entry((is_node, id)).or_insert_with(|| {
             list.push(id);
             list.len() as u32 - 1
         });
@@ -126,35 +126,35 @@ impl ChunkPositions {
     }
 
     /// The needs collected so far.
-    pub fn needs(&self) -> &Needs {
+    pub fn needs(&self) -> &NodeNeeds {
         &self.needs
     }
 
     /// Returns the collected needs.
-    pub fn finish(self) -> Needs {
+    pub fn finish(self) -> NodeNeeds {
         self.needs
     }
 }
 
 /// Resolves the positional references of a node.
-pub struct Finder<'a> {
-    needs: &'a Needs,
-    met: [usize; 2],
+pub struct ReferenceResolver<'a> {
+    needs: &'a NodeNeeds,
+    seen_counts: [usize; 2],
 }
 
-impl<'a> Finder<'a> {
+impl<'a> ReferenceResolver<'a> {
     /// A resolver over a node's needs.
-    pub fn new(needs: &'a Needs) -> Self {
-        Self { needs, met: [0; 2] }
+    pub fn new(needs: &'a NodeNeeds) -> Self {
+        Self { needs, seen_counts: [0; 2] }
     }
 
     /// Resolves a reference. Positions must first appear in ascending order, without gaps.
-    pub fn find(&mut self, stored: PositionedRef, is_node: bool) -> Result<ChunkRef, DecodeError> {
+    pub fn resolve(&mut self, stored: PositionedRef, is_node: bool) -> Result<ChunkRef, DecodeError> {
         let PositionedRef { position, key, len, under } = stored;
         let position = position as usize;
         let list = if is_node { &self.needs.nodes } else { &self.needs.chunks };
         // `met` counts the distinct chunks of this list so far. A reference repeats one of them, or is the next.
-        let met = &mut self.met[usize::from(is_node)];
+        let met = &mut self.seen_counts[usize::from(is_node)];
         let id = if position <= *met { list.get(position) } else { None };
         *met += usize::from(position == *met);
         let id = *id.ok_or_else(|| malformed("it refers to a chunk out of the listed order"))?;
@@ -163,7 +163,7 @@ impl<'a> Finder<'a> {
 
     /// Refuses a node that needs more than it refers to.
     pub fn finish(self) -> Result<(), DecodeError> {
-        if self.met == [self.needs.chunks.len(), self.needs.nodes.len()] {
+        if self.seen_counts == [self.needs.chunks.len(), self.needs.nodes.len()] {
             Ok(())
         } else {
             Err(malformed("it lists chunks to which it does not refer"))
@@ -175,21 +175,23 @@ impl<'a> Finder<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     /// The chunks that it refers to.
-    pub needs: Needs,
-    /// The `Kind` byte, followed by the encoded contents.
+    pub needs: NodeNeeds,
+    /// The `NodeKind` byte, followed by the encoded contents.
     pub body: Vec<u8>,
 }
 
 impl Node {
     /// A node that keeps the chunks of a partly read file alive until the next commit.
-    pub fn held(needs: Needs) -> Self {
-        Self { needs, body: vec![Kind::Held as u8] }
+    pub fn held(needs: NodeNeeds) -> Self {
+        Self { needs, body: vec![NodeKind::Held as u8] }
     }
 
     /// Splits the body into its kind and contents.
-    pub fn read(&self) -> Result<(Kind, &[u8]), DecodeError> {
+    pub fn split_kind(&self) -> Result<(NodeKind, &[u8]), DecodeError> {
         let kind = |first| {
-            [Kind::Entries, Kind::Branches, Kind::Pieces, Kind::Held].into_iter().find(|kind| *kind as u8 == first)
+            [NodeKind::Entries, NodeKind::Branches, NodeKind::Pieces, NodeKind::Held]
+                .into_iter()
+                .find(|kind| *kind as u8 == first)
         };
         let (first, rest) = self.body.split_first().ok_or_else(|| malformed("it is empty"))?;
         let unknown = || DecodeError::UnknownKind { what: WHAT, number: (*first).into() };
@@ -217,15 +219,15 @@ impl NodeKeys {
     }
 
     /// The message key of a node, derived from its needs and body.
-    pub fn key(&self, node: &Node) -> MessageKey {
+    pub fn message_key(&self, node: &Node) -> MessageKey {
         let mut hasher = blake3::Hasher::new_keyed(&self.tree);
         hasher.update(blake3::hash(&node.needs.encode()).as_bytes()).update(blake3::hash(&node.body).as_bytes());
         MessageKey(*hasher.finalize().as_bytes())
     }
 
     /// Encrypts a node with its message key. `data` is the body, encoded with `codec`.
-    pub fn seal(&self, key: &MessageKey, needs: &Needs, (codec, data): (PayloadCodec, &[u8])) -> Vec<u8> {
-        let (listing_key, body_key) = derived(key);
+    pub fn encrypt(&self, key: &MessageKey, needs: &NodeNeeds, (codec, data): (PayloadCodec, &[u8])) -> Vec<u8> {
+        let (listing_key, body_key) = derive_subkeys(key);
         let mut payload = Vec::with_capacity(1 + data.len());
         payload.push(codec as u8);
         payload.extend_from_slice(data);
@@ -233,11 +235,15 @@ impl NodeKeys {
         [siv::seal(&self.keeper.0, b"", &listing_key), listing, siv::seal(&body_key, b"", &payload)].concat()
     }
 
-    /// Decrypts a node into its needs, codec and encoded body. The caller must then call [`NodeKeys::check`].
-    pub fn open(&self, sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
-        let opened = open(sealed, reference)?;
+    /// Decrypts a node into its needs, codec and encoded body. The caller must then call [`NodeKeys::verify_plaintext`].
+    pub fn decrypt(
+        &self,
+        sealed: &[u8],
+        reference: &ChunkRef,
+    ) -> Result<(NodeNeeds, PayloadCodec, Vec<u8>), DecodeError> {
+        let opened = decrypt(sealed, reference)?;
         // The node must begin with its listing key under the keeper key, or that key could not read its needs.
-        if sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derived(&reference.key).0)) {
+        if sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derive_subkeys(&reference.key).0)) {
             Ok(opened)
         } else {
             Err(DecodeError::Forged { what: WHAT, reason: "its key does not decrypt it" })
@@ -245,8 +251,8 @@ impl NodeKeys {
     }
 
     /// Checks that the node yields the reference's message key.
-    pub fn check(&self, node: &Node, reference: &ChunkRef) -> Result<(), DecodeError> {
-        if self.key(node) == reference.key {
+    pub fn verify_plaintext(&self, node: &Node, reference: &ChunkRef) -> Result<(), DecodeError> {
+        if self.message_key(node) == reference.key {
             Ok(())
         } else {
             Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" })
@@ -255,12 +261,12 @@ impl NodeKeys {
 }
 
 /// Decrypts a node with its reference alone, for a guest who has none of the client's keys.
-pub fn open(sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
+pub fn decrypt(sealed: &[u8], reference: &ChunkRef) -> Result<(NodeNeeds, PayloadCodec, Vec<u8>), DecodeError> {
     if chunk::id_of(sealed) != reference.id {
         return Err(DecodeError::Forged { what: WHAT, reason: "its bytes do not match its id" });
     }
-    let (listing_key, body_key) = derived(&reference.key);
-    let (needs, rest) = Needs::open(&listing_key, sealed.get(START_LEN..).unwrap_or_default())?;
+    let (listing_key, body_key) = derive_subkeys(&reference.key);
+    let (needs, rest) = NodeNeeds::open(&listing_key, sealed.get(WRAPPED_KEY_LEN..).unwrap_or_default())?;
     let mut payload = siv::open(WHAT, &body_key, b"", rest)?;
     let codec = PayloadCodec::of(WHAT, payload.first().copied())?;
     payload.drain(..1);
@@ -268,15 +274,15 @@ pub fn open(sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec,
 }
 
 /// Decrypts a node's needs with the keeper key. The caller must check the bytes against the node's id.
-pub fn needs(keeper: &KeeperKey, sealed: &[u8]) -> Result<Needs, DecodeError> {
-    let (start, rest) = sealed.split_at_checked(START_LEN).ok_or_else(|| malformed("it is too short"))?;
+pub fn decrypt_needs(keeper: &KeeperKey, sealed: &[u8]) -> Result<NodeNeeds, DecodeError> {
+    let (start, rest) = sealed.split_at_checked(WRAPPED_KEY_LEN).ok_or_else(|| malformed("it is too short"))?;
     let mut listing_key = [0; 32];
     listing_key.copy_from_slice(&siv::open(WHAT, &keeper.0, b"", start)?);
-    Needs::open(&listing_key, rest).map(|(needs, _)| needs)
+    NodeNeeds::open(&listing_key, rest).map(|(needs, _)| needs)
 }
 
 /// Derives a node's listing key and body key.
-fn derived(key: &MessageKey) -> ([u8; 32], [u8; 32]) {
+fn derive_subkeys(key: &MessageKey) -> ([u8; 32], [u8; 32]) {
     let mut keys = [[0; 32]; 2];
     blake3::Hasher::new_derive_key("nuthatch v2 node").update(&key.0).finalize_xof().fill(keys.as_flattened_mut());
     (keys[0], keys[1])

@@ -13,7 +13,7 @@ use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::siv,
     format::{
-        self, Fields, HEADER_LEN, Magic, VERSION,
+        self, FieldReader, HEADER_LEN, Magic, VERSION,
         keys::{self, IndexKeys},
     },
     ids::{ChunkId, Hash},
@@ -30,7 +30,7 @@ pub const TAIL_LEN_USUAL: u64 = 64 << 10;
 
 /// One chunk in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Row {
+pub struct PackedChunk {
     /// The chunk's id.
     pub id: ChunkId,
     /// The offset of the encrypted chunk in the pack.
@@ -41,14 +41,14 @@ pub struct Row {
 
 /// The last bytes of a pack: its encrypted table of contents, and the trailer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Tail {
+pub struct PackTail {
     /// Their length.
     pub len: u32,
     /// Their hash.
     pub hash: Hash,
 }
 
-impl Tail {
+impl PackTail {
     /// The length fits in a `u32`, because object sizes are bounded.
     fn of(bytes: &[u8]) -> Self {
         Self { len: bytes.len() as u32, hash: Hash(*blake3::hash(bytes).as_bytes()) }
@@ -59,7 +59,7 @@ impl Tail {
 #[derive(Debug)]
 pub struct PackWriter {
     bytes: Vec<u8>,
-    rows: Vec<Row>,
+    rows: Vec<PackedChunk>,
 }
 
 /// A finished pack.
@@ -68,9 +68,9 @@ pub struct Pack {
     /// The object.
     pub bytes: Vec<u8>,
     /// Its chunks, in order.
-    pub rows: Vec<Row>,
+    pub rows: Vec<PackedChunk>,
     /// The length and hash of its table and trailer.
-    pub tail: Tail,
+    pub tail: PackTail,
 }
 
 impl PackWriter {
@@ -92,7 +92,7 @@ impl PackWriter {
         // Packs stay below `OBJECT_BYTES_MAX`, so both fit.
         let offset = self.bytes.len() as u32;
         let len = sealed.len() as u32;
-        self.rows.push(Row { id, offset, len });
+        self.rows.push(PackedChunk { id, offset, len });
         self.bytes.extend_from_slice(sealed);
     }
 
@@ -124,7 +124,7 @@ impl PackWriter {
         self.bytes.extend_from_slice(&[VERSION, 0, 0, 0, 0, 0, 0, 0]);
         self.bytes.extend_from_slice(MAGIC_END);
         format::finish(&mut self.bytes);
-        let tail = Tail::of(&self.bytes[start..]);
+        let tail = PackTail::of(&self.bytes[start..]);
         Pack { bytes: self.bytes, rows: self.rows, tail }
     }
 }
@@ -143,35 +143,35 @@ pub fn check_head(bytes: &[u8], pack_len: u64) -> Result<(), DecodeError> {
 
 /// The result of decoding the last bytes of a pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum DecodedPackEnd {
     /// The table of contents, with the length and hash of the tail.
-    Table(Vec<Row>, Tail),
+    Table(Vec<PackedChunk>, PackTail),
     /// Too few bytes were given: the tail has this length.
-    Longer(u32),
+    NeedsBytes(u32),
 }
 
-impl End {
+impl DecodedPackEnd {
     /// The table, or an error if too few bytes were given.
-    pub fn table(self) -> Result<(Vec<Row>, Tail), DecodeError> {
+    pub fn into_table(self) -> Result<(Vec<PackedChunk>, PackTail), DecodeError> {
         match self {
             Self::Table(rows, tail) => Ok((rows, tail)),
-            Self::Longer(_) => Err(DecodeError::Malformed { what: MAGIC.name, reason: "it ends too early".into() }),
+            Self::NeedsBytes(_) => Err(DecodeError::Malformed { what: MAGIC.name, reason: "it ends too early".into() }),
         }
     }
 }
 
 /// Decrypts a pack's table from its last bytes, when the length of the tail is not known from an index.
-pub fn open_end(index: &IndexKeys, end: &[u8], pack_len: u64) -> Result<End, DecodeError> {
+pub fn decrypt_end(index: &IndexKeys, end: &[u8], pack_len: u64) -> Result<DecodedPackEnd, DecodeError> {
     let what = MAGIC.name;
     let malformed = |reason: &str| DecodeError::Malformed { what, reason: reason.into() };
     let trailer = end.last_chunk::<TRAILER_LEN>().filter(|trailer| trailer.ends_with(MAGIC_END));
-    let mut fields = Fields::new(what, trailer.ok_or_else(|| malformed("it does not end with its trailer"))?);
+    let mut fields = FieldReader::new(what, trailer.ok_or_else(|| malformed("it does not end with its trailer"))?);
     let table_len = fields.u32()?;
     let number = fields.u32()?;
     match fields.array()? {
         [VERSION, 0, 0, 0, 0, 0, 0, 0] => {}
         [VERSION, ..] => return Err(malformed("its reserved bytes are not zero")),
-        [found, ..] => return Err(format::other_version(what, found)),
+        [found, ..] => return Err(format::version_error(what, found)),
     }
     let tail_len = u64::from(table_len) + TRAILER_LEN as u64;
     let chunks_end = pack_len.checked_sub(tail_len).filter(|end| *end >= HEADER_LEN as u64);
@@ -179,11 +179,13 @@ pub fn open_end(index: &IndexKeys, end: &[u8], pack_len: u64) -> Result<End, Dec
         Some(offset) if pack_len <= limits::OBJECT_BYTES_MAX as u64 => offset,
         _ => return Err(malformed("its table is not where the trailer says")),
     };
-    let Some(at) = end.len().checked_sub(tail_len as usize) else { return Ok(End::Longer(tail_len as u32)) };
+    let Some(at) = end.len().checked_sub(tail_len as usize) else {
+        return Ok(DecodedPackEnd::NeedsBytes(tail_len as u32));
+    };
     let tail = &end[at..];
     let key = keys::pack_table_key(index.get(what, number)?);
     let table = siv::open("pack's table of contents", &key, b"", &tail[..table_len as usize])?;
-    Ok(End::Table(rows(&table, chunks_end)?, Tail::of(tail)))
+    Ok(DecodedPackEnd::Table(decode_rows(&table, chunks_end)?, PackTail::of(tail)))
 }
 
 /// The number of the index key that encrypts a pack's table, from the pack's last bytes.
@@ -193,38 +195,43 @@ pub fn key_number(end: &[u8]) -> Option<u32> {
 }
 
 /// Decodes a table, and checks that its chunks end at `chunks_end`.
-fn rows(table: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
+fn decode_rows(table: &[u8], chunks_end: u64) -> Result<Vec<PackedChunk>, DecodeError> {
     const WHAT: &str = "pack's table of contents";
     let uneven = || DecodeError::Malformed { what: WHAT, reason: "its lengths do not add up".into() };
-    let mut fields = Fields::new(WHAT, table);
+    let mut fields = FieldReader::new(WHAT, table);
     let count = fields.u32()? as usize;
-    let mut ids = Fields::new(WHAT, fields.take(count.checked_mul(ROW_LEN).ok_or_else(uneven)?)?);
+    let mut ids = FieldReader::new(WHAT, fields.take(count.checked_mul(ROW_LEN).ok_or_else(uneven)?)?);
     let mut offset = HEADER_LEN as u32;
     let mut rows = Vec::with_capacity(count);
     for _ in 0..count {
         let id = ChunkId(ids.array()?);
         let len = ids.u32()?;
-        rows.push(Row { id, offset, len });
+        rows.push(PackedChunk { id, offset, len });
         offset = offset.checked_add(len).ok_or_else(uneven)?;
     }
-    codec::decode::<Extensions>(WHAT, fields.rest())?.understood(WHAT, &[])?;
+    codec::decode::<Extensions>(WHAT, fields.rest())?.check_critical(WHAT, &[])?;
     if u64::from(offset) == chunks_end { Ok(rows) } else { Err(uneven()) }
 }
 
 /// Decrypts a pack's table, and checks it against the `tail` from the index. This also detects a truncated pack, for
 /// which the storage returns fewer bytes.
-pub fn open_tail(index: &IndexKeys, bytes: &[u8], pack_len: u64, tail: &Tail) -> Result<Vec<Row>, DecodeError> {
-    if Tail::of(bytes) != *tail {
+pub fn decrypt_tail(
+    index: &IndexKeys,
+    bytes: &[u8],
+    pack_len: u64,
+    tail: &PackTail,
+) -> Result<Vec<PackedChunk>, DecodeError> {
+    if PackTail::of(bytes) != *tail {
         return Err(DecodeError::Forged { what: MAGIC.name, reason: "it does not end as the index says" });
     }
-    match open_end(index, bytes, pack_len)?.table()? {
+    match decrypt_end(index, bytes, pack_len)?.into_table()? {
         (rows, found) if found == *tail => Ok(rows),
         _ => Err(DecodeError::Malformed { what: MAGIC.name, reason: "its table is not where the index says".into() }),
     }
 }
 
 /// Decrypts the table, given the bytes of the whole pack.
-pub fn open(index: &IndexKeys, bytes: &[u8]) -> Result<(Vec<Row>, Tail), DecodeError> {
+pub fn decrypt_table(index: &IndexKeys, bytes: &[u8]) -> Result<(Vec<PackedChunk>, PackTail), DecodeError> {
     format::body(MAGIC, bytes)?;
-    open_end(index, bytes, bytes.len() as u64)?.table()
+    decrypt_end(index, bytes, bytes.len() as u64)?.into_table()
 }

@@ -48,13 +48,13 @@ pub struct WindowsMetadata {
 
 impl Entry {
     /// The Windows metadata. It is empty for an entry from another system.
-    pub fn windows(&self) -> WindowsMetadata {
+    pub fn windows_metadata(&self) -> WindowsMetadata {
         self.more.read("entry", WINDOWS_TAG).ok().flatten().unwrap_or_default()
     }
 
     /// Changes the Windows metadata. The extension is present only if it is not empty.
     pub fn with_windows(mut self, change: impl FnOnce(&mut WindowsMetadata)) -> Self {
-        let mut metadata = self.windows();
+        let mut metadata = self.windows_metadata();
         change(&mut metadata);
         if metadata == WindowsMetadata::default() {
             self.more.remove(WINDOWS_TAG)
@@ -81,12 +81,12 @@ impl Entry {
 
     /// The number of a directory's entries that were not backed up because they were cloud-only. A directory that was
     /// cloud-only itself, and has its previous contents, counts as one.
-    pub fn cloud_only(&self) -> u64 {
+    pub fn cloud_only_count(&self) -> u64 {
         self.more.read("entry", CLOUD_ONLY_TAG).ok().flatten().unwrap_or(0)
     }
 
     /// Records the number of a directory's cloud-only entries.
-    pub fn set_cloud_only(&mut self, count: u64) {
+    pub fn set_cloud_only_count(&mut self, count: u64) {
         self.more.set(CLOUD_ONLY_TAG, &count);
     }
 
@@ -94,7 +94,7 @@ impl Entry {
     pub fn flags_on(&self, system: System) -> u32 {
         match system {
             System::Linux => self.flags,
-            System::Windows => self.windows().flags & WINDOWS_FLAGS,
+            System::Windows => self.windows_metadata().flags & WINDOWS_FLAGS,
             System::MacOs => self.more.read::<u32>("entry", MACOS_TAG).ok().flatten().unwrap_or(0) & MACOS_FLAGS,
         }
     }
@@ -113,7 +113,7 @@ impl Entry {
 
 /// The counts of data that a backup on Windows or macOS leaves out by design.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NotStored {
+pub struct NotStoredCounts {
     /// Files and directories whose contents were only in the cloud. They also count as excluded.
     pub cloud_only: u64,
     /// Files that were stored without their alternate data streams.
@@ -131,9 +131,9 @@ impl Manifest {
     }
 
     /// The counts of cloud-only files and of files with alternate data streams.
-    pub fn not_stored(&self) -> NotStored {
+    pub fn not_stored(&self) -> NotStoredCounts {
         let cloud_kept = self.more.read("origin", CLOUD_KEPT_TAG).ok().flatten().unwrap_or(0);
-        self.origin().map(|(_, not_stored)| NotStored { cloud_kept, ..not_stored }).unwrap_or_default()
+        self.origin().map(|(_, not_stored)| NotStoredCounts { cloud_kept, ..not_stored }).unwrap_or_default()
     }
 
     /// Whether the directories count their cloud-only entries, which they do not in snapshots before 0.4.0.
@@ -142,21 +142,21 @@ impl Manifest {
     }
 
     /// Records the number of kept cloud-only files, if the backup has met anything cloud-only.
-    pub fn set_cloud_kept(&mut self, not_stored: NotStored) {
+    pub fn set_cloud_kept(&mut self, not_stored: NotStoredCounts) {
         if not_stored.cloud_only > 0 || not_stored.cloud_kept > 0 {
             self.more.set(CLOUD_KEPT_TAG, &not_stored.cloud_kept);
         }
     }
 
     /// Records the system and its counts, unless it is Linux.
-    pub fn set_origin(&mut self, system: System, not_stored: NotStored) {
+    pub fn set_origin(&mut self, system: System, not_stored: NotStoredCounts) {
         if system != System::Linux {
             self.more.set(ORIGIN_TAG, &(system.code(), not_stored));
         }
     }
 
     /// The code of the system on which the backup ran, and its counts. A backup on Linux records neither.
-    fn origin(&self) -> Option<(u8, NotStored)> {
+    fn origin(&self) -> Option<(u8, NotStoredCounts)> {
         self.more.read("origin", ORIGIN_TAG).ok().flatten()
     }
 }

@@ -22,7 +22,7 @@ pub const INCLUDED_MAX: usize = 2000;
 const INCLUDED: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
-struct Body {
+struct PruneRecordBody {
     #[serde(deserialize_with = "codec::at_most::<{ limits::PRUNE_BATCH_MAX }, _, _>")]
     purged: Vec<SnapshotId>,
     more: Extensions,
@@ -45,15 +45,15 @@ impl PruneRecord {
             more.set(INCLUDED, &self.included);
         }
         let mut bytes = format::begin(MAGIC, 0);
-        bytes.extend(codec::encode(&Body { purged: self.purged.clone(), more }));
+        bytes.extend(codec::encode(&PruneRecordBody { purged: self.purged.clone(), more }));
         format::finish(&mut bytes);
         bytes
     }
 
     /// Decodes a record. A malformed list of included records counts as empty, as it does for earlier releases.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let Body { purged, more } = codec::decode(MAGIC.name, format::body(MAGIC, bytes)?)?;
-        more.understood(MAGIC.name, &[])?;
+        let PruneRecordBody { purged, more } = codec::decode(MAGIC.name, format::body(MAGIC, bytes)?)?;
+        more.check_critical(MAGIC.name, &[])?;
         let included = more.read(MAGIC.name, INCLUDED).ok().flatten().unwrap_or_default();
         Ok(Self { purged, included })
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::manifest::{Manifest, Problem};
+use super::manifest::{Manifest, PathProblem};
 use crate::codec;
 
 /// The tag among the extensions of a manifest.
@@ -47,7 +47,7 @@ impl Manifest {
     }
 }
 
-impl Problem {
+impl PathProblem {
     /// The reason of a torn file. Readers recognise it by its first words, which all releases have written.
     pub const TORN: &str = "it changed while it was being read; the backup contains the data as it was read";
 

@@ -58,18 +58,18 @@ pub struct StoredKey {
 
 impl StoredKey {
     /// Encrypts it to a recovery key, for the commits under a key certificate.
-    pub fn seal(
+    pub fn encrypt(
         &self,
         to: &EscrowKey,
         key_certificate: &Signed,
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<EncryptedBox, DecodeError> {
-        encryption::seal_to(&to.0, &info(key_certificate), &Zeroizing::new(codec::encode(self)), fill)
+        encryption::encrypt_to(&to.0, &hpke_info(key_certificate), &Zeroizing::new(codec::encode(self)), fill)
     }
 }
 
 /// The contents of an authentic stored key.
-pub struct Unlocked {
+pub struct UnlockedRing {
     /// The name under which the client has enrolled.
     pub name: String,
     /// The commit's key ring, with its key.
@@ -80,7 +80,7 @@ pub struct Unlocked {
 
 /// The reason why a recovery key does not unlock a commit. The later variants are the more telling ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Locked {
+pub enum UnlockError {
     /// The commit has no stored key.
     NoKey,
     /// Its key is stored for another recovery key.
@@ -90,40 +90,40 @@ pub enum Locked {
 }
 
 /// The private half of a recovery key.
-pub struct Unlocker {
+pub struct RecoveryKeyUnlocker {
     secret: DecryptionKey,
     binding_key: BindingKey,
 }
 
-impl Unlocker {
+impl RecoveryKeyUnlocker {
     /// Derives it from the words of a recovery key.
     pub fn of(words: &KitWords) -> Self {
-        Self { secret: words.kit().opener(), binding_key: BindingKey::of(words) }
+        Self { secret: words.kit().decryption_key(), binding_key: BindingKey::of(words) }
     }
 
     /// Decrypts and authenticates the stored key of a commit whose signature has been checked.
-    pub fn unlock(&self, commit: &CommitBody) -> Result<Unlocked, Locked> {
-        let sealed = commit.stored_key().ok_or(Locked::NoKey)?;
+    pub fn unlock(&self, commit: &CommitBody) -> Result<UnlockedRing, UnlockError> {
+        let sealed = commit.stored_key().ok_or(UnlockError::NoKey)?;
         if sealed.to != self.secret.public() {
-            return Err(Locked::OtherKey);
+            return Err(UnlockError::OtherKey);
         }
-        self.open(commit, &sealed).ok_or(Locked::Forged)
+        self.decrypt_stored_key(commit, &sealed).ok_or(UnlockError::Forged)
     }
 
     /// Decrypts a stored key, and with it the key ring of the commit. Returns `None` if either fails, or if the words
     /// have not vouched for that ring.
-    fn open(&self, commit: &CommitBody, sealed: &EncryptedBox) -> Option<Unlocked> {
-        let plaintext = self.secret.open(sealed, &info(&commit.key_certificate)).ok()?;
+    fn decrypt_stored_key(&self, commit: &CommitBody, sealed: &EncryptedBox) -> Option<UnlockedRing> {
+        let plaintext = self.secret.decrypt(sealed, &hpke_info(&commit.key_certificate)).ok()?;
         let StoredKey { key, name } = codec::decode("stored key", &plaintext).ok()?;
         let key_certificate = commit.key_certificate.clone();
         let wrapped = WrappedRing { key_certificate, ring: commit.ring.clone(), escrow: Vec::new() };
-        let (_, ring) = wrapped.open(&key).ok()?;
+        let (_, ring) = wrapped.decrypt(&key).ok()?;
         if !self.vouches_for(&ring) {
             return None;
         }
 
         let first = ring.own.iter().min_by_key(|own| own.number)?;
-        Some(Unlocked { name, origin: Hash::of(&first.secret), ring: OpenRing { ring: wrapped, key } })
+        Some(UnlockedRing { name, origin: Hash::of(&first.secret), ring: OpenRing { ring: wrapped, key } })
     }
 
     /// Whether the `Binding` in the ring's domain record is this recovery key's MAC of the ring's first secret.
@@ -134,6 +134,6 @@ impl Unlocker {
 }
 
 /// HPKE's `info`.
-fn info(key_certificate: &Signed) -> Vec<u8> {
+fn hpke_info(key_certificate: &Signed) -> Vec<u8> {
     [&b"nuthatch v2 stored key"[..], &key_certificate.hash().0].concat()
 }

@@ -17,7 +17,7 @@ use crate::{
         chunk::ChunkRef,
         content::{self, Content},
         list::{self, Item},
-        node::{ChunkPositions, Finder, Kind, Needs, Node, PositionedRef, WHAT, malformed},
+        node::{ChunkPositions, Node, NodeKind, NodeNeeds, PositionedRef, ReferenceResolver, WHAT, malformed},
     },
     limits,
     time::{FileTime, UnixMillis},
@@ -31,7 +31,7 @@ const NODE_BYTES_MIN: usize = 32 << 10;
 pub const NODE_BYTES_MAX: usize = 512 << 10;
 /// The average number of bytes from the minimum to a boundary. It is independent of entry size, so inline file contents
 /// do not make nodes larger.
-const NODE_BYTES_MORE: u64 = 96 << 10;
+const BOUNDARY_DISTANCE_BYTES: u64 = 96 << 10;
 
 /// The nodes that have a directory's entries.
 pub type Directory<R = ChunkRef> = Vec<Branch<R>>;
@@ -52,7 +52,7 @@ impl<R> Branch<R> {
 }
 
 impl Item for Branch {
-    fn above(items: &[Self], node: ChunkRef) -> Self {
+    fn parent_item(items: &[Self], node: ChunkRef) -> Self {
         Self { first: items.first().map(|branch| branch.first.clone()).unwrap_or_default(), node }
     }
 
@@ -60,7 +60,7 @@ impl Item for Branch {
         Some((&self.node, true))
     }
 
-    fn node(items: &[Self]) -> Node {
+    fn encode_node(items: &[Self]) -> Node {
         let mut positions = ChunkPositions::default();
         let mut position = |reference, is_node| Ok::<_, Infallible>(positions.positioned(reference, is_node));
         let stored = items.iter().cloned().map(|branch| {
@@ -68,7 +68,7 @@ impl Item for Branch {
             stored
         });
         let stored: Vec<Branch<PositionedRef>> = stored.collect();
-        let mut body = vec![Kind::Branches as u8];
+        let mut body = vec![NodeKind::Branches as u8];
         body.extend_from_slice(&codec::encode(&stored));
         Node { needs: positions.finish(), body }
     }
@@ -80,9 +80,9 @@ pub struct Entry<R = ChunkRef> {
     /// The name: a single path component, any bytes but `/` and NUL.
     pub name: Blob,
     /// The file type and contents.
-    pub what: What<R>,
+    pub what: EntryContent<R>,
     /// The metadata from `lstat`.
-    pub attributes: Attributes,
+    pub attributes: EntryAttributes,
     /// Whether the file was still changing when it was read, or had changed less
     /// than two seconds before: the next backup reads it again, whatever its attributes.
     pub unsettled: bool,
@@ -92,14 +92,14 @@ pub struct Entry<R = ChunkRef> {
     /// `limits::XATTRS_BYTES_MAX` bytes of them.
     pub xattrs: Vec<Xattr>,
     /// Forks or alternate data streams, on systems that have them.
-    pub streams: Vec<Stream<R>>,
+    pub streams: Vec<AlternateStream<R>>,
     /// Extension fields.
     pub more: Extensions,
 }
 
 /// Named content of a file beside its own: what macOS calls a fork, and Windows a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stream<R = ChunkRef> {
+pub struct AlternateStream<R = ChunkRef> {
     /// The kind of stream. An odd tag is critical: the file cannot be restored faithfully without it.
     pub tag: u32,
     /// Its name.
@@ -110,21 +110,21 @@ pub struct Stream<R = ChunkRef> {
 
 impl Entry {
     /// An entry without flags, extended attributes, streams or extensions.
-    pub fn new(name: Blob, attributes: Attributes, what: What) -> Self {
+    pub fn new(name: Blob, attributes: EntryAttributes, what: EntryContent) -> Self {
         let (unsettled, flags, xattrs, streams, more) = Default::default();
         Self { name, what, attributes, unsettled, flags, xattrs, streams, more }
     }
 
     /// Refuses an entry with a critical stream or extension that this program cannot restore.
-    pub fn understood(&self) -> Result<(), DecodeError> {
+    pub fn check_critical(&self) -> Result<(), DecodeError> {
         match self.streams.iter().find(|stream| stream.tag % 2 == 1) {
             Some(stream) => Err(DecodeError::UnknownExtension { what: "entry", tag: stream.tag }),
-            None => self.more.understood("entry", &[]),
+            None => self.more.check_critical("entry", &[]),
         }
     }
 
     /// Whether the entry has no unknown streams or extensions, critical or not.
-    pub fn is_known(&self) -> bool {
+    pub fn is_fully_understood(&self) -> bool {
         self.streams.is_empty() && self.more.has_only(&super::platform::ENTRY_TAGS)
     }
 
@@ -143,7 +143,7 @@ impl Entry {
 
     /// The contents of the file and of its streams.
     pub fn contents(&self) -> impl Iterator<Item = &Content> {
-        let own = if let What::File { content, .. } = &self.what { Some(content) } else { None };
+        let own = if let EntryContent::File { content, .. } = &self.what { Some(content) } else { None };
         own.into_iter().chain(self.streams.iter().map(|stream| &stream.content))
     }
 
@@ -151,17 +151,17 @@ impl Entry {
     pub(super) fn check(&self) -> Result<(), DecodeError> {
         check_xattrs(&self.xattrs)?;
         self.contents().try_for_each(|content| {
-            if content.len() <= list::SHORT_MAX {
+            if content.len() <= list::INLINE_ITEMS_MAX {
                 content::check(content)
             } else {
                 Err(malformed("a file has more pieces than an entry holds"))
             }
         })?;
         match &self.what {
-            What::File { len, content } if content::total(content) != *len => {
+            EntryContent::File { len, content } if content::total_len(content) != *len => {
                 Err(malformed("the pieces of a file do not add up to its length"))
             }
-            What::Directory { content } => check_branches(content, list::SHORT_MAX),
+            EntryContent::Directory { content } => check_branches(content, list::INLINE_ITEMS_MAX),
             _ => Ok(()),
         }
     }
@@ -172,34 +172,37 @@ impl<R> Entry<R> {
     pub(super) fn map<S, E>(self, convert: &mut impl FnMut(R, bool) -> Result<S, E>) -> Result<Entry<S>, E> {
         let Self { name, what, attributes, unsettled, flags, xattrs, streams, more } = self;
         let what = match what {
-            What::File { len, content } => What::File { len, content: pieces(content, convert)? },
-            What::Directory { content } => {
+            EntryContent::File { len, content } => EntryContent::File { len, content: map_pieces(content, convert)? },
+            EntryContent::Directory { content } => {
                 let branches = content.into_iter().map(|branch| branch.map(convert));
-                What::Directory { content: branches.collect::<Result<_, E>>()? }
+                EntryContent::Directory { content: branches.collect::<Result<_, E>>()? }
             }
-            What::Symlink { target } => What::Symlink { target },
-            What::Fifo => What::Fifo,
-            What::Socket => What::Socket,
-            What::CharDevice { rdev } => What::CharDevice { rdev },
-            What::BlockDevice { rdev } => What::BlockDevice { rdev },
-            What::Other => What::Other,
+            EntryContent::Symlink { target } => EntryContent::Symlink { target },
+            EntryContent::Fifo => EntryContent::Fifo,
+            EntryContent::Socket => EntryContent::Socket,
+            EntryContent::CharDevice { rdev } => EntryContent::CharDevice { rdev },
+            EntryContent::BlockDevice { rdev } => EntryContent::BlockDevice { rdev },
+            EntryContent::Other => EntryContent::Other,
         };
-        let streams = streams
-            .into_iter()
-            .map(|Stream { tag, name, content }| Ok(Stream { tag, name, content: pieces(content, convert)? }));
+        let streams = streams.into_iter().map(|AlternateStream { tag, name, content }| {
+            Ok(AlternateStream { tag, name, content: map_pieces(content, convert)? })
+        });
         let streams = streams.collect::<Result<_, E>>()?;
         Ok(Entry { name, what, attributes, unsettled, flags, xattrs, streams, more })
     }
 }
 
-fn pieces<R, S, E>(content: Content<R>, convert: &mut impl FnMut(R, bool) -> Result<S, E>) -> Result<Content<S>, E> {
+fn map_pieces<R, S, E>(
+    content: Content<R>,
+    convert: &mut impl FnMut(R, bool) -> Result<S, E>,
+) -> Result<Content<S>, E> {
     content.into_iter().map(|piece| piece.map(convert)).collect()
 }
 
 /// A directory with nothing in it, and no name.
 impl Default for Entry {
     fn default() -> Self {
-        Self::new(Blob::default(), Attributes::default(), What::Directory { content: Directory::new() })
+        Self::new(Blob::default(), EntryAttributes::default(), EntryContent::Directory { content: Directory::new() })
     }
 }
 
@@ -245,7 +248,7 @@ fn check_xattrs(xattrs: &[Xattr]) -> Result<(), DecodeError> {
 
 /// The attributes of an entry of any kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attributes {
+pub struct EntryAttributes {
     /// Permission bits with setuid, setgid and sticky: the low 12 bits of `st_mode`.
     pub mode: u32,
     /// Owner.
@@ -268,7 +271,7 @@ pub struct Attributes {
 
 /// The file type of an entry, with the data specific to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum What<R = ChunkRef> {
+pub enum EntryContent<R = ChunkRef> {
     /// A regular file.
     File {
         /// Length in bytes.
@@ -329,7 +332,7 @@ impl NodeBuilder {
     pub fn push(&mut self, entry: Entry) -> Option<(Blob, Node)> {
         if self.body.is_empty() {
             self.first.clone_from(&entry.name);
-            self.body.push(Kind::Entries as u8);
+            self.body.push(NodeKind::Entries as u8);
         }
         let positions = &mut self.positions;
         let Ok(stored) =
@@ -337,13 +340,13 @@ impl NodeBuilder {
         let start = self.body.len();
         codec::append(&stored, &mut self.body);
         let len = self.body.len();
-        // An entry is a boundary with a probability of its size divided by `NODE_BYTES_MORE`.
-        let ends_here = || draw(&stored.name.0) * NODE_BYTES_MORE < ((len - start) as u64) << 32;
+        // An entry is a boundary with a probability of its size divided by `BOUNDARY_DISTANCE_BYTES`.
+        let ends_here = || boundary_hash(&stored.name.0) * BOUNDARY_DISTANCE_BYTES < ((len - start) as u64) << 32;
         if len >= NODE_BYTES_MAX || len >= NODE_BYTES_MIN && ends_here() { self.finish() } else { None }
     }
 
     /// The needs of the unfinished node.
-    pub fn needs(&self) -> &Needs {
+    pub fn needs(&self) -> &NodeNeeds {
         self.positions.needs()
     }
 
@@ -355,7 +358,7 @@ impl NodeBuilder {
 }
 
 /// A 32-bit hash of a name, for choosing node boundaries.
-fn draw(name: &[u8]) -> u64 {
+fn boundary_hash(name: &[u8]) -> u64 {
     let [a, b, c, d, ..] = *blake3::hash(name).as_bytes();
     u32::from_le_bytes([a, b, c, d]).into()
 }
@@ -371,10 +374,10 @@ pub enum Names {
 
 /// Reads the node of a branch.
 pub fn decode(node: &Node, branch: &Branch) -> Result<Names, DecodeError> {
-    let names = match node.read()? {
-        (Kind::Entries, body) => Names::Entries(decode_entries(node, body)?),
-        (Kind::Branches, body) => Names::Branches(decode_branches(node, body)?),
-        (Kind::Pieces | Kind::Held, _) => return Err(malformed("it has no names")),
+    let names = match node.split_kind()? {
+        (NodeKind::Entries, body) => Names::Entries(decode_entries(node, body)?),
+        (NodeKind::Branches, body) => Names::Branches(decode_branches(node, body)?),
+        (NodeKind::Pieces | NodeKind::Held, _) => return Err(malformed("it has no names")),
     };
     let first = match &names {
         Names::Entries(entries) => entries.first().map(|entry| &entry.name),
@@ -385,8 +388,8 @@ pub fn decode(node: &Node, branch: &Branch) -> Result<Names, DecodeError> {
 
 fn decode_branches(node: &Node, body: &[u8]) -> Result<Vec<Branch>, DecodeError> {
     let stored: Vec<Branch<PositionedRef>> = codec::decode(WHAT, body)?;
-    let mut finder = Finder::new(&node.needs);
-    let branches = stored.into_iter().map(|branch| branch.map(&mut |stored, is_node| finder.find(stored, is_node)));
+    let mut finder = ReferenceResolver::new(&node.needs);
+    let branches = stored.into_iter().map(|branch| branch.map(&mut |stored, is_node| finder.resolve(stored, is_node)));
     let branches: Vec<Branch> = branches.collect::<Result<_, _>>()?;
     finder.finish()?;
     list::check_node(&branches)?;
@@ -395,12 +398,12 @@ fn decode_branches(node: &Node, body: &[u8]) -> Result<Vec<Branch>, DecodeError>
 
 /// Decodes and validates the entries of a node. Their names must strictly ascend.
 fn decode_entries(node: &Node, mut rest: &[u8]) -> Result<Vec<Entry>, DecodeError> {
-    let mut finder = Finder::new(&node.needs);
+    let mut finder = ReferenceResolver::new(&node.needs);
     let mut entries: Vec<Entry> = Vec::new();
     while !rest.is_empty() {
         let (entry, after): (Entry<PositionedRef>, _) =
             postcard::take_from_bytes(rest).map_err(|error| malformed(&error.to_string()))?;
-        let entry = entry.map(&mut |stored, is_node| finder.find(stored, is_node))?;
+        let entry = entry.map(&mut |stored, is_node| finder.resolve(stored, is_node))?;
         check_name(&entry.name.0)?;
         entry.check()?;
         if entries.last().is_some_and(|last| last.name >= entry.name) {

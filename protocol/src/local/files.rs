@@ -25,14 +25,14 @@ pub enum FileRequest {
     /// Opens a node of one of the caller's directories. The answer is `Names`, without the entries of others.
     Names {
         /// The snapshots that the node belongs to.
-        source: Source,
+        source: SnapshotSource,
         /// A masked reference from an excerpt or an earlier answer.
         branch: Branch,
     },
     /// Fetches encrypted chunks. The answer is [`Chunks`].
     Chunks {
         /// The snapshots that the chunks belong to.
-        source: Source,
+        source: SnapshotSource,
         /// The chunks.
         #[serde(deserialize_with = "at_most::<{ limits::LOCAL_CHUNKS_MAX }, _, _>")]
         ids: Vec<ChunkId>,
@@ -40,7 +40,7 @@ pub enum FileRequest {
     /// Like `Names`, but the answer is [`OwnNames`]. Agents before 0.5.0 refuse it as invalid.
     OwnNames {
         /// The snapshots that the node belongs to.
-        source: Source,
+        source: SnapshotSource,
         /// A masked reference from an excerpt or an earlier answer.
         branch: Branch,
     },
@@ -60,14 +60,14 @@ pub struct OwnNames {
 
 /// The snapshots that are read with the same keys from the same storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Source {
+pub struct SnapshotSource {
     /// This machine, or a former identity of it.
     pub client: ClientId,
     /// The repository.
     pub repository: RepositoryId,
 }
 
-impl Source {
+impl SnapshotSource {
     /// The source of a snapshot.
     pub fn of(snapshot: &SnapshotRecord) -> Self {
         Self { client: snapshot.client, repository: snapshot.repository }
@@ -113,7 +113,8 @@ mod tests {
         local::Request,
     };
 
-    const SOURCE: Source = Source { client: ClientId([1; ClientId::LEN]), repository: RepositoryId([2; 16]) };
+    const SOURCE: SnapshotSource =
+        SnapshotSource { client: ClientId([1; ClientId::LEN]), repository: RepositoryId([2; 16]) };
 
     #[test]
     fn file_requests_have_fixed_bytes() {

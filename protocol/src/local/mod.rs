@@ -12,7 +12,7 @@ mod status;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    rights::{Right, Rights},
+    rights::{LocalRight, Rights},
     status::Status,
 };
 use crate::{codec, failure::Failure};
@@ -49,13 +49,13 @@ impl Request {
     }
 
     /// The right that the policy must grant for this request.
-    pub fn right(&self) -> Option<Right> {
+    pub fn right(&self) -> Option<LocalRight> {
         match self {
             Self::Hello => None,
-            Self::Status => Some(Right::Status),
-            Self::Files(_) => Some(Right::Restore),
-            Self::BackUp => Some(Right::Backup),
-            Self::Pause { .. } | Self::Resume => Some(Right::Pause),
+            Self::Status => Some(LocalRight::Status),
+            Self::Files(_) => Some(LocalRight::Restore),
+            Self::BackUp => Some(LocalRight::Backup),
+            Self::Pause { .. } | Self::Resume => Some(LocalRight::Pause),
         }
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn status_has_fixed_bytes() {
         let status = Status {
-            rights: [Right::Status, Right::Pause].into_iter().collect(),
+            rights: [LocalRight::Status, LocalRight::Pause].into_iter().collect(),
             is_scheduled: true,
             is_connected: false,
             folders: vec!["/a".into()],

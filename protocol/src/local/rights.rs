@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// One item of `local_users`. Its number is its bit in [`Rights`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Right {
+pub enum LocalRight {
     /// See the state of the machine's backups.
     Status = 0,
     /// Browse and restore their own files.
@@ -15,7 +15,7 @@ pub enum Right {
     Pause = 3,
 }
 
-impl Right {
+impl LocalRight {
     /// All rights.
     pub const ALL: [Self; 4] = [Self::Status, Self::Restore, Self::Backup, Self::Pause];
 
@@ -40,13 +40,13 @@ pub struct Rights(u32);
 
 impl Rights {
     /// Whether the set grants a right. Every right includes the status, because the page with the buttons shows it.
-    pub fn allows(self, right: Right) -> bool {
-        if right == Right::Status { self.0 != 0 } else { self.0 & right.bit() != 0 }
+    pub fn allows(self, right: LocalRight) -> bool {
+        if right == LocalRight::Status { self.0 != 0 } else { self.0 & right.bit() != 0 }
     }
 }
 
-impl FromIterator<Right> for Rights {
-    fn from_iter<I: IntoIterator<Item = Right>>(rights: I) -> Self {
+impl FromIterator<LocalRight> for Rights {
+    fn from_iter<I: IntoIterator<Item = LocalRight>>(rights: I) -> Self {
         Self(rights.into_iter().fold(0, |bits, right| bits | right.bit()))
     }
 }

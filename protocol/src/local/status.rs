@@ -52,7 +52,7 @@ impl Status {
     }
 
     /// The time at which all pauses have ended.
-    pub fn paused(&self) -> Option<UnixMillis> {
+    pub fn paused_until(&self) -> Option<UnixMillis> {
         self.paused_by_admin.max(self.paused_by_user)
     }
 }

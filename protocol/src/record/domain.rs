@@ -44,20 +44,20 @@ impl Domain {
     }
 
     /// The same domain, marked as removed.
-    pub fn removed(mut self) -> Self {
+    pub fn into_removed(mut self) -> Self {
         self.more.set(Self::REMOVED, &());
         self
     }
 
     /// The domain's escrow key, if it has one that `root` signed.
-    pub fn escrow(&self, root: &PublicKey) -> Option<EscrowKey> {
+    pub fn escrow_key(&self, root: &PublicKey) -> Option<EscrowKey> {
         self.verified_escrow(root).map(|escrow| escrow.key)
     }
 
     /// The domain's `Escrow`, if it has one that `root` signed.
     pub fn verified_escrow(&self, root: &PublicKey) -> Option<Escrow> {
         let signed: Signed = self.more.read("escrow", Self::ESCROW).ok()??;
-        Escrow::open(&signed, root, &self.id).ok()
+        Escrow::verify(&signed, root, &self.id).ok()
     }
 
     /// The domain's `Escrow`, whoever signed it. Nothing may be encrypted to its key.

@@ -32,22 +32,22 @@ pub struct AdminSecrets {
 
 impl AdminSecrets {
     /// Encrypts the secrets to the keys in `to`.
-    pub fn seal(
+    pub fn encrypt(
         domain: DomainId,
         secrets: &Welcome,
         to: &[EncryptionKey],
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<Self, DecodeError> {
         let info = codec::encode(&Subject::AdminSecrets(domain));
-        let sealed = EncryptedToMany::seal(to, &info, &Zeroizing::new(codec::encode(secrets)), fill)?;
-        Ok(Self { domain, generation: secrets.generation(), sealed, more: Extensions::default() })
+        let sealed = EncryptedToMany::encrypt(to, &info, &Zeroizing::new(codec::encode(secrets)), fill)?;
+        Ok(Self { domain, generation: secrets.newest_generation(), sealed, more: Extensions::default() })
     }
 
     /// Decrypts the secrets.
-    pub fn open(&self, key: &DecryptionKey) -> Result<Welcome, DecodeError> {
+    pub fn decrypt(&self, key: &DecryptionKey) -> Result<Welcome, DecodeError> {
         let secrets: Welcome =
-            codec::decode(WHAT, &self.sealed.open(key, &codec::encode(&Subject::AdminSecrets(self.domain)))?)?;
-        secrets.more.understood(WHAT, &[]).map(|()| secrets)
+            codec::decode(WHAT, &self.sealed.decrypt(key, &codec::encode(&Subject::AdminSecrets(self.domain)))?)?;
+        secrets.more.check_critical(WHAT, &[]).map(|()| secrets)
     }
 }
 
@@ -69,7 +69,7 @@ pub struct MemberSecrets {
 
 impl MemberSecrets {
     /// Encrypts the generations of a domain to a member's keys.
-    pub fn seal(
+    pub fn encrypt(
         client: ClientId,
         secrets: &Welcome,
         to: &[EncryptionKey],
@@ -77,13 +77,13 @@ impl MemberSecrets {
     ) -> Result<Self, DecodeError> {
         let generations = Zeroizing::new(codec::encode(&secrets.generations));
         let inner = siv::seal(&*members_key(secrets)?, &client.0, &generations);
-        let sealed = EncryptedToMany::seal(to, &codec::encode(&Subject::MemberSecrets(client)), &inner, fill)?;
-        Ok(Self { client, generation: secrets.generation(), sealed, more: Extensions::default() })
+        let sealed = EncryptedToMany::encrypt(to, &codec::encode(&Subject::MemberSecrets(client)), &inner, fill)?;
+        Ok(Self { client, generation: secrets.newest_generation(), sealed, more: Extensions::default() })
     }
 
     /// Decrypts the generations. `known` must contain the domain's first generation.
-    pub fn open(&self, key: &DecryptionKey, known: &Welcome) -> Result<Vec<Generation>, DecodeError> {
-        let inner = self.sealed.open(key, &codec::encode(&Subject::MemberSecrets(self.client)))?;
+    pub fn decrypt(&self, key: &DecryptionKey, known: &Welcome) -> Result<Vec<Generation>, DecodeError> {
+        let inner = self.sealed.decrypt(key, &codec::encode(&Subject::MemberSecrets(self.client)))?;
         codec::decode(WHAT, &Zeroizing::new(siv::open(WHAT, &*members_key(known)?, &self.client.0, &inner)?))
     }
 }
@@ -112,13 +112,13 @@ mod tests {
         let [member, kit, other] = [1, 2, 3].map(|seed| DecryptionKey::from_seed(&[seed; 32]));
         let all = secrets(10, 3);
         let to = [member.public(), kit.public()];
-        let sealed = MemberSecrets::seal(ClientId([4; 16]), &all, &to, &mut |bytes| bytes.fill(5)).unwrap();
+        let sealed = MemberSecrets::encrypt(ClientId([4; 16]), &all, &to, &mut |bytes| bytes.fill(5)).unwrap();
         for key in [&member, &kit] {
-            assert!(sealed.open(key, &secrets(10, 1)).unwrap() == all.generations);
+            assert!(sealed.decrypt(key, &secrets(10, 1)).unwrap() == all.generations);
         }
-        assert!(sealed.open(&other, &secrets(10, 1)).is_err(), "a member that has left");
-        assert!(sealed.open(&member, &secrets(20, 1)).is_err(), "an orchestrator that named its own key");
+        assert!(sealed.decrypt(&other, &secrets(10, 1)).is_err(), "a member that has left");
+        assert!(sealed.decrypt(&member, &secrets(20, 1)).is_err(), "an orchestrator that named its own key");
         let moved = MemberSecrets { client: ClientId([6; 16]), ..sealed };
-        assert!(moved.open(&member, &secrets(10, 1)).is_err());
+        assert!(moved.decrypt(&member, &secrets(10, 1)).is_err());
     }
 }

@@ -171,7 +171,7 @@ impl LocationSettings {
 
 impl Location {
     /// The shared secret that holds its credential.
-    pub fn secret(&self) -> SecretId {
+    pub fn credential_id(&self) -> SecretId {
         SecretId::of_location(self.storage.repository, self.slot)
     }
 }
@@ -179,7 +179,7 @@ impl Location {
 impl Storage {
     /// The record's `Locations`. A record without that extension has only its primary, in slot 0 and under the
     /// storage's name.
-    fn extension(&self) -> Locations {
+    fn locations_extension(&self) -> Locations {
         let stored = self.more.read("storage", LOCATIONS).ok().flatten();
         stored.unwrap_or_else(|| Locations { name: self.name.clone(), ..Locations::default() })
     }
@@ -191,7 +191,7 @@ impl Storage {
 
     /// The location to which clients write. It has the storage's name until a copy is promoted.
     pub fn primary(&self) -> Location {
-        let Locations { slot, name, settings, since, .. } = self.extension();
+        let Locations { slot, name, settings, since, .. } = self.locations_extension();
         let mut storage = Self { name, ..self.clone() };
         storage.more.remove(LOCATIONS);
         Location { slot, storage, settings, since }
@@ -199,7 +199,7 @@ impl Storage {
 
     /// The copies.
     pub fn copies(&self) -> Vec<Location> {
-        self.extension().copies
+        self.locations_extension().copies
     }
 
     /// The primary, followed by the copies.
@@ -213,13 +213,13 @@ impl Storage {
     }
 
     /// The shared secret that holds the primary's credential.
-    pub fn secret(&self) -> SecretId {
-        SecretId::of_location(self.repository, self.extension().slot)
+    pub fn credential_id(&self) -> SecretId {
+        SecretId::of_location(self.repository, self.locations_extension().slot)
     }
 
     /// The slot for a new copy.
     pub fn next_slot(&self) -> Slot {
-        self.extension().last_slot.saturating_add(1)
+        self.locations_extension().last_slot.saturating_add(1)
     }
 
     /// Adds a copy in the next slot, or replaces the location that has this slot, which may be the primary.
@@ -233,7 +233,7 @@ impl Storage {
             if *name == location.storage.name {
                 return Err(Failure::invalid(format!("a location named {name:?} already exists: choose another name")));
             }
-            if other.storage.is_at(&location.storage) {
+            if other.storage.has_same_address(&location.storage) {
                 return Err(Failure::invalid(format!(
                     "that is the address of {name:?}: a copy needs its own location"
                 )));
@@ -275,12 +275,12 @@ impl Storage {
     /// Takes over the copies, and the primary's slot and settings, from an earlier record of this storage.
     pub fn keep_locations_of(&mut self, earlier: &Self) {
         if earlier.has_locations() {
-            self.more.set(LOCATIONS, &earlier.extension());
+            self.more.set(LOCATIONS, &earlier.locations_extension());
         }
     }
 
     /// Whether both have the same endpoint, bucket and prefix.
-    pub fn is_at(&self, other: &Self) -> bool {
+    pub fn has_same_address(&self, other: &Self) -> bool {
         (&self.endpoint, &self.bucket, &self.prefix) == (&other.endpoint, &other.bucket, &other.prefix)
     }
 
@@ -302,7 +302,8 @@ impl Storage {
     /// Rewrites the record with these locations, of which the first is the primary.
     fn replace_locations(&mut self, mut locations: Vec<Location>) -> Result<(), Failure> {
         locations.iter_mut().for_each(|location| location.storage.more.remove(LOCATIONS));
-        let last_slot = locations.iter().map(|location| location.slot).fold(self.extension().last_slot, Slot::max);
+        let last_slot =
+            locations.iter().map(|location| location.slot).fold(self.locations_extension().last_slot, Slot::max);
         let Location { slot, mut storage, settings, since } = locations.remove(0);
         let name = std::mem::replace(&mut storage.name, self.name.clone());
         storage.more.set(LOCATIONS, &Locations { slot, name, settings, since, copies: locations, last_slot });

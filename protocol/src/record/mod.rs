@@ -47,7 +47,7 @@ pub use self::{
     root::NextRoot,
     secret::{Committed, SecretId, SharedSecret},
     storage::{Storage, StorageCredential, StorageFlag},
-    subject::{Authors, Subject, SubjectId},
+    subject::{AllowedAuthors, Subject, SubjectId},
     target::{Channel, Matcher, Target},
     token::{RecoveryTerms, Revoked, TokenTerms},
 };
@@ -123,7 +123,7 @@ impl SignedRecord {
     }
 
     /// The subject in the head, without any verification.
-    pub fn claims(&self) -> Option<Subject> {
+    pub fn unverified_subject(&self) -> Option<Subject> {
         codec::decode(WHAT, &self.head.body).ok().map(|head: RecordHead| head.subject)
     }
 
@@ -150,34 +150,34 @@ impl Record {
         let subject = payload.subject();
         let body = payload.encode();
         let head = RecordHead { cluster, subject, version, body: Hash::of(&body), more: Extensions::default() };
-        Self::seal(signer, head, Blob(body), payload)
+        Self::sign_head(signer, head, Blob(body), payload)
     }
 
     /// Signs the same contents with another key and version, preserving fields that this program does not know.
     pub fn sign_again(&self, signer: &Signer, version: Version) -> Self {
         let head = RecordHead { version, ..self.head.clone() };
-        Self::seal(signer, head, self.signed.body.clone(), self.payload.clone())
+        Self::sign_head(signer, head, self.signed.body.clone(), self.payload.clone())
     }
 
-    fn seal(signer: &Signer, head: RecordHead, body: Blob, payload: Payload) -> Self {
+    fn sign_head(signer: &Signer, head: RecordHead, body: Blob, payload: Payload) -> Self {
         let signed = SignedRecord { head: Signed::new(signer, sign::RECORD, codec::encode(&head)), body };
         Self { hash: signed.hash(), signed, head, payload }
     }
 
     /// Checks form, size, signature and cluster. It does not check that the keyset authorizes the author.
-    pub fn open(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
+    pub fn verify(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
         let head = signed.head.body.len();
         let body = signed.body.0.len();
         if head > limits::RECORD_HEAD_BYTES_MAX || body > limits::RECORD_BYTES_MAX {
             return Err(DecodeError::Malformed { what: WHAT, reason: format!("{head} and {body} bytes long") });
         }
         signed.head.verify(WHAT, sign::RECORD)?;
-        Self::reopen(signed, cluster)
+        Self::decode_trusted(signed, cluster)
     }
 
     /// Decodes a record without the costly signature check. Use it only for a record that was verified before and kept
     /// in trusted storage, or whose hash a verified record names.
-    pub fn reopen(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
+    pub fn decode_trusted(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
         let forged = |reason| DecodeError::Forged { what: WHAT, reason };
         let head: RecordHead = codec::decode(WHAT, &signed.head.body)?;
         if head.cluster != *cluster {
@@ -187,7 +187,7 @@ impl Record {
             return Err(forged("its body does not match the signed hash"));
         }
         // An unknown critical extension makes the payload opaque.
-        let payload = match head.more.understood(WHAT, &[]) {
+        let payload = match head.more.check_critical(WHAT, &[]) {
             Ok(()) => Payload::decode(head.subject, &signed.body.0)?,
             Err(_) => Payload::Unknown(head.subject, signed.body.clone()),
         };

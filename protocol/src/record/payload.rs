@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AcceptedImports, AdminSecrets, Authors, ClientName, Domain, EscrowExport, Keyset, MemberSecrets, NodeAddress,
-    Order, Person, Policy, PolicyIndex, ReleasedHolds, SharedSecret, Silence, Storage, Subject, Target, TokenTerms,
-    WHAT, root,
+    AcceptedImports, AdminSecrets, AllowedAuthors, ClientName, Domain, EscrowExport, Keyset, MemberSecrets,
+    NodeAddress, Order, Person, Policy, PolicyIndex, ReleasedHolds, SharedSecret, Silence, Storage, Subject, Target,
+    TokenTerms, WHAT, root,
 };
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
@@ -85,7 +85,7 @@ impl Revocation<ClientId> {
     const AT: u32 = 4;
 
     /// The same revocation, with its time.
-    pub fn dated(mut self, at: UnixMillis) -> Self {
+    pub fn with_time(mut self, at: UnixMillis) -> Self {
         self.more.set(Self::AT, &at);
         self
     }
@@ -96,13 +96,13 @@ impl Revocation<ClientId> {
     }
 
     /// Limits the revocation to key certificates up to this number, so that the recovery kit can issue new keys.
-    pub fn through(mut self, certificate_number: u64) -> Self {
+    pub fn through_certificate(mut self, certificate_number: u64) -> Self {
         self.more.set(Self::THROUGH, &certificate_number);
         self
     }
 
     /// The number of the last revoked key certificate, or `u64::MAX` for all.
-    pub fn last_ended(&self) -> u64 {
+    pub fn last_revoked_certificate(&self) -> u64 {
         self.more.read(WHAT, Self::THROUGH).ok().flatten().unwrap_or(u64::MAX)
     }
 }
@@ -164,10 +164,13 @@ impl Payload {
 
     /// Reads the body of a record about this subject.
     pub(super) fn decode(subject: Subject, body: &[u8]) -> Result<Self, DecodeError> {
-        match Self::known(subject, body) {
+        match Self::decode_known(subject, body) {
             // A newer program may have used a variant that this one lacks. Keep the record so that it still spreads.
             Err(DecodeError::Malformed { .. } | DecodeError::Trailing { .. })
-                if matches!(subject.authors(), Authors::Root | Authors::Admins | Authors::Nobody) =>
+                if matches!(
+                    subject.authors(),
+                    AllowedAuthors::Root | AllowedAuthors::Admins | AllowedAuthors::Nobody
+                ) =>
             {
                 Ok(Self::Unknown(subject, Blob(body.to_vec())))
             }
@@ -177,7 +180,7 @@ impl Payload {
 
     /// Decodes a body as the type that its subject implies, and checks that it names that subject. An unknown subject
     /// or critical extension yields `Unknown`.
-    fn known(subject: Subject, body: &[u8]) -> Result<Self, DecodeError> {
+    fn decode_known(subject: Subject, body: &[u8]) -> Result<Self, DecodeError> {
         let payload = match subject {
             Subject::Keyset => Self::Keyset(read(body)?),
             Subject::Domain(_) => Self::Domain(read(body)?),
@@ -206,7 +209,7 @@ impl Payload {
         if payload.subject() != subject {
             return Err(DecodeError::Forged { what: WHAT, reason: "its body does not match its subject" });
         }
-        match payload.understood() {
+        match payload.check_critical() {
             Ok(()) => Ok(payload),
             Err(_) => Ok(Self::Unknown(subject, Blob(body.to_vec()))),
         }
@@ -214,33 +217,33 @@ impl Payload {
 
     /// Refuses unknown critical extensions. Records that the ledger reads may gain such extensions only with a new
     /// cluster version (`replicated::cluster_version`), or replicas would diverge.
-    fn understood(&self) -> Result<(), DecodeError> {
+    fn check_critical(&self) -> Result<(), DecodeError> {
         match self {
             Self::Keyset(keyset) => {
                 let admins = keyset.admins.iter().map(|admin| &admin.more);
                 let nodes = keyset.orchestrators.iter().map(|node| &node.more);
-                admins.chain(nodes).try_for_each(|more| more.understood("keyset", &[]))?;
-                keyset.more.understood("keyset", &[root::LINE])
+                admins.chain(nodes).try_for_each(|more| more.check_critical("keyset", &[]))?;
+                keyset.more.check_critical("keyset", &[root::ROOT_CHAIN_TAG])
             }
-            Self::Domain(domain) => domain.more.understood("domain", &[]),
-            Self::Storage(storage) => storage.more.understood("storage", &[]),
-            Self::Token(terms) => terms.understood(),
-            Self::MemberSecrets(secrets) => secrets.more.understood("secrets", &[]),
-            Self::AdminSecrets(secrets) => secrets.more.understood("secrets", &[]),
-            Self::ClientName(named) => named.more.understood("client name", &[]),
-            Self::Silence(silence) => silence.more.understood("silence", &[]),
-            Self::AcceptedImports(accepted) => accepted.more.understood("accepted imports", &[]),
-            Self::ReleasedHolds(released) => released.more.understood("released holds", &[]),
-            Self::EscrowExport(export) => export.more.understood("escrow export", &[]),
-            Self::ClientRevocation(revocation) => revocation.more.understood("revocation", &[]),
-            Self::TokenRevocation(revocation) => revocation.more.understood("revocation", &[]),
-            Self::Secret(secret) => secret.more.understood("shared secret", &[]),
-            Self::Address(address) => address.more.understood("address", &[]),
-            Self::Policies(index) => index.more.understood("policy index", &[]),
-            Self::Policy(policy) => policy.more.understood("policy", &[]),
-            Self::Target(target) => target.more.understood("target", &[]),
-            Self::Person(person) => person.more.understood("person", &[]),
-            Self::Order(order) => order.more.understood("order", &[]),
+            Self::Domain(domain) => domain.more.check_critical("domain", &[]),
+            Self::Storage(storage) => storage.more.check_critical("storage", &[]),
+            Self::Token(terms) => terms.check_critical(),
+            Self::MemberSecrets(secrets) => secrets.more.check_critical("secrets", &[]),
+            Self::AdminSecrets(secrets) => secrets.more.check_critical("secrets", &[]),
+            Self::ClientName(named) => named.more.check_critical("client name", &[]),
+            Self::Silence(silence) => silence.more.check_critical("silence", &[]),
+            Self::AcceptedImports(accepted) => accepted.more.check_critical("accepted imports", &[]),
+            Self::ReleasedHolds(released) => released.more.check_critical("released holds", &[]),
+            Self::EscrowExport(export) => export.more.check_critical("escrow export", &[]),
+            Self::ClientRevocation(revocation) => revocation.more.check_critical("revocation", &[]),
+            Self::TokenRevocation(revocation) => revocation.more.check_critical("revocation", &[]),
+            Self::Secret(secret) => secret.more.check_critical("shared secret", &[]),
+            Self::Address(address) => address.more.check_critical("address", &[]),
+            Self::Policies(index) => index.more.check_critical("policy index", &[]),
+            Self::Policy(policy) => policy.more.check_critical("policy", &[]),
+            Self::Target(target) => target.more.check_critical("target", &[]),
+            Self::Person(person) => person.more.check_critical("person", &[]),
+            Self::Order(order) => order.more.check_critical("order", &[]),
             Self::Unknown(..) => Ok(()),
         }
     }

@@ -49,7 +49,7 @@ impl Prefix {
     }
 
     /// Whether a hash lies in it.
-    pub fn holds(self, hash: &Hash) -> bool {
+    pub fn contains(self, hash: &Hash) -> bool {
         (0..self.digits).all(|position| self.digit(position) == digit_of(hash, position))
     }
 
@@ -128,10 +128,10 @@ mod tests {
     fn a_range_is_what_begins_with_its_digits() {
         let range = Prefix::ALL.child(0xa).and_then(|range| range.child(0xb)).and_then(|range| range.child(0)).unwrap();
         assert_eq!((range.digits(), range.digit(0), range.digit(1), range.digit(2)), (3, 0xa, 0xb, 0));
-        assert!(range.holds(&hash([0xab, 0x0f, 0])));
+        assert!(range.contains(&hash([0xab, 0x0f, 0])));
         for other in [[0xab, 0x1f, 0], [0xaa, 0x0f, 0], [0xbb, 0x0f, 0]] {
-            assert!(!range.holds(&hash(other)));
-            assert!(Prefix::ALL.holds(&hash(other)));
+            assert!(!range.contains(&hash(other)));
+            assert!(Prefix::ALL.contains(&hash(other)));
         }
         assert_eq!(range.children().count(), FANOUT);
         assert!(range.children().is_sorted() && range.children().all(Prefix::is_valid));
@@ -146,7 +146,7 @@ mod tests {
         }
         assert_eq!((range.digits(), range.value), (Prefix::DIGITS_MAX, u64::MAX));
         assert_eq!(range.children().count(), 0);
-        assert!(range.holds(&Hash([0xff; 32])) && !range.holds(&Hash([0; 32])));
+        assert!(range.contains(&Hash([0xff; 32])) && !range.contains(&Hash([0; 32])));
         for (digits, value) in [(0_u8, 1), (1, 16), (15, u64::MAX), (17, 0), (255, 0), (255, u64::MAX)] {
             let sent = codec::encode(&(digits, value));
             let range: Prefix = codec::decode("range", &sent).unwrap();

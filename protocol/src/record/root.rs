@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The critical keyset extension that holds the chain, as a sequence of signed `NextRoot`s.
-pub(super) const LINE: u32 = 1;
+pub(super) const ROOT_CHAIN_TAG: u32 = 1;
 const WHAT: &str = "chain of root keys";
 
 /// One link of the chain, signed by the outgoing root key.
@@ -33,24 +33,24 @@ pub struct NextRoot {
 
 impl Keyset {
     /// Appends a link by which `next` replaces `root` as the root key.
-    pub fn follow_root(&mut self, cluster: ClusterId, root: &Signer, next: PublicKey) -> Result<(), DecodeError> {
-        let mut line = self.line()?;
+    pub fn append_next_root(&mut self, cluster: ClusterId, root: &Signer, next: PublicKey) -> Result<(), DecodeError> {
+        let mut line = self.root_chain()?;
         let link = NextRoot { cluster, key: next, more: Extensions::default() };
         line.push(Signed::new(root, sign::NEXT_ROOT, codec::encode(&link)));
-        self.more.set(LINE, &line);
-        self.line().map(drop)
+        self.more.set(ROOT_CHAIN_TAG, &line);
+        self.root_chain().map(drop)
     }
 
     /// The current root key, if the first was rotated. Nothing is verified, so the keyset must already be trusted.
     pub fn later_root(&self) -> Option<PublicKey> {
-        let last = self.line().ok()?.pop()?;
+        let last = self.root_chain().ok()?.pop()?;
         codec::decode::<NextRoot>(WHAT, &last.body).ok().map(|next| next.key)
     }
 
     /// Decodes the signed links of the chain of root keys, without verifying them. The chain is empty if the root key
     /// was never rotated.
-    fn line(&self) -> Result<Vec<Signed>, DecodeError> {
-        let line: Vec<Signed> = self.more.read(WHAT, LINE)?.unwrap_or_default();
+    fn root_chain(&self) -> Result<Vec<Signed>, DecodeError> {
+        let line: Vec<Signed> = self.more.read(WHAT, ROOT_CHAIN_TAG)?.unwrap_or_default();
         if line.len() < limits::ROOTS_MAX {
             Ok(line)
         } else {
@@ -61,27 +61,27 @@ impl Keyset {
 
 impl Record {
     /// The record's keyset, if the root key `known` or one of its successors signed it.
-    pub fn keyset_under(&self, known: &PublicKey) -> Option<&Keyset> {
+    pub fn keyset_trusted_by(&self, known: &PublicKey) -> Option<&Keyset> {
         match self.payload() {
-            Payload::Keyset(keyset) if self.roots()?.contains(known) => Some(keyset),
+            Payload::Keyset(keyset) if self.verified_roots()?.contains(known) => Some(keyset),
             _ => None,
         }
     }
 
     /// The root key by which the cluster of this keyset is named.
     pub fn first_root(&self) -> Option<PublicKey> {
-        self.roots()?.first().copied()
+        self.verified_roots()?.first().copied()
     }
 
     /// The verified chain of root keys, from the first to this keyset's author. Returns `None` if the record is not a
     /// keyset or the chain is invalid.
-    pub fn roots(&self) -> Option<Vec<PublicKey>> {
+    pub fn verified_roots(&self) -> Option<Vec<PublicKey>> {
         let Payload::Keyset(keyset) = self.payload() else { return None };
-        let line = keyset.line().ok()?;
+        let line = keyset.root_chain().ok()?;
         let mut roots = vec![line.first().map_or(*self.author(), |first| first.author)];
         for link in &line {
-            let next: NextRoot = link.open(WHAT, sign::NEXT_ROOT).ok()?;
-            next.more.understood(WHAT, &[]).ok()?;
+            let next: NextRoot = link.verify_and_decode(WHAT, sign::NEXT_ROOT).ok()?;
+            next.more.check_critical(WHAT, &[]).ok()?;
             // A repeated key would let two keysets supersede each other in a cycle.
             if roots.last() != Some(&link.author) || next.cluster != self.head.cluster || roots.contains(&next.key) {
                 return None;
@@ -107,12 +107,12 @@ mod tests {
         let cluster = ClusterId::of_root(&root(1).public());
         let (admins, orchestrators, more) = Default::default();
         let mut keyset = Keyset { name: "test".into(), admins, orchestrators, founds: false, more };
-        line.iter().for_each(|(from, to)| keyset.follow_root(cluster, &root(*from), root(*to).public()).unwrap());
+        line.iter().for_each(|(from, to)| keyset.append_next_root(cluster, &root(*from), root(*to).public()).unwrap());
         Record::sign(&root(by), cluster, Version::first(9), Payload::Keyset(keyset))
     }
 
     fn believed_by(record: &Record) -> Vec<u8> {
-        (1..10).filter(|known| record.keyset_under(&root(*known).public()).is_some()).collect()
+        (1..10).filter(|known| record.keyset_trusted_by(&root(*known).public()).is_some()).collect()
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl Committed {
 
 impl SharedSecret {
     /// Encrypts a secret to each key. It is deterministic, so any holder of the secret can check the result.
-    pub fn seal(
+    pub fn encrypt(
         id: SecretId,
         secret: &Committed,
         to: impl IntoIterator<Item = EncryptionKey>,
@@ -90,14 +90,14 @@ impl SharedSecret {
             let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 box");
             hasher.update(&plaintext).update(&key.0);
             let mut random = hasher.finalize_xof();
-            encryption::seal_to(&key, &info, &plaintext, &mut |bytes| random.fill(bytes))
+            encryption::encrypt_to(&key, &info, &plaintext, &mut |bytes| random.fill(bytes))
         });
         Ok(Self { id, boxes: boxes.collect::<Result<_, _>>()?, more: Extensions::default() })
     }
 
     /// Whether all boxes contain this secret, including those that the caller cannot decrypt.
-    pub fn is_of(&self, secret: &Committed) -> bool {
-        Self::seal(self.id, secret, self.boxes.iter().map(|sealed| sealed.to))
+    pub fn all_boxes_contain(&self, secret: &Committed) -> bool {
+        Self::encrypt(self.id, secret, self.boxes.iter().map(|sealed| sealed.to))
             .is_ok_and(|right| right.boxes == self.boxes)
     }
 
@@ -114,7 +114,7 @@ impl SecretId {
     }
 
     /// The subject of the record that holds the commitment to this secret.
-    pub fn owner(&self) -> Subject {
+    pub fn owner_subject(&self) -> Subject {
         match self {
             Self::StorageMinting(repository) | Self::StorageLocation(repository, _) => Subject::Storage(*repository),
             Self::DomainIndex(domain) => Subject::Domain(*domain),

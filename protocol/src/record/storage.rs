@@ -62,12 +62,12 @@ impl Storage {
     }
 
     /// Whether it has this property.
-    pub fn has(&self, flag: StorageFlag) -> bool {
+    pub fn has_flag(&self, flag: StorageFlag) -> bool {
         self.flags() & flag as u64 != 0
     }
 
     /// Sets or clears a property. A storage without any is encoded as 0.1.0 encodes it.
-    pub fn set(&mut self, flag: StorageFlag, is_set: bool) {
+    pub fn set_flag(&mut self, flag: StorageFlag, is_set: bool) {
         match if is_set { self.flags() | flag as u64 } else { self.flags() & !(flag as u64) } {
             0 => self.more.remove(Self::FLAGS),
             flags => self.more.set(Self::FLAGS, &flags),
@@ -76,7 +76,7 @@ impl Storage {
 
     /// Whether a client of 0.1.0 cannot use it.
     pub fn needs_new_clients(&self) -> bool {
-        self.has(StorageFlag::NoCondition) || self.has(StorageFlag::PlainHttp)
+        self.has_flag(StorageFlag::NoCondition) || self.has_flag(StorageFlag::PlainHttp)
     }
 
     /// Whether an orchestrator of 0.1.0 would treat it wrongly.

@@ -74,7 +74,7 @@ pub enum Subject {
 
 /// The keys that may sign a kind of record. They follow from the kind's number, even for unknown kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Authors {
+pub enum AllowedAuthors {
     /// The root alone.
     Root,
     /// Admins.
@@ -150,13 +150,13 @@ impl Subject {
     }
 
     /// The keys that may sign records with this subject.
-    pub fn authors(&self) -> Authors {
+    pub fn authors(&self) -> AllowedAuthors {
         match self.parts().0 {
-            0..64 => Authors::Root,
-            64..160 => Authors::Admins,
-            160..192 => Authors::Orchestrators,
-            192..224 => Authors::Itself,
-            _ => Authors::Nobody,
+            0..64 => AllowedAuthors::Root,
+            64..160 => AllowedAuthors::Admins,
+            160..192 => AllowedAuthors::Orchestrators,
+            192..224 => AllowedAuthors::Itself,
+            _ => AllowedAuthors::Nobody,
         }
     }
 }

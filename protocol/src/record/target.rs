@@ -130,7 +130,7 @@ mod tests {
         target.set_weekly_report();
         target.set_certificates(&[vec![0x30, 0]]);
         assert_eq!(codec::encode(&target.more), [2, 2, 0, 4, 4, 1, 2, 0x30, 0]);
-        assert_eq!(target.more.understood("target", &[]), Ok(()));
+        assert_eq!(target.more.check_critical("target", &[]), Ok(()));
         assert!(target.wants_weekly_report());
         assert_eq!(target.certificates(), [[0x30, 0]]);
     }

@@ -69,8 +69,8 @@ impl TokenTerms {
     }
 
     /// Refuses critical extensions that are unknown or malformed.
-    pub(super) fn understood(&self) -> Result<(), DecodeError> {
+    pub(super) fn check_critical(&self) -> Result<(), DecodeError> {
         self.more.read::<RecoveryTerms>("token", Self::RECOVERY)?;
-        self.more.understood("token", &[Self::RECOVERY])
+        self.more.check_critical("token", &[Self::RECOVERY])
     }
 }

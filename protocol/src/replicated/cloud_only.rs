@@ -9,7 +9,7 @@ const LAPSED_TAG: u32 = 44;
 
 impl ClientReport {
     /// The number of cloud-only items that recent backups have left out. Clients before 0.4.0 report none.
-    pub fn cloud_only(&self) -> u64 {
+    pub fn cloud_only_count(&self) -> u64 {
         self.count(CLOUD_ONLY_TAG)
     }
 
@@ -20,12 +20,12 @@ impl ClientReport {
 
     /// The number of paths that still exist and that a recent backup of named paths no longer reads. A backup by policy
     /// counts such paths among the problems of its run. Clients up to 0.4.0 report none.
-    pub fn lapsed(&self) -> u64 {
+    pub fn lapsed_paths(&self) -> u64 {
         self.count(LAPSED_TAG)
     }
 
     /// The same report, with this number of lapsed paths.
-    pub fn with_lapsed(self, count: u64) -> Self {
+    pub fn with_lapsed_paths(self, count: u64) -> Self {
         self.with_count(LAPSED_TAG, count)
     }
 
@@ -50,9 +50,9 @@ mod tests {
     #[test]
     fn count_has_fixed_bytes_and_zero_takes_none() {
         let report = ClientReport::default().with_cloud_only(300);
-        assert_eq!((report.more.get(30), report.cloud_only()), (Some(&[0xac, 2][..]), 300));
+        assert_eq!((report.more.get(30), report.cloud_only_count()), (Some(&[0xac, 2][..]), 300));
         assert_eq!(report.with_cloud_only(0), ClientReport::default());
-        let report = ClientReport::default().with_lapsed(3);
-        assert_eq!((report.more.get(44), report.lapsed(), report.cloud_only()), (Some(&[3][..]), 3, 0));
+        let report = ClientReport::default().with_lapsed_paths(3);
+        assert_eq!((report.more.get(44), report.lapsed_paths(), report.cloud_only_count()), (Some(&[3][..]), 3, 0));
     }
 }

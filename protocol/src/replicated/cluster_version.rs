@@ -88,7 +88,7 @@ impl ClusterVersions {
     pub const OWN: Self = Self { first: FIRST, last: REPLACEMENTS };
 
     /// Whether this level is one of them.
-    pub const fn speaks(&self, level: u8) -> bool {
+    pub const fn supports(&self, level: u8) -> bool {
         self.first <= level && level <= self.last
     }
 }
@@ -122,10 +122,10 @@ impl Statement {
     }
 
     /// Verifies and decodes a statement for this cluster. The caller must check who signed it.
-    pub fn open(signed: &Signed, cluster: &ClusterId) -> Result<Self, DecodeError> {
+    pub fn verify(signed: &Signed, cluster: &ClusterId) -> Result<Self, DecodeError> {
         signed.verify(Self::WHAT, sign::CLUSTER_VERSIONS)?;
         let statement: Self = codec::decode(Self::WHAT, &signed.body)?;
-        statement.more.understood(Self::WHAT, &[])?;
+        statement.more.check_critical(Self::WHAT, &[])?;
         if statement.cluster != *cluster {
             return Err(DecodeError::Forged { what: Self::WHAT, reason: "it was signed for another cluster" });
         }

@@ -396,7 +396,7 @@ impl Command {
 
     /// The lowest cluster version that allows this command. The arms for `ImportItems` go from the highest version
     /// down, because its newest kind of item decides.
-    pub fn level(&self) -> u8 {
+    pub fn min_cluster_version(&self) -> u8 {
         match self {
             Self::Prune { step: PruneStep::Drop { .. }, .. } => cluster_version::FLOORS,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_about_recovery) => cluster_version::JOBS,
@@ -416,7 +416,7 @@ impl Command {
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
             Self::RequestCopy { .. } | Self::ClaimLocation { .. } => cluster_version::COPIES,
-            Self::Copy { step, .. } => step.level(),
+            Self::Copy { step, .. } => step.min_cluster_version(),
             Self::ReplaceKeysByToken { .. } | Self::AdmitReader { .. } => cluster_version::RECOVERY,
             Self::RecordFindings { .. } => cluster_version::FINDINGS,
             Self::RecordComparison { .. } => cluster_version::COMPARISONS,

@@ -230,7 +230,7 @@ pub enum CopyStep {
 
 impl CopyStep {
     /// The lowest cluster version that allows this step.
-    pub fn level(&self) -> u8 {
+    pub fn min_cluster_version(&self) -> u8 {
         match self {
             Self::Corrupt { .. } | Self::Checked { .. } | Self::Returned(_) => super::cluster_version::COPY_DAMAGE,
             _ => super::cluster_version::COPIES,

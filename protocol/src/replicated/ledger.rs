@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
-    crypto::sign::{self, Context, Signed, Signer},
+    crypto::sign::{self, SignatureContext, Signed, Signer},
     format::keys::KeeperKey,
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, PublicKey, RepositoryId},
     names::ObjectName,
@@ -167,7 +167,7 @@ impl Item {
 
     /// Whether it needs cluster version 6.
     pub fn is_imported_snapshot(&self) -> bool {
-        matches!(self, Self::Snapshot(snapshot) if snapshot.imported().is_some())
+        matches!(self, Self::Snapshot(snapshot) if snapshot.original_time().is_some())
     }
 }
 
@@ -208,10 +208,10 @@ impl Charter {
     }
 
     /// Decodes a charter, and checks that `root` has signed it for this cluster.
-    pub fn open(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
-        let charter: Self = open(Self::WHAT, sign::CHARTER, signed, root)?;
-        charter.more.understood(Self::WHAT, &[])?;
-        of_cluster(Self::WHAT, &charter.cluster, cluster).map(|()| charter)
+    pub fn verify(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
+        let charter: Self = verify_root_signed(Self::WHAT, sign::CHARTER, signed, root)?;
+        charter.more.check_critical(Self::WHAT, &[])?;
+        check_cluster(Self::WHAT, &charter.cluster, cluster).map(|()| charter)
     }
 }
 
@@ -235,27 +235,27 @@ impl TimeCheck {
     }
 
     /// Decodes a time statement, and checks that `root` has signed it for this cluster.
-    pub fn open(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
-        let check: Self = open(Self::WHAT, sign::TIME, signed, root)?;
-        check.more.understood(Self::WHAT, &[])?;
-        of_cluster(Self::WHAT, &check.cluster, cluster).map(|()| check)
+    pub fn verify(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
+        let check: Self = verify_root_signed(Self::WHAT, sign::TIME, signed, root)?;
+        check.more.check_critical(Self::WHAT, &[])?;
+        check_cluster(Self::WHAT, &check.cluster, cluster).map(|()| check)
     }
 }
 
 /// Checks that `root` has signed a message in this context, and decodes its body.
-fn open<T: DeserializeOwned>(
+fn verify_root_signed<T: DeserializeOwned>(
     what: &'static str,
-    context: Context,
+    context: SignatureContext,
     signed: &Signed,
     root: &PublicKey,
 ) -> Result<T, DecodeError> {
     if signed.author != *root {
         return Err(DecodeError::Forged { what, reason: "it was not signed by the root key" });
     }
-    signed.open(what, context)
+    signed.verify_and_decode(what, context)
 }
 
-fn of_cluster(what: &'static str, named: &ClusterId, cluster: &ClusterId) -> Result<(), DecodeError> {
+fn check_cluster(what: &'static str, named: &ClusterId, cluster: &ClusterId) -> Result<(), DecodeError> {
     if named == cluster {
         return Ok(());
     }
@@ -266,7 +266,7 @@ fn of_cluster(what: &'static str, named: &ClusterId, cluster: &ClusterId) -> Res
 pub const EMPTY_DIGEST: Hash = Hash([0; 32]);
 
 /// The digest after one more item: BLAKE3 of the one before and the item's bytes.
-pub fn digest(before: &Hash, item: &Item) -> Hash {
+pub fn extend_digest(before: &Hash, item: &Item) -> Hash {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&before.0).update(&codec::encode(item));
     Hash(*hasher.finalize().as_bytes())

@@ -53,10 +53,10 @@ pub use self::{
         ClientUsage, Measurement, PruneAction, PruneOptions, PruneProgress, PruneReport, PruneStatement, PruneStep,
         PruneTotals, Usage,
     },
-    report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
+    report::{Cause, ClientReport, DETAILS_HPKE_INFO, FailedUpgrade, OrderAnswer, Run},
     retention::{
-        Amount, Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Excluded, Expiry, Extent,
-        FileCounts, Findings, Forgotten, ForgottenBy, Loss, Measure, TreeSize,
+        ChangeAmount, Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Excluded, Expiry,
+        Extent, FileCounts, Findings, Forgotten, ForgottenBy, Loss, Measure, TreeSize,
     },
     runs::{RunKey, RunRecord},
     share::{Offer, Share},

@@ -75,9 +75,9 @@ impl PruneStatement {
     }
 
     /// Checks the signature and decodes it. The caller checks the author's role.
-    pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
-        let statement: Self = signed.open(Self::WHAT, sign::PRUNE)?;
-        statement.more.understood(Self::WHAT, &[]).map(|()| statement)
+    pub fn verify(signed: &Signed) -> Result<Self, DecodeError> {
+        let statement: Self = signed.verify_and_decode(Self::WHAT, sign::PRUNE)?;
+        statement.more.check_critical(Self::WHAT, &[]).map(|()| statement)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// HPKE's `info` for the details that a client encrypts to the author of an order.
-pub const DETAILS: &[u8] = b"nuthatch v2 details";
+pub const DETAILS_HPKE_INFO: &[u8] = b"nuthatch v2 details";
 
 /// The status that a client reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,9 +133,9 @@ impl Cause {
     /// Files could not be read, and the policy calls that a failure.
     pub const FILE_ERRORS: Self = Self(5);
     /// A hook before the backup failed.
-    pub const BEFORE: Self = Self(6);
+    pub const BEFORE_HOOK: Self = Self(6);
     /// A hook after the backup failed.
-    pub const AFTER: Self = Self(7);
+    pub const AFTER_HOOK: Self = Self(7);
     /// It was stopped, or the machine was.
     pub const INTERRUPTED: Self = Self(8);
     /// The program is older than the policy allows.
@@ -145,7 +145,7 @@ impl Cause {
     /// Somebody has paused it.
     pub const PAUSED: Self = Self(11);
     /// It is outside the policy's windows.
-    pub const WINDOW: Self = Self(12);
+    pub const OUTSIDE_WINDOW: Self = Self(12);
     /// The machine runs on its battery.
     pub const BATTERY: Self = Self(13);
     /// Its network is metered.
@@ -161,7 +161,7 @@ impl Cause {
     /// The download is not signed by the release key, or the cluster has no such key.
     pub const NOT_SIGNED: Self = Self(19);
     /// The new program did not report or kept crashing, and was rolled back.
-    pub const TAKEN_BACK: Self = Self(20);
+    pub const ROLLED_BACK: Self = Self(20);
     /// The new program could not be installed.
     pub const NOT_INSTALLED: Self = Self(21);
     /// A verification or test restore is under way.

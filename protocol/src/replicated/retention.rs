@@ -148,9 +148,9 @@ impl DispositionStatement {
     }
 
     /// Checks the signature and decodes it. The caller checks the author's role.
-    pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
-        let statement: Self = signed.open(Self::WHAT, sign::DISPOSITIONS)?;
-        statement.more.understood(Self::WHAT, &[Self::REPLACEMENTS]).map(|()| statement)
+    pub fn verify(signed: &Signed) -> Result<Self, DecodeError> {
+        let statement: Self = signed.verify_and_decode(Self::WHAT, sign::DISPOSITIONS)?;
+        statement.more.check_critical(Self::WHAT, &[Self::REPLACEMENTS]).map(|()| statement)
     }
 }
 
@@ -212,28 +212,34 @@ pub struct Comparison {
     /// The generation of the domain when it was measured.
     pub generation: u32,
     /// The first is about its predecessor. There are none if it has no predecessor that can be read.
-    #[serde(deserialize_with = "codec::at_most::<{ limits::LOSSES_MAX }, _, _>")]
+    #[serde(deserialize_with = "codec::at_most::<{ limits::COMPARED_SNAPSHOTS_MAX }, _, _>")]
     pub losses: Vec<Loss>,
 }
 
 impl Comparison {
     /// The losses against earlier snapshots, the predecessor first. It leaves out the entries that `add_amount` has
     /// appended.
-    pub fn of_snapshots(&self) -> &[Loss] {
-        let count = self.losses.iter().take_while(|loss| loss.base < Measure::WipedChunks.base()).count();
+    pub fn snapshot_losses(&self) -> &[Loss] {
+        let count = self.losses.iter().take_while(|loss| loss.base < Measure::WipedChunks.reserved_base()).count();
         &self.losses[..count]
     }
 
     /// The recorded amount of a measure, which is zero unless it was notable.
-    pub fn amount(&self, measure: Measure) -> Amount {
-        let loss = self.losses.iter().find(|loss| loss.base == measure.base());
-        loss.map_or_else(Amount::default, |loss| Amount { seen: loss.size.chunks, unusual: loss.size.bytes })
+    pub fn amount(&self, measure: Measure) -> ChangeAmount {
+        let loss = self.losses.iter().find(|loss| loss.base == measure.reserved_base());
+        loss.map_or_else(ChangeAmount::default, |loss| ChangeAmount {
+            seen: loss.size.chunks,
+            unusual: loss.size.bytes,
+        })
     }
 
     /// Records an amount after the other losses, under a sequence number that no snapshot has. Releases that do not
     /// know the measure thus keep the same ledger, and ignore it.
-    pub fn add_amount(&mut self, measure: Measure, amount: Amount) {
-        self.losses.push(Loss { base: measure.base(), size: TreeSize { chunks: amount.seen, bytes: amount.unusual } });
+    pub fn add_amount(&mut self, measure: Measure, amount: ChangeAmount) {
+        self.losses.push(Loss {
+            base: measure.reserved_base(),
+            size: TreeSize { chunks: amount.seen, bytes: amount.unusual },
+        });
     }
 }
 
@@ -251,7 +257,7 @@ impl Measure {
     pub const ALL: [Self; 2] = [Self::EncryptedFiles, Self::WipedChunks];
 
     /// The reserved value of `Loss::base` that marks an amount of this measure. No snapshot has such a sequence number.
-    fn base(self) -> u64 {
+    fn reserved_base(self) -> u64 {
         match self {
             Self::EncryptedFiles => u64::MAX,
             Self::WipedChunks => u64::MAX - 1,
@@ -261,7 +267,7 @@ impl Measure {
 
 /// The change of one backup by a [`Measure`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Amount {
+pub struct ChangeAmount {
     /// The whole change, which shows later backups what is usual.
     pub seen: u64,
     /// The part that has replaced earlier data, if that was unusual for the series. Otherwise zero.
@@ -304,7 +310,7 @@ pub struct Excluded {
 
 impl Excluded {
     /// The part of a predecessor of this size that remains after the excluded data and nodes are subtracted.
-    pub fn rest_of(&self, size: TreeSize) -> TreeSize {
+    pub fn remainder_of(&self, size: TreeSize) -> TreeSize {
         size.minus(self.data).minus(self.nodes)
     }
 }

@@ -74,7 +74,7 @@ impl SnapshotRecord {
             && self.commit.sequence > original.commit.sequence
             && self.commit.complete
             && original.commit.complete
-            && self.imported().is_some()
+            && self.original_time().is_some()
             && self.taken_at().0.abs_diff(original.taken_at().0) <= limits::REPLACEMENT_TIME_TOLERANCE_MS
     }
 
@@ -94,7 +94,7 @@ impl SnapshotRecord {
     }
 
     /// The original time of the backup, if it was imported from elsewhere.
-    pub fn imported(&self) -> Option<UnixMillis> {
+    pub fn original_time(&self) -> Option<UnixMillis> {
         self.more.read("snapshot", Self::IMPORTED).ok().flatten()
     }
 
@@ -107,7 +107,7 @@ impl SnapshotRecord {
     /// The time at which the files were backed up: the original time of an import, and otherwise that of the commit.
     /// It is never later than the commit, so an import cannot stay the latest snapshot by claiming a future date.
     pub fn taken_at(&self) -> UnixMillis {
-        self.imported().map_or(self.at, |original| original.min(self.at))
+        self.original_time().map_or(self.at, |original| original.min(self.at))
     }
 
     /// Whether the orchestrator that listed it said that it is pinned.

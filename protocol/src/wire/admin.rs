@@ -209,7 +209,7 @@ impl ClientStatus {
     }
 
     /// Whether it is permanently revoked.
-    pub fn is_ended(&self) -> bool {
+    pub fn is_permanently_revoked(&self) -> bool {
         self.revoked && self.more.get(Self::RECOVERABLE).is_none()
     }
 }

@@ -164,12 +164,12 @@ impl NodeStatus {
     }
 
     /// The voters that have recently acknowledged this orchestrator's leader. None from an older program.
-    pub fn acknowledging(&self) -> Option<BTreeSet<u64>> {
+    pub fn acknowledging_voters(&self) -> Option<BTreeSet<u64>> {
         self.more.read("status", Self::ACKNOWLEDGING).ok().flatten()
     }
 
     /// The same status, with the voters that have recently acknowledged this orchestrator's leader.
-    pub fn with_acknowledging(mut self, voters: &BTreeSet<u64>) -> Self {
+    pub fn with_acknowledging_voters(mut self, voters: &BTreeSet<u64>) -> Self {
         self.more.set(Self::ACKNOWLEDGING, voters);
         self
     }

@@ -37,10 +37,10 @@ fn read_as_anything(bytes: &[u8]) {
     let _ = codec::decode::<Redemption>("redemption", bytes);
     let _ = codec::decode::<Welcome>("welcome", bytes);
     if let Ok(sealed) = codec::decode::<EncryptedBox>("box", bytes) {
-        assert!(samples::sealing().open(&sealed, b"").is_err());
+        assert!(samples::sealing().decrypt(&sealed, b"").is_err());
     }
     if let Ok(signed) = codec::decode::<SignedRecord>("signed", bytes) {
-        let _ = Record::open(signed, &samples::cluster());
+        let _ = Record::verify(signed, &samples::cluster());
     }
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = text.parse::<Token>();
@@ -48,7 +48,7 @@ fn read_as_anything(bytes: &[u8]) {
         let _ = text.parse::<ObjectName>();
         let _ = text.parse::<LeaseId>();
     }
-    let _ = samples::token().open_welcome(&samples::RELEASE, &samples::DOMAIN, bytes);
+    let _ = samples::token().decrypt_welcome(&samples::RELEASE, &samples::DOMAIN, bytes);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_record_is_bounded() {
     let long = vec![0; limits::RECORD_BYTES_MAX + 1];
     let head = Signed::new(&samples::admin(), protocol::crypto::sign::RECORD, long.clone());
     for signed in [SignedRecord { head, ..good.clone() }, SignedRecord { body: Blob(long), ..good }] {
-        assert!(matches!(Record::open(signed, &samples::cluster()), Err(DecodeError::Malformed { .. })));
+        assert!(matches!(Record::verify(signed, &samples::cluster()), Err(DecodeError::Malformed { .. })));
     }
 }
 
@@ -179,19 +179,19 @@ proptest! {
         let here = samples::DOMAIN;
         let elsewhere = protocol::ids::DomainId(elsewhere);
         let sealed = token.encrypt_welcome(&release, &here, &welcome);
-        prop_assert!(token.open_welcome(&release, &here, &sealed).unwrap() == welcome);
-        prop_assert_eq!(token.open_welcome(&other, &here, &sealed).is_ok(), other == release);
-        prop_assert_eq!(token.open_welcome(&release, &elsewhere, &sealed).is_ok(), elsewhere == here);
+        prop_assert!(token.decrypt_welcome(&release, &here, &sealed).unwrap() == welcome);
+        prop_assert_eq!(token.decrypt_welcome(&other, &here, &sealed).is_ok(), other == release);
+        prop_assert_eq!(token.decrypt_welcome(&release, &elsewhere, &sealed).is_ok(), elsewhere == here);
     }
 
     #[test]
     fn boxes_open_for_their_holder(seed: [u8; 32], plaintext: Vec<u8>, info: Vec<u8>, noise: u8) {
         let secret = protocol::crypto::encryption::DecryptionKey::from_seed(&seed);
         let fill = &mut |bytes: &mut [u8]| bytes.fill(noise);
-        let sealed = protocol::crypto::encryption::seal_to(&secret.public(), &info, &plaintext, fill).unwrap();
+        let sealed = protocol::crypto::encryption::encrypt_to(&secret.public(), &info, &plaintext, fill).unwrap();
         let sent: EncryptedBox = codec::decode("box", &codec::encode(&sealed)).unwrap();
-        prop_assert_eq!(&*secret.open(&sent, &info).unwrap(), &plaintext);
-        prop_assert!(samples::sealing().open(&sent, &info).is_err() || seed == [8; 32]);
+        prop_assert_eq!(&*secret.decrypt(&sent, &info).unwrap(), &plaintext);
+        prop_assert!(samples::sealing().decrypt(&sent, &info).is_err() || seed == [8; 32]);
     }
 
     #[test]

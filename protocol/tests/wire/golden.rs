@@ -82,21 +82,21 @@ fn golden_bytes_are_read_back() {
 fn golden_signatures_and_seals_hold() {
     let golden = golden();
     let signed: SignedRecord = codec::decode("record", &golden["record/signed"]).unwrap();
-    let record = Record::open(signed.clone(), &samples::cluster()).unwrap();
+    let record = Record::verify(signed.clone(), &samples::cluster()).unwrap();
     assert_eq!(record, samples::record());
-    assert!(matches!(Record::open(signed, &protocol::ids::ClusterId([0; 32])), Err(DecodeError::Forged { .. })));
+    assert!(matches!(Record::verify(signed, &protocol::ids::ClusterId([0; 32])), Err(DecodeError::Forged { .. })));
 
     let text = String::from_utf8(golden["token/text"].clone()).unwrap();
     let token: Token = text.parse().unwrap();
     assert!(token == samples::token());
     assert_eq!(token.cluster(), samples::cluster());
-    let opened = token.open_welcome(&samples::RELEASE, &samples::DOMAIN, &golden["token/welcome sealed"]).unwrap();
+    let opened = token.decrypt_welcome(&samples::RELEASE, &samples::DOMAIN, &golden["token/welcome sealed"]).unwrap();
     assert!(opened == samples::welcome());
-    assert!(token.open_welcome(&[0; 32], &samples::DOMAIN, &golden["token/welcome sealed"]).is_err());
+    assert!(token.decrypt_welcome(&[0; 32], &samples::DOMAIN, &golden["token/welcome sealed"]).is_err());
 
     let sealed: EncryptedBox = codec::decode("box", &golden["sealed/box"]).unwrap();
-    assert_eq!(*samples::sealing().open(&sealed, samples::SEALED_INFO).unwrap(), samples::SEALED_PLAINTEXT);
-    assert!(samples::sealing().open(&sealed, b"other info").is_err());
+    assert_eq!(*samples::sealing().decrypt(&sealed, samples::SEALED_INFO).unwrap(), samples::SEALED_PLAINTEXT);
+    assert!(samples::sealing().decrypt(&sealed, b"other info").is_err());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::Trust;
+use actors_net::TrustAnchors;
 
 use crate::{
     env::files::User,
@@ -105,7 +105,7 @@ pub struct Invitation {
     /// The seed of an admin's key.
     pub admin_seed: [u8; 32],
     /// The orchestrators that the admin trusts.
-    pub trust: Trust,
+    pub trust: TrustAnchors,
 }
 
 /// Clients' keys, root keys and tokens that are kept outside the machines, where faults cannot affect them.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::{Endpoint, Pace, identity::Identity, tasks::Tasks};
+use actors_net::{KeepAlivePace, QuicEndpoint, identity::NodeIdentity, tasks::TaskGroup};
 
 use super::{BootInfo, Machine, World};
 use crate::kernel::fault::{Fault, Node};
@@ -36,14 +36,14 @@ async fn siege(env: env::Env, info: BootInfo, door: SocketAddr, lasts: Duration)
     if info.life > 1 {
         return Ok(());
     }
-    let identity = Identity::of_client(env.rng.array(), env.rng.array());
-    let endpoint = Endpoint::bind(&env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
-    let tasks = Tasks::new();
+    let identity = NodeIdentity::of_client(env.rng.array(), env.rng.array());
+    let endpoint = QuicEndpoint::bind(&env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let tasks = TaskGroup::new();
     for _ in 0..HALVES {
         let endpoint = endpoint.clone();
         tasks.spawn(async move {
             loop {
-                let _ = endpoint.dial(&door.to_string(), None, Pace::Idle, TIMEOUT).await;
+                let _ = endpoint.dial(&door.to_string(), None, KeepAlivePace::Idle, TIMEOUT).await;
             }
         });
     }

@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
-use actors::System;
-use actors_net::{Connections, Endpoint, Peers, identity::Identity, shared::Shared};
-use actors_orchestrator::Settings;
+use actors::RunningNode;
+use actors_net::{IncomingConnections, PeerDialer, QuicEndpoint, identity::NodeIdentity, shared::SingleWriter};
+use actors_orchestrator::OrchestratorSettings;
 use control::records::RecordSet;
 use protocol::{
     crypto::sign::Signer,
@@ -42,8 +42,10 @@ fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
         let shared_callee = shared_callee.clone();
         async move {
             let own = SocketAddr::new(info.address, PORT);
-            let _system = System::start(&env, vec![actors::orchestrator(&env, own, Settings::default())?.role]).await?;
-            *shared_callee.lock().unwrap() = Some((Identity::load_or_create(&*env.disk, &*env.rng)?.key(), own));
+            let _system =
+                RunningNode::start(&env, vec![actors::orchestrator(&env, own, OrchestratorSettings::default())?.role])
+                    .await?;
+            *shared_callee.lock().unwrap() = Some((NodeIdentity::load_or_create(&*env.disk, &*env.rng)?.key(), own));
             std::future::pending().await
         }
     });
@@ -60,13 +62,18 @@ fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
             let mut records = RecordSet::new(ClusterId::of_root(&root.public()), root.public());
             records.insert(keyset(&root, 1, std::slice::from_ref(&other)));
 
-            let identity = Identity::load_or_create(&*env.disk, &*env.rng)?;
-            let endpoint = Endpoint::bind(&env, &identity, ([0, 0, 0, 0], PORT).into(), false)?;
-            let peers = Peers::new(endpoint, Shared::new(records), identity.node(), Connections::default());
-            assert!(!peers.is_at(at), "nobody was reached yet");
+            let identity = NodeIdentity::load_or_create(&*env.disk, &*env.rng)?;
+            let endpoint = QuicEndpoint::bind(&env, &identity, ([0, 0, 0, 0], PORT).into(), false)?;
+            let peers = PeerDialer::new(
+                endpoint,
+                SingleWriter::new(records),
+                identity.node_id(),
+                IncomingConnections::default(),
+            );
+            assert!(!peers.is_peer_address(at), "nobody was reached yet");
             peers.call(other.id(), wire::Hello { agent: "test".into() }, TIMEOUT).await?;
-            assert!(peers.is_at(at));
-            assert!(!peers.is_at(SocketAddr::new([10, 0, 0, 3].into(), PORT)), "nobody is there");
+            assert!(peers.is_peer_address(at));
+            assert!(!peers.is_peer_address(SocketAddr::new([10, 0, 0, 3].into(), PORT)), "nobody is there");
             Ok(())
         }
     });

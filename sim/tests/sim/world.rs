@@ -47,7 +47,7 @@ fn virtual_time_applies_clock_drift_and_steps() {
             #[expect(clippy::disallowed_methods, reason = "the interposed clock is what is tested")]
             let wall = std::time::SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
             assert_eq!(wall, env.clock.now().0);
-            give.lock().unwrap().push((env.clock.now().since(started.0), env.clock.monotonic() - started.1));
+            give.lock().unwrap().push((env.clock.now().millis_since(started.0), env.clock.monotonic() - started.1));
             Ok(())
         }
     });

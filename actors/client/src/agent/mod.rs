@@ -14,10 +14,10 @@ pub mod upgrade;
 use std::{sync::Arc, time::Duration};
 
 use actors_net::{
-    Link, Pace,
-    metrics::{Metrics, Page},
-    role::{KEYS_CHANGED, Role, StartRole},
-    tasks::{Tasks, start_error},
+    ClusterLink, KeepAlivePace,
+    metrics::{MetricsPage, MetricsRegistry},
+    role::{KEYS_CHANGED, NodeRole, StartRole},
+    tasks::{TaskGroup, start_error},
 };
 use env::{Env, local::LocalListener};
 use protocol::{
@@ -31,11 +31,11 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use repo::CancellationToken;
 use tokio::sync::watch;
 
-use self::{scheduler::Scheduler, upgrade::Upgrader};
+use self::{scheduler::AgentScheduler, upgrade::Upgrader};
 use super::{
-    Client, Profile,
-    policy::Followed,
-    runs::{JobRuns, Outlook, RunLog},
+    Client, ClientProfile,
+    policy::SignedPolicy,
+    runs::{JobRuns, NextRunOutlook, RunLog},
     state,
 };
 
@@ -48,15 +48,15 @@ const JITTER: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct AgentSettings {
     /// The polling interval when `Watch` is unavailable.
-    pub refresh: Duration,
+    pub refresh_interval: Duration,
     /// The work that the agent does.
     pub duties: AgentDuties,
     /// The directory below which orders may restore files. Without one, only granted folders can be ordered.
     pub restore_dir: Option<PathBuf>,
     /// The registry for metrics about its runs.
-    pub metrics: Metrics,
+    pub metrics: MetricsRegistry,
     /// The socket on which it answers the machine's users.
-    pub local: Option<Arc<dyn LocalListener>>,
+    pub local_listener: Option<Arc<dyn LocalListener>>,
 }
 
 /// An agent's work besides staying connected and following the configuration.
@@ -76,56 +76,56 @@ pub fn is_scheduled(env: &Env) -> bool {
 }
 
 /// Makes the role. Fails if this machine is not enrolled.
-pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Failure> {
-    let (_, enrollment, _) = Profile::enrolled(&*env.disk)?;
+pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, NodeRole), Failure> {
+    let (_, enrollment, _) = ClientProfile::load_enrolled(&*env.disk)?;
     let env = env.clone();
     let metrics_env = env.clone();
-    settings.metrics.set("client", move |page| {
+    settings.metrics.set_collector("client", move |page| {
         let jobs = JobRuns::load_all(&metrics_env);
-        measure(&RunLog::load(&metrics_env), Outlook::of_machine(&jobs), page);
-        measure_jobs(&jobs, page);
+        write_run_metrics(&RunLog::load(&metrics_env), NextRunOutlook::of_machine(&jobs), page);
+        write_job_metrics(&jobs, page);
     });
     let start: StartRole = Arc::new(move |supervisor| {
         let arguments = (env.clone(), settings.clone());
         Box::pin(async move {
-            let (actor, _) = Actor::spawn_linked(None, Agent, arguments, supervisor)
+            let (actor, _) = Actor::spawn_linked(None, AgentActor, arguments, supervisor)
                 .await
                 .map_err(|error| Failure::internal(format!("cannot start the client: {}", start_error(&error))))?;
             Ok(actor.get_cell())
         })
     });
-    Ok((enrollment.client, Role { name: "client", start }))
+    Ok((enrollment.client, NodeRole { name: "client", start }))
 }
 
-type PolicySender = watch::Sender<Option<Arc<Followed>>>;
+type PolicySender = watch::Sender<Option<Arc<SignedPolicy>>>;
 
-struct Agent;
+struct AgentActor;
 
-struct State {
-    link: Link,
-    tasks: Tasks,
-    stop: CancellationToken,
+struct AgentState {
+    link: ClusterLink,
+    tasks: TaskGroup,
+    stop_scheduler: CancellationToken,
     /// Cancelled when the scheduler has ended.
-    stopped: CancellationToken,
+    scheduler_stopped: CancellationToken,
 }
 
-impl Actor for Agent {
+impl Actor for AgentActor {
     type Msg = ();
-    type State = State;
+    type State = AgentState;
     type Arguments = (Env, AgentSettings);
 
     async fn pre_start(
         &self,
         myself: ActorRef<()>,
         (env, settings): (Env, AgentSettings),
-    ) -> Result<State, ActorProcessingErr> {
-        let client = Client::open(&env, Pace::Idle)?;
+    ) -> Result<AgentState, ActorProcessingErr> {
+        let client = Client::open(&env, KeepAlivePace::Idle)?;
         let link = client.link().clone();
-        let tasks = Tasks::new();
+        let tasks = TaskGroup::new();
         let (policy_sender, policy_updates) = watch::channel(None);
         let stop = CancellationToken::new();
         let stopped = CancellationToken::new();
-        let scheduler = Scheduler::new(
+        let scheduler = AgentScheduler::new(
             env.clone(),
             link.clone(),
             policy_updates.clone(),
@@ -134,11 +134,19 @@ impl Actor for Agent {
         );
         let scheduler_guard = stopped.clone().drop_guard();
         let is_scheduled = matches!(settings.duties, AgentDuties::Schedule(_));
-        if let Some(listener) = settings.local {
+        if let Some(listener) = settings.local_listener {
             let user_backup = is_scheduled.then(|| scheduler.user_backup.clone());
             let restore_dir = settings.restore_dir.clone();
             tasks.spawn(
-                local::Server::new(env.clone(), link.clone(), policy_updates, listener, user_backup, restore_dir).run(),
+                local::LocalUserServer::new(
+                    env.clone(),
+                    link.clone(),
+                    policy_updates,
+                    listener,
+                    user_backup,
+                    restore_dir,
+                )
+                .run(),
             );
         }
         let stop_scheduler = stop.clone();
@@ -147,7 +155,7 @@ impl Actor for Agent {
             AgentDuties::None => {}
             AgentDuties::Schedule(upgrader) => {
                 tasks.spawn(async move {
-                    Box::pin(scheduler.work(upgrader)).await;
+                    Box::pin(scheduler.run_until_stopped(upgrader)).await;
                     drop(scheduler_guard);
                 });
             }
@@ -160,25 +168,25 @@ impl Actor for Agent {
         }
         tasks.spawn(async move {
             tokio::select! {
-                () = follow_configuration(env, client, settings.refresh, &policy_sender) => stop_scheduler.cancel(),
+                () = follow_configuration(env, client, settings.refresh_interval, &policy_sender) => stop_scheduler.cancel(),
                 () = scheduler_stopped.cancelled(), if is_scheduled => {}
             }
             scheduler_stopped.cancelled().await;
             let _ = myself.cast(());
         });
-        Ok(State { link, tasks, stop, stopped })
+        Ok(AgentState { link, tasks, stop_scheduler: stop, scheduler_stopped: stopped })
     }
 
     /// Fails, so that the supervisor restarts the agent with the current keys.
-    async fn handle(&self, _: ActorRef<()>, (): (), state: &mut State) -> Result<(), ActorProcessingErr> {
+    async fn handle(&self, _: ActorRef<()>, (): (), state: &mut AgentState) -> Result<(), ActorProcessingErr> {
         // While the actor runs, only a change of keys asks the scheduler to stop.
-        let reason = if state.stop.is_cancelled() { KEYS_CHANGED } else { "the scheduler has stopped" };
+        let reason = if state.stop_scheduler.is_cancelled() { KEYS_CHANGED } else { "the scheduler has stopped" };
         Err(reason.into())
     }
 
-    async fn post_stop(&self, _: ActorRef<()>, state: &mut State) -> Result<(), ActorProcessingErr> {
-        state.stop.cancel();
-        let _ = tokio::time::timeout(STOP_TIMEOUT, state.stopped.cancelled()).await;
+    async fn post_stop(&self, _: ActorRef<()>, state: &mut AgentState) -> Result<(), ActorProcessingErr> {
+        state.stop_scheduler.cancel();
+        let _ = tokio::time::timeout(STOP_TIMEOUT, state.scheduler_stopped.cancelled()).await;
         state.tasks.abort_all();
         state.link.close().await;
         Ok(())
@@ -188,8 +196,8 @@ impl Actor for Agent {
 /// Alternates between fetching the configuration and watching it, until this machine's keys are replaced.
 async fn follow_configuration(env: Env, mut client: Client, refresh_interval: Duration, policy_sender: &PolicySender) {
     let mut was_connected = true;
-    while !client.is_replaced() {
-        let refreshed = client.refresh().await;
+    while !client.are_keys_replaced() {
+        let refreshed = client.refresh_configuration().await;
         match &refreshed {
             Ok(()) if was_connected => {}
             Ok(()) => tracing::info!("reconnected to an orchestrator"),
@@ -198,8 +206,8 @@ async fn follow_configuration(env: Env, mut client: Client, refresh_interval: Du
         was_connected = client.link().report().connected.is_some();
         let delay = match refreshed {
             Ok(()) => {
-                policy_sender.send_replace(client.followed());
-                follow(&env, &mut client, refresh_interval, policy_sender).await
+                policy_sender.send_replace(client.signed_policy());
+                watch_configuration(&env, &mut client, refresh_interval, policy_sender).await
             }
             Err(_) => refresh_interval,
         };
@@ -209,9 +217,9 @@ async fn follow_configuration(env: Env, mut client: Client, refresh_interval: Du
 
 /// Deposits the key ring now, so that new domain secrets and escrow changes do not wait for the next backup. This also
 /// refetches the configuration. On success, returns the record versions that the deposit reflects.
-async fn deposit(client: &mut Client, policy_sender: &PolicySender) -> Option<(u64, Option<Version>)> {
-    let result = client.deposit().await;
-    policy_sender.send_replace(client.followed());
+async fn deposit_key_ring(client: &mut Client, policy_sender: &PolicySender) -> Option<(u64, Option<Version>)> {
+    let result = client.deposit_key_ring().await;
+    policy_sender.send_replace(client.signed_policy());
     result
         .inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators"))
         .ok()?;
@@ -221,35 +229,40 @@ async fn deposit(client: &mut Client, policy_sender: &PolicySender) -> Option<(u
 /// The versions of the keyset and domain records, which determine a client's secrets and escrow key.
 fn key_record_versions(client: &Client) -> (u64, Option<Version>) {
     let domain = Subject::Domain(client.enrollment().domain);
-    (client.link().trust().keyset_floor, client.works_by().get(&domain).copied())
+    (client.link().trust().keyset_floor, client.version_floors().get(&domain).copied())
 }
 
 /// Watches for changes until a call fails. Returns the delay before the next fetch: short if the orchestrator went
 /// offline, and the full `refresh_interval` if it refuses `Watch` or is too old to support it.
-async fn follow(env: &Env, client: &mut Client, refresh_interval: Duration, policy_sender: &PolicySender) -> Duration {
-    let mut deposited_versions = deposit(client, policy_sender).await;
+async fn watch_configuration(
+    env: &Env,
+    client: &mut Client,
+    refresh_interval: Duration,
+    policy_sender: &PolicySender,
+) -> Duration {
+    let mut deposited_versions = deposit_key_ring(client, policy_sender).await;
     let began = env.clock.monotonic();
     loop {
-        if client.is_replaced() {
+        if client.are_keys_replaced() {
             return Duration::ZERO;
         }
         let requested_at = env.clock.monotonic();
-        let watched = client.watch().await;
+        let watched = client.watch_configuration().await;
         let now = env.clock.monotonic();
         match watched {
             Ok(true) => {
                 tracing::info!("applied a new configuration from the orchestrators");
-                policy_sender.send_replace(client.followed());
+                policy_sender.send_replace(client.signed_policy());
                 // Wait, because the orchestrator is still notifying the other clients.
                 env.clock.sleep(JITTER / 2 + env.rng.jitter(JITTER / 2)).await;
                 if deposited_versions != Some(key_record_versions(client)) {
-                    deposited_versions = deposit(client, policy_sender).await;
+                    deposited_versions = deposit_key_ring(client, policy_sender).await;
                 }
             }
             // Watch timeouts are already staggered. Avoid a busy loop if the orchestrator answers immediately.
             Ok(false) if now - requested_at < JITTER => env.clock.sleep(JITTER).await,
             Ok(false) => {}
-            Err(_) if client.is_replaced() => return Duration::ZERO,
+            Err(_) if client.are_keys_replaced() => return Duration::ZERO,
             Err(failure) => {
                 tracing::debug!(%failure, "cannot watch for configuration changes");
                 let may_retry_soon = failure.code == Code::Retry && now - began > JITTER;
@@ -259,12 +272,17 @@ async fn follow(env: &Env, client: &mut Client, refresh_interval: Duration, poli
     }
 }
 
-fn measure(log: &RunLog, outlook: Outlook, page: &mut Page) {
-    page.time("next_run_timestamp_seconds", "Time at which this machine's next backup is due.", &[], outlook.next_run);
-    for (kind, last) in [("backup", &log.backup), ("check", &log.check)] {
+fn write_run_metrics(log: &RunLog, outlook: NextRunOutlook, page: &mut MetricsPage) {
+    page.timestamp(
+        "next_run_timestamp_seconds",
+        "Time at which this machine's next backup is due.",
+        &[],
+        outlook.next_run,
+    );
+    for (kind, last) in [("backup", &log.last_backup), ("check", &log.last_check)] {
         let run = last.as_ref().map(|last| last.run);
         let labels = [("kind", kind)];
-        page.time("run_timestamp_seconds", "Start time of the last run.", &labels, run.map(|run| run.at));
+        page.timestamp("run_timestamp_seconds", "Start time of the last run.", &labels, run.map(|run| run.at));
         page.gauge(
             "run_failed",
             "1 if the last run failed, otherwise 0.",
@@ -281,12 +299,12 @@ fn measure(log: &RunLog, outlook: Outlook, page: &mut Page) {
     }
 }
 
-fn measure_jobs(all_runs: &[(JobName, JobRuns)], page: &mut Page) {
+fn write_job_metrics(all_runs: &[(JobName, JobRuns)], page: &mut MetricsPage) {
     for (job, runs) in all_runs.iter().filter(|(job, _)| !job.is_main()) {
-        let run = runs.backup.as_ref().map(|last| last.run);
+        let run = runs.last_backup.as_ref().map(|last| last.run);
         // Prometheus gives the label `job` to every target.
         let labels = [("backup_job", job.as_str())];
-        page.time("job_run_timestamp_seconds", "Start time of a job's last run.", &labels, run.map(|run| run.at));
+        page.timestamp("job_run_timestamp_seconds", "Start time of a job's last run.", &labels, run.map(|run| run.at));
         let failed = run.map(|run| run.failed.is_some().into());
         page.gauge("job_run_failed", "1 if a job's last run failed, otherwise 0.", &labels, failed);
     }

@@ -11,7 +11,7 @@ use std::{io, sync::Arc};
 
 use control::{
     orders::{check_restore_path, restore_directory_name},
-    snapshots::{Caution, NoMatch, SnapshotAddress, SnapshotRef},
+    snapshots::{NoMatch, SnapshotAddress, SnapshotCaution, SnapshotRef},
 };
 use env::{
     Files,
@@ -27,24 +27,24 @@ use protocol::{
 use repo::{CancellationToken, RepoError};
 
 use crate::{
-    Client, JobLimits, Reader, RestoreRequest,
-    backup::by_policy::cause,
+    Client, ResourceLimits, RestoreRequest, SnapshotReader,
+    backup::by_policy::cause_of_error,
     folder_grant::{DEFAULT_RESTORE_DIR, FolderGrant},
-    runs::Finished,
+    runs::FinishedRun,
     self_test,
-    snapshots::{PartSearch, Scope, SelectError, Selection, select},
+    snapshots::{FolderPartSearch, SelectError, SelectedSnapshot, SelectionScope, select},
 };
 
 /// The mode of a restore directory that the agent creates: users can reach their subdirectories.
-const BASE_MODE: u32 = 0o755;
+const RESTORE_DIR_MODE: u32 = 0o755;
 const PRIVATE_MODE: u32 = 0o700;
 
 /// A failure: the cause that is reported to the orchestrators, and details for the local log.
-struct Refusal(Cause, String);
+struct OrderFailure(Cause, String);
 
-impl From<RepoError> for Refusal {
+impl From<RepoError> for OrderFailure {
     fn from(error: RepoError) -> Self {
-        let cause = match cause(&error) {
+        let cause = match cause_of_error(&error) {
             Cause::OTHER => Cause::NOT_RESTORED,
             known => known,
         };
@@ -52,7 +52,7 @@ impl From<RepoError> for Refusal {
     }
 }
 
-impl From<SelectError> for Refusal {
+impl From<SelectError> for OrderFailure {
     fn from(error: SelectError) -> Self {
         match error {
             SelectError::Access(error) | SelectError::Search(error) => error.into(),
@@ -77,81 +77,90 @@ impl Client {
         order: &Order,
         restore_dir: Option<&Path>,
         cancel: &CancellationToken,
-    ) -> Finished {
-        let mut finished = Finished::at(self.env.clock.now());
-        if let Err(Refusal(cause, why)) = Box::pin(self.try_restore(order, restore_dir, &mut finished, cancel)).await {
+    ) -> FinishedRun {
+        let mut finished = FinishedRun::started_at(self.env.clock.now());
+        if let Err(OrderFailure(cause, why)) =
+            Box::pin(self.try_restore_ordered(order, restore_dir, &mut finished, cancel)).await
+        {
             finished.fail(cause, &why);
         }
         finished
     }
 
-    async fn try_restore(
+    async fn try_restore_ordered(
         &mut self,
         order: &Order,
         restore_dir: Option<&Path>,
-        finished: &mut Finished,
+        finished: &mut FinishedRun,
         cancel: &CancellationToken,
-    ) -> Result<(), Refusal> {
-        let source = order.restore_source().ok_or_else(|| Refusal(Cause::OTHER, "the order names no path".into()))?;
+    ) -> Result<(), OrderFailure> {
+        let source =
+            order.restore_source().ok_or_else(|| OrderFailure(Cause::OTHER, "the order names no path".into()))?;
         let path: PathBuf = Path::new(OsStr::from_bytes(&source.path.0)).components().collect();
         let is_granted = FolderGrant::load(&*self.env.disk).paths().iter().any(|folder| path.starts_with(folder));
         let restore_dir = restore_dir.or(is_granted.then_some(Path::new(DEFAULT_RESTORE_DIR)));
-        let restore_dir =
-            restore_dir.ok_or_else(|| Refusal(Cause::NO_RESTORE_DIRECTORY, "client.restore_dir is not set".into()))?;
+        let restore_dir = restore_dir
+            .ok_or_else(|| OrderFailure(Cause::NO_RESTORE_DIRECTORY, "client.restore_dir is not set".into()))?;
         if self_test::is_required(&*self.env.disk, &self.env.host.name(), self.env.files.system()) {
-            return Err(Refusal(Cause::NOT_SELF_TESTED, "`nuthatch self-test` has not passed on this machine".into()));
+            return Err(OrderFailure(
+                Cause::NOT_SELF_TESTED,
+                "`nuthatch self-test` has not passed on this machine".into(),
+            ));
         }
-        check_restore_path(&path).map_err(|why| Refusal(Cause::PATH_NOT_FOUND, why))?;
+        check_restore_path(&path).map_err(|why| OrderFailure(Cause::PATH_NOT_FOUND, why))?;
         let reference: SnapshotRef = source.snapshot.as_str().into();
         let is_within_sources = matches!(reference, SnapshotRef::IdPrefix(_));
         self.record_presence(&self.env.host.name()).await;
         let records = self.snapshots().await.map_err(RepoError::from)?;
-        let (snapshot, is_directory) = self.locate(&records, reference, &path).await?;
+        let (snapshot, is_directory) = self.select_for_order(&records, reference, &path).await?;
         let folders = std::slice::from_ref(&path);
-        let search = PartSearch { records: &records, until: None, selected: &snapshot, folders, is_within_sources };
+        let search =
+            FolderPartSearch { records: &records, until: None, selected: &snapshot, folders, is_within_sources };
         let parts = search.run(self).await;
 
         let env = self.env.clone();
         let subdirectory = restore_dir.join(restore_directory_name(order));
         let unwritable = |error: io::Error| {
-            Refusal(Cause::NOT_RESTORED, format!("cannot restore to {}: {error}", restore_dir.display()))
+            OrderFailure(Cause::NOT_RESTORED, format!("cannot restore to {}: {error}", restore_dir.display()))
         };
         let files = env.files.clone();
         let to_create = subdirectory.clone();
-        let private_dir =
-            run_blocking(&*env.blocking, move || create_private(&*files, &to_create)).await.map_err(unwritable)?;
+        let private_dir = run_blocking(&*env.blocking, move || create_private_directory(&*files, &to_create))
+            .await
+            .map_err(unwritable)?;
 
         // A restore puts a directory's content directly into the target, and anything else under its own name.
         let copy = subdirectory.join(path.file_name().unwrap_or_default());
         let target = if is_directory { copy.clone() } else { subdirectory };
         let options = Default::default();
 
-        let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: JobLimits::default() };
-        let outcome = self.restore_all(parts.requests(request), Arc::default(), cancel.clone()).await?;
+        let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: ResourceLimits::default() };
+        let outcome = self.restore_all(parts.split_request(request), Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;
         finished.add_problems(&outcome.problems);
         if outcome.problems.count > 0 {
             finished.fail(Cause::NOT_RESTORED, "some files could not be restored");
-        } else if !parts.is_whole() {
+        } else if !parts.is_complete() {
             finished
                 .fail(Cause::NOT_RESTORED, "another job may hold more of the folder: run `nuthatch restore` for it");
         }
         tracing::info!(to = ?copy, "restored files on an order");
         let files = env.files.clone();
-        run_blocking(&*env.blocking, move || hand_over(&*files, &*private_dir, &copy)).await.map_err(unwritable)
+        run_blocking(&*env.blocking, move || give_to_owner(&*files, &*private_dir, &copy)).await.map_err(unwritable)
     }
 
     /// Selects the snapshot, and finds out whether the path is a directory in it.
-    async fn locate(
+    async fn select_for_order(
         &mut self,
         records: &[SnapshotRecord],
         snapshot: SnapshotRef,
         path: &Path,
-    ) -> Result<(SnapshotRecord, bool), Refusal> {
+    ) -> Result<(SnapshotRecord, bool), OrderFailure> {
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
-        let Selection { snapshot, cautions, .. } = Box::pin(select(self, &Scope::of(records), &address, &[])).await?;
+        let SelectedSnapshot { snapshot, cautions, .. } =
+            Box::pin(select(self, &SelectionScope::of(records), &address, &[])).await?;
         // The answer to an order has no text, so only the machine's log can name the other snapshot.
-        for loss in cautions.iter().filter_map(Caution::loss) {
+        for loss in cautions.iter().filter_map(SnapshotCaution::loss) {
             tracing::warn!(
                 "the ordered restore reads snapshot {}, which may lack files that snapshot {} has",
                 snapshot.id.short(),
@@ -167,8 +176,8 @@ impl Client {
         };
         match self.ls(&snapshot, path.into(), false, &mut visit).await {
             Ok(()) => Ok((snapshot, is_directory)),
-            Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
-                Err(Refusal(Cause::PATH_NOT_FOUND, error.full_message()))
+            Err(error) if matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Invalid) => {
+                Err(OrderFailure(Cause::PATH_NOT_FOUND, error.full_message()))
             }
             Err(error) => Err(error.into()),
         }
@@ -176,13 +185,13 @@ impl Client {
 }
 
 /// Creates a directory that only its owner can enter, and the restore directory above it if that is missing.
-fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
+fn create_private_directory(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
     let restore_dir = path.parent().unwrap_or(path);
     let parent = match files.directory(restore_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let (above, name) = files.open_parent(restore_dir)?;
             let created = above.create_dir(name)?;
-            set_access(&*created, BASE_MODE, None)?;
+            set_access(&*created, RESTORE_DIR_MODE, None)?;
             created
         }
         metadata => metadata?,
@@ -190,7 +199,7 @@ fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Director
     // Anybody else who can write there could swap the new directory for their own.
     let metadata = parent.metadata()?;
     let has_other_owner = metadata.uid != 0 && Some(metadata.uid) != files.own_user();
-    if has_other_owner || metadata.is_shared(|| parent.xattrs()) {
+    if has_other_owner || metadata.is_writable_by_others(|| parent.xattrs()) {
         return Err(io::Error::other("other users can write to this directory"));
     }
     let created = parent.create_private_dir(Name::last_of(path)?)?;
@@ -199,7 +208,7 @@ fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Director
 }
 
 /// Gives the private directory to the owner of the `copy` in it, if this process may.
-fn hand_over(files: &dyn Files, private: &dyn Directory, copy: &Path) -> io::Result<()> {
+fn give_to_owner(files: &dyn Files, private: &dyn Directory, copy: &Path) -> io::Result<()> {
     let restored = private.stat(Name::last_of(copy)?)?;
     set_access(private, PRIVATE_MODE, files.may_set_owner().then_some((restored.uid, restored.gid)))
 }

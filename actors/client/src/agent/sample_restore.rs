@@ -8,11 +8,11 @@ use std::{collections::BTreeMap, io};
 
 use env::{
     Files,
-    files::{LOCKS, SourceFile},
+    files::{IMMUTABLE_FLAGS, SourceFile},
     run_blocking,
 };
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     ids::Hash,
     job::JobId,
     limits,
@@ -21,7 +21,7 @@ use protocol::{
 };
 use repo::{CancellationToken, RepoError};
 
-use crate::{Client, JobLimits, Reader, RestoreRequest, runs::Finished, state};
+use crate::{Client, ResourceLimits, RestoreRequest, SnapshotReader, runs::FinishedRun, state};
 
 /// The limits on the size of one job's sample.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +42,7 @@ impl SampleSize {
 
 struct SampledFile {
     /// The position of its snapshot among the sampled ones.
-    snapshot: usize,
+    snapshot_index: usize,
     path: PathBuf,
     entry: Entry,
     len: u64,
@@ -50,13 +50,13 @@ struct SampledFile {
 
 /// A uniform sample of the files that were seen so far (Vitter's algorithm R).
 #[derive(Default)]
-struct Reservoir {
+struct FileReservoir {
     files: Vec<SampledFile>,
-    seen: u64,
+    seen_count: u64,
 }
 
 /// The result of restoring one file.
-enum Trial {
+enum SampleResult {
     Passed,
     /// It was restored correctly, and the original has other content under the same timestamps.
     OriginalDiffers,
@@ -72,36 +72,36 @@ impl Client {
         &mut self,
         snapshots: &[SnapshotRecord],
         size: SampleSize,
-        finished: &mut Finished,
+        finished: &mut FinishedRun,
         cancel: &CancellationToken,
     ) -> Result<u64, RepoError> {
         let suspected = state::DIFFERING.load(&*self.env.disk).unwrap_or_default();
         let mut restored = 0;
         let mut differing = Vec::new();
         let mut still_suspected = Vec::new();
-        for file in self.sample(snapshots, size, &suspected, cancel).await? {
+        for file in self.choose_sample(snapshots, size, &suspected, cancel).await? {
             let path = file.path.to_string_lossy().into_owned();
-            let result = self.restore_and_compare(&snapshots[file.snapshot], file, cancel).await;
+            let result = self.restore_and_compare(&snapshots[file.snapshot_index], file, cancel).await;
             // If this fails, the next call empties the directory.
             let _ = self.empty_scratch_directory().await;
             let result = result?;
             let stays_suspected = match result {
-                Trial::Passed => false,
-                Trial::OriginalDiffers => true,
+                SampleResult::Passed => false,
+                SampleResult::OriginalDiffers => true,
                 // Nothing was compared, so an earlier suspicion stands.
-                Trial::Archived | Trial::Failed(..) => suspected.contains(&path),
+                SampleResult::Archived | SampleResult::Failed(..) => suspected.contains(&path),
             };
             if stays_suspected {
                 still_suspected.push(path.clone());
             }
             match result {
-                Trial::Passed => restored += 1,
-                Trial::OriginalDiffers => {
+                SampleResult::Passed => restored += 1,
+                SampleResult::OriginalDiffers => {
                     restored += 1;
                     differing.push(path);
                 }
-                Trial::Archived => {}
-                Trial::Failed(cause, why) => {
+                SampleResult::Archived => {}
+                SampleResult::Failed(cause, why) => {
                     finished.run.problems += 1;
                     finished.fail(cause, &format!("{path}: {why}"));
                 }
@@ -135,7 +135,7 @@ impl Client {
         snapshot: &SnapshotRecord,
         file: SampledFile,
         cancel: &CancellationToken,
-    ) -> Result<Trial, RepoError> {
+    ) -> Result<SampleResult, RepoError> {
         let target = self.empty_scratch_directory().await?;
         let copy = target.join(file.path.file_name().unwrap_or_default());
         let request = RestoreRequest {
@@ -143,28 +143,28 @@ impl Client {
             path: Some(file.path.clone()),
             target,
             options: Default::default(),
-            limits: JobLimits::default(),
+            limits: ResourceLimits::default(),
         };
         let outcome = self.restore_for_check(request, cancel.clone()).await?;
-        let problem = outcome.problems.named.first().map(|problem| problem.reason.clone());
+        let problem = outcome.problems.listed.first().map(|problem| problem.reason.clone());
 
         let files = self.env.files.clone();
-        let compared = run_blocking(&*self.env.blocking, move || compare(&*files, &copy, &file)).await;
+        let compared = run_blocking(&*self.env.blocking, move || compare_with_original(&*files, &copy, &file)).await;
         // A full disk on this machine is no reason to distrust the backup.
         let cause = if outcome.has_damage { Cause::DAMAGED } else { Cause::OTHER };
         Ok(match (compared, problem) {
-            (Ok(Comparison::Same), _) => Trial::Passed,
-            _ if outcome.has_archived => Trial::Archived,
-            (_, Some(problem)) => Trial::Failed(cause, problem),
-            (Ok(Comparison::OriginalDiffers), None) if !outcome.has_damage => Trial::OriginalDiffers,
-            (Ok(_), None) => Trial::Failed(Cause::DAMAGED, "it was not restored completely".into()),
-            (Err(error), None) => Trial::Failed(cause, format!("the restored file cannot be read: {error}")),
+            (Ok(CopyComparison::Same), _) => SampleResult::Passed,
+            _ if outcome.has_archived => SampleResult::Archived,
+            (_, Some(problem)) => SampleResult::Failed(cause, problem),
+            (Ok(CopyComparison::OriginalDiffers), None) if !outcome.has_damage => SampleResult::OriginalDiffers,
+            (Ok(_), None) => SampleResult::Failed(Cause::DAMAGED, "it was not restored completely".into()),
+            (Err(error), None) => SampleResult::Failed(cause, format!("the restored file cannot be read: {error}")),
         })
     }
 
     /// Returns the `suspected` files, and a sample of the others for each job. In a common sample, a job with one
     /// dump would never appear beside a million files. Skips files whose flags would prevent deleting the copy.
-    async fn sample(
+    async fn choose_sample(
         &mut self,
         snapshots: &[SnapshotRecord],
         size: SampleSize,
@@ -175,16 +175,16 @@ impl Client {
             return Ok(Vec::new());
         }
         let mut chosen = Vec::new();
-        let mut reservoirs: BTreeMap<Option<JobId>, Reservoir> = BTreeMap::new();
+        let mut reservoirs: BTreeMap<Option<JobId>, FileReservoir> = BTreeMap::new();
         let rng = self.env.rng.clone();
         for (snapshot_index, snapshot) in snapshots.iter().enumerate() {
-            let Reservoir { files: random, seen } = reservoirs.entry(snapshot.commit.series.job()).or_default();
+            let FileReservoir { files: random, seen_count: seen } =
+                reservoirs.entry(snapshot.commit.series.job()).or_default();
             let mut visit = |path: &Path, entry: &Entry| {
-                if let What::File { len, .. } = entry.what
-                    && entry.flags & LOCKS == 0
+                if let EntryContent::File { len, .. } = entry.what
+                    && entry.flags & IMMUTABLE_FLAGS == 0
                 {
-                    let file =
-                        || SampledFile { snapshot: snapshot_index, path: path.to_owned(), entry: entry.clone(), len };
+                    let file = || SampledFile { snapshot_index, path: path.to_owned(), entry: entry.clone(), len };
                     if suspected.iter().any(|other| *other == path.to_string_lossy()) {
                         chosen.push(file());
                     } else if (1..=size.file_bytes_max).contains(&len) {
@@ -218,20 +218,21 @@ impl Client {
 }
 
 /// The result of comparing a restored file.
-enum Comparison {
+enum CopyComparison {
     Same,
     WrongLength,
     OriginalDiffers,
 }
 
 /// Compares a copy with the stored length and, if the original is unchanged since the backup, with its content.
-fn compare(files: &dyn Files, copy: &Path, file: &SampledFile) -> io::Result<Comparison> {
+fn compare_with_original(files: &dyn Files, copy: &Path, file: &SampledFile) -> io::Result<CopyComparison> {
     let SampledFile { path: original, entry, len: stored_len, .. } = file;
-    let read =
-        |path: &Path| files.open_parent(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
+    let read = |path: &Path| {
+        files.open_parent(path).and_then(|(directory, name)| directory.file(name)).and_then(length_and_hash)
+    };
     let (len, restored_hash) = read(copy)?;
     if len != *stored_len {
-        return Ok(Comparison::WrongLength);
+        return Ok(CopyComparison::WrongLength);
     }
 
     let times = (entry.attributes.mtime, entry.attributes.ctime);
@@ -245,10 +246,10 @@ fn compare(files: &dyn Files, copy: &Path, file: &SampledFile) -> io::Result<Com
         && is_unchanged()
         && read(original).is_ok_and(|(_, original_hash)| original_hash != restored_hash)
         && is_unchanged();
-    Ok(if differs { Comparison::OriginalDiffers } else { Comparison::Same })
+    Ok(if differs { CopyComparison::OriginalDiffers } else { CopyComparison::Same })
 }
 
-fn digest(mut file: Box<dyn SourceFile>) -> io::Result<(u64, Hash)> {
+fn length_and_hash(mut file: Box<dyn SourceFile>) -> io::Result<(u64, Hash)> {
     let mut hasher = blake3::Hasher::new();
     let mut buffer = vec![0; 64 << 10];
     while let read @ 1.. = file.read(&mut buffer)? {

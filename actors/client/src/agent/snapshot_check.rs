@@ -15,14 +15,14 @@ use repo::{CancellationToken, ReadData, RepoError, VerifyReport};
 
 use super::sample_restore::SampleSize;
 use crate::{
-    Client, JobLimits, Need, Reader,
-    backup::by_policy::cause,
-    runs::{Finished, RunLog, check_log},
+    Client, ConfigurationNeed, ResourceLimits, SnapshotReader,
+    backup::by_policy::cause_of_error,
+    runs::{FinishedRun, RunLog, check_log},
 };
 
 /// The occasion of a check. The numbers are the percentages of the packs to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Check {
+pub enum CheckKind {
     /// The schedule. The check reads the location whose turn it is.
     Scheduled {
         /// The share to read.
@@ -36,7 +36,7 @@ pub enum Check {
     Restore,
 }
 
-impl Check {
+impl CheckKind {
     fn percent(self) -> u8 {
         match self {
             Self::Scheduled { percent, .. } | Self::Verify(percent) => percent,
@@ -65,61 +65,61 @@ impl Check {
 }
 
 /// Whether a check has come to a verdict about the data.
-fn is_complete(finished: &Finished) -> bool {
+fn has_verdict(finished: &FinishedRun) -> bool {
     has_passed(finished) || finished.run.failed == Some(Cause::DAMAGED)
 }
 
 /// Whether a check has found the stored data intact.
-fn has_passed(finished: &Finished) -> bool {
+fn has_passed(finished: &FinishedRun) -> bool {
     matches!(finished.run.failed, None | Some(Cause::ORIGINAL_DIFFERS))
 }
 
 /// A check in progress.
-struct Checker<'a> {
+struct SnapshotChecker<'a> {
     client: &'a mut Client,
-    check: Check,
+    kind: CheckKind,
     log: CheckLog,
     cancel: &'a CancellationToken,
 }
 
 impl Client {
     /// Checks the machine's complete snapshots, and records the result.
-    pub async fn check(&mut self, check: Check, cancel: &CancellationToken) -> Finished {
+    pub async fn check(&mut self, check: CheckKind, cancel: &CancellationToken) -> FinishedRun {
         let log = check_log::load(&self.env);
-        Box::pin(Checker { client: self, check, log, cancel }.run()).await
+        Box::pin(SnapshotChecker { client: self, kind: check, log, cancel }.run()).await
     }
 }
 
-impl Checker<'_> {
-    async fn run(mut self) -> Finished {
-        let mut finished = Finished::at(self.client.env.clock.now());
+impl SnapshotChecker<'_> {
+    async fn run(mut self) -> FinishedRun {
+        let mut finished = FinishedRun::started_at(self.client.env.clock.now());
         match self.select_with_storage().await {
             Ok(Some((snapshots, storage))) => return self.check_storage(snapshots, &storage).await,
             Ok(None) => finished.fail(Cause::NO_SNAPSHOT, "there is no snapshot yet"),
-            Err(error) => finished.fail(cause(&error), &error.full_message()),
+            Err(error) => finished.fail(cause_of_error(&error), &error.full_message()),
         }
         self.record_run(&finished, false).await;
         finished
     }
 
     /// The snapshots to check in the location that the client reads.
-    async fn select(&self) -> Result<Option<CheckedSnapshots>, RepoError> {
+    async fn select_snapshots(&self) -> Result<Option<CheckedSnapshots>, RepoError> {
         let snapshots = self.client.snapshots().await?;
         Ok(CheckedSnapshots::select(snapshots, &self.client.attests().await))
     }
 
     async fn select_with_storage(&mut self) -> Result<Option<(CheckedSnapshots, Storage)>, RepoError> {
-        let Some(snapshots) = self.select().await? else { return Ok(None) };
-        let configuration = self.client.configure_for(Need::Storage).await?;
+        let Some(snapshots) = self.select_snapshots().await? else { return Ok(None) };
+        let configuration = self.client.configure_for(ConfigurationNeed::Storage).await?;
         let storage = configuration.storage_of(&snapshots.repository)?.clone();
         Ok(Some((snapshots, storage)))
     }
 
     /// Checks the primary location, unless a scheduled check finds a readable copy whose turn it is. If an order to
     /// verify passes there, the copies with known damage are checked too, and a failure in one becomes the result.
-    async fn check_storage(&mut self, snapshots: CheckedSnapshots, storage: &Storage) -> Finished {
-        self.log.follow(storage);
-        if matches!(self.check, Check::Scheduled { .. }) {
+    async fn check_storage(&mut self, snapshots: CheckedSnapshots, storage: &Storage) -> FinishedRun {
+        self.log.sync_with_storage(storage);
+        if matches!(self.kind, CheckKind::Scheduled { .. }) {
             for copy in self.log.copies_due(storage) {
                 if let Some(finished) = self.check_copy(&copy).await {
                     return finished;
@@ -128,9 +128,9 @@ impl Checker<'_> {
         }
 
         let mut finished = self.check_location(snapshots, &storage.primary(), false).await;
-        self.record_run(&finished, is_complete(&finished) && self.check.replaces_damage()).await;
+        self.record_run(&finished, has_verdict(&finished) && self.kind.replaces_damage()).await;
 
-        if matches!(self.check, Check::Verify(1..)) && has_passed(&finished) {
+        if matches!(self.kind, CheckKind::Verify(1..)) && has_passed(&finished) {
             for copy in self.log.damaged_copies(storage) {
                 if let Some(of_copy) = self.check_copy(&copy).await
                     && of_copy.run.failed.is_some()
@@ -144,16 +144,16 @@ impl Checker<'_> {
 
     /// Checks the snapshots in a copy. Returns `None` if the check reaches no verdict, as when the copy cannot be read
     /// or has no snapshot of this machine. Copies have their own health issues for that.
-    async fn check_copy(&mut self, copy: &Location) -> Option<Finished> {
+    async fn check_copy(&mut self, copy: &Location) -> Option<FinishedRun> {
         self.client.locations.read_only_from(Some(copy));
-        let checked = match self.cancel.run_until_cancelled(self.select()).await {
+        let checked = match self.cancel.run_until_cancelled(self.select_snapshots()).await {
             Some(Ok(Some(snapshots))) => {
                 let finished = self.check_location(snapshots, copy, true).await;
                 // This finding concerns the machine, whichever location has shown it.
                 if finished.run.failed == Some(Cause::ORIGINAL_DIFFERS) {
                     self.record_run(&finished, false).await;
                 }
-                if is_complete(&finished) { Ok(finished) } else { Err(finished.details) }
+                if has_verdict(&finished) { Ok(finished) } else { Err(finished.details) }
             }
             Some(Ok(None)) => Err("it has no snapshot of this machine yet".into()),
             Some(Err(error)) => Err(error.full_message()),
@@ -165,19 +165,19 @@ impl Checker<'_> {
     }
 
     /// Checks snapshots in the location that the client reads, and updates the `checks` file.
-    async fn check_location(&mut self, snapshots: CheckedSnapshots, location: &Location, is_copy: bool) -> Finished {
-        let mut finished = Finished::at(self.client.env.clock.now());
+    async fn check_location(&mut self, snapshots: CheckedSnapshots, location: &Location, is_copy: bool) -> FinishedRun {
+        let mut finished = FinishedRun::started_at(self.client.env.clock.now());
         let mut scope = empty_scope(location, is_copy);
-        if let Err(error) = Box::pin(self.read(snapshots, location, &mut scope, &mut finished)).await {
-            finished.fail(cause(&error), &error.full_message());
+        if let Err(error) = Box::pin(self.verify_and_sample(snapshots, location, &mut scope, &mut finished)).await {
+            finished.fail(cause_of_error(&error), &error.full_message());
         }
 
         if has_passed(&finished) {
             self.log.record_pass(location.slot, PassedCheck { at: finished.run.at, scope: Some(scope) });
-        } else if is_copy && is_complete(&finished) {
+        } else if is_copy && has_verdict(&finished) {
             self.log.record_damage(location);
         }
-        if is_complete(&finished) && matches!(self.check, Check::Scheduled { .. }) {
+        if has_verdict(&finished) && matches!(self.kind, CheckKind::Scheduled { .. }) {
             self.log.end_turn(location.slot);
         }
         check_log::save(&self.client.env, self.log.clone()).await;
@@ -186,17 +186,17 @@ impl Checker<'_> {
 
     /// Verifies the snapshots with the next share of their packs and, if they are sound, restores a sample. The amounts
     /// that were checked go into `scope`, and the findings into `finished`.
-    async fn read(
+    async fn verify_and_sample(
         &mut self,
         snapshots: CheckedSnapshots,
         location: &Location,
         scope: &mut CheckScope,
-        finished: &mut Finished,
+        finished: &mut FinishedRun,
     ) -> Result<(), RepoError> {
-        let from = self.log.position(location.slot, &self.client.enrollment.client);
-        let has_floor = matches!(self.check, Check::Scheduled { has_floor: true, .. });
-        let bytes_min = if has_floor { self.log.floor_bytes(finished.run.at) } else { 0 };
-        let read = ReadData::Slice { from, percent: self.check.percent(), bytes_min };
+        let from = self.log.start_position(location.slot, &self.client.enrollment.client);
+        let has_floor = matches!(self.kind, CheckKind::Scheduled { has_floor: true, .. });
+        let bytes_min = if has_floor { self.log.min_read_bytes(finished.run.at) } else { 0 };
+        let read = ReadData::Slice { from, percent: self.kind.percent(), bytes_min };
         let report = self.verify(snapshots.verified, read).await?;
         if let Some(position) = report.next_slice {
             self.log.continue_at(location.slot, position);
@@ -209,11 +209,11 @@ impl Checker<'_> {
             finished.fail(Cause::DAMAGED, &format!("{}: {} {}", damage.object, damage.reason, damage.files.join(" ")));
         }
 
-        if report.is_sound() {
-            let size = self.check.sample_size();
+        if report.is_intact() {
+            let size = self.kind.sample_size();
             scope.files_restored = self.client.restore_sample(&snapshots.sampled, size, finished, self.cancel).await?;
         }
-        if self.check == Check::Restore {
+        if self.kind == CheckKind::Restore {
             finished.run.files = scope.files_restored;
             if scope.files_restored == 0 && finished.run.failed.is_none() {
                 let why = "no file is suitable for a test restore: all are empty, too large or archived";
@@ -228,8 +228,9 @@ impl Checker<'_> {
     async fn verify(&mut self, mut snapshots: Vec<SnapshotRecord>, read: ReadData) -> Result<VerifyReport, RepoError> {
         loop {
             let cancel = self.cancel.clone();
-            let report = self.client.verify(&snapshots, read, JobLimits::default(), Arc::default(), cancel).await?;
-            if report.is_sound() {
+            let report =
+                self.client.verify(&snapshots, read, ResourceLimits::default(), Arc::default(), cancel).await?;
+            if report.is_intact() {
                 return Ok(report);
             }
 
@@ -246,15 +247,15 @@ impl Checker<'_> {
     }
 
     /// Records a result in the run log. One that found damage in the primary stays, unless `replaces_damage` is set.
-    async fn record_run(&self, finished: &Finished, replaces_damage: bool) {
+    async fn record_run(&self, finished: &FinishedRun, replaces_damage: bool) {
         if matches!(finished.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT)) {
             return;
         }
         let record = |log: &mut RunLog| {
-            let is_damaged = log.check.as_ref().is_some_and(|last| last.run.failed == Some(Cause::DAMAGED));
-            let awaits_retry = self.check.awaits_retry(finished.run.failed, log.verifications.is_retrying());
+            let is_damaged = log.last_check.as_ref().is_some_and(|last| last.run.failed == Some(Cause::DAMAGED));
+            let awaits_retry = self.kind.awaits_retry(finished.run.failed, log.check_schedule.is_retrying());
             if !awaits_retry && (replaces_damage || !is_damaged) {
-                log.check = Some(finished.clone());
+                log.last_check = Some(finished.clone());
             }
         };
         if let Err(failure) = RunLog::change(&self.client.env, record).await {
@@ -269,12 +270,12 @@ mod tests {
 
     #[test]
     fn only_the_first_outage_of_a_scheduled_check_is_not_reported() {
-        let scheduled = Check::Scheduled { percent: 1, has_floor: true };
+        let scheduled = CheckKind::Scheduled { percent: 1, has_floor: true };
         let outage = Some(Cause::UNREACHABLE);
         assert!(scheduled.awaits_retry(outage, false));
         assert!(!scheduled.awaits_retry(outage, true));
         assert!(!scheduled.awaits_retry(Some(Cause::DAMAGED), false));
         assert!(!scheduled.awaits_retry(None, false));
-        assert!(!Check::Verify(1).awaits_retry(outage, false));
+        assert!(!CheckKind::Verify(1).awaits_retry(outage, false));
     }
 }

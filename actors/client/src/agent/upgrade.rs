@@ -10,7 +10,7 @@ use actors_net::AGENT;
 use control::{
     health,
     policy::{Values, version_of},
-    upgrade::{Start, UpgradeGoal, Upgrades},
+    upgrade::{StartupState, UpgradeGoal, UpgradeState},
 };
 use env::{Disk, Env, Installer};
 use protocol::{
@@ -25,8 +25,8 @@ use protocol::{
 use semver::Version;
 
 use crate::{
-    Profile,
-    policy::Followed,
+    ClientProfile,
+    policy::SignedPolicy,
     runs::{self, JobRuns},
     state,
 };
@@ -34,7 +34,7 @@ use crate::{
 const DETAILS_BYTES_MAX: usize = 600;
 
 /// A failed attempt: the cause for the orchestrators, and a message for the user.
-type Failed = (Cause, String);
+type UpgradeFailure = (Cause, String);
 
 /// The dependencies and settings of self-upgrade.
 #[derive(Clone)]
@@ -46,97 +46,113 @@ pub struct Upgrader {
 }
 
 /// Counts a start of the node. Call it before anything that could crash. Blocks.
-pub fn start(disk: &dyn Disk, now: UnixMillis) -> Start {
-    version_of(AGENT).and_then(|own| change(disk, |upgrades| upgrades.start(&own, now))).unwrap_or(Start::Proven)
+pub fn record_start(disk: &dyn Disk, now: UnixMillis) -> StartupState {
+    version_of(AGENT)
+        .and_then(|own| update_state_blocking(disk, |upgrades| upgrades.record_start(&own, now)))
+        .unwrap_or(StartupState::Proven)
 }
 
 /// Records a clean shutdown. Blocks.
-pub fn stop(disk: &dyn Disk) {
-    change(disk, Upgrades::note_stopped);
+pub fn record_clean_stop(disk: &dyn Disk) {
+    update_state_blocking(disk, UpgradeState::record_clean_shutdown);
 }
 
 /// An attempt that is due.
-pub(crate) struct Attempt<'a> {
+pub(crate) struct UpgradeAttempt<'a> {
     env: &'a Env,
     installer: &'a dyn Installer,
     values: &'a Values,
-    own: Version,
-    wanted: &'a Version,
-    key: Option<PublicKey>,
+    own_version: Version,
+    wanted_version: &'a Version,
+    release_key: Option<PublicKey>,
     is_allowed: bool,
 }
 
 impl Upgrader {
     /// Records the version that the policy requests, and returns an attempt if one is due.
-    pub(crate) async fn due<'a>(&'a self, env: &'a Env, policy: &Followed, values: &'a Values) -> Option<Attempt<'a>> {
+    pub(crate) async fn due_attempt<'a>(
+        &'a self,
+        env: &'a Env,
+        policy: &SignedPolicy,
+        values: &'a Values,
+    ) -> Option<UpgradeAttempt<'a>> {
         let own_version = version_of(AGENT)?;
-        let wanted = values.upgrade_of(&policy.member.client);
-        let is_company_owned =
-            || Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.consent.ownership == Ownership::Company);
+        let wanted = values.target_version(&policy.member.client);
+        let is_company_owned = || {
+            ClientProfile::load_enrolled(&*env.disk)
+                .is_ok_and(|(profile, ..)| profile.consent.ownership == Ownership::Company)
+        };
         let is_other_version = wanted.is_some_and(|wanted| *wanted != own_version);
         let is_allowed = is_other_version && self.allowed.unwrap_or_else(is_company_owned);
 
         let release_key = policy.release_key;
         let terms = Hash::of(&codec::encode(&(is_allowed, release_key, &values.upgrade_from, values.upgrade_timeout)));
-        let delay = values.backups(&policy.member.client, env.host.time_zone()).delay();
-        let last_runs = JobRuns::load_all(env).into_iter().filter_map(|(_, runs)| runs.backup);
+        let delay = values.backup_timetable(&policy.member.client, env.host.time_zone()).jitter_delay();
+        let last_runs = JobRuns::load_all(env).into_iter().filter_map(|(_, runs)| runs.last_backup);
         let last_backup_at = last_runs.filter(|last| last.run.failed.is_none()).map(|last| last.run.at).max();
 
-        let goal = UpgradeGoal { own: &own_version, wanted, terms, delay, backed_up: last_backup_at };
-        let is_due = note(env, |upgrades| upgrades.plan(goal, env.clock.now())).await?;
+        let goal = UpgradeGoal {
+            running_version: &own_version,
+            target_version: wanted,
+            settings_hash: terms,
+            delay,
+            last_backup_at,
+        };
+        let is_due = update_state(env, |upgrades| upgrades.plan(goal, env.clock.now())).await?;
         if !is_due {
             return None;
         }
-        Some(Attempt {
+        Some(UpgradeAttempt {
             env,
             installer: &*self.installer,
             values,
-            own: own_version,
-            wanted: wanted?,
-            key: release_key,
+            own_version,
+            wanted_version: wanted?,
+            release_key,
             is_allowed,
         })
     }
 }
 
-impl Attempt<'_> {
+impl UpgradeAttempt<'_> {
     /// Whether this is a downgrade.
     pub fn is_downgrade(&self) -> bool {
-        *self.wanted < self.own
+        *self.wanted_version < self.own_version
     }
 
     /// Runs the attempt. Returns whether the program was replaced.
-    pub async fn make(self) -> bool {
+    pub async fn run(self) -> bool {
         let env = self.env;
-        let version = self.wanted.to_string();
-        if note(env, |upgrades| upgrades.note_begun(self.values.retry, env.clock.now())).await.is_none() {
+        let version = self.wanted_version.to_string();
+        if update_state(env, |upgrades| upgrades.record_attempt(self.values.retry, env.clock.now())).await.is_none() {
             return false;
         }
-        let Err((cause, mut details)) = self.upgrade(&version).await else {
+        let Err((cause, mut details)) = self.download_and_install(&version).await else {
             tracing::info!(version, "installed the new version");
             return true;
         };
         details.truncate(details.floor_char_boundary(DETAILS_BYTES_MAX));
-        tracing::warn!(version, details, "upgrade failed: {}", health::words(cause).0);
-        note(env, |upgrades| upgrades.note_failed((cause, details), self.values.retry, env.clock.now())).await;
+        tracing::warn!(version, details, "upgrade failed: {}", health::describe_cause(cause).0);
+        update_state(env, |upgrades| upgrades.record_failure((cause, details), self.values.retry, env.clock.now()))
+            .await;
         false
     }
 
     /// Downloads a version, verifies its signature and hash, tests it in a trial run, and installs it.
-    async fn upgrade(&self, version: &str) -> Result<(), Failed> {
+    async fn download_and_install(&self, version: &str) -> Result<(), UpgradeFailure> {
         let with_cause = |cause| move |details: String| (cause, details);
         if !self.is_allowed {
             return Err((Cause::NOT_ALLOWED, "see `upgrade` in the client's configuration file".into()));
         }
-        let release_key = self.key.ok_or((Cause::NOT_SIGNED, "the cluster has no release key".into()))?;
+        let release_key = self.release_key.ok_or((Cause::NOT_SIGNED, "the cluster has no release key".into()))?;
         let source_url =
             self.values.upgrade_from.as_ref().ok_or((Cause::NOT_FETCHED, "`upgrade_from` is not set".into()))?;
         let mut candidate = self.installer.prepare(version).await.map_err(with_cause(Cause::NOT_INSTALLED))?;
 
-        let address = format!("{source_url}/{}", Release::name(version));
+        let address = format!("{source_url}/{}", Release::file_name(version));
         let bytes =
             self.installer.get(&address, limits::RELEASE_BYTES_MAX).await.map_err(with_cause(Cause::NOT_FETCHED))?;
-        let release = Release::open(&bytes, &release_key, version)
+        let release = Release::verify(&bytes, &release_key, version)
             .map_err(|why| (Cause::NOT_SIGNED, format!("{address}: {why}")))?;
         let file = release.files.iter().find(|file| file.name == candidate.name());
         let file = file.ok_or_else(|| (Cause::NOT_FETCHED, format!("{address} does not list {}", candidate.name())))?;
@@ -146,20 +162,21 @@ impl Attempt<'_> {
         }
 
         tracing::info!(version, "testing the new version");
-        let agent = candidate.trial_run(self.values.upgrade_timeout).await.map_err(with_cause(Cause::TAKEN_BACK))?;
+        let agent = candidate.trial_run(self.values.upgrade_timeout).await.map_err(with_cause(Cause::ROLLED_BACK))?;
         // A program that reports another version would reinstall itself forever.
-        if version_of(&agent).as_ref() != Some(self.wanted) {
-            return Err((Cause::TAKEN_BACK, format!("the new program identifies itself as {agent}")));
+        if version_of(&agent).as_ref() != Some(self.wanted_version) {
+            return Err((Cause::ROLLED_BACK, format!("the new program identifies itself as {agent}")));
         }
-        let saved = note(self.env, |upgrades| upgrades.note_installing(&self.own, self.env.clock.now())).await;
+        let saved =
+            update_state(self.env, |upgrades| upgrades.begin_probation(&self.own_version, self.env.clock.now())).await;
         saved.ok_or((Cause::NOT_INSTALLED, "the data directory cannot be written".into()))?;
         candidate.install().await.map_err(with_cause(Cause::NOT_INSTALLED))
     }
 }
 
 /// Updates the upgrade state. The caller must hold the node's lock. Returns `None` if the write fails.
-fn change<T>(disk: &dyn Disk, update: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
-    let before = runs::upgrades(disk);
+fn update_state_blocking<T>(disk: &dyn Disk, update: impl FnOnce(&mut UpgradeState) -> T) -> Option<T> {
+    let before = runs::load_upgrades(disk);
     let mut upgrades = before.clone();
     let changed = update(&mut upgrades);
     if upgrades != before {
@@ -169,7 +186,7 @@ fn change<T>(disk: &dyn Disk, update: impl FnOnce(&mut Upgrades) -> T) -> Option
 }
 
 /// Updates the upgrade state, and writes it on a blocking thread. Returns `None` if the write fails.
-async fn note<T>(env: &Env, update: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
+async fn update_state<T>(env: &Env, update: impl FnOnce(&mut UpgradeState) -> T) -> Option<T> {
     state::UPGRADES.change(env, update).await.inspect_err(warn_unsaved).ok()
 }
 

@@ -4,21 +4,21 @@
 use std::sync::Arc;
 
 use protocol::{replicated::cluster_version, time::UnixMillis};
-use repo::{CancellationToken, DamagedObjects, Kind, Outcome, Progress, RepoError};
+use repo::{BackupOutcome, CancellationToken, DamagedObjects, RepoError, RepoErrorKind, RunProgress};
 
 use super::{
-    Backup, disk_layout,
+    LeasedBackup, disk_layout,
     fs_snapshot::FsSnapshots,
-    journal::Journal,
+    journal::UploadJournal,
     policy_change::PolicyChange,
-    readiness::{self, Mode},
+    readiness::{self, BackupMode},
     stall,
     throttle::PolicyThrottle,
 };
-use crate::{BackupRequest, Client, Configuration, damage, policy::Followed};
+use crate::{BackupRequest, Client, ClientConfiguration, damage, policy::SignedPolicy};
 
 /// The maximum number of restarts because the storage has moved.
-const MOVES_MAX: u32 = 4;
+const STORAGE_MOVES_MAX: u32 = 4;
 
 impl Client {
     /// Makes one attempt. The caller holds the backup lock, and removes the file system snapshots afterwards.
@@ -27,11 +27,11 @@ impl Client {
     pub(super) async fn attempt_backup(
         &mut self,
         request: BackupRequest,
-        mut policy: Option<Arc<Followed>>,
+        mut policy: Option<Arc<SignedPolicy>>,
         snapshots: &mut FsSnapshots,
-        progress: Arc<Progress>,
+        progress: Arc<RunProgress>,
         cancel: CancellationToken,
-    ) -> Result<Outcome, RepoError> {
+    ) -> Result<BackupOutcome, RepoError> {
         let env = self.env.clone();
         let started = env.clock.now();
         let is_import = request.import_origin().is_some();
@@ -39,8 +39,8 @@ impl Client {
             // An older orchestrator would take the import for a new backup, and retention would expire its history.
             self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
         }
-        if snapshots.outside.is_none() {
-            disk_layout::record(&env, &request, &progress, &cancel).await;
+        if snapshots.host_files.is_none() {
+            disk_layout::record_if_whole_system(&env, &request, &progress, &cancel).await;
         }
 
         let mut storage_moves = 0;
@@ -50,16 +50,16 @@ impl Client {
             let timeout = if policy.is_some() { retry_policy.timeout } else { retry_policy.contact_timeout() };
             let mut configuration = self.configure_with_retries(timeout, &progress, &cancel).await?;
             if policy.is_none() {
-                let ready = self.until_ready(&mut configuration, &request, Mode::Named, &progress, &cancel);
+                let ready = self.until_ready(&mut configuration, &request, BackupMode::NamedPaths, &progress, &cancel);
                 Box::pin(ready).await.map_err(|(_, error)| error)?;
             }
 
-            let layers_of_run = |followed: &Followed| followed.of_run(&request.job, &request.overrides);
-            let original = layers_of_run(policy.get_or_insert_with(|| configuration.followed.clone()));
-            snapshots.outdated_by = PolicyChange::between(&original, &layers_of_run(&configuration.followed), &request);
+            let layers_of_run = |followed: &SignedPolicy| followed.layers_for_run(&request.job, &request.overrides);
+            let original = layers_of_run(policy.get_or_insert_with(|| configuration.policy.clone()));
+            snapshots.outdated_by = PolicyChange::between(&original, &layers_of_run(&configuration.policy), &request);
             if snapshots.outdated_by.is_some() {
                 tracing::info!("the policy selects other files now; the backup starts again and keeps its uploads");
-                return Err(RepoError::new(Kind::Retry, "the policy has changed during the backup"));
+                return Err(RepoError::new(RepoErrorKind::Retry, "the policy has changed during the backup"));
             }
 
             let backup =
@@ -67,14 +67,15 @@ impl Client {
 
             let Some(result) = backup.run_monitored(snapshots).await else {
                 // The next round fetches the new policy, and finds out how much must be repeated.
-                progress.wait_for(None);
-                progress.walk_again();
+                progress.set_wait_reason(None);
+                progress.restart_walk_counters();
                 continue;
             };
 
-            let has_failed =
-                result.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
-            let can_restart = backup.can_reread_sources() && storage_moves < MOVES_MAX;
+            let has_failed = result
+                .as_ref()
+                .is_err_and(|error| !matches!(error.kind, RepoErrorKind::Cancelled | RepoErrorKind::Superseded));
+            let can_restart = backup.can_reread_sources() && storage_moves < STORAGE_MOVES_MAX;
             let must_restart = has_failed && can_restart && backup.has_new_storage_or_keys().await;
             if !must_restart {
                 backup.report_damage(damage::BRIEF_TIMEOUT).await;
@@ -84,18 +85,18 @@ impl Client {
             tracing::warn!(
                 "the storage has moved or the domain has new keys; the backup continues with the new configuration"
             );
-            progress.wait_for(None);
-            progress.walk_again();
+            progress.set_wait_reason(None);
+            progress.restart_walk_counters();
             storage_moves += 1;
         };
 
         let outcome = match result {
             Ok(outcome) => outcome,
-            Err(error) => return Err(Box::pin(snapshots.diagnose(&env, error, &progress)).await),
+            Err(error) => return Err(Box::pin(snapshots.explain_error(&env, error, &progress)).await),
         };
         // A share that follows the newest snapshot must not move to old files.
         if !is_import {
-            self.renew_shares(&outcome.snapshot).await;
+            self.renew_shares(&outcome.snapshot_id).await;
         }
         Ok(outcome)
     }
@@ -103,14 +104,14 @@ impl Client {
     /// Opens the journal, applies the policy and takes the file system snapshots.
     async fn prepare_backup(
         &self,
-        configuration: Configuration,
+        configuration: ClientConfiguration,
         request: &BackupRequest,
         started: UnixMillis,
         snapshots: &mut FsSnapshots,
-        progress: &Arc<Progress>,
+        progress: &Arc<RunProgress>,
         cancel: &CancellationToken,
-    ) -> Result<Backup<'_>, RepoError> {
-        if self.welcome.generation() < configuration.domain.generation {
+    ) -> Result<LeasedBackup<'_>, RepoError> {
+        if self.welcome.newest_generation() < configuration.domain.generation {
             tracing::warn!(
                 "this machine does not have its domain's newest secret and is backing up with an older one: ask an \
                  admin to run `nuthatch domain deliver`"
@@ -118,49 +119,52 @@ impl Client {
         }
 
         let repository = configuration.storage.repository;
-        let journal = Journal::open(&self.env, repository).await;
-        self.retry(request.retry_policy.timeout, progress, cancel, || self.report_version(&configuration)).await?;
+        let journal = UploadJournal::open(&self.env, repository).await;
+        self.retry_until_timeout(request.retry_policy.timeout, progress, cancel, || {
+            self.report_and_check_version(&configuration)
+        })
+        .await?;
         let request = self.apply_policy(&configuration, request.clone()).await;
-        let values = Box::new(configuration.followed.of_run(&request.job, &request.overrides).resolve().values());
+        let values = Box::new(configuration.policy.layers_for_run(&request.job, &request.overrides).resolve().values());
         let throttle = Arc::new(PolicyThrottle::new(&self.env, &values));
         let mode = values.fs_snapshot;
-        let files = Box::pin(snapshots.files(&self.env, mode, &request, progress, cancel)).await?;
+        let files = Box::pin(snapshots.take_or_reuse(&self.env, mode, &request, progress, cancel)).await?;
         let damaged = Arc::<DamagedObjects>::default();
         damage::load_unconfirmed(&self.env, repository, &damaged);
 
         let query = Box::new(self.series_query(&configuration, &request)?);
         let progress = progress.clone();
         let cancel = cancel.child_token();
-        Ok(Backup {
+        Ok(LeasedBackup {
             client: self,
             configuration,
             request,
-            query,
-            series: Default::default(),
+            series_query: query,
+            chosen_series: Default::default(),
             files,
             throttle,
             journal,
             progress,
-            started,
+            started_at: started,
             damaged,
             cancel,
         })
     }
 }
 
-impl Backup<'_> {
+impl LeasedBackup<'_> {
     /// Runs the backup until it ends, or until its snapshots or its storage no longer apply. Returns `None` if it has
     /// stopped because the policy selects other files.
-    async fn run_monitored(&self, snapshots: &FsSnapshots) -> Option<Result<Outcome, RepoError>> {
+    async fn run_monitored(&self, snapshots: &FsSnapshots) -> Option<Result<BackupOutcome, RepoError>> {
         // The future is boxed because it holds a whole checkpoint.
         let mut run = Box::pin(self.run());
         let result = tokio::select! {
             result = &mut run => Some(result),
-            reason = Box::pin(self.until_hindered(snapshots)) => {
+            reason = Box::pin(self.until_must_stop(snapshots)) => {
                 // A cancelled run closes its lease, which would otherwise delay a prune.
                 self.cancel.cancel();
                 match run.await {
-                    Err(error) if error.kind == Kind::Cancelled => reason.map(Err),
+                    Err(error) if error.kind == RepoErrorKind::Cancelled => reason.map(Err),
                     result => Some(result),
                 }
             }
@@ -170,17 +174,17 @@ impl Backup<'_> {
     }
 
     /// Returns the error that must end the backup, or `None` if the policy selects other files.
-    async fn until_hindered(&self, snapshots: &FsSnapshots) -> Option<RepoError> {
+    async fn until_must_stop(&self, snapshots: &FsSnapshots) -> Option<RepoError> {
         let env = &self.client.env;
         tokio::select! {
             never = Box::pin(self.estimate_size()) => match never {},
-            never = stall::warn(&*env.clock, &self.progress) => match never {},
+            never = stall::warn_while_blocked(&*env.clock, &self.progress) => match never {},
             error = snapshots.until_failed(env) => Some(error),
-            error = readiness::give_up_on_space(&*env.clock, &self.progress), if snapshots.is_pausing() => Some(error),
+            error = readiness::give_up_on_space(&*env.clock, &self.progress), if snapshots.keeps_services_stopped() => Some(error),
             () = self.until_storage_moved() => {
-                Some(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
+                Some(RepoError::new(RepoErrorKind::Retry, "the storage has moved: run the command again"))
             }
-            () = Box::pin(self.follow_policy()) => None,
+            () = Box::pin(self.until_policy_changes_files()) => None,
         }
     }
 }

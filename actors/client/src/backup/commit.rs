@@ -4,29 +4,29 @@ use std::{sync::Arc, time::Duration};
 
 use actors_net::AGENT;
 use protocol::{format::keys::KeeperKey, replicated::Lease, wire};
-use repo::{BackupJob, CancellationToken, Checkpoint, Context, Kind, Outcome, RepoError};
+use repo::{BackupCheckpoint, BackupOutcome, BackupRun, CancellationToken, RepoContext, RepoError, RepoErrorKind};
 
-use super::{Backup, RETRY_PAUSE, parts::Parts};
-use crate::{Need, ticketed_objects::UploadSettings};
+use super::{LeasedBackup, RETRY_DELAY, parts::PartTotals};
+use crate::{ConfigurationNeed, ticketed_objects::UploadSettings};
 
 /// The maximum number of checks that the storage has an uploaded commit object.
-const COMMIT_CHECKS: u32 = 5;
+const COMMIT_ATTEMPTS_MAX: u32 = 5;
 /// A reply that takes longer than this may be stale.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
-impl Backup<'_> {
+impl LeasedBackup<'_> {
     /// Backs up under one lease, and commits.
     pub(super) async fn back_up_part(
         &self,
         lease: &Lease,
-        parts: &Parts,
-        checkpoint: &mut Option<Checkpoint>,
-    ) -> Result<Outcome, RepoError> {
+        parts: &PartTotals,
+        checkpoint: &mut Option<BackupCheckpoint>,
+    ) -> Result<BackupOutcome, RepoError> {
         let context = self.upload_context(lease, checkpoint.is_some()).await?;
-        self.register_keeper(context.keys.keeper()).await?;
+        self.register_keeper_key(context.keys.keeper_key()).await?;
 
-        let parameters = self.job(lease, parts).await;
-        let wind_up = parameters.wind_up.clone();
+        let parameters = self.part_parameters(lease, parts).await;
+        let wind_up = parameters.end_part.clone();
         let wind_up_in_time = async {
             self.client.env.clock.sleep(parts.part_after()).await;
             wind_up.cancel();
@@ -39,7 +39,7 @@ impl Backup<'_> {
         };
 
         self.close_lease_if_data_was_lost(lease).await?;
-        if let Err(failure) = self.client.deposit_under(&self.configuration).await {
+        if let Err(failure) = self.client.send_key_ring(&self.configuration).await {
             tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators");
         }
 
@@ -53,16 +53,16 @@ impl Backup<'_> {
                 Ok(part)
             }
             // The storage accepted the commit object and has lost it since, so it may have lost more.
-            Err(missing) if missing.kind == Kind::NotFound => {
+            Err(missing) if missing.kind == RepoErrorKind::NotFound => {
                 *checkpoint = None;
-                Err(RepoError::new(Kind::Poisoned, missing.message))
+                Err(RepoError::new(RepoErrorKind::Poisoned, missing.message))
             }
             Err(error) => Err(error),
         }
     }
 
     /// The keys, the files and the storage with which a part is uploaded.
-    pub(super) async fn upload_context(&self, lease: &Lease, continues_walk: bool) -> Result<Context, RepoError> {
+    pub(super) async fn upload_context(&self, lease: &Lease, continues_walk: bool) -> Result<RepoContext, RepoError> {
         let client = self.client;
         let settings = UploadSettings {
             lease: lease.id,
@@ -71,24 +71,26 @@ impl Backup<'_> {
             throttle: Some(self.throttle.clone()),
         };
         let owner = (&client.enrollment.client, &lease.repository);
-        let mut context = client.context(&self.configuration, owner, Some(settings))?;
+        let mut context = client.repo_context(&self.configuration, owner, Some(settings))?;
         context.files = self.files.clone();
-        context.damaged = self.damaged.clone();
+        context.damaged_objects = self.damaged.clone();
 
         // Index segments that were published after a rotation need the new keys, and a stream cannot restart.
-        if continues_walk && let Ok((_, _, Some(index_keys))) = client.fetch_configuration(Need::Storage).await {
-            context.keys = Arc::new(client.keys_with(&self.configuration, owner, &index_keys)?);
+        if continues_walk
+            && let Ok((_, _, Some(index_keys))) = client.fetch_configuration(ConfigurationNeed::Storage).await
+        {
+            context.keys = Arc::new(client.repo_keys_with(&self.configuration, owner, &index_keys)?);
         }
         Ok(context)
     }
 
     /// Registers the keeper key, without which orchestrators can neither attest a snapshot nor prune its domain.
     /// Registering it under each lease also covers a ledger that was rebuilt since the last one.
-    async fn register_keeper(&self, keeper: KeeperKey) -> Result<(), RepoError> {
+    async fn register_keeper_key(&self, keeper: KeeperKey) -> Result<(), RepoError> {
         match self.call_with_retries(wire::StoreKeeperKey { keeper }).await {
-            Err(refusal) if refusal.kind == Kind::Invalid => {
+            Err(refusal) if refusal.kind == RepoErrorKind::Invalid => {
                 // The remedy needs the key ring, which a client that has never committed may not have deposited.
-                self.retry(|| self.client.deposit_under(&self.configuration)).await?;
+                self.retry(|| self.client.send_key_ring(&self.configuration)).await?;
                 let message = "the orchestrators refuse this machine's keeper key, so they could not check its snapshots. \
                     Someone else may have used this client's keys: run `nuthatch key rotate`, then back up again";
                 Err(RepoError::invalid(message).because(refusal))
@@ -97,9 +99,9 @@ impl Backup<'_> {
         }
     }
 
-    async fn job(&self, lease: &Lease, parts: &Parts) -> BackupJob {
+    async fn part_parameters(&self, lease: &Lease, parts: &PartTotals) -> BackupRun {
         let request = &self.request;
-        BackupJob {
+        BackupRun {
             sources: request.sources.clone(),
             rules: self.rules_in_series(),
             stream: request.stream.clone(),
@@ -108,13 +110,13 @@ impl Backup<'_> {
             description: request.description.clone(),
             tags: request.tags.clone(),
             program: AGENT.into(),
-            started: self.started,
+            started_at: self.started_at,
             memory_bytes: request.limits.memory_bytes,
-            uploads: request.limits.transfers,
-            left: self.journal.adoptable_packs(lease).await,
+            parallel_uploads: request.limits.transfers,
+            uncommitted_packs: self.journal.adoptable_packs(lease).await,
             journal: Arc::new(self.journal.clone()),
-            wind_up: CancellationToken::new(),
-            part_bytes: parts.part_bytes(),
+            end_part: CancellationToken::new(),
+            part_bytes_max: parts.part_bytes(),
             cancel: self.cancel.clone(),
         }
     }
@@ -131,16 +133,16 @@ impl Backup<'_> {
     }
 
     /// Asks the orchestrators to commit an uploaded part. Fails with `NotFound` if the storage lacks its commit object.
-    async fn commit(&self, lease: &Lease, part: &Outcome) -> Result<(), RepoError> {
+    async fn commit(&self, lease: &Lease, part: &BackupOutcome) -> Result<(), RepoError> {
         let clock = &self.client.env.clock;
-        let commit = wire::Commit { repository: lease.repository, commit: part.facts.clone() };
+        let commit = wire::Commit { repository: lease.repository, commit: part.commit_facts.clone() };
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let may_repeat = attempts < COMMIT_CHECKS;
+            let may_repeat = attempts < COMMIT_ATTEMPTS_MAX;
             let requested_at = clock.monotonic();
             match self.call_with_retries(commit.clone()).await {
-                Ok(committed) if committed != part.snapshot => {
+                Ok(committed) if committed != part.snapshot_id => {
                     let message = "the orchestrators committed a different snapshot than this client submitted";
                     return Err(RepoError::internal(message));
                 }
@@ -148,7 +150,7 @@ impl Backup<'_> {
                 Ok(_) if clock.monotonic().saturating_sub(requested_at) > STALE_AFTER && may_repeat => {}
                 Ok(_) => return Ok(()),
                 // On some storages a new object takes a moment to become visible.
-                Err(error) if error.kind == Kind::NotFound && may_repeat => clock.sleep(RETRY_PAUSE).await,
+                Err(error) if error.kind == RepoErrorKind::NotFound && may_repeat => clock.sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error),
             }
         }

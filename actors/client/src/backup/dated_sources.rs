@@ -7,37 +7,42 @@ use std::collections::BTreeSet;
 
 use control::series::without_path_dates;
 use protocol::{ids::SeriesId, replicated::SnapshotRecord, time::UnixMillis};
-use repo::Context;
+use repo::RepoContext;
 
-use super::Backup;
+use super::LeasedBackup;
 
 /// The most recent series of the job that are compared. Each costs the read of one manifest.
 const SERIES_MAX: usize = 16;
 
-impl Backup<'_> {
+impl LeasedBackup<'_> {
     /// Warns if `series` is new, and an earlier backup of the job has the same sources except for a date. `records` are
     /// the client's snapshots, oldest first. Nothing is read unless a source has a date.
-    pub(super) async fn warn_of_dated_sources(&self, context: &Context, records: &[SnapshotRecord], series: SeriesId) {
-        let has_policy_sources = self.request.rules.series.is_some();
+    pub(super) async fn warn_of_dated_sources(
+        &self,
+        context: &RepoContext,
+        records: &[SnapshotRecord],
+        series: SeriesId,
+    ) {
+        let has_policy_sources = self.request.rules.series_names.is_some();
         if has_policy_sources || records.iter().any(|record| record.commit.series == series) {
             return;
         }
         let sources: BTreeSet<String> =
             self.request.sources.iter().map(|path| path.to_string_lossy().into_owned()).collect();
-        let undated = without_dates(&sources, self.started);
+        let undated = without_dates(&sources, self.started_at);
         let Some(dated) = sources.difference(&undated).next() else { return };
 
         let mut seen_series = BTreeSet::new();
         let mut newest_commits = Vec::new();
         for record in records.iter().rev() {
-            let is_backup_of_job = record.imported().is_none() && record.commit.series.job() == series.job();
+            let is_backup_of_job = record.original_time().is_none() && record.commit.series.job() == series.job();
             if is_backup_of_job && newest_commits.len() < SERIES_MAX && seen_series.insert(record.commit.series) {
                 newest_commits.push(record.commit.object);
             }
         }
 
         // A manifest that cannot be read must not fail the backup.
-        let snapshots = repo::show_all(context, &newest_commits).await;
+        let snapshots = repo::load_snapshots(context, &newest_commits).await;
         let has_predecessor = snapshots.iter().flatten().any(|snapshot| {
             let manifest = &snapshot.manifest;
             let earlier: BTreeSet<String> =

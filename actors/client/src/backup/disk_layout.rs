@@ -1,13 +1,18 @@
 //! Has the host record its disk layout before a backup of the whole system, so that the backup includes the record.
 
 use env::{Env, run_blocking};
-use repo::{CancellationToken, Progress};
+use repo::{CancellationToken, RunProgress};
 
 use crate::BackupRequest;
 
 /// Records the disk layout if a source is a root directory. It must run before file system snapshots are taken. A
 /// failure is only a warning, because the files matter more.
-pub(super) async fn record(env: &Env, request: &BackupRequest, progress: &Progress, cancel: &CancellationToken) {
+pub(super) async fn record_if_whole_system(
+    env: &Env,
+    request: &BackupRequest,
+    progress: &RunProgress,
+    cancel: &CancellationToken,
+) {
     if request.stream.is_some() || request.sources.iter().all(|source| source.parent().is_some()) {
         return;
     }

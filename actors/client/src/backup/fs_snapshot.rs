@@ -9,9 +9,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control::policy::{FsSnapshot, Job};
+use control::policy::{FsSnapshot, PolicyJob};
 use env::{Env, Files, run_blocking};
-use repo::{CancellationToken, Kind, Progress, RepoError, SnapshotFiles, SnapshotPlan};
+use repo::{CancellationToken, FsSnapshotFiles, FsSnapshotPlan, RepoError, RepoErrorKind, RunProgress};
 
 use super::{hooks, policy_change::PolicyChange, stall};
 use crate::{BackupRequest, runs::PendingHooks, state};
@@ -25,35 +25,35 @@ const LOST_REPEATEDLY: &str = "this backup has lost its file system snapshots re
 /// The file system snapshots of a backup's current attempt.
 #[derive(Default)]
 pub(super) struct FsSnapshots {
-    files: Option<Arc<SnapshotFiles>>,
+    files: Option<Arc<FsSnapshotFiles>>,
     /// The number of times that the backup has given up its snapshots.
-    losses: u32,
+    loss_count: u32,
     /// Whether this attempt has lost an optional snapshot.
     is_lost: bool,
     /// The change of policy for which this attempt was given up. Only an admin can cause one, so it needs no limit.
     pub outdated_by: Option<PolicyChange>,
     /// The files of the host, if this is a backup by policy in a container.
-    pub outside: Option<Arc<dyn Files>>,
+    pub host_files: Option<Arc<dyn Files>>,
     /// The job whose `before` hooks have run, and may have stopped a database.
-    pub paused_by: Option<Box<Job>>,
+    pub job_with_open_hooks: Option<Box<PolicyJob>>,
     /// The hooks that are still pending, if the `after` hooks ran as soon as the snapshots were taken.
     pub pending_hooks: Option<PendingHooks>,
 }
 
 impl FsSnapshots {
     /// Returns the files to back up. An attempt reads the same snapshots even after the storage has moved.
-    pub async fn files(
+    pub async fn take_or_reuse(
         &mut self,
         env: &Env,
         mode: FsSnapshot,
         request: &BackupRequest,
-        progress: &Arc<Progress>,
+        progress: &Arc<RunProgress>,
         cancel: &CancellationToken,
     ) -> Result<Arc<dyn Files>, RepoError> {
         if let Some(files) = &self.files {
             return Ok(files.clone());
         }
-        if let Some(files) = &self.outside {
+        if let Some(files) = &self.host_files {
             if mode == FsSnapshot::Required {
                 return Err(RepoError::invalid("a container cannot take snapshots of its host: set fs_snapshot=auto"));
             }
@@ -68,22 +68,22 @@ impl FsSnapshots {
         let sources = request.sources.clone();
         let rules = request.rules.clone();
         let planning =
-            run_blocking(&*env.blocking, move || SnapshotPlan::new(&*live_files, &sources, &rules, &shared_progress));
+            run_blocking(&*env.blocking, move || FsSnapshotPlan::new(&*live_files, &sources, &rules, &shared_progress));
         let plan = tokio::select! {
             biased;
             () = cancel.cancelled() => return Err(RepoError::cancelled()),
             plan = planning => plan?,
-            never = stall::warn(&*env.clock, progress) => match never {},
+            never = stall::warn_while_blocked(&*env.clock, progress) => match never {},
         };
 
         // This step cannot be cancelled, because a snapshot might then appear after the removal.
         let host_env = env.clone();
         let shared_progress = progress.clone();
         let is_required = mode == FsSnapshot::Required;
-        let may_take = is_required || self.losses < LOSSES_MAX;
+        let may_take = is_required || self.loss_count < LOSSES_MAX;
         let take = move || {
             if may_take {
-                plan.take(&host_env, is_required, &shared_progress)
+                plan.take_snapshots(&host_env, is_required, &shared_progress)
             } else {
                 plan.read_live(&host_env, LOST_REPEATEDLY, &shared_progress)
             }
@@ -91,7 +91,7 @@ impl FsSnapshots {
         let files = Arc::new(run_blocking(&*env.blocking, take).await);
         self.files = Some(files.clone());
         if is_required {
-            confirm(env, files.clone()).await.map_err(RepoError::invalid)?;
+            check_still_valid(env, files.clone()).await.map_err(RepoError::invalid)?;
         }
 
         self.run_after_hooks_if_safe(env, &files, progress).await;
@@ -99,10 +99,10 @@ impl FsSnapshots {
     }
 
     /// Resumes what the `before` hooks have stopped, unless a source is read live.
-    async fn run_after_hooks_if_safe(&mut self, env: &Env, files: &SnapshotFiles, progress: &Progress) {
-        let Some(job) = &self.paused_by else { return };
+    async fn run_after_hooks_if_safe(&mut self, env: &Env, files: &FsSnapshotFiles, progress: &RunProgress) {
+        let Some(job) = &self.job_with_open_hooks else { return };
         // On a machine that cannot take any snapshot, the long downtime is no surprise.
-        let live_path = if files.has_snapshots() { files.live_path() } else { files.declined_path() };
+        let live_path = if files.has_snapshots() { files.first_live_path() } else { files.first_declined_path() };
         if let Some(path) = live_path {
             progress.warn(format!(
                 "The after hooks run only when the upload has ended, because {} has no file system snapshot.",
@@ -117,7 +117,7 @@ impl FsSnapshots {
     pub async fn until_failed(&self, env: &Env) -> RepoError {
         while let Some(files) = self.files.clone().filter(|files| files.has_snapshots()) {
             env.clock.sleep(CHECK_INTERVAL).await;
-            if let Err(message) = confirm(env, files).await {
+            if let Err(message) = check_still_valid(env, files).await {
                 return RepoError::invalid(message);
             }
         }
@@ -125,14 +125,14 @@ impl FsSnapshots {
     }
 
     /// Returns the real cause of the error that has ended an attempt, and notes whether an optional snapshot was lost.
-    pub async fn diagnose(&mut self, env: &Env, error: RepoError, progress: &Progress) -> RepoError {
-        let was_stopped = matches!(error.kind, Kind::Cancelled | Kind::Superseded);
+    pub async fn explain_error(&mut self, env: &Env, error: RepoError, progress: &RunProgress) -> RepoError {
+        let was_stopped = matches!(error.kind, RepoErrorKind::Cancelled | RepoErrorKind::Superseded);
         let Some(files) = self.files.clone().filter(|files| files.has_snapshots() && !was_stopped) else {
             return error;
         };
         let is_required = files.is_required();
         // The reads from an invalid snapshot fail with an I/O error, which does not name the cause.
-        let Err(loss) = confirm(env, files).await else { return error };
+        let Err(loss) = check_still_valid(env, files).await else { return error };
         if !is_required {
             progress.warn(format!("The backup had to start again: {loss}."));
             self.is_lost = true;
@@ -142,35 +142,35 @@ impl FsSnapshots {
 
     /// Removes the attempt's snapshots. Returns whether the backup must start again, because it has lost one or its
     /// policy is outdated.
-    pub async fn end_attempt(&mut self, env: &Env, progress: &Progress) -> bool {
+    pub async fn end_attempt(&mut self, env: &Env, progress: &RunProgress) -> bool {
         let must_restart = self.is_lost || self.outdated_by.is_some();
-        *self = Self { losses: self.losses + u32::from(self.is_lost), ..Self::default() };
+        *self = Self { loss_count: self.loss_count + u32::from(self.is_lost), ..Self::default() };
         if must_restart {
             // The removal at the end repeats any warning of this one.
-            remove(env, &Progress::default()).await;
-            progress.wait_for(None);
-            progress.walk_again();
+            remove_all(env, &RunProgress::default()).await;
+            progress.set_wait_reason(None);
+            progress.restart_walk_counters();
         } else {
-            remove(env, progress).await;
+            remove_all(env, progress).await;
         }
         must_restart
     }
 
     /// Ends an attempt that was given up for new exclusions, if the next one can run under the same `before` hooks.
     /// Returns whether it did.
-    pub async fn restart_within_hooks(&mut self, env: &Env, progress: &Progress) -> bool {
+    pub async fn restart_within_hooks(&mut self, env: &Env, progress: &RunProgress) -> bool {
         if self.outdated_by != Some(PolicyChange::Exclusions) || self.pending_hooks.is_some() {
             return false;
         }
-        let paused_by = self.paused_by.take();
+        let paused_by = self.job_with_open_hooks.take();
         self.end_attempt(env, progress).await;
-        self.paused_by = paused_by;
+        self.job_with_open_hooks = paused_by;
         true
     }
 
     /// Whether `after` hooks have yet to resume what the `before` hooks have stopped.
-    pub fn is_pausing(&self) -> bool {
-        self.paused_by.is_some() && self.pending_hooks.is_none()
+    pub fn keeps_services_stopped(&self) -> bool {
+        self.job_with_open_hooks.is_some() && self.pending_hooks.is_none()
     }
 
     /// Whether a missing or invalid snapshot has failed the backup.
@@ -180,7 +180,7 @@ impl FsSnapshots {
 }
 
 /// Fails with the reason if a file system snapshot can no longer be relied on.
-async fn confirm(env: &Env, files: Arc<SnapshotFiles>) -> Result<(), String> {
+async fn check_still_valid(env: &Env, files: Arc<FsSnapshotFiles>) -> Result<(), String> {
     run_blocking(&*env.blocking, move || files.confirm_readings().map(drop)).await
 }
 
@@ -190,7 +190,7 @@ fn may_exist(env: &Env) -> bool {
 }
 
 /// Removes this client's snapshots. Those that resist cause a warning, and stay in the journal for the next run.
-pub(super) async fn remove(env: &Env, progress: &Progress) {
+pub(super) async fn remove_all(env: &Env, progress: &RunProgress) {
     if may_exist(env) {
         let host = env.host.clone();
         let disk = env.disk.clone();
@@ -206,8 +206,8 @@ pub(crate) async fn remove_leftovers(env: &Env) {
     if may_exist(env)
         && let Ok(Some(_lock)) = state::try_lock_backups(env, "the agent")
     {
-        let progress = Progress::default();
-        remove(env, &progress).await;
+        let progress = RunProgress::default();
+        remove_all(env, &progress).await;
         for warning in progress.warnings().iter() {
             tracing::warn!("{warning}");
         }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use control::{
-    policy::{Job, Layers, Values},
+    policy::{PolicyJob, PolicyLayers, Values},
     run_outcome::RunOutcome,
 };
 use env::{Env, host::Hook};
@@ -15,14 +15,14 @@ use protocol::{
     job::JobName,
     replicated::{Cause, Run},
 };
-use repo::{CancellationToken, Progress, RepoError};
+use repo::{CancellationToken, RepoError, RunProgress};
 
 use super::{
-    by_policy::{Failed, failed},
+    by_policy::{RunFailure, with_cause},
     fs_snapshot,
 };
 use crate::{
-    runs::{Finished, JobLog, PendingHooks, RunLog, last_backup_policy},
+    runs::{FinishedRun, JobLog, PendingHooks, RunLog, last_backup_policy},
     state,
 };
 
@@ -31,25 +31,25 @@ const SOURCES_BYTES_MAX: usize = 30_000;
 
 /// Begins the last part of the description of a snapshot whose run had failed dumps. Stored snapshots contain it, so it
 /// never changes. A tag would not do, because tags can change a snapshot's series.
-const FAILED_DUMPS: &str = "Failed dumps: ";
+const FAILED_DUMPS_PREFIX: &str = "Failed dumps: ";
 
 /// Adds the reasons for failed dumps, one on each line of `reasons`, to a snapshot's description.
 pub(super) fn describe_failed_dumps(description: &mut String, reasons: &str) {
     if !description.is_empty() {
         description.push(' ');
     }
-    description.push_str(FAILED_DUMPS);
+    description.push_str(FAILED_DUMPS_PREFIX);
     description.push_str(&reasons.trim_end().replace('\n', "; "));
 }
 
 /// The reasons why dumps failed before a snapshot with this description was made, if any did.
 pub fn failed_dumps(description: &str) -> Option<&str> {
-    description.split_once(FAILED_DUMPS).map(|(_, reasons)| reasons)
+    description.split_once(FAILED_DUMPS_PREFIX).map(|(_, reasons)| reasons)
 }
 
 /// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if any is
 /// still pending, so that only the next backup or the next start of the agent tries again.
-pub(crate) async fn run_pending(env: &Env) -> bool {
+pub(crate) async fn run_left_by_crash(env: &Env) -> bool {
     if RunLog::load(env).pending_hooks.names.is_empty() {
         return true;
     }
@@ -62,8 +62,8 @@ pub(crate) async fn run_pending(env: &Env) -> bool {
 /// Ends the backup of a dead process in the usual order: its snapshots go before a hook can unmount their volume.
 pub(super) async fn clean_up_after_crash(env: &Env) {
     // The next removal repeats any warning of this one.
-    fs_snapshot::remove(env, &Progress::default()).await;
-    let job = JobLog::load(env).of_hooks;
+    fs_snapshot::remove_all(env, &RunProgress::default()).await;
+    let job = JobLog::load(env).job_of_pending_hooks;
     run_after(env, &job, &RunLog::load(env).pending_hooks, None, RunOutcome::Interrupted).await;
 }
 
@@ -73,7 +73,7 @@ pub(super) fn after_hooks(values: &Values) -> PendingHooks {
 
 /// Runs the `after_upload` hooks of a backup that could not start, so that a monitor learns of it. The `after` hooks
 /// have nothing to undo. If the orchestrators have not answered, the policy of the last complete backup stands in.
-pub(super) async fn report_failed_start(env: &Env, job: &JobName, policy: Option<Layers>, cause: Cause) {
+pub(super) async fn report_failed_start(env: &Env, job: &JobName, policy: Option<PolicyLayers>, cause: Cause) {
     clean_up_after_crash(env).await;
     let Some(policy) = policy.or_else(|| Some(last_backup_policy(env)?.of_job(job))) else { return };
     let values = policy.resolve().values();
@@ -86,17 +86,17 @@ pub(super) async fn report_failed_start(env: &Env, job: &JobName, policy: Option
 /// dump is recorded in `finished`, so that it fails the run without keeping the other files from being stored.
 pub(super) async fn run_before(
     env: &Env,
-    job: &Job,
-    policy: &Layers,
-    finished: &mut Finished,
-    progress: &Progress,
+    job: &PolicyJob,
+    policy: &PolicyLayers,
+    finished: &mut FinishedRun,
+    progress: &RunProgress,
     cancel: &CancellationToken,
-) -> Result<(), Failed> {
+) -> Result<(), RunFailure> {
     let values = &job.values;
     let pending = after_hooks(values);
     // A full disk must not keep a machine from being backed up.
     if !pending.names.is_empty() {
-        let _ = state::JOBS.change(env, |log| log.of_hooks = job.name.clone()).await;
+        let _ = state::JOBS.change(env, |log| log.job_of_pending_hooks = job.name.clone()).await;
     }
     let _ = RunLog::change(env, |log| log.pending_hooks = pending).await;
     if values.before.is_empty() {
@@ -114,10 +114,10 @@ pub(super) async fn run_before(
     for name in &values.before {
         let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
         let result = cancel.run_until_cancelled(env.host.run_before_backup(hook)).await;
-        let result = result.ok_or_else(|| failed(RepoError::cancelled()))?;
-        let report = result.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
+        let result = result.ok_or_else(|| with_cause(RepoError::cancelled()))?;
+        let report = result.map_err(|why| (Cause::BEFORE_HOOK, RepoError::invalid(why)))?;
         for reason in report.failed_dumps {
-            finished.fail(Cause::BEFORE, &reason);
+            finished.fail(Cause::BEFORE_HOOK, &reason);
         }
         for warning in report.warnings {
             // A command prints the warnings of its backup, and would show a logged warning twice.
@@ -130,7 +130,7 @@ pub(super) async fn run_before(
 
 /// Runs the `after` hooks ahead of the upload, once all sources are in file system snapshots. Returns the hooks that
 /// are still pending. They include each one that has failed, because it may need the snapshots gone, as `umount` does.
-pub(super) async fn run_after_early(env: &Env, job: &Job) -> PendingHooks {
+pub(super) async fn run_after_early(env: &Env, job: &PolicyJob) -> PendingHooks {
     let values = &job.values;
     let variables =
         [job_variable(&job.name), ("NUTHATCH_RESULT", "pending".into()), ("NUTHATCH_OUTCOME", "pending".into())];
@@ -173,7 +173,7 @@ pub(super) async fn run_after(
             }
             // A later hook may report the outcome to a monitor. Without a snapshot, the backup's own error stands.
             if snapshot.is_some() {
-                outcome = RunOutcome::Failed(Cause::AFTER);
+                outcome = RunOutcome::Failed(Cause::AFTER_HOOK);
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control::{policy::Job, run_history::is_failure};
+use control::{policy::PolicyJob, run_history::is_failure};
 use protocol::{
     job::JobName,
     path::PathBuf,
@@ -10,27 +10,27 @@ use protocol::{
     replicated::{Cause, Run},
     time::UnixMillis,
 };
-use repo::{Outcome, RepoError};
+use repo::{BackupOutcome, RepoError};
 
-use super::{by_policy::cause, wait_for::PathTests};
+use super::{by_policy::cause_of_error, wait_for::AwaitedPathTests};
 use crate::{
     BackupRequest, Client,
-    policy::Followed,
-    runs::{self, Finished, history},
+    policy::SignedPolicy,
+    runs::{self, FinishedRun, history},
 };
 
 /// The longest time for which the report of a failure delays the end of a command.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Followed {
+impl SignedPolicy {
     /// The job of a run, with the run's overrides. The job need not exist.
-    pub(super) fn job_of_run(&self, name: &JobName, overrides: &Layer) -> Job {
-        let layers = self.of_run(name, overrides);
-        Job { name: name.clone(), values: layers.resolve().values(), layers }
+    pub(super) fn job_of_run(&self, name: &JobName, overrides: &Layer) -> PolicyJob {
+        let layers = self.layers_for_run(name, overrides);
+        PolicyJob { name: name.clone(), values: layers.resolve().values(), layers }
     }
 
     /// The policy's job that a request names. Fails if there is none, or if the request would have nothing to back up.
-    pub(super) fn find_job(&self, request: &BackupRequest) -> Result<Job, RepoError> {
+    pub(super) fn find_job(&self, request: &BackupRequest) -> Result<PolicyJob, RepoError> {
         let jobs = self.layers.jobs();
         let names = jobs.iter().map(|job| job.name.as_str()).collect::<Vec<_>>().join(", ");
         let name = &request.job;
@@ -55,16 +55,16 @@ impl Client {
     #[env::boxed]
     pub async fn report_unstarted_job(&mut self, name: &JobName, sources: Option<&[PathBuf]>, cause: Cause, why: &str) {
         let reported = async {
-            let policy = self.configure().await?.followed;
-            let Some(job) = policy.layers.job(name).filter(Job::is_run_by_hand) else { return Ok(()) };
+            let policy = self.configure().await?.policy;
+            let Some(job) = policy.layers.job(name).filter(PolicyJob::is_run_by_hand) else { return Ok(()) };
             if self.check_awaited_path(&job).await.is_err() {
                 return Ok(());
             }
-            let mut finished = Finished::at(self.env.clock.now());
+            let mut finished = FinishedRun::started_at(self.env.clock.now());
             finished.fail(cause, why);
             self.save_run(&policy, &job, sources, &mut finished, None).await;
             history::add(&self.env, name, &finished, None).await;
-            self.record_runs().await
+            self.send_status_report().await
         };
         if let Err(failure) = reported.await {
             tracing::warn!(%failure, "the failure of the job could not be reported to the orchestrators");
@@ -77,15 +77,15 @@ impl Client {
         &self,
         job: &JobName,
         started: UnixMillis,
-        result: &Result<Outcome, RepoError>,
+        result: &Result<BackupOutcome, RepoError>,
     ) {
-        let mut finished = Finished::at(started);
+        let mut finished = FinishedRun::started_at(started);
         match result {
             Ok(outcome) => {
                 finished.add_problems(&outcome.problems);
-                finished.run = Run { at: started, ..outcome.run() };
+                finished.run = Run { at: started, ..outcome.run_counts() };
             }
-            Err(error) => finished.fail(cause(error), &error.full_message()),
+            Err(error) => finished.fail(cause_of_error(error), &error.full_message()),
         }
         history::add(&self.env, job, &finished, result.as_ref().ok()).await;
 
@@ -96,16 +96,16 @@ impl Client {
         if (has_recent_failure || has_problems) && can_report_now {
             tokio::select! {
                 biased;
-                _ = self.record_runs() => {}
+                _ = self.send_status_report() => {}
                 () = self.env.clock.sleep(REPORT_TIMEOUT) => {}
             }
         }
     }
 
     /// Fails while the path that a job waits for is not there.
-    pub(super) async fn check_awaited_path(&self, job: &Job) -> Result<(), RepoError> {
+    pub(super) async fn check_awaited_path(&self, job: &PolicyJob) -> Result<(), RepoError> {
         let Some(path) = &job.values.wait_for else { return Ok(()) };
-        if PathTests::default().is_there(&self.env, path).await {
+        if AwaitedPathTests::default().is_present(&self.env, path).await {
             return Ok(());
         }
         Err(RepoError::invalid(format!(
@@ -117,14 +117,14 @@ impl Client {
     /// Saves a job's run, which schedules the next one. Returns whether it was saved.
     pub(super) async fn save_run(
         &self,
-        policy: &Followed,
-        job: &Job,
+        policy: &SignedPolicy,
+        job: &PolicyJob,
         sources: Option<&[PathBuf]>,
-        finished: &mut Finished,
-        outcome: Option<&Outcome>,
+        finished: &mut FinishedRun,
+        outcome: Option<&BackupOutcome>,
     ) -> bool {
         let saved = runs::save_run(&self.env, &self.enrollment.client, job, sources, finished, outcome).await;
-        if let Err(failure) = runs::follow_jobs(&self.env, &policy.layers.jobs()).await {
+        if let Err(failure) = runs::save_job_list(&self.env, &policy.layers.jobs()).await {
             tracing::warn!(%failure, "cannot save the list of this machine's jobs");
         }
         saved.inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run")).is_ok()

@@ -6,13 +6,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use actors_net::{
-    db::{Db, Io, What},
-    tasks::Tasks,
+    db::{Db, DbResult, DbSpec},
+    tasks::TaskGroup,
 };
 use env::Env;
 use protocol::{
     failure::{Code, Failure},
-    format::{index::PackRow, pack::Tail},
+    format::{index::PackRow, pack::PackTail},
     ids::{Hash, LeaseId, RepositoryId, Sha256},
     limits,
     names::ObjectName,
@@ -24,34 +24,34 @@ use tokio::sync::Notify;
 
 use crate::state;
 
-const DATABASE: What = What {
+const DATABASE: DbSpec = DbSpec {
     name: state::JOURNAL.name,
     remedy: "remove the file; data from an interrupted backup will then be uploaded again",
 };
 
 /// `repository ‖ lease (incarnation, index; big-endian) ‖ SHA-256` → length, length of
 /// the tail, its hash, whether it holds trees.
-const PACKS: TableDefinition<'_, &[u8; KEY_LEN], Row<'_>> = TableDefinition::new("stored");
-type Row<'a> = (u32, u32, &'a [u8; 32], bool);
+const PACKS: TableDefinition<'_, &[u8; KEY_LEN], JournalRow<'_>> = TableDefinition::new("stored");
+type JournalRow<'a> = (u32, u32, &'a [u8; 32], bool);
 const KEY_LEN: usize = RepositoryId::LEN + 4 + 8 + Sha256::LEN;
 
 /// The journal of one data directory. Clones share it.
 #[derive(Clone)]
-pub struct Journal(Arc<Inner>);
+pub struct UploadJournal(Arc<JournalState>);
 
-struct Inner {
+struct JournalState {
     /// None if it cannot be used.
     db: Option<Db>,
     repository: RepositoryId,
     /// Packs that are not on disk yet.
-    pending: Mutex<Vec<StoredPack>>,
-    wake: Arc<Notify>,
+    unwritten_packs: Mutex<Vec<StoredPack>>,
+    wake_writer: Arc<Notify>,
     /// Held while rows are written.
-    writing: tokio::sync::Mutex<()>,
-    tasks: Tasks,
+    write_lock: tokio::sync::Mutex<()>,
+    tasks: TaskGroup,
 }
 
-impl Journal {
+impl UploadJournal {
     /// Opens the journal, and resets it if it is corrupt. If it is unusable, the backup runs without it.
     pub async fn open(env: &Env, repository: RepositoryId) -> Self {
         let db = match Db::open(env, DATABASE).await {
@@ -63,18 +63,18 @@ impl Journal {
         };
         let db =
             db.inspect_err(|failure| tracing::warn!(%failure, "continuing without a journal of uploaded packs")).ok();
-        let inner = Inner {
+        let inner = JournalState {
             db,
             repository,
-            pending: Mutex::default(),
-            wake: Arc::default(),
-            writing: tokio::sync::Mutex::default(),
-            tasks: Tasks::new(),
+            unwritten_packs: Mutex::default(),
+            wake_writer: Arc::default(),
+            write_lock: tokio::sync::Mutex::default(),
+            tasks: TaskGroup::new(),
         };
         let journal = Self(Arc::new(inner));
         // The task does not hold the journal while it sleeps, or neither would ever end.
         let inner = Arc::downgrade(&journal.0);
-        let wake = journal.0.wake.clone();
+        let wake = journal.0.wake_writer.clone();
         journal.0.tasks.spawn(async move {
             loop {
                 wake.notified().await;
@@ -96,13 +96,13 @@ impl Journal {
             let mut table = transaction.open_table(PACKS)?;
             let mut packs = Vec::new();
             let mut stale = Vec::new();
-            let from = encode_key(&repository, &FIRST);
-            let to = encode_key(&repository, &LAST);
+            let from = encode_key(&repository, &LOWEST_NAME);
+            let to = encode_key(&repository, &HIGHEST_NAME);
             // Newest first, so that those are kept if there are too many.
             for row in table.range::<&[u8; KEY_LEN]>(&from..=&to)?.rev() {
                 let (key, value) = row?;
                 let pack = decode_row(key.value(), value.value());
-                if uncommitted_leases.contains(&pack.pack.name.lease) && packs.len() < limits::LEFT_PACKS_MAX {
+                if uncommitted_leases.contains(&pack.pack.name.lease) && packs.len() < limits::LEFTOVER_PACKS_MAX {
                     packs.push(pack);
                 } else {
                     stale.push(*key.value());
@@ -113,7 +113,7 @@ impl Journal {
             }
             Ok(packs)
         };
-        self.0.change(drop_stale_rows).await.unwrap_or_default()
+        self.0.try_write(drop_stale_rows).await.unwrap_or_default()
     }
 
     /// Returns when the rows of all uploaded packs are on disk.
@@ -137,33 +137,33 @@ impl Journal {
             }
             Ok(())
         };
-        self.0.change(forget).await;
+        self.0.try_write(forget).await;
     }
 }
 
-impl repo::Journal for Journal {
-    fn stored(&self, pack: StoredPack) {
-        self.0.pending().push(pack);
-        self.0.wake.notify_one();
+impl repo::PackJournal for UploadJournal {
+    fn record_pack(&self, pack: StoredPack) {
+        self.0.lock_unwritten_packs().push(pack);
+        self.0.wake_writer.notify_one();
     }
 }
 
-impl Inner {
-    fn pending(&self) -> MutexGuard<'_, Vec<StoredPack>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+impl JournalState {
+    fn lock_unwritten_packs(&self) -> MutexGuard<'_, Vec<StoredPack>> {
+        self.unwritten_packs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes the pending rows durably.
     async fn flush(&self) {
-        let _lock = self.writing.lock().await;
-        let packs = std::mem::take(&mut *self.pending());
+        let _lock = self.write_lock.lock().await;
+        let packs = std::mem::take(&mut *self.lock_unwritten_packs());
         if packs.is_empty() {
             return;
         }
         let repository = self.repository;
         let write = move |transaction: &redb::WriteTransaction| {
             let mut table = transaction.open_table(PACKS)?;
-            for StoredPack { pack, trees } in &packs {
+            for StoredPack { pack, is_tree_pack: trees } in &packs {
                 table.insert(
                     &encode_key(&repository, &pack.name),
                     (pack.len, pack.tail.len, &pack.tail.hash.0, *trees),
@@ -171,14 +171,14 @@ impl Inner {
             }
             Ok(())
         };
-        self.change(write).await;
+        self.try_write(write).await;
     }
 
     /// Runs a write transaction. On failure, logs the error and returns None.
-    async fn change<T, F>(&self, work: F) -> Option<T>
+    async fn try_write<T, F>(&self, work: F) -> Option<T>
     where
         T: Send + 'static,
-        F: FnOnce(&redb::WriteTransaction) -> Io<T> + Send + 'static,
+        F: FnOnce(&redb::WriteTransaction) -> DbResult<T> + Send + 'static,
     {
         let db = self.db.as_ref()?;
         let result = db.write(Durability::Immediate, work).await;
@@ -193,12 +193,12 @@ impl Inner {
 async fn reset(env: &Env) -> Result<Db, Failure> {
     let disk = env.disk.clone();
     let emptied = env::run_blocking(&*env.blocking, move || disk.file(DATABASE.name)?.set_len(0)).await;
-    emptied.map_err(|error| actors_net::small_file::failure("empty the journal in", &*env.disk, &error))?;
+    emptied.map_err(|error| actors_net::small_file::disk_failure("empty the journal in", &*env.disk, &error))?;
     Db::open(env, DATABASE).await
 }
 
-const FIRST: ObjectName = ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: Sha256([0; 32]) };
-const LAST: ObjectName =
+const LOWEST_NAME: ObjectName = ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: Sha256([0; 32]) };
+const HIGHEST_NAME: ObjectName =
     ObjectName { lease: LeaseId { incarnation: u32::MAX, index: u64::MAX }, hash: Sha256([u8::MAX; 32]) };
 
 fn encode_key(repository: &RepositoryId, name: &ObjectName) -> [u8; KEY_LEN] {
@@ -210,7 +210,7 @@ fn encode_key(repository: &RepositoryId, name: &ObjectName) -> [u8; KEY_LEN] {
     key
 }
 
-fn decode_row(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): Row<'_>) -> StoredPack {
+fn decode_row(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): JournalRow<'_>) -> StoredPack {
     let mut incarnation = [0; 4];
     let mut index = [0; 8];
     let mut hash = [0; 32];
@@ -218,8 +218,8 @@ fn decode_row(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): Row<'_>) -
     index.copy_from_slice(&key[20..28]);
     hash.copy_from_slice(&key[28..]);
     let lease = LeaseId { incarnation: u32::from_be_bytes(incarnation), index: u64::from_be_bytes(index) };
-    let tail = Tail { len: tail_len, hash: Hash(*tail_hash) };
-    StoredPack { pack: PackRow { name: ObjectName { lease, hash: Sha256(hash) }, len, tail }, trees }
+    let tail = PackTail { len: tail_len, hash: Hash(*tail_hash) };
+    StoredPack { pack: PackRow { name: ObjectName { lease, hash: Sha256(hash) }, len, tail }, is_tree_pack: trees }
 }
 
 #[cfg(test)]
@@ -229,7 +229,7 @@ mod tests {
         replicated::View,
         time::UnixMillis,
     };
-    use repo::Journal as _;
+    use repo::PackJournal as _;
     use testkit::MemoryDisk;
 
     use super::*;
@@ -258,15 +258,15 @@ mod tests {
         let disk = Arc::new(MemoryDisk::default());
         let env = testkit::env(disk.clone());
         let name = ObjectName { lease: LEFT, hash: Sha256([3; 32]) };
-        let pack = PackRow { name, len: 100, tail: Tail { len: 10, hash: Hash([4; 32]) } };
-        let stored = StoredPack { pack, trees: true };
+        let pack = PackRow { name, len: 100, tail: PackTail { len: 10, hash: Hash([4; 32]) } };
+        let stored = StoredPack { pack, is_tree_pack: true };
         for before in [&b""[..], &[b'x'; 10_000]] {
             disk.set(DATABASE.name, before);
-            let journal = Journal::open(&env, RepositoryId([1; 16])).await;
-            journal.stored(stored);
+            let journal = UploadJournal::open(&env, RepositoryId([1; 16])).await;
+            journal.record_pack(stored);
             journal.flush().await;
             drop(journal);
-            let journal = Journal::open(&env, RepositoryId([1; 16])).await;
+            let journal = UploadJournal::open(&env, RepositoryId([1; 16])).await;
             assert_eq!(journal.adoptable_packs(&lease()).await, std::slice::from_ref(&stored));
             journal.forget_committed(&lease()).await;
             assert!(journal.adoptable_packs(&lease()).await.is_empty());

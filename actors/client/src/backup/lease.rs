@@ -8,18 +8,18 @@ use protocol::{
     replicated::Lease,
     wire,
 };
-use repo::{CancellationToken, Kind, RepoError};
+use repo::{CancellationToken, RepoError, RepoErrorKind};
 
-use super::{Backup, LEASE_CHECK_INTERVAL, parts::Standstill};
+use super::{LEASE_CHECK_INTERVAL, LeasedBackup, parts::StallTimer};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Backup<'_> {
+impl LeasedBackup<'_> {
     /// Gets the lease after `last_lease`, for the backup's series and with an up-to-date list of suspect objects.
     pub(super) async fn next_lease(
         &self,
         mut last_lease: Option<LeaseId>,
-        stall_timer: &mut Standstill,
+        stall_timer: &mut StallTimer,
     ) -> Result<Lease, RepoError> {
         loop {
             let lease = self.request_lease(last_lease).await?;
@@ -27,18 +27,18 @@ impl Backup<'_> {
 
             // The check runs under the lease, so that another backup can supersede this one while the storage hangs.
             let checked = tokio::select! {
-                checked = Box::pin(self.is_usable(&lease)) => checked,
+                checked = Box::pin(self.is_lease_usable(&lease)) => checked,
                 ended = self.until_lease_ended(&lease) => Err(ended.into()),
                 () = self.cancel.cancelled() => Err(RepoError::cancelled()),
             };
             match checked {
                 Ok(true) => return Ok(lease),
                 Ok(false) => {}
-                Err(error) if error.kind == Kind::Fenced => {
-                    self.check_standstill(stall_timer)?;
+                Err(error) if error.kind == RepoErrorKind::Fenced => {
+                    self.check_stall_timeout(stall_timer)?;
                 }
                 Err(error) => {
-                    if error.kind != Kind::Superseded {
+                    if error.kind != RepoErrorKind::Superseded {
                         self.close_lease(&lease).await;
                     }
                     return Err(error);
@@ -49,7 +49,7 @@ impl Backup<'_> {
 
     /// Checks the storage and chooses the series. Returns false if the lease lists other suspect objects or names
     /// another series, which only a new lease can correct.
-    async fn is_usable(&self, lease: &Lease) -> Result<bool, RepoError> {
+    async fn is_lease_usable(&self, lease: &Lease) -> Result<bool, RepoError> {
         let suspects = self.check_storage(lease.repository).await?;
         Ok(suspects == wire::SuspectSummary::of(&lease.view) && self.choose_series(lease).await?)
     }
@@ -59,11 +59,11 @@ impl Backup<'_> {
         let timeout = self.request.retry_policy.timeout;
         let never_cancelled = CancellationToken::new();
         let call = || self.client.link.call(lease_request.clone());
-        let granted = Box::pin(self.client.retry(timeout, &self.progress, &never_cancelled, call));
+        let granted = Box::pin(self.client.retry_until_timeout(timeout, &self.progress, &never_cancelled, call));
         // The request may already have been granted, and only its answer names the lease that must then be closed.
         let lease: Lease = finish_despite_cancel(&self.cancel, granted).await.ok_or_else(RepoError::cancelled)??;
 
-        match lease.view.more.understood("lease", &[]) {
+        match lease.view.more.check_critical("lease", &[]) {
             Ok(()) => Ok(lease),
             Err(error) => {
                 Err(RepoError::invalid("this version of nuthatch cannot determine which data it may reuse")

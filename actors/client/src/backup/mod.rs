@@ -47,16 +47,16 @@ use protocol::{
     time::UnixMillis,
     wire::{self, Call},
 };
-use repo::{CancellationToken, Checkpoint, DamagedObjects, Kind, Outcome, Progress, RepoError};
+use repo::{BackupCheckpoint, BackupOutcome, CancellationToken, DamagedObjects, RepoError, RepoErrorKind, RunProgress};
 
 use self::{
-    journal::Journal,
-    parts::{Parts, Standstill},
+    journal::UploadJournal,
+    parts::{PartTotals, StallTimer},
     series::SeriesQuery,
     throttle::PolicyThrottle,
 };
 use super::{
-    BackupRequest, Client, Configuration, damage,
+    BackupRequest, Client, ClientConfiguration, damage,
     state::{self, formats::ChosenSeries},
 };
 
@@ -67,51 +67,51 @@ const DAMAGE_RESTARTS_MAX: u32 = 8;
 /// The number of times that a backup starts again because a prune has fenced it.
 const PRUNE_RESTARTS_MAX: u32 = 8;
 /// The delay before a failed call is retried.
-pub const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The delay before the total size is estimated, and before a suspended estimate continues. Shorter backups need none.
 const ESTIMATE_AFTER: Duration = Duration::from_secs(5);
 
 /// One backup under way.
-pub struct Backup<'a> {
+pub struct LeasedBackup<'a> {
     pub client: &'a Client,
-    pub configuration: Configuration,
+    pub configuration: ClientConfiguration,
     pub request: BackupRequest,
-    query: Box<SeriesQuery>,
+    series_query: Box<SeriesQuery>,
     /// The series, which is chosen under the first lease.
-    series: OnceLock<ChosenSeries>,
+    chosen_series: OnceLock<ChosenSeries>,
     /// The files to read, which may be in file system snapshots.
     pub files: Arc<dyn Files>,
     pub throttle: Arc<PolicyThrottle>,
-    pub journal: Journal,
-    pub progress: Arc<Progress>,
-    pub started: UnixMillis,
+    pub journal: UploadJournal,
+    pub progress: Arc<RunProgress>,
+    pub started_at: UnixMillis,
     /// Objects known to be bad, including those that any part of this backup has found.
     pub damaged: Arc<DamagedObjects>,
     pub cancel: CancellationToken,
 }
 
 /// The state that a backup carries from one lease to the next.
-struct Chain {
-    parts: Parts,
+struct LeaseChain {
+    parts: PartTotals,
     /// The position at which the walk continues. Without one, it starts from the beginning.
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<BackupCheckpoint>,
     last_lease: Option<LeaseId>,
-    standstill: Standstill,
+    stall_timer: StallTimer,
     restarts_for_damage: u32,
     restarts_for_prunes: u32,
     /// Whether a lease may be refused only because the orchestrators do not know this program's version.
     may_seem_outdated: bool,
 }
 
-impl Backup<'_> {
+impl LeasedBackup<'_> {
     /// Backs up under one lease after another, until the last part is committed.
-    pub async fn run(&self) -> Result<Outcome, RepoError> {
-        let mut chain = Chain {
-            parts: Parts::new(self.request.retry_policy.part_after, self.request.retry_policy.part_bytes),
+    pub async fn run(&self) -> Result<BackupOutcome, RepoError> {
+        let mut chain = LeaseChain {
+            parts: PartTotals::new(self.request.retry_policy.part_after, self.request.retry_policy.part_bytes),
             checkpoint: None,
             last_lease: None,
-            standstill: Standstill::default(),
+            stall_timer: StallTimer::default(),
             restarts_for_damage: 0,
             restarts_for_prunes: 0,
             may_seem_outdated: self.configuration.storage.needs_new_clients(),
@@ -130,8 +130,8 @@ impl Backup<'_> {
             match committed {
                 Ok(part) => {
                     self.journal.forget_committed(&lease).await;
-                    chain.parts.add(&part);
-                    if part.facts.complete {
+                    chain.parts.add_committed(&part);
+                    if part.commit_facts.complete {
                         return Ok(chain.parts.total(part));
                     }
                     if self.must_yield(&part) {
@@ -147,22 +147,22 @@ impl Backup<'_> {
             if chain.checkpoint.is_none() {
                 self.restart_walk(&mut chain);
             }
-            let is_waiting = self.check_standstill(&mut chain.standstill)?;
+            let is_waiting = self.check_stall_timeout(&mut chain.stall_timer)?;
             // During an outage the timeout ends the backup, and not the count of leases without progress.
             if !is_waiting {
-                chain.parts.check()?;
+                chain.parts.check_progress()?;
             }
         }
     }
 
     /// Gets the next lease, and overcomes the refusals that a client can overcome by itself.
-    async fn acquire_lease(&self, chain: &mut Chain) -> Result<Lease, RepoError> {
+    async fn acquire_lease(&self, chain: &mut LeaseChain) -> Result<Lease, RepoError> {
         loop {
             let can_restart = chain.last_lease.is_none() || self.can_reread_sources();
             let has_restarts_left = chain.restarts_for_prunes < PRUNE_RESTARTS_MAX;
-            match self.next_lease(chain.last_lease, &mut chain.standstill).await {
+            match self.next_lease(chain.last_lease, &mut chain.stall_timer).await {
                 // The storage was pruned since the last lease, so the chunks that the walk has reused may be gone.
-                Err(error) if error.kind == Kind::Fenced && can_restart && has_restarts_left => {
+                Err(error) if error.kind == RepoErrorKind::Fenced && can_restart && has_restarts_left => {
                     tracing::warn!(
                         "the backup restarts because of a prune, and reuses the uploads that are still stored"
                     );
@@ -171,9 +171,9 @@ impl Backup<'_> {
                     self.restart_walk(chain);
                 }
                 // The orchestrators know this program's version only from a report.
-                Err(error) if error.kind == Kind::Denied && chain.may_seem_outdated => {
+                Err(error) if error.kind == RepoErrorKind::Denied && chain.may_seem_outdated => {
                     chain.may_seem_outdated = false;
-                    self.retry(|| self.client.record_runs()).await?;
+                    self.retry(|| self.client.send_status_report()).await?;
                 }
                 lease => return lease,
             }
@@ -186,17 +186,17 @@ impl Backup<'_> {
         error: RepoError,
         lease: &Lease,
         has_uploaded: bool,
-        chain: &mut Chain,
+        chain: &mut LeaseChain,
     ) -> Result<(), RepoError> {
         match error.kind {
             // The lease has expired or was closed. The next one adopts its uploads.
-            Kind::Fenced if chain.checkpoint.is_some() || self.can_reread_sources() => {
+            RepoErrorKind::Fenced if chain.checkpoint.is_some() || self.can_reread_sources() => {
                 tracing::warn!(%error, "continuing under a new lease");
                 chain.parts.add_uncommitted(has_uploaded);
                 Ok(())
             }
             // Reused data is missing. The next lease still adopts this one's uploads.
-            Kind::Poisoned if self.can_reread_sources() => {
+            RepoErrorKind::Poisoned if self.can_reread_sources() => {
                 tracing::warn!(%error, "continuing under a new lease, without the lost data");
                 self.close_lease(lease).await;
                 // Damage that the orchestrators confirm is listed as suspect in all later leases.
@@ -205,7 +205,7 @@ impl Backup<'_> {
                 chain.restarts_for_damage += 1;
                 if chain.restarts_for_damage > DAMAGE_RESTARTS_MAX { Err(error) } else { Ok(()) }
             }
-            Kind::Superseded => Err(error),
+            RepoErrorKind::Superseded => Err(error),
             _ => {
                 self.close_lease(lease).await;
                 Err(error)
@@ -215,10 +215,10 @@ impl Backup<'_> {
 
     /// Whether to stop after this part for another job. The next attempt resumes from the part, but would read a device
     /// from its start.
-    fn must_yield(&self, part: &Outcome) -> bool {
+    fn must_yield(&self, part: &BackupOutcome) -> bool {
         let has_advanced =
-            self.request.retry_policy.yields_after.is_some_and(|bytes| self.progress.bytes.get() > bytes);
-        let can_resume = self.can_reread_sources() && self.request.rules.devices.is_empty();
+            self.request.retry_policy.yields_after_bytes.is_some_and(|bytes| self.progress.bytes.get() > bytes);
+        let can_resume = self.can_reread_sources() && self.request.rules.device_sources.is_empty();
         let has_stored_data = part.stats.bytes_new > 0;
         has_advanced && can_resume && has_stored_data && state::JOB_WAITING.is_held(&*self.client.env.disk)
     }
@@ -228,22 +228,24 @@ impl Backup<'_> {
         self.request.stream.is_none()
     }
 
-    fn restart_walk(&self, chain: &mut Chain) {
+    fn restart_walk(&self, chain: &mut LeaseChain) {
         chain.checkpoint = None;
-        self.progress.walk_again();
+        self.progress.restart_walk_counters();
         chain.parts.restart_walk();
     }
 
     /// Returns whether the backup is waiting. Fails once the wait, across leases, exceeds the timeout.
-    fn check_standstill(&self, stall_timer: &mut Standstill) -> Result<bool, RepoError> {
+    fn check_stall_timeout(&self, stall_timer: &mut StallTimer) -> Result<bool, RepoError> {
         let now = self.client.env.clock.monotonic();
         let transferred = self.progress.bytes_moved.get();
-        stall_timer.check(self.progress.waiting(), now, transferred, self.request.retry_policy.timeout)
+        stall_timer.check(self.progress.wait_reason(), now, transferred, self.request.retry_policy.timeout)
     }
 
     /// Reports the newly found missing, damaged or forged objects.
     pub async fn report_damage(&self, timeout: Duration) {
-        self.client.report_damage(self.configuration.storage.repository, &self.damaged.found(), timeout).await;
+        self.client
+            .report_damage(self.configuration.storage.repository, &self.damaged.found_by_this_run(), timeout)
+            .await;
     }
 
     /// Estimates the total size of a long backup, once no earlier snapshot gives it or the backup has outgrown that.
@@ -251,7 +253,7 @@ impl Backup<'_> {
         let Self { client: Client { env, .. }, request, progress, .. } = self;
         if request.stream.is_none() {
             // An earlier attempt may have counted other sources.
-            progress.expect(0);
+            progress.set_estimated_bytes(0);
             env.clock.sleep(ESTIMATE_AFTER).await;
             while progress.bytes_expected().is_some_and(|expected| progress.bytes.get() <= expected) {
                 env.clock.sleep(ESTIMATE_AFTER).await;
@@ -260,7 +262,8 @@ impl Backup<'_> {
             // An estimate must not keep file system snapshots from being removed.
             let files = if self.files.snapshot_time().is_some() { &env.files } else { &self.files };
             let blocking = &*env.blocking;
-            let mut suspended = repo::count(files.clone(), blocking, &request.sources, &request.rules, progress).await;
+            let mut suspended =
+                repo::estimate_size(files.clone(), blocking, &request.sources, &request.rules, progress).await;
             while let Some(count) = suspended {
                 env.clock.sleep(ESTIMATE_AFTER).await;
                 suspended = count.resume(blocking, progress).await;
@@ -276,13 +279,13 @@ impl Backup<'_> {
 
     /// Asks the orchestrators to check the storage for missing objects.
     async fn check_storage(&self, repository: RepositoryId) -> Result<wire::SuspectSummary, RepoError> {
-        self.retry(|| self.client.link.call_to_scrub(wire::CheckStorage { repository })).await
+        self.retry(|| self.client.link.call_with_scrub_timeout(wire::CheckStorage { repository })).await
     }
 
     async fn retry<T, A>(&self, call: impl Fn() -> A) -> Result<T, RepoError>
     where
         A: Future<Output = Result<T, Failure>>,
     {
-        self.client.retry(self.request.retry_policy.timeout, &self.progress, &self.cancel, call).await
+        self.client.retry_until_timeout(self.request.retry_policy.timeout, &self.progress, &self.cancel, call).await
     }
 }

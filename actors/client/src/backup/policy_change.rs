@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use control::policy::Layers;
+use control::policy::PolicyLayers;
 use protocol::path::PathBuf;
-use repo::Rules;
+use repo::BackupRules;
 
 use crate::{BackupRequest, policy};
 
@@ -22,13 +22,13 @@ pub(super) enum PolicyChange {
 impl PolicyChange {
     /// Compares two policies of a run, for a request whose sources are known. Returns `None` if both select the same
     /// files.
-    pub fn between(before: &Layers, after: &Layers, request: &BackupRequest) -> Option<Self> {
+    pub fn between(before: &PolicyLayers, after: &PolicyLayers, request: &BackupRequest) -> Option<Self> {
         if before == after || request.stream.is_some() {
             return None;
         }
-        let has_policy_sources = request.rules.series.is_some();
+        let has_policy_sources = request.rules.series_names.is_some();
         let policy_sources =
-            |layers: &Layers| -> BTreeSet<PathBuf> { layers.resolve().values().sources.into_iter().collect() };
+            |layers: &PolicyLayers| -> BTreeSet<PathBuf> { layers.resolve().values().sources.into_iter().collect() };
         if has_policy_sources && policy_sources(before) != policy_sources(after) {
             return Some(Self::Sources);
         }
@@ -40,14 +40,14 @@ impl PolicyChange {
             sources.extend(policy_sources(before));
         }
         // No rule applies within a device.
-        sources.retain(|source| !request.rules.devices.contains(source));
+        sources.retain(|source| !request.rules.device_sources.contains(source));
         let sources: Vec<Vec<String>> = sources.iter().map(|path| literal_names(&path.to_string_lossy())).collect();
-        (exclusions(before, &sources) != exclusions(after, &sources)).then_some(Self::Exclusions)
+        (relevant_exclusions(before, &sources) != relevant_exclusions(after, &sources)).then_some(Self::Exclusions)
     }
 }
 
 /// The rules that can exclude something in these sources.
-fn exclusions(layers: &Layers, sources: &[Vec<String>]) -> Vec<(PathBuf, Rules)> {
+fn relevant_exclusions(layers: &PolicyLayers, sources: &[Vec<String>]) -> Vec<(PathBuf, BackupRules)> {
     let touches_source = |path: &str| {
         let names = literal_names(path);
         sources.iter().any(|source| source.starts_with(&names) || names.starts_with(source))
@@ -61,7 +61,7 @@ fn exclusions(layers: &Layers, sources: &[Vec<String>]) -> Vec<(PathBuf, Rules)>
     sections.retain(|(path, _)| touches_source(&path.to_string_lossy()));
     for (_, rules) in &mut sections {
         rules.patterns.retain(can_match);
-        rules.overriding.retain(can_match);
+        rules.overriding_patterns.retain(can_match);
         rules.always_read.clear();
         rules.allow_inconsistent.clear();
     }
@@ -77,19 +77,22 @@ fn literal_names(path: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use control::policy::Change;
+    use control::policy::FieldChange;
     use protocol::record::{Layer, Selector};
 
     use super::{PolicyChange::*, *};
 
     /// The effect of one change, in the section of a path or outside all sections.
     fn effect(request: &BackupRequest, section: Option<&str>, change: &str) -> Option<PolicyChange> {
-        let layers = |layer: &Layer| Layers { layers: vec![(Selector::Cluster, layer.clone())], ..Layers::default() };
+        let layers = |layer: &Layer| PolicyLayers {
+            layers: vec![(Selector::Cluster, layer.clone())],
+            ..PolicyLayers::default()
+        };
         let mut layer = Layer::default();
         let settings = ["sources=/home/ada", "sources+=/srv/*/data", "exclude+=*.tmp"];
-        Change::apply_all(&settings.map(|text| Change::parse(text).unwrap()), &mut layer, None, None);
+        FieldChange::apply_all(&settings.map(|text| FieldChange::parse(text).unwrap()), &mut layer, None, None);
         let before = layers(&layer);
-        Change::apply_all(&[Change::parse(change).unwrap()], &mut layer, section, None);
+        FieldChange::apply_all(&[FieldChange::parse(change).unwrap()], &mut layer, section, None);
         PolicyChange::between(&before, &layers(&layer), request)
     }
 
@@ -97,7 +100,7 @@ mod tests {
     fn only_a_change_that_can_reach_the_sources_counts() {
         let named = BackupRequest { sources: vec!["/home/ada".into()], ..BackupRequest::by_policy("host".into()) };
         let mut by_policy = named.clone();
-        by_policy.rules.series = Some(Vec::new());
+        by_policy.rules.series_names = Some(Vec::new());
         for (section, change, of_policy, of_named) in [
             (None, "keep_last=3", None, None),
             (None, "bandwidth=1MB", None, None),
@@ -117,7 +120,7 @@ mod tests {
         }
 
         let mut device = named.clone();
-        device.rules.devices = named.sources;
+        device.rules.device_sources = named.sources;
         assert_eq!(effect(&device, None, "exclude+=*.iso"), None);
     }
 }

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use actors_net::AGENT;
-use control::policy::Resolved;
-use env::disk::Guard;
+use control::policy::ResolvedSettings;
+use env::disk::DiskLockGuard;
 use protocol::{
     failure::{Code, Failure},
     ids::{AttemptId, LeaseId, SeriesId},
@@ -13,16 +13,18 @@ use protocol::{
     record::Layer,
     wire,
 };
-use repo::{CancellationToken, ImportOrigin, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream};
+use repo::{
+    BackupOutcome, BackupRules, BackupStream, CancellationToken, ImportOrigin, ProtectedDirs, RepoError, RunProgress,
+};
 
 use super::{
-    RETRY_PAUSE,
+    RETRY_DELAY,
     fs_snapshot::{self, FsSnapshots},
-    lock::{self, Contention},
+    lock::{self, LockContention},
     sources,
 };
 use crate::{
-    Client, Configuration, JobLimits, policy,
+    Client, ClientConfiguration, ResourceLimits, policy,
     runs::{JobLog, torn_files},
     state,
 };
@@ -35,9 +37,9 @@ pub struct BackupRequest {
     /// Absolute paths.
     pub sources: Vec<PathBuf>,
     /// The exclusion rules.
-    pub rules: Rules,
+    pub rules: BackupRules,
     /// A stream or an import that is stored in their place. The sources then only name its content.
-    pub stream: Option<Stream>,
+    pub stream: Option<BackupStream>,
     /// The machine's name.
     pub host: String,
     /// The snapshot's description.
@@ -45,7 +47,7 @@ pub struct BackupRequest {
     /// The snapshot's tags.
     pub tags: Vec<String>,
     /// Resource limits.
-    pub limits: JobLimits,
+    pub limits: ResourceLimits,
     /// Timeouts and part sizes.
     pub retry_policy: RetryPolicy,
     /// Policy overrides for this run.
@@ -58,12 +60,12 @@ impl BackupRequest {
         Self {
             job: JobName::main(),
             sources: Vec::new(),
-            rules: Rules::default(),
+            rules: BackupRules::default(),
             stream: None,
             host,
             description: String::new(),
             tags: Vec::new(),
-            limits: JobLimits::default(),
+            limits: ResourceLimits::default(),
             retry_policy: RetryPolicy::default(),
             overrides: Layer::default(),
         }
@@ -71,7 +73,7 @@ impl BackupRequest {
 
     /// The origin of the snapshot, if this is an import.
     pub(super) fn import_origin(&self) -> Option<&ImportOrigin> {
-        self.stream.as_ref().and_then(Stream::import_origin)
+        self.stream.as_ref().and_then(BackupStream::import_origin)
     }
 
     /// The paths that determine the series. An import adds one that no backup can have, because it contains NULs.
@@ -82,7 +84,7 @@ impl BackupRequest {
             let alias = self.rules.aliases.iter().find(|(target, _)| target == source);
             alias.map_or_else(|| source.clone(), |(_, link)| sources::link_name(link))
         };
-        let names = self.rules.series.clone().unwrap_or_else(|| self.sources.iter().map(as_written).collect());
+        let names = self.rules.series_names.clone().unwrap_or_else(|| self.sources.iter().map(as_written).collect());
         names.into_iter().chain(import_series).collect()
     }
 }
@@ -91,9 +93,9 @@ impl BackupRequest {
 #[derive(Debug, Clone)]
 pub struct RetryPolicy {
     /// The lock holder's name, as shown to competing backups: `process 4711`.
-    pub me: String,
+    pub lock_holder: String,
     /// The action to take if another backup is running.
-    pub contention: Contention,
+    pub contention: LockContention,
     /// The time to wait for an unreachable storage or cluster.
     pub timeout: Duration,
     /// Whether the timeout also applies before any orchestrator has answered. Otherwise only a backup that would wait
@@ -105,20 +107,20 @@ pub struct RetryPolicy {
     pub part_bytes: u64,
     /// If set, the backup stops after a part for a job that waits, once it has walked more than so many bytes. Each
     /// attempt must get further than the last, so that it ends even if its data is new every time.
-    pub yields_after: Option<u64>,
+    pub yields_after_bytes: Option<u64>,
 }
 
 impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
-            me: "a process".into(),
-            contention: Contention::Refuse,
+            lock_holder: "a process".into(),
+            contention: LockContention::Refuse,
             timeout: Duration::from_secs(3600),
             waits_for_contact: false,
             // A lease lasts two hours, which leaves time for uploads in flight.
             part_after: Duration::from_secs(45 * 60),
             part_bytes: u64::MAX,
-            yields_after: None,
+            yields_after_bytes: None,
         }
     }
 }
@@ -126,24 +128,24 @@ impl Default for RetryPolicy {
 impl RetryPolicy {
     /// The time to wait for the first answer of an orchestrator. A machine may wake up before its network.
     pub(super) fn contact_timeout(&self) -> Duration {
-        if self.waits_for_contact || self.contention == Contention::Wait { self.timeout } else { Duration::ZERO }
+        if self.waits_for_contact || self.contention == LockContention::Wait { self.timeout } else { Duration::ZERO }
     }
 }
 
 impl Client {
     /// Backs up, in as many parts as it takes. One backup of a client runs at a time.
     #[env::boxed]
-    pub async fn backup(
+    pub async fn back_up_named(
         &mut self,
         request: BackupRequest,
-        progress: Arc<Progress>,
+        progress: Arc<RunProgress>,
         cancel: CancellationToken,
-    ) -> Result<Outcome, RepoError> {
+    ) -> Result<BackupOutcome, RepoError> {
         let _lock = self.take_backup_lock(&request, &progress, &cancel).await?;
         let started = self.env.clock.now();
-        let paths_digest = request.stream.is_none().then(|| torn_files::series(&request.sources));
+        let paths_digest = request.stream.is_none().then(|| torn_files::paths_digest(&request.sources));
         // The removal at the end repeats any warning of this one.
-        fs_snapshot::remove(&self.env, &Progress::default()).await;
+        fs_snapshot::remove_all(&self.env, &RunProgress::default()).await;
 
         let mut snapshots = FsSnapshots::default();
         let result = loop {
@@ -170,28 +172,28 @@ impl Client {
     pub(crate) async fn take_backup_lock(
         &mut self,
         request: &BackupRequest,
-        progress: &Arc<Progress>,
+        progress: &Arc<RunProgress>,
         cancel: &CancellationToken,
-    ) -> Result<Box<dyn Guard>, RepoError> {
-        if let Some(lock) = state::try_lock_backups(&self.env, &request.retry_policy.me)? {
+    ) -> Result<Box<dyn DiskLockGuard>, RepoError> {
+        if let Some(lock) = state::try_lock_backups(&self.env, &request.retry_policy.lock_holder)? {
             return Ok(self.publish_progress(lock, progress.clone()));
         }
 
         match request.retry_policy.contention {
-            Contention::Refuse => return Err(lock::busy_error(&self.env)),
+            LockContention::Refuse => return Err(lock::busy_error(&self.env)),
             // Without named jobs, the backup waits for the lock below and asks no other backup to make way.
-            Contention::Wait if request.job.is_main() && JobLog::load(&self.env).named.is_empty() => {}
-            Contention::Wait | Contention::Queue => {
-                let RetryPolicy { me, contention, timeout, .. } = &request.retry_policy;
+            LockContention::Wait if request.job.is_main() && JobLog::load(&self.env).named_jobs.is_empty() => {}
+            LockContention::Wait | LockContention::Queue => {
+                let RetryPolicy { lock_holder: me, contention, timeout, .. } = &request.retry_policy;
                 let lock = tokio::select! {
-                    lock = lock::queue(&self.env, me, progress, cancel) => lock?,
-                    () = self.env.clock.sleep(*timeout), if *contention == Contention::Queue => {
+                    lock = lock::wait_as_job(&self.env, me, progress, cancel) => lock?,
+                    () = self.env.clock.sleep(*timeout), if *contention == LockContention::Queue => {
                         return Err(lock::busy_error(&self.env));
                     }
                 };
                 return Ok(self.publish_progress(lock, progress.clone()));
             }
-            Contention::TakeOver => {
+            LockContention::TakeOver => {
                 // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
                 // because a pending request of the other backup may supersede it in turn.
                 let retry_policy = &request.retry_policy;
@@ -199,18 +201,19 @@ impl Client {
                     self.configure_with_retries(retry_policy.contact_timeout(), progress, cancel).await?;
                 let series = self.derived_series(&configuration, request)?;
                 let grant = self.lease_request(&configuration, series, None);
-                self.retry(retry_policy.timeout, progress, cancel, || self.link.call(grant.clone())).await?;
+                self.retry_until_timeout(retry_policy.timeout, progress, cancel, || self.link.call(grant.clone()))
+                    .await?;
             }
         }
-        let lock = lock::take(&self.env, &request.retry_policy.me, progress, cancel).await?;
+        let lock = lock::wait_and_take(&self.env, &request.retry_policy.lock_holder, progress, cancel).await?;
         Ok(self.publish_progress(lock, progress.clone()))
     }
 
     /// Fails if the policy demands a newer program. Orchestrators need to know this one's version to grant a lease.
-    pub(super) async fn report_version(&self, configuration: &Configuration) -> Result<(), Failure> {
-        let values = configuration.followed.layers.resolve().values();
+    pub(super) async fn report_and_check_version(&self, configuration: &ClientConfiguration) -> Result<(), Failure> {
+        let values = configuration.policy.layers.resolve().values();
         if values.least_version.is_some() {
-            self.record_runs().await?;
+            self.send_status_report().await?;
         }
         values.check_version(Some(AGENT))
     }
@@ -218,18 +221,18 @@ impl Client {
     /// Applies the policy to a request. Default exclusions do not apply to explicitly named paths.
     pub(super) async fn apply_policy(
         &self,
-        configuration: &Configuration,
+        configuration: &ClientConfiguration,
         mut request: BackupRequest,
     ) -> BackupRequest {
-        let layers = configuration.followed.of_run(&request.job, &request.overrides);
+        let layers = configuration.policy.layers_for_run(&request.job, &request.overrides);
         let resolved = layers.resolve();
         if request.rules.path_rules.is_empty() && request.import_origin().is_none() {
-            request.rules.path_rules = policy::path_rules(&layers, Resolved::without_default_exclusions);
+            request.rules.path_rules = policy::path_rules(&layers, ResolvedSettings::without_default_exclusions);
         }
         if request.stream.is_none() && self.env.files.system().ignores_case() {
             let files = self.env.files.clone();
             let respell = move || {
-                request.rules.respell(&*files, &mut request.sources);
+                request.rules.use_on_disk_spelling(&*files, &mut request.sources);
                 request
             };
             request = Box::pin(env::run_blocking(&*self.env.blocking, respell)).await;
@@ -242,19 +245,19 @@ impl Client {
         }
         let overriding = policy::override_patterns(&request.overrides);
         for (_, rules) in &mut request.rules.path_rules {
-            rules.overriding.extend(overriding.clone());
+            rules.overriding_patterns.extend(overriding.clone());
         }
-        request.rules.policy_revision = Some(configuration.followed.number);
-        request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
-        request.limits.transfers = policy::transfers(&resolved).or(request.limits.transfers);
+        request.rules.policy_revision = Some(configuration.policy.index_number);
+        request.rules.protected_dirs = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
+        request.limits.transfers = policy::transfer_limit(&resolved).or(request.limits.transfers);
         request
     }
 
     /// Repeats a call to the orchestrators while they do not answer or have no quorum, until the timeout.
-    pub(super) async fn retry<T, A>(
+    pub(super) async fn retry_until_timeout<T, A>(
         &self,
         timeout: Duration,
-        progress: &Progress,
+        progress: &RunProgress,
         cancel: &CancellationToken,
         call: impl Fn() -> A,
     ) -> Result<T, RepoError>
@@ -268,11 +271,11 @@ impl Client {
                 Err(failure)
                     if matches!(failure.code, Code::Retry | Code::Unavailable) && clock.monotonic() < deadline =>
                 {
-                    progress.wait_for(Some(failure.message));
-                    clock.sleep(RETRY_PAUSE).await;
+                    progress.set_wait_reason(Some(failure.message));
+                    clock.sleep(RETRY_DELAY).await;
                 }
                 done => {
-                    progress.wait_for(None);
+                    progress.set_wait_reason(None);
                     return Ok(done?);
                 }
             }
@@ -284,23 +287,23 @@ impl Client {
     pub(crate) async fn configure_with_retries(
         &mut self,
         timeout: Duration,
-        progress: &Progress,
+        progress: &RunProgress,
         cancel: &CancellationToken,
-    ) -> Result<Configuration, RepoError> {
+    ) -> Result<ClientConfiguration, RepoError> {
         let clock = self.env.clock.clone();
         let deadline = clock.monotonic() + timeout;
         loop {
             match self.configure().await {
                 Err(failure) if failure.code == Code::Retry && clock.monotonic() < deadline => {
-                    progress.wait_for(Some(failure.message));
+                    progress.set_wait_reason(Some(failure.message));
                 }
                 configured => {
-                    progress.wait_for(None);
+                    progress.set_wait_reason(None);
                     return Ok(configured?);
                 }
             }
             tokio::select! {
-                () = clock.sleep(RETRY_PAUSE) => {}
+                () = clock.sleep(RETRY_DELAY) => {}
                 () = cancel.cancelled() => return Err(RepoError::cancelled()),
             }
         }
@@ -309,17 +312,17 @@ impl Client {
     /// The id that is derived from a request's job and sources alone. `series` decides whether a backup gets it.
     pub(super) fn derived_series(
         &self,
-        configuration: &Configuration,
+        configuration: &ClientConfiguration,
         request: &BackupRequest,
     ) -> Result<SeriesId, RepoError> {
-        let keys = self.keys(configuration, &self.enrollment.client)?;
-        Ok(keys.series(&request.series_paths()).in_job(&request.job))
+        let keys = self.repo_keys(configuration, &self.enrollment.client)?;
+        Ok(keys.series_id(&request.series_paths()).in_job(&request.job))
     }
 
     /// Builds a lease request. Its attempt id stays the same across retries.
     pub(super) fn lease_request(
         &self,
-        configuration: &Configuration,
+        configuration: &ClientConfiguration,
         series: SeriesId,
         after: Option<LeaseId>,
     ) -> wire::Grant {

@@ -5,34 +5,34 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_net::{Link, tasks::Tasks};
+use actors_net::{ClusterLink, tasks::TaskGroup};
 use control::pace::RateWindow;
-use env::{Env, disk::Guard};
+use env::{Env, disk::DiskLockGuard};
 use protocol::{
     failure::Code,
     ids::ClientId,
     wire::{ReportProgress, RunningBackup},
 };
-use repo::Progress;
+use repo::RunProgress;
 use tokio::sync::watch;
 
 use crate::{
     Client,
-    state::{self, formats::LocalBackup},
+    state::{self, formats::LocalBackupProgress},
 };
 
 /// The delay before the first sample, so that short backups publish nothing, and the interval between later ones.
-const FIRST_AFTER: Duration = Duration::from_secs(2);
-const INTERVAL: Duration = Duration::from_secs(5);
+const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-impl LocalBackup {
+impl LocalBackupProgress {
     /// Reads the last sample, if a backup is running.
     pub fn load(env: &Env) -> Option<Self> {
         if state::PROGRESS_LOCK.is_held(&*env.disk) { state::PROGRESS.load(&*env.disk) } else { None }
     }
 
     /// The bytes per second by which it has recently advanced.
-    pub fn rate(&self, env: &Env) -> Option<u64> {
+    pub fn bytes_per_sec(&self, env: &Env) -> Option<u64> {
         let (started, rate) = state::PROGRESS_RATE.load(&*env.disk)?;
         // The file may be left from an earlier backup.
         if started == self.progress.started { rate } else { None }
@@ -41,40 +41,44 @@ impl LocalBackup {
 
 /// The backup lock, with the tasks that publish for as long as it is held.
 #[derive(Debug)]
-struct Publisher {
-    _tasks: Tasks,
-    _lock: Box<dyn Guard>,
+struct PublishingLock {
+    _tasks: TaskGroup,
+    _lock: Box<dyn DiskLockGuard>,
 }
 
-impl Guard for Publisher {}
+impl DiskLockGuard for PublishingLock {}
 
 impl Client {
     /// Publishes the progress and keeps the machine awake until the returned guard, which takes over the backup lock, is
     /// dropped.
-    pub(super) fn publish_progress(&self, lock: Box<dyn Guard>, progress: Arc<Progress>) -> Box<dyn Guard> {
-        let tasks = Tasks::new();
+    pub(super) fn publish_progress(
+        &self,
+        lock: Box<dyn DiskLockGuard>,
+        progress: Arc<RunProgress>,
+    ) -> Box<dyn DiskLockGuard> {
+        let tasks = TaskGroup::new();
         let (sender, samples) = watch::channel(RunningBackup::default());
         tasks.spawn(keep_awake(self.env.clone(), progress.clone()));
         // The tasks are separate, so that the file stays current while no orchestrator answers.
-        tasks.spawn(sample(self.env.clone(), progress, sender));
-        tasks.spawn(report(self.link.clone(), self.enrollment.client, samples));
-        Box::new(Publisher { _tasks: tasks, _lock: lock })
+        tasks.spawn(sample_progress(self.env.clone(), progress, sender));
+        tasks.spawn(report_samples(self.link.clone(), self.enrollment.client, samples));
+        Box::new(PublishingLock { _tasks: tasks, _lock: lock })
     }
 }
 
-async fn keep_awake(env: Env, progress: Arc<Progress>) {
-    env.host.keep_awake("A backup is running", &|| progress.waiting().is_some()).await;
+async fn keep_awake(env: Env, progress: Arc<RunProgress>) {
+    env.host.keep_awake("A backup is running", &|| progress.wait_reason().is_some()).await;
 }
 
 /// Samples the progress at intervals, saves it for local commands, and sends it to `samples`. Never returns.
-async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<RunningBackup>) {
+async fn sample_progress(env: Env, progress: Arc<RunProgress>, samples: watch::Sender<RunningBackup>) {
     let mut latest = RunningBackup { started: env.clock.now(), ..RunningBackup::default() };
     let mut progress_lock = None;
     let mut rate_window = RateWindow::default();
     let mut saved_rate = None;
-    env.clock.sleep(FIRST_AFTER).await;
+    env.clock.sleep(FIRST_SAMPLE_DELAY).await;
     loop {
-        let error = progress.waiting();
+        let error = progress.wait_reason();
         let since = latest.waits.map_or_else(|| env.clock.now(), |(_, since)| since);
         latest = RunningBackup {
             started: latest.started,
@@ -89,16 +93,16 @@ async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<Runnin
         if rate != saved_rate && state::PROGRESS_RATE.save(&env, (latest.started, rate)).await.is_ok() {
             saved_rate = rate;
         }
-        let written = state::PROGRESS.save(&env, LocalBackup { progress: latest, error }).await;
+        let written = state::PROGRESS.save(&env, LocalBackupProgress { progress: latest, error }).await;
         // A reader holds the lock briefly to test it, so this may take another round.
         if written.is_ok() && progress_lock.is_none() {
             progress_lock = state::PROGRESS_LOCK.take(&*env.disk).ok();
         }
-        env.clock.sleep(INTERVAL).await;
+        env.clock.sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-async fn report(link: Link, client: ClientId, mut samples: watch::Receiver<RunningBackup>) {
+async fn report_samples(link: ClusterLink, client: ClientId, mut samples: watch::Receiver<RunningBackup>) {
     while samples.changed().await.is_ok() {
         let backups = vec![(client, *samples.borrow_and_update())];
         // An older orchestrator does not know the call.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use control::policy::{Layers, Origin, shown_value};
+use control::policy::{PolicyLayers, SettingOrigin, shown_value};
 use env::{
     Env, Files,
     files::{Kind, Metadata},
@@ -12,7 +12,7 @@ use protocol::{
     record::Selector,
     system::System,
 };
-use repo::{Progress, ProtectedDirs, RepoError, Rules, Wildcard};
+use repo::{BackupRules, ProtectedDirs, RepoError, RunProgress, SourceWildcard};
 
 use super::request::BackupRequest;
 use crate::policy::{is_device_name, path_rules};
@@ -23,42 +23,52 @@ const WILDCARD_PREFIX: &str = "wildcard:";
 
 /// A policy's sources, resolved on this machine.
 #[derive(Default)]
-pub(crate) struct Sources {
+pub(crate) struct ResolvedSources {
     /// The files of the host, in which the sources lie if this process runs in a container.
-    pub outside: Option<Arc<dyn Files>>,
+    pub host_files: Option<Arc<dyn Files>>,
     /// The existing sources. Symbolic links are resolved, because a source such as `/home` means its content.
-    found: Vec<PathBuf>,
+    existing: Vec<PathBuf>,
     /// The sources that are symbolic links: the target of each, and the link.
     aliases: Vec<(PathBuf, PathBuf)>,
     /// Those of `existing` that are block devices, or links to them.
     devices: Vec<PathBuf>,
     /// A reason for each source that cannot be backed up.
-    pub missing: Vec<String>,
+    pub missing_reasons: Vec<String>,
     /// The paths and wildcards that those reasons are about.
     missing_paths: Vec<PathBuf>,
     /// The names that identify the series: each path and each wildcard. A missing source stays among them, because
     /// retention notices a loss only within a series.
-    series: Vec<PathBuf>,
+    series_names: Vec<PathBuf>,
     /// The policy's exclusions.
-    path_rules: Vec<(PathBuf, Rules)>,
+    path_rules: Vec<(PathBuf, BackupRules)>,
     system: System,
 }
 
-impl Sources {
+impl ResolvedSources {
     /// Resolves the sources on this machine, or on its host if it is a container. Blocks.
-    pub fn find_on_host(env: &Env, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
+    pub fn resolve_on_host(
+        env: &Env,
+        layers: &PolicyLayers,
+        protected: &ProtectedDirs,
+        progress: &RunProgress,
+    ) -> Self {
         let configured: Vec<PathBuf> =
             layers.resolve().items("sources").iter().map(|item| (&item.text).into()).collect();
         let host_files = env.host.outside_container(&configured);
         if let Some(warning) = env.host.missed_mounts_warning() {
             progress.warn(warning);
         }
-        let sources = Self::find(&**host_files.as_ref().unwrap_or(&env.files), layers, protected, progress);
-        Self { outside: host_files, ..sources }
+        let sources = Self::resolve(&**host_files.as_ref().unwrap_or(&env.files), layers, protected, progress);
+        Self { host_files, ..sources }
     }
 
     /// Resolves the sources. Blocks.
-    pub fn find(files: &dyn Files, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
+    pub fn resolve(
+        files: &dyn Files,
+        layers: &PolicyLayers,
+        protected: &ProtectedDirs,
+        progress: &RunProgress,
+    ) -> Self {
         let mut sources =
             Self { path_rules: path_rules(layers, |resolved| resolved), system: layers.system, ..Self::default() };
         let resolved = layers.resolve();
@@ -71,12 +81,12 @@ impl Sources {
         }
 
         for item in resolved.items("sources") {
-            let is_default = item.origin == Origin::Default;
+            let is_default = item.origin == SettingOrigin::Default;
             sources.add_source(files, &item.text, is_default, protected, progress);
         }
-        progress.access(None);
-        sources.found.sort();
-        sources.found.dedup();
+        progress.record_access(None);
+        sources.existing.sort();
+        sources.existing.dedup();
         sources
     }
 
@@ -87,18 +97,18 @@ impl Sources {
         source: &str,
         is_default: bool,
         protected: &ProtectedDirs,
-        progress: &Progress,
+        progress: &RunProgress,
     ) {
         let text = shown_value(source);
         let literal = Path::new(source);
-        progress.access(Some(literal));
-        let wildcard = Wildcard::parse_on(source, self.system);
-        let target = follow(files, literal);
+        progress.record_access(Some(literal));
+        let wildcard = SourceWildcard::parse_on(source, self.system);
+        let target = resolve_links(files, literal);
         // The literal path cannot be examined if a directory on the way may not be searched.
         if let Some(wildcard) = &wildcard
             && files.stat(literal).is_err()
         {
-            self.expand(files, source, wildcard, protected);
+            self.add_wildcard_matches(files, source, wildcard, protected);
             return;
         }
 
@@ -112,48 +122,49 @@ impl Sources {
                          backed up."
                     ));
                 }
-                self.series.push(if path == literal { path.clone() } else { link_name(literal) });
+                self.series_names.push(if path == literal { path.clone() } else { link_name(literal) });
                 let kind = files.stat(&path).map(|metadata| metadata.kind);
                 if matches!(kind, Ok(Kind::CharDevice | Kind::Fifo | Kind::Socket)) {
                     let why = format!("{text} is a pipe, a socket or a character device, which a backup cannot read");
-                    self.miss(literal, why);
+                    self.add_missing(literal, why);
                 } else {
                     self.add_named(files, path, literal);
                 }
             }
             Ok(None) if is_default => {}
             Ok(None) => {
-                self.series.push(literal.into());
-                self.miss(literal, format!("{text} does not exist"));
+                self.series_names.push(literal.into());
+                self.add_missing(literal, format!("{text} does not exist"));
             }
             Err(why) => {
                 let is_link = files.stat(literal).is_ok_and(|metadata| metadata.kind == Kind::Symlink);
-                self.series.push(if is_link { link_name(literal) } else { literal.into() });
-                self.miss(literal, format!("{text} {why}"));
+                self.series_names.push(if is_link { link_name(literal) } else { literal.into() });
+                self.add_missing(literal, format!("{text} {why}"));
             }
         }
     }
 
     /// Makes them the sources of a request, with the policy's exclusions. Fails if there are none.
-    pub fn apply(self, request: &mut BackupRequest) -> Result<(), RepoError> {
+    pub fn apply_to(self, request: &mut BackupRequest) -> Result<(), RepoError> {
         let layers = vec![(Selector::Cluster, request.overrides.clone())];
-        let overrides = Layers { layers, system: self.system, ..Layers::default() }.resolve();
+        let overrides = PolicyLayers { layers, system: self.system, ..PolicyLayers::default() }.resolve();
         if let Some(source) = overrides.foreign_sources.first() {
             return Err(RepoError::invalid(format!(
                 "the source {} is for another system: name a path of this machine",
                 shown_value(&source.text)
             )));
         }
-        if self.found.is_empty() {
-            let why = format!("none of the policy's sources exists on this machine: {}", self.missing.join("; "));
+        if self.existing.is_empty() {
+            let why =
+                format!("none of the policy's sources exists on this machine: {}", self.missing_reasons.join("; "));
             return Err(RepoError::invalid(why.trim_end_matches(": ")));
         }
-        request.sources = self.found;
+        request.sources = self.existing;
         request.rules.path_rules = self.path_rules;
         request.rules.aliases = self.aliases;
-        request.rules.devices = self.devices;
+        request.rules.device_sources = self.devices;
         request.rules.missing_sources = self.missing_paths;
-        request.rules.series = Some(self.series);
+        request.rules.series_names = Some(self.series_names);
         Ok(())
     }
 
@@ -166,57 +177,63 @@ impl Sources {
             }
             self.devices.push(path.clone());
         }
-        self.add(path, named);
+        self.add_existing(path, named);
     }
 
-    fn add(&mut self, path: PathBuf, named: &Path) {
+    fn add_existing(&mut self, path: PathBuf, named: &Path) {
         if path != named {
             self.aliases.push((path.clone(), named.into()));
         }
-        self.found.push(path);
+        self.existing.push(path);
     }
 
     /// Records a source that cannot be backed up.
-    fn miss(&mut self, path: &Path, reason: String) {
-        self.missing.push(reason);
+    fn add_missing(&mut self, path: &Path, reason: String) {
+        self.missing_reasons.push(reason);
         self.missing_paths.push(path.into());
     }
 
     /// Adds the matches of a wildcard. Nobody has named them, so the policy's patterns can exclude them.
-    fn expand(&mut self, files: &dyn Files, text: &str, wildcard: &Wildcard, protected: &ProtectedDirs) {
-        let missing_before = self.missing.len();
-        let found_before = self.found.len();
+    fn add_wildcard_matches(
+        &mut self,
+        files: &dyn Files,
+        text: &str,
+        wildcard: &SourceWildcard,
+        protected: &ProtectedDirs,
+    ) {
+        let missing_before = self.missing_reasons.len();
+        let found_before = self.existing.len();
         let written = Path::new(text);
         let mut expansion = wildcard.expand(files);
         if expansion.paths.is_empty() && expansion.errors.is_empty() {
-            self.miss(written, format!("{} matches nothing", shown_value(text)));
+            self.add_missing(written, format!("{} matches nothing", shown_value(text)));
         }
         for error in &expansion.errors {
-            self.miss(written, format!("{}: {error}", shown_value(text)));
+            self.add_missing(written, format!("{}: {error}", shown_value(text)));
         }
-        let rules = Rules {
+        let rules = BackupRules {
             path_rules: self.path_rules.clone(),
-            protected: protected.clone(),
+            protected_dirs: protected.clone(),
             ignores_case: self.system.ignores_case(),
-            ..Rules::default()
+            ..BackupRules::default()
         };
         let is_dir = |path: &Path| files.stat(path).is_ok_and(|metadata| metadata.kind == Kind::Directory);
         // The backup reports malformed patterns.
         let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
         expansion.paths.retain(|path| !repo::is_unnamed_snapshot(files, written, path));
-        let is_unfit = rules.unfit_source(files);
+        let is_unfit = rules.unfit_source_test(files);
         for matched in expansion.paths {
-            match follow(files, &matched) {
+            match resolve_links(files, &matched) {
                 Ok(Some(path)) if is_unfit(&path) => {}
                 // A wildcard elsewhere is not meant to read whole disks.
                 Ok(Some(path)) if is_device_name(written) => self.add_named(files, path, &matched),
-                Ok(Some(path)) => self.add(path, &matched),
+                Ok(Some(path)) => self.add_existing(path, &matched),
                 Ok(None) => {}
-                Err(why) => self.miss(&matched, format!("{} {why}", matched.display())),
+                Err(why) => self.add_missing(&matched, format!("{} {why}", matched.display())),
             }
         }
-        if self.found.len() > found_before || self.missing.len() > missing_before {
-            self.series.push(wildcard_name(written));
+        if self.existing.len() > found_before || self.missing_reasons.len() > missing_before {
+            self.series_names.push(wildcard_name(written));
         }
     }
 }
@@ -242,12 +259,12 @@ pub(super) fn is_wildcard_name(name: &[u8]) -> bool {
 }
 
 /// The names that a source can have in a series.
-pub(super) fn names_of(source: &Path) -> [PathBuf; 3] {
+pub(super) fn series_names_of(source: &Path) -> [PathBuf; 3] {
     [source.into(), link_name(source), wildcard_name(source)]
 }
 
 /// Resolves symbolic links. Returns None for a missing path, and leaves other I/O errors to the backup.
-fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
+fn resolve_links(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
     const BROKEN: &str = "is a broken symbolic link";
     // Otherwise a user could plant a link that makes root back up files that the user cannot read.
     let is_foreign = |metadata: &Metadata| metadata.kind == Kind::Symlink && metadata.uid != 0 && files.may_set_owner();

@@ -3,7 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use env::Clock;
-use repo::{Progress, RepoError};
+use repo::{RepoError, RunProgress};
 
 /// A file system call, or a wait for the storage or the orchestrators, is logged if it takes longer than this.
 const WARN_AFTER: Duration = Duration::from_secs(10);
@@ -12,14 +12,14 @@ const GIVE_UP_CHECKS: u32 = 12;
 const GIVE_UP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Logs a warning for each file system call that blocks, and for each long wait that no progress display shows.
-pub async fn warn(clock: &dyn Clock, progress: &Progress) -> Infallible {
+pub async fn warn_while_blocked(clock: &dyn Clock, progress: &RunProgress) -> Infallible {
     let mut warned_access = None;
     let mut is_wait_logged = false;
     loop {
         let access_before = progress.last_access();
-        let was_waiting = progress.waiting().is_some();
+        let was_waiting = progress.wait_reason().is_some();
         clock.sleep(WARN_AFTER).await;
-        let waiting_for = progress.waiting();
+        let waiting_for = progress.wait_reason();
         let long_wait = if was_waiting && !progress.is_watched { waiting_for } else { None };
         if !is_wait_logged && let Some(reason) = &long_wait {
             tracing::warn!(reason, "the backup is waiting, and keeps retrying");
@@ -38,14 +38,14 @@ pub async fn warn(clock: &dyn Clock, progress: &Progress) -> Infallible {
 }
 
 /// Returns once the backup has made no progress for two hours without waiting for the network.
-pub async fn give_up(clock: &dyn Clock, progress: &Progress) -> RepoError {
+pub async fn until_stalled(clock: &dyn Clock, progress: &RunProgress) -> RepoError {
     let tallies = [&progress.files, &progress.directories, &progress.bytes, &progress.bytes_moved];
     let state = || (tallies.map(|tally| tally.get()), progress.last_access());
     let mut stalled_checks = 0;
     while stalled_checks < GIVE_UP_CHECKS {
         let before = state();
         clock.sleep(GIVE_UP_INTERVAL).await;
-        let is_stalled = state() == before && progress.waiting().is_none();
+        let is_stalled = state() == before && progress.wait_reason().is_none();
         stalled_checks = if is_stalled { stalled_checks + 1 } else { 0 };
     }
     let path = progress.last_access().path;
@@ -65,8 +65,8 @@ mod tests {
 
     #[tokio::test]
     async fn abandoned_backup_names_the_blocked_path() {
-        let progress = Progress::default();
-        progress.access(Some("/mnt/nas".as_ref()));
-        assert!(give_up(&FakeClock::default(), &progress).await.message.contains("/mnt/nas does not respond"));
+        let progress = RunProgress::default();
+        progress.record_access(Some("/mnt/nas".as_ref()));
+        assert!(until_stalled(&FakeClock::default(), &progress).await.message.contains("/mnt/nas does not respond"));
     }
 }

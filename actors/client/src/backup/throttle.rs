@@ -1,8 +1,8 @@
 //! Limits uploads to the rate that the policy allows at the current time of day.
 
-use actors_net::{shared::Shared, throttle::Pacer};
+use actors_net::{shared::SingleWriter, throttle::RatePacer};
 use control::{
-    policy::{Bandwidth, Values},
+    policy::{BandwidthLimit, Values},
     schedule,
 };
 use env::{Env, store::Throttle};
@@ -12,35 +12,35 @@ use jiff::tz::TimeZone;
 pub struct PolicyThrottle {
     env: Env,
     /// None if the policy sets no limit.
-    limits: Shared<Option<(TimeZone, Vec<Bandwidth>)>>,
-    pacer: Pacer,
+    limits: SingleWriter<Option<(TimeZone, Vec<BandwidthLimit>)>>,
+    pacer: RatePacer,
 }
 
 impl PolicyThrottle {
     pub fn new(env: &Env, values: &Values) -> Self {
-        let throttle = Self { env: env.clone(), limits: Shared::new(None), pacer: Pacer::default() };
-        throttle.follow(values);
+        let throttle = Self { env: env.clone(), limits: SingleWriter::new(None), pacer: RatePacer::default() };
+        throttle.set_limits(values);
         throttle
     }
 
     /// Replaces the limits with those of this policy.
-    pub fn follow(&self, values: &Values) {
+    pub fn set_limits(&self, values: &Values) {
         let zone = || values.time_zone.clone().unwrap_or_else(|| self.env.host.time_zone());
         let current = (!values.bandwidth.is_empty()).then(|| (zone(), values.bandwidth.clone()));
         self.limits.write(|limits| *limits = current);
     }
 
-    fn rate(&self) -> Option<u64> {
+    fn current_rate(&self) -> Option<u64> {
         let limits = self.limits.read();
         let (zone, bandwidth) = limits.as_ref()?;
-        Bandwidth::at(bandwidth, schedule::civil(zone, self.env.clock.now()))
+        BandwidthLimit::rate_at(bandwidth, schedule::local_time(zone, self.env.clock.now()))
     }
 }
 
 #[env::boxed]
 impl Throttle for PolicyThrottle {
     async fn admit(&self, bytes: usize) {
-        if let Some(rate) = self.rate() {
+        if let Some(rate) = self.current_rate() {
             self.pacer.admit(&*self.env.clock, bytes, rate).await;
         }
     }
@@ -59,10 +59,10 @@ mod tests {
             [(["1MB", "00:00-06:00 2MB"], 5), (["1MB", "08:00-18:00 2MB"], 10), (["1MB", "none"], 0)]
         {
             let env = testkit::env(Arc::default());
-            let bandwidth = limits.map(|text| Bandwidth::parse(text).unwrap()).into();
+            let bandwidth = limits.map(|text| BandwidthLimit::parse(text).unwrap()).into();
             let throttle = PolicyThrottle::new(&env, &Values::default());
             throttle.admit(100_000_000).await;
-            throttle.follow(&Values { bandwidth, ..Values::default() });
+            throttle.set_limits(&Values { bandwidth, ..Values::default() });
             for _ in 0..100 {
                 throttle.admit(100_000).await;
             }

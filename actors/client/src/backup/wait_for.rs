@@ -11,16 +11,16 @@ use env::{Env, Files, run_blocking};
 use protocol::path::{Path, PathBuf};
 
 /// A path that does not answer in this time counts as missing. It allows for a disk that has to spin up.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const PATH_TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The paths whose test has not returned. They are not tested again, so a hung mount blocks only one thread.
 #[derive(Default)]
-pub(crate) struct PathTests(Arc<Mutex<BTreeSet<PathBuf>>>);
+pub(crate) struct AwaitedPathTests(Arc<Mutex<BTreeSet<PathBuf>>>);
 
-impl PathTests {
+impl AwaitedPathTests {
     /// Whether the path exists, and is not an empty directory. It is false if the test times out, or if an earlier test
     /// of the path has not returned.
-    pub async fn is_there(&self, env: &Env, path: &Path) -> bool {
+    pub async fn is_present(&self, env: &Env, path: &Path) -> bool {
         if !lock(&self.0).insert(path.to_owned()) {
             return false;
         }
@@ -36,7 +36,7 @@ impl PathTests {
         tokio::select! {
             biased;
             is_there = run_blocking(&*env.blocking, test) => is_there,
-            () = env.clock.sleep(TIMEOUT) => false,
+            () = env.clock.sleep(PATH_TEST_TIMEOUT) => false,
         }
     }
 }

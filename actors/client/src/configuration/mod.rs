@@ -5,10 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_net::{Peer, Trust};
+use actors_net::{PeerConnection, TrustAnchors};
 use control::{
     RecordSet, orders,
-    policy::{Layers, Member, Selection},
+    policy::{ClientAttributes, PolicyLayers, SelectedPolicies},
 };
 use protocol::{
     codec,
@@ -26,122 +26,131 @@ use protocol::{
     wire,
 };
 
-use super::policy::Followed;
+use super::policy::SignedPolicy;
 
 /// The timeout for fetching records, which orchestrators serve from memory.
-pub const TIMEOUT: Duration = Duration::from_secs(5);
+pub const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's verified configuration.
-pub struct Configuration {
+pub struct ClientConfiguration {
     /// Its domain.
     pub domain: Domain,
     /// The storage for new backups.
     pub storage: Storage,
     /// Its policy and orders.
-    pub followed: Arc<Followed>,
+    pub policy: Arc<SignedPolicy>,
     /// The reason why the policy is unavailable. If set, the client can only read.
     pub policy_failure: Option<Failure>,
     /// All received records. Only the policies that the index names are verified.
     pub records: RecordSet,
-    pub verified: Verified,
+    pub verified: VerifiedHashes,
 }
 
 /// Hashes of verified records. Most records do not change between fetches, and signature checks are slow.
 #[derive(Debug, Clone, Default)]
-pub struct Verified(Vec<Hash>);
+pub struct VerifiedHashes(Vec<Hash>);
 
-impl Verified {
+impl VerifiedHashes {
     /// Decodes the records and checks their signatures, except those of policies and of records verified before.
-    fn open(&self, signed: Vec<SignedRecord>, trust: &Trust) -> Result<Vec<Record>, Failure> {
+    fn open_records(&self, signed: Vec<SignedRecord>, trust: &TrustAnchors) -> Result<Vec<Record>, Failure> {
         let cluster = trust.cluster();
         // A policy counts only if the signed index names the hash of what it says.
-        let is_policy = |record: &SignedRecord| matches!(record.claims(), Some(Subject::Policy(_)));
+        let is_policy = |record: &SignedRecord| matches!(record.unverified_subject(), Some(Subject::Policy(_)));
         let open = |record: SignedRecord| {
             if self.0.contains(&record.hash()) || is_policy(&record) {
-                Record::reopen(record, &cluster)
+                Record::decode_trusted(record, &cluster)
             } else {
-                Record::open(record, &cluster)
+                Record::verify(record, &cluster)
             }
         };
         Ok(signed.into_iter().map(open).collect::<Result<_, _>>()?)
     }
 }
 
-impl Configuration {
+impl ClientConfiguration {
     /// Reads a domain's configuration, without policies.
-    pub fn read(signed: Vec<SignedRecord>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
-        Self::of(Verified::default().open(signed, trust)?, trust, domain)
+    pub fn of_domain(signed: Vec<SignedRecord>, trust: &TrustAnchors, domain: &DomainId) -> Result<Self, Failure> {
+        Self::without_policy(VerifiedHashes::default().open_records(signed, trust)?, trust, domain)
     }
 
     /// Builds a configuration with an empty policy. Fails if the keyset is outdated, or the domain or its storage has
     /// no valid record.
-    fn of(opened: Vec<Record>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
-        let verified = Verified(opened.iter().map(|record| *record.hash()).collect());
-        let mut records = trust.records();
+    fn without_policy(opened: Vec<Record>, trust: &TrustAnchors, domain: &DomainId) -> Result<Self, Failure> {
+        let verified = VerifiedHashes(opened.iter().map(|record| *record.hash()).collect());
+        let mut records = trust.empty_record_set();
         records.insert_all(opened);
         if records.keyset().is_none_or(|(number, _)| number < trust.keyset_floor) {
             return Err(Failure::denied("the orchestrator sent an outdated keyset: it is lagging or compromised"));
         }
-        let domain = records.domain(domain).cloned().ok_or_else(|| forged("this client's domain"))?;
-        let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
-        let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
-        let policy = Arc::new(Followed {
-            number: 0,
+        let domain = records.domain(domain).cloned().ok_or_else(|| no_valid_record("this client's domain"))?;
+        let storage =
+            records.storage(&domain.repository).cloned().ok_or_else(|| no_valid_record("the domain's storage"))?;
+        let member = ClientAttributes { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
+        let policy = Arc::new(SignedPolicy {
+            index_number: 0,
             member,
-            layers: Layers::default(),
+            layers: PolicyLayers::default(),
             orders: Vec::new(),
-            keyset: 0,
+            keyset_number: 0,
             release_key: None,
         });
-        Ok(Self { domain, storage, followed: policy, policy_failure: None, records, verified })
+        Ok(Self { domain, storage, policy, policy_failure: None, records, verified })
     }
 
     /// Reads a client's configuration, with its policies and currently valid orders.
     pub fn of_client(
         signed: Vec<SignedRecord>,
-        verified: &Verified,
-        trust: &Trust,
+        verified: &VerifiedHashes,
+        trust: &TrustAnchors,
         enrollment: &Enrollment,
         now: UnixMillis,
     ) -> Result<Self, Failure> {
         let (records, orders) = verified
-            .open(signed, trust)?
+            .open_records(signed, trust)?
             .into_iter()
             .partition(|record| !matches!(record.subject(), Subject::Order(_)));
-        let without_policy = Self::of(records, trust, &enrollment.domain)?;
-        Ok(match without_policy.select(enrollment, orders, now) {
-            Ok((storage, policy)) => Self { storage, followed: Arc::new(policy), ..without_policy },
+        let without_policy = Self::without_policy(records, trust, &enrollment.domain)?;
+        Ok(match without_policy.select_policy(enrollment, orders, now) {
+            Ok((storage, policy)) => Self { storage, policy: Arc::new(policy), ..without_policy },
             Err(failure) => Self { policy_failure: Some(failure), ..without_policy },
         })
     }
 
     /// The storage and the policy that apply to a client, with those of the `orders` that are valid for it.
-    fn select(
+    fn select_policy(
         &self,
         enrollment: &Enrollment,
         orders: Vec<Record>,
         now: UnixMillis,
-    ) -> Result<(Storage, Followed), Failure> {
+    ) -> Result<(Storage, SignedPolicy), Failure> {
         let records = &self.records;
-        let selection = Selection::of(&self.records, enrollment)?;
-        let orders = orders.iter().filter_map(|order| orders::verify(order, records, &selection.member, now)).collect();
+        let selection = SelectedPolicies::of(&self.records, enrollment)?;
+        let orders =
+            orders.iter().filter_map(|order| orders::verify(order, records, &selection.attributes, now)).collect();
         let storage = selection.storage(records)?.clone();
         let layers = selection.layers();
         let (keyset, release_key) =
             records.keyset().map_or((0, None), |(number, keyset)| (number, keyset.release_key()));
         Ok((
             storage,
-            Followed { number: selection.number, member: selection.member, layers, orders, keyset, release_key },
+            SignedPolicy {
+                index_number: selection.revision,
+                member: selection.attributes,
+                layers,
+                orders,
+                keyset_number: keyset,
+                release_key,
+            },
         ))
     }
 
     /// The storage of a repository that the client uses or has used.
     pub fn storage_of(&self, repository: &RepositoryId) -> Result<&Storage, Failure> {
-        self.records.storage(repository).ok_or_else(|| forged("the storage that holds this snapshot"))
+        self.records.storage(repository).ok_or_else(|| no_valid_record("the storage that holds this snapshot"))
     }
 
     /// The versions of the domain, the storages and, if followed, the policy index. An absent index has the lowest one.
-    pub fn versions(&self) -> Vec<(Subject, Version)> {
+    pub fn record_versions(&self) -> Vec<(Subject, Version)> {
         let storages = self.records.storages().map(|storage| Subject::Storage(storage.repository));
         let index = self.policy_failure.is_none().then_some(Subject::Policies);
         let subjects = [Subject::Domain(self.domain.id)].into_iter().chain(index).chain(storages);
@@ -151,8 +160,8 @@ impl Configuration {
     }
 
     /// The domain's escrow key, as signed by the root key.
-    pub fn escrow(&self) -> Option<EscrowKey> {
-        self.domain.escrow(self.records.root())
+    pub fn escrow_key(&self) -> Option<EscrowKey> {
+        self.domain.escrow_key(self.records.root())
     }
 
     /// The domain's escrow key, with the terms that say whether it is a recovery key.
@@ -166,14 +175,14 @@ impl Configuration {
     }
 
     /// Whether the domain has a newer secret or index key than those in `secrets`.
-    pub fn is_ahead_of(&self, secrets: &Welcome) -> bool {
-        secrets.generation() < self.generation()
+    pub fn has_newer_secrets_than(&self, secrets: &Welcome) -> bool {
+        secrets.newest_generation() < self.generation()
             || secrets.index.newest().number < IndexKeys::number_of(self.generation())
     }
 
     /// Fetches the domain's index keys, and adds the caller's encrypted member secrets to the records.
-    pub async fn ask_secrets(&mut self, peer: &Peer) -> Result<IndexKeys, Failure> {
-        let wire::LaterSecrets { generations, index } = peer.call(wire::GetSecrets {}, TIMEOUT).await?;
+    pub async fn fetch_secrets(&mut self, peer: &PeerConnection) -> Result<IndexKeys, Failure> {
+        let wire::LaterSecrets { generations, index } = peer.call(wire::GetSecrets {}, FETCH_TIMEOUT).await?;
         let is_sealed = |record: &Record| matches!(record.subject(), Subject::MemberSecrets(_));
         let sealed = generations.and_then(|signed| self.records.open(signed).ok()).filter(is_sealed);
         self.records.insert_all(sealed);
@@ -182,7 +191,8 @@ impl Configuration {
             Some(index) => {
                 let all: IndexKeys = codec::decode("index keys", index.secret())?;
                 let allowed = all.iter().filter(|key| key.number <= IndexKeys::number_of(self.generation()));
-                IndexKeys::of(allowed.cloned().collect()).ok_or_else(|| forged("the domain's index keys"))
+                IndexKeys::from_keys(allowed.cloned().collect())
+                    .ok_or_else(|| no_valid_record("the domain's index keys"))
             }
             None => Err(Failure::retry("the orchestrator's index keys do not match the domain's record")),
         }
@@ -192,7 +202,7 @@ impl Configuration {
     pub fn add_generations(&self, client: ClientId, key: &DecryptionKey, secrets: &mut Welcome) {
         if let Some(Payload::MemberSecrets(sealed)) =
             self.records.winner(&Subject::MemberSecrets(client)).map(Record::payload)
-            && let Ok(mut generations) = sealed.open(key, secrets)
+            && let Ok(mut generations) = sealed.decrypt(key, secrets)
         {
             generations.retain(|generation| generation.number <= self.generation());
             secrets.add_generations(&generations);
@@ -200,7 +210,7 @@ impl Configuration {
     }
 }
 
-fn forged(what: &str) -> Failure {
+fn no_valid_record(what: &str) -> Failure {
     Failure::denied(format!(
         "the orchestrator sent no valid record of {what}: none is signed by an admin in the newest keyset"
     ))

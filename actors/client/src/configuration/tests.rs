@@ -1,4 +1,4 @@
-use control::{RecordSet, policy::Change};
+use control::{RecordSet, policy::FieldChange};
 use protocol::{
     codec,
     crypto::sign::Signer,
@@ -85,11 +85,11 @@ fn domain_records() -> Vec<SignedRecord> {
 
 #[test]
 fn client_rejects_policies_signed_by_an_orchestrator() {
-    let trust = actors_net::Trust::new(root().public(), 1, Vec::new());
+    let trust = actors_net::TrustAnchors::new(root().public(), 1, Vec::new());
     let cluster = ClusterId::of_root(&root().public());
     let key = admin().public();
     let node = Signer::from_seed(&[3; 32]);
-    let keys = ClientKeys { tls: key, commit: key, sealing: admin().sealing().public() };
+    let keys = ClientKeys { tls: key, commit: key, sealing: admin().decryption_key().public() };
     let enrollment = Enrollment {
         client: ClientId([1; 16]),
         kit: KitKeys { signing: key, opening: keys.sealing },
@@ -104,7 +104,7 @@ fn client_rejects_policies_signed_by_an_orchestrator() {
         more: Default::default(),
     };
     let mut layer = Layer::default();
-    Change::apply_all(&[Change::parse("before+=wipe").unwrap()], &mut layer, None, None);
+    FieldChange::apply_all(&[FieldChange::parse("before+=wipe").unwrap()], &mut layer, None, None);
     let policy = Policy { salt: [0; 16], layer, more: Default::default() };
     let index = PolicyIndex { number: 1, policies: [(Selector::Cluster, policy.hash())].into(), ..Default::default() };
     // `followed` returns the number of hooks that the client would run, or `None` if it cannot back up.
@@ -112,8 +112,9 @@ fn client_rejects_policies_signed_by_an_orchestrator() {
     let followed = |index_by: &Signer, policy: SignedRecord| {
         let mut sent = domain_records();
         sent.extend([sign(index_by, Payload::Policies(index.clone())), policy]);
-        let read = Configuration::of_client(sent, &Default::default(), &trust, &enrollment, UnixMillis(2)).ok()?;
-        read.policy_failure.is_none().then(|| read.followed.layers.resolve().values().before.len())
+        let read =
+            ClientConfiguration::of_client(sent, &Default::default(), &trust, &enrollment, UnixMillis(2)).ok()?;
+        read.policy_failure.is_none().then(|| read.policy.layers.resolve().values().before.len())
     };
     let actions = |index_by: &Signer, by: &Signer| followed(index_by, sign(by, Payload::Policy(policy.clone())));
     assert_eq!(

@@ -21,10 +21,10 @@ use protocol::{
 use repo::CancellationToken;
 
 pub(super) use self::{
-    fallback_index::FallbackIndex,
+    fallback_index::LedgerFallbackIndex,
     unconfirmed::{avoided_packs, load_unconfirmed},
 };
-use crate::{Client, state::formats::Unconfirmed};
+use crate::{Client, state::formats::UnconfirmedDamage};
 
 /// The time that a finished operation waits for the orchestrators to scrub the objects that it reported.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ impl Client {
         let now = self.env.clock.now();
         // Save first, because reporting can be slow and may be cancelled.
         let unconfirmed =
-            Unconfirmed::change(&self.env, repository, |unconfirmed| unconfirmed.add(reportable, now)).await;
+            UnconfirmedDamage::change(&self.env, repository, |unconfirmed| unconfirmed.add(reportable, now)).await;
         if !unconfirmed.due_for_report(now).is_empty() {
             // Do not keep the user waiting for the findings of earlier operations.
             let timeout = if damaged_keys.is_empty() { BRIEF_TIMEOUT } else { timeout };
@@ -69,7 +69,10 @@ impl Client {
         if objects.is_empty() {
             return;
         }
-        let call = tokio::time::timeout(REPORT_TIMEOUT, self.link.call_to_scrub(wire::Report { repository, objects }));
+        let call = tokio::time::timeout(
+            REPORT_TIMEOUT,
+            self.link.call_with_scrub_timeout(wire::Report { repository, objects }),
+        );
         if let Some(Ok(Err(failure))) = cancel.run_until_cancelled(call).await {
             tracing::warn!(%failure, "cannot report the damage in the copy to the orchestrators");
         }
@@ -79,16 +82,19 @@ impl Client {
     async fn send_reports(&self, repository: RepositoryId) {
         let Ok(view) = self.link.call(wire::GetView { repository }).await else { return };
         let suspects: Vec<ObjectName> = view.suspects.iter().map(|suspect| suspect.name).collect();
-        let change = |unconfirmed: &mut Unconfirmed| unconfirmed.remove_suspects(&suspects);
-        let due = Unconfirmed::change(&self.env, repository, change).await.due_for_report(self.env.clock.now());
+        let change = |unconfirmed: &mut UnconfirmedDamage| unconfirmed.remove_suspects(&suspects);
+        let due = UnconfirmedDamage::change(&self.env, repository, change).await.due_for_report(self.env.clock.now());
 
         for objects in due.chunks(limits::REPORT_OBJECTS_MAX) {
             // Count the report before the call, which may be cancelled after it was sent.
             let now = self.env.clock.now();
-            let change = |unconfirmed: &mut Unconfirmed| unconfirmed.count_report(objects, now);
-            Unconfirmed::change(&self.env, repository, change).await;
+            let change = |unconfirmed: &mut UnconfirmedDamage| unconfirmed.count_report(objects, now);
+            UnconfirmedDamage::change(&self.env, repository, change).await;
 
-            let confirmed = match self.link.call_to_scrub(wire::Report { repository, objects: objects.to_vec() }).await
+            let confirmed = match self
+                .link
+                .call_with_scrub_timeout(wire::Report { repository, objects: objects.to_vec() })
+                .await
             {
                 Ok(confirmed) => confirmed,
                 // The orchestrator is still scrubbing. Report the rest later.
@@ -109,8 +115,8 @@ impl Client {
             }
 
             // Keep the others: the orchestrator may just have been unable to check them.
-            let change = |unconfirmed: &mut Unconfirmed| unconfirmed.remove(&confirmed);
-            Unconfirmed::change(&self.env, repository, change).await;
+            let change = |unconfirmed: &mut UnconfirmedDamage| unconfirmed.remove_confirmed(&confirmed);
+            UnconfirmedDamage::change(&self.env, repository, change).await;
         }
     }
 

@@ -11,7 +11,7 @@ use std::{
 use actors_net::unreadable::UnreadableObjects;
 use env::store::StoreError;
 use protocol::names::ObjectKey;
-use repo::{Kind, RepoError};
+use repo::{RepoError, RepoErrorKind};
 
 use crate::ticketed_objects::ATTEMPTS_MAX;
 
@@ -19,7 +19,7 @@ use crate::ticketed_objects::ATTEMPTS_MAX;
 #[derive(Debug, Default)]
 pub struct ReadFailures {
     /// The last two objects read, so that one is left for comparison if the other fails.
-    last: Mutex<[Option<ObjectKey>; 2]>,
+    last_read: Mutex<[Option<ObjectKey>; 2]>,
     /// Those that could not be read, though others could.
     unreadable: UnreadableObjects,
 }
@@ -29,20 +29,21 @@ const GIVEN_UP_DELAY: Duration = Duration::from_secs(600);
 
 impl ReadFailures {
     fn with_last_read<R>(&self, access: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
-        access(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.last_read.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Whether an object could not be read, though others could.
     pub fn is_unreadable(&self, key: &ObjectKey) -> bool {
-        self.unreadable.tried(key).is_some()
+        self.unreadable.failed_reads(key).is_some()
     }
 
     /// Returns an error if the object has been given up and should not be tried now.
-    pub fn given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
-        let failed_reads = self.unreadable.tried(key)?;
-        let is_given_up = failed_reads.left().is_none() && now.saturating_sub(failed_reads.last) < GIVEN_UP_DELAY;
-        is_given_up
-            .then(|| unreadable_error().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
+    pub fn error_if_given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
+        let failed_reads = self.unreadable.failed_reads(key)?;
+        let is_given_up = failed_reads.time_left().is_none() && now.saturating_sub(failed_reads.last) < GIVEN_UP_DELAY;
+        is_given_up.then(|| {
+            unreadable_error().because(RepoError::new(RepoErrorKind::Retry, "retries failed for several minutes"))
+        })
     }
 
     /// The retry budget for reading an object.
@@ -52,7 +53,7 @@ impl ReadFailures {
 
     /// Records a successful read.
     pub fn record_success(&self, key: &ObjectKey) {
-        self.unreadable.was_read(key);
+        self.unreadable.record_success(key);
         self.with_last_read(|last| {
             if last[0] != Some(*key) {
                 *last = [Some(*key), last[0]];
@@ -117,7 +118,7 @@ impl ReadFailures {
         if !is_unreadable {
             return error;
         }
-        self.unreadable.note(key, now);
+        self.unreadable.record_failure(key, now);
         unreadable_error().because(error)
     }
 }
@@ -131,7 +132,7 @@ pub fn outage_error(key: &ObjectKey) -> RepoError {
     let reason = format!(
         "{key} is missing from the storage, as are objects that it had a moment ago: check that its disk is mounted"
     );
-    RepoError::new(Kind::Retry, reason)
+    RepoError::new(RepoErrorKind::Retry, reason)
 }
 
 #[cfg(test)]
@@ -172,16 +173,22 @@ mod tests {
         let reason = String::new();
         let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
         let gone = StoreError::NotFound { what: what.clone() };
-        assert_eq!(read_failures.record_failure(&key(1), gone, minutes(0)).kind, Kind::NotFound);
+        assert_eq!(read_failures.record_failure(&key(1), gone, minutes(0)).kind, RepoErrorKind::NotFound);
         assert_eq!(read_failures.attempts_max(&key(1)), ATTEMPTS_MAX);
         let unclear = StoreError::unclear(what.clone(), reason);
-        assert_eq!(read_failures.record_failure(&key(1), unclear, minutes(0)).kind, Kind::Corrupt);
-        assert!(read_failures.attempts_max(&key(1)) == 1 && read_failures.given_up(&key(1), minutes(0)).is_none());
+        assert_eq!(read_failures.record_failure(&key(1), unclear, minutes(0)).kind, RepoErrorKind::Corrupt);
+        assert!(
+            read_failures.attempts_max(&key(1)) == 1 && read_failures.error_if_given_up(&key(1), minutes(0)).is_none()
+        );
         let refused = StoreError::Refused { what, answer };
-        assert_eq!(read_failures.record_failure(&key(1), refused, minutes(2)).kind, Kind::Corrupt);
-        assert!(read_failures.given_up(&key(1), minutes(3)).is_some_and(|error| error.kind == Kind::Corrupt));
-        assert!(read_failures.given_up(&key(1), minutes(12)).is_none(), "it may be well again");
+        assert_eq!(read_failures.record_failure(&key(1), refused, minutes(2)).kind, RepoErrorKind::Corrupt);
+        assert!(
+            read_failures
+                .error_if_given_up(&key(1), minutes(3))
+                .is_some_and(|error| error.kind == RepoErrorKind::Corrupt)
+        );
+        assert!(read_failures.error_if_given_up(&key(1), minutes(12)).is_none(), "it may be well again");
         read_failures.record_success(&key(1));
-        assert!(read_failures.given_up(&key(1), minutes(3)).is_none());
+        assert!(read_failures.error_if_given_up(&key(1), minutes(3)).is_none());
     }
 }

@@ -14,7 +14,7 @@ use repo::DamagedObjects;
 
 use crate::state::{
     self,
-    formats::{Finding, Unconfirmed},
+    formats::{DamageFinding, UnconfirmedDamage},
 };
 
 /// The maximum number of reports per object. The interval doubles each time, for six weeks in all, because
@@ -24,35 +24,35 @@ const REPORT_INTERVAL_MS: u64 = 3600 * 1000;
 /// The time for which backups avoid an unconfirmed pack: enough for monthly backups to store its chunks again.
 const AVOIDED_MS: u64 = 40 * 24 * 3600 * 1000;
 
-impl Finding {
+impl DamageFinding {
     /// Whether it was reported within the last hour. Repeats in that hour count as one report, because a busy
     /// orchestrator may have refused them.
     fn was_just_reported(&self, now: UnixMillis) -> bool {
-        self.reports > 0 && now.0.abs_diff(self.reported_at.0) < REPORT_INTERVAL_MS
+        self.report_count > 0 && now.0.abs_diff(self.reported_at.0) < REPORT_INTERVAL_MS
     }
 
     /// Whether it should be reported now.
-    fn is_due(&self, now: UnixMillis) -> bool {
+    fn is_report_due(&self, now: UnixMillis) -> bool {
         let backoff = Backoff::uncapped(Duration::from_millis(REPORT_INTERVAL_MS));
-        let delay = backoff.delay(self.reports.saturating_sub(1).into());
+        let delay = backoff.delay(self.report_count.saturating_sub(1).into());
         let waited = Duration::from_millis(now.0.abs_diff(self.reported_at.0));
-        self.reports < REPORTS_MAX && (self.was_just_reported(now) || self.reports == 0 || waited >= delay)
+        self.report_count < REPORTS_MAX && (self.was_just_reported(now) || self.report_count == 0 || waited >= delay)
     }
 
     /// Whether this finding has reports left, or is of a pack that backups must still avoid.
     fn must_be_kept(&self, prefix: ObjectPrefix, now: UnixMillis) -> bool {
-        let is_still_avoided = is_avoided(prefix) && now.0.saturating_sub(self.found_at.0) < AVOIDED_MS;
-        self.reports < REPORTS_MAX || is_still_avoided
+        let is_still_avoided = is_avoided_by_backups(prefix) && now.0.saturating_sub(self.found_at.0) < AVOIDED_MS;
+        self.report_count < REPORTS_MAX || is_still_avoided
     }
 }
 
 /// Whether backups avoid such an object even if its damage is unconfirmed. They avoid packs: an orchestrator can check
 /// a pack's hash but not the encryption of its chunks, and backups reuse packs without reading them.
-fn is_avoided(prefix: ObjectPrefix) -> bool {
+fn is_avoided_by_backups(prefix: ObjectPrefix) -> bool {
     matches!(prefix, ObjectPrefix::Pack(_))
 }
 
-impl Unconfirmed {
+impl UnconfirmedDamage {
     fn load(env: &Env, repository: RepositoryId) -> Self {
         let saved = state::UNCONFIRMED.load(&*env.disk);
         let mut objects =
@@ -79,10 +79,10 @@ impl Unconfirmed {
     /// Adds objects that an operation found damaged.
     pub(super) fn add(&mut self, objects: impl IntoIterator<Item = ObjectKey>, found_at: UnixMillis) {
         for key in objects {
-            let fresh = Finding { found_at, reports: 0, reported_at: UnixMillis(0) };
+            let fresh = DamageFinding { found_at, report_count: 0, reported_at: UnixMillis(0) };
             // A known object is reported again within an hour, but after those that were never reported.
             let finding = self.objects.entry(key).or_insert(fresh);
-            *finding = Finding { found_at, reports: finding.reports.min(1), ..*finding };
+            *finding = DamageFinding { found_at, report_count: finding.report_count.min(1), ..*finding };
         }
         while self.objects.len() > limits::DAMAGED_OBJECTS_MAX {
             self.objects.pop_first();
@@ -96,7 +96,7 @@ impl Unconfirmed {
     }
 
     /// Drops objects whose damage an orchestrator has just confirmed.
-    pub(super) fn remove(&mut self, confirmed: &[ObjectKey]) {
+    pub(super) fn remove_confirmed(&mut self, confirmed: &[ObjectKey]) {
         self.objects.retain(|key, _| !confirmed.contains(key));
     }
 
@@ -105,7 +105,7 @@ impl Unconfirmed {
         for key in keys {
             self.objects.entry(*key).and_modify(|finding| {
                 if !finding.was_just_reported(now) {
-                    finding.reports = finding.reports.saturating_add(1);
+                    finding.report_count = finding.report_count.saturating_add(1);
                     finding.reported_at = now;
                 }
             });
@@ -114,20 +114,20 @@ impl Unconfirmed {
 
     /// The objects that are due to be reported, least reported first.
     pub(super) fn due_for_report(&self, now: UnixMillis) -> Vec<ObjectKey> {
-        let mut due: Vec<_> = self.objects.iter().filter(|(_, finding)| finding.is_due(now)).collect();
-        due.sort_by_key(|(_, finding)| (finding.reports, finding.reported_at));
+        let mut due: Vec<_> = self.objects.iter().filter(|(_, finding)| finding.is_report_due(now)).collect();
+        due.sort_by_key(|(_, finding)| (finding.report_count, finding.reported_at));
         due.into_iter().map(|(key, _)| *key).collect()
     }
 }
 
 /// Passes the unconfirmed damage from earlier operations to a backup.
 pub(crate) fn load_unconfirmed(env: &Env, repository: RepositoryId, damaged: &DamagedObjects) {
-    for key in Unconfirmed::load(env, repository).objects.into_keys() {
+    for key in UnconfirmedDamage::load(env, repository).objects.into_keys() {
         match key.prefix {
-            prefix if is_avoided(prefix) => damaged.note_earlier(key),
+            prefix if is_avoided_by_backups(prefix) => damaged.add_from_earlier_run(key),
             // Bypass the cache: if only this machine can still read the segment, nobody notices that its packs are
             // unindexed.
-            ObjectPrefix::Index(_) => damaged.reread(key.name),
+            ObjectPrefix::Index(_) => damaged.bypass_cache_for(key.name),
             _ => {}
         }
     }
@@ -135,7 +135,7 @@ pub(crate) fn load_unconfirmed(env: &Env, repository: RepositoryId, damaged: &Da
 
 /// The packs that readers avoid although their damage is unconfirmed.
 pub(crate) fn avoided_packs(env: &Env, repository: RepositoryId) -> impl Iterator<Item = ObjectKey> {
-    Unconfirmed::load(env, repository).objects.into_keys().filter(|key| is_avoided(key.prefix))
+    UnconfirmedDamage::load(env, repository).objects.into_keys().filter(|key| is_avoided_by_backups(key.prefix))
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn unconfirmed_damage_is_reported_with_backoff() {
-        let mut unconfirmed = Unconfirmed { repository: RepositoryId([0; 16]), objects: BTreeMap::new() };
+        let mut unconfirmed = UnconfirmedDamage { repository: RepositoryId([0; 16]), objects: BTreeMap::new() };
         unconfirmed.add([key(1), key(2), key(3)], UnixMillis(0));
         let mut count_report = |keys: &[ObjectKey], hours: u64| {
             let now = UnixMillis(hours * REPORT_INTERVAL_MS);
@@ -187,8 +187,9 @@ mod tests {
         let segment = ObjectPrefix::Index(DomainId([0; 16]));
         let found_at = UnixMillis(5);
         let reported_at = UnixMillis(0);
-        let must_be_kept =
-            |prefix, now, reports| Finding { found_at, reports, reported_at }.must_be_kept(prefix, UnixMillis(now));
+        let must_be_kept = |prefix, now, reports| {
+            DamageFinding { found_at, report_count: reports, reported_at }.must_be_kept(prefix, UnixMillis(now))
+        };
         assert!(must_be_kept(pack, 4 + AVOIDED_MS, REPORTS_MAX) && !must_be_kept(pack, 5 + AVOIDED_MS, REPORTS_MAX));
         assert!(must_be_kept(pack, 0, REPORTS_MAX), "a clock was set back");
         assert!(must_be_kept(segment, 5, REPORTS_MAX - 1) && !must_be_kept(segment, 5, REPORTS_MAX));

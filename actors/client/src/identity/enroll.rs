@@ -1,10 +1,10 @@
 //! Enrolls a machine in a cluster with a token.
 
 use actors_net::{
-    Endpoint, Pace,
-    link::{Link, Remedy, Trust},
+    KeepAlivePace, QuicEndpoint,
+    link::{ClusterLink, ReconnectAdvice, TrustAnchors},
 };
-use env::{Env, disk::Guard};
+use env::{Env, disk::DiskLockGuard};
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
@@ -15,20 +15,20 @@ use protocol::{
     wire,
 };
 
-use super::profile::Profile;
+use super::profile::ClientProfile;
 use crate::state;
 
 /// Advice for the case that all orchestrators have moved since the token was created.
-const REMEDY: Remedy = Remedy {
-    text: "ask an admin for a new token, which contains their current addresses. Otherwise, check that the \
+const REMEDY: ReconnectAdvice = ReconnectAdvice {
+    after_move: "ask an admin for a new token, which contains their current addresses. Otherwise, check that the \
            firewall passes UDP to that port",
-    rebuilt: "ask for a new token",
-    read_saved: |_| None,
+    after_rebuild: "ask for a new token",
+    read_saved_trust: |_| None,
 };
 
 /// The result of joining a cluster.
 #[derive(Debug)]
-pub struct Joined {
+pub struct JoinOutcome {
     /// The new client.
     pub enrollment: Enrollment,
     /// Whether another client has the same name.
@@ -47,16 +47,16 @@ pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, 
 ///
 /// The ownership is saved with the enrollment, so that an interruption cannot lose it and a repeat cannot change it.
 #[env::boxed]
-pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Ownership) -> Result<Joined, Failure> {
-    let _guard = lock(env)?;
-    let _keys = Profile::lock_soon(env).await?;
-    let trust = Trust::of(token);
-    let resumed = Profile::load(&*env.disk)?.map(|profile| resume(profile, token)).transpose()?.flatten();
+pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Ownership) -> Result<JoinOutcome, Failure> {
+    let _guard = take_enrollment_lock(env)?;
+    let _keys = ClientProfile::lock_soon(env).await?;
+    let trust = TrustAnchors::of(token);
+    let resumed = ClientProfile::load(&*env.disk)?.map(|profile| resume_profile(profile, token)).transpose()?.flatten();
     let mut profile = match resumed {
         Some(profile) => profile,
         None => {
-            Profile::check_vacant(&*env.disk)?;
-            let profile = Profile::create(&*env.rng, token.id(), &trust);
+            ClientProfile::check_never_used(&*env.disk)?;
+            let profile = ClientProfile::create(&*env.rng, token.id(), &trust);
             profile.save(&*env.disk)?;
             profile
         }
@@ -64,16 +64,17 @@ pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Owner
     if profile.welcome.is_none() {
         profile.consent.ownership = ownership;
     }
-    let endpoint = Endpoint::bind(env, &profile.identity(), actors_net::any_port(&trust.addresses), false)?;
-    let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
-    let joined = join(&link, token, name, &mut profile, env).await;
+    let endpoint =
+        QuicEndpoint::bind(env, &profile.identity(), actors_net::wildcard_address_for(&trust.addresses), false)?;
+    let link = ClusterLink::new(env, endpoint, trust, KeepAlivePace::Busy, REMEDY);
+    let joined = redeem_token(&link, token, name, &mut profile, env).await;
     link.close().await;
     joined
 }
 
 /// Returns the profile if it was made for this token, and fails if the machine is enrolled with another. Returns `None`
 /// after a failed attempt with another token: the cluster may have bound the keys to that one, so new keys are needed.
-fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
+fn resume_profile(profile: ClientProfile, token: &Token) -> Result<Option<ClientProfile>, Failure> {
     if *profile.token() == token.id() {
         return Ok(Some(profile));
     }
@@ -92,17 +93,23 @@ fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
 
 /// Redeems the token, decrypts its welcome (the domain's secrets), and acknowledges it. The profile is saved between
 /// the steps, so that an interrupted enrollment can be repeated.
-async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env: &Env) -> Result<Joined, Failure> {
+async fn redeem_token(
+    link: &ClusterLink,
+    token: &Token,
+    name: &str,
+    profile: &mut ClientProfile,
+    env: &Env,
+) -> Result<JoinOutcome, Failure> {
     let signer = token.signer();
-    let keys = profile.keys();
+    let keys = profile.public_keys();
     let key_certificate = profile.key_certificate();
     let mut enrollment = link
-        .exchange(|peer| {
+        .with_failover(|peer| {
             let signer = &signer;
             let key_certificate = key_certificate.clone();
             let name = name.to_owned();
             async move {
-                let exporter = peer.exporter(wire::REDEMPTION_EXPORTER)?;
+                let exporter = peer.export_keying_material(wire::REDEMPTION_EXPORTER)?;
                 let cluster = token.cluster();
                 let token = token.id();
                 let redemption =
@@ -112,7 +119,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
             }
         })
         .await
-        .map_err(explain)?;
+        .map_err(refuse_unknown_token)?;
     if (enrollment.keys, enrollment.token) != (keys, token.id()) {
         return Err(Failure::new(Code::Corrupt, "the orchestrator returned another client's enrollment"));
     }
@@ -124,12 +131,12 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
     profile.save(&*env.disk)?;
 
     if profile.welcome.is_none() {
-        let welcome = link.exchange(|peer| async move {
+        let welcome = link.with_failover(|peer| async move {
             let enrollment_secret =
                 peer.call(wire::GetEnrollmentSecret { token: token.id() }, crate::REDEEM_TIMEOUT).await?;
             // Fail over if this orchestrator sends a wrong secret or names the wrong domain.
             let opened =
-                token.open_welcome(&enrollment_secret.value, &enrollment.domain, &enrollment_secret.terms.welcome);
+                token.decrypt_welcome(&enrollment_secret.value, &enrollment.domain, &enrollment_secret.terms.welcome);
             opened.map_err(|error| Failure::retry(format!("cannot decrypt the secrets in the token: {error}")))
         });
         let mut welcome = welcome.await?;
@@ -140,23 +147,22 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
         }
         profile.welcome = Some(welcome);
     }
-    profile.learn(link.trust());
+    profile.update_trust(link.trust());
     // Save before acknowledging, which allows the enrollment secret to be erased.
     profile.save(&*env.disk)?;
     link.call(wire::Acknowledge { token: token.id() }).await?;
-    Ok(Joined { enrollment, is_name_in_use })
+    Ok(JoinOutcome { enrollment, is_name_in_use })
 }
 
 /// Turns "unknown token" into a final refusal, since the orchestrator is most likely right.
-fn explain(failure: Failure) -> Failure {
+fn refuse_unknown_token(failure: Failure) -> Failure {
     match failure.code {
         Code::NotFound => Failure::denied(format!("{}; ask an admin for a token for this cluster", failure.message)),
         _ => failure,
     }
 }
 
-/// Takes the enrollment lock without waiting.
-fn lock(env: &Env) -> Result<Box<dyn Guard>, Failure> {
+fn take_enrollment_lock(env: &Env) -> Result<Box<dyn DiskLockGuard>, Failure> {
     state::ENROLL_LOCK.try_take(&*env.disk)?.ok_or_else(|| {
         Failure::retry(format!(
             "another nuthatch process is running (lock {} in {}): wait for it to finish",

@@ -1,10 +1,10 @@
 //! The recovery kit and escrow, which can decrypt a client's backups after its machine is lost.
 //!
 //! Invariant: the kit is erased from disk only after the user has entered it; from then on a stolen disk cannot be used
-//! to take over the client. Only `control::escrow::Consent` permits encryption to an escrow key, and
+//! to take over the client. Only `control::escrow::EscrowConsent` permits encryption to an escrow key, and
 //! only the root key can turn that into a recovery key, for which commits carry the ring key.
 
-use control::{advice::Cure, escrow::Consent};
+use control::{advice::Cure, escrow::EscrowConsent};
 use env::Env;
 use protocol::{
     codec,
@@ -23,9 +23,9 @@ use protocol::{
     replicated::{Custody, Deposition},
     wire,
 };
-use repo::Author;
+use repo::AuthorKeys;
 
-use crate::{Client, Profile, Reader as _, configuration::Configuration};
+use crate::{Client, ClientProfile, SnapshotReader as _, configuration::ClientConfiguration};
 
 /// The storages of a client's snapshots.
 pub struct UsedStorages {
@@ -36,11 +36,11 @@ pub struct UsedStorages {
 }
 
 /// Checks that this is the machine's current kit. The error says whose kit it is instead.
-pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
-    if profile.present().has_kit(words) {
+pub fn check_is_current(profile: &ClientProfile, words: &KitWords) -> Result<(), Failure> {
+    if profile.current_keys().matches_kit(words) {
         return Ok(());
     }
-    let identities_ago = profile.all().rev().position(|keys| keys.client().0.starts_with(&words.beginning()));
+    let identities_ago = profile.all_keys().rev().position(|keys| keys.client().0.starts_with(&words.client_prefix()));
     Err(match identities_ago {
         Some(0) => Failure::invalid(
             "this recovery kit almost matches this machine's: either a word was mistyped, or the kit has been \
@@ -58,23 +58,23 @@ pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
 /// Erases the kits that the user has entered from disk. The first must be the current kit; the others may belong to
 /// former identities.
 #[env::boxed]
-pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
-    let erase_kits = |profile: &mut Profile| {
+pub async fn confirm_and_erase(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
+    let erase_kits = |profile: &mut ClientProfile| {
         if let Some(current_kit) = kits.first() {
-            recognize(profile, current_kit)?;
+            check_is_current(profile, current_kit)?;
         }
-        let confirmed = profile.all_mut().filter(|keys| kits.iter().any(|words| keys.has_kit(words)));
+        let confirmed = profile.all_keys_mut().filter(|keys| kits.iter().any(|words| keys.matches_kit(words)));
         for keys in confirmed {
             keys.set_kit(None);
         }
         Ok(())
     };
-    Profile::change(env, erase_kits).await
+    ClientProfile::change(env, erase_kits).await
 }
 
 impl Client {
     /// The client's persistent profile.
-    pub fn profile(&self) -> &Profile {
+    pub fn profile(&self) -> &ClientProfile {
         &self.profile
     }
 
@@ -96,8 +96,8 @@ impl Client {
 
     /// The escrow key that the root key has set for the client's domain.
     #[env::boxed]
-    pub async fn escrow_asked(&mut self) -> Result<Option<EscrowKey>, Failure> {
-        Ok(self.configure().await?.escrow())
+    pub async fn requested_escrow_key(&mut self) -> Result<Option<EscrowKey>, Failure> {
+        Ok(self.configure().await?.escrow_key())
     }
 
     /// The domain's escrow key, with the terms that say whether it is a recovery key.
@@ -107,76 +107,80 @@ impl Client {
     }
 
     /// Encrypts the ring key for commits, if the domain has a recovery key and this machine has accepted it.
-    pub(crate) fn stored_key(
+    pub(crate) fn encrypt_ring_key(
         &self,
-        configuration: &Configuration,
-        author: &Author,
+        configuration: &ClientConfiguration,
+        author: &AuthorKeys,
     ) -> Result<Option<EncryptedBox>, Failure> {
         let Some(terms) = configuration.escrow_terms().filter(|terms| terms.binding().is_some()) else {
             return Ok(None);
         };
         // The user may have changed the consent since this process started.
-        let consent = Profile::enrolled(&*self.env.disk).map_or(self.profile.consent, |(profile, ..)| profile.consent);
+        let consent =
+            ClientProfile::load_enrolled(&*self.env.disk).map_or(self.profile.consent, |(profile, ..)| profile.consent);
         let Some(escrow_key) = consent.effective_key(Some(terms.key)) else { return Ok(None) };
         let stored = StoredKey { key: author.ring_key.clone(), name: self.enrollment.name.clone() };
-        Ok(Some(stored.seal(&escrow_key, &author.key_certificate, &mut |bytes| self.env.rng.fill(bytes))?))
+        Ok(Some(stored.encrypt(&escrow_key, &author.key_certificate, &mut |bytes| self.env.rng.fill(bytes))?))
     }
 
     /// Saves the local user's consent to escrow.
     #[env::boxed]
-    pub async fn consent(&mut self, consent: Consent) -> Result<(), Failure> {
+    pub async fn save_consent(&mut self, consent: EscrowConsent) -> Result<(), Failure> {
         self.profile.consent = consent;
-        let change = |profile: &mut Profile| {
+        let change = |profile: &mut ClientProfile| {
             profile.consent = consent;
             Ok(())
         };
-        Profile::change(&self.env, change).await
+        ClientProfile::change(&self.env, change).await
     }
 
     /// Deposits the key ring and its custody with the orchestrators, unless this process has already done so.
     #[env::boxed]
-    pub async fn deposit(&mut self) -> Result<Custody, Failure> {
+    pub async fn deposit_key_ring(&mut self) -> Result<Custody, Failure> {
         let configuration = self.configure().await?;
         let custody = self.custody(&configuration)?;
-        if self.deposited() != Some(custody) {
-            self.deposit_under(&configuration).await?;
+        if self.deposited_custody() != Some(custody) {
+            self.send_key_ring(&configuration).await?;
         }
         Ok(custody)
     }
 
     /// The custody of the last acknowledged deposit.
-    pub fn deposited(&self) -> Option<Custody> {
-        *self.deposited.read()
+    pub fn deposited_custody(&self) -> Option<Custody> {
+        *self.deposited_custody.read()
     }
 
     /// Signs the key ring and its custody, and sends both to the orchestrators. If the machine consents to escrow, the
     /// ring key is also encrypted to the escrow key.
-    pub(crate) async fn deposit_under(&self, configuration: &Configuration) -> Result<(), Failure> {
+    pub(crate) async fn send_key_ring(&self, configuration: &ClientConfiguration) -> Result<(), Failure> {
         let custody = self.custody(configuration)?;
-        let author = self.profile.present().author();
+        let author = self.profile.current_keys().author();
         let client = self.enrollment.client;
-        let ring = self.keys(configuration, &client).and_then(|keys| keys.for_kit().cloned());
+        let ring = self.repo_keys(configuration, &client).and_then(|keys| keys.wrapped_ring().cloned());
         let mut ring = ring.map_err(|error| Failure::internal(error.full_message()))?;
         if let Some(key) = custody.escrow {
-            ring.escrow.push(key.seal(&ring.key_certificate, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?);
+            ring.escrow.push(
+                key.wrap_ring_key(&ring.key_certificate, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?,
+            );
         }
         let deposition = Deposition { client, ring, custody, more: Default::default() };
         let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
         self.link.call(wire::DepositKeyRing { deposition }).await?;
-        self.deposited.write(|deposited| *deposited = Some(custody));
+        self.deposited_custody.write(|deposited| *deposited = Some(custody));
         Ok(())
     }
 
     /// The state of the client's keys that a deposit declares, such as whether the user has saved the recovery kit and
     /// which escrow key is in effect.
-    fn custody(&self, configuration: &Configuration) -> Result<Custody, Failure> {
+    fn custody(&self, configuration: &ClientConfiguration) -> Result<Custody, Failure> {
         // Reload the profile: the user may have changed the consent or confirmed the kit since this process started.
-        let (profile, ..) = Profile::enrolled(&*self.env.disk)?;
+        let (profile, ..) = ClientProfile::load_enrolled(&*self.env.disk)?;
         Ok(Custody {
-            kit_kept: profile.present().is_kit_kept() && profile.present().is_same(self.profile.present()),
-            escrow: profile.consent.effective_key(configuration.escrow()),
+            kit_kept: profile.current_keys().is_kit_confirmed()
+                && profile.current_keys().is_same(self.profile.current_keys()),
+            escrow: profile.consent.effective_key(configuration.escrow_key()),
             ownership: profile.consent.ownership,
-            generation: self.welcome.generation(),
+            generation: self.welcome.newest_generation(),
         })
     }
 }

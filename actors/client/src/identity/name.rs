@@ -7,7 +7,7 @@ use protocol::{replicated::Enrollment, wire};
 use crate::Client;
 
 /// A name is only displayed, so it must not delay work while the orchestrators are unreachable.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const NAME_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// The enrollment with the name that the orchestrators have now, or with the enrolled one if none answers.
@@ -16,7 +16,7 @@ impl Client {
         let listed = tokio::select! {
             biased;
             listed = Box::pin(self.link.call(wire::ListClients { after: None })) => listed.ok(),
-            () = self.env.clock.sleep(TIMEOUT) => None,
+            () = self.env.clock.sleep(NAME_TIMEOUT) => None,
         };
         let mut enrollment = self.enrollment.clone();
         let mut all = listed.into_iter().flat_map(|page| page.items);

@@ -3,33 +3,34 @@
 //! Invariant: only the machine's owner can return it to an earlier root key. A thief of that key looks exactly
 //! like such a cluster, so nothing that an orchestrator sends may do it.
 
-use actors_net::{Endpoint, Link, Pace, Trust, any_port};
+use actors_net::{ClusterLink, KeepAlivePace, QuicEndpoint, TrustAnchors, wildcard_address_for};
 use env::Env;
 use protocol::{failure::Failure, record::Orchestrator};
 
-use crate::{Profile, REMEDY};
+use crate::{ClientProfile, REMEDY};
 
 /// The result of accepting a rebuilt cluster.
-pub struct Accepted {
+pub struct AcceptedRebuild {
     /// The orchestrator at the given address.
     pub orchestrator: Orchestrator,
     /// The machine's earlier trust anchors.
-    pub before: Trust,
+    pub before: TrustAnchors,
     /// Its present ones.
-    pub after: Trust,
+    pub after: TrustAnchors,
 }
 
 /// Takes the root key and the keyset of the orchestrator at `address`. They must descend from the cluster's first root
 /// key. The keyset must be newer than any that the machine has seen, as that of a rebuild is, so that an orchestrator
 /// without a root key gains nothing by replaying an old one.
 #[env::boxed]
-pub async fn accept(env: &Env, address: &str) -> Result<Accepted, Failure> {
-    let (profile, ..) = Profile::enrolled(&*env.disk)?;
+pub async fn accept(env: &Env, address: &str) -> Result<AcceptedRebuild, Failure> {
+    let (profile, ..) = ClientProfile::load_enrolled(&*env.disk)?;
     let before = profile.trust();
-    let first_root_only = Trust::new(before.root, 0, vec![address.to_owned()]);
-    let endpoint = Endpoint::bind(env, &profile.identity(), any_port(&first_root_only.addresses), false)?;
-    let link = Link::new(env, endpoint, first_root_only, Pace::Busy, REMEDY);
-    let verified = link.find(address).await;
+    let first_root_only = TrustAnchors::new(before.root, 0, vec![address.to_owned()]);
+    let endpoint =
+        QuicEndpoint::bind(env, &profile.identity(), wildcard_address_for(&first_root_only.addresses), false)?;
+    let link = ClusterLink::new(env, endpoint, first_root_only, KeepAlivePace::Busy, REMEDY);
+    let verified = link.find_orchestrator_at(address).await;
     let after = link.trust();
     link.close().await;
     let orchestrator = verified?;
@@ -44,6 +45,6 @@ pub async fn accept(env: &Env, address: &str) -> Result<Accepted, Failure> {
             after.keyset_floor, before.keyset_floor
         )));
     }
-    Profile::change(env, |profile| Ok(profile.learn(after.clone()))).await?;
-    Ok(Accepted { orchestrator, before, after })
+    ClientProfile::change(env, |profile| Ok(profile.update_trust(after.clone()))).await?;
+    Ok(AcceptedRebuild { orchestrator, before, after })
 }

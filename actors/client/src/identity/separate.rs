@@ -12,8 +12,8 @@ use protocol::{
     wire,
 };
 
-use super::{clone_detection::Memory, profile::MachineKeys};
-use crate::{Client, Profile, runs, state};
+use super::{clone_detection::CloneDetectionState, profile::MachineKeys};
+use crate::{Client, ClientProfile, runs, state};
 
 impl Client {
     /// Makes this machine a separate client called `name`. `lock_holder` names the holder of the backup lock.
@@ -22,14 +22,14 @@ impl Client {
         let disk = self.env.disk.clone();
         let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");
         let backup_lock = state::try_lock_backups(&self.env, lock_holder)?.ok_or_else(busy)?;
-        let _guard = Profile::lock(&*disk)?;
-        if self.profile.is_replaced(&*disk) {
+        let _guard = ClientProfile::lock(&*disk)?;
+        if self.profile.are_keys_replaced(&*disk) {
             return Err(Failure::retry(
                 "this machine has just become a separate client: check its status before you try again",
             ));
         }
-        let (mut profile, ..) = Profile::enrolled(&*disk)?;
-        let next_keys = match profile.next() {
+        let (mut profile, ..) = ClientProfile::load_enrolled(&*disk)?;
+        let next_keys = match profile.pending_keys() {
             Some(next_keys) if next_keys.succession().is_some() => {
                 return Err(Failure::invalid(
                     "a key rotation on this machine was not finished: run `nuthatch key rotate` again",
@@ -40,12 +40,12 @@ impl Client {
         let signer = next_keys.identity().signer();
         let keys = next_keys.public();
         let key_certificate = next_keys.author().key_certificate;
-        profile.prepare(Some(next_keys), &*disk)?;
+        profile.save_pending_keys(Some(next_keys), &*disk)?;
         let warrant = self.profile.commit_signer().sign(sign::WARRANT, &keys.tls.0);
         let separation = Separation {
             cluster: profile.trust().cluster(),
             client: self.enrollment.client,
-            marker: Memory::load(&self.env).marker(),
+            marker: CloneDetectionState::load(&self.env).marker(),
             keys,
             key_certificate,
             name: name.into(),
@@ -54,10 +54,10 @@ impl Client {
         };
         let separation = Signed::new(&signer, sign::SEPARATION, codec::encode(&separation));
         // Get a second confirmation, because giving up the old keys cannot be undone.
-        let enrollment = self.link.call_twice(wire::Separate { separation }).await?;
-        profile.replace(enrollment.clone(), &*disk)?;
+        let enrollment = self.link.call_and_confirm(wire::Separate { separation }).await?;
+        profile.activate_pending_keys(enrollment.clone(), &*disk)?;
         self.profile = profile;
-        Memory::reset_markers(&self.env).await;
+        CloneDetectionState::reset_markers(&self.env).await;
         remove_former_results(&*disk);
 
         // The first backup becomes due, so the agent must be able to take the lock.

@@ -1,45 +1,46 @@
 //! The reader of an enrolled machine, which has its own keys and remembers its own snapshots and damage findings.
 
-use control::{damage::Rescue, policy::Layers, snapshots::Unlisted};
+use control::{damage::Rescue, policy::PolicyLayers, snapshots::UnlistedSnapshot};
 use protocol::{
     failure::Failure,
     ids::RepositoryId,
     names::ObjectKey,
     replicated::{ClientAttest, Clones, Forgotten, SnapshotRecord},
 };
-use repo::{CancellationToken, Context, RepoError, Segments};
+use repo::{CancellationToken, IndexSegments, RepoContext, RepoError};
 
 use super::{
-    Reader, former,
-    isolation::{self, not_replicated},
+    SnapshotReader, former,
+    isolation::{self, describe_unreplicated},
     ledger::{list_forgotten, list_forgotten_matching, list_snapshots},
     running::RestorePublisher,
 };
-use crate::{Client, damage, identity::clone_detection::Memory};
+use crate::{Client, damage, identity::clone_detection::CloneDetectionState};
 
 /// Reads through orchestrators, which list snapshots and segments and issue tickets.
 #[env::boxed]
-impl Reader for Client {
-    fn policy(&self) -> Option<Layers> {
-        self.followed().map(|policy| policy.layers.clone())
+impl SnapshotReader for Client {
+    fn policy(&self) -> Option<PolicyLayers> {
+        self.signed_policy().map(|policy| policy.layers.clone())
     }
 
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         let mut snapshots = list_snapshots(&self.link).await?;
         let is_isolated = self.link.is_listing_isolated();
         if is_isolated && snapshots.is_empty() {
-            return Err(isolation::nothing_listed());
+            return Err(isolation::empty_listing_error());
         }
-        let unreplicated = if is_isolated { Some(Box::pin(self.unreplicated(&snapshots)).await?) } else { None };
-        self.isolation.write(|isolation| *isolation = unreplicated);
+        let unreplicated = if is_isolated { Some(Box::pin(self.find_unreplicated(&snapshots)).await?) } else { None };
+        self.unreplicated_snapshots.write(|isolation| *isolation = unreplicated);
 
         if self.enrollment.former.is_some() {
             // Of a former identity's snapshots, keep only those that this machine made.
-            let clone_state = Memory::load(&self.env);
-            snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || clone_state.made(snapshot));
+            let clone_state = CloneDetectionState::load(&self.env);
+            snapshots
+                .retain(|snapshot| snapshot.client == self.enrollment.client || clone_state.made_snapshot(snapshot));
             former::keep_decryptable(&mut snapshots, &self.enrollment.client, &self.profile.former_identities());
         }
-        self.locations.keep_copied(&mut snapshots).await?;
+        self.locations.drop_uncopied(&mut snapshots).await?;
         Ok(snapshots)
     }
 
@@ -47,38 +48,43 @@ impl Reader for Client {
         Some(RestorePublisher::new(self.env.clone(), self.link.clone(), self.enrollment.client))
     }
 
-    fn unlisted(&self) -> Vec<Unlisted> {
+    fn unlisted(&self) -> Vec<UnlistedSnapshot> {
         let mut unlisted = self.locations.uncopied();
-        unlisted.extend(not_replicated(self.isolation.read().as_deref()));
+        unlisted.extend(describe_unreplicated(self.unreplicated_snapshots.read().as_deref()));
         unlisted
     }
 
     fn is_isolated(&self) -> bool {
-        self.isolation.read().is_some() || self.link.is_listing_isolated()
+        self.unreplicated_snapshots.read().is_some() || self.link.is_listing_isolated()
     }
 
-    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+    async fn context_to_read(&mut self, snapshot: &SnapshotRecord) -> Result<RepoContext, RepoError> {
         self.read_context(snapshot, true).await
     }
 
     /// The segments in the client's current view.
-    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
         self.locations.segments(snapshot, true).await
     }
 
-    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<RepoContext, RepoError> {
         self.read_context(snapshot, false).await
     }
 
-    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
         self.locations.segments(snapshot, false).await
     }
 
-    fn damaged(&self, repository: RepositoryId) -> Vec<ObjectKey> {
+    fn known_damage(&self, repository: RepositoryId) -> Vec<ObjectKey> {
         damage::avoided_packs(&self.env, repository).collect()
     }
 
-    async fn report(&self, repository: RepositoryId, damaged_keys: &[ObjectKey], cancel: &CancellationToken) {
+    async fn report_damaged_objects(
+        &self,
+        repository: RepositoryId,
+        damaged_keys: &[ObjectKey],
+        cancel: &CancellationToken,
+    ) {
         if self.is_isolated() {
             // Only a quorum confirms damage. The findings are saved, and a later operation reports them.
             if self.locations.has_read_primary() {
@@ -91,8 +97,8 @@ impl Reader for Client {
         }
     }
 
-    fn rescue(&self) -> Rescue {
-        self.locations.known_rescue()
+    fn rescue_options(&self) -> Rescue {
+        self.locations.rescue_options()
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {
@@ -104,12 +110,12 @@ impl Reader for Client {
         if self.is_isolated() { Clones::default() } else { self.record_presence(host).await }
     }
 
-    fn made(&self, snapshot: &SnapshotRecord) -> bool {
-        Memory::load(&self.env).made(snapshot)
+    fn is_own_snapshot(&self, snapshot: &SnapshotRecord) -> bool {
+        CloneDetectionState::load(&self.env).made_snapshot(snapshot)
     }
 
-    fn is_shared(&self) -> bool {
-        Client::is_shared(self)
+    fn has_clone(&self) -> bool {
+        Client::has_clone(self)
     }
 
     async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
@@ -126,12 +132,12 @@ impl Reader for Client {
     }
 
     async fn copies(&mut self) -> Vec<protocol::record::Location> {
-        let Ok(configuration) = self.configure_for(crate::Need::Storage).await else { return Vec::new() };
+        let Ok(configuration) = self.configure_for(crate::ConfigurationNeed::Storage).await else { return Vec::new() };
         self.locations.other_copies(&configuration)
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {
         // An outdated orchestrator cannot answer, and the listing is useful without attestations.
-        actors_net::listings::attests(&self.link, false).await.unwrap_or_default()
+        actors_net::listings::list_attests(&self.link, false).await.unwrap_or_default()
     }
 }

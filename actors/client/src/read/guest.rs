@@ -4,7 +4,10 @@
 
 use std::sync::Arc;
 
-use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, link::Remedy};
+use actors_net::{
+    ClusterLink, KeepAlivePace, QuicEndpoint, TrustAnchors, identity::NodeIdentity, link::ReconnectAdvice,
+    wildcard_address_for,
+};
 use env::Env;
 use protocol::{
     failure::{Code, Failure},
@@ -13,34 +16,34 @@ use protocol::{
     share::ShareToken,
     wire,
 };
-use repo::{Context, Keys, RepoError, Segments, Snapshot};
+use repo::{IndexSegments, RepoContext, RepoError, RepoKeys, Snapshot};
 
-use crate::{Reader, configuration, configuration::Configuration, ticketed_objects::TicketedObjects};
+use crate::{SnapshotReader, configuration, configuration::ClientConfiguration, ticketed_objects::TicketedObjects};
 
 /// The advice shown when all orchestrators have moved.
-const REMEDY: Remedy = Remedy {
-    text: "ask for a new share, which contains their current addresses",
-    rebuilt: "ask for a new share",
-    read_saved: |_| None,
+const REMEDY: ReconnectAdvice = ReconnectAdvice {
+    after_move: "ask for a new share, which contains their current addresses",
+    after_rebuild: "ask for a new share",
+    read_saved_trust: |_| None,
 };
 
 /// The reader of a share.
-pub struct Guest {
-    link: Link,
-    context: Context,
+pub struct ShareReader {
+    link: ClusterLink,
+    context: RepoContext,
     /// The shared path, presented as a whole snapshot.
     snapshot: SnapshotRecord,
     has_stopped: bool,
 }
 
-impl Guest {
+impl ShareReader {
     /// Fetches the current state of the token's share.
     #[env::boxed]
     pub async fn open(env: &Env, token: &ShareToken) -> Result<Self, RepoError> {
-        let trust = Trust::of(&token.0);
-        let identity = Identity::of_client(*token.tls_seed(), env.rng.array());
-        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
-        let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+        let trust = TrustAnchors::of(&token.0);
+        let identity = NodeIdentity::of_client(*token.tls_seed(), env.rng.array());
+        let endpoint = QuicEndpoint::bind(env, &identity, wildcard_address_for(&trust.addresses), false)?;
+        let link = ClusterLink::new(env, endpoint, trust, KeepAlivePace::Busy, REMEDY);
         let opened = Self::fetch(env, link.clone(), token).await;
         if opened.is_err() {
             link.close().await;
@@ -48,35 +51,35 @@ impl Guest {
         opened
     }
 
-    async fn fetch(env: &Env, link: Link, token: &ShareToken) -> Result<Self, RepoError> {
+    async fn fetch(env: &Env, link: ClusterLink, token: &ShareToken) -> Result<Self, RepoError> {
         let listed = link.call(wire::ListShares {}).await.map_err(|failure| match failure.code {
             Code::Denied => Failure::denied("this share has expired or was revoked: ask its owner for a new one"),
             _ => failure,
         })?;
         let share = listed.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator returned no share"))?;
-        let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
+        let excerpt = token.decrypt_excerpt(&share.sealed).map_err(Failure::from)?;
         let domain = excerpt.commit.domain;
         let link_ref = &link;
-        let fetched = link.exchange(|peer| async move {
-            let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
-            let read = Configuration::read(signed, &link_ref.trust(), &domain);
+        let fetched = link.with_failover(|peer| async move {
+            let signed = peer.call(wire::Configure {}, configuration::FETCH_TIMEOUT).await?;
+            let read = ClientConfiguration::of_domain(signed, &link_ref.trust(), &domain);
             let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
-            Ok((configuration.ask_secrets(&peer).await?, configuration))
+            Ok((configuration.fetch_secrets(&peer).await?, configuration))
         });
         let (index_keys, configuration) = fetched.await?;
         let storage = configuration.storage_of(&excerpt.commit.repository)?.clone();
         let domain = Domain { repository: storage.repository, ..configuration.domain };
-        let snapshot = super::record(Snapshot::of_excerpt(&excerpt)?);
+        let snapshot = super::record_of_snapshot(Snapshot::of_excerpt(&excerpt)?);
         let objects =
             TicketedObjects::new(env, link.clone(), env.storages.ticketed(&storage)?, storage.repository, None);
         let has_stopped = super::shares::has_stopped(&excerpt);
-        let keys = Keys::of_guest(excerpt, domain, index_keys, env.rng.array())?;
-        Ok(Self { link, context: Context::new(env, Arc::new(objects), Arc::new(keys)), snapshot, has_stopped })
+        let keys = RepoKeys::of_guest(excerpt, domain, index_keys, env.rng.array())?;
+        Ok(Self { link, context: RepoContext::new(env, Arc::new(objects), Arc::new(keys)), snapshot, has_stopped })
     }
 }
 
 #[env::boxed]
-impl Reader for Guest {
+impl SnapshotReader for ShareReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(vec![self.snapshot.clone()])
     }
@@ -85,12 +88,12 @@ impl Reader for Guest {
         self.has_stopped
     }
 
-    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
-        Ok(Context { damaged: Arc::default(), ..self.context.clone() })
+    async fn context_to_read(&mut self, _: &SnapshotRecord) -> Result<RepoContext, RepoError> {
+        Ok(RepoContext { damaged_objects: Arc::default(), ..self.context.clone() })
     }
 
-    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        super::ledger::segments(&self.link, &self.context.clock, snapshot).await
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
+        super::ledger::fetch_segments(&self.link, &self.context.clock, snapshot).await
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {

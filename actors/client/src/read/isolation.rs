@@ -2,9 +2,9 @@
 //!
 //! The orchestrator cannot know that, so the machine remembers the snapshots that it has committed last.
 
-use control::snapshots::{Obstacle, Unlisted};
+use control::snapshots::{UnlistedSnapshot, UnreadableReason};
 use protocol::{failure::Failure, format::commit::CommitFacts, ids::RepositoryId, replicated::SnapshotRecord};
-use repo::Outcome;
+use repo::BackupOutcome;
 
 use super::ledger::list_forgotten;
 use crate::{Client, state};
@@ -13,7 +13,7 @@ use crate::{Client, state};
 const SERIES_MAX: usize = 32;
 
 /// The error that replaces an empty list, from which every reader would conclude that there is no backup.
-pub(super) fn nothing_listed() -> Failure {
+pub(super) fn empty_listing_error() -> Failure {
     Failure::retry(
         "the orchestrator that answered has no quorum and knows no snapshot of this machine, although some may exist: \
          start the other orchestrators, or use `nuthatch restore --from-storage` to read backups without them",
@@ -21,24 +21,24 @@ pub(super) fn nothing_listed() -> Failure {
 }
 
 /// Describes the snapshots that an isolated orchestrator is known to lack.
-pub(super) fn not_replicated(isolation: Option<&[SnapshotRecord]>) -> Vec<Unlisted> {
+pub(super) fn describe_unreplicated(isolation: Option<&[SnapshotRecord]>) -> Vec<UnlistedSnapshot> {
     let records = isolation.unwrap_or_default().iter().cloned();
-    records.map(|record| Unlisted::of(record, Obstacle::NotReplicated)).collect()
+    records.map(|record| UnlistedSnapshot::of(record, UnreadableReason::NotReplicated)).collect()
 }
 
 impl Client {
     /// Remembers a snapshot that was just committed. A failure is only logged, because the backup has succeeded.
-    pub(crate) async fn remember_snapshot(&self, repository: RepositoryId, committed: &Outcome) {
-        if !committed.facts.complete {
+    pub(crate) async fn remember_snapshot(&self, repository: RepositoryId, committed: &BackupOutcome) {
+        if !committed.commit_facts.complete {
             return;
         }
         let record = SnapshotRecord {
-            id: committed.snapshot,
+            id: committed.snapshot_id,
             client: self.enrollment.client,
             repository,
             at: self.env.clock.now(),
             epoch: 0,
-            commit: CommitFacts { segments: Vec::new(), ..committed.facts.clone() },
+            commit: CommitFacts { segments: Vec::new(), ..committed.commit_facts.clone() },
             adopted: Vec::new(),
             more: Default::default(),
         };
@@ -54,7 +54,7 @@ impl Client {
     }
 
     /// The remembered snapshots that were committed after all that an isolated orchestrator knows.
-    pub(super) async fn unreplicated(&self, listed: &[SnapshotRecord]) -> Result<Vec<SnapshotRecord>, Failure> {
+    pub(super) async fn find_unreplicated(&self, listed: &[SnapshotRecord]) -> Result<Vec<SnapshotRecord>, Failure> {
         let client = self.enrollment.client;
         let newest_listed = listed.iter().map(|snapshot| snapshot.commit.lease).max();
         let mut later = state::LAST_SNAPSHOTS.load(&*self.env.disk).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors_net::Link;
+use actors_net::ClusterLink;
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -10,30 +10,30 @@ use protocol::{
     replicated::{Forgotten, SnapshotRecord},
     wire,
 };
-use repo::{RepoError, Segments};
+use repo::{IndexSegments, RepoError};
 
 use crate::damage;
 
 /// Asks the orchestrators for the snapshots that the caller may read, oldest first.
 #[env::boxed]
-pub(crate) async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
+pub(crate) async fn list_snapshots(link: &ClusterLink) -> Result<Vec<SnapshotRecord>, Failure> {
     let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
-    link.list(page).await
+    link.list_all_pages(page).await
 }
 
 /// Asks the orchestrators for a client's forgotten snapshots, oldest first.
 pub(super) async fn list_forgotten(
-    link: &Link,
+    link: &ClusterLink,
     client: ClientId,
 ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-    let reviewed = actors_net::listings::review(link, client, None).await?.snapshots.items;
+    let reviewed = actors_net::listings::review_snapshots(link, client, None).await?.snapshots.items;
     Ok(reviewed.into_iter().filter_map(|item| Some((item.record, Some(*item.disposition?.forgotten()?)))).collect())
 }
 
 /// A client's forgotten snapshots whose ids begin with `prefix`. Filtering early saves a request for each other purged
 /// snapshot if a copy is read.
 pub(super) async fn list_forgotten_matching(
-    link: &Link,
+    link: &ClusterLink,
     client: ClientId,
     prefix: &str,
 ) -> Vec<(SnapshotRecord, Option<Forgotten>)> {
@@ -44,12 +44,12 @@ pub(super) async fn list_forgotten_matching(
 }
 
 /// Asks the orchestrators for a snapshot's index segments.
-pub(super) async fn segments(
-    link: &Link,
+pub(super) async fn fetch_segments(
+    link: &ClusterLink,
     clock: &Arc<dyn Clock>,
     snapshot: &SnapshotRecord,
-) -> Result<Segments, RepoError> {
+) -> Result<IndexSegments, RepoError> {
     let view = link.call(wire::GetView { repository: snapshot.repository }).await?;
-    let fallback_index = damage::FallbackIndex::new(link.clone(), clock.clone(), snapshot, &view);
-    Ok(Segments::of_view(&view).reading(Arc::new(fallback_index)))
+    let fallback_index = damage::LedgerFallbackIndex::new(link.clone(), clock.clone(), snapshot, &view);
+    Ok(IndexSegments::of_view(&view).with_read_fallbacks(Arc::new(fallback_index)))
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::snapshots::Unlisted;
+use control::snapshots::UnlistedSnapshot;
 use env::Env;
 use protocol::{
     codec::blob::Blob,
@@ -20,45 +20,45 @@ use protocol::{
     ids::{ChunkId, SnapshotId},
     local::{
         Request,
-        files::{Chunks, FileRequest, KnownSnapshots, OwnExcerpt, OwnNames, Source},
+        files::{Chunks, FileRequest, KnownSnapshots, OwnExcerpt, OwnNames, SnapshotSource},
     },
     names::{ObjectKey, ObjectName},
     replicated::SnapshotRecord,
     share::Excerpt,
 };
-use repo::{Context, Keys, Kind, Objects, Relay, RepoError, Segments};
+use repo::{AgentRelay, IndexSegments, RepoContext, RepoError, RepoErrorKind, RepoKeys, RepoObjects};
 
-use crate::{LocalLink, Reader};
+use crate::{LocalLink, SnapshotReader};
 
 /// The reader of a user who has no keys.
 pub struct LocalReader {
     env: Env,
-    agent: Arc<Agent>,
+    agent: Arc<AgentSession>,
 }
 
 /// The connections to the agent, and the answers that never change.
-struct Agent {
-    trees: LocalLink,
+struct AgentSession {
+    tree_link: LocalLink,
     /// A connection of its own, so that a download does not delay a listing.
-    contents: LocalLink,
+    content_link: LocalLink,
     /// Whether the account's home directory is ignored.
     is_granted_only: bool,
-    known: Mutex<Known>,
+    cache: Mutex<AgentAnswers>,
 }
 
 #[derive(Default)]
-struct Known {
+struct AgentAnswers {
     /// `None` for a snapshot that has nothing of this user.
     excerpts: BTreeMap<SnapshotId, Option<Excerpt>>,
     /// The nodes of those excerpts.
     nodes: BTreeMap<ChunkId, Blob>,
     /// The last excerpt that arrived for each source. It names every cipher that the earlier ones use.
-    last: BTreeMap<Source, OwnExcerpt>,
+    last_excerpts: BTreeMap<SnapshotSource, OwnExcerpt>,
     of_clones: BTreeSet<SnapshotId>,
     /// As in the last [`KnownSnapshots`].
-    isolation: Option<Vec<SnapshotRecord>>,
+    unreplicated: Option<Vec<SnapshotRecord>>,
     /// Whether the agent is of a release that does not report withheld entries.
-    is_outdated: bool,
+    is_agent_outdated: bool,
 }
 
 impl LocalReader {
@@ -73,21 +73,26 @@ impl LocalReader {
     }
 
     fn open(env: &Env, link: &LocalLink, is_granted_only: bool) -> Self {
-        let agent = Agent { trees: link.clone(), contents: link.another(), is_granted_only, known: Mutex::default() };
+        let agent = AgentSession {
+            tree_link: link.clone(),
+            content_link: link.with_own_connection(),
+            is_granted_only,
+            cache: Mutex::default(),
+        };
         Self { env: env.clone(), agent: Arc::new(agent) }
     }
 }
 
-impl Agent {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+impl AgentSession {
+    fn lock_cache(&self) -> MutexGuard<'_, AgentAnswers> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn snapshots(&self) -> Result<KnownSnapshots, Failure> {
-        match self.trees.call::<KnownSnapshots>(&Request::Files(FileRequest::KnownSnapshots)).await {
+        match self.tree_link.call::<KnownSnapshots>(&Request::Files(FileRequest::KnownSnapshots)).await {
             // Agents before 0.5.0 list snapshots only with a quorum.
             Err(failure) if failure.code == Code::Invalid => {
-                let list = self.trees.call(&Request::Files(FileRequest::Snapshots)).await?;
+                let list = self.tree_link.call(&Request::Files(FileRequest::Snapshots)).await?;
                 Ok(KnownSnapshots { list, isolation: None })
             }
             answer => answer,
@@ -96,20 +101,21 @@ impl Agent {
 
     /// Fetches and caches the user's excerpt of a snapshot. Returns `None` if the snapshot has nothing of this user.
     async fn excerpt(&self, id: SnapshotId) -> Result<Option<Excerpt>, Failure> {
-        let cache = self.known().excerpts.get(&id).cloned();
+        let cache = self.lock_cache().excerpts.get(&id).cloned();
         if let Some(excerpt) = cache {
             return Ok(excerpt);
         }
-        let answer: Option<OwnExcerpt> = self.trees.call(&Request::Files(FileRequest::Excerpt(id))).await?;
+        let answer: Option<OwnExcerpt> = self.tree_link.call(&Request::Files(FileRequest::Excerpt(id))).await?;
         let is_granted = |own: &OwnExcerpt| own.excerpt.path.0 == repo::GRANTED_EXCERPT_PATH.as_bytes();
         let answer = answer.filter(|own| is_granted(own) || !self.is_granted_only);
 
-        let mut cache = self.known();
+        let mut cache = self.lock_cache();
         let excerpt = answer.as_ref().map(|own| own.excerpt.clone());
         if let Some(own) = answer {
             cache.nodes.extend(own.excerpt.nodes.iter().map(|node| (chunk::id_of(&node.0), node.clone())));
-            let source = Source { client: own.excerpt.commit.client, repository: own.excerpt.commit.repository };
-            cache.last.insert(source, own);
+            let source =
+                SnapshotSource { client: own.excerpt.commit.client, repository: own.excerpt.commit.repository };
+            cache.last_excerpts.insert(source, own);
         }
         cache.excerpts.insert(id, excerpt.clone());
         Ok(excerpt)
@@ -117,17 +123,17 @@ impl Agent {
 }
 
 #[env::boxed]
-impl Reader for LocalReader {
+impl SnapshotReader for LocalReader {
     /// The snapshots that have files of this user, and those that are too damaged to tell.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         let KnownSnapshots { list, isolation } = self.agent.snapshots().await?;
-        self.agent.known().isolation = isolation;
-        self.agent.known().of_clones = list.of_clones.into_iter().collect();
-        let current_source = list.records.last().map(Source::of);
+        self.agent.lock_cache().unreplicated = isolation;
+        self.agent.lock_cache().of_clones = list.of_clones.into_iter().collect();
+        let current_source = list.records.last().map(SnapshotSource::of);
         let mut failed_sources = BTreeSet::new();
         let mut own = Vec::new();
         for record in list.records {
-            let source = Source::of(&record);
+            let source = SnapshotSource::of(&record);
             if failed_sources.contains(&source) {
                 continue;
             }
@@ -145,45 +151,48 @@ impl Reader for LocalReader {
         Ok(own)
     }
 
-    fn unlisted(&self) -> Vec<Unlisted> {
-        super::isolation::not_replicated(self.agent.known().isolation.as_deref())
+    fn unlisted(&self) -> Vec<UnlistedSnapshot> {
+        super::isolation::describe_unreplicated(self.agent.lock_cache().unreplicated.as_deref())
     }
 
     fn is_isolated(&self) -> bool {
-        self.agent.known().isolation.is_some()
+        self.agent.lock_cache().unreplicated.is_some()
     }
 
-    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
-        let source = Source::of(snapshot);
+    async fn context_to_read(&mut self, snapshot: &SnapshotRecord) -> Result<RepoContext, RepoError> {
+        let source = SnapshotSource::of(snapshot);
         let fetched = self.agent.excerpt(snapshot.id).await;
-        let last = self.agent.known().last.get(&source).cloned();
+        let last = self.agent.lock_cache().last_excerpts.get(&source).cloned();
         let Some(OwnExcerpt { excerpt, domain }) = last else {
-            return Err(fetched.map_or_else(RepoError::from, |_| nothing_in(snapshot.id)));
+            return Err(fetched.map_or_else(RepoError::from, |_| no_own_files_error(snapshot.id)));
         };
         // The index is the agent's business, so its keys here are arbitrary.
-        let keys = Keys::of_guest(excerpt, domain, IndexKeys::new(self.env.rng.array()), self.env.rng.array())?;
+        let keys = RepoKeys::of_guest(excerpt, domain, IndexKeys::new(self.env.rng.array()), self.env.rng.array())?;
         let relay = SourceRelay { agent: self.agent.clone(), source };
-        Ok(Context { relay: Some(Arc::new(relay)), ..Context::new(&self.env, Arc::new(NoObjects), Arc::new(keys)) })
+        Ok(RepoContext {
+            relay: Some(Arc::new(relay)),
+            ..RepoContext::new(&self.env, Arc::new(NoObjects), Arc::new(keys))
+        })
     }
 
-    async fn segments(&self, _: &SnapshotRecord) -> Result<Segments, RepoError> {
-        Ok(Segments::default())
+    async fn segments(&self, _: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
+        Ok(IndexSegments::default())
     }
 
-    async fn context_to_verify(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
-        Err(needs_keys())
+    async fn context_to_verify(&mut self, _: &SnapshotRecord) -> Result<RepoContext, RepoError> {
+        Err(needs_keys_error())
     }
 
     fn is_own_files_only(&self) -> bool {
         true
     }
 
-    fn made(&self, snapshot: &SnapshotRecord) -> bool {
-        !self.agent.known().of_clones.contains(&snapshot.id)
+    fn is_own_snapshot(&self, snapshot: &SnapshotRecord) -> bool {
+        !self.agent.lock_cache().of_clones.contains(&snapshot.id)
     }
 
-    fn is_shared(&self) -> bool {
-        !self.agent.known().of_clones.is_empty()
+    fn has_clone(&self) -> bool {
+        !self.agent.lock_cache().of_clones.is_empty()
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {
@@ -193,36 +202,36 @@ impl Reader for LocalReader {
 
 /// Reads the snapshots of one source.
 struct SourceRelay {
-    agent: Arc<Agent>,
-    source: Source,
+    agent: Arc<AgentSession>,
+    source: SnapshotSource,
 }
 
 #[env::boxed]
-impl Relay for SourceRelay {
+impl AgentRelay for SourceRelay {
     async fn excerpt(&self, commit: ObjectName) -> Result<Excerpt, RepoError> {
         let id = SnapshotId(commit.hash.0);
-        self.agent.excerpt(id).await?.ok_or_else(|| nothing_in(id))
+        self.agent.excerpt(id).await?.ok_or_else(|| no_own_files_error(id))
     }
 
     fn excerpt_node(&self, id: &ChunkId) -> Option<Blob> {
-        self.agent.known().nodes.get(id).cloned()
+        self.agent.lock_cache().nodes.get(id).cloned()
     }
 
     async fn names(&self, masked: &Branch) -> Result<OwnNames, RepoError> {
-        let is_outdated = self.agent.known().is_outdated;
+        let is_outdated = self.agent.lock_cache().is_agent_outdated;
         if !is_outdated {
             let request = FileRequest::OwnNames { source: self.source, branch: masked.clone() };
-            match self.agent.trees.call::<OwnNames>(&Request::Files(request)).await {
-                Err(failure) if failure.code == Code::Invalid => self.agent.known().is_outdated = true,
+            match self.agent.tree_link.call::<OwnNames>(&Request::Files(request)).await {
+                Err(failure) if failure.code == Code::Invalid => self.agent.lock_cache().is_agent_outdated = true,
                 answer => return Ok(answer?),
             }
         }
         let request = FileRequest::Names { source: self.source, branch: masked.clone() };
-        Ok(OwnNames { names: self.agent.trees.call(&Request::Files(request)).await?, has_withheld: false })
+        Ok(OwnNames { names: self.agent.tree_link.call(&Request::Files(request)).await?, has_withheld: false })
     }
 
     async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {
-        Ok(self.agent.contents.call(&Request::Files(FileRequest::Chunks { source: self.source, ids })).await?)
+        Ok(self.agent.content_link.call(&Request::Files(FileRequest::Chunks { source: self.source, ids })).await?)
     }
 }
 
@@ -230,20 +239,20 @@ impl Relay for SourceRelay {
 struct NoObjects;
 
 #[env::boxed]
-impl Objects for NoObjects {
+impl RepoObjects for NoObjects {
     async fn put(&self, _: ObjectKey, _: Bytes) -> Result<(), RepoError> {
-        Err(needs_keys())
+        Err(needs_keys_error())
     }
 
     async fn get(&self, _: &ObjectKey, _: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        Err(needs_keys())
+        Err(needs_keys_error())
     }
 }
 
-fn needs_keys() -> RepoError {
-    RepoError::new(Kind::Denied, "this needs the machine's keys: ask an admin to run the command")
+fn needs_keys_error() -> RepoError {
+    RepoError::new(RepoErrorKind::Denied, "this needs the machine's keys: ask an admin to run the command")
 }
 
-fn nothing_in(snapshot: SnapshotId) -> RepoError {
-    RepoError::new(Kind::NotFound, format!("snapshot {} has none of your files", snapshot.short()))
+fn no_own_files_error(snapshot: SnapshotId) -> RepoError {
+    RepoError::new(RepoErrorKind::NotFound, format!("snapshot {} has none of your files", snapshot.short()))
 }

@@ -17,7 +17,7 @@ pub(super) mod shares;
 
 use std::sync::Arc;
 
-use control::{damage::Rescue, policy::Layers, snapshots::Unlisted};
+use control::{damage::Rescue, policy::PolicyLayers, snapshots::UnlistedSnapshot};
 use protocol::{
     failure::Failure,
     format::tree::Entry,
@@ -27,13 +27,13 @@ use protocol::{
     replicated::{ClientAttest, Clones, Forgotten, SnapshotRecord},
 };
 use repo::{
-    CancellationToken, Change, Context, DiffJob, DiffSummary, ListJob, Progress, ReadData, RepoError, RestoreOptions,
-    RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
+    CancellationToken, DiffRun, DiffSummary, IndexSegments, ListRun, PathChange, ReadData, RepoContext, RepoError,
+    RestoreOptions, RestoreOutcome, RunProgress, Snapshot, VerifyReport, VerifyRun,
 };
 
 pub(crate) use self::restore::PreparedRestore;
 use self::running::RestorePublisher;
-use super::JobLimits;
+use super::ResourceLimits;
 
 /// The number of times that a verification starts again because a prune has overtaken it.
 const VERIFY_REPEATS_MAX: u32 = 2;
@@ -50,21 +50,21 @@ pub struct RestoreRequest {
     /// The restore options.
     pub options: RestoreOptions,
     /// Resource limits.
-    pub limits: JobLimits,
+    pub limits: ResourceLimits,
 }
 
 /// A callback for each path and its entry. It returns false to stop.
 pub type EntryVisitor<'a> = dyn FnMut(&Path, &Entry) -> bool + Send + 'a;
 /// A callback for each change. It returns false to stop.
-pub type ChangeVisitor<'a> = dyn FnMut(&Change<'_>) -> bool + Send + 'a;
+pub type ChangeVisitor<'a> = dyn FnMut(&PathChange<'_>) -> bool + Send + 'a;
 
 /// Reads a client's snapshots.
 #[env::boxed]
-pub trait Reader: Send + Sync {
+pub trait SnapshotReader: Send + Sync {
     /// The client's snapshots, oldest first.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure>;
     /// The snapshots that the last call of `snapshots` has left out, because this reader cannot read them.
-    fn unlisted(&self) -> Vec<Unlisted> {
+    fn unlisted(&self) -> Vec<UnlistedSnapshot> {
         Vec::new()
     }
     /// Whether the last listing came from an orchestrator without a quorum, so that newer snapshots may exist.
@@ -84,37 +84,37 @@ pub trait Reader: Send + Sync {
         false
     }
     /// The machine's policy, if the reader has fetched it in order to read a snapshot.
-    fn policy(&self) -> Option<Layers> {
+    fn policy(&self) -> Option<PolicyLayers> {
         None
     }
     /// The context for a snapshot and its client's earlier ones. That client may be this machine's former identity.
-    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
+    async fn context_to_read(&mut self, snapshot: &SnapshotRecord) -> Result<RepoContext, RepoError>;
     /// Whether both snapshots can be read with one context.
-    fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
+    fn can_share_context(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
         (one.client, one.repository) == (other.client, other.repository)
     }
     /// The index segments that locate a snapshot's chunks.
-    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError>;
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError>;
     /// Like `context_to_read`, without the fallback to a storage's copies, which would hide damage.
-    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
-        self.reading(snapshot).await
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<RepoContext, RepoError> {
+        self.context_to_read(snapshot).await
     }
     /// The index segments that go with `context_to_verify`.
-    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
         self.segments(snapshot).await
     }
     /// Objects that earlier operations found damaged. They are tried last.
-    fn damaged(&self, _: RepositoryId) -> Vec<ObjectKey> {
+    fn known_damage(&self, _: RepositoryId) -> Vec<ObjectKey> {
         Vec::new()
     }
     /// Reports objects that seem lost or damaged, if this reader uses orchestrators.
-    async fn report(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
+    async fn report_damaged_objects(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
     /// Shows a restore to the machine's users and to the orchestrators, if this reader is the machine's own client.
     fn restore_publisher(&self) -> Option<RestorePublisher> {
         None
     }
     /// The places that may still have the data that the last operation could not read.
-    fn rescue(&self) -> Rescue {
+    fn rescue_options(&self) -> Rescue {
         Rescue::AnyCopy
     }
     /// Closes the reader's connections.
@@ -124,11 +124,11 @@ pub trait Reader: Send + Sync {
         Clones::default()
     }
     /// Whether this machine made a snapshot, as far as it remembers.
-    fn made(&self, _: &SnapshotRecord) -> bool {
+    fn is_own_snapshot(&self, _: &SnapshotRecord) -> bool {
         true
     }
     /// Whether a clone was ever detected. Snapshots that this machine did not make are then the clone's.
-    fn is_shared(&self) -> bool {
+    fn has_clone(&self) -> bool {
         false
     }
     /// Whether `snapshots` marks those that a hold keeps, which only orchestrators know.
@@ -161,24 +161,27 @@ pub trait Reader: Send + Sync {
 
     /// Reads a snapshot's metadata.
     async fn show(&mut self, snapshot: &SnapshotRecord) -> Result<Snapshot, RepoError> {
-        let context = self.reading(snapshot).await?;
-        let shown = repo::show(&context, snapshot.commit.object).await;
-        if shown.as_ref().is_err_and(|error| matches!(error.kind, repo::Kind::NotFound | repo::Kind::Corrupt)) {
-            context.damaged.add(copies::commit_key(snapshot));
+        let context = self.context_to_read(snapshot).await?;
+        let shown = repo::load_snapshot(&context, snapshot.commit.object).await;
+        if shown
+            .as_ref()
+            .is_err_and(|error| matches!(error.kind, repo::RepoErrorKind::NotFound | repo::RepoErrorKind::Corrupt))
+        {
+            context.damaged_objects.add(copies::commit_key(snapshot));
         }
-        report_found(self, snapshot, &context).await;
+        report_damage_found(self, snapshot, &context).await;
         shown
     }
 
     /// Reads the metadata of several snapshots.
     async fn show_all(&mut self, snapshots: &[SnapshotRecord]) -> Result<Vec<Result<Snapshot, RepoError>>, RepoError> {
         let mut shown = Vec::new();
-        let alike: Vec<_> = snapshots.chunk_by(|one, next| self.reads_alike(one, next)).collect();
+        let alike: Vec<_> = snapshots.chunk_by(|one, next| self.can_share_context(one, next)).collect();
         for group in alike {
             let Some(first) = group.first() else { continue };
-            let context = self.reading(first).await?;
+            let context = self.context_to_read(first).await?;
             let objects: Vec<_> = group.iter().map(|snapshot| snapshot.commit.object).collect();
-            shown.extend(repo::show_all(&context, &objects).await);
+            shown.extend(repo::load_snapshots(&context, &objects).await);
         }
         Ok(shown)
     }
@@ -191,7 +194,7 @@ pub trait Reader: Send + Sync {
         recursive: bool,
         visit: &mut EntryVisitor<'_>,
     ) -> Result<(), RepoError> {
-        let mut unmeasured = repo::Sizes::within(0);
+        let mut unmeasured = repo::DirectorySizer::with_budget(0);
         self.ls_measured(snapshot, path, recursive, &mut unmeasured, &mut |path, entry, _| visit(path, entry)).await
     }
 
@@ -201,14 +204,14 @@ pub trait Reader: Send + Sync {
         snapshot: &SnapshotRecord,
         path: PathBuf,
         recursive: bool,
-        sizes: &mut repo::Sizes,
+        sizes: &mut repo::DirectorySizer,
         visit: &mut repo::MeasuredVisitor<'_>,
     ) -> Result<(), RepoError> {
-        let context = self.reading(snapshot).await?;
+        let context = self.context_to_read(snapshot).await?;
         let segments = self.segments(snapshot).await?;
-        let parameters = ListJob { snapshot: snapshot.commit.object, segments, path, recursive };
-        let result = repo::ls_measured(&context, parameters, sizes, visit).await;
-        report_found(self, snapshot, &context).await;
+        let parameters = ListRun { snapshot: snapshot.commit.object, segments, path, recursive };
+        let result = repo::ls_with_sizes(&context, parameters, sizes, visit).await;
+        report_damage_found(self, snapshot, &context).await;
         result
     }
 
@@ -216,12 +219,12 @@ pub trait Reader: Send + Sync {
     async fn restore(
         &mut self,
         request: RestoreRequest,
-        progress: Arc<Progress>,
+        progress: Arc<RunProgress>,
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
         let repository = request.snapshot.repository;
         let (result, damaged_keys) = PreparedRestore::new(self, request, cancel.clone()).await?.run(progress).await;
-        self.report(repository, &damaged_keys, &cancel).await;
+        self.report_damaged_objects(repository, &damaged_keys, &cancel).await;
         result
     }
 
@@ -229,13 +232,13 @@ pub trait Reader: Send + Sync {
     async fn restore_all(
         &mut self,
         requests: Vec<RestoreRequest>,
-        progress: Arc<Progress>,
+        progress: Arc<RunProgress>,
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
         let mut outcome = RestoreOutcome::default();
         let mut kept_warnings: Option<Vec<String>> = None;
         for request in requests {
-            progress.keep_warnings(&[]);
+            progress.retain_warnings(&[]);
             outcome.merge(self.restore(request, progress.clone(), cancel.clone()).await?);
 
             // A pattern needs to match in one snapshot only, whereas damage in any of them counts.
@@ -247,7 +250,7 @@ pub trait Reader: Send + Sync {
                 kept.retain(|warning| warnings.contains(warning));
             }
         }
-        progress.keep_warnings(&[]);
+        progress.retain_warnings(&[]);
         for warning in kept_warnings.unwrap_or_default() {
             progress.warn(warning);
         }
@@ -275,11 +278,11 @@ pub trait Reader: Send + Sync {
         }
         // A snapshot's context also reads its client's earlier snapshots.
         let later = if before.commit.lease > after.commit.lease { before } else { after };
-        let context = self.reading(later).await?;
+        let context = self.context_to_read(later).await?;
         let segments = self.segments(after).await?;
-        let parameters = DiffJob { before: before.commit.object, after: after.commit.object, segments, path };
+        let parameters = DiffRun { before: before.commit.object, after: after.commit.object, segments, path };
         let result = repo::diff(&context, parameters, visit).await;
-        report_found(self, after, &context).await;
+        report_damage_found(self, after, &context).await;
         result
     }
 
@@ -288,8 +291,8 @@ pub trait Reader: Send + Sync {
         &mut self,
         snapshots: &[SnapshotRecord],
         read: ReadData,
-        limits: JobLimits,
-        progress: Arc<Progress>,
+        limits: ResourceLimits,
+        progress: Arc<RunProgress>,
         cancel: CancellationToken,
     ) -> Result<VerifyReport, RepoError> {
         let (Some(first), Some(last)) = (snapshots.first(), snapshots.last()) else {
@@ -299,11 +302,11 @@ pub trait Reader: Send + Sync {
         let mut repeats_left = VERIFY_REPEATS_MAX;
         loop {
             let context = self.context_to_verify(last).await?;
-            let damaged = context.damaged.clone();
-            let parameters = VerifyJob {
+            let damaged = context.damaged_objects.clone();
+            let parameters = VerifyRun {
                 snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
                 segments: segments.clone(),
-                read,
+                read_data: read,
                 memory_bytes: limits.memory_bytes,
                 downloads: limits.transfers,
                 cancel: cancel.clone(),
@@ -314,8 +317,8 @@ pub trait Reader: Send + Sync {
             };
             // A prune may have replaced and deleted objects meanwhile. That looks like damage that costs no file.
             if let Ok(report) = &mut result
-                && !report.is_sound()
-                && report.damages.iter().all(|damage| damage.cost == repo::Cost::Nothing)
+                && !report.is_intact()
+                && report.damages.iter().all(|damage| damage.impact == repo::DamageImpact::Nothing)
                 && let Ok(current) = self.segments_to_verify(first).await
                 && !current.includes(&segments)
             {
@@ -332,22 +335,22 @@ pub trait Reader: Send + Sync {
                     report.damages_count = 0;
                 }
             }
-            self.report(first.repository, &damaged.found(), &cancel).await;
+            self.report_damaged_objects(first.repository, &damaged.found_by_this_run(), &cancel).await;
             return result;
         }
     }
 }
 
 /// Reports the damage that a short operation has found, if there is any.
-async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord, context: &Context) {
-    let damaged_keys = context.damaged.found();
+async fn report_damage_found<R: SnapshotReader + ?Sized>(reader: &R, snapshot: &SnapshotRecord, context: &RepoContext) {
+    let damaged_keys = context.damaged_objects.found_by_this_run();
     if !damaged_keys.is_empty() {
-        reader.report(snapshot.repository, &damaged_keys, &CancellationToken::new()).await;
+        reader.report_damaged_objects(snapshot.repository, &damaged_keys, &CancellationToken::new()).await;
     }
 }
 
 /// Builds a snapshot's ledger record. The client's timestamp replaces the unknown commit time.
-pub(super) fn record(snapshot: Snapshot) -> SnapshotRecord {
+pub(super) fn record_of_snapshot(snapshot: Snapshot) -> SnapshotRecord {
     SnapshotRecord {
         id: snapshot.id,
         client: snapshot.commit.client,
@@ -358,5 +361,5 @@ pub(super) fn record(snapshot: Snapshot) -> SnapshotRecord {
         adopted: Vec::new(),
         more: Default::default(),
     }
-    .with_imported(snapshot.commit.imported())
+    .with_imported(snapshot.commit.original_time())
 }

@@ -6,30 +6,32 @@ use bytes::Bytes;
 use control::damage::Rescue;
 use env::Clock;
 use protocol::names::ObjectKey;
-use repo::{CancellationToken, Context, Kind, Objects, Progress, RepoError, RestoreJob, RestoreOutcome};
+use repo::{
+    CancellationToken, RepoContext, RepoError, RepoErrorKind, RepoObjects, RestoreOutcome, RestoreRun, RunProgress,
+};
 
-use super::{Reader, RestoreRequest, running::RestorePublisher};
+use super::{RestoreRequest, SnapshotReader, running::RestorePublisher};
 use crate::Client;
 
 /// A restore with its keys and index segments.
 pub(crate) struct PreparedRestore {
-    context: Context,
-    job: RestoreJob,
+    context: RepoContext,
+    parameters: RestoreRun,
     rescue: Rescue,
     publisher: Option<RestorePublisher>,
 }
 
 impl PreparedRestore {
-    pub async fn new<R: Reader + ?Sized>(
+    pub async fn new<R: SnapshotReader + ?Sized>(
         reader: &mut R,
         request: RestoreRequest,
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
-        let context = reader.reading(&request.snapshot).await?;
-        for key in reader.damaged(request.snapshot.repository) {
-            context.damaged.note_earlier(key);
+        let context = reader.context_to_read(&request.snapshot).await?;
+        for key in reader.known_damage(request.snapshot.repository) {
+            context.damaged_objects.add_from_earlier_run(key);
         }
-        let parameters = RestoreJob {
+        let parameters = RestoreRun {
             segments: reader.segments(&request.snapshot).await?,
             snapshot: request.snapshot.commit.object,
             path: request.path,
@@ -40,28 +42,28 @@ impl PreparedRestore {
             cancel,
         };
         let publisher = if parameters.options.dry_run.is_none() { reader.restore_publisher() } else { None };
-        Ok(Self { context, job: parameters, rescue: reader.rescue(), publisher })
+        Ok(Self { context, parameters, rescue: reader.rescue_options(), publisher })
     }
 
     /// Returns the outcome, and the objects that were found missing or damaged.
     #[env::boxed]
-    pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
-        let Self { mut context, job: parameters, rescue, mut publisher } = self;
+    pub async fn run(self, progress: Arc<RunProgress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
+        let Self { mut context, parameters, rescue, mut publisher } = self;
         let objects = context.objects.clone();
         let clock = context.clock.clone();
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
-        let damaged = context.damaged.clone();
+        let damaged = context.damaged_objects.clone();
         let cancel = parameters.cancel.clone();
         let host = context.host.clone();
-        let is_waiting = || progress.waiting().is_some();
+        let is_waiting = || progress.wait_reason().is_some();
         let result = tokio::select! {
             never = host.keep_awake("A restore is running", &is_waiting) => match never {},
-            never = Box::pin(publish(publisher.as_mut(), &progress)) => match never {},
+            never = Box::pin(publish_progress(publisher.as_mut(), &progress)) => match never {},
             result = repo::restore_with_total(context, parameters, progress.clone()) => result,
             () = cancel.cancelled() => Err(RepoError::cancelled()),
         };
         if let Some(publisher) = publisher {
-            Box::pin(publisher.end()).await;
+            Box::pin(publisher.report_end()).await;
         }
         if result.as_ref().is_ok_and(|outcome| outcome.has_damage) {
             progress.warn(format!(
@@ -69,7 +71,7 @@ impl PreparedRestore {
                  have the files."
             ));
         }
-        (result, damaged.found())
+        (result, damaged.found_by_this_run())
     }
 }
 
@@ -86,49 +88,49 @@ impl Client {
             let prepared =
                 PreparedRestore { publisher: None, ..PreparedRestore::new(self, request, cancel.clone()).await? };
             let (result, damaged_keys) = prepared.run(Arc::default()).await;
-            Reader::report(self, repository, &damaged_keys, &cancel).await;
+            SnapshotReader::report_damaged_objects(self, repository, &damaged_keys, &cancel).await;
             result
         })
     }
 }
 
-async fn publish(publisher: Option<&mut RestorePublisher>, progress: &Progress) -> Infallible {
+async fn publish_progress(publisher: Option<&mut RestorePublisher>, progress: &RunProgress) -> Infallible {
     match publisher {
-        Some(publisher) => publisher.follow(progress).await,
+        Some(publisher) => publisher.publish(progress).await,
         None => std::future::pending().await,
     }
 }
 
 /// The time to wait out an outage. Like a backup, a restore may run unattended for days.
-const TIMEOUT: Duration = Duration::from_secs(3600);
-const PAUSE: Duration = Duration::from_secs(10);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3600);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Waits for objects that cannot be read now.
 struct RetryingObjects {
-    objects: Arc<dyn Objects>,
+    objects: Arc<dyn RepoObjects>,
     clock: Arc<dyn Clock>,
-    progress: Arc<Progress>,
+    progress: Arc<RunProgress>,
 }
 
 #[env::boxed]
-impl Objects for RetryingObjects {
+impl RepoObjects for RetryingObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.objects.put(key, body).await
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        let deadline = self.clock.monotonic() + TIMEOUT;
+        let deadline = self.clock.monotonic() + OUTAGE_TIMEOUT;
         let mut has_waited = false;
         loop {
             match self.objects.get(key, range.clone()).await {
-                Err(error) if error.kind == Kind::Retry && self.clock.monotonic() < deadline => {
-                    self.progress.wait_for(Some(error.full_message()));
+                Err(error) if error.kind == RepoErrorKind::Retry && self.clock.monotonic() < deadline => {
+                    self.progress.set_wait_reason(Some(error.full_message()));
                     has_waited = true;
-                    self.clock.sleep(PAUSE).await;
+                    self.clock.sleep(RETRY_DELAY).await;
                 }
                 done => {
                     if has_waited {
-                        self.progress.wait_for(None);
+                        self.progress.set_wait_reason(None);
                     }
                     return done;
                 }
@@ -136,15 +138,15 @@ impl Objects for RetryingObjects {
         }
     }
 
-    fn retries(&self) -> u64 {
-        self.objects.retries()
+    fn retry_count(&self) -> u64 {
+        self.objects.retry_count()
     }
 
-    async fn find_intact(&self, key: &ObjectKey) -> bool {
-        self.objects.find_intact(key).await
+    async fn switch_to_intact_copy(&self, key: &ObjectKey) -> bool {
+        self.objects.switch_to_intact_copy(key).await
     }
 
-    async fn gone(&self, objects: &[repo::ExpectedObject]) -> Result<Vec<repo::ExpectedObject>, RepoError> {
-        self.objects.gone(objects).await
+    async fn find_lost(&self, objects: &[repo::ExpectedObject]) -> Result<Vec<repo::ExpectedObject>, RepoError> {
+        self.objects.find_lost(objects).await
     }
 }

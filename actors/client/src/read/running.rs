@@ -5,20 +5,20 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use actors_net::Link;
+use actors_net::ClusterLink;
 use control::pace::RateWindow;
-use env::{Env, disk::Guard};
+use env::{Env, disk::DiskLockGuard};
 use protocol::{
     ids::ClientId,
     wire::{ReportRestores, RunningRestore},
 };
-use repo::Progress;
+use repo::RunProgress;
 
 use crate::state;
 
 /// The delay before the first sample, so that short restores publish nothing, and the interval between later ones.
-const FIRST_AFTER: Duration = Duration::from_secs(3);
-const INTERVAL: Duration = Duration::from_secs(5);
+const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(3);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest time that a report may take. One that is lost costs nothing, and the orchestrators forget the last one.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -32,22 +32,22 @@ pub fn running_restore(env: &Env) -> Option<RunningRestore> {
 /// Publishes the progress of one restore of a client.
 pub struct RestorePublisher {
     env: Env,
-    link: Link,
+    link: ClusterLink,
     client: ClientId,
-    lock: Option<Box<dyn Guard>>,
+    lock: Option<Box<dyn DiskLockGuard>>,
 }
 
 impl RestorePublisher {
-    pub(super) fn new(env: Env, link: Link, client: ClientId) -> Self {
+    pub(super) fn new(env: Env, link: ClusterLink, client: ClientId) -> Self {
         Self { env, link, client, lock: None }
     }
 
     /// Publishes until it is dropped.
-    pub(super) async fn follow(&mut self, progress: &Progress) -> Infallible {
+    pub(super) async fn publish(&mut self, progress: &RunProgress) -> Infallible {
         let clock = self.env.clock.clone();
         let started = clock.now();
         let mut window = RateWindow::default();
-        clock.sleep(FIRST_AFTER).await;
+        clock.sleep(FIRST_SAMPLE_DELAY).await;
         loop {
             let bytes = progress.bytes_done();
             let restore = RunningRestore {
@@ -55,7 +55,7 @@ impl RestorePublisher {
                 files: progress.files.get(),
                 bytes,
                 bytes_expected: progress.bytes_expected(),
-                bytes_per_sec: window.measure(clock.monotonic(), bytes, progress.waiting().is_some()),
+                bytes_per_sec: window.measure(clock.monotonic(), bytes, progress.wait_reason().is_some()),
             };
             if self.lock.is_none() {
                 self.lock = state::RESTORE_LOCK.take(&*self.env.disk).ok();
@@ -66,12 +66,12 @@ impl RestorePublisher {
                 }
                 self.report(Some(restore)).await;
             }
-            clock.sleep(INTERVAL).await;
+            clock.sleep(SAMPLE_INTERVAL).await;
         }
     }
 
     /// Reports the end of the restore, if its progress was published.
-    pub(super) async fn end(self) {
+    pub(super) async fn report_end(self) {
         if self.lock.is_some() {
             self.report(None).await;
         }

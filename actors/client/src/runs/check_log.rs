@@ -21,6 +21,6 @@ pub(crate) async fn save(env: &Env, log: CheckLog) {
 
 /// The share of the primary's data that was read by the check that started at this time, if it has passed.
 pub(crate) fn share_read(env: &Env, started: UnixMillis) -> Option<ShareRead> {
-    let passed = load(env).passed().into_iter().filter(|check| check.at == started);
+    let passed = load(env).passed_checks().into_iter().filter(|check| check.at == started);
     passed.filter_map(|check| check.scope).find(|scope| !scope.is_copy).map(|scope| scope.share())
 }

@@ -2,22 +2,22 @@
 //!
 //! Invariant: a job's recorded run is a good one only if none of its failures is open.
 
-use control::{policy::Job, run_outcome::RunOutcome, series::without_path_dates};
+use control::{policy::PolicyJob, run_outcome::RunOutcome, series::without_path_dates};
 use env::Env;
 use protocol::{codec, ids::Hash, job::JobName, path::PathBuf, time::UnixMillis};
 
-use super::{Finished, JobLog, RunLog};
+use super::{FinishedRun, JobLog, RunLog};
 use crate::state::{
     self,
-    formats::{Failures, OpenFailure},
+    formats::{FailuresByJob, OpenFailure},
 };
 
 /// The open failures of one job. Any one of them is enough to raise the health issue.
-const OPEN_MAX: usize = 16;
+const OPEN_FAILURES_MAX: usize = 16;
 /// The time after which a failure that has not recurred lapses, in a job without an `overdue` limit.
 const LAPSE_SECS: u64 = 7 * 24 * 3600;
 
-fn load(env: &Env) -> Failures {
+fn load(env: &Env) -> FailuresByJob {
     state::FAILURES.load(&*env.disk).unwrap_or_default()
 }
 
@@ -34,39 +34,40 @@ fn oldest_start(open: &[OpenFailure]) -> Option<UnixMillis> {
 /// record for the job if a failure is open, and the start of the oldest one.
 pub(super) async fn add_run(
     env: &Env,
-    job: &Job,
+    job: &PolicyJob,
     sources: Option<&[PathBuf]>,
-    finished: &Finished,
-) -> (Option<Finished>, Option<UnixMillis>) {
+    finished: &FinishedRun,
+) -> (Option<FinishedRun>, Option<UnixMillis>) {
     let jobs = JobLog::load(env);
     let recorded = jobs.runs_of(env, &RunLog::load(env), &job.name);
     let saved_failures = load(env);
     let mut failures = saved_failures.clone();
-    failures.retain(|name, _| name.is_main() || jobs.named.contains_key(name));
+    failures.retain(|name, _| name.is_main() || jobs.named_jobs.contains_key(name));
     let mut open = failures.remove(&job.name).unwrap_or_default();
 
     // An older release does not keep this file, so the job's recorded run has the last word.
-    match recorded.backup.filter(|last| !RunOutcome::of(&last.run).protects()) {
+    match recorded.last_backup.filter(|last| !RunOutcome::of(&last.run).protects()) {
         None => open.clear(),
         Some(last) if open.is_empty() => {
             let failing_since = last.run.failed.map(|_| recorded.failing_since.unwrap_or(last.run.at));
-            open.push(OpenFailure { sources: None, failing_since, last });
+            open.push(OpenFailure { sources_digest: None, failing_since, last_run: last });
         }
         Some(_) => {}
     }
     let sources = if job.is_run_by_hand() {
-        sources.map(|paths| digest(paths, finished.run.at))
+        sources.map(|paths| sources_digest(paths, finished.run.at))
     } else {
         // Any run of a scheduled job replaces all of its failures.
         for failure in &mut open {
-            failure.sources = None;
+            failure.sources_digest = None;
         }
         None
     };
     let lapse_secs = job.values.overdue_after().map_or(LAPSE_SECS, |overdue| overdue.as_secs());
-    apply(&mut open, sources, finished, lapse_secs);
+    update_open_failures(&mut open, sources, finished, lapse_secs);
 
-    let worst = open.iter().map(|failure| &failure.last).max_by_key(|last| (last.run.failed.is_some(), last.run.at));
+    let worst =
+        open.iter().map(|failure| &failure.last_run).max_by_key(|last| (last.run.failed.is_some(), last.run.at));
     let result = (worst.cloned(), oldest_start(&open));
     if !open.is_empty() {
         failures.insert(job.name.clone(), open);
@@ -80,7 +81,7 @@ pub(super) async fn add_run(
 }
 
 /// Identifies sources. A dump with the date in its name is the same one on the next day.
-fn digest(paths: &[PathBuf], at: UnixMillis) -> Hash {
+fn sources_digest(paths: &[PathBuf], at: UnixMillis) -> Hash {
     let mut names: Vec<String> = paths.iter().map(|path| without_path_dates(&path.to_string_lossy(), at)).collect();
     names.sort();
     Hash::of(&codec::encode(&names))
@@ -88,20 +89,20 @@ fn digest(paths: &[PathBuf], at: UnixMillis) -> Hash {
 
 /// Lets a run replace the open failures of its sources. A good run also ends those that have not recurred for
 /// `lapse_secs`, because their sources may never be backed up again.
-fn apply(open: &mut Vec<OpenFailure>, sources: Option<Hash>, finished: &Finished, lapse_secs: u64) {
+fn update_open_failures(open: &mut Vec<OpenFailure>, sources: Option<Hash>, finished: &FinishedRun, lapse_secs: u64) {
     let run = finished.run;
-    let is_replaced = |failure: &mut OpenFailure| failure.sources.is_none() || failure.sources == sources;
+    let is_replaced = |failure: &mut OpenFailure| failure.sources_digest.is_none() || failure.sources_digest == sources;
     let replaced: Vec<OpenFailure> = open.extract_if(.., is_replaced).collect();
     if RunOutcome::of(&run).protects() {
-        open.retain(|failure| run.at <= failure.last.run.at.plus_secs(lapse_secs));
+        open.retain(|failure| run.at <= failure.last_run.run.at.plus_secs(lapse_secs));
         return;
     }
 
     // The oldest failures stay, so that they escalate however many sources fail.
     open.sort_by_key(|failure| (failure.failing_since.is_none(), failure.failing_since));
-    open.truncate(OPEN_MAX - 1);
+    open.truncate(OPEN_FAILURES_MAX - 1);
     let failing_since = run.failed.map(|_| oldest_start(&replaced).unwrap_or(run.at));
-    open.push(OpenFailure { sources, failing_since, last: finished.clone() });
+    open.push(OpenFailure { sources_digest: sources, failing_since, last_run: finished.clone() });
 }
 
 #[cfg(test)]
@@ -118,8 +119,8 @@ mod tests {
     fn dump(open: &mut Vec<OpenFailure>, name: &str, day: u64, is_good: bool) -> Option<u64> {
         let at = UnixMillis(START + day * DAY);
         let run = Run { at, failed: (!is_good).then_some(Cause::OTHER), files: 1, ..Run::default() };
-        let sources = digest(&[PathBuf::from(name)], at);
-        apply(open, Some(sources), &Finished { run, details: String::new() }, 36 * 3600);
+        let sources = sources_digest(&[PathBuf::from(name)], at);
+        update_open_failures(open, Some(sources), &FinishedRun { run, details: String::new() }, 36 * 3600);
         oldest_start(open).map(|since| (since.0 - START) / DAY)
     }
 
@@ -144,10 +145,10 @@ mod tests {
     fn oldest_failure_stays_among_too_many() {
         let open = &mut Vec::new();
         for day in 0..3 {
-            for number in 0..10 * OPEN_MAX {
+            for number in 0..10 * OPEN_FAILURES_MAX {
                 assert_eq!(dump(open, &format!("/db{number}"), day, false), Some(0));
             }
         }
-        assert_eq!(open.len(), OPEN_MAX);
+        assert_eq!(open.len(), OPEN_FAILURES_MAX);
     }
 }

@@ -9,9 +9,9 @@ use protocol::{
     job::JobName,
     replicated::{RunKey, RunRecord},
 };
-use repo::Outcome;
+use repo::BackupOutcome;
 
-use super::Finished;
+use super::FinishedRun;
 use crate::state::{self, formats::PastRun};
 
 fn load(env: &Env) -> Vec<PastRun> {
@@ -29,10 +29,10 @@ pub(crate) fn find(env: &Env, key: &RunKey) -> Option<PastRun> {
 }
 
 /// Adds a backup that has just ended.
-pub(crate) async fn add(env: &Env, job: &JobName, finished: &Finished, outcome: Option<&Outcome>) {
+pub(crate) async fn add(env: &Env, job: &JobName, finished: &FinishedRun, outcome: Option<&BackupOutcome>) {
     let record = RunRecord {
-        lease: outcome.map(|outcome| outcome.facts.lease),
-        duration_ms: Some(env.clock.now().since(finished.run.at)),
+        lease: outcome.map(|outcome| outcome.commit_facts.lease),
+        duration_ms: Some(env.clock.now().millis_since(finished.run.at)),
         bytes: outcome.map(|outcome| outcome.stats.bytes_source),
         bytes_stored: outcome.map(|outcome| outcome.stats.bytes_stored),
         ..RunRecord::new(job.id(), finished.run)
@@ -46,7 +46,7 @@ pub(crate) async fn add(env: &Env, job: &JobName, finished: &Finished, outcome: 
 /// Adds a run, merges it with the job's previous one if it repeats that, and trims the history.
 fn append(history: &mut Vec<PastRun>, mut past: PastRun) {
     if let Some(last) = history.iter().rposition(|earlier| earlier.record.key.job == past.record.key.job)
-        && let Some(merged) = run_history::repeated(&history[last].record, &past.record)
+        && let Some(merged) = run_history::merge_repeated_failure(&history[last].record, &past.record)
     {
         history.remove(last);
         past.record = merged;

@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use control::schedule::Runs;
+use control::schedule::ScheduleProgress;
 use env::Env;
 use protocol::{
     failure::Failure,
@@ -15,35 +15,35 @@ use protocol::{
     replicated::{Cause, OrderAnswer, Run},
     time::UnixMillis,
 };
-use repo::Problems;
+use repo::FileProblems;
 
 use crate::state::{
     self,
-    formats::{Finished, LOST_ORDERS, Outlook, RunLog, UNBOUNDED},
+    formats::{FinishedRun, LOST_ORDERS_ID, NextRunOutlook, RunLog, UNBOUNDED_TIME},
 };
 
 const DETAILS_BYTES_MAX: usize = 1800;
 
-impl Finished {
-    pub(crate) fn at(at: UnixMillis) -> Self {
+impl FinishedRun {
+    pub(crate) fn started_at(at: UnixMillis) -> Self {
         Self { run: Run { at, ..Run::default() }, details: String::new() }
     }
 
     /// Records a failure. The run keeps the cause of its first one.
     pub(crate) fn fail(&mut self, cause: Cause, why: &str) {
         self.run.failed.get_or_insert(cause);
-        self.say(why);
+        self.add_detail(why);
     }
 
-    pub(crate) fn add_problems(&mut self, problems: &Problems) {
+    pub(crate) fn add_problems(&mut self, problems: &FileProblems) {
         self.run.problems += problems.count;
-        for problem in &problems.named {
-            self.say(&format!("{}: {}", problem.path, problem.reason));
+        for problem in &problems.listed {
+            self.add_detail(&format!("{}: {}", problem.path, problem.reason));
         }
     }
 
     /// Appends one line to the run's details, which are cut at `DETAILS_BYTES_MAX`.
-    pub(crate) fn say(&mut self, line: &str) {
+    pub(crate) fn add_detail(&mut self, line: &str) {
         // Writing into a string does not fail.
         let _ = writeln!(self.details, "{}", line.replace('\n', " "));
         self.details.truncate(self.details.floor_char_boundary(DETAILS_BYTES_MAX));
@@ -63,21 +63,21 @@ impl RunLog {
 
     /// Forgets all backups and checks, so that both are due as after an enrollment. Pauses, orders and hooks stay.
     pub(crate) fn forget_runs(&mut self) {
-        self.backups = Runs::default();
-        self.verifications = Runs::default();
-        self.backup = None;
-        self.check = None;
-        self.outlook = Outlook::default();
+        self.backup_schedule = ScheduleProgress::default();
+        self.check_schedule = ScheduleProgress::default();
+        self.last_backup = None;
+        self.last_check = None;
+        self.outlook = NextRunOutlook::default();
     }
 
     /// If the log was lost, the time up to which orders may have been given and run without a record.
     fn lost_until(&self) -> Option<UnixMillis> {
-        self.begun.iter().find(|(_, order)| *order == LOST_ORDERS).map(|(until, _)| *until)
+        self.begun_orders.iter().find(|(_, order)| *order == LOST_ORDERS_ID).map(|(until, _)| *until)
     }
 
     /// Whether the log was lost, and `close_lost_orders` has not been called since.
     pub(crate) fn is_newly_lost(&self) -> bool {
-        self.lost_until() == Some(UNBOUNDED)
+        self.lost_until() == Some(UNBOUNDED_TIME)
     }
 
     /// Whether a lost log may have recorded this order.
@@ -91,51 +91,51 @@ impl RunLog {
         let run = Run { at: now, failed: Some(Cause::INTERRUPTED), ..Run::default() };
         for (order, _) in orders {
             let is_repeatable = matches!(order.task, Task::Pause(_) | Task::Resume | Task::Diagnose);
-            if !is_repeatable && self.may_have_lost(order) && self.begin(order) {
-                self.answer(OrderAnswer { order: order.id, run, details: None });
+            if !is_repeatable && self.may_have_lost(order) && self.mark_begun(order) {
+                self.record_answer(OrderAnswer { order: order.id, run, details: None });
             }
         }
 
         // Orchestrators send a limited number of orders, so older ones may still appear. The earlier of two clocks
         // bounds those, so that one wrong clock cannot block future orders.
-        if self.begun.remove(&(UNBOUNDED, LOST_ORDERS)) {
+        if self.begun_orders.remove(&(UNBOUNDED_TIME, LOST_ORDERS_ID)) {
             let newest = orders.iter().map(|(order, _)| order.given).max();
-            self.begun.extend(newest.map(|given| (given.min(now), LOST_ORDERS)));
+            self.begun_orders.extend(newest.map(|given| (given.min(now), LOST_ORDERS_ID)));
         }
     }
 
     /// Whether scheduled runs wait at this time.
     pub fn is_paused(&self, now: UnixMillis) -> bool {
-        self.paused.is_some_and(|until| now < until)
+        self.paused_until.is_some_and(|until| now < until)
     }
 
     pub(crate) fn has_begun(&self, order: &OrderId) -> bool {
-        self.begun.iter().any(|(_, begun)| begun == order)
+        self.begun_orders.iter().any(|(_, begun)| begun == order)
     }
 
     /// Marks an order as started. Returns false if it already was.
-    pub(crate) fn begin(&mut self, order: &Order) -> bool {
+    pub(crate) fn mark_begun(&mut self, order: &Order) -> bool {
         let is_new = !self.has_begun(&order.id);
         if is_new {
-            if self.begun.len() > limits::ORDERS_MAX {
-                self.begun.pop_first();
+            if self.begun_orders.len() > limits::ORDERS_MAX {
+                self.begun_orders.pop_first();
             }
-            self.begun.insert((order.expires, order.id));
-            self.unanswered.push(order.id);
+            self.begun_orders.insert((order.expires, order.id));
+            self.unanswered_orders.push(order.id);
         }
         is_new
     }
 
     /// Unmarks an order that could not be started, so that it is retried.
-    pub(crate) fn give_back(&mut self, order: &OrderId) {
-        self.begun.retain(|(_, other)| other != order);
-        self.unanswered.retain(|other| other != order);
+    pub(crate) fn unmark_begun(&mut self, order: &OrderId) {
+        self.begun_orders.retain(|(_, other)| other != order);
+        self.unanswered_orders.retain(|other| other != order);
     }
 
     /// Records the answer to an order, and drops the oldest beyond the limit. Only the last answer with details keeps
     /// them.
-    pub(crate) fn answer(&mut self, answer: OrderAnswer) {
-        self.unanswered.retain(|other| *other != answer.order);
+    pub(crate) fn record_answer(&mut self, answer: OrderAnswer) {
+        self.unanswered_orders.retain(|other| *other != answer.order);
         if answer.details.is_some() {
             for earlier in &mut self.answers {
                 earlier.details = None;
@@ -167,10 +167,10 @@ mod tests {
     #[test]
     fn forgetting_the_runs_repeats_no_order_and_ends_no_pause() {
         let (order, _) = order(10);
-        let mut kept = RunLog { paused: Some(UnixMillis(500)), ..RunLog::default() };
-        kept.begin(&order);
-        let finished = Some(Finished::at(UnixMillis(20)));
-        let mut log = RunLog { backup: finished.clone(), check: finished, ..kept.clone() };
+        let mut kept = RunLog { paused_until: Some(UnixMillis(500)), ..RunLog::default() };
+        kept.mark_begun(&order);
+        let finished = Some(FinishedRun::started_at(UnixMillis(20)));
+        let mut log = RunLog { last_backup: finished.clone(), last_check: finished, ..kept.clone() };
 
         log.forget_runs();
         assert_eq!(log, kept);
@@ -184,7 +184,7 @@ mod tests {
 
             let orders = [10, 20, 30].map(order);
             log.close_lost_orders(&orders, now);
-            assert_eq!(orders.map(|(order, _)| log.begin(&order)), [false, false, true], "at {}", now.0);
+            assert_eq!(orders.map(|(order, _)| log.mark_begun(&order)), [false, false, true], "at {}", now.0);
         }
     }
 }

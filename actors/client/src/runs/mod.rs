@@ -13,21 +13,21 @@ mod pause;
 mod report;
 pub(crate) mod torn_files;
 
-use control::upgrade::Upgrades;
+use control::upgrade::UpgradeState;
 use env::Disk;
 
 pub use self::pause::{end_user_pause, paused_until, user_pause};
 pub(crate) use self::{
-    jobs::{change_schedule, follow_jobs, forget_runs, save_outlook, save_run},
-    last_complete::{keep_last_complete, keep_policy_of_backup, last_backup_policy, last_complete, policy_of_backup},
+    jobs::{change_schedule, forget_runs, save_job_list, save_outlook, save_run},
+    last_complete::{last_backup_policy, last_complete, policy_of_backup, save_last_complete, save_policy_of_backup},
     pause::save_user_pause,
-    report::report,
+    report::status_report,
 };
 use crate::state;
-pub use crate::state::formats::{Finished, JobRuns, Outlook, RunLog};
+pub use crate::state::formats::{FinishedRun, JobRuns, NextRunOutlook, RunLog};
 pub(crate) use crate::state::formats::{JobLog, PendingHooks};
 
 /// Reads the upgrade state.
-pub fn upgrades(disk: &dyn Disk) -> Upgrades {
+pub fn load_upgrades(disk: &dyn Disk) -> UpgradeState {
     state::UPGRADES.load(disk).unwrap_or_default()
 }

@@ -14,7 +14,7 @@ pub fn user_pause(env: &Env) -> Option<UnixMillis> {
 
 /// The end of all pauses that are in force, whether an admin or a user has asked for them.
 pub fn paused_until(env: &Env, log: &RunLog) -> Option<UnixMillis> {
-    let admins_pause = match log.paused {
+    let admins_pause = match log.paused_until {
         Some(until) if log.is_paused(env.clock.now()) => Some(until),
         _ => None,
     };

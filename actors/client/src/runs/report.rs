@@ -5,13 +5,13 @@ use control::run_history;
 use env::Env;
 use protocol::{failure::Failure, replicated::ClientReport, wire};
 
-use super::{JobLog, RunLog, check_log, cloud_only, history, torn_files, upgrades, user_pause};
-use crate::{Client, policy::Followed, state};
+use super::{JobLog, RunLog, check_log, cloud_only, history, load_upgrades, torn_files, user_pause};
+use crate::{Client, policy::SignedPolicy, state};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
-pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
+pub(crate) fn status_report(env: &Env, followed: Option<&SignedPolicy>) -> ClientReport {
     let (policy, not_understood) =
-        followed.map_or((0, 0), |current| (current.number, current.layers.resolve().not_understood()));
+        followed.map_or((0, 0), |current| (current.index_number, current.layers.resolve().not_understood_count()));
     let log = RunLog::load(env);
     let report = ClientReport {
         agent: AGENT.into(),
@@ -19,33 +19,33 @@ pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
         not_understood: not_understood.try_into().unwrap_or(u32::MAX),
         next_run: log.outlook.next_run,
         waits: log.outlook.waits,
-        paused: log.paused.max(user_pause(env)),
-        backup: log.backup.as_ref().map(|last| last.run),
-        check: log.check.as_ref().map(|last| last.run),
+        paused: log.paused_until.max(user_pause(env)),
+        backup: log.last_backup.as_ref().map(|last| last.run),
+        check: log.last_check.as_ref().map(|last| last.run),
         answers: log.answers.clone(),
         more: Default::default(),
     };
     let checks = check_log::load(env);
     let report = report
-        .with_running_orders(&log.unanswered)
+        .with_running_orders(&log.unanswered_orders)
         .with_jobs(&JobLog::load(env).reports(env))
         .with_restore_orders()
         .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|recovery| recovery.used))
-        .with_passed_checks(&checks.passed())
+        .with_passed_checks(&checks.passed_checks())
         .with_damaged_copy(checks.damaged_copy())
         .with_system(env.files.system())
         .with_route(actors_net::link::LastRoute::load(env).route())
         .with_torn_files(torn_files::totals(env))
-        .with_cloud_only(cloud_only::count(env))
-        .with_lapsed(cloud_only::lapsed(env))
-        .with_failed_upgrade(upgrades(&*env.disk).failure().map(|(failed, _)| failed));
+        .with_cloud_only(cloud_only::largest_count(env))
+        .with_lapsed_paths(cloud_only::largest_lapsed_count(env))
+        .with_failed_upgrade(load_upgrades(&*env.disk).failure().map(|(failed, _)| failed));
     run_history::add_to_report(report, history::records(env))
 }
 
 impl Client {
     /// Reports the run log to the orchestrators.
     #[env::boxed]
-    pub async fn record_runs(&self) -> Result<(), Failure> {
-        self.link.call(wire::RecordRuns { report: Box::new(report(&self.env, self.followed.as_deref())) }).await
+    pub async fn send_status_report(&self) -> Result<(), Failure> {
+        self.link.call(wire::RecordRuns { report: Box::new(status_report(&self.env, self.policy.as_deref())) }).await
     }
 }

@@ -1,6 +1,6 @@
 //! The catalog of a client's snapshots, through which every command and page reads them.
 //!
-//! Snapshots with the same keys and repository share one [`View`], and so its caches. A view renews its read tickets
+//! Snapshots with the same keys and repository share one [`SnapshotView`], and so its caches. A view renews its read tickets
 //! by itself, but its list of index segments goes out of date as backups add segments and prunes replace them. The
 //! catalog therefore replaces a view when it is old, and when the listing gains a snapshot.
 
@@ -20,34 +20,36 @@ use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{CancellationToken, DamagedObjects, Kind, Progress, RepoError, RestoreOutcome, View};
+use repo::{CancellationToken, DamagedObjects, RepoError, RepoErrorKind, RestoreOutcome, RunProgress, SnapshotView};
 use tokio::sync::MappedMutexGuard;
 
-use super::{ListedSnapshot, Overview, Scope, SelectError, Selection, list, overview::overview, select};
-use crate::{Reader, RestoreRequest, read::PreparedRestore};
+use super::{
+    ListedSnapshot, SelectError, SelectedSnapshot, SelectionScope, SnapshotOverview, list, overview::overview, select,
+};
+use crate::{RestoreRequest, SnapshotReader, read::PreparedRestore};
 
 /// The age at which a view is replaced. An older view still finds data that a prune has moved, but only after failed
 /// requests. A new view costs two calls to an orchestrator, and reloads index pages from the local cache.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// The snapshots of a catalog at one moment, oldest first.
-pub type Listing = Arc<[ListedSnapshot]>;
+pub type SnapshotListing = Arc<[ListedSnapshot]>;
 
 /// A client's snapshots, and the views that read them. All methods can be called concurrently.
-pub struct Catalog {
-    /// `None` after [`Catalog::close`]. A view reads trees and files without this lock.
+pub struct SnapshotCatalog {
+    /// `None` after [`SnapshotCatalog::close`]. A view reads trees and files without this lock.
     reader: tokio::sync::Mutex<Option<BoxedReader>>,
     filter: SnapshotFilter,
     clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<CatalogState>,
 }
 
 /// A catalog's reader. The compiler cannot prove a future `Send` that holds a mapped guard of a `Box<dyn Reader>`,
 /// because of the trait object's lifetime, so this type hides it.
-pub struct BoxedReader(Box<dyn Reader>);
+pub struct BoxedReader(Box<dyn SnapshotReader>);
 
 impl Deref for BoxedReader {
-    type Target = dyn Reader;
+    type Target = dyn SnapshotReader;
 
     fn deref(&self) -> &Self::Target {
         &*self.0
@@ -61,12 +63,12 @@ impl DerefMut for BoxedReader {
 }
 
 #[derive(Default)]
-struct State {
+struct CatalogState {
     /// All snapshots, whatever the filter. They are fetched when they are first needed, and at each refresh.
     records: Option<Arc<[SnapshotRecord]>>,
-    listing: Listing,
+    listing: SnapshotListing,
     /// One for each set of keys and repository that the client has used.
-    groups: Vec<Group>,
+    groups: Vec<ViewGroup>,
     /// The position in `groups` of each listed snapshot whose view was requested.
     group_of: BTreeMap<SnapshotId, usize>,
     /// The damage that replaced views found.
@@ -74,31 +76,31 @@ struct State {
 }
 
 /// The snapshots that read alike.
-struct Group {
-    member: SnapshotRecord,
-    view: Arc<View>,
+struct ViewGroup {
+    representative: SnapshotRecord,
+    view: Arc<SnapshotView>,
     damaged: Arc<DamagedObjects>,
     /// By the monotonic clock.
-    expires: Duration,
+    expires_at: Duration,
     /// Whether the view is older than one of the listed snapshots, and so may lack its segments.
     is_behind: bool,
 }
 
-impl State {
-    fn current_view(&self, snapshot: &SnapshotId, now: Duration) -> Option<Arc<View>> {
+impl CatalogState {
+    fn current_view(&self, snapshot: &SnapshotId, now: Duration) -> Option<Arc<SnapshotView>> {
         let group = self.groups.get(*self.group_of.get(snapshot)?)?;
-        (now < group.expires && !group.is_behind).then(|| group.view.clone())
+        (now < group.expires_at && !group.is_behind).then(|| group.view.clone())
     }
 
     /// Keeps the damage that a group's view has found, so that `close` can report it.
-    fn retire(&mut self, group: &Group) {
-        self.damaged.entry(group.member.repository).or_default().extend(group.damaged.found());
+    fn keep_damage_of(&mut self, group: &ViewGroup) {
+        self.damaged.entry(group.representative.repository).or_default().extend(group.damaged.found_by_this_run());
     }
 }
 
-impl Catalog {
-    /// A catalog of the snapshots that match `filter`. It is empty until the first [`Catalog::refresh`].
-    pub fn new(reader: Box<dyn Reader>, filter: SnapshotFilter, clock: Arc<dyn Clock>) -> Self {
+impl SnapshotCatalog {
+    /// A catalog of the snapshots that match `filter`. It is empty until the first [`SnapshotCatalog::refresh`].
+    pub fn new(reader: Box<dyn SnapshotReader>, filter: SnapshotFilter, clock: Arc<dyn Clock>) -> Self {
         Self { reader: tokio::sync::Mutex::new(Some(BoxedReader(reader))), filter, clock, state: Mutex::default() }
     }
 
@@ -106,12 +108,12 @@ impl Catalog {
     ///
     /// A reader that works directly on a storage shows only the snapshots that existed when it was opened.
     #[env::boxed]
-    pub async fn refresh(&self) -> Result<Listing, RepoError> {
-        let mut reader = self.reader().await?;
+    pub async fn refresh(&self) -> Result<SnapshotListing, RepoError> {
+        let mut reader = self.lock_reader().await?;
         let records = reader.snapshots().await?;
         let uncommitted = reader.uncommitted();
-        let listing: Listing = list(&mut **reader, &records, &uncommitted, &self.filter).await?.into();
-        let ids = |listing: &Listing| listing.iter().map(|entry| entry.record.id).collect::<BTreeSet<_>>();
+        let listing: SnapshotListing = list(&mut **reader, &records, &uncommitted, &self.filter).await?.into();
+        let ids = |listing: &SnapshotListing| listing.iter().map(|entry| entry.record.id).collect::<BTreeSet<_>>();
         let listed = ids(&listing);
         let mut state = self.state();
         if !listed.is_subset(&ids(&state.listing)) {
@@ -126,7 +128,7 @@ impl Catalog {
     }
 
     /// The snapshots as of the last refresh, oldest first. This includes partial snapshots and those of clones.
-    pub fn snapshots(&self) -> Listing {
+    pub fn snapshots(&self) -> SnapshotListing {
         self.state().listing.clone()
     }
 
@@ -143,11 +145,11 @@ impl Catalog {
     /// The records of all snapshots, oldest first, whether they match the filter or not. No manifest is read.
     #[env::boxed]
     pub async fn records(&self) -> Result<Arc<[SnapshotRecord]>, RepoError> {
-        let reader = self.reader().await?;
+        let reader = self.lock_reader().await?;
         self.records_from(&**reader).await
     }
 
-    async fn records_from(&self, reader: &dyn Reader) -> Result<Arc<[SnapshotRecord]>, RepoError> {
+    async fn records_from(&self, reader: &dyn SnapshotReader) -> Result<Arc<[SnapshotRecord]>, RepoError> {
         let cached = self.state().records.clone();
         if let Some(records) = cached {
             return Ok(records);
@@ -158,8 +160,8 @@ impl Catalog {
 
     /// Selects the snapshot that an address names, as [`select()`] does.
     #[env::boxed]
-    pub async fn select(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<Selection, SelectError> {
-        let mut reader = self.reader().await.map_err(SelectError::Access)?;
+    pub async fn select(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<SelectedSnapshot, SelectError> {
+        let mut reader = self.lock_reader().await.map_err(SelectError::Access)?;
         let records = self.records_from(&**reader).await.map_err(SelectError::Access)?;
         let listing = self.snapshots();
         let scope = self.scope(&records, &listing);
@@ -168,19 +170,19 @@ impl Catalog {
 
     /// Finds `latest`, and the cautions of the newest snapshots. Only the losses count that can affect `focus`.
     #[env::boxed]
-    pub async fn overview(&self, focus: Option<&Path>) -> Result<Overview, RepoError> {
-        let mut reader = self.reader().await?;
+    pub async fn overview(&self, focus: Option<&Path>) -> Result<SnapshotOverview, RepoError> {
+        let mut reader = self.lock_reader().await?;
         let records = self.records_from(&**reader).await?;
         let listing = self.snapshots();
         let scope = self.scope(&records, &listing);
         Ok(Box::pin(overview(&mut **reader, &scope, focus)).await)
     }
 
-    fn scope<'a>(&self, records: &'a [SnapshotRecord], listing: &'a [ListedSnapshot]) -> Scope<'a> {
-        let mut scope = Scope::of(records).with_filter(self.filter.clone()).with_listing(listing);
+    fn scope<'a>(&self, records: &'a [SnapshotRecord], listing: &'a [ListedSnapshot]) -> SelectionScope<'a> {
+        let mut scope = SelectionScope::of(records).with_filter(self.filter.clone()).with_listing(listing);
         let state = self.state();
         let current = state.groups.iter().filter(|group| !group.is_behind);
-        scope.views = current.map(|group| (group.member.clone(), group.view.clone())).collect();
+        scope.views = current.map(|group| (group.representative.clone(), group.view.clone())).collect();
         scope
     }
 
@@ -188,7 +190,7 @@ impl Catalog {
     ///
     /// This is usually a lookup in memory. Call it for each operation instead of keeping the result for hours.
     #[env::boxed]
-    pub async fn view(&self, snapshot: &SnapshotRecord) -> Result<Arc<View>, RepoError> {
+    pub async fn view(&self, snapshot: &SnapshotRecord) -> Result<Arc<SnapshotView>, RepoError> {
         let current = self.state().current_view(&snapshot.id, self.clock.monotonic());
         match current {
             Some(view) => Ok(view),
@@ -197,11 +199,12 @@ impl Catalog {
     }
 
     /// Finds the group of snapshots that read like this one, and opens a view for it unless it has a current one.
-    async fn renew_view(&self, snapshot: &SnapshotRecord) -> Result<Arc<View>, RepoError> {
-        let mut reader = self.reader().await?;
+    async fn renew_view(&self, snapshot: &SnapshotRecord) -> Result<Arc<SnapshotView>, RepoError> {
+        let mut reader = self.lock_reader().await?;
         let position = {
             let mut state = self.state();
-            let position = state.groups.iter().position(|group| reader.reads_alike(&group.member, snapshot));
+            let position =
+                state.groups.iter().position(|group| reader.can_share_context(&group.representative, snapshot));
             state.group_of.extend(position.map(|position| (snapshot.id, position)));
             if let Some(view) = state.current_view(&snapshot.id, self.clock.monotonic()) {
                 return Ok(view);
@@ -221,56 +224,60 @@ impl Catalog {
             (Ok(group), Some(position)) => {
                 let view = group.view.clone();
                 let replaced = std::mem::replace(&mut state.groups[position], group);
-                state.retire(&replaced);
+                state.keep_damage_of(&replaced);
                 Ok(view)
             }
             // While the orchestrators are unreachable, the old view can still read from its caches and tickets.
-            (Err(error), Some(position)) if error.kind == Kind::Retry && !state.groups[position].is_behind => {
+            (Err(error), Some(position)) if error.kind == RepoErrorKind::Retry && !state.groups[position].is_behind => {
                 tracing::warn!(
                     error = error.full_message(),
                     "cannot update the index; continuing with the previous one"
                 );
-                state.groups[position].expires = self.clock.monotonic() + VIEW_AGE_MAX;
+                state.groups[position].expires_at = self.clock.monotonic() + VIEW_AGE_MAX;
                 Ok(state.groups[position].view.clone())
             }
             (Err(error), _) => Err(error),
         }
     }
 
-    async fn open_group(&self, reader: &mut dyn Reader, snapshot: &SnapshotRecord) -> Result<Group, RepoError> {
-        let context = reader.reading(snapshot).await?;
+    async fn open_group(
+        &self,
+        reader: &mut dyn SnapshotReader,
+        snapshot: &SnapshotRecord,
+    ) -> Result<ViewGroup, RepoError> {
+        let context = reader.context_to_read(snapshot).await?;
         let segments = reader.segments(snapshot).await?;
-        let damaged = context.damaged.clone();
-        for key in reader.damaged(snapshot.repository) {
-            damaged.note_earlier(key);
+        let damaged = context.damaged_objects.clone();
+        for key in reader.known_damage(snapshot.repository) {
+            damaged.add_from_earlier_run(key);
         }
-        Ok(Group {
-            member: snapshot.clone(),
-            view: Arc::new(View::new(context, segments)),
+        Ok(ViewGroup {
+            representative: snapshot.clone(),
+            view: Arc::new(SnapshotView::new(context, segments)),
             damaged,
-            expires: self.clock.monotonic() + VIEW_AGE_MAX,
+            expires_at: self.clock.monotonic() + VIEW_AGE_MAX,
             is_behind: false,
         })
     }
 
-    /// Restores as [`Reader::restore_all`] does, while the catalog stays usable.
+    /// Restores as [`SnapshotReader::restore_all`] does, while the catalog stays usable.
     #[env::boxed]
     pub async fn restore(
         &self,
         requests: Vec<RestoreRequest>,
-        progress: Arc<Progress>,
+        progress: Arc<RunProgress>,
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
         let mut outcome = RestoreOutcome::default();
         for request in requests {
             let repository = request.snapshot.repository;
             let prepared = {
-                let mut reader = self.reader().await?;
+                let mut reader = self.lock_reader().await?;
                 PreparedRestore::new(&mut **reader, request, cancel.clone()).await?
             };
             let (result, damaged_keys) = Box::pin(prepared.run(progress.clone())).await;
-            if let Ok(reader) = self.reader().await {
-                reader.report(repository, &damaged_keys, &cancel).await;
+            if let Ok(reader) = self.lock_reader().await {
+                reader.report_damaged_objects(repository, &damaged_keys, &cancel).await;
             }
             outcome.merge(result?);
         }
@@ -279,7 +286,7 @@ impl Catalog {
 
     /// The reader. Selections, refreshes and new views wait until the guard is dropped.
     #[env::boxed]
-    pub async fn reader(&self) -> Result<MappedMutexGuard<'_, BoxedReader>, RepoError> {
+    pub async fn lock_reader(&self) -> Result<MappedMutexGuard<'_, BoxedReader>, RepoError> {
         tokio::sync::MutexGuard::try_map(self.reader.lock().await, Option::as_mut).map_err(|_| RepoError::cancelled())
     }
 
@@ -289,17 +296,19 @@ impl Catalog {
         let Some(BoxedReader(reader)) = self.reader.lock().await.take() else { return Ok(()) };
         let mut state = std::mem::take(&mut *self.state());
         for group in std::mem::take(&mut state.groups) {
-            state.retire(&group);
+            state.keep_damage_of(&group);
         }
         for (repository, damaged_keys) in state.damaged {
             if !damaged_keys.is_empty() {
-                reader.report(repository, &Vec::from_iter(damaged_keys), &CancellationToken::new()).await;
+                reader
+                    .report_damaged_objects(repository, &Vec::from_iter(damaged_keys), &CancellationToken::new())
+                    .await;
             }
         }
         reader.close().await
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, CatalogState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

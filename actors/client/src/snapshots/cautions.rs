@@ -2,69 +2,69 @@
 
 use std::collections::BTreeMap;
 
-use control::snapshots::{Caution, Obstacle, SnapshotFilter};
+use control::snapshots::{SnapshotCaution, SnapshotFilter, UnreadableReason};
 use protocol::{path::Path, replicated::SnapshotRecord};
 
-use super::{Scope, losses};
-use crate::Reader;
+use super::{SelectionScope, losses};
+use crate::SnapshotReader;
 
 /// The cautions that hold for every snapshot of a reader.
-pub(super) fn of_reader(reader: &dyn Reader) -> Vec<Caution> {
+pub(super) fn of_reader(reader: &dyn SnapshotReader) -> Vec<SnapshotCaution> {
     let mut cautions = Vec::new();
     if reader.is_own_files_only() {
-        cautions.push(Caution::OwnFilesOnly);
+        cautions.push(SnapshotCaution::OwnFilesOnly);
     }
     if reader.is_stopped_share() {
-        cautions.push(Caution::ShareStopped);
+        cautions.push(SnapshotCaution::ShareStopped);
     }
     if reader.is_isolated() {
-        cautions.push(Caution::NoQuorum);
+        cautions.push(SnapshotCaution::NoQuorum);
     }
     cautions
 }
 
 /// The cautions for reading `path`, or everything, from a snapshot.
 pub(super) async fn of_snapshot(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
+    reader: &mut dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
     snapshot: &SnapshotRecord,
     path: Option<&Path>,
-) -> Vec<Caution> {
+) -> Vec<SnapshotCaution> {
     // A storage or a copy still has the commit of a purged snapshot, and lets its id select it.
     let is_purged = scope.snapshots.iter().chain(&reader.uncommitted()).all(|listed| listed.id != snapshot.id);
-    let is_of_clone = reader.is_shared() && !reader.made(snapshot);
+    let is_of_clone = reader.has_clone() && !reader.is_own_snapshot(snapshot);
 
     let mut cautions = of_reader(reader);
     if !snapshot.commit.complete {
-        cautions.push(Caution::Partial(snapshot.id));
+        cautions.push(SnapshotCaution::Partial(snapshot.id));
     }
     if is_purged {
-        cautions.push(Caution::Purged(snapshot.id));
+        cautions.push(SnapshotCaution::Purged(snapshot.id));
     }
     if is_of_clone {
-        cautions.push(Caution::OfClone(snapshot.id));
+        cautions.push(SnapshotCaution::OfClone(snapshot.id));
     }
-    cautions.extend(Box::pin(losses::find(reader, scope, snapshot, path)).await);
+    cautions.extend(Box::pin(losses::find_cautions(reader, scope, snapshot, path)).await);
     cautions
 }
 
 /// One caution for each obstacle that hides snapshots newer than `selected`. If that is `None`, all count as newer.
 pub(super) fn of_unlisted(
-    reader: &dyn Reader,
-    scope: &Scope<'_>,
+    reader: &dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
     filter: &SnapshotFilter,
     selected: Option<&SnapshotRecord>,
     has_path: bool,
-) -> Vec<Caution> {
-    let is_shared = reader.is_shared();
-    let mut counts: BTreeMap<Obstacle, u64> = BTreeMap::new();
+) -> Vec<SnapshotCaution> {
+    let is_shared = reader.has_clone();
+    let mut counts: BTreeMap<UnreadableReason, u64> = BTreeMap::new();
     for unlisted in reader.unlisted() {
-        let is_of_clone = is_shared && unlisted.record.as_ref().is_some_and(|record| !reader.made(record));
+        let is_of_clone = is_shared && unlisted.record.as_ref().is_some_and(|record| !reader.is_own_snapshot(record));
         let is_newer =
             selected.is_none_or(|selected| unlisted.may_supersede(selected, scope.snapshots, filter, has_path));
         if is_newer && !is_of_clone {
             *counts.entry(unlisted.obstacle).or_default() += 1;
         }
     }
-    counts.into_iter().map(|(obstacle, count)| Caution::NewerUnreadable { count, obstacle }).collect()
+    counts.into_iter().map(|(obstacle, count)| SnapshotCaution::NewerUnreadable { count, obstacle }).collect()
 }

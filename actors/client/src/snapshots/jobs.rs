@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use control::snapshots::{JobNames, is_of_job, newest_of_each_job};
 use protocol::{job::JobName, replicated::SnapshotRecord};
-use repo::{Kind, RepoError, Snapshot};
+use repo::{RepoError, RepoErrorKind, Snapshot};
 
 use super::{ListedSnapshot, losses::within_timeout};
-use crate::Reader;
+use crate::SnapshotReader;
 
 /// The name of a snapshot's job, unless its manifest lacks it, as that of a share does.
 pub fn job_of(snapshot: &Snapshot) -> Option<JobName> {
@@ -22,7 +22,7 @@ pub fn listed_job_names(listing: &[ListedSnapshot]) -> JobNames {
 
 /// Reads one manifest of each named job among `snapshots`. A name stays unknown if that fails.
 #[env::boxed]
-pub async fn read_job_names(reader: &mut dyn Reader, snapshots: &[SnapshotRecord]) -> JobNames {
+pub async fn read_job_names(reader: &mut dyn SnapshotReader, snapshots: &[SnapshotRecord]) -> JobNames {
     let mut newest = newest_of_each_job(snapshots);
     newest.retain(|snapshot| snapshot.commit.series.job().is_some());
 
@@ -32,7 +32,7 @@ pub async fn read_job_names(reader: &mut dyn Reader, snapshots: &[SnapshotRecord
         match within_timeout(reader.show_all(std::slice::from_ref(snapshot))).await {
             Ok(shown) => names.extend(shown.iter().flatten().filter_map(job_of)),
             // Each further job would wait for the same outage.
-            Err(error) if error.kind == Kind::Retry => break,
+            Err(error) if error.kind == RepoErrorKind::Retry => break,
             Err(_) => {}
         }
     }
@@ -42,7 +42,10 @@ pub async fn read_job_names(reader: &mut dyn Reader, snapshots: &[SnapshotRecord
 /// The jobs that have snapshots, for use when `job` has none. Returns `None` if `job` has any, even a forgotten or an
 /// unreadable one.
 #[env::boxed]
-pub async fn jobs_instead_of(reader: &mut dyn Reader, job: &JobName) -> Result<Option<BTreeSet<String>>, RepoError> {
+pub async fn jobs_instead_of(
+    reader: &mut dyn SnapshotReader,
+    job: &JobName,
+) -> Result<Option<BTreeSet<String>>, RepoError> {
     let snapshots = reader.snapshots().await?;
     if snapshots.iter().any(|snapshot| is_of_job(snapshot, job)) {
         return Ok(None);

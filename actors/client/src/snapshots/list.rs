@@ -4,7 +4,7 @@ use control::snapshots::{DataState, SnapshotFilter, in_time_order};
 use protocol::replicated::SnapshotRecord;
 use repo::{RepoError, Snapshot};
 
-use crate::Reader;
+use crate::SnapshotReader;
 
 /// One snapshot of a listing.
 #[derive(Debug, Clone)]
@@ -18,7 +18,7 @@ pub struct ListedSnapshot {
     /// False if a clone of this machine created the snapshot.
     pub is_own: bool,
     /// The presence of its data in the storage.
-    pub data: DataState,
+    pub data_state: DataState,
 }
 
 impl ListedSnapshot {
@@ -28,13 +28,13 @@ impl ListedSnapshot {
     }
 }
 
-/// Describes `snapshots`, the result of [`Reader::snapshots`], in the order in which they were taken, followed by the
+/// Describes `snapshots`, the result of [`SnapshotReader::snapshots`], in the order in which they were taken, followed by the
 /// `uncommitted` ones that a storage shows. Snapshots that do not match `filter` are left out.
 ///
 /// A snapshot whose manifest cannot be read is listed with its error, because its tags and sources are unknown.
 #[env::boxed]
 pub async fn list(
-    reader: &mut dyn Reader,
+    reader: &mut dyn SnapshotReader,
     snapshots: &[SnapshotRecord],
     uncommitted: &[SnapshotRecord],
     filter: &SnapshotFilter,
@@ -43,11 +43,11 @@ pub async fn list(
     let records: Vec<_> = records.filter(|record| filter.accepts_record(record)).cloned().collect();
     let contents = reader.show_all(&records).await?;
     let attests = reader.attests().await;
-    let is_shared = reader.is_shared();
+    let is_shared = reader.has_clone();
     let listed = records.into_iter().zip(contents).map(|(record, contents)| ListedSnapshot {
         is_committed: !uncommitted.iter().any(|other| other.id == record.id),
-        is_own: !is_shared || reader.made(&record),
-        data: DataState::of(&record, &attests),
+        is_own: !is_shared || reader.is_own_snapshot(&record),
+        data_state: DataState::of(&record, &attests),
         record,
         contents,
     });

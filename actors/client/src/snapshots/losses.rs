@@ -3,61 +3,61 @@
 use std::{sync::Arc, time::Duration};
 
 use control::snapshots::{
-    Caution, Contents, Loss, LossKind, ShrinkageSearch, Totals, last_before_replacement, rewrites_to_compare,
-    series_up_to,
+    CommitTotals, DataLoss, LossKind, ShrinkageSearch, SnapshotCaution, SnapshotContents, last_before_replacement,
+    rewrites_to_compare, series_up_to,
 };
-use protocol::{format::tree::What, path::Path, replicated::SnapshotRecord};
-use repo::{Change, Kind, RepoError, Snapshot, View};
+use protocol::{format::tree::EntryContent, path::Path, replicated::SnapshotRecord};
+use repo::{PathChange, RepoError, RepoErrorKind, Snapshot, SnapshotView};
 
-use super::Scope;
-use crate::Reader;
+use super::SelectionScope;
+use crate::SnapshotReader;
 
 /// The time for which each step may delay a command. The command itself waits much longer for a storage that is
 /// offline.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The parts of a manifest that are compared.
-struct Figures {
-    contents: Contents,
-    totals: Totals,
+struct ManifestFigures {
+    contents: SnapshotContents,
+    totals: CommitTotals,
 }
 
-impl Figures {
+impl ManifestFigures {
     fn of(shown: &Result<Snapshot, RepoError>) -> Option<Self> {
         let Snapshot { manifest, commit, .. } = shown.as_ref().ok()?;
-        let totals = Totals {
+        let totals = CommitTotals {
             stats: manifest.stats,
             counts: commit.file_counts().unwrap_or_default(),
             excluded: manifest.excluded_files(),
             is_rewritten: manifest.original().is_some(),
             bytes_added: None,
         };
-        Some(Self { contents: Contents::of(manifest), totals })
+        Some(Self { contents: SnapshotContents::of(manifest), totals })
     }
 }
 
 /// The cautions about losses before `selected`. With a path, only those count that can affect it.
-pub(super) async fn find(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
+pub(super) async fn find_cautions(
+    reader: &mut dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
     selected: &SnapshotRecord,
     path: Option<&Path>,
-) -> Vec<Caution> {
+) -> Vec<SnapshotCaution> {
     // A former storage may be offline, so its snapshots count only if a listing has already read them.
-    let mut earlier = scope.own(reader);
-    earlier.retain(|snapshot| snapshot.repository == selected.repository || scope.contents(snapshot).is_some());
+    let mut earlier = scope.own_snapshots(reader);
+    earlier.retain(|snapshot| snapshot.repository == selected.repository || scope.listed_manifest(snapshot).is_some());
 
     let mut search = ShrinkageSearch::new(earlier.clone(), selected);
     for snapshot in &earlier {
-        if let Some(shown) = scope.contents(snapshot) {
-            search.record(snapshot.id, Figures::of(shown).map(|figures| figures.contents));
+        if let Some(shown) = scope.listed_manifest(snapshot) {
+            search.record(snapshot.id, ManifestFigures::of(shown).map(|figures| figures.contents));
         }
     }
     let mut failure = read_sizes(reader, scope, &mut search, selected).await.err();
-    let mut losses = larger_or_held(&search, selected);
+    let mut losses = larger_or_held_snapshots(&search, selected);
 
     if failure.is_none() && !reader.knows_holds() {
-        match replacement(reader, scope, &earlier, selected).await {
+        match find_mass_replacement(reader, scope, &earlier, selected).await {
             Ok(Some(new)) if losses.iter().all(|loss| loss.earlier.id != new.earlier.id) => losses.push(new),
             Ok(_) => {}
             Err(error) => failure = Some(error),
@@ -69,37 +69,38 @@ pub(super) async fn find(
         && let Some(path) = path
         && path.parent().is_some()
     {
-        losses = Box::pin(affecting(reader, scope, losses, selected, path)).await;
+        losses = Box::pin(losses_affecting(reader, scope, losses, selected, path)).await;
     }
     let first_loss_at = losses.iter().map(|loss| loss.earlier.taken_at()).min();
     for loss in &mut losses {
         loss.follows_loss = Some(loss.earlier.taken_at()) > first_loss_at;
     }
 
-    let uncompared = failure.map(|error| Caution::Uncompared { snapshot: selected.id, error: error.full_message() });
-    losses.into_iter().map(|loss| Caution::Loss(Box::new(loss))).chain(uncompared).collect()
+    let uncompared =
+        failure.map(|error| SnapshotCaution::Uncompared { snapshot: selected.id, error: error.full_message() });
+    losses.into_iter().map(|loss| SnapshotCaution::Loss(Box::new(loss))).chain(uncompared).collect()
 }
 
 /// Supplies the manifests that the search asks for.
 async fn read_sizes(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
+    reader: &mut dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
     search: &mut ShrinkageSearch<'_>,
     selected: &SnapshotRecord,
 ) -> Result<(), RepoError> {
-    let mut unread = search.unread();
+    let mut unread = search.manifests_to_read();
     while !unread.is_empty() {
         let figures = read_figures(reader, scope, &unread, selected).await?;
         for (snapshot, figures) in unread.iter().zip(figures) {
             search.record(snapshot.id, figures.map(|figures| figures.contents));
         }
-        unread = search.unread();
+        unread = search.manifests_to_read();
     }
     Ok(())
 }
 
 /// Turns the earlier snapshots that a search has found into losses. Held ones are found even if no manifest was read.
-fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Vec<Loss> {
+fn larger_or_held_snapshots(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Vec<DataLoss> {
     let kind_of = |earlier: &SnapshotRecord| {
         let is_same_series = earlier.commit.series == selected.commit.series;
         if earlier.is_held() {
@@ -110,7 +111,7 @@ fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Ve
             LossKind::Shrank
         }
     };
-    let loss = |earlier: &SnapshotRecord| Loss {
+    let loss = |earlier: &SnapshotRecord| DataLoss {
         kind: kind_of(earlier),
         earlier: earlier.clone(),
         later: selected.id,
@@ -123,12 +124,12 @@ fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Ve
 
 /// Finds the last snapshot before a recent and unusual replacement of the files in the selected one's series. It reads
 /// the manifests of the whole series, whose commits a reader that knows no holds has already fetched.
-async fn replacement(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
+async fn find_mass_replacement(
+    reader: &mut dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
     earlier: &[&SnapshotRecord],
     selected: &SnapshotRecord,
-) -> Result<Option<Loss>, RepoError> {
+) -> Result<Option<DataLoss>, RepoError> {
     let records = series_up_to(earlier.to_vec(), selected);
     let figures = read_figures(reader, scope, &records, selected).await?;
     let readable = records.into_iter().zip(figures).filter_map(|(record, figures)| Some((record, figures?.totals)));
@@ -138,7 +139,7 @@ async fn replacement(
     }
 
     let earlier = last_before_replacement(&series).cloned();
-    Ok(earlier.map(|earlier| Loss {
+    Ok(earlier.map(|earlier| DataLoss {
         kind: LossKind::Replaced,
         earlier,
         later: selected.id,
@@ -149,8 +150,11 @@ async fn replacement(
 }
 
 /// Measures the new data of the rewritten snapshots whose statistics may overstate it.
-async fn compare_rewrites(reader: &mut dyn Reader, series: &mut [(&SnapshotRecord, Totals)]) -> Result<(), RepoError> {
-    let mut visit = |_: &Change<'_>| true;
+async fn compare_rewrites(
+    reader: &mut dyn SnapshotReader,
+    series: &mut [(&SnapshotRecord, CommitTotals)],
+) -> Result<(), RepoError> {
+    let mut visit = |_: &PathChange<'_>| true;
     for (before, position) in rewrites_to_compare(series) {
         let after = series[position].0;
         let summary = reader.diff(before, after, "/".into(), &mut visit).await?;
@@ -161,19 +165,19 @@ async fn compare_rewrites(reader: &mut dyn Reader, series: &mut [(&SnapshotRecor
 
 /// The figures of each wanted snapshot, or `None` for one that is damaged. An outage is an error.
 async fn read_figures(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
+    reader: &mut dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
     wanted: &[&SnapshotRecord],
     selected: &SnapshotRecord,
-) -> Result<Vec<Option<Figures>>, RepoError> {
+) -> Result<Vec<Option<ManifestFigures>>, RepoError> {
     let from_listing: Option<Vec<_>> =
-        wanted.iter().map(|snapshot| scope.contents(snapshot).map(Figures::of)).collect();
+        wanted.iter().map(|snapshot| scope.listed_manifest(snapshot).map(ManifestFigures::of)).collect();
     if let Some(figures) = from_listing {
         return Ok(figures);
     }
 
     let wanted: Vec<SnapshotRecord> = wanted.iter().copied().cloned().collect();
-    let groups: Vec<_> = wanted.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
+    let groups: Vec<_> = wanted.chunk_by(|one, next| reader.can_share_context(one, next)).collect();
     let mut figures = Vec::new();
     for group in groups {
         let has_selected = group.iter().any(|snapshot| snapshot.id == selected.id);
@@ -184,8 +188,8 @@ async fn read_figures(
         };
         for snapshot in shown {
             match snapshot {
-                Err(error) if error.kind == Kind::Retry => return Err(error),
-                snapshot => figures.push(Figures::of(&snapshot)),
+                Err(error) if error.kind == RepoErrorKind::Retry => return Err(error),
+                snapshot => figures.push(ManifestFigures::of(&snapshot)),
             }
         }
     }
@@ -193,17 +197,17 @@ async fn read_figures(
 }
 
 /// Keeps the losses that can affect a path. A loss stays if the path cannot be looked up.
-async fn affecting(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
-    losses: Vec<Loss>,
+async fn losses_affecting(
+    reader: &mut dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
+    losses: Vec<DataLoss>,
     selected: &SnapshotRecord,
     path: &Path,
-) -> Vec<Loss> {
-    let Ok(after) = within_timeout(look_up(reader, scope, selected, path)).await else { return losses };
+) -> Vec<DataLoss> {
+    let Ok(after) = within_timeout(look_up_entry(reader, scope, selected, path)).await else { return losses };
     let mut affecting = Vec::new();
     for loss in losses {
-        let before = within_timeout(look_up(reader, scope, &loss.earlier, path)).await;
+        let before = within_timeout(look_up_entry(reader, scope, &loss.earlier, path)).await;
         if before.ok().is_none_or(|before| loss.affects(before.as_ref(), after.as_ref())) {
             affecting.push(loss);
         }
@@ -212,25 +216,25 @@ async fn affecting(
 }
 
 /// The entry at a path in a snapshot, or `None` if there is none. It reuses the scope's views and manifests.
-async fn look_up(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
+async fn look_up_entry(
+    reader: &mut dyn SnapshotReader,
+    scope: &SelectionScope<'_>,
     record: &SnapshotRecord,
     path: &Path,
-) -> Result<Option<What>, RepoError> {
-    let open = scope.views.iter().find(|(member, _)| reader.reads_alike(member, record));
+) -> Result<Option<EntryContent>, RepoError> {
+    let open = scope.views.iter().find(|(member, _)| reader.can_share_context(member, record));
     let view = match open {
         Some((_, view)) => view.clone(),
-        None => Arc::new(View::new(reader.reading(record).await?, reader.segments(record).await?)),
+        None => Arc::new(SnapshotView::new(reader.context_to_read(record).await?, reader.segments(record).await?)),
     };
-    let snapshot = match scope.contents(record) {
+    let snapshot = match scope.listed_manifest(record) {
         Some(listed) => listed.clone()?,
-        None => view.snapshot(record.commit.object).await?,
+        None => view.open_snapshot(record.commit.object).await?,
     };
     Ok(view.find_entry(&snapshot, path).await?.map(|entry| entry.what))
 }
 
 pub(super) async fn within_timeout<T>(step: impl Future<Output = Result<T, RepoError>>) -> Result<T, RepoError> {
-    let done = tokio::time::timeout(TIMEOUT, Box::pin(step)).await;
-    done.unwrap_or_else(|_| Err(RepoError::new(Kind::Retry, "the storage or the orchestrators do not answer")))
+    let done = tokio::time::timeout(STEP_TIMEOUT, Box::pin(step)).await;
+    done.unwrap_or_else(|_| Err(RepoError::new(RepoErrorKind::Retry, "the storage or the orchestrators do not answer")))
 }

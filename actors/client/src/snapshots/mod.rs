@@ -20,13 +20,13 @@ mod select;
 mod tests;
 
 pub use self::{
-    catalog::{Catalog, Listing},
-    find::{SearchResults, Unreadable, find, versions},
+    catalog::{SnapshotCatalog, SnapshotListing},
+    find::{SearchResults, UnsearchedPath, find, versions},
     jobs::{job_of, jobs_instead_of, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
-    overview::Overview,
-    parts::{Part, PartSearch, Parts, current_snapshots},
+    overview::SnapshotOverview,
+    parts::{FolderPart, FolderPartSearch, FolderParts, current_snapshots},
     predecessor::predecessor,
-    scope::Scope,
-    select::{SelectError, Selection, select},
+    scope::SelectionScope,
+    select::{SelectError, SelectedSnapshot, select},
 };

@@ -9,7 +9,7 @@ use std::{
 };
 
 use control::{
-    policy::Layers,
+    policy::PolicyLayers,
     series::SeriesNote,
     snapshots::{SnapshotFilter, in_time_order, is_same_job},
 };
@@ -20,16 +20,16 @@ use protocol::{
     replicated::SnapshotRecord,
     time::UnixMillis,
 };
-use repo::{LastState, Overwrite, Region, RepoError, Snapshot, View};
+use repo::{LastState, OverwritePolicy, PathRegion, RepoError, Snapshot, SnapshotView};
 
 use super::job_of;
-use crate::{Reader, RestoreRequest};
+use crate::{RestoreRequest, SnapshotReader};
 
 /// The series of one job whose manifests are read. A job of dated dumps has hundreds.
 const SERIES_OF_JOB_MAX: usize = 8;
 
 /// The folders to complete.
-pub struct PartSearch<'a> {
+pub struct FolderPartSearch<'a> {
     /// All snapshots of the reader, oldest first.
     pub records: &'a [SnapshotRecord],
     /// The time after which snapshots are ignored.
@@ -44,52 +44,52 @@ pub struct PartSearch<'a> {
 
 /// The paths that another job supplies.
 #[derive(Debug, Clone)]
-pub struct Part {
+pub struct FolderPart {
     /// The snapshot that has them.
     pub snapshot: SnapshotRecord,
     /// Its job, if the manifest names it.
     pub job: Option<JobName>,
     /// The paths. It is not empty.
-    pub region: Arc<Region>,
+    pub region: Arc<PathRegion>,
     /// Whether it is restored only on request, because its job waits for a disk or is no longer in the policy.
     pub is_on_request: bool,
 }
 
-/// The result of a [`PartSearch`].
+/// The result of a [`FolderPartSearch`].
 #[derive(Debug, Clone, Default)]
-pub struct Parts {
+pub struct FolderParts {
     /// The parts. No two have the same path.
-    pub found: Vec<Part>,
+    pub found: Vec<FolderPart>,
     /// The reason why there may be more.
     pub error: Option<RepoError>,
     /// The searched folders, as the snapshots spell them.
     folders: Vec<PathBuf>,
     /// The paths that the selected snapshot must leave to the parts.
-    ceded: Region,
+    left_to_parts: PathRegion,
 }
 
-impl PartSearch<'_> {
+impl FolderPartSearch<'_> {
     /// Runs the search. It reads the directories of the folders in which the sources of jobs overlap.
     #[env::boxed]
-    pub async fn run(&self, reader: &mut dyn Reader) -> Parts {
-        self.try_run(reader).await.unwrap_or_else(|error| Parts { error: Some(error), ..Parts::default() })
+    pub async fn run(&self, reader: &mut dyn SnapshotReader) -> FolderParts {
+        self.try_run(reader).await.unwrap_or_else(|error| FolderParts { error: Some(error), ..FolderParts::default() })
     }
 
-    async fn try_run(&self, reader: &mut dyn Reader) -> Result<Parts, RepoError> {
+    async fn try_run(&self, reader: &mut dyn SnapshotReader) -> Result<FolderParts, RepoError> {
         let candidates = self.candidates(reader);
         if candidates.iter().all(Vec::is_empty) {
-            return Ok(Parts::default());
+            return Ok(FolderParts::default());
         }
         let selected = reader.show(self.selected).await?;
         let view = view_of(reader, self.selected).await?;
         let policy = reader.policy();
 
-        let mut parts = Parts::default();
+        let mut parts = FolderParts::default();
         for folder in self.folders {
             parts.folders.push(Box::pin(repo::stored_spelling(&view, &selected, folder)).await?);
         }
-        let sources = Region::of(repo::sources(&selected));
-        let mut wanted = Region::of(parts.folders.clone());
+        let sources = PathRegion::of(repo::sources(&selected));
+        let mut wanted = PathRegion::of(parts.folders.clone());
         if self.is_within_sources {
             wanted = wanted.intersection(&sources);
         }
@@ -118,25 +118,25 @@ impl PartSearch<'_> {
 
         let mut state = LastState::new(&snapshots).within(&wanted).completing_from(current_ids);
         while let Some(index) = state.next_needed() {
-            if reader.reads_alike(self.selected, records[index]) {
-                state.add(index, &view).await?;
+            if reader.can_share_context(self.selected, records[index]) {
+                state.add_snapshot(index, &view).await?;
             } else {
-                state.add(index, &view_of(reader, records[index]).await?).await?;
+                state.add_snapshot(index, &view_of(reader, records[index]).await?).await?;
             }
         }
         parts.error = parts.error.or(state.take_damage().pop().map(|(_, error)| error));
 
-        parts.ceded = sources.intersection(&wanted);
-        for layer in state.layers() {
-            let snapshot = records[layer.index].clone();
+        parts.left_to_parts = sources.intersection(&wanted);
+        for layer in state.into_layers() {
+            let snapshot = records[layer.snapshot_position].clone();
             let is_on_request = is_on_request(&snapshot, policy.as_ref());
-            let is_selected = layer.index == 0;
+            let is_selected = layer.snapshot_position == 0;
             if is_selected || is_on_request {
-                parts.ceded = parts.ceded.minus(&layer.region);
+                parts.left_to_parts = parts.left_to_parts.minus(&layer.region);
             }
             if !is_selected {
-                let job = job_of(&snapshots[layer.index]);
-                parts.found.push(Part { snapshot, job, region: Arc::new(layer.region), is_on_request });
+                let job = job_of(&snapshots[layer.snapshot_position]);
+                parts.found.push(FolderPart { snapshot, job, region: Arc::new(layer.region), is_on_request });
             }
         }
         Ok(parts)
@@ -144,13 +144,13 @@ impl PartSearch<'_> {
 
     /// The newest snapshots of the other jobs now, and at the time of the selected one, which may have a folder that
     /// was deleted since. If the selected one is from the past, only its own time counts.
-    fn candidates(&self, reader: &dyn Reader) -> [Vec<&SnapshotRecord>; 2] {
-        let is_shared = reader.is_shared();
+    fn candidates(&self, reader: &dyn SnapshotReader) -> [Vec<&SnapshotRecord>; 2] {
+        let is_shared = reader.has_clone();
         let by_time = SnapshotFilter { until: self.until, ..SnapshotFilter::default() };
         let mut own = in_time_order(self.records);
         own.retain(|record| {
             let is_usable = record.commit.complete && by_time.accepts_record(record);
-            let is_own = || !is_shared || reader.made(record);
+            let is_own = || !is_shared || reader.is_own_snapshot(record);
             record.id == self.selected.id || (is_usable && is_own())
         });
         let Some(position) = own.iter().position(|record| record.id == self.selected.id) else {
@@ -178,9 +178,9 @@ fn newest_of_series<'a>(oldest_first: &[&'a SnapshotRecord], selected: &Snapshot
 
 /// Reads the manifests that can be read. A failure goes to `error`, unless its job would supply nothing anyway.
 async fn read_manifests<'a>(
-    reader: &mut dyn Reader,
+    reader: &mut dyn SnapshotReader,
     records: &[&'a SnapshotRecord],
-    policy: Option<&Layers>,
+    policy: Option<&PolicyLayers>,
     error: &mut Option<RepoError>,
 ) -> Vec<(&'a SnapshotRecord, Snapshot)> {
     let mut readable = Vec::new();
@@ -194,12 +194,12 @@ async fn read_manifests<'a>(
     readable
 }
 
-async fn view_of(reader: &mut dyn Reader, record: &SnapshotRecord) -> Result<View, RepoError> {
-    Ok(View::new(reader.reading(record).await?, reader.segments(record).await?))
+async fn view_of(reader: &mut dyn SnapshotReader, record: &SnapshotRecord) -> Result<SnapshotView, RepoError> {
+    Ok(SnapshotView::new(reader.context_to_read(record).await?, reader.segments(record).await?))
 }
 
 /// Whether the policy is known, and a snapshot's named job waits for a disk or is no longer in it.
-fn is_on_request(snapshot: &SnapshotRecord, policy: Option<&Layers>) -> bool {
+fn is_on_request(snapshot: &SnapshotRecord, policy: Option<&PolicyLayers>) -> bool {
     let (Some(id), Some(policy)) = (snapshot.commit.series.job(), policy) else { return false };
     let job = policy.named_jobs().into_iter().find(|job| job.name.id() == Some(id));
     job.is_none_or(|job| job.values.wait_for.is_some())
@@ -211,7 +211,7 @@ fn is_on_request(snapshot: &SnapshotRecord, policy: Option<&Layers>) -> bool {
 /// named paths since. Anything older would mix old caches into a newer directory.
 pub fn current_snapshots<'a>(
     newest_first: impl IntoIterator<Item = &'a Snapshot>,
-    policy: Option<&Layers>,
+    policy: Option<&PolicyLayers>,
 ) -> BTreeSet<SnapshotId> {
     let jobs: Option<BTreeSet<_>> = policy.map(|policy| policy.jobs().iter().map(|job| job.name.id()).collect());
     let mut finished_jobs = BTreeSet::new();
@@ -233,19 +233,19 @@ pub fn current_snapshots<'a>(
     current
 }
 
-impl Parts {
-    /// The parts that [`Self::requests`] restores.
-    pub fn supplied(&self) -> impl Iterator<Item = &Part> {
+impl FolderParts {
+    /// The parts that [`Self::split_request`] restores.
+    pub fn supplied(&self) -> impl Iterator<Item = &FolderPart> {
         self.found.iter().filter(|part| !part.is_on_request)
     }
 
-    /// Whether [`Self::requests`] restores all that the jobs have of the folders.
-    pub fn is_whole(&self) -> bool {
+    /// Whether [`Self::split_request`] restores all that the jobs have of the folders.
+    pub fn is_complete(&self) -> bool {
         self.error.is_none() && self.found.iter().all(|part| !part.is_on_request)
     }
 
     /// The searched folders that a part overlaps, relative to `start`. It is empty if one of them is `start` itself.
-    pub fn folders_of(&self, part: &Part, start: &Path) -> Vec<PathBuf> {
+    pub fn folders_of(&self, part: &FolderPart, start: &Path) -> Vec<PathBuf> {
         let depth = start.components().count();
         let overlapped = self.folders.iter().filter(|folder| part.region.overlaps(folder));
         let below: Vec<PathBuf> = overlapped.map(|folder| folder.components().skip(depth).collect()).collect();
@@ -254,7 +254,7 @@ impl Parts {
 
     /// Divides the restore of the selected snapshot into one for each snapshot. The selected one comes first, so that
     /// the directories get its attributes.
-    pub fn requests(&self, mut first: RestoreRequest) -> Vec<RestoreRequest> {
+    pub fn split_request(&self, mut first: RestoreRequest) -> Vec<RestoreRequest> {
         let start = first.path.clone().unwrap_or_else(|| "/".into());
         let mut requests = Vec::new();
         for part in self.supplied() {
@@ -262,11 +262,11 @@ impl Parts {
             request.options.selection.paths = self.folders_of(part, &start);
             request.options.selection.region = Some(part.region.clone());
             // Another job's live files may be newer than its snapshot, and nobody has chosen that one.
-            request.options.overwrite = Overwrite::Never;
+            request.options.overwrite = OverwritePolicy::Never;
             requests.push(request);
         }
         if !requests.is_empty() {
-            first.options.selection.region = Some(Arc::new(Region::of(["/".into()]).minus(&self.ceded)));
+            first.options.selection.region = Some(Arc::new(PathRegion::of(["/".into()]).minus(&self.left_to_parts)));
         }
         requests.insert(0, first);
         requests

@@ -7,22 +7,22 @@ use std::{
 
 use control::snapshots::SnapshotFilter;
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
-use repo::{RepoError, Snapshot, View};
+use repo::{RepoError, Snapshot, SnapshotView};
 
 use super::ListedSnapshot;
-use crate::Reader;
+use crate::SnapshotReader;
 
-/// One result of [`Reader::snapshots`], against which any number of addresses can be resolved.
-pub struct Scope<'a> {
+/// One result of [`SnapshotReader::snapshots`], against which any number of addresses can be resolved.
+pub struct SelectionScope<'a> {
     pub(super) snapshots: &'a [SnapshotRecord],
     pub(super) filter: SnapshotFilter,
     listed: BTreeMap<SnapshotId, &'a ListedSnapshot>,
     /// Views that are already open, each with one of the snapshots that it reads.
-    pub(super) views: Vec<(SnapshotRecord, Arc<View>)>,
+    pub(super) views: Vec<(SnapshotRecord, Arc<SnapshotView>)>,
     own: OnceLock<Vec<&'a SnapshotRecord>>,
 }
 
-impl<'a> Scope<'a> {
+impl<'a> SelectionScope<'a> {
     /// All of these snapshots.
     pub fn of(snapshots: &'a [SnapshotRecord]) -> Self {
         Self {
@@ -49,14 +49,14 @@ impl<'a> Scope<'a> {
     }
 
     /// The manifest of a snapshot, or the error of reading it, if the listing has that snapshot.
-    pub(super) fn contents(&self, snapshot: &SnapshotRecord) -> Option<&'a Result<Snapshot, RepoError>> {
+    pub(super) fn listed_manifest(&self, snapshot: &SnapshotRecord) -> Option<&'a Result<Snapshot, RepoError>> {
         self.listed.get(&snapshot.id).map(|listed| &listed.contents)
     }
 
     /// The snapshots that no clone of this machine has made.
-    pub(super) fn own(&self, reader: &dyn Reader) -> Vec<&'a SnapshotRecord> {
-        let is_shared = reader.is_shared();
-        let own = || self.snapshots.iter().filter(|snapshot| !is_shared || reader.made(snapshot)).collect();
+    pub(super) fn own_snapshots(&self, reader: &dyn SnapshotReader) -> Vec<&'a SnapshotRecord> {
+        let is_shared = reader.has_clone();
+        let own = || self.snapshots.iter().filter(|snapshot| !is_shared || reader.is_own_snapshot(snapshot)).collect();
         self.own.get_or_init(own).clone()
     }
 }

@@ -1,6 +1,8 @@
 //! Tests of selection and listing, with a reader that has records and no storage.
 
-use control::snapshots::{Caution, DataState, NoMatch, Obstacle, SnapshotAddress, SnapshotFilter, Unlisted};
+use control::snapshots::{
+    DataState, NoMatch, SnapshotAddress, SnapshotCaution, SnapshotFilter, UnlistedSnapshot, UnreadableReason,
+};
 use protocol::{
     failure::Failure,
     format::commit::CommitFacts,
@@ -9,10 +11,10 @@ use protocol::{
     replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
 };
-use repo::{Context, RepoError, Segments, Snapshot};
+use repo::{IndexSegments, RepoContext, RepoError, Snapshot};
 
 use super::*;
-use crate::Reader;
+use crate::SnapshotReader;
 
 const CLIENT: ClientId = ClientId([1; 16]);
 
@@ -50,17 +52,17 @@ struct FakeReader {
     is_shared: bool,
     /// The snapshots that this machine did not create.
     foreign: Vec<SnapshotId>,
-    unlisted: Vec<Unlisted>,
+    unlisted: Vec<UnlistedSnapshot>,
     is_isolated: bool,
 }
 
 #[env::boxed]
-impl Reader for FakeReader {
+impl SnapshotReader for FakeReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(vec![snapshot(1), snapshot(2)])
     }
 
-    fn unlisted(&self) -> Vec<Unlisted> {
+    fn unlisted(&self) -> Vec<UnlistedSnapshot> {
         self.unlisted.clone()
     }
 
@@ -72,11 +74,11 @@ impl Reader for FakeReader {
         vec![snapshot(3)]
     }
 
-    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
+    async fn context_to_read(&mut self, _: &SnapshotRecord) -> Result<RepoContext, RepoError> {
         Err(RepoError::internal("no storage"))
     }
 
-    async fn segments(&self, _: &SnapshotRecord) -> Result<Segments, RepoError> {
+    async fn segments(&self, _: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
         Err(RepoError::internal("no storage"))
     }
 
@@ -88,11 +90,11 @@ impl Reader for FakeReader {
         Ok(())
     }
 
-    fn made(&self, snapshot: &SnapshotRecord) -> bool {
+    fn is_own_snapshot(&self, snapshot: &SnapshotRecord) -> bool {
         !self.foreign.contains(&snapshot.id)
     }
 
-    fn is_shared(&self) -> bool {
+    fn has_clone(&self) -> bool {
         self.is_shared
     }
 
@@ -106,7 +108,7 @@ impl Reader for FakeReader {
     }
 }
 
-async fn resolve(reader: FakeReader, text: &str) -> (Result<SnapshotId, SelectError>, Vec<Caution>) {
+async fn resolve(reader: FakeReader, text: &str) -> (Result<SnapshotId, SelectError>, Vec<SnapshotCaution>) {
     resolve_with(reader, text, SnapshotFilter::default()).await
 }
 
@@ -114,10 +116,10 @@ async fn resolve_with(
     mut reader: FakeReader,
     text: &str,
     filter: SnapshotFilter,
-) -> (Result<SnapshotId, SelectError>, Vec<Caution>) {
+) -> (Result<SnapshotId, SelectError>, Vec<SnapshotCaution>) {
     let snapshots = reader.snapshots().await.unwrap();
     let address = SnapshotAddress::parse(text);
-    match select(&mut reader, &Scope::of(&snapshots).with_filter(filter), &address, &[]).await {
+    match select(&mut reader, &SelectionScope::of(&snapshots).with_filter(filter), &address, &[]).await {
         Ok(selection) => (Ok(selection.snapshot.id), selection.cautions),
         Err(error) => (Err(error), Vec::new()),
     }
@@ -134,9 +136,9 @@ async fn uncommitted_snapshot_is_selected_only_by_id() {
 async fn latest_skips_the_snapshots_of_a_clone() {
     let cloned = |foreign| FakeReader { is_shared: true, foreign, ..FakeReader::default() };
     let (latest, cautions) = resolve(cloned(vec![id(2)]), "latest").await;
-    assert_eq!((latest.unwrap(), cautions), (id(1), vec![Caution::SkippedClone(id(2))]));
+    assert_eq!((latest.unwrap(), cautions), (id(1), vec![SnapshotCaution::SkippedClone(id(2))]));
     let (named, cautions) = resolve(cloned(vec![id(2)]), "02").await;
-    assert_eq!((named.unwrap(), cautions), (id(2), vec![Caution::OfClone(id(2))]));
+    assert_eq!((named.unwrap(), cautions), (id(2), vec![SnapshotCaution::OfClone(id(2))]));
 
     let (latest, _) = resolve(cloned(vec![id(1), id(2)]), "latest").await;
     assert!(matches!(latest, Err(SelectError::NoMatch(NoMatch::OnlyOfClones { newest })) if newest == id(2)));
@@ -146,7 +148,7 @@ async fn latest_skips_the_snapshots_of_a_clone() {
 async fn latest_keeps_a_snapshot_of_unknown_origin_if_no_clone_is_known() {
     let (latest, cautions) =
         resolve(FakeReader { is_shared: false, foreign: vec![id(2)], ..FakeReader::default() }, "latest").await;
-    assert_eq!((latest.unwrap(), cautions), (id(2), vec![Caution::UnknownOrigin(id(2))]));
+    assert_eq!((latest.unwrap(), cautions), (id(2), vec![SnapshotCaution::UnknownOrigin(id(2))]));
 }
 
 #[tokio::test]
@@ -170,7 +172,7 @@ async fn listing_reports_the_state_of_each_snapshot_even_if_it_is_unreadable() {
     let listed =
         list(&mut reader, &[snapshot(1), snapshot(2)], &[snapshot(3)], &SnapshotFilter::default()).await.unwrap();
     assert!(listed.iter().all(|it| it.contents.is_err()));
-    let states: Vec<_> = listed.iter().map(|it| (it.record.id, it.is_committed, it.is_own, it.data)).collect();
+    let states: Vec<_> = listed.iter().map(|it| (it.record.id, it.is_committed, it.is_own, it.data_state)).collect();
     assert_eq!(
         states,
         [
@@ -195,7 +197,7 @@ async fn latest_counts_back_among_the_snapshots_that_match() {
     let (found, _) = resolve_with(FakeReader::default(), "latest", until(0)).await;
     assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::FilteredOut))), "{found:?}");
     let (found, cautions) = resolve_with(FakeReader::default(), "02", until(0)).await;
-    assert_eq!((found.unwrap(), cautions), (id(2), vec![Caution::FilterIgnored(id(2))]));
+    assert_eq!((found.unwrap(), cautions), (id(2), vec![SnapshotCaution::FilterIgnored(id(2))]));
 }
 
 #[tokio::test]
@@ -213,7 +215,7 @@ async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits(
     let filter = SnapshotFilter::default();
     let listed = list(&mut reader, &all, &[], &filter).await.unwrap();
     assert_eq!(listed.iter().map(|it| it.record.id).collect::<Vec<_>>(), [id(1), id(7), id(5), id(6)]);
-    let latest = select(&mut reader, &Scope::of(&all), &SnapshotAddress::parse("latest"), &[]).await;
+    let latest = select(&mut reader, &SelectionScope::of(&all), &SnapshotAddress::parse("latest"), &[]).await;
     assert_eq!(latest.unwrap().snapshot.id, id(6));
 }
 
@@ -221,15 +223,19 @@ async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits(
 async fn search_for_losses_leaves_out_other_repositories() {
     let mut all = [snapshot(1), snapshot(2)];
     all[0].more.set(SnapshotRecord::HELD, &());
-    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await.len(), 1);
+    assert_eq!(
+        losses::find_cautions(&mut FakeReader::default(), &SelectionScope::of(&all), &all[1], None).await.len(),
+        1
+    );
     all[0].repository = RepositoryId([2; 16]);
-    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await, []);
+    assert_eq!(losses::find_cautions(&mut FakeReader::default(), &SelectionScope::of(&all), &all[1], None).await, []);
 }
 
 #[tokio::test]
 async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
-    let damaged = |number| Unlisted { record: None, ..Unlisted::of(snapshot(number), Obstacle::Damaged) };
-    let uncopied = |record| Unlisted::of(record, Obstacle::NotInCopy("far".into()));
+    let damaged =
+        |number| UnlistedSnapshot { record: None, ..UnlistedSnapshot::of(snapshot(number), UnreadableReason::Damaged) };
+    let uncopied = |record| UnlistedSnapshot::of(record, UnreadableReason::NotInCopy("far".into()));
     let mut partial = snapshot(9);
     partial.commit.complete = false;
     let old_import = snapshot(9).with_imported(Some(UnixMillis(1)));
@@ -247,7 +253,8 @@ async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
         (uncopied(partial), "latest", None, false),
         (uncopied(old_import), "latest", None, false),
     ] {
-        let scope = Scope::of(&all).with_filter(SnapshotFilter { until: until.map(UnixMillis), ..Default::default() });
+        let scope =
+            SelectionScope::of(&all).with_filter(SnapshotFilter { until: until.map(UnixMillis), ..Default::default() });
         let mut reader = FakeReader { unlisted: vec![unlisted], ..FakeReader::default() };
         let selection = select(&mut reader, &scope, &SnapshotAddress::parse(address), &[]).await.unwrap();
         assert_eq!(selection.is_outdated, is_outdated, "{address} until {until:?} with {:?}", reader.unlisted);
@@ -257,16 +264,16 @@ async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
 #[tokio::test]
 async fn lost_quorum_makes_latest_outdated_only_with_a_known_newer_snapshot() {
     let all = [snapshot(1), snapshot(2)];
-    let scope = Scope::of(&all);
+    let scope = SelectionScope::of(&all);
     let latest = SnapshotAddress::parse("latest");
     let mut reader = FakeReader { is_isolated: true, ..FakeReader::default() };
     let selection = select(&mut reader, &scope, &latest, &[]).await.unwrap();
-    assert_eq!((selection.cautions, selection.is_outdated), (vec![Caution::NoQuorum], false));
+    assert_eq!((selection.cautions, selection.is_outdated), (vec![SnapshotCaution::NoQuorum], false));
 
-    reader.unlisted = vec![Unlisted::of(snapshot(9), Obstacle::NotReplicated)];
+    reader.unlisted = vec![UnlistedSnapshot::of(snapshot(9), UnreadableReason::NotReplicated)];
     let selection = select(&mut reader, &scope, &latest, &[]).await.unwrap();
-    let newer_unreadable = Caution::NewerUnreadable { count: 1, obstacle: Obstacle::NotReplicated };
-    assert_eq!((selection.cautions, selection.is_outdated), (vec![newer_unreadable, Caution::NoQuorum], true));
+    let newer_unreadable = SnapshotCaution::NewerUnreadable { count: 1, obstacle: UnreadableReason::NotReplicated };
+    assert_eq!((selection.cautions, selection.is_outdated), (vec![newer_unreadable, SnapshotCaution::NoQuorum], true));
 }
 
 fn in_series(number: u8, series: u8, job: &str) -> SnapshotRecord {
@@ -277,7 +284,7 @@ fn in_series(number: u8, series: u8, job: &str) -> SnapshotRecord {
 
 async fn select_among(all: &[SnapshotRecord], text: &str, job: Option<&str>) -> Result<SnapshotId, SelectError> {
     let filter = SnapshotFilter { job: job.map(|name| name.parse().unwrap()), ..SnapshotFilter::default() };
-    let scope = Scope::of(all).with_filter(filter);
+    let scope = SelectionScope::of(all).with_filter(filter);
     Ok(select(&mut FakeReader::default(), &scope, &SnapshotAddress::parse(text), &[]).await?.snapshot.id)
 }
 
@@ -304,8 +311,9 @@ async fn latest_means_main_and_counts_back_in_its_series() {
 #[tokio::test]
 async fn copy_that_lacks_a_snapshot_of_another_job_has_the_true_latest() {
     let all = [snapshot(1)];
-    let unlisted = vec![Unlisted::of(in_series(2, 1, "db"), Obstacle::NotInCopy("far".into()))];
+    let unlisted = vec![UnlistedSnapshot::of(in_series(2, 1, "db"), UnreadableReason::NotInCopy("far".into()))];
     let mut reader = FakeReader { unlisted, ..FakeReader::default() };
-    let selection = select(&mut reader, &Scope::of(&all), &SnapshotAddress::parse("latest"), &[]).await.unwrap();
+    let selection =
+        select(&mut reader, &SelectionScope::of(&all), &SnapshotAddress::parse("latest"), &[]).await.unwrap();
     assert_eq!((selection.cautions, selection.is_outdated), (vec![], false));
 }

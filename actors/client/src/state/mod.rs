@@ -8,27 +8,27 @@ pub(crate) mod formats;
 use actors_net::{
     link::ROUTE,
     state_file::{
-        Lock,
-        Locking::{HeldByWriter, PerChange, Unlocked},
+        DataDirLock,
         OnDamage::{Discard, Substitute},
         StateFile,
+        WriterLocking::{HeldByWriter, PerChange, Unlocked},
     },
 };
 use control::{
     checks::CheckLog,
-    health::verdict::Assessment,
-    local_users::{Concern, Terms},
-    upgrade::Upgrades,
+    health::verdict::ClusterAssessment,
+    local_users::{LegacyConcern, LocalUserPolicy},
+    upgrade::UpgradeState,
 };
-use env::{Disk, Env, client_files, disk::Guard};
+use env::{Disk, Env, client_files, disk::DiskLockGuard};
 use protocol::{failure::Failure, replicated::SnapshotRecord, time::UnixMillis, wire::RunningRestore};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
-    Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
+    DamageResponse::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
     formats::{
-        BackupPolicy, Counts, Failures, FolderGrant, Following, JobLog, LocalBackup, Memory, PastRun, RecoveryJob,
-        RunLog, SeriesChoices, Unconfirmed,
+        BackupFileCounts, BackupPolicy, CloneDetectionState, FailuresByJob, FolderGrant, FollowingShare, JobLog,
+        LocalBackupProgress, PastRun, RunLog, SeriesChoices, UnconfirmedDamage, UnfinishedRecovery,
     },
 };
 
@@ -36,7 +36,7 @@ use self::{
 macro_rules! declare {
     ($($(#[$doc:meta])* $visibility:vis static $name:ident: $kind:ty = $value:expr;)*) => {
         $($(#[$doc])* $visibility static $name: $kind = $value;)*
-        static DECLARED: &[&dyn Declared] = &[&ROUTE, $(&$name),*];
+        static DECLARED: &[&dyn DeclaredState] = &[&ROUTE, $(&$name),*];
     };
 }
 
@@ -58,7 +58,7 @@ declare! {
     );
 
     /// The failed runs that no good run of the same sources has followed.
-    pub(crate) static FAILURES: StateFile<Failures> = StateFile::new(
+    pub(crate) static FAILURES: StateFile<FailuresByJob> = StateFile::new(
         "failures",
         PerChange(RUNS_LOCK),
         Discard,
@@ -90,7 +90,7 @@ declare! {
     );
 
     /// The last upgrade and the pending one.
-    pub(crate) static UPGRADES: StateFile<Upgrades> = StateFile::new(
+    pub(crate) static UPGRADES: StateFile<UpgradeState> = StateFile::new(
         "upgrades",
         HeldByWriter(NODE_LOCK),
         Discard,
@@ -98,15 +98,15 @@ declare! {
     );
 
     /// The state of clone detection. It is never removed, because it shows that a client has used the directory.
-    pub(crate) static PRESENCE: StateFile<Memory> = StateFile::new(
+    pub(crate) static PRESENCE: StateFile<CloneDetectionState> = StateFile::new(
         client_files::PRESENCE,
         PerChange(PRESENCE_LOCK),
-        Substitute(Memory::default),
+        Substitute(CloneDetectionState::default),
         "this machine may be reported as a clone, and takes all earlier snapshots for its own",
     );
 
     /// The shares that follow later backups.
-    pub(crate) static SHARES: StateFile<Vec<Following>> = StateFile::new(
+    pub(crate) static SHARES: StateFile<Vec<FollowingShare>> = StateFile::new(
         "shares",
         PerChange(PROFILE_LOCK),
         Discard,
@@ -114,7 +114,7 @@ declare! {
     );
 
     /// Damaged objects that no orchestrator has confirmed.
-    pub(crate) static UNCONFIRMED: StateFile<Unconfirmed> = StateFile::new(
+    pub(crate) static UNCONFIRMED: StateFile<UnconfirmedDamage> = StateFile::new(
         "unconfirmed",
         PerChange(UNCONFIRMED_LOCK),
         Discard,
@@ -122,7 +122,7 @@ declare! {
     );
 
     /// The numbers of files that changed while recent backups read them.
-    pub(crate) static TORN_FILES: StateFile<Counts> = StateFile::new(
+    pub(crate) static TORN_FILES: StateFile<BackupFileCounts> = StateFile::new(
         "torn-files",
         HeldByWriter(BACKUP_LOCK),
         Discard,
@@ -130,7 +130,7 @@ declare! {
     );
 
     /// The numbers of cloud-only items that recent backups have left out.
-    pub(crate) static CLOUD_ONLY: StateFile<Counts> = StateFile::new(
+    pub(crate) static CLOUD_ONLY: StateFile<BackupFileCounts> = StateFile::new(
         "cloud-only",
         HeldByWriter(BACKUP_LOCK),
         Discard,
@@ -138,7 +138,7 @@ declare! {
     );
 
     /// The numbers of existing paths that recent backups of named paths no longer read.
-    pub(crate) static LAPSED: StateFile<Counts> = StateFile::new(
+    pub(crate) static LAPSED: StateFile<BackupFileCounts> = StateFile::new(
         "lapsed",
         HeldByWriter(BACKUP_LOCK),
         Discard,
@@ -154,7 +154,7 @@ declare! {
     );
 
     /// The progress of the running backup.
-    pub(crate) static PROGRESS: StateFile<LocalBackup> = StateFile::new(
+    pub(crate) static PROGRESS: StateFile<LocalBackupProgress> = StateFile::new(
         "progress",
         HeldByWriter(BACKUP_LOCK),
         Discard,
@@ -202,7 +202,7 @@ declare! {
     );
 
     /// The part of the last policy that concerns the machine's users.
-    pub(crate) static LOCAL_USERS: StateFile<Terms> = StateFile::new(
+    pub(crate) static LOCAL_USERS: StateFile<LocalUserPolicy> = StateFile::new(
         "local-users",
         HeldByWriter(NODE_LOCK),
         Discard,
@@ -226,7 +226,7 @@ declare! {
     );
 
     /// The hold or damage that the orchestrators last reported.
-    pub(crate) static CONCERN: StateFile<Option<Concern>> = StateFile::new(
+    pub(crate) static CONCERN: StateFile<Option<LegacyConcern>> = StateFile::new(
         "concern",
         Unlocked,
         Discard,
@@ -234,7 +234,7 @@ declare! {
     );
 
     /// The orchestrators' last answer about the machine's health.
-    pub(crate) static ASSESSMENT: StateFile<Assessment> = StateFile::new(
+    pub(crate) static ASSESSMENT: StateFile<ClusterAssessment> = StateFile::new(
         "assessment",
         Unlocked,
         Discard,
@@ -258,7 +258,7 @@ declare! {
     );
 
     /// The unfinished `recover --to`, if there is one.
-    pub(crate) static RECOVERY_JOB: StateFile<Option<RecoveryJob>> = StateFile::new(
+    pub(crate) static RECOVERY_JOB: StateFile<Option<UnfinishedRecovery>> = StateFile::new(
         RECOVERY_JOB_NAME,
         Unlocked,
         Discard,
@@ -268,61 +268,61 @@ declare! {
     // These have formats of their own, so the modules that read them carry out the response.
 
     /// The `ClientProfile`, under `PROFILE_LOCK`.
-    pub static KEYS: Entry = Entry { name: client_files::KEYS, response: Refuse };
+    pub static KEYS: StateEntry = StateEntry { name: client_files::KEYS, on_damage: Refuse };
     /// A redb database of uncommitted packs, under `BACKUP_LOCK`.
-    pub static JOURNAL: Entry = Entry { name: "journal", response: Warn("resetting the journal of uploaded packs") };
+    pub static JOURNAL: StateEntry = StateEntry { name: "journal", on_damage: Warn("resetting the journal of uploaded packs") };
     /// The file system snapshots to remove, as JSON, under `BACKUP_LOCK`.
-    pub static FS_SNAPSHOTS: Entry = Entry { name: client_files::FS_SNAPSHOTS, response: WarnAndKeep };
+    pub static FS_SNAPSHOTS: StateEntry = StateEntry { name: client_files::FS_SNAPSHOTS, on_damage: WarnAndKeep };
     /// The sizes of overflowed LVM snapshots, as JSON, under `BACKUP_LOCK`.
-    pub static LVM_OVERFLOWS: Entry = Entry { name: client_files::LVM_OVERFLOWS, response: WarnOnUse };
+    pub static LVM_OVERFLOWS: StateEntry = StateEntry { name: client_files::LVM_OVERFLOWS, on_damage: WarnOnUse };
     /// The progress of an unfinished `recover --to`, as JSON.
-    pub static RECOVERY: Entry = Entry { name: "recovery", response: WarnOnUse };
+    pub static RECOVERY: StateEntry = StateEntry { name: "recovery", on_damage: WarnOnUse };
     /// An empty file that is created when an active clone is first seen. From then on the clone's snapshots are not
     /// treated as this machine's, even after it has become a separate client.
-    pub static SHARED: Entry = Entry { name: "shared", response: Harmless };
+    pub static SHARED: StateEntry = StateEntry { name: "shared", on_damage: Harmless };
     /// Disk space that is released when the disk is full.
-    pub static RESERVE: Entry = Entry { name: client_files::RESERVE, response: Harmless };
+    pub static RESERVE: StateEntry = StateEntry { name: client_files::RESERVE, on_damage: Harmless };
     /// The cache of the index and of directories.
-    pub static CACHE: Entry = Entry { name: "cache", response: Directory };
+    pub static CACHE: StateEntry = StateEntry { name: "cache", on_damage: Directory };
     /// The agent's own cache.
-    pub static AGENT_CACHE: Entry = Entry { name: "cache-resident", response: Directory };
+    pub static AGENT_CACHE: StateEntry = StateEntry { name: "cache-resident", on_damage: Directory };
     /// A downloaded program that is not installed yet.
-    pub static UPGRADE: Entry = Entry { name: "upgrade", response: Directory };
+    pub static UPGRADE: StateEntry = StateEntry { name: "upgrade", on_damage: Directory };
     /// The file that a check is restoring.
-    pub static SCRATCH: Entry = Entry { name: client_files::SCRATCH, response: Directory };
+    pub static SCRATCH: StateEntry = StateEntry { name: client_files::SCRATCH, on_damage: Directory };
     /// The program from before an upgrade.
-    pub static PREVIOUS: Entry = Entry { name: client_files::PREVIOUS, response: Directory };
+    pub static PREVIOUS: StateEntry = StateEntry { name: client_files::PREVIOUS, on_damage: Directory };
     /// The files of a running self-test.
-    pub static SELF_TEST_FILES: Entry = Entry { name: "self-test-files", response: Directory };
+    pub static SELF_TEST_FILES: StateEntry = StateEntry { name: "self-test-files", on_damage: Directory };
 
     /// A running node holds this lock.
-    pub static NODE_LOCK: Lock = Lock { name: "node" };
+    pub static NODE_LOCK: DataDirLock = DataDirLock { name: "node" };
     /// A running scheduler holds this lock.
-    pub static SCHEDULER_LOCK: Lock = Lock { name: "scheduler" };
+    pub static SCHEDULER_LOCK: DataDirLock = DataDirLock { name: "scheduler" };
     /// A running backup holds this lock.
-    pub static BACKUP_LOCK: Lock = Lock { name: client_files::BACKUP_LOCK };
+    pub static BACKUP_LOCK: DataDirLock = DataDirLock { name: client_files::BACKUP_LOCK };
     /// A job that waits for the backup lock holds this one, so that a long backup can make way for it.
-    pub static JOB_WAITING: Lock = Lock { name: "job-waiting" };
+    pub static JOB_WAITING: DataDirLock = DataDirLock { name: "job-waiting" };
     /// A running enrollment holds this lock.
-    pub static ENROLL_LOCK: Lock = Lock { name: client_files::ENROLL_LOCK };
+    pub static ENROLL_LOCK: DataDirLock = DataDirLock { name: client_files::ENROLL_LOCK };
     /// A running import of a history holds this lock.
-    pub static IMPORT_LOCK: Lock = Lock { name: "import" };
+    pub static IMPORT_LOCK: DataDirLock = DataDirLock { name: "import" };
     /// The file `progress` counts only while this lock is held.
-    pub static PROGRESS_LOCK: Lock = Lock { name: "progress-lock" };
+    pub static PROGRESS_LOCK: DataDirLock = DataDirLock { name: "progress-lock" };
     /// The restore that shows its progress holds this lock, without which the file `restore-progress` does not count.
-    pub static RESTORE_LOCK: Lock = Lock { name: "restore-lock" };
+    pub static RESTORE_LOCK: DataDirLock = DataDirLock { name: "restore-lock" };
     /// The lock of the keys and the shares.
-    pub static PROFILE_LOCK: Lock = Lock { name: client_files::PROFILE_LOCK };
+    pub static PROFILE_LOCK: DataDirLock = DataDirLock { name: client_files::PROFILE_LOCK };
     /// The lock of the run log and of the jobs.
-    pub static RUNS_LOCK: Lock = Lock { name: "runs-lock" };
+    pub static RUNS_LOCK: DataDirLock = DataDirLock { name: "runs-lock" };
     /// The lock of the state of clone detection.
-    pub static PRESENCE_LOCK: Lock = Lock { name: "presence-lock" };
+    pub static PRESENCE_LOCK: DataDirLock = DataDirLock { name: "presence-lock" };
     /// The lock of the unconfirmed damage.
-    pub static UNCONFIRMED_LOCK: Lock = Lock { name: "unconfirmed-lock" };
+    pub static UNCONFIRMED_LOCK: DataDirLock = DataDirLock { name: "unconfirmed-lock" };
 }
 
 /// Every process that uses a client's keys holds one of these locks.
-pub static KEY_LOCKS: [Lock; 4] = [NODE_LOCK, BACKUP_LOCK, PROFILE_LOCK, ENROLL_LOCK];
+pub static KEY_LOCKS: [DataDirLock; 4] = [NODE_LOCK, BACKUP_LOCK, PROFILE_LOCK, ENROLL_LOCK];
 
 /// The files that move a client to a new system. Without the state of clone detection, it would seem to be a copy.
 /// Without the stored recovery, its first report would end an unfinished recovery.
@@ -332,16 +332,16 @@ const RECOVERY_JOB_NAME: &str = "recovery-job";
 
 /// A name in the data directory.
 #[derive(Debug, Clone, Copy)]
-pub struct Entry {
+pub struct StateEntry {
     /// The name.
     pub name: &'static str,
     /// The response to its damage.
-    pub response: Response,
+    pub on_damage: DamageResponse,
 }
 
 /// The response to a damaged file, as a user sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Response {
+pub enum DamageResponse {
     /// Commands fail with an error that names the file.
     Refuse,
     /// Readers give this warning, and the next backup resets the file.
@@ -357,21 +357,21 @@ pub enum Response {
 }
 
 /// All declared names.
-pub fn entries() -> impl Iterator<Item = Entry> {
+pub fn entries() -> impl Iterator<Item = StateEntry> {
     DECLARED.iter().map(|declared| declared.entry())
 }
 
 /// Takes the backup lock, if nobody has it, and resets any damaged state files.
-pub(crate) fn try_lock_backups(env: &Env, holder_name: &str) -> Result<Option<Box<dyn Guard>>, Failure> {
+pub(crate) fn try_lock_backups(env: &Env, holder_name: &str) -> Result<Option<Box<dyn DiskLockGuard>>, Failure> {
     let Some(guard) = BACKUP_LOCK.try_take(&*env.disk)? else { return Ok(None) };
-    repair(&*env.disk);
+    repair_state_files(&*env.disk);
     // The file is only informational, so a full disk must not fail the backup.
     let _ = BACKUP_HOLDER.write(&*env.disk, &holder_name.to_owned());
     Ok(Some(guard))
 }
 
 /// Warns of each damaged state file, and resets it. Blocks.
-fn repair(disk: &dyn Disk) {
+fn repair_state_files(disk: &dyn Disk) {
     for declared in DECLARED {
         if let Err(failure) = declared.repair(disk) {
             tracing::warn!(%failure, "cannot reset the file {}", declared.entry().name);
@@ -379,17 +379,17 @@ fn repair(disk: &dyn Disk) {
     }
 }
 
-trait Declared: Sync {
-    fn entry(&self) -> Entry;
+trait DeclaredState: Sync {
+    fn entry(&self) -> StateEntry;
 
     fn repair(&self, _: &dyn Disk) -> Result<(), Failure> {
         Ok(())
     }
 }
 
-impl<T: Serialize + DeserializeOwned + Send + 'static> Declared for StateFile<T> {
-    fn entry(&self) -> Entry {
-        Entry { name: self.name, response: Warn(self.consequence) }
+impl<T: Serialize + DeserializeOwned + Send + 'static> DeclaredState for StateFile<T> {
+    fn entry(&self) -> StateEntry {
+        StateEntry { name: self.name, on_damage: Warn(self.consequence) }
     }
 
     fn repair(&self, disk: &dyn Disk) -> Result<(), Failure> {
@@ -397,14 +397,14 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Declared for StateFile<T>
     }
 }
 
-impl Declared for Entry {
-    fn entry(&self) -> Entry {
+impl DeclaredState for StateEntry {
+    fn entry(&self) -> StateEntry {
         *self
     }
 }
 
-impl Declared for Lock {
-    fn entry(&self) -> Entry {
-        Entry { name: self.name, response: Harmless }
+impl DeclaredState for DataDirLock {
+    fn entry(&self) -> StateEntry {
+        StateEntry { name: self.name, on_damage: Harmless }
     }
 }

@@ -13,8 +13,8 @@ use protocol::{
 use repo::RepoError;
 
 use super::{
-    TicketedObjects, mismatched_ticket, no_ticket,
-    retry::{ATTEMPTS_MAX, AttemptError, RetryBudget, TIMEOUT, pause},
+    TicketedObjects, mismatched_ticket_error, no_ticket_error,
+    retry::{ATTEMPTS_MAX, AttemptError, RETRY_TIMEOUT, RetryBudget, sleep_with_backoff},
 };
 use crate::damage::read_failures::outage_error;
 
@@ -30,7 +30,7 @@ const READ_TICKETS_MAX: usize = 4096;
 impl TicketedObjects {
     /// Reads with retries. A backup waits for the end of an outage, but not for an object that alone is unreadable.
     pub(super) async fn download(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        if let Some(error) = self.read_failures.given_up(key, self.env.clock.monotonic()) {
+        if let Some(error) = self.read_failures.error_if_given_up(key, self.env.clock.monotonic()) {
             return Err(error);
         }
 
@@ -38,7 +38,7 @@ impl TicketedObjects {
         loop {
             let budget = RetryBudget {
                 attempts: self.read_failures.attempts_max(key),
-                transient_timeout: TIMEOUT,
+                transient_timeout: RETRY_TIMEOUT,
                 refusal_timeout: Duration::ZERO,
             };
             let error = match self.retry_within(budget, || self.get_once(key, range.clone())).await {
@@ -54,7 +54,7 @@ impl TicketedObjects {
 
             // The cause may have been a network or storage outage that is now over.
             if self.is_isolated_failure(key).await
-                && let Some(last) = self.read_now(key, range.clone()).await
+                && let Some(last) = self.try_read_once(key, range.clone()).await
             {
                 self.report_wait(None);
                 return self.read_failures.record_retry(key, last, self.env.clock.monotonic());
@@ -65,24 +65,24 @@ impl TicketedObjects {
             }
             self.report_wait(Some(&error));
             // An object that was unreadable before gets one attempt in each round, so this is its only delay.
-            pause(&self.env, ATTEMPTS_MAX).await;
+            sleep_with_backoff(&self.env, ATTEMPTS_MAX).await;
         }
     }
 
     /// Reads with few retries, for a caller that has other locations to try.
-    pub async fn get_briefly(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+    pub async fn get_with_few_retries(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
         let budget = RetryBudget {
             attempts: BRIEF_ATTEMPTS_MAX,
             transient_timeout: BRIEF_TIMEOUT,
             refusal_timeout: Duration::ZERO,
         };
-        self.retry_within(budget, || self.get_once(key, range.clone())).await.map_err(AttemptError::error)
+        self.retry_within(budget, || self.get_once(key, range.clone())).await.map_err(AttemptError::into_error)
     }
 
     /// Fails if the storage does not answer this machine. Any answer counts, so the object need not exist.
     pub async fn check_reachable(&self, key: &ObjectKey) -> Result<(), RepoError> {
         let ticket = self.read_ticket(key).await?;
-        match self.ticketed.get(&ticket, Some(0..1)).await {
+        match self.store.get(&ticket, Some(0..1)).await {
             Err(error @ StoreError::Unclear { .. }) => Err(error.into()),
             _ => Ok(()),
         }
@@ -90,7 +90,7 @@ impl TicketedObjects {
 
     async fn get_once(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, AttemptError> {
         // The semaphore is never closed.
-        let _permit = self.downloads.acquire().await;
+        let _permit = self.download_permits.acquire().await;
         self.get_without_permit(key, range).await
     }
 
@@ -102,7 +102,7 @@ impl TicketedObjects {
         range: Option<Range<u64>>,
     ) -> Result<Bytes, AttemptError> {
         let ticket = self.read_ticket(key).await.map_err(|failure| self.classify_call_failure(failure))?;
-        match self.ticketed.get(&ticket, range).await {
+        match self.store.get(&ticket, range).await {
             Ok(bytes) => {
                 self.read_failures.record_success(key);
                 Ok(bytes)
@@ -114,15 +114,15 @@ impl TicketedObjects {
                 if matches!(error, StoreError::Refused { .. }) {
                     self.with_read_tickets(|tickets| tickets.remove(key));
                 }
-                Err(AttemptError::of(error))
+                Err(AttemptError::classify(error))
             }
         }
     }
 
     /// Reads once. Returns None if no ticket is available.
-    async fn read_now(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Option<Result<Bytes, StoreError>> {
+    async fn try_read_once(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Option<Result<Bytes, StoreError>> {
         let ticket = self.read_ticket(key).await.ok()?;
-        Some(self.ticketed.get(&ticket, range).await)
+        Some(self.store.get(&ticket, range).await)
     }
 
     async fn is_isolated_failure(&self, key: &ObjectKey) -> bool {
@@ -136,23 +136,23 @@ impl TicketedObjects {
 
     /// Whether an object that was read before can be read now.
     async fn is_readable(&self, key: ObjectKey) -> bool {
-        self.read_now(&key, Some(0..1)).await.is_some_and(|read| read.is_ok())
+        self.try_read_once(&key, Some(0..1)).await.is_some_and(|read| read.is_ok())
     }
 
     /// Whether an orchestrator finds an object lost or damaged, too.
     async fn is_confirmed_damaged(&self, key: &ObjectKey) -> bool {
         // Several parts of it may have been asked for at the same time.
-        let _permit = self.reporting.lock().await;
+        let _permit = self.report_lock.lock().await;
         if self.read_failures.is_unreadable(key) {
             return true;
         }
         let report = Report { repository: self.repository, objects: vec![*key] };
-        self.copy.is_none() && self.link.call_to_scrub(report).await.is_ok_and(|bad| bad.contains(key))
+        self.copy_slot.is_none() && self.link.call_with_scrub_timeout(report).await.is_ok_and(|bad| bad.contains(key))
     }
 
     /// Whether an orchestrator says that the storage shows the repository.
     async fn is_storage_healthy(&self) -> bool {
-        self.copy.is_some() || self.link.call(GetView { repository: self.repository }).await.is_ok()
+        self.copy_slot.is_some() || self.link.call(GetView { repository: self.repository }).await.is_ok()
     }
 
     fn with_read_tickets<R>(&self, access: impl FnOnce(&mut BTreeMap<ObjectKey, ReadTicket>) -> R) -> R {
@@ -171,16 +171,16 @@ impl TicketedObjects {
         let call = MintGets { repository: self.repository, objects: vec![*key] };
         // A ticket for another object would make this one seem damaged, or present although it is missing.
         let names_object =
-            |ticket: &ReadTicket| self.ticketed.object_at(&ticket.url).as_deref() == Some(&*key.to_string());
+            |ticket: &ReadTicket| self.store.object_at(&ticket.url).as_deref() == Some(&*key.to_string());
         let check = |tickets: &Vec<ReadTicket>| match &tickets[..] {
             [ticket] if names_object(ticket) => Ok(()),
-            _ => Err(mismatched_ticket(key)),
+            _ => Err(mismatched_ticket_error(key)),
         };
-        let minted = match self.copy {
+        let minted = match self.copy_slot {
             Some(slot) => self.link.call_checked(MintCopyGets { slot, gets: call }, check).await,
             None => self.link.call_checked(call, check).await,
         };
-        let ticket = minted?.pop().ok_or_else(no_ticket)?;
+        let ticket = minted?.pop().ok_or_else(no_ticket_error)?;
 
         self.with_read_tickets(|tickets| {
             if tickets.len() >= READ_TICKETS_MAX {

@@ -7,18 +7,18 @@ use protocol::{
     backoff::Backoff,
     failure::{Code, Failure},
 };
-use repo::{Kind, RepoError};
+use repo::{RepoError, RepoErrorKind};
 
 use super::TicketedObjects;
 
 /// Attempts at one object before the storage is given up: about a minute of delays.
 pub const ATTEMPTS_MAX: u32 = 10;
 /// No further attempt is made after this long: attempts that stall are slow to fail.
-pub const TIMEOUT: Duration = Duration::from_secs(180);
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Retries with a fresh ticket, in case the last had expired. Beyond these, only a backup that may wait continues.
 const REFUSALS_MAX: u32 = 2;
-const PAUSE_FIRST: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(20);
+const BACKOFF_FIRST: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(20);
 
 impl TicketedObjects {
     /// Retries until success, a permanent error or the timeout.
@@ -27,12 +27,12 @@ impl TicketedObjects {
         A: Future<Output = Result<T, AttemptError>>,
     {
         let refusal_timeout = self.outage_timeout();
-        let budget = if refusal_timeout > TIMEOUT {
+        let budget = if refusal_timeout > RETRY_TIMEOUT {
             RetryBudget { attempts: u32::MAX, transient_timeout: refusal_timeout, refusal_timeout }
         } else {
-            RetryBudget { attempts: ATTEMPTS_MAX, transient_timeout: TIMEOUT, refusal_timeout }
+            RetryBudget { attempts: ATTEMPTS_MAX, transient_timeout: RETRY_TIMEOUT, refusal_timeout }
         };
-        self.retry_within(budget, attempt).await.map_err(AttemptError::error)
+        self.retry_within(budget, attempt).await.map_err(AttemptError::into_error)
     }
 
     /// The backup's outage timeout, or zero for a read-only operation.
@@ -91,7 +91,7 @@ impl TicketedObjects {
 
             tracing::debug!(%error, "retrying");
             self.report_wait(Some(&error));
-            pause(&self.env, failures + refusals - 1).await;
+            sleep_with_backoff(&self.env, failures + refusals - 1).await;
         }
     }
 
@@ -108,7 +108,7 @@ impl TicketedObjects {
     /// Shows the reason for a wait, or its end if `error` is `None`. A reader logs only the start of each wait.
     pub(super) fn report_wait(&self, error: Option<&RepoError>) {
         match &self.upload_settings {
-            Some(upload_settings) => upload_settings.progress.wait_for(error.map(RepoError::full_message)),
+            Some(upload_settings) => upload_settings.progress.set_wait_reason(error.map(RepoError::full_message)),
             None => {
                 let was_logged = self.is_wait_logged.swap(error.is_some(), Relaxed);
                 if !was_logged && let Some(error) = error {
@@ -136,8 +136,8 @@ impl TicketedObjects {
 
 /// Sleeps with exponential backoff and jitter, so that clients do not retry together.
 #[env::boxed]
-pub async fn pause(env: &Env, attempt: u32) {
-    let longest = Backoff::new(PAUSE_FIRST, PAUSE_MAX).delay(attempt);
+pub async fn sleep_with_backoff(env: &Env, attempt: u32) {
+    let longest = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX).delay(attempt);
     let share = f64::from(u32::from_le_bytes(env.rng.array())) / f64::from(u32::MAX);
     env.clock.sleep(longest.mul_f64(0.5 + share / 2.0)).await;
 }
@@ -163,23 +163,23 @@ pub(super) enum AttemptError {
 }
 
 impl AttemptError {
-    pub(super) fn error(self) -> RepoError {
+    pub(super) fn into_error(self) -> RepoError {
         let (Self::Transient(error) | Self::Refused(error) | Self::Permanent(error)) = self;
         error
     }
 
     /// Classifies a PUT error. `NotFound` is retried: the storage's disk is unmounted or being replaced.
-    pub(super) fn of_put(error: StoreError) -> Self {
+    pub(super) fn classify_put(error: StoreError) -> Self {
         match error {
             StoreError::NotFound { what } => Self::Transient(RepoError::new(
-                Kind::Retry,
+                RepoErrorKind::Retry,
                 format!("the storage cannot find the location for {what}: check that its disk is mounted"),
             )),
-            error => Self::of(error),
+            error => Self::classify(error),
         }
     }
 
-    pub(super) fn of(error: StoreError) -> Self {
+    pub(super) fn classify(error: StoreError) -> Self {
         match error {
             // A full storage is retried, so that the backup resumes once space is freed.
             StoreError::Unclear { .. } | StoreError::Full { .. } => Self::Transient(error.into()),

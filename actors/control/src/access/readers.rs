@@ -12,7 +12,7 @@ use super::tokens;
 use crate::{Ledger, RecordSet};
 
 /// Checks that the admitted reader with this TLS key may still read a client's snapshots at `now`.
-pub fn may_read(
+pub fn check_reader_access(
     records: &RecordSet,
     ledger: &Ledger,
     client: &ClientId,
@@ -21,13 +21,13 @@ pub fn may_read(
 ) -> Result<(), Failure> {
     match ledger.check_reader(key, now)? {
         Some((token, recovery)) => tokens::check_revocations(records, &token, &recovery),
-        None => kit_may_read(records, client),
+        None => check_kit_access(records, client),
     }
 }
 
 /// Checks that a client's recovery kit may read through the orchestrators. Revoking only the keys does not stop it.
-pub fn kit_may_read(records: &RecordSet, client: &ClientId) -> Result<(), Failure> {
-    if records.client_revoked(client) {
+pub fn check_kit_access(records: &RecordSet, client: &ClientId) -> Result<(), Failure> {
+    if records.is_client_revoked(client) {
         return Err(Failure::denied(
             "this client was permanently revoked, so its recovery kit alone cannot read its snapshots: ask an admin \
              to run `nuthatch token create --recover NAME --read-only`, and add --token-file",

@@ -215,18 +215,24 @@ impl Cure<'_> {
             Self::AbandonRecovery => "nuthatch recover --abandon".into(),
             Self::Consent => "nuthatch escrow consent --yes".into(),
             Self::Separate => "nuthatch separate".into(),
-            Self::AddStorage => format!("nuthatch storage add NAME {}", address(None)),
+            Self::AddStorage => format!("nuthatch storage add NAME {}", location_options(None)),
             Self::AdoptStorage(storage, location) => {
-                format!("nuthatch storage add {} --adopt {}", word(storage), address(location))
+                format!("nuthatch storage add {} --adopt {}", word(storage), location_options(location))
             }
-            Self::AllowArchive => format!("nuthatch storage add NAME --adopt --allow-archive {}", address(None)),
+            Self::AllowArchive => {
+                format!("nuthatch storage add NAME --adopt --allow-archive {}", location_options(None))
+            }
             Self::Refill(storage) => {
                 // A built-in storage makes a new CA on a new disk.
                 let ca_file = if storage.ca_certificates.is_empty() { "" } else { " --ca-file CA_FILE" };
-                format!("nuthatch storage add {} --refill {}{ca_file}", word(&storage.name), address(Some(storage)))
+                format!(
+                    "nuthatch storage add {} --refill {}{ca_file}",
+                    word(&storage.name),
+                    location_options(Some(storage))
+                )
             }
             Self::StartOver(storage) => {
-                format!("nuthatch storage add {} --start-over {}", word(&storage.name), address(Some(storage)))
+                format!("nuthatch storage add {} --start-over {}", word(&storage.name), location_options(Some(storage)))
             }
             Self::FreeStorage(storage) => format!("nuthatch storage free {}", word(storage)),
             Self::MeasureUsage(storage) => format!("nuthatch storage usage {}", word(storage)),
@@ -244,10 +250,10 @@ impl Cure<'_> {
             Self::ListCopies => "nuthatch storage copy list".into(),
             Self::AddDisk(storage) => format!("nuthatch storage copy add NAME --storage {} --dir DIR", word(storage)),
             Self::AddBucket(storage) => {
-                format!("nuthatch storage copy add NAME --storage {} {}", word(storage), address(None))
+                format!("nuthatch storage copy add NAME --storage {} {}", word(storage), location_options(None))
             }
             Self::AdoptCopy(storage) => {
-                format!("nuthatch storage copy add {} --adopt {}", word(&storage.name), address(Some(storage)))
+                format!("nuthatch storage copy add {} --adopt {}", word(&storage.name), location_options(Some(storage)))
             }
             Self::AdoptRemote(copy, address) => {
                 let config = if address.starts_with("rclone:") { " --rclone-config FILE" } else { "" };
@@ -277,7 +283,7 @@ impl fmt::Display for Cure<'_> {
 }
 
 /// The options with which `storage add` and `storage copy add` name a location.
-fn address(location: Option<&Storage>) -> String {
+fn location_options(location: Option<&Storage>) -> String {
     let Some(location) = location else { return "--endpoint URL --credentials-file FILE".into() };
     let mut options = format!("--endpoint {}", word(&location.url()));
     if location.region != DEFAULT_REGION {
@@ -286,7 +292,7 @@ fn address(location: Option<&Storage>) -> String {
     if location.virtual_host {
         options += " --virtual-host";
     }
-    if location.has(StorageFlag::PlainHttp) {
+    if location.has_flag(StorageFlag::PlainHttp) {
         options += " --allow-http";
     }
     options + " --credentials-file FILE"

@@ -11,7 +11,7 @@ use protocol::{
 };
 
 pub use self::cure::Cure;
-use self::sentences::fold;
+use self::sentences::with_details;
 
 /// Quotes a name as one word of a POSIX shell. Orchestrators write advice without knowing the reader's system.
 pub fn word(name: &str) -> String {
@@ -37,7 +37,7 @@ pub fn size_argument(bytes: u64) -> String {
 }
 
 /// The sentence, without its full stop, that says how to fill an empty primary from its copies.
-pub fn refill(storage: &Storage) -> String {
+pub fn refill_advice(storage: &Storage) -> String {
     format!(
         "If its data is permanently lost and an empty disk or bucket has taken its place, {} \
          lets its copies fill it again",
@@ -46,7 +46,7 @@ pub fn refill(storage: &Storage) -> String {
 }
 
 /// The sentence that says how to bring back the objects that were deleted from a bucket.
-pub fn undelete(location: &str) -> String {
+pub fn undelete_advice(location: &str) -> String {
     format!(
         "On a versioned bucket, {} brings deleted objects back, with the credential of \
          the bucket's owner.",
@@ -55,13 +55,13 @@ pub fn undelete(location: &str) -> String {
 }
 
 /// The sentence that says how to bring back the objects that were deleted from the built-in storage.
-pub fn restore_trash() -> String {
+pub fn restore_trash_advice() -> String {
     format!("For a built-in storage, {} on its machine brings deleted objects back.", Cure::RestoreTrash)
 }
 
 /// The advice for a primary that refuses uploads for lack of space.
-pub fn free_space(storage: &str) -> String {
-    fold(
+pub fn free_space_advice(storage: &str) -> String {
+    with_details(
         &format!("Run {} on the server to see what can go today.", Cure::FreeStorage(storage)),
         "Or enlarge the disk, or raise the quota. A disk that has free bytes may lack inodes, which `df -i` shows. Do \
          not delete objects by hand, because snapshots share them.",
@@ -69,15 +69,15 @@ pub fn free_space(storage: &str) -> String {
 }
 
 /// The advice for a primary that fails. Its record may not be at hand.
-pub fn check_storage(storage: &str, record: Option<&Storage>) -> String {
-    fold(
+pub fn check_storage_advice(storage: &str, record: Option<&Storage>) -> String {
+    with_details(
         "Check the storage: it must be running, and its disk must be mounted and working.",
         &format!("If its credential has changed, run {}.", Cure::AdoptStorage(storage, record)),
     )
 }
 
 /// The sentence, without its full stop, that says how to serve a disk or a remote. Other copies need no node.
-pub fn serve_copy(copy: &Location) -> Option<String> {
+pub fn serve_copy_advice(copy: &Location) -> Option<String> {
     if !copy.settings.is_removable {
         return None;
     }
@@ -124,15 +124,19 @@ mod tests {
             more: Default::default(),
         };
         let command = "add main --refill --endpoint https://nas.lan:9300/nuthatch/repository --credentials-file FILE";
-        assert!(refill(&storage).contains(&format!("{command}`")), "{}", refill(&storage));
+        assert!(refill_advice(&storage).contains(&format!("{command}`")), "{}", refill_advice(&storage));
         storage.ca_certificates.push(vec![1]);
-        assert!(refill(&storage).contains(&format!("{command} --ca-file CA_FILE`")), "{}", refill(&storage));
+        assert!(
+            refill_advice(&storage).contains(&format!("{command} --ca-file CA_FILE`")),
+            "{}",
+            refill_advice(&storage)
+        );
     }
 
     #[test]
     fn a_size_argument_parses_and_is_never_smaller() {
         for bytes in [0, 1, 1_000_001, 999_999_999, 2_500_000_000, 7_000_000_000_001] {
-            assert!(units::size(&size_argument(bytes)).unwrap() >= bytes, "{bytes}");
+            assert!(units::parse_size(&size_argument(bytes)).unwrap() >= bytes, "{bytes}");
         }
     }
 }

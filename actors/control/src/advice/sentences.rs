@@ -8,27 +8,27 @@ use protocol::failure::{Code, Failure};
 
 use super::word;
 
-/// Opens the folded part of a text. Health issues have no field for it, and older programs print it as it is.
-const FOLD: &str = "Details: ";
+/// Opens the folded part of a text. Health issues have no field for it, and older programs print it is.
+const DETAILS_MARKER: &str = "Details: ";
 /// The most words of an error that stand before the fold.
 const BRIEF_WORDS_MAX: usize = 22;
 
 /// Joins a text and its folded part.
-pub fn fold(shown: &str, details: &str) -> String {
+pub fn with_details(shown: &str, details: &str) -> String {
     match (shown, details) {
         (_, "") => shown.into(),
-        ("", _) => format!("{FOLD}{details}"),
-        _ => format!("{shown} {FOLD}{details}"),
+        ("", _) => format!("{DETAILS_MARKER}{details}"),
+        _ => format!("{shown} {DETAILS_MARKER}{details}"),
     }
 }
 
 /// Splits a text into its shown part and its folded details, which may be empty. A command is never cut.
-pub fn unfold(text: &str) -> (&str, &str) {
+pub fn split_details(text: &str) -> (&str, &str) {
     let opens_sentence = |before: &str| before.is_empty() || before.ends_with(". ");
     let is_outside_command = |before: &str| before.matches('`').count().is_multiple_of(2);
-    let mut folds = text.match_indices(FOLD).map(|(at, _)| text.split_at(at));
+    let mut folds = text.match_indices(DETAILS_MARKER).map(|(at, _)| text.split_at(at));
     match folds.find(|(before, _)| opens_sentence(before) && is_outside_command(before)) {
-        Some((shown, details)) => (shown.trim_end(), &details[FOLD.len()..]),
+        Some((shown, details)) => (shown.trim_end(), &details[DETAILS_MARKER.len()..]),
         None => (text, ""),
     }
 }
@@ -52,7 +52,7 @@ pub fn first_sentence(text: &str) -> (&str, &str) {
 
 /// Splits an error into a short start without commands, and the details. If the first sentence had to be cut, the
 /// details are the whole error; otherwise they are the sentences after it.
-pub fn brief(error: &str) -> (&str, &str) {
+pub fn split_brief_error(error: &str) -> (&str, &str) {
     let (sentence, rest) = first_sentence(error);
     let too_long = sentence.match_indices(' ').nth(BRIEF_WORDS_MAX - 1).map(|(at, _)| at);
     let Some(limit) = too_long.into_iter().chain(sentence.find('`')).min() else {
@@ -65,17 +65,17 @@ pub fn brief(error: &str) -> (&str, &str) {
 
 /// The reason why an orchestrator cannot use a location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outage {
+pub enum OutageCause {
     /// It answers, and has no marker.
-    Empty,
+    MarkerMissing,
     /// It holds another repository.
-    Foreign,
+    OtherRepository,
     /// It refuses the credential.
-    Refused,
+    CredentialRefused,
     /// It has not answered in time.
-    Silent,
+    TimedOut,
     /// No connection to it could be opened.
-    Unconnected,
+    ConnectFailed,
     /// The built-in storage answers, and cannot use its disk.
     DiskFailed,
     /// Anything else.
@@ -83,22 +83,22 @@ pub enum Outage {
 }
 
 /// Classifies an error that has come over the wire or from the ledger. Callers pass the result on.
-pub fn outage(error: &str) -> Outage {
+pub fn classify_outage(error: &str) -> OutageCause {
     let phrases = [
-        ("its marker is missing", Outage::Empty),
-        ("not even its marker", Outage::Empty),
-        ("its marker names another repository", Outage::Foreign),
-        ("the storage refused ", Outage::Refused),
-        ("the storage's disk failed", Outage::DiskFailed),
-        ("cannot connect to ", Outage::Unconnected),
-        ("timed out", Outage::Silent),
+        ("its marker is missing", OutageCause::MarkerMissing),
+        ("not even its marker", OutageCause::MarkerMissing),
+        ("its marker names another repository", OutageCause::OtherRepository),
+        ("the storage refused ", OutageCause::CredentialRefused),
+        ("the storage's disk failed", OutageCause::DiskFailed),
+        ("cannot connect to ", OutageCause::ConnectFailed),
+        ("timed out", OutageCause::TimedOut),
     ];
-    phrases.into_iter().find(|(words, _)| error.contains(words)).map_or(Outage::Other, |(_, outage)| outage)
+    phrases.into_iter().find(|(words, _)| error.contains(words)).map_or(OutageCause::Other, |(_, outage)| outage)
 }
 
 /// A way to bring back an orchestrator that does not take part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Remedy {
+pub enum OrchestratorRemedy {
     /// Confirming that its disk was not rolled back.
     Vouch,
     /// Replacing it.
@@ -106,16 +106,16 @@ pub enum Remedy {
 }
 
 /// The least destructive remedy that an orchestrator names in its reason for not taking part.
-pub fn remedy_of_unfit(reason: &str) -> Option<Remedy> {
+pub fn remedy_of_unfit(reason: &str) -> Option<OrchestratorRemedy> {
     if reason.contains("`nuthatch node vouch") {
-        return Some(Remedy::Vouch);
+        return Some(OrchestratorRemedy::Vouch);
     }
-    reason.contains("--replace NAME").then_some(Remedy::Replace)
+    reason.contains("--replace NAME").then_some(OrchestratorRemedy::Replace)
 }
 
 /// The reason why a machine's keys are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lockout {
+pub enum KeyLockout {
     /// An admin has revoked the client, or only its keys.
     Revoked,
     /// A recovery has replaced them.
@@ -123,11 +123,11 @@ pub enum Lockout {
 }
 
 /// The lockout that an orchestrator's refusal reports.
-pub fn lockout(refusal: &str) -> Option<Lockout> {
+pub fn classify_lockout(refusal: &str) -> Option<KeyLockout> {
     if refusal.contains("this client was revoked: ask an admin why") {
-        return Some(Lockout::Revoked);
+        return Some(KeyLockout::Revoked);
     }
-    refusal.contains("`nuthatch recover --new-kit`").then_some(Lockout::Replaced)
+    refusal.contains("`nuthatch recover --new-kit`").then_some(KeyLockout::Replaced)
 }
 
 /// Whether a link has refused an orchestrator because its root key or its keyset is older than a known one.
@@ -178,13 +178,13 @@ pub fn without_advice_to_adopt(refusal: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Standing, copies::full};
+    use crate::{CallerRole, copies::full};
 
     #[test]
     fn the_refusals_of_this_release_are_recognized() {
-        assert_eq!(Standing::Revoked.refusal().and_then(lockout), Some(Lockout::Revoked));
-        assert_eq!(Standing::Replaced.refusal().and_then(lockout), Some(Lockout::Replaced));
-        assert_eq!(lockout("only an administrator can list machines"), None);
+        assert_eq!(CallerRole::Revoked.lockout_message().and_then(classify_lockout), Some(KeyLockout::Revoked));
+        assert_eq!(CallerRole::Replaced.lockout_message().and_then(classify_lockout), Some(KeyLockout::Replaced));
+        assert_eq!(classify_lockout("only an administrator can list machines"), None);
     }
 
     #[test]

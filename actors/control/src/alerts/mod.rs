@@ -16,14 +16,14 @@ use protocol::{
     wire::JobHealth,
 };
 
-use crate::{Ledger, RecordSet, health::table::describe};
+use crate::{Ledger, RecordSet, health::table::describe_kind};
 
 /// The time for which the notification of a resolved alert is retried.
-const OVER_SECS: u64 = 7 * 24 * 3600;
+const RESOLVED_RETRY_SECS: u64 = 7 * 24 * 3600;
 /// The bounds of the reminder interval. The minimum lets a node that was offline catch up.
-const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
+const REMINDER_INTERVAL_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
 /// The limit on the targets that one alert names.
-const NOTIFIED_MAX: usize = 16;
+const NAMED_TARGETS_MAX: usize = 16;
 /// The prefix of the tags that name a condition's jobs.
 const JOB_TAG_PREFIX: &str = "job:";
 
@@ -39,21 +39,21 @@ impl RecordSet {
     /// Whether a silence suppresses the alert about a condition.
     pub fn is_silenced(&self, condition: &Condition, now: UnixMillis) -> bool {
         condition.client.is_some_and(|client| self.silence(&client, now).is_some())
-            && !describe(condition.issue.kind.clone()).is_never_silenced
+            && !describe_kind(condition.issue.kind.clone()).is_never_silenced
     }
 
     /// Whether a silence suppresses the notifications of an alert. Its resolution is always sent.
-    pub fn holds_back(&self, alert: &Alert, now: UnixMillis) -> bool {
+    pub fn suppresses_alert(&self, alert: &Alert, now: UnixMillis) -> bool {
         alert.over.is_none() && self.is_silenced(&alert.condition, now)
     }
 
     /// Whether any target receives alerts. A heartbeat does not.
     pub fn has_alert_target(&self) -> bool {
-        self.targets().any(|(_, channel)| !matches!(channel, Channel::Heartbeat { .. }))
+        self.alert_targets().any(|(_, channel)| !matches!(channel, Channel::Heartbeat { .. }))
     }
 
     /// The active targets of alerts and heartbeats.
-    pub fn targets(&self) -> impl Iterator<Item = (&Target, &Channel)> {
+    pub fn alert_targets(&self) -> impl Iterator<Item = (&Target, &Channel)> {
         let all = Subject::Target(Hash([0; 32]))..=Subject::Target(Hash([u8::MAX; 32]));
         self.winners_in(all).filter_map(|record| match record.payload() {
             Payload::Target(target) => Some((target, target.channel.as_ref()?)),
@@ -63,15 +63,15 @@ impl RecordSet {
 }
 
 /// The names of the kinds that a silence does not suppress.
-pub fn never_silenced() -> Vec<String> {
-    let kinds = IssueKind::ALL.into_iter().filter(|kind| describe(kind.clone()).is_never_silenced);
+pub fn never_silenced_kinds() -> Vec<String> {
+    let kinds = IssueKind::ALL.into_iter().filter(|kind| describe_kind(kind.clone()).is_never_silenced);
     kinds.map(|kind| kind.to_string()).collect()
 }
 
 /// The existing targets among those that a policy names. If none of them exists, alerts go to all targets (`*`).
-pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
-    let exists = |name: &&String| *name == "*" || records.targets().any(|(target, _)| target.name == **name);
-    let existing: Vec<String> = names.iter().filter(exists).take(NOTIFIED_MAX).cloned().collect();
+pub fn targets_to_notify(records: &RecordSet, names: &[String]) -> Vec<String> {
+    let exists = |name: &&String| *name == "*" || records.alert_targets().any(|(target, _)| target.name == **name);
+    let existing: Vec<String> = names.iter().filter(exists).take(NAMED_TARGETS_MAX).cloned().collect();
     if existing.is_empty() && !names.is_empty() { vec!["*".into()] } else { existing }
 }
 
@@ -85,7 +85,7 @@ pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
     }
 
     // An issue that can conceal late clients also matches `late`, and an outage matches each kind that it withholds.
-    let description = describe(issue.kind.clone());
+    let description = describe_kind(issue.kind.clone());
     let hides_lateness = issue.severity == Severity::Critical && description.hides_lateness;
     let is_concealed = |kind: &IssueKind| {
         *kind == IssueKind::Late || (description.is_of_storage && missed_backups::is_missed_backup(kind))
@@ -108,13 +108,13 @@ pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
 }
 
 /// Whether a target must still be notified of an alert's current state.
-pub fn is_owed(target: &Target, alert: &Alert) -> bool {
+pub fn needs_notification(target: &Target, alert: &Alert) -> bool {
     is_routed_to(target, &alert.condition) && !alert.notified.contains(&target.name)
 }
 
 /// The changes that make the ledger's alerts match the conditions in `present`. Alerts of the `unevaluated_kinds`,
 /// which cannot be evaluated now, stay open. A silence opens no alert, and does not resolve one that is open.
-pub fn changes(
+pub fn alert_changes(
     ledger: &Ledger,
     records: &RecordSet,
     mut present: BTreeMap<Hash, Condition>,
@@ -123,10 +123,10 @@ pub fn changes(
 ) -> Vec<AlertChange> {
     let mut changes = Vec::new();
     let mut free_slots = limits::ALERTS_MAX;
-    for (key, alert) in ledger.alerts(None) {
+    for (key, alert) in ledger.alerts_after(None) {
         free_slots = free_slots.saturating_sub(1);
         match present.remove(key) {
-            Some(condition) => changes.extend(changes_while_holding(records, *key, alert, condition, now)),
+            Some(condition) => changes.extend(changes_while_present(records, *key, alert, condition, now)),
             None => changes.extend(change_after_end(records, *key, alert, unevaluated_kinds, now)),
         }
     }
@@ -139,7 +139,7 @@ pub fn changes(
 }
 
 /// The changes to an alert whose condition is present.
-fn changes_while_holding(
+fn changes_while_present(
     records: &RecordSet,
     key: Hash,
     alert: &Alert,
@@ -178,8 +178,8 @@ fn change_after_end(
         let is_evaluated = !unevaluated_kinds.contains(&alert.condition.issue.kind);
         return is_evaluated.then_some(AlertChange::Over(key));
     };
-    let is_delivered = !records.targets().any(|(target, _)| is_owed(target, alert));
-    let is_too_old = resolved_at.plus_secs(OVER_SECS) < now;
+    let is_delivered = !records.alert_targets().any(|(target, _)| needs_notification(target, alert));
+    let is_too_old = resolved_at.plus_secs(RESOLVED_RETRY_SECS) < now;
     (is_delivered || is_too_old).then_some(AlertChange::Forget(key))
 }
 
@@ -204,17 +204,17 @@ pub fn notified_change(alert: &Alert, target: &Target) -> AlertChange {
 /// The critical conditions that a follower has observed, and the targets that it has notified itself. Followers take
 /// turns, and each notifies once. Deadlines use the local monotonic clock.
 #[derive(Debug, Default)]
-pub struct Reminders(BTreeMap<Hash, Reminder>);
+pub struct FollowerReminders(BTreeMap<Hash, FollowerReminder>);
 
 #[derive(Debug)]
-struct Reminder {
+struct FollowerReminder {
     alert: Alert,
-    due: Duration,
+    due_at: Duration,
 }
 
-impl Reminder {
+impl FollowerReminder {
     /// Resolves an alert that was sent but never entered the log, because no other node would.
-    fn end(&mut self, time: UnixMillis) {
+    fn resolve_if_unlogged(&mut self, time: UnixMillis) {
         let alert = &mut self.alert;
         if alert.over.is_none() && alert.entry == 0 && !alert.notified.is_empty() {
             alert.over = Some(time);
@@ -223,33 +223,38 @@ impl Reminder {
     }
 }
 
-impl Reminders {
+impl FollowerReminders {
     /// The reminder interval for a client that is overdue after `overdue_secs`.
-    pub fn wait(overdue_secs: Option<u64>) -> Duration {
-        Duration::from_secs(
-            overdue_secs.map_or(*WAIT_SECS.end(), |secs| (secs / 2).clamp(*WAIT_SECS.start(), *WAIT_SECS.end())),
-        )
+    pub fn interval(overdue_secs: Option<u64>) -> Duration {
+        Duration::from_secs(overdue_secs.map_or(*REMINDER_INTERVAL_SECS.end(), |secs| {
+            (secs / 2).clamp(*REMINDER_INTERVAL_SECS.start(), *REMINDER_INTERVAL_SECS.end())
+        }))
     }
 
     /// Replaces the current conditions, each with its reminder interval. `rank` orchestrators take their turn before
     /// this one. `now` is the monotonic time, and `wall_time` that of the wall clock.
-    pub fn note(&mut self, present: Vec<(Condition, Duration)>, rank: usize, (now, wall_time): (Duration, UnixMillis)) {
+    pub fn set_conditions(
+        &mut self,
+        present: Vec<(Condition, Duration)>,
+        rank: usize,
+        (now, wall_time): (Duration, UnixMillis),
+    ) {
         let mut previous = std::mem::take(&mut self.0);
         for (condition, interval) in present {
             let key = condition.key();
             let reminder = match previous.remove(&key).filter(|existing| existing.alert.over.is_none()) {
-                Some(existing) => Reminder { alert: Alert { condition, ..existing.alert }, ..existing },
+                Some(existing) => FollowerReminder { alert: Alert { condition, ..existing.alert }, ..existing },
                 None => {
                     let alert = Alert { condition, entry: 0, since: wall_time, over: None, notified: Vec::new() };
-                    Reminder { alert, due: now + interval * (rank as u32 + 1) }
+                    FollowerReminder { alert, due_at: now + interval * (rank as u32 + 1) }
                 }
             };
             self.0.entry(key).or_insert(reminder);
         }
         // These conditions have ended. A reminder stays only for a while, and only if this node must send a resolution.
         for (key, mut reminder) in previous {
-            reminder.end(wall_time);
-            if reminder.alert.over.is_some_and(|over| wall_time < over.plus_secs(*WAIT_SECS.end())) {
+            reminder.resolve_if_unlogged(wall_time);
+            if reminder.alert.over.is_some_and(|over| wall_time < over.plus_secs(*REMINDER_INTERVAL_SECS.end())) {
                 self.0.insert(key, reminder);
             }
         }
@@ -259,13 +264,13 @@ impl Reminders {
     /// timers keep running, or an attacker could reset them by making the node lead briefly.
     pub fn resolve_sent(&mut self, time: UnixMillis) {
         for reminder in self.0.values_mut() {
-            reminder.end(time);
+            reminder.resolve_if_unlogged(time);
         }
     }
 
     /// Gives unsent reminders the ids of the matching alerts in the ledger. Their contents stay as observed locally.
     pub fn adopt_ids(&mut self, ledger: &Ledger) {
-        for (key, logged) in ledger.alerts(None).filter(|(_, logged)| logged.over.is_none()) {
+        for (key, logged) in ledger.alerts_after(None).filter(|(_, logged)| logged.over.is_none()) {
             let alert = self.0.get_mut(key).map(|reminder| &mut reminder.alert);
             if let Some(alert) = alert.filter(|alert| alert.notified.is_empty() && alert.over.is_none()) {
                 alert.entry = logged.entry;
@@ -275,9 +280,9 @@ impl Reminders {
     }
 
     /// The reminders that are due for a target.
-    pub fn owed(&self, target: &Target, now: Duration) -> impl Iterator<Item = &Alert> {
-        let due = self.0.values().filter(move |reminder| reminder.due <= now);
-        due.map(|reminder| &reminder.alert).filter(move |alert| is_owed(target, alert))
+    pub fn due_for(&self, target: &Target, now: Duration) -> impl Iterator<Item = &Alert> {
+        let due = self.0.values().filter(move |reminder| reminder.due_at <= now);
+        due.map(|reminder| &reminder.alert).filter(move |alert| needs_notification(target, alert))
     }
 
     /// Records that a target was reminded of these alerts.
@@ -365,11 +370,15 @@ mod tests {
         let ops = target(Matcher::default());
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
         let reminded = |rank, is_late: fn(u64) -> bool| {
-            let mut reminders = Reminders::default();
+            let mut reminders = FollowerReminders::default();
             let mut poll = |hour: &u64| {
-                let holding = is_late(*hour).then(|| (late("*"), Reminders::wait(Some(36 * 3600))));
-                reminders.note(holding.into_iter().collect(), rank, (hours(*hour), UnixMillis(*hour * 3_600_000)));
-                let owed: Vec<Alert> = reminders.owed(&ops, hours(*hour)).cloned().collect();
+                let holding = is_late(*hour).then(|| (late("*"), FollowerReminders::interval(Some(36 * 3600))));
+                reminders.set_conditions(
+                    holding.into_iter().collect(),
+                    rank,
+                    (hours(*hour), UnixMillis(*hour * 3_600_000)),
+                );
+                let owed: Vec<Alert> = reminders.due_for(&ops, hours(*hour)).cloned().collect();
                 reminders.record_reminded(&ops, &owed);
                 !owed.is_empty()
             };
@@ -382,14 +391,14 @@ mod tests {
     #[test]
     fn new_leader_resolves_its_reminders_and_keeps_timers() {
         let ops = target(Matcher::default());
-        let mut reminders = Reminders::default();
+        let mut reminders = FollowerReminders::default();
         let later = Duration::from_secs(9);
         let waiting = (Condition { client: Some(client(1)), ..late("*") }, later);
-        reminders.note(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
-        let notified: Vec<Alert> = reminders.owed(&ops, Duration::ZERO).cloned().collect();
+        reminders.set_conditions(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
+        let notified: Vec<Alert> = reminders.due_for(&ops, Duration::ZERO).cloned().collect();
         reminders.record_reminded(&ops, &notified);
         reminders.resolve_sent(UnixMillis(2));
-        let owed: BTreeMap<_, _> = reminders.owed(&ops, later).map(|it| (it.condition.client, it.over)).collect();
+        let owed: BTreeMap<_, _> = reminders.due_for(&ops, later).map(|it| (it.condition.client, it.over)).collect();
         assert_eq!(owed, [(Some(client(0)), Some(UnixMillis(2))), (Some(client(1)), None)].into());
     }
 
@@ -402,7 +411,7 @@ mod tests {
             Silence { client: client(0), until: UnixMillis(9), reason: String::new(), more: Default::default() };
         records.insert_all([testing::keyset(1), testing::record(ADMINS[0], 0, Payload::Silence(silence))]);
         let changed = |ledger: &Ledger, condition: Condition, now| {
-            changes(ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(now))
+            alert_changes(ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(now))
         };
         let mut damaged = late("*");
         damaged.issue.kind = IssueKind::Damaged;
@@ -412,9 +421,10 @@ mod tests {
         let opened = changed(&ledger, late("*"), 9);
         apply(&mut ledger, 9, Command::UpdateAlerts { changes: opened }).unwrap();
         assert_eq!(changed(&ledger, late("*"), 8), []);
-        let open = ledger.alerts(None).next().unwrap().1;
+        let open = ledger.alerts_after(None).next().unwrap().1;
         let over = Alert { over: Some(UnixMillis(8)), ..open.clone() };
-        let held = [(open, 8), (open, 9), (&over, 8)].map(|(alert, now)| records.holds_back(alert, UnixMillis(now)));
+        let held =
+            [(open, 8), (open, 9), (&over, 8)].map(|(alert, now)| records.suppresses_alert(alert, UnixMillis(now)));
         assert_eq!(held, [true, false, false]);
     }
 
@@ -424,15 +434,15 @@ mod tests {
         let ops = target(Matcher::default());
         testing::raise(&mut ledger);
         let records = RecordSet::new(testing::cluster(), testing::key(ROOT));
-        assert_eq!(notified(&records, &["opps".into()]), ["*"]);
+        assert_eq!(targets_to_notify(&records, &["opps".into()]), ["*"]);
         let rounds = [Severity::Warning, Severity::Warning, Severity::Critical, Severity::Warning].map(|severity| {
             let mut condition = late("*");
             condition.issue.severity = severity;
-            let changes = changes(&ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(9));
+            let changes = alert_changes(&ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(9));
             apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
-            let alert = ledger.alerts(None).next().unwrap().1.clone();
+            let alert = ledger.alerts_after(None).next().unwrap().1.clone();
             apply(&mut ledger, 9, Command::UpdateAlerts { changes: vec![notified_change(&alert, &ops)] }).unwrap();
-            (is_owed(&ops, &alert), alert.condition.issue.severity == Severity::Critical)
+            (needs_notification(&ops, &alert), alert.condition.issue.severity == Severity::Critical)
         });
         assert_eq!(rounds, [(true, false), (false, false), (true, true), (false, true)]);
     }
@@ -447,10 +457,10 @@ mod tests {
         // Runs one leader round after the delivery of `delivered`. Returns the alert and whether a notification is due.
         let mut round = |holds: bool, delivered: Option<&Alert>| {
             let holding = holds.then(|| (late("*").key(), late("*"))).into_iter().collect();
-            let mut changes = changes(&ledger, &records, holding, &[], UnixMillis(9));
+            let mut changes = alert_changes(&ledger, &records, holding, &[], UnixMillis(9));
             changes.extend(delivered.map(|alert| notified_change(alert, &ops)));
             apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
-            ledger.alerts(None).next().map(|(_, alert)| (is_owed(&ops, alert), alert.clone()))
+            ledger.alerts_after(None).next().map(|(_, alert)| (needs_notification(&ops, alert), alert.clone()))
         };
         let (is_owed, open) = round(true, None).unwrap();
         assert!(is_owed && round(true, None).unwrap().0 && !round(true, Some(&open)).unwrap().0);

@@ -17,20 +17,20 @@ impl ClusterIssues {
     /// Checks the storages and domains. This is separate from the other checks, because their records may be
     /// unavailable when the cluster is unwell.
     pub fn check_configuration(&mut self, storages: &[Storage], domains: &[Domain]) {
-        self.add_addresses(storages);
+        self.add_addresses_to_advice(storages);
         if storages.is_empty() {
             self.add(problem::storages::none());
         }
-        for warning in shared_domain_names(domains).into_iter().chain(shared_storage_names(storages)) {
+        for warning in duplicate_domain_warnings(domains).into_iter().chain(duplicate_storage_warnings(storages)) {
             self.add(problem::storages::shared_name(&warning));
         }
-        for storage in storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)) {
-            self.add(problem::storages::unsigned_copy_source(storage)).about(&storage.name);
+        for storage in storages.iter().filter(|storage| storage.has_flag(StorageFlag::CopiesUnsigned)) {
+            self.add(problem::storages::unsigned_copy_source(storage)).set_subject(&storage.name);
         }
     }
 
     /// Puts the address of a storage that fails into the advised command. Only its record has the address.
-    fn add_addresses(&mut self, storages: &[Storage]) {
+    fn add_addresses_to_advice(&mut self, storages: &[Storage]) {
         let is_full = self.problems().any(|issue| issue.kind == IssueKind::StorageFull);
         for issue in self.iter_mut() {
             let failing = match issue.kind {
@@ -49,21 +49,25 @@ impl ClusterIssues {
 }
 
 /// A warning for each name that several domains have.
-pub fn shared_domain_names(domains: &[Domain]) -> Vec<String> {
+pub fn duplicate_domain_warnings(domains: &[Domain]) -> Vec<String> {
     let named = domains.iter().map(|domain| (domain.name.as_str(), domain.id.to_string()));
-    shared_names("domain", named, "Commands need the id in place of that name.")
+    duplicate_name_warnings("domain", named, "Commands need the id in place of that name.")
 }
 
 /// A warning for each name that several storages have.
-pub fn shared_storage_names(storages: &[Storage]) -> Vec<String> {
+pub fn duplicate_storage_warnings(storages: &[Storage]) -> Vec<String> {
     let named = storages.iter().map(|storage| (storage.name.as_str(), storage.repository.to_string()));
     let advice =
         "Commands need the id in place of that name. A policy that gives the name uses the one with the lowest id.";
-    shared_names("storage", named, advice)
+    duplicate_name_warnings("storage", named, advice)
 }
 
 /// A warning for each name that several items have. An item is a name and an id.
-pub fn shared_names<'a>(noun: &str, items: impl Iterator<Item = (&'a str, String)>, advice: &str) -> Vec<String> {
+pub fn duplicate_name_warnings<'a>(
+    noun: &str,
+    items: impl Iterator<Item = (&'a str, String)>,
+    advice: &str,
+) -> Vec<String> {
     let mut by_name: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (name, id) in items {
         by_name.entry(name).or_default().push(id);

@@ -2,7 +2,7 @@
 
 use protocol::{ids::NodeId, wire::NodeStatus};
 
-use super::{Answers, ClusterIssues, ClusterView, Wording};
+use super::{ClusterIssues, ClusterView, IssueFormatters, OrchestratorAnswers};
 use crate::problem::cluster;
 
 /// The number of log entries by which an orchestrator may trail the newest without counting as slow.
@@ -13,7 +13,7 @@ pub(super) fn is_lagging(status: &NodeStatus, newest: u64) -> bool {
 }
 
 /// Reports orchestrators that do not vote or have an old keyset, and voters that the keyset no longer lists.
-pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn check_membership(view: &ClusterView<'_>, wording: &IssueFormatters, issues: &mut ClusterIssues) {
     for (node, _) in view.statuses().filter(|(node, _)| !view.voters.contains(&node.id())) {
         issues.add(cluster::not_voting(&node.name));
     }
@@ -28,7 +28,7 @@ pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, issues: &mut
 }
 
 /// Reports orchestrators whose records differ, and those that lag behind in the log.
-pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn check_replication(view: &ClusterView<'_>, wording: &IssueFormatters, issues: &mut ClusterIssues) {
     let mut digests: Vec<_> = view.statuses().map(|(_, status)| status.records).collect();
     digests.dedup();
     if digests.len() > 1 {
@@ -41,17 +41,17 @@ pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, issues: &mu
 }
 
 /// Finds orchestrators that are too old for the cluster version, or that hold back the next one.
-pub(super) fn cluster_version(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
+pub(super) fn check_cluster_version(view: &ClusterView<'_>, answers: &OrchestratorAnswers, issues: &mut ClusterIssues) {
     let Some(active) = answers.cluster_version() else { return };
     let next = active.saturating_add(1);
     let mut obstacles = Vec::new();
     let mut is_upgrading = false;
     for ((node, _), supported) in view.nodes.iter().zip(&answers.supported_versions) {
         match supported {
-            Ok(supported) if !supported.levels.speaks(active) => {
+            Ok(supported) if !supported.levels.supports(active) => {
                 issues.add(cluster::too_old(&node.name, active, supported.levels.first, supported.levels.last));
             }
-            Ok(supported) if supported.levels.speaks(next) => is_upgrading = true,
+            Ok(supported) if supported.levels.supports(next) => is_upgrading = true,
             Ok(_) => obstacles.push(format!("{} is not up to date", node.name)),
             Err(_) => obstacles.push(format!("{} does not answer", node.name)),
         }

@@ -5,12 +5,12 @@ use std::fmt;
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use crate::{
-    advice::sentences::Outage,
+    advice::sentences::OutageCause,
     health::{
-        table::describe,
-        verdict::{Coverage, Tone},
+        table::describe_kind,
+        verdict::{FleetCoverage, Tone},
     },
-    problem::{Problem, storages},
+    problem::{ProblemText, storages},
 };
 
 /// One health issue of the cluster. It displays as its whole text, followed by its whole advice.
@@ -29,19 +29,19 @@ pub struct ClusterIssue {
     /// Whether it often ends by itself within seconds, as an election does.
     pub is_transient: bool,
     /// The cause, if no orchestrator reaches a storage.
-    pub outage: Option<Outage>,
+    pub outage: Option<OutageCause>,
 }
 
 impl ClusterIssue {
     /// A health issue of a storage or an orchestrator.
     pub fn of(about: &str, HealthIssue { kind, severity, text, advice }: HealthIssue) -> Self {
-        let is_transient = describe(kind.clone()).is_transient;
+        let is_transient = describe_kind(kind.clone()).is_transient;
         Self { kind, about: about.into(), severity, text, advice, is_transient, outage: None }
     }
 
     /// Its parts, for people.
-    pub fn problem(&self) -> Problem {
-        Problem::read(&self.text, &self.advice)
+    pub fn problem(&self) -> ProblemText {
+        ProblemText::from_issue_text(&self.text, &self.advice)
     }
 
     /// Replaces the text and the advice with those that `reword` returns, to add a fact that the detector did not have.
@@ -52,7 +52,7 @@ impl ClusterIssue {
         self.advice = reworded.advice;
     }
 
-    pub(super) fn about(&mut self, name: &str) {
+    pub(super) fn set_subject(&mut self, name: &str) {
         self.about = name.into();
     }
 }
@@ -66,7 +66,7 @@ impl fmt::Display for ClusterIssue {
 
 /// The overall health of a cluster, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ClusterVerdict {
     /// The ledger is being restored, so all backups are blocked.
     Rebuilding,
     /// No quorum follows a leader, so all backups are blocked.
@@ -85,7 +85,7 @@ pub enum Verdict {
     Healthy,
 }
 
-impl Verdict {
+impl ClusterVerdict {
     /// The colour of the headline.
     pub fn tone(self) -> Tone {
         match self {
@@ -158,7 +158,7 @@ impl ClusterIssues {
 
     /// Whether the cluster can commit changes.
     pub fn can_commit(&self) -> bool {
-        !self.0.iter().any(|issue| describe(issue.kind.clone()).blocks_commits)
+        !self.0.iter().any(|issue| describe_kind(issue.kind.clone()).blocks_commits)
     }
 
     /// Whether some issue may be gone in a few seconds, so that checking again is worthwhile.
@@ -167,30 +167,30 @@ impl ClusterIssues {
     }
 
     /// Sums up the issues, and the clients' health if that is known.
-    pub fn verdict(&self, coverage: Option<Coverage>) -> Verdict {
+    pub fn verdict(&self, coverage: Option<FleetCoverage>) -> ClusterVerdict {
         let coverage = coverage.unwrap_or_default();
         let has = |kind: IssueKind| self.0.iter().any(|issue| issue.kind == kind);
         if has(IssueKind::Rebuilding) {
-            Verdict::Rebuilding
+            ClusterVerdict::Rebuilding
         } else if !self.can_commit() {
-            Verdict::NoQuorum
+            ClusterVerdict::NoQuorum
         } else if self.problems().next().is_some() || coverage.blocked > 0 {
-            Verdict::Failing
+            ClusterVerdict::Failing
         } else if has(IssueKind::NoStorage) {
-            Verdict::NoStorage
+            ClusterVerdict::NoStorage
         } else if coverage.critical > 0 {
-            Verdict::Unprotected
+            ClusterVerdict::Unprotected
         } else if self.warnings().next().is_some() || coverage.with_issues > 0 {
-            Verdict::NeedsAttention
+            ClusterVerdict::NeedsAttention
         } else if coverage.protected < coverage.total {
-            Verdict::AwaitingBackups
+            ClusterVerdict::AwaitingBackups
         } else {
-            Verdict::Healthy
+            ClusterVerdict::Healthy
         }
     }
 
     /// The colour of a headline about the machines. It is green only if some are known to be protected.
-    pub fn tone(&self, coverage: Option<Coverage>) -> Tone {
+    pub fn tone(&self, coverage: Option<FleetCoverage>) -> Tone {
         let best = if coverage.is_some_and(|coverage| coverage.protected > 0) { Tone::Good } else { Tone::Neutral };
         self.verdict(coverage).tone().min(best)
     }

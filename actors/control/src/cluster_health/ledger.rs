@@ -1,13 +1,13 @@
 //! Health checks of the ledger: its backup, and its counts of tokens, clones, leases and damaged objects.
 
-use super::{Answers, ClusterIssues, ClusterView, Wording};
+use super::{ClusterIssues, ClusterView, IssueFormatters, OrchestratorAnswers};
 use crate::{
     damage::Rescue,
     problem::{self, cluster},
 };
 
 /// Checks the ledger backup, which is all that remains if every orchestrator is lost.
-pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn check_backup(answers: &OrchestratorAnswers, wording: &IssueFormatters, issues: &mut ClusterIssues) {
     if answers.inspections.iter().flatten().any(|inspection| inspection.importing) {
         issues.add(cluster::rebuilding());
         return;
@@ -21,7 +21,7 @@ pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterI
 
 /// Reports overused tokens, cloned clients, overdue leases and suspect objects. Overdue leases count only if every
 /// orchestrator that has answered sees some.
-pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn check_counters(view: &ClusterView<'_>, wording: &IssueFormatters, issues: &mut ClusterIssues) {
     let counted = wording.counted;
     let overused = view.highest(|status| status.tokens_overused);
     if overused > 0 {

@@ -25,37 +25,38 @@ const PRUNE_BATCHES_MAX: u64 = 2 * limits::PRUNE_INTERVAL_SECS / limits::PRUNE_W
 const DOMAINS_MAX: usize = 8;
 
 /// Whether three quarters of a limit are used.
-fn is_near(used: usize, limit: usize) -> bool {
+fn is_near_limit(used: usize, limit: usize) -> bool {
     used >= limit - limit / 4
 }
 
 /// The issues of the cluster as a whole. `volumes` is the size of the last full ledger backup.
-pub fn of_cluster((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Vec<HealthIssue> {
+pub fn cluster_issues((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Vec<HealthIssue> {
     let issues = [
-        ledger_backup((records, ledger), volumes),
-        policies(records),
-        signed_records(records.count()),
-        alerts(ledger.alerts(None).count()),
-        key_certificates((records, ledger)),
+        ledger_backup_issue((records, ledger), volumes),
+        policy_index_issue(records),
+        record_count_issue(records.count()),
+        alert_count_issue(ledger.alerts_after(None).count()),
+        key_certificate_issue((records, ledger)),
     ];
     issues.into_iter().flatten().collect()
 }
 
 /// The issue of a ledger backup that uses at least half of the allowed volumes. Every record, import and statement
 /// takes space in it, so this covers their growth too.
-fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Option<HealthIssue> {
+fn ledger_backup_issue((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Option<HealthIssue> {
     let limit = limits::LEDGER_VOLUMES_MAX;
     if volumes < limit / 2 {
         return None;
     }
 
     let needs_upgrade = ledger.cluster_version() < cluster_version::FLOORS;
-    let is_used = |storage: &&Storage| ledger.reuses().any(|((repository, _), _)| *repository == storage.repository);
+    let is_used =
+        |storage: &&Storage| ledger.dedup_states().any(|((repository, _), _)| *repository == storage.repository);
     let mut used = records.storages().filter(is_used);
     let unpruned = used.find(|storage| ledger.prune_schedule(&storage.repository).1.is_none());
     // A pruned ledger stays the same size, so a large fleet may stay above the half for good.
     let is_steady = !needs_upgrade && unpruned.is_none();
-    let severity = if is_steady && !is_near(volumes, limit) { Severity::Info } else { Severity::Warning };
+    let severity = if is_steady && !is_near_limit(volumes, limit) { Severity::Info } else { Severity::Warning };
     Some(problem::limits::ledger_backup(
         volumes,
         needs_upgrade,
@@ -65,40 +66,43 @@ fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Op
 }
 
 /// The issue of a policy index that is near the size limit of a record. One signed record lists all policies.
-fn policies(records: &RecordSet) -> Option<HealthIssue> {
+fn policy_index_issue(records: &RecordSet) -> Option<HealthIssue> {
     let index = records.policy_index().ok()??;
     let bytes = codec::encode(index).len();
     let percent = bytes * 100 / limits::RECORD_BYTES_MAX;
-    is_near(bytes, limits::RECORD_BYTES_MAX).then(|| problem::limits::policies(index.policies.len(), percent))
+    is_near_limit(bytes, limits::RECORD_BYTES_MAX).then(|| problem::limits::policies(index.policies.len(), percent))
 }
 
-fn signed_records(count: usize) -> Option<HealthIssue> {
-    is_near(count, limits::LIST_ITEMS_MAX).then(|| problem::limits::signed_records(count))
+fn record_count_issue(count: usize) -> Option<HealthIssue> {
+    is_near_limit(count, limits::LIST_ITEMS_MAX).then(|| problem::limits::signed_records(count))
 }
 
-fn alerts(count: usize) -> Option<HealthIssue> {
-    is_near(count, limits::ALERTS_MAX).then(|| problem::limits::alerts(count))
+fn alert_count_issue(count: usize) -> Option<HealthIssue> {
+    is_near_limit(count, limits::ALERTS_MAX).then(|| problem::limits::alerts(count))
 }
 
 /// Warns about the client that is nearest to its limit of key certificates.
 ///
 /// A recovery takes a key certificate too, so the refusal would come at the worst time.
-fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIssue> {
+fn key_certificate_issue((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIssue> {
     let limit = limits::KEY_CERTIFICATES_MAX as usize;
-    let near = ledger.enrollments().filter(|enrollment| is_near(enrollment.certificate_number as usize, limit));
-    let active = near.filter(|enrollment| !records.client_revoked(&enrollment.client));
+    let near = ledger.enrollments().filter(|enrollment| is_near_limit(enrollment.certificate_number as usize, limit));
+    let active = near.filter(|enrollment| !records.is_client_revoked(&enrollment.client));
     let worst = active.max_by_key(|enrollment| enrollment.certificate_number)?;
     let name = records.client_name(worst);
     Some(problem::limits::key_certificates(name, &worst.client.short(), worst.certificate_number as usize))
 }
 
 /// The issues of a storage's domains, each with the name of its subject.
-pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Storage) -> Vec<(String, HealthIssue)> {
+pub(super) fn storage_issues(
+    (records, ledger): (&RecordSet, &Ledger),
+    storage: &Storage,
+) -> Vec<(String, HealthIssue)> {
     let repository = &storage.repository;
     let (_, schedule) = ledger.prune_schedule(repository);
     let is_scheduled = schedule.is_some();
     let mut issues = Vec::new();
-    for ((_, id), dedup) in ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository) {
+    for ((_, id), dedup) in ledger.dedup_states().filter(|((stored_in, _), _)| stored_in == repository) {
         let Some(domain) = records.domain(id) else { continue };
         let about = format!("{}/{}", storage.name, domain.name);
 
@@ -111,7 +115,7 @@ pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Sto
 
         let limit = limits::SHARED_SEGMENTS_MAX;
         let shared_segments = dedup.published().values().filter(|segment| segment.scope.is_none()).count();
-        if is_near(shared_segments, limit) {
+        if is_near_limit(shared_segments, limit) {
             issues.push((about.clone(), problem::limits::segments(&about, shared_segments)));
         }
     }
@@ -121,19 +125,20 @@ pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Sto
 
 /// Follows the snapshots that wait too long for the leader. Times are by the local monotonic clock.
 #[derive(Debug, Clone, Default)]
-pub struct Backlog {
+pub struct LeaderBacklog {
     /// The time since which there always were some.
     since: Option<Duration>,
     issue: Option<HealthIssue>,
 }
 
-impl Backlog {
+impl LeaderBacklog {
     /// Counts the chains whose publication or attestation is overdue.
     pub fn update(&mut self, (records, ledger): (&RecordSet, &Ledger), cluster_time: UnixMillis, now: Duration) {
         let overdue_before = UnixMillis(cluster_time.0.saturating_sub(OVERDUE_SECS * 1000));
         let is_served = |(client, repository): &(ClientId, RepositoryId)| {
-            let is_readable = records.storage(repository).is_some_and(|storage| !storage.has(StorageFlag::Archive));
-            is_readable && !records.is_storage_removed(repository) && !records.client_revoked(client)
+            let is_readable =
+                records.storage(repository).is_some_and(|storage| !storage.has_flag(StorageFlag::Archive));
+            is_readable && !records.is_storage_removed(repository) && !records.is_client_revoked(client)
         };
         let unpublished = ledger.unpublished_before(overdue_before).into_iter().filter(is_served).count();
         let unattested = ledger.unattested_before(overdue_before).into_iter().filter(is_served).count();
@@ -159,8 +164,8 @@ mod tests {
 
     #[test]
     fn counts_are_reported_from_three_quarters_of_their_limits() {
-        assert!(alerts(14_999).is_none() && signed_records(749_999).is_none());
-        assert!(alerts(15_000).unwrap().text.contains("15000 of at most 20000"));
-        assert!(signed_records(750_000).unwrap().text.contains("750000"));
+        assert!(alert_count_issue(14_999).is_none() && record_count_issue(749_999).is_none());
+        assert!(alert_count_issue(15_000).unwrap().text.contains("15000 of at most 20000"));
+        assert!(record_count_issue(750_000).unwrap().text.contains("750000"));
     }
 }

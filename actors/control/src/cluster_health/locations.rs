@@ -9,51 +9,60 @@ use protocol::{
     wire::StorageSpace,
 };
 
-use super::space::{self, Reading};
+use super::space::{self, SpaceReading};
 use crate::{
     advice::sentences,
     health::issues,
-    problem::{self, storages::Subject},
+    problem::{self, storages::NamedLocation},
 };
 
 /// The last answers of a location to an orchestrator. They stand while the location is offline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Findings {
+pub struct LocationFindings {
     /// Its space.
-    pub reading: Reading,
+    pub space: SpaceReading,
     /// The description of a lifecycle rule that deletes its live objects.
-    pub expiry: Option<String>,
+    pub lifecycle_rule: Option<String>,
     /// Whether it is a copy that answers, but no longer holds the repository.
     pub is_emptied: bool,
     /// The end of the last round before the copy was emptied, until the copy has been filled or restored.
-    pub lost_round: Option<UnixMillis>,
+    pub lost_round_end: Option<UnixMillis>,
 }
 
-impl Findings {
+impl LocationFindings {
     /// Whether the objects that the copy's last complete round left there are gone.
     pub fn has_lost_round(&self, state: &LocationState) -> bool {
-        state.round.is_some_and(|round| Some(round.ended) == self.lost_round)
+        state.round.is_some_and(|round| Some(round.ended) == self.lost_round_end)
     }
 }
 
 /// The inputs of one location's checks.
-pub(super) struct LocationCase<'a> {
+pub(super) struct LocationFacts<'a> {
     /// The name of the storage.
-    pub storage: &'a str,
+    pub storage_name: &'a str,
     pub location: &'a Location,
     pub is_primary: bool,
     pub state: &'a LocationState,
-    pub findings: &'a Findings,
+    pub findings: &'a LocationFindings,
     pub space: Option<StorageSpace>,
     /// The size of the repository.
-    pub stored: u64,
+    pub stored_bytes: u64,
 }
 
-impl LocationCase<'_> {
+impl LocationFacts<'_> {
     /// The location's issues, each with the name under which it is alerted.
     pub fn issues(&self) -> Vec<(String, HealthIssue)> {
-        let about = if self.is_primary { self.storage.to_owned() } else { format!("{}/{}", self.storage, self.name()) };
-        let issues = [self.emptied(), self.full().or_else(|| self.shortage()), self.expiry(), self.deletion()];
+        let about = if self.is_primary {
+            self.storage_name.to_owned()
+        } else {
+            format!("{}/{}", self.storage_name, self.name())
+        };
+        let issues = [
+            self.emptied_issue(),
+            self.full_issue().or_else(|| self.shortage_issue()),
+            self.lifecycle_issue(),
+            self.instant_deletion_issue(),
+        ];
         issues.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
     }
 
@@ -61,50 +70,50 @@ impl LocationCase<'_> {
         &self.location.storage.name
     }
 
-    fn subject(&self) -> Subject<'_> {
-        if self.is_primary { Subject::Primary(self.storage) } else { Subject::Copy(self.name()) }
+    fn subject(&self) -> NamedLocation<'_> {
+        if self.is_primary { NamedLocation::Primary(self.storage_name) } else { NamedLocation::Copy(self.name()) }
     }
 
     /// The issue of a copy that no longer holds the repository. A primary in that state is reported as unreachable.
-    fn emptied(&self) -> Option<HealthIssue> {
-        let is_built_in = self.findings.reading.disk.is_some();
+    fn emptied_issue(&self) -> Option<HealthIssue> {
+        let is_built_in = self.findings.space.disk.is_some();
         self.findings.is_emptied.then(|| problem::copies::emptied(self.location, is_built_in))
     }
 
     /// The issue of a copy that is full. A full primary is reported from the leader's fresher list instead, which also
     /// has the buckets that refuse uploads.
-    fn full(&self) -> Option<HealthIssue> {
+    fn full_issue(&self) -> Option<HealthIssue> {
         // A bucket shows that it is full only by refusing an upload.
         let error = self.state.error.as_ref();
         let has_refused = error.is_some_and(|error| sentences::is_copy_full(self.name(), &error.message));
-        if self.is_primary || !(self.findings.reading.is_full || has_refused) {
+        if self.is_primary || !(self.findings.space.is_full || has_refused) {
             return None;
         }
         Some(problem::copies::full(self.name()))
     }
 
     /// The issue of a location that is short of space but still accepts uploads.
-    fn shortage(&self) -> Option<HealthIssue> {
-        if self.findings.reading.is_full {
+    fn shortage_issue(&self) -> Option<HealthIssue> {
+        if self.findings.space.is_full {
             return None;
         }
         let space = self.space?;
-        let is_used_up = space::shortage(&space, self.stored)? == Severity::Critical;
-        let ample = space::ample_capacity(&space, self.stored);
+        let is_used_up = space::shortage_severity(&space, self.stored_bytes)? == Severity::Critical;
+        let ample = space::ample_capacity(&space, self.stored_bytes);
         Some(problem::storages::short_of_space(self.subject(), &space, is_used_up, ample))
     }
 
-    fn expiry(&self) -> Option<HealthIssue> {
-        let rule = self.findings.expiry.as_ref()?;
+    fn lifecycle_issue(&self) -> Option<HealthIssue> {
+        let rule = self.findings.lifecycle_rule.as_ref()?;
         if self.is_primary {
-            return Some(issues::expiring(self.storage, rule));
+            return Some(issues::expiring_objects(self.storage_name, rule));
         }
         Some(problem::copies::expiring(self.name(), rule))
     }
 
     /// The issue of a copy whose credential can destroy an object at once. A primary is instead tested by each prune
     /// run, which then stops.
-    fn deletion(&self) -> Option<HealthIssue> {
+    fn instant_deletion_issue(&self) -> Option<HealthIssue> {
         if self.is_primary {
             return None;
         }
@@ -125,7 +134,7 @@ mod tests {
     use crate::copies;
 
     /// The issues of a location that holds 900 bytes.
-    fn issues(is_primary: bool, findings: &Findings, state: &LocationState) -> Vec<(String, HealthIssue)> {
+    fn issues(is_primary: bool, findings: &LocationFindings, state: &LocationState) -> Vec<(String, HealthIssue)> {
         let storage = Storage {
             repository: RepositoryId([1; 16]),
             name: "off site".into(),
@@ -139,14 +148,15 @@ mod tests {
             more: Default::default(),
         };
         let location = &Location { slot: 1, storage, settings: LocationSettings::default(), since: UnixMillis(0) };
-        let space = space::of(findings.reading, None, 900, None);
-        LocationCase { storage: "main", location, is_primary, state, findings, space, stored: 900 }.issues()
+        let space = space::effective_space(findings.space, None, 900, None);
+        LocationFacts { storage_name: "main", location, is_primary, state, findings, space, stored_bytes: 900 }.issues()
     }
 
     #[test]
     fn a_copy_gets_the_checks_of_a_primary_as_warnings() {
-        let reading = Reading { disk: Some((1000, 100)), is_full: false };
-        let findings = Findings { reading, expiry: Some("A rule.".into()), ..Findings::default() };
+        let reading = SpaceReading { disk: Some((1000, 100)), is_full: false };
+        let findings =
+            LocationFindings { space: reading, lifecycle_rule: Some("A rule.".into()), ..LocationFindings::default() };
         let summary = |is_primary| -> Vec<String> {
             let found = issues(is_primary, &findings, &LocationState::default());
             found.iter().map(|(about, issue)| format!("{about} {} {}", issue.kind, issue.severity.name())).collect()
@@ -157,7 +167,10 @@ mod tests {
 
     #[test]
     fn a_full_copy_has_one_warning_that_names_its_cure() {
-        let findings = Findings { reading: Reading { disk: Some((1000, 10)), is_full: true }, ..Findings::default() };
+        let findings = LocationFindings {
+            space: SpaceReading { disk: Some((1000, 10)), is_full: true },
+            ..LocationFindings::default()
+        };
         let [(_, issue)] = &issues(false, &findings, &LocationState::default())[..] else { panic!("not one issue") };
         assert_eq!((&issue.kind, issue.severity), (&IssueKind::StorageFull, Severity::Warning));
         assert!(issue.advice.contains("`nuthatch storage copy free 'off site'`"), "{issue:?}");
@@ -166,13 +179,13 @@ mod tests {
     #[test]
     fn a_bucket_is_full_once_it_has_refused_a_round() {
         let error = Some(CopyError { since: UnixMillis(0), message: copies::full::message("off site") });
-        let found = issues(false, &Findings::default(), &LocationState { error, ..LocationState::default() });
+        let found = issues(false, &LocationFindings::default(), &LocationState { error, ..LocationState::default() });
         assert_eq!(found[0].1.kind, IssueKind::StorageFull);
     }
 
     #[test]
     fn an_emptied_bucket_is_undeleted_before_it_is_filled_again() {
-        let findings = Findings { is_emptied: true, ..Findings::default() };
+        let findings = LocationFindings { is_emptied: true, ..LocationFindings::default() };
         let advice = issues(false, &findings, &LocationState::default()).remove(0).1.advice;
         let undelete = advice.find("storage undelete 'off site' --since").unwrap();
         let adopt = advice.find("--adopt --endpoint https://s3.example.org/backups/home --region north").unwrap();
@@ -181,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_later_round_replaces_the_lost_one() {
-        let findings = Findings { lost_round: Some(UnixMillis(5)), ..Findings::default() };
+        let findings = LocationFindings { lost_round_end: Some(UnixMillis(5)), ..LocationFindings::default() };
         let after_round = |ended| LocationState {
             round: Some(CopyRound { ended: UnixMillis(ended), ..CopyRound::default() }),
             ..LocationState::default()

@@ -36,11 +36,11 @@ use protocol::{
 };
 
 pub use self::{
-    configuration::{shared_domain_names, shared_names, shared_storage_names},
-    issue::{ClusterIssue, ClusterIssues, Verdict},
-    locations::Findings,
+    configuration::{duplicate_domain_warnings, duplicate_name_warnings, duplicate_storage_warnings},
+    issue::{ClusterIssue, ClusterIssues, ClusterVerdict},
+    locations::LocationFindings,
     storage_state::describe_storages,
-    watchlist::Watchlist,
+    watchlist::IssueWatchlist,
 };
 use crate::quota;
 
@@ -78,7 +78,7 @@ impl<'a> ClusterView<'a> {
         self.nodes.iter().filter_map(|(node, status)| Some((node, status.as_ref().ok()?)))
     }
 
-    fn answering(&self) -> BTreeSet<NodeId> {
+    fn answering_nodes(&self) -> BTreeSet<NodeId> {
         self.statuses().map(|(node, _)| node.id()).collect()
     }
 
@@ -90,16 +90,16 @@ impl<'a> ClusterView<'a> {
 
 /// Each orchestrator's answers about itself, in the order of the view's nodes.
 #[derive(Debug)]
-pub struct Answers {
+pub struct OrchestratorAnswers {
     /// Its version, its readiness and the state of the ledger backup.
     pub inspections: Vec<Result<Inspection, Failure>>,
     /// The cluster versions that it supports.
     pub supported_versions: Vec<Result<SupportedVersions, Failure>>,
     /// Its disk space and the storages that it cannot reach. Older versions do not report these.
-    pub examinations: Vec<Result<NodeDiagnostics, Failure>>,
+    pub diagnostics: Vec<Result<NodeDiagnostics, Failure>>,
 }
 
-impl Answers {
+impl OrchestratorAnswers {
     /// The state of the ledger backup, as the leader reports it.
     pub fn ledger_backup(&self) -> Option<&BackupStatus> {
         self.inspections.iter().find_map(|inspection| inspection.as_ref().ok()?.backup.as_ref())
@@ -115,7 +115,7 @@ impl Answers {
 ///
 /// Findings contain names and messages from other machines unescaped. The caller escapes them for its medium.
 #[derive(Debug, Clone, Copy)]
-pub struct Wording {
+pub struct IssueFormatters {
     /// Formats a point in time.
     pub time: fn(UnixMillis) -> String,
     /// Formats a duration in milliseconds.
@@ -126,7 +126,7 @@ pub struct Wording {
     pub counted: fn(u64, &str) -> String,
 }
 
-impl Wording {
+impl IssueFormatters {
     /// UTC and unrounded numbers, for callers that act on an issue's kind and only log its text.
     pub const PLAIN: Self = Self {
         time: |at| at.to_string(),
@@ -136,28 +136,33 @@ impl Wording {
     };
 
     /// UTC and rounded sizes, for alerts.
-    pub const ALERT: Self = Self { time: UnixMillis::utc, bytes: quota::size, ..Self::PLAIN };
+    pub const ALERT: Self = Self { time: UnixMillis::utc, bytes: quota::size_for_message, ..Self::PLAIN };
 }
 
 /// Runs every health check. `now` is the caller's clock.
-pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording: &Wording) -> ClusterIssues {
+pub fn check_cluster(
+    view: &ClusterView<'_>,
+    answers: &OrchestratorAnswers,
+    now: UnixMillis,
+    wording: &IssueFormatters,
+) -> ClusterIssues {
     let mut issues = ClusterIssues::default();
-    orchestrators::offline(view, answers, &mut issues);
+    orchestrators::check_offline(view, answers, &mut issues);
     quorum::check(view, &mut issues);
-    consensus::membership(view, wording, &mut issues);
+    consensus::check_membership(view, wording, &mut issues);
     // The sides of a partition are expected to differ.
     if !partition::check(view, &mut issues) {
-        consensus::replication(view, wording, &mut issues);
+        consensus::check_replication(view, wording, &mut issues);
     }
     time::check(view, now, wording, &mut issues);
-    ledger::counters(view, wording, &mut issues);
-    orchestrators::reported(view, &mut issues);
-    storages::state(view, answers, &mut issues);
-    ledger::backup(answers, wording, &mut issues);
-    orchestrators::disks(view, answers, wording, &mut issues);
-    storages::reachability(view, answers, &mut issues);
+    ledger::check_counters(view, wording, &mut issues);
+    orchestrators::add_reported_issues(view, &mut issues);
+    storages::check_state(view, answers, &mut issues);
+    ledger::check_backup(answers, wording, &mut issues);
+    orchestrators::check_disks(view, answers, wording, &mut issues);
+    storages::check_reachability(view, answers, &mut issues);
     redundancy::advise_promotion(view, wording, &mut issues);
-    orchestrators::versions(view, answers, &mut issues);
-    consensus::cluster_version(view, answers, &mut issues);
+    orchestrators::check_versions(view, answers, &mut issues);
+    consensus::check_cluster_version(view, answers, &mut issues);
     issues
 }

@@ -6,7 +6,7 @@ use protocol::{
     wire::{DiskSpaceReport, Readiness},
 };
 
-use super::{Answers, ClusterIssues, ClusterView, Wording};
+use super::{ClusterIssues, ClusterView, IssueFormatters, OrchestratorAnswers};
 use crate::problem::cluster;
 
 /// The number of issues that are taken from one orchestrator.
@@ -15,7 +15,7 @@ const REPORTED_MAX: usize = 32;
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// Explains why each orchestrator that returned no status did not.
-pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
+pub(super) fn check_offline(view: &ClusterView<'_>, answers: &OrchestratorAnswers, issues: &mut ClusterIssues) {
     for ((node, status), inspection) in view.nodes.iter().zip(&answers.inspections) {
         let Err(failure) = status else { continue };
         let name = &node.name;
@@ -33,7 +33,7 @@ pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, issues: &mut Cl
             _ => issues.add(cluster::down(name, error)),
         };
         issue.is_transient |= inspection.as_ref().is_ok_and(|inspection| inspection.readiness == Readiness::Waiting);
-        issue.about(name);
+        issue.set_subject(name);
     }
 }
 
@@ -42,7 +42,7 @@ fn is_seen_alive(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
 }
 
 /// Passes on the health issues that only one orchestrator can detect.
-pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
+pub(super) fn add_reported_issues(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     let storages = view.storages();
     let has_storages = !storages.is_empty();
     // Followers report expiring locks only as a fallback for the leader's report.
@@ -63,14 +63,19 @@ pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
                 continue;
             }
             let text = format!("{}: {}", node.name, issue.text);
-            issues.add(HealthIssue { text, ..issue }).about(&node.name);
+            issues.add(HealthIssue { text, ..issue }).set_subject(&node.name);
         }
     }
 }
 
-pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn check_disks(
+    view: &ClusterView<'_>,
+    answers: &OrchestratorAnswers,
+    wording: &IssueFormatters,
+    issues: &mut ClusterIssues,
+) {
     let is_nearly_full = |disk: &&DiskSpaceReport| disk.free < FREE_BYTES_MIN.min(disk.total / 10);
-    for ((node, _), diagnostics) in view.nodes.iter().zip(&answers.examinations) {
+    for ((node, _), diagnostics) in view.nodes.iter().zip(&answers.diagnostics) {
         let Some(disk) =
             diagnostics.as_ref().ok().and_then(|diagnostics| diagnostics.disk.as_ref()).filter(is_nearly_full)
         else {
@@ -78,12 +83,12 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
         };
         let free = (wording.bytes)(disk.free);
         let total = (wording.bytes)(disk.total);
-        issues.add(cluster::disk_nearly_full(&node.name, &free, &total, &disk.directory)).about(&node.name);
+        issues.add(cluster::disk_nearly_full(&node.name, &free, &total, &disk.directory)).set_subject(&node.name);
     }
 }
 
 /// Reports orchestrators that run an older release than the others.
-pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
+pub(super) fn check_versions(view: &ClusterView<'_>, answers: &OrchestratorAnswers, issues: &mut ClusterIssues) {
     let mut versions: Vec<&str> =
         answers.inspections.iter().flatten().map(|inspection| inspection.agent.as_str()).collect();
     // As text, 0.10.0 would sort before 0.9.0.

@@ -3,7 +3,7 @@
 use protocol::{record::Orchestrator, wire::NodeStatus};
 
 use super::{ClusterIssues, ClusterView, quorum};
-use crate::{problem::cluster, voting::quorum::Acknowledged};
+use crate::{problem::cluster, voting::quorum::LeaderSupport};
 
 /// Whether the orchestrator with this status receives packets from another one. A peer that it does not list counts as
 /// heard.
@@ -12,7 +12,7 @@ pub(super) fn hears(status: &NodeStatus, other: &Orchestrator) -> bool {
 }
 
 /// Each pair of which the first does not hear the second. A link that is broken in both directions is listed once.
-pub(super) fn broken_links<'a>(view: &ClusterView<'a>, quorum: &Acknowledged) -> Vec<[&'a Orchestrator; 2]> {
+pub(super) fn broken_links<'a>(view: &ClusterView<'a>, quorum: &LeaderSupport) -> Vec<[&'a Orchestrator; 2]> {
     // Gossip notices later than Raft that a link works again.
     let follows = |node: &Orchestrator, leader: &Orchestrator| {
         quorum.leader == Some(leader.voter) && quorum.acknowledging.contains(&node.voter)
@@ -30,7 +30,7 @@ pub(super) fn broken_links<'a>(view: &ClusterView<'a>, quorum: &Acknowledged) ->
 }
 
 /// The groups of orchestrators that working links join. There is one group unless the network is partitioned.
-pub(super) fn sides<'a>(view: &ClusterView<'a>, quorum: &Acknowledged) -> Vec<Vec<&'a Orchestrator>> {
+pub(super) fn sides<'a>(view: &ClusterView<'a>, quorum: &LeaderSupport) -> Vec<Vec<&'a Orchestrator>> {
     let broken = broken_links(view, quorum);
     let mut sides: Vec<Vec<&Orchestrator>> = Vec::new();
     for (node, _) in view.statuses() {
@@ -44,10 +44,10 @@ pub(super) fn sides<'a>(view: &ClusterView<'a>, quorum: &Acknowledged) -> Vec<Ve
 
 /// Reports a partition with one sentence for each side, or else each broken link. Returns whether there is a partition.
 pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) -> bool {
-    let quorum = quorum::acknowledged(view);
+    let quorum = quorum::leader_support(view);
     let sides = sides(view, &quorum);
     if sides.len() > 1 {
-        let sentences: Vec<String> = sides.iter().map(|side| describe(side, &quorum)).collect();
+        let sentences: Vec<String> = sides.iter().map(|side| describe_side(side, &quorum)).collect();
         issues.add(cluster::partitioned(&sentences));
         return true;
     }
@@ -58,7 +58,7 @@ pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) -> bool 
     false
 }
 
-fn describe(side: &[&Orchestrator], quorum: &Acknowledged) -> String {
+fn describe_side(side: &[&Orchestrator], quorum: &LeaderSupport) -> String {
     let names: Vec<&str> = side.iter().map(|node| node.name.as_str()).collect();
     let has_quorum = quorum.has_quorum() && side.iter().any(|node| quorum.acknowledging.contains(&node.voter));
     let ability = if has_quorum { "has the quorum" } else { "has no quorum" };

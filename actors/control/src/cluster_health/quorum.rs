@@ -4,33 +4,33 @@ use std::collections::BTreeSet;
 
 use protocol::{record::Orchestrator, wire::NodeStatus};
 
-use super::{Answers, ClusterIssues, ClusterView, consensus::is_lagging, partition};
-use crate::{problem::cluster, voting::quorum::Acknowledged};
+use super::{ClusterIssues, ClusterView, OrchestratorAnswers, consensus::is_lagging, partition};
+use crate::{problem::cluster, voting::quorum::LeaderSupport};
 
 /// The number of orchestrators that form a quorum of `voters`.
-pub fn size(voters: usize) -> usize {
+pub fn quorum_size(voters: usize) -> usize {
     voters / 2 + 1
 }
 
 /// The number of orchestrators that a cluster of `voters` can lose and keep its quorum.
 pub fn tolerated_failures(voters: usize) -> usize {
-    voters.saturating_sub(size(voters))
+    voters.saturating_sub(quorum_size(voters))
 }
 
 /// The current leader and the voters that acknowledge it. A follower's report counts if its leader does not answer.
-pub fn acknowledged(view: &ClusterView<'_>) -> Acknowledged {
+pub fn leader_support(view: &ClusterView<'_>) -> LeaderSupport {
     let reports = view.statuses().filter_map(|(node, status)| {
         let leader = status.leader?;
         let has_leader_answered = view.statuses().any(|(other, _)| other.voter == leader);
-        let acknowledging = match status.acknowledging() {
+        let acknowledging = match status.acknowledging_voters() {
             Some(voters) if node.voter == leader || !has_leader_answered => voters,
             None if node.voter == leader => followers_of_older_program(view, node, status),
             _ => return None,
         };
-        Some((status.term, Acknowledged { leader: Some(leader), voters: status.voters.len(), acknowledging }))
+        Some((status.term, LeaderSupport { leader: Some(leader), voter_count: status.voters.len(), acknowledging }))
     });
     let newest = reports.max_by_key(|(term, report)| (report.has_quorum(), *term));
-    newest.map_or_else(|| Acknowledged::none(view.voters.len()), |(_, report)| report)
+    newest.map_or_else(|| LeaderSupport::without_leader(view.voters.len()), |(_, report)| report)
 }
 
 /// Estimates the voters that acknowledge a leader of release 0.4.0 or earlier, which does not report them. They are
@@ -45,8 +45,8 @@ fn followers_of_older_program(view: &ClusterView<'_>, leader: &Orchestrator, of_
 /// Whether backups would go on if any one orchestrator were stopped now, as far as that depends on the orchestrators.
 ///
 /// The others must be able to elect a leader, so they must be up to date and reach each other.
-pub fn may_lose_one(view: &ClusterView<'_>, answers: &Answers, issues: &ClusterIssues) -> bool {
-    let mut quorum = acknowledged(view);
+pub fn may_lose_one(view: &ClusterView<'_>, answers: &OrchestratorAnswers, issues: &ClusterIssues) -> bool {
+    let mut quorum = leader_support(view);
     let newest = view.highest(|status| status.applied);
     let acknowledges = |node: &Orchestrator| quorum.acknowledging.contains(&node.voter);
     let broken_links = partition::broken_links(view, &quorum);
@@ -63,8 +63,8 @@ pub fn may_lose_one(view: &ClusterView<'_>, answers: &Answers, issues: &ClusterI
 }
 
 /// Whether all but one of the orchestrators that answered cannot reach some storage.
-fn is_a_storage_reached_by_only_one(answers: &Answers) -> bool {
-    let diagnostics: Vec<_> = answers.examinations.iter().flatten().collect();
+fn is_a_storage_reached_by_only_one(answers: &OrchestratorAnswers) -> bool {
+    let diagnostics: Vec<_> = answers.diagnostics.iter().flatten().collect();
     let failures: Vec<_> = diagnostics.iter().flat_map(|of_node| &of_node.unreachable).collect();
     failures.iter().any(|failure| {
         let failing_count = failures.iter().filter(|other| other.storage == failure.storage).count();
@@ -74,14 +74,14 @@ fn is_a_storage_reached_by_only_one(answers: &Answers) -> bool {
 
 /// Reports a missing quorum with its cause: too few voters answer, too few reach each other, or they have no leader.
 pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
-    let quorum = acknowledged(view);
+    let quorum = leader_support(view);
     if quorum.has_quorum() {
         return;
     }
 
     let voters = view.voters.len();
-    let needed = size(voters);
-    let online = view.voters.intersection(&view.answering()).count();
+    let needed = quorum_size(voters);
+    let online = view.voters.intersection(&view.answering_nodes()).count();
     let votes_of = |side: &Vec<&Orchestrator>| side.iter().filter(|node| view.voters.contains(&node.id())).count();
     let largest_side = partition::sides(view, &quorum).iter().map(votes_of).max().unwrap_or(0);
     if online < needed {

@@ -16,7 +16,8 @@ struct Reported<'a> {
 /// Sets the report of an orchestrator, whose index is its voter id minus one.
 fn report(roster: &mut Roster, index: usize, Reported { term, leader, acknowledging }: Reported<'_>) {
     let status = roster.nodes[index].1.clone().unwrap();
-    let status = NodeStatus { term, leader, ..status }.with_acknowledging(&acknowledging.iter().copied().collect());
+    let status =
+        NodeStatus { term, leader, ..status }.with_acknowledging_voters(&acknowledging.iter().copied().collect());
     roster.nodes[index].1 = Ok(status);
 }
 
@@ -69,7 +70,7 @@ fn two_orchestrators_that_do_not_reach_each_other_are_no_quorum() {
     report(&mut roster, 1, Reported { term: 3, leader: None, acknowledging: &[2] });
 
     let (issues, _) = judge(&roster);
-    assert_eq!(issues.verdict(None), Verdict::NoQuorum);
+    assert_eq!(issues.verdict(None), ClusterVerdict::NoQuorum);
     assert!(problems(&issues)[0].contains("to reach each other"), "{issues:?}");
 }
 
@@ -78,7 +79,7 @@ fn leader_of_an_older_program_that_is_cut_off_has_no_quorum() {
     let mut roster = well();
     cut(&mut roster, 0, 1);
     silence(&mut roster, &[2]);
-    assert_eq!(judge(&roster).0.verdict(None), Verdict::NoQuorum);
+    assert_eq!(judge(&roster).0.verdict(None), ClusterVerdict::NoQuorum);
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn only_orchestrator_that_reaches_the_storage_is_indispensable() {
     let roster = acknowledged_by_all();
     let may_lose_one = [1, 2].map(|cut_off| {
         let mut answers = answers(&roster);
-        for seen in answers.examinations.iter_mut().flatten().take(cut_off) {
+        for seen in answers.diagnostics.iter_mut().flatten().take(cut_off) {
             seen.unreachable.push(Unreachable { storage: "main".into(), why: "no route".into() });
         }
         quorum::may_lose_one(&roster.view(), &answers, &ClusterIssues::default())
@@ -144,7 +145,7 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
         let status = roster.nodes[0].1.clone().unwrap();
         roster.nodes[0].1 = Ok(status.with_storages(vec![storage.with_redundancy(false, standby)]));
         let mut answers = answers(&roster);
-        for seen in answers.examinations.iter_mut().flatten() {
+        for seen in answers.diagnostics.iter_mut().flatten() {
             seen.unreachable.push(Unreachable { storage: "main".into(), why: "no route".into() });
         }
         let issues = check_health(&roster, &answers, UnixMillis(NOW));
@@ -165,5 +166,5 @@ fn host_with_two_of_three_orchestrators_is_a_single_point_of_failure() {
 
     roster.nodes[1].0.address = "10.0.0.1:7301".into();
     let found = redundancy::single_points(&roster.view(), &[]);
-    assert_eq!(found, [redundancy::SinglePoint::Orchestrators { host: "10.0.0.1".into(), count: 2 }]);
+    assert_eq!(found, [redundancy::SinglePointOfFailure::Orchestrators { host: "10.0.0.1".into(), count: 2 }]);
 }

@@ -4,15 +4,15 @@ use std::{collections::BTreeMap, fmt};
 
 use protocol::{record::Storage, replicated::IssueKind, time::UnixMillis, wire::StorageHealth};
 
-use super::{ClusterIssues, ClusterView, Wording, quorum};
+use super::{ClusterIssues, ClusterView, IssueFormatters, quorum};
 use crate::{network::addresses, problem};
 
 /// The issues of a copy that should not become the primary.
-const UNFIT: [IssueKind; 3] = [IssueKind::CopyDamaged, IssueKind::StorageFull, IssueKind::Lifecycle];
+const DISQUALIFYING_ISSUES: [IssueKind; 3] = [IssueKind::CopyDamaged, IssueKind::StorageFull, IssueKind::Lifecycle];
 
 /// A machine whose failure alone stops backups. It displays as a phrase with unescaped names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SinglePoint {
+pub enum SinglePointOfFailure {
     /// A host with more voters than the cluster can lose.
     Orchestrators {
         /// The host of their addresses.
@@ -29,7 +29,7 @@ pub enum SinglePoint {
     },
 }
 
-impl fmt::Display for SinglePoint {
+impl fmt::Display for SinglePointOfFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Orchestrators { host, count: 1 } => write!(f, "the orchestrator on {host}"),
@@ -40,10 +40,10 @@ impl fmt::Display for SinglePoint {
 }
 
 /// The single points of failure that addresses reveal. The redundancy of a bucket on another host is unknown.
-pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<SinglePoint> {
+pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<SinglePointOfFailure> {
     let mut voters_by_host: BTreeMap<&str, usize> = BTreeMap::new();
     for (node, _) in view.nodes.iter().filter(|(node, _)| view.voters.contains(&node.id())) {
-        if let Some(address) = addresses::each(&node.address).next() {
+        if let Some(address) = addresses::split_list(&node.address).next() {
             *voters_by_host.entry(host_of(address)).or_default() += 1;
         }
     }
@@ -54,13 +54,15 @@ pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<Single
         let host = host_of(&storage.endpoint);
         let is_built_in = states.iter().any(|state| state.repository == storage.repository && state.is_built_in());
         if is_built_in || voters_by_host.contains_key(host) {
-            points.push(SinglePoint::Storage { name: storage.name.clone(), host: host.into() });
+            points.push(SinglePointOfFailure::Storage { name: storage.name.clone(), host: host.into() });
         }
     }
 
     voters_by_host.retain(|_, count| *count > quorum::tolerated_failures(view.voters.len()));
     points.extend(
-        voters_by_host.into_iter().map(|(host, count)| SinglePoint::Orchestrators { host: host.into(), count }),
+        voters_by_host
+            .into_iter()
+            .map(|(host, count)| SinglePointOfFailure::Orchestrators { host: host.into(), count }),
     );
     points
 }
@@ -76,14 +78,14 @@ fn host_of(address: &str) -> &str {
 }
 
 /// Adds the promotion of a healthy copy, and its price, to the advice for each storage that no orchestrator reaches.
-pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &IssueFormatters, issues: &mut ClusterIssues) {
     if !issues.can_commit() {
         return;
     }
     let storages = view.storages();
     for issue in issues.iter_mut().filter(|issue| issue.kind == IssueKind::StorageUnreachable) {
         let Some(storage) = storages.iter().find(|storage| storage.name == issue.about) else { continue };
-        let Some((copy, began)) = successor(storage) else { continue };
+        let Some((copy, began)) = best_copy_to_promote(storage) else { continue };
         let is_incomplete = storage.incomplete_copy(copy).is_some();
         let as_of = (wording.time)(began);
         issue.reword(|unreachable| problem::storages::with_promotion(unreachable, copy, &as_of, is_incomplete));
@@ -91,11 +93,11 @@ pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &Wording, issues
 }
 
 /// The best copy to promote, and the start of its last round.
-fn successor(storage: &StorageHealth) -> Option<(&str, UnixMillis)> {
+fn best_copy_to_promote(storage: &StorageHealth) -> Option<(&str, UnixMillis)> {
     let standby = storage.standby_copies();
     let mut candidates = Vec::new();
     for (name, complete_as_of) in &storage.copies {
-        if !standby.contains(name) || is_unfit(storage, name) {
+        if !standby.contains(name) || is_unfit_for_promotion(storage, name) {
             continue;
         }
         let shortfall = storage.incomplete_copy(name);
@@ -111,12 +113,12 @@ fn successor(storage: &StorageHealth) -> Option<(&str, UnixMillis)> {
 
 /// Whether a copy has an issue that rules out its promotion. The rounds of every copy fail while the primary is down,
 /// so neither that nor lateness counts.
-fn is_unfit(storage: &StorageHealth, copy: &str) -> bool {
+fn is_unfit_for_promotion(storage: &StorageHealth, copy: &str) -> bool {
     let label = format!("{}/{copy}", storage.name);
     // A failing disk often damages some objects before it stops, so a copy without those is still worth promoting.
     let is_excused = |kind: &IssueKind| *kind == IssueKind::CopyDamaged && storage.incomplete_copy(copy).is_some();
     let mut issues = storage.issues.iter().filter(|(about, _)| *about == label);
-    issues.any(|(_, issue)| UNFIT.contains(&issue.kind) && !is_excused(&issue.kind))
+    issues.any(|(_, issue)| DISQUALIFYING_ISSUES.contains(&issue.kind) && !is_excused(&issue.kind))
 }
 
 #[cfg(test)]

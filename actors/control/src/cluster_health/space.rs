@@ -20,7 +20,7 @@ const AMPLE_BYTES: u64 = 2_000_000_000;
 
 /// The last answer of a location about its space.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Reading {
+pub struct SpaceReading {
     /// The capacity and the free bytes of its disk. Only the built-in storage reports them.
     pub disk: Option<(u64, u64)>,
     /// Whether it refuses backups for lack of space.
@@ -28,8 +28,8 @@ pub struct Reading {
 }
 
 /// The space of a location: that of its disk or of its stated capacity, whichever runs out first.
-pub(super) fn of(
-    reading: Reading,
+pub(super) fn effective_space(
+    reading: SpaceReading,
     stated_capacity: Option<u64>,
     stored: u64,
     growth_per_day: Option<u64>,
@@ -61,12 +61,12 @@ pub(super) fn growth_per_day(history: &[UsageSample], first_backups: &BTreeMap<u
 
 /// The severity of a storage's lack of space, or none if it has enough.
 pub fn severity(storage: &StorageHealth) -> Option<Severity> {
-    if storage.is_full { Some(Severity::Critical) } else { shortage(&storage.space?, storage.stored) }
+    if storage.is_full { Some(Severity::Critical) } else { shortage_severity(&storage.space?, storage.stored) }
 }
 
 /// The severity of the lack of space in a location that still accepts uploads, or `None` if it has enough. `stored` is
 /// the size of the repository.
-pub(super) fn shortage(space: &StorageSpace, stored: u64) -> Option<Severity> {
+pub(super) fn shortage_severity(space: &StorageSpace, stored: u64) -> Option<Severity> {
     if space.is_stated && space.free == 0 {
         return Some(Severity::Critical);
     }
@@ -81,7 +81,7 @@ pub(super) fn ample_capacity(space: &StorageSpace, stored: u64) -> u64 {
 }
 
 /// The forecast as a phrase, such as `full in about 41 days`.
-pub fn forecast(space: &StorageSpace) -> Option<String> {
+pub fn forecast_phrase(space: &StorageSpace) -> Option<String> {
     Some(match space.days_left()? {
         0 | 1 => "full in about a day".into(),
         days @ 2..730 => format!("full in about {days} days"),
@@ -106,12 +106,12 @@ mod tests {
 
     /// The space with so much free on a disk of 1000 GB, and with these daily sizes.
     fn space(free: Option<u64>, stated: Option<u64>, days: &[u64]) -> Option<StorageSpace> {
-        let reading = Reading { disk: free.map(|free| (1000 * GB, free * GB)), is_full: false };
-        of(reading, stated.map(|it| it * GB), days.last().unwrap() * GB, growth(days, &[]))
+        let reading = SpaceReading { disk: free.map(|free| (1000 * GB, free * GB)), is_full: false };
+        effective_space(reading, stated.map(|it| it * GB), days.last().unwrap() * GB, growth(days, &[]))
     }
 
     fn judged(free: Option<u64>, stated: Option<u64>, days: &[u64]) -> Option<Severity> {
-        shortage(&space(free, stated, days)?, days.last().unwrap() * GB)
+        shortage_severity(&space(free, stated, days)?, days.last().unwrap() * GB)
     }
 
     #[test]
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(judged(Some(1), None, &[0]), Some(Severity::Warning));
         let growing = [340, 370, 400];
         assert_eq!(judged(Some(600), None, &growing), Some(Severity::Warning));
-        assert_eq!(forecast(&space(Some(600), None, &growing).unwrap()).unwrap(), "full in about 20 days");
+        assert_eq!(forecast_phrase(&space(Some(600), None, &growing).unwrap()).unwrap(), "full in about 20 days");
     }
 
     #[test]

@@ -15,15 +15,15 @@ use protocol::{
 
 use super::{
     limits,
-    locations::{Findings, LocationCase},
+    locations::{LocationFacts, LocationFindings},
     space,
 };
 use crate::{
     Ledger, RecordSet,
-    advice::sentences::{self, Outage},
+    advice::sentences::{self, OutageCause},
     copies,
     health::issues,
-    problem::{self, Problem, copies::Gap},
+    problem::{self, ProblemText, copies::MissingDataSource},
 };
 
 /// The number of stopped prune runs that are reported for a storage. They usually have one cause.
@@ -36,12 +36,12 @@ const REMOTE_FAILURE_GRACE_SECS: u64 = 26 * 3600;
 /// The state of every storage, the most troubled first.
 pub fn describe_storages(
     (records, ledger): (&RecordSet, &Ledger),
-    findings: &BTreeMap<(RepositoryId, Slot), Findings>,
+    findings: &BTreeMap<(RepositoryId, Slot), LocationFindings>,
     now: UnixMillis,
 ) -> Vec<StorageHealth> {
-    let statuses = copies::status(records, ledger);
+    let statuses = copies::location_statuses(records, ledger);
     let mut storages: Vec<StorageHealth> =
-        statuses.iter().map(|storage| describe((records, ledger), storage, findings, now)).collect();
+        statuses.iter().map(|storage| describe_storage((records, ledger), storage, findings, now)).collect();
     storages.sort_by_key(|storage| {
         Reverse((storage.is_full, storage.issues.iter().map(|(_, issue)| issue.severity).max()))
     });
@@ -49,10 +49,10 @@ pub fn describe_storages(
 }
 
 /// The state of one storage: the space of its primary, the completeness of its copies, and the issues of all locations.
-fn describe(
+fn describe_storage(
     (records, ledger): (&RecordSet, &Ledger),
     locations: &StorageCopies,
-    findings: &BTreeMap<(RepositoryId, Slot), Findings>,
+    findings: &BTreeMap<(RepositoryId, Slot), LocationFindings>,
     now: UnixMillis,
 ) -> StorageHealth {
     let repository = locations.repository;
@@ -67,12 +67,12 @@ fn describe(
         space: None,
         is_full: false,
         copies: Vec::new(),
-        issues: stopped_prunes((records, ledger), locations),
+        issues: stopped_prune_issues((records, ledger), locations),
         more: Default::default(),
     };
 
     if let Some(record) = record {
-        storage.issues.extend(limits::of_storage((records, ledger), record));
+        storage.issues.extend(limits::storage_issues((records, ledger), record));
     }
 
     for status in std::iter::once(&locations.primary).chain(&locations.copies) {
@@ -80,11 +80,11 @@ fn describe(
         let findings = &findings.get(&(repository, status.slot)).cloned().unwrap_or_default();
         let is_primary = status.slot == locations.primary.slot;
         let stated_capacity = if is_primary { record.and_then(|record| record.capacity()) } else { None };
-        let space = space::of(findings.reading, stated_capacity, stored, growth);
+        let space = space::effective_space(findings.space, stated_capacity, stored, growth);
         let state = &status.state;
         if is_primary {
             storage.space = space;
-            storage.is_full = findings.reading.is_full;
+            storage.is_full = findings.space.is_full;
         } else if state.round.is_some() && !findings.has_lost_round(state) {
             storage.copies.push((status.name.clone(), copies::complete_as_of(state)));
             if let Some(shortfall) = state.shortfall()
@@ -95,7 +95,15 @@ fn describe(
         } else {
             storage.copies.push((status.name.clone(), None));
         }
-        let facts = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
+        let facts = LocationFacts {
+            storage_name: &locations.name,
+            location,
+            is_primary,
+            state,
+            findings,
+            space,
+            stored_bytes: stored,
+        };
         storage.issues.extend(facts.issues());
     }
 
@@ -113,23 +121,29 @@ fn add_or_merge(issues: &mut Vec<(String, HealthIssue)>, about: String, issue: H
         // The issue of an emptied copy already explains why its rounds fail.
         Some(_) if issue.kind == IssueKind::CopyFailing => {}
         Some((_, first)) => {
-            let second = Problem::from(&issue);
-            first.text =
-                Problem::from(&*first).cause(second.headline).explain(second.cause).explain(second.explanation).text();
+            let second = ProblemText::from(&issue);
+            first.text = ProblemText::from(&*first)
+                .cause(second.headline)
+                .explain(second.cause)
+                .explain(second.explanation)
+                .text();
         }
     }
 }
 
 /// An issue for each domain whose last prune run has stopped early, if the storage's prunes are scheduled.
-fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCopies) -> Vec<(String, HealthIssue)> {
+fn stopped_prune_issues(
+    (records, ledger): (&RecordSet, &Ledger),
+    storage: &StorageCopies,
+) -> Vec<(String, HealthIssue)> {
     // A run that an admin started by hand reports to that admin.
     let (_, schedule) = ledger.prune_schedule(&storage.repository);
     if schedule.is_none() {
         return Vec::new();
     }
-    let domains = ledger.reuses().filter(|((repository, _), _)| *repository == storage.repository);
+    let domains = ledger.dedup_states().filter(|((repository, _), _)| *repository == storage.repository);
     let stopped = domains.filter_map(|((_, domain), dedup)| {
-        let problem = dedup.pruning().last()?.problem.as_ref()?;
+        let problem = dedup.pruning().last_report()?.problem.as_ref()?;
         let about = format!("{}/{}", storage.name, records.domain(domain)?.name);
         Some((about, issues::prune_stopped(&storage.name, problem)))
     });
@@ -176,8 +190,8 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
         && !copy.settings.is_disk()
     {
         let is_remote = copy.settings.remote().is_some();
-        let outage = sentences::outage(&error.message);
-        let is_unserved = is_remote && outage == Outage::Unconnected;
+        let outage = sentences::classify_outage(&error.message);
+        let is_unserved = is_remote && outage == OutageCause::ConnectFailed;
         // An age limit above the default means that rounds are rarer, and so is a node that runs only for them.
         let is_rarely_run = copy.settings.max_age_secs > LocationSettings::default().max_age_secs;
         let grace = if is_unserved && is_rarely_run {
@@ -202,7 +216,7 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
     if let Some(shortfall) = copy.state.shortfall()
         && shortfall.snapshots > 0
     {
-        issues.push(incomplete(copy, &shortfall));
+        issues.push(incomplete_copy_issue(copy, &shortfall));
     }
     if let Some(backups) = copy.state.returned_backups()
         && now < backups.at.plus_secs(REPAIRS_RECENT_SECS)
@@ -213,17 +227,17 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
 }
 
 /// The issue of a copy that cannot restore some snapshots. Its wording depends on whether the primary has their data.
-fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
-    let contents = copies::Holdings::of(&copy.state);
+fn incomplete_copy_issue(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
+    let contents = copies::CopyContents::of(&copy.state);
     let is_exact = !contents.damage().has_unlisted_snapshots && contents.damage().unchecked.is_empty();
     let source = if copy.state.damage().is_none() {
-        Gap::Unknown
+        MissingDataSource::Unknown
     } else if shortfall.curable == 0 {
-        Gap::Shared
+        MissingDataSource::AlsoMissingInPrimary
     } else if copy.settings.is_disk() {
-        Gap::OnDisk
+        MissingDataSource::OnDisk
     } else {
-        Gap::Online
+        MissingDataSource::Online
     };
     problem::copies::incomplete(&copy.name, shortfall.snapshots, is_exact, source)
 }
@@ -268,7 +282,7 @@ mod tests {
             let storage = StorageCopies { repository, name: "main".into(), primary, copies: vec![copy] };
             let found = copy_issues(&storage, None, at.plus_secs(60));
             let (_, issue) = found.iter().find(|(_, issue)| issue.kind == IssueKind::Repaired).unwrap();
-            Problem::from(issue).next_step.contains("storage copy run b2 --read")
+            ProblemText::from(issue).next_step.contains("storage copy run b2 --read")
         };
         assert!(advises_read(None));
         assert!(advises_read(Some(UnixMillis(at.0 - 1))));

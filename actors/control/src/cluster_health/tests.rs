@@ -7,7 +7,7 @@ use protocol::{
 };
 
 use super::*;
-use crate::health::verdict::Coverage;
+use crate::health::verdict::FleetCoverage;
 
 pub(super) const NOW: u64 = 1_700_000_000_000;
 const YEAR: u64 = 365 * 86_400_000;
@@ -26,8 +26,8 @@ impl Roster {
     }
 }
 
-pub(super) fn check_health(roster: &Roster, answers: &Answers, now: UnixMillis) -> ClusterIssues {
-    check(&roster.view(), answers, now, &Wording::PLAIN)
+pub(super) fn check_health(roster: &Roster, answers: &OrchestratorAnswers, now: UnixMillis) -> ClusterIssues {
+    check_cluster(&roster.view(), answers, now, &IssueFormatters::PLAIN)
 }
 
 pub(super) fn problems(issues: &ClusterIssues) -> Vec<String> {
@@ -126,13 +126,13 @@ fn without(silent: &[usize]) -> ClusterIssues {
 }
 
 /// Healthy answers from every reachable orchestrator.
-pub(super) fn answers(roster: &Roster) -> Answers {
+pub(super) fn answers(roster: &Roster) -> OrchestratorAnswers {
     let disk = DiskSpaceReport { directory: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
     let examination = NodeDiagnostics { disk: Some(disk), unreachable: vec![] };
-    Answers {
+    OrchestratorAnswers {
         inspections: inspections(roster),
         supported_versions: supported_versions(roster),
-        examinations: roster.nodes.iter().map(|(_, status)| status.clone().map(|_| examination.clone())).collect(),
+        diagnostics: roster.nodes.iter().map(|(_, status)| status.clone().map(|_| examination.clone())).collect(),
     }
 }
 
@@ -140,7 +140,7 @@ pub(super) fn answers(roster: &Roster) -> Answers {
 fn examine(change: impl Fn(usize, &mut NodeDiagnostics)) -> ClusterIssues {
     let roster = well();
     let mut answers = answers(&roster);
-    for (index, seen) in answers.examinations.iter_mut().enumerate() {
+    for (index, seen) in answers.diagnostics.iter_mut().enumerate() {
         change(index, seen.as_mut().unwrap());
     }
     check_health(&roster, &answers, UnixMillis(NOW))
@@ -177,7 +177,11 @@ fn a_storage_that_orchestrators_do_not_reach_is_reported_once() {
         &["storage main is unreachable from o2. Reason: connection refused.", "Check the network of o2"],
     );
     let all = cut_off(&[0, 1, 2]);
-    assert_eq!((problems(&all).len(), warnings(&all).len(), all.verdict(None)), (1, 0, Verdict::Failing), "{all:?}");
+    assert_eq!(
+        (problems(&all).len(), warnings(&all).len(), all.verdict(None)),
+        (1, 0, ClusterVerdict::Failing),
+        "{all:?}"
+    );
     let words = ["The storage main cannot be reached", "connection refused", "--adopt"];
     for word in words.iter() {
         assert!(problems(&all)[0].contains(word), "{word:?}: {all:?}");
@@ -188,7 +192,7 @@ fn a_storage_that_orchestrators_do_not_reach_is_reported_once() {
 fn older_programs_that_do_not_report_are_no_issue() {
     let roster = well();
     let unknown = || Err(Failure::invalid("this program does not know call 33"));
-    let answers = Answers { examinations: (0..3).map(|_| unknown()).collect(), ..answers(&roster) };
+    let answers = OrchestratorAnswers { diagnostics: (0..3).map(|_| unknown()).collect(), ..answers(&roster) };
     assert_eq!(check_health(&roster, &answers, UnixMillis(NOW)), ClusterIssues::default());
 }
 
@@ -254,7 +258,7 @@ impl Versions {
                 Ok(SupportedVersions { levels, active: Some(self.active), statement: None })
             }
         };
-        let answers = Answers { supported_versions: self.supported.map(answer).into(), ..answers(&roster) };
+        let answers = OrchestratorAnswers { supported_versions: self.supported.map(answer).into(), ..answers(&roster) };
         check_health(&roster, &answers, UnixMillis(NOW))
     }
 }
@@ -393,7 +397,7 @@ fn status_anomalies_cause_warnings() {
 
 #[test]
 fn quorum_is_a_majority() {
-    assert_eq!([1, 2, 3, 4, 5].map(quorum::size), [1, 2, 2, 3, 3]);
+    assert_eq!([1, 2, 3, 4, 5].map(quorum::quorum_size), [1, 2, 2, 3, 3]);
     assert_eq!([0, 1, 2, 3, 4, 5].map(quorum::tolerated_failures), [0, 0, 0, 1, 1, 2]);
 }
 
@@ -413,17 +417,18 @@ fn one_may_be_stopped_only_if_an_up_to_date_quorum_remains() {
 #[test]
 fn verdict_is_that_of_the_worst_issue() {
     let mut issues = without(&[]);
-    assert_eq!(issues.verdict(None), Verdict::Healthy);
-    let one_of_two =
-        |with_issues, critical| Some(Coverage { protected: 1, total: 2, with_issues, critical, ..Coverage::default() });
-    assert_eq!(issues.verdict(one_of_two(0, 0)), Verdict::AwaitingBackups);
-    assert_eq!(issues.verdict(one_of_two(1, 0)), Verdict::NeedsAttention);
-    assert_eq!(issues.verdict(one_of_two(1, 1)), Verdict::Unprotected);
-    assert_eq!(issues.verdict(Some(Coverage { blocked: 1, ..Coverage::default() })), Verdict::Failing);
-    assert_eq!(without(&[2]).verdict(None), Verdict::NeedsAttention);
-    assert_eq!(without(&[1, 2]).verdict(None), Verdict::NoQuorum);
-    assert_eq!(inspect(&[], |seen| seen.importing = true).verdict(None), Verdict::Rebuilding);
+    assert_eq!(issues.verdict(None), ClusterVerdict::Healthy);
+    let one_of_two = |with_issues, critical| {
+        Some(FleetCoverage { protected: 1, total: 2, with_issues, critical, ..FleetCoverage::default() })
+    };
+    assert_eq!(issues.verdict(one_of_two(0, 0)), ClusterVerdict::AwaitingBackups);
+    assert_eq!(issues.verdict(one_of_two(1, 0)), ClusterVerdict::NeedsAttention);
+    assert_eq!(issues.verdict(one_of_two(1, 1)), ClusterVerdict::Unprotected);
+    assert_eq!(issues.verdict(Some(FleetCoverage { blocked: 1, ..FleetCoverage::default() })), ClusterVerdict::Failing);
+    assert_eq!(without(&[2]).verdict(None), ClusterVerdict::NeedsAttention);
+    assert_eq!(without(&[1, 2]).verdict(None), ClusterVerdict::NoQuorum);
+    assert_eq!(inspect(&[], |seen| seen.importing = true).verdict(None), ClusterVerdict::Rebuilding);
     issues.check_configuration(&[], &[]);
-    assert_eq!(issues.verdict(None), Verdict::NoStorage);
+    assert_eq!(issues.verdict(None), ClusterVerdict::NoStorage);
     warns(&issues, &["no storage", "nuthatch storage add"]);
 }

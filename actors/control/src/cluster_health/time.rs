@@ -6,7 +6,7 @@ use protocol::{
     wire::{NodeStatus, TimeAhead},
 };
 
-use super::{ClusterIssues, ClusterView, Wording};
+use super::{ClusterIssues, ClusterView, IssueFormatters};
 use crate::problem::cluster;
 
 /// The clock skew that causes a warning, in milliseconds. Storages refuse tickets at 15 minutes.
@@ -27,13 +27,13 @@ pub fn reference_clock(view: &ClusterView<'_>, now: UnixMillis) -> UnixMillis {
 }
 
 /// The status of the most up-to-date orchestrator and the misdated entries, if the cluster's time is ahead there.
-pub fn ahead<'a>(view: &ClusterView<'a>) -> Option<(&'a NodeStatus, TimeAhead)> {
+pub fn find_time_ahead<'a>(view: &ClusterView<'a>) -> Option<(&'a NodeStatus, TimeAhead)> {
     let (_, status) = view.statuses().max_by_key(|(_, status)| status.applied)?;
     Some((status, status.time_ahead?))
 }
 
 /// Lists the entries with a wrong date, such as `31 snapshots, 2 clients`.
-pub fn misdated(ahead: &TimeAhead, wording: &Wording) -> String {
+pub fn describe_misdated(ahead: &TimeAhead, wording: &IssueFormatters) -> String {
     let counts = [(ahead.snapshots, "snapshot"), (ahead.clients, "client"), (ahead.leases, "open lease")];
     let nonzero = counts.into_iter().filter(|(count, _)| *count > 0);
     let nonzero: Vec<String> = nonzero.map(|(count, noun)| (wording.counted)(count, noun)).collect();
@@ -41,7 +41,7 @@ pub fn misdated(ahead: &TimeAhead, wording: &Wording) -> String {
 }
 
 /// Reports the clocks that are far from the median, including the caller's, and a cluster time that is ahead.
-pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &IssueFormatters, issues: &mut ClusterIssues) {
     let reference = reference_clock(view, now);
     let skew = |clock: UnixMillis| clock.0.abs_diff(reference.0);
     let offset = |one: UnixMillis, other: UnixMillis| {
@@ -54,8 +54,12 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     if skew(now) > SKEW_MS_MAX {
         issues.add(cluster::wrong_local_clock(&offset(now, reference), view.statuses().count()));
     }
-    if let Some((status, ahead)) = ahead(view) {
+    if let Some((status, ahead)) = find_time_ahead(view) {
         let time = (wording.time)(status.decided);
-        issues.add(cluster::time_ahead(&time, &offset(status.decided, status.clock), &misdated(&ahead, wording)));
+        issues.add(cluster::time_ahead(
+            &time,
+            &offset(status.decided, status.clock),
+            &describe_misdated(&ahead, wording),
+        ));
     }
 }

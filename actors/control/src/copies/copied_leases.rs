@@ -11,7 +11,7 @@ use protocol::{
     replicated::{LocationState, SnapshotRecord},
 };
 
-use super::{Holdings, Restorable};
+use super::{CopyContents, Restorability};
 use crate::Ledger;
 
 /// The time after which a lease has certainly stopped uploading: its lifetime, and that of its last tickets.
@@ -22,14 +22,14 @@ const UPLOADS_END_SECS: u64 = limits::LEASE_SECS_MAX + limits::PUT_TICKET_SECS;
 pub struct CopiedLeases {
     committed: BTreeSet<LeaseId>,
     /// Stands in for the dropped records. Every client's lease up to this one had ended before the round.
-    through: Option<LeaseId>,
+    dropped_through: Option<LeaseId>,
 }
 
 impl CopiedLeases {
     /// The leases of the snapshots that a copy could restore.
     pub fn of(ledger: &Ledger, repository: &RepositoryId, state: &LocationState) -> Self {
         let mut copied = Self::default();
-        let contents = Holdings::of(state);
+        let contents = CopyContents::of(state);
         let damage = contents.damage();
         // A round that cannot copy a commit holds back those of the purged snapshots too.
         let lacks_commit = damage.keys().any(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_)));
@@ -39,20 +39,21 @@ impl CopiedLeases {
         }
         let Some(round) = state.round else { return copied };
 
-        let is_restorable = |snapshot: &&SnapshotRecord| contents.restorable_in(ledger, snapshot) == Restorable::Yes;
+        let is_restorable =
+            |snapshot: &&SnapshotRecord| contents.restorability_in(ledger, snapshot) == Restorability::Yes;
         for client in ledger.enrollments().map(|enrollment| &enrollment.client) {
             let covered = ledger.history_in(client, repository).filter(is_restorable);
             copied.committed.extend(covered.map(|snapshot| snapshot.commit.lease));
             let floor = ledger.floor(client, repository);
             let ended = floor.filter(|floor| floor.at.plus_secs(UPLOADS_END_SECS) < round.began);
-            copied.through = copied.through.max(ended.map(|floor| floor.lease));
+            copied.dropped_through = copied.dropped_through.max(ended.map(|floor| floor.lease));
         }
         copied
     }
 
     /// Whether the round has copied the objects of this lease. A publisher's claim may last for any time.
     pub fn contains(&self, lease: LeaseId) -> bool {
-        let is_below_floors = !lease.is_claim() && Some(lease) <= self.through;
+        let is_below_floors = !lease.is_claim() && Some(lease) <= self.dropped_through;
         self.committed.contains(&lease) || is_below_floors
     }
 }

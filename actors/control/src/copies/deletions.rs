@@ -5,37 +5,39 @@
 
 use protocol::{format::deleted::DeletionRecord, ids::DomainId, time::UnixMillis};
 
-use super::{Directory, Listing, Object};
+use super::{CopiedObject, LocationListing, ObjectDirectory};
 
 /// One domain's packs and index segments that a copy has and the primary lacks. Those whose delay is still running are
 /// in neither listing.
 #[derive(Debug)]
-pub struct Deletions {
+pub struct CopyDeletions {
     /// The domain.
     pub domain: DomainId,
     /// The objects that no record names. The primary has lost them.
-    pub unrecorded: Listing,
+    pub unrecorded: LocationListing,
     /// The objects whose delay has passed.
-    pub due: Listing,
+    pub due: LocationListing,
     delay_secs: u64,
     now: UnixMillis,
 }
 
-impl Deletions {
+impl CopyDeletions {
     /// Takes a domain's packs and segments out of `only_copy`.
-    pub fn new(domain: DomainId, only_copy: &mut Listing, delay_secs: u64, now: UnixMillis) -> Self {
-        let unrecorded = only_copy.extract(|object| object.prunable_in() == Some(domain));
-        Self { domain, unrecorded, due: Listing::default(), delay_secs, now }
+    pub fn new(domain: DomainId, only_copy: &mut LocationListing, delay_secs: u64, now: UnixMillis) -> Self {
+        let unrecorded = only_copy.extract(|object| object.prunable_domain() == Some(domain));
+        Self { domain, unrecorded, due: LocationListing::default(), delay_secs, now }
     }
 
     /// Applies one of the domain's deletion records. The objects that it names become due if its delay has passed.
     /// Otherwise they leave both listings, even if an older record has made them due.
-    pub fn apply(&mut self, record: &DeletionRecord) {
-        let segments = record.segments.iter().map(|&name| Object { directory: Directory::Index(self.domain), name });
-        let packs = record.packs.iter().map(|&name| Object { directory: Directory::Pack(self.domain), name });
+    pub fn apply_record(&mut self, record: &DeletionRecord) {
+        let segments =
+            record.segments.iter().map(|&name| CopiedObject { directory: ObjectDirectory::Index(self.domain), name });
+        let packs =
+            record.packs.iter().map(|&name| CopiedObject { directory: ObjectDirectory::Pack(self.domain), name });
         let named =
             segments.chain(packs).filter(|object| self.unrecorded.contains(object) || self.due.contains(object));
-        let named: Listing = named.map(|object| (object, 0)).collect();
+        let named: LocationListing = named.map(|object| (object, 0)).collect();
         if named.is_empty() {
             return;
         }

@@ -19,7 +19,7 @@ use crate::Ledger;
 
 /// The answer for one snapshot in one copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Restorable {
+pub enum Restorability {
     /// The copy has all of its data.
     Yes,
     /// No round has begun since it was committed.
@@ -32,24 +32,24 @@ pub enum Restorable {
 
 /// The ledger's knowledge of the snapshots in one copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holdings {
+pub struct CopyContents {
     /// The start of its last round.
-    began: Option<UnixMillis>,
+    round_began: Option<UnixMillis>,
     damage: CopyDamage,
 }
 
-impl Holdings {
+impl CopyContents {
     /// The holdings of a copy in this state.
     pub fn of(state: &LocationState) -> Self {
         // Below cluster version 10, a round only counts the damage.
         let has_unlisted_snapshots = state.round.is_some_and(|round| round.damaged > 0);
         let damage = state.damage().unwrap_or(CopyDamage { has_unlisted_snapshots, ..CopyDamage::default() });
-        Self { began: state.round.map(|round| round.began), damage }
+        Self { round_began: state.round.map(|round| round.began), damage }
     }
 
     /// The holdings of a copy after a round that began at this time, and that has left this damage.
     pub fn after_round(began: UnixMillis, damage: CopyDamage) -> Self {
-        Self { began: Some(began), damage }
+        Self { round_began: Some(began), damage }
     }
 
     /// The objects and snapshots that are known to be missing or corrupt in the copy.
@@ -58,7 +58,7 @@ impl Holdings {
     }
 
     /// Whether the copy alone can restore an unpurged snapshot, given the corrected time of its commit.
-    pub fn restorable(&self, snapshot: &SnapshotRecord, committed_at: UnixMillis) -> Restorable {
+    pub fn restorability(&self, snapshot: &SnapshotRecord, committed_at: UnixMillis) -> Restorability {
         let sequence = snapshot.commit.sequence;
         let has_snapshot =
             |range: &SnapshotRange| range.client == snapshot.client && (range.first..=range.last).contains(&sequence);
@@ -66,20 +66,20 @@ impl Holdings {
         let may_be_needed =
             |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) || *key == commit_key(snapshot);
 
-        if self.began.is_none_or(|began| began <= committed_at) {
-            Restorable::NotCopied
+        if self.round_began.is_none_or(|began| began <= committed_at) {
+            Restorability::NotCopied
         } else if self.damage.snapshots.iter().any(has_snapshot) {
-            Restorable::Incomplete
+            Restorability::Incomplete
         } else if self.damage.has_unlisted_snapshots || self.damage.unchecked.iter().any(may_be_needed) {
-            Restorable::Unknown
+            Restorability::Unknown
         } else {
-            Restorable::Yes
+            Restorability::Yes
         }
     }
 
     /// Whether the copy alone can restore an unpurged snapshot, whose time is corrected by this ledger.
-    pub fn restorable_in(&self, ledger: &Ledger, snapshot: &SnapshotRecord) -> Restorable {
-        self.restorable(snapshot, ledger.corrected(snapshot.at))
+    pub fn restorability_in(&self, ledger: &Ledger, snapshot: &SnapshotRecord) -> Restorability {
+        self.restorability(snapshot, ledger.corrected_time(snapshot.at))
     }
 
     /// Counts the listed snapshots from before the last round that the copy cannot restore. None before the first
@@ -87,25 +87,25 @@ impl Holdings {
     ///
     /// A snapshot whose commit the primary lacks too is no fault of the copy, and counts only once it has returned.
     pub fn shortfall(&self, ledger: &Ledger, repository: &RepositoryId) -> Option<CopyShortfall> {
-        let began = self.began?;
+        let began = self.round_began?;
         let mut shortfall = CopyShortfall { began, complete_until: began, ..CopyShortfall::default() };
         if self.damage == CopyDamage::default() {
             return Some(shortfall);
         }
 
-        let suspects = suspects(ledger, repository);
+        let suspects = primary_suspects(ledger, repository);
         shortfall.is_exhausted = !suspects.is_empty() && self.lacks_all(suspects.keys());
         for client in self.affected_clients(ledger) {
             let damaged_in_primary = ledger.incomplete_snapshots(&client);
             for snapshot in ledger.history_in(&client, repository).filter(|snapshot| !ledger.is_forgotten(snapshot)) {
-                let restorable = self.restorable_in(ledger, snapshot);
+                let restorable = self.restorability_in(ledger, snapshot);
                 let is_commit_lost = suspects.get(&commit_key(snapshot)).is_some_and(|is_missing| *is_missing);
-                if matches!(restorable, Restorable::Yes | Restorable::NotCopied) || is_commit_lost {
+                if matches!(restorable, Restorability::Yes | Restorability::NotCopied) || is_commit_lost {
                     continue;
                 }
                 shortfall.snapshots += 1;
                 shortfall.curable += u64::from(!damaged_in_primary.contains(&snapshot.id));
-                shortfall.complete_until = shortfall.complete_until.min(ledger.corrected(snapshot.at));
+                shortfall.complete_until = shortfall.complete_until.min(ledger.corrected_time(snapshot.at));
             }
         }
         Some(shortfall)
@@ -121,8 +121,8 @@ impl Holdings {
         if damaged.peek().is_none() {
             return false;
         }
-        damaged.any(|snapshot| self.restorable_in(ledger, snapshot) != Restorable::Incomplete)
-            || !self.lacks_all(suspects(ledger, repository).keys())
+        damaged.any(|snapshot| self.restorability_in(ledger, snapshot) != Restorability::Incomplete)
+            || !self.lacks_all(primary_suspects(ledger, repository).keys())
     }
 
     /// Whether the copy may lack all of these objects: each is listed in its damage, or can be among the unlisted ones.
@@ -147,8 +147,8 @@ pub fn commit_key(snapshot: &SnapshotRecord) -> ObjectKey {
 }
 
 /// The primary's suspect objects, each with whether it is missing.
-fn suspects(ledger: &Ledger, repository: &RepositoryId) -> BTreeMap<ObjectKey, bool> {
-    let domains = ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository);
+fn primary_suspects(ledger: &Ledger, repository: &RepositoryId) -> BTreeMap<ObjectKey, bool> {
+    let domains = ledger.dedup_states().filter(|((stored_in, _), _)| stored_in == repository);
     domains.flat_map(|(_, dedup)| dedup.suspects()).map(|suspect| (suspect.key, suspect.is_missing)).collect()
 }
 

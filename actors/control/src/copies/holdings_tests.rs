@@ -9,8 +9,8 @@ use protocol::{
 };
 
 use super::{
-    Holdings,
-    Restorable::{self, Incomplete, NotCopied, Unknown, Yes},
+    CopyContents,
+    Restorability::{self, Incomplete, NotCopied, Unknown, Yes},
     commit_key, record_damage,
 };
 use crate::{Ledger, testing::*};
@@ -60,12 +60,12 @@ impl Site {
         apply(&mut self.ledger, 70, command).unwrap();
     }
 
-    fn holdings(&self) -> Holdings {
-        Holdings::of(&self.ledger.location_state(&repository(1), 1))
+    fn holdings(&self) -> CopyContents {
+        CopyContents::of(&self.ledger.location_state(&repository(1), 1))
     }
 
-    fn answers(&self) -> Vec<Restorable> {
-        self.snapshots.iter().map(|snapshot| self.holdings().restorable_in(&self.ledger, snapshot)).collect()
+    fn answers(&self) -> Vec<Restorability> {
+        self.snapshots.iter().map(|snapshot| self.holdings().restorability_in(&self.ledger, snapshot)).collect()
     }
 
     /// The incomplete and the curable snapshots, and the time before which the copy has everything.

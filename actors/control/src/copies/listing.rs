@@ -15,7 +15,7 @@ use protocol::{
 
 /// A directory whose objects are copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Directory {
+pub enum ObjectDirectory {
     /// A domain's deletion records.
     Deleted(DomainId),
     /// A domain's packs.
@@ -30,14 +30,14 @@ pub enum Directory {
 
 /// An object that is copied. Unlike an `ObjectKey`, it can be a record. It is displayed as its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Object {
+pub struct CopiedObject {
     /// Its directory.
-    pub directory: Directory,
+    pub directory: ObjectDirectory,
     /// Its name, which contains its hash.
     pub name: ObjectName,
 }
 
-impl Object {
+impl CopiedObject {
     /// The object at a path. Ledger backups, the marker and foreign files are none.
     pub fn parse(path: &str) -> Option<Self> {
         if let Ok(key) = path.parse::<ObjectKey>() {
@@ -45,8 +45,8 @@ impl Object {
         }
         let (domain, rest) = path.strip_prefix("domain/")?.split_once('/')?;
         let (directory, name) = match rest.split_once('/')? {
-            ("deleted", name) => (Directory::Deleted(domain.parse().ok()?), name),
-            ("pruned", name) => (Directory::Pruned(domain.parse().ok()?), name),
+            ("deleted", name) => (ObjectDirectory::Deleted(domain.parse().ok()?), name),
+            ("pruned", name) => (ObjectDirectory::Pruned(domain.parse().ok()?), name),
             _ => return None,
         };
         let object = Self { directory, name: name.parse().ok()? };
@@ -57,57 +57,57 @@ impl Object {
     /// Its key, unless it is a record.
     pub fn key(&self) -> Option<ObjectKey> {
         match self.directory {
-            Directory::Pack(domain) => Some(ObjectPrefix::Pack(domain).object(self.name)),
-            Directory::Index(domain) => Some(ObjectPrefix::Index(domain).object(self.name)),
-            Directory::Snapshot(client) => Some(ObjectPrefix::Snapshot(client).object(self.name)),
-            Directory::Deleted(_) | Directory::Pruned(_) => None,
+            ObjectDirectory::Pack(domain) => Some(ObjectPrefix::Pack(domain).object(self.name)),
+            ObjectDirectory::Index(domain) => Some(ObjectPrefix::Index(domain).object(self.name)),
+            ObjectDirectory::Snapshot(client) => Some(ObjectPrefix::Snapshot(client).object(self.name)),
+            ObjectDirectory::Deleted(_) | ObjectDirectory::Pruned(_) => None,
         }
     }
 
     /// Its domain, if it is a pack or an index segment. A prune deletes nothing else.
-    pub fn prunable_in(&self) -> Option<DomainId> {
+    pub fn prunable_domain(&self) -> Option<DomainId> {
         match self.directory {
-            Directory::Pack(domain) | Directory::Index(domain) => Some(domain),
-            Directory::Deleted(_) | Directory::Snapshot(_) | Directory::Pruned(_) => None,
+            ObjectDirectory::Pack(domain) | ObjectDirectory::Index(domain) => Some(domain),
+            ObjectDirectory::Deleted(_) | ObjectDirectory::Snapshot(_) | ObjectDirectory::Pruned(_) => None,
         }
     }
 
-    fn shard(&self) -> Shard {
-        (self.directory, if self.prunable_in().is_some() { self.name.hash.0[0] } else { 0 })
+    fn shard(&self) -> ListingShard {
+        (self.directory, if self.prunable_domain().is_some() { self.name.hash.0[0] } else { 0 })
     }
 }
 
-impl From<ObjectKey> for Object {
+impl From<ObjectKey> for CopiedObject {
     fn from(key: ObjectKey) -> Self {
         let directory = match key.prefix {
-            ObjectPrefix::Pack(domain) => Directory::Pack(domain),
-            ObjectPrefix::Index(domain) => Directory::Index(domain),
-            ObjectPrefix::Snapshot(client) => Directory::Snapshot(client),
+            ObjectPrefix::Pack(domain) => ObjectDirectory::Pack(domain),
+            ObjectPrefix::Index(domain) => ObjectDirectory::Index(domain),
+            ObjectPrefix::Snapshot(client) => ObjectDirectory::Snapshot(client),
         };
         Self { directory, name: key.name }
     }
 }
 
-impl fmt::Display for Object {
+impl fmt::Display for CopiedObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.directory {
-            Directory::Deleted(domain) => write!(f, "{}/{}", deleted::directory(&domain), self.name),
-            Directory::Pruned(domain) => write!(f, "{}/{}", pruned::directory(&domain), self.name),
+            ObjectDirectory::Deleted(domain) => write!(f, "{}/{}", deleted::directory(&domain), self.name),
+            ObjectDirectory::Pruned(domain) => write!(f, "{}/{}", pruned::directory(&domain), self.name),
             _ => self.key().map_or(Ok(()), |key| write!(f, "{key}")),
         }
     }
 }
 
 /// A directory, and for packs and segments the first byte of the hash.
-type Shard = (Directory, u8);
+type ListingShard = (ObjectDirectory, u8);
 
 /// A set of objects with their lengths, in at most 70 bytes each.
 #[derive(Debug, Clone, Default)]
-pub struct Listing(BTreeMap<Shard, Vec<(ObjectName, u64)>>);
+pub struct LocationListing(BTreeMap<ListingShard, Vec<(ObjectName, u64)>>);
 
-impl Listing {
+impl LocationListing {
     /// Adds an object, unless it is present. Storages list in order, so this usually appends.
-    pub fn insert(&mut self, object: Object, len: u64) {
+    pub fn insert(&mut self, object: CopiedObject, len: u64) {
         let shard = self.0.entry(object.shard()).or_default();
         if let Err(position) = shard.binary_search_by_key(&object.name, |(name, _)| *name) {
             // Doubling could waste half of the memory.
@@ -119,25 +119,25 @@ impl Listing {
     }
 
     /// The length of an object, if it is present.
-    pub fn get(&self, object: &Object) -> Option<u64> {
+    pub fn len_of(&self, object: &CopiedObject) -> Option<u64> {
         let shard = self.0.get(&object.shard())?;
         shard.binary_search_by_key(&object.name, |(name, _)| *name).ok().map(|position| shard[position].1)
     }
 
     /// Whether an object is present.
-    pub fn contains(&self, object: &Object) -> bool {
-        self.get(object).is_some()
+    pub fn contains(&self, object: &CopiedObject) -> bool {
+        self.len_of(object).is_some()
     }
 
     /// The objects and their lengths.
-    pub fn iter(&self) -> impl Iterator<Item = (Object, u64)> + Send + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = (CopiedObject, u64)> + Send + '_ {
         self.0.iter().flat_map(|(&(directory, _), shard)| {
-            shard.iter().map(move |&(name, len)| (Object { directory, name }, len))
+            shard.iter().map(move |&(name, len)| (CopiedObject { directory, name }, len))
         })
     }
 
     /// The names and lengths of the objects in one directory.
-    pub fn names_in(&self, directory: Directory) -> Vec<(ObjectName, u64)> {
+    pub fn names_in(&self, directory: ObjectDirectory) -> Vec<(ObjectName, u64)> {
         self.0.range((directory, 0)..=(directory, u8::MAX)).flat_map(|(_, shard)| shard).copied().collect()
     }
 
@@ -152,16 +152,16 @@ impl Listing {
     }
 
     /// The sum of the lengths.
-    pub fn bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.iter().fold(0, |sum, (_, len)| sum.saturating_add(len))
     }
 
     /// Moves the matching objects into a new listing.
-    pub fn extract(&mut self, mut matches: impl FnMut(&Object) -> bool) -> Self {
+    pub fn extract(&mut self, mut matches: impl FnMut(&CopiedObject) -> bool) -> Self {
         let mut extracted = Self::default();
         for (&(directory, byte), shard) in &mut self.0 {
             let mut matching: Vec<_> =
-                shard.extract_if(.., |(name, _)| matches(&Object { directory, name: *name })).collect();
+                shard.extract_if(.., |(name, _)| matches(&CopiedObject { directory, name: *name })).collect();
             if !matching.is_empty() {
                 matching.shrink_to_fit();
                 shard.shrink_to_fit();
@@ -172,13 +172,13 @@ impl Listing {
     }
 
     /// Removes the matching objects.
-    pub fn remove(&mut self, matches: impl FnMut(&Object) -> bool) {
+    pub fn remove(&mut self, matches: impl FnMut(&CopiedObject) -> bool) {
         self.extract(matches);
     }
 }
 
-impl FromIterator<(Object, u64)> for Listing {
-    fn from_iter<I: IntoIterator<Item = (Object, u64)>>(objects: I) -> Self {
+impl FromIterator<(CopiedObject, u64)> for LocationListing {
+    fn from_iter<I: IntoIterator<Item = (CopiedObject, u64)>>(objects: I) -> Self {
         let mut listing = Self::default();
         for (object, len) in objects {
             listing.insert(object, len);
@@ -189,44 +189,44 @@ impl FromIterator<(Object, u64)> for Listing {
 
 /// The differences between the listings of the primary and a copy.
 #[derive(Debug, Default)]
-pub struct Difference {
+pub struct ListingDifference {
     /// The objects that the copy lacks.
-    pub only_primary: Listing,
+    pub only_primary: LocationListing,
     /// The objects that the primary lacks.
-    pub only_copy: Listing,
+    pub only_copy: LocationListing,
     /// The objects whose lengths differ, so that one side is damaged. Each has the greater length.
-    pub unequal: Listing,
+    pub unequal_lengths: LocationListing,
 }
 
-impl Difference {
+impl ListingDifference {
     /// Compares two listings.
-    pub fn between(mut primary: Listing, mut copy: Listing) -> Self {
+    pub fn between(mut primary: LocationListing, mut copy: LocationListing) -> Self {
         let only_primary = primary.extract(|object| !copy.contains(object));
         let only_copy = copy.extract(|object| !primary.contains(object));
         let common = primary.iter().zip(copy.iter());
         let unequal = common.filter(|((_, len), (_, other))| len != other);
         let unequal = unequal.map(|((object, len), (_, other))| (object, len.max(other))).collect();
-        Self { only_primary, only_copy, unequal }
+        Self { only_primary, only_copy, unequal_lengths: unequal }
     }
 }
 
 /// The objects of a transfer. Each stage is stored completely before the next one begins.
 #[derive(Debug)]
-pub struct Stages {
+pub struct TransferStages {
     /// Deletion records, packs and index segments.
-    pub data: [Listing; 3],
+    pub data: [LocationListing; 3],
     /// The commits of unpurged snapshots, prune records, and the remaining commits. A prune record thus hides old
     /// snapshots only after newer ones have arrived.
-    pub commits: [Listing; 3],
+    pub commits: [LocationListing; 3],
 }
 
-impl Stages {
+impl TransferStages {
     /// Orders the objects. `required` has the commits of the unpurged snapshots.
-    pub fn of(mut objects: Listing, required: &BTreeSet<ObjectKey>) -> Self {
-        let deletion_records = objects.extract(|object| matches!(object.directory, Directory::Deleted(_)));
-        let packs = objects.extract(|object| matches!(object.directory, Directory::Pack(_)));
-        let segments = objects.extract(|object| matches!(object.directory, Directory::Index(_)));
-        let prune_records = objects.extract(|object| matches!(object.directory, Directory::Pruned(_)));
+    pub fn of(mut objects: LocationListing, required: &BTreeSet<ObjectKey>) -> Self {
+        let deletion_records = objects.extract(|object| matches!(object.directory, ObjectDirectory::Deleted(_)));
+        let packs = objects.extract(|object| matches!(object.directory, ObjectDirectory::Pack(_)));
+        let segments = objects.extract(|object| matches!(object.directory, ObjectDirectory::Index(_)));
+        let prune_records = objects.extract(|object| matches!(object.directory, ObjectDirectory::Pruned(_)));
         let unpurged = objects.extract(|object| object.key().is_some_and(|key| required.contains(&key)));
         Self { data: [deletion_records, packs, segments], commits: [unpurged, prune_records, objects] }
     }

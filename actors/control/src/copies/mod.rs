@@ -34,16 +34,16 @@ use protocol::{
 pub use self::{
     copied_leases::CopiedLeases,
     delay::RetainingCopy,
-    deletions::Deletions,
-    holdings::{Holdings, Restorable, commit_key, record_damage},
-    listing::{Difference, Directory, Listing, Object, Stages},
-    old_commits::{Digests, NewestLeases},
-    schedule::{Due, Facts, PREFIXES, is_just_promoted},
+    deletions::CopyDeletions,
+    holdings::{CopyContents, Restorability, commit_key, record_damage},
+    listing::{CopiedObject, ListingDifference, LocationListing, ObjectDirectory, TransferStages},
+    old_commits::{NewestLeases, OldCommitDigests},
+    schedule::{CopyScheduleInputs, DueCopyWork, SCRUB_PREFIXES, is_just_promoted},
 };
 use crate::{Ledger, RecordSet, advice::Cure};
 
 /// The locations of every storage, with their state.
-pub fn status(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCopies> {
+pub fn location_statuses(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCopies> {
     let location = |Location { slot, storage, settings, since }| {
         let state = ledger.location_state(&storage.repository, slot);
         LocationStatus { slot, url: storage.url(), name: storage.name, settings, since, state }
@@ -51,7 +51,7 @@ pub fn status(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCopies> {
     let copy = |copy: Location| {
         let repository = copy.storage.repository;
         let mut status = location(copy);
-        if let Some(shortfall) = Holdings::of(&status.state).shortfall(ledger, &repository) {
+        if let Some(shortfall) = CopyContents::of(&status.state).shortfall(ledger, &repository) {
             status.state.set_shortfall(&shortfall);
         }
         status
@@ -67,7 +67,7 @@ pub fn status(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCopies> {
 
 /// The time since a copy's last complete round began.
 pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
-    copy.state.round.map(|round| now.since(round.began) / 1000)
+    copy.state.round.map(|round| now.millis_since(round.began) / 1000)
 }
 
 /// Whether a copy, as `location_statuses` describes it, cannot restore some listed snapshot from before its last round.
@@ -94,7 +94,7 @@ pub fn is_late(copy: &LocationStatus, now: UnixMillis) -> bool {
 /// The repairs in a location, if the last one is recent enough to be reported.
 pub fn recent_repairs(location: &LocationStatus, now: UnixMillis) -> Option<CopyRepairs> {
     let repairs =
-        location.state.repairs.filter(|repairs| !crate::damage::refill::has_replaced(&location.settings, repairs));
+        location.state.repairs.filter(|repairs| !crate::damage::refill::predates_refill(&location.settings, repairs));
     repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
 }
 
@@ -107,7 +107,7 @@ pub fn newest_copied<'a>(
     let mut candidates = Vec::new();
     for storage in storages {
         let filled = storage.copies.iter().filter(|copy| copy.state.round.is_some());
-        let copies: Vec<Holdings> = filled.map(|copy| Holdings::of(&copy.state)).collect();
+        let copies: Vec<CopyContents> = filled.map(|copy| CopyContents::of(&copy.state)).collect();
         if copies.is_empty() {
             continue;
         }
@@ -118,12 +118,12 @@ pub fn newest_copied<'a>(
             let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
             let is_kept = forgotten
                 .is_none_or(|forgotten| forgotten.purged.is_none() && matches!(forgotten.by, ForgottenBy::Policy(_)));
-            let is_copied = copies.iter().any(|copy| copy.restorable_in(ledger, snapshot) == Restorable::Yes);
+            let is_copied = copies.iter().any(|copy| copy.restorability_in(ledger, snapshot) == Restorability::Yes);
             let is_whole = snapshot.commit.complete && !never_stored.contains(&snapshot.id);
             if is_copied && is_kept && is_whole {
                 candidates.push(snapshot);
                 // Whatever was committed before the newest backup was also taken before it.
-                if snapshot.imported().is_none() {
+                if snapshot.original_time().is_none() {
                     break;
                 }
             }
@@ -133,8 +133,8 @@ pub fn newest_copied<'a>(
 }
 
 /// Refuses a storage record that drops the locations, or that promotes a copy in which a sweep is deleting.
-pub fn check_change(ledger: &Ledger, current: &Storage, new: &Storage) -> Result<(), Failure> {
-    if current.has_locations() && !new.has_locations() && !new.has(StorageFlag::Removed) {
+pub fn check_storage_change(ledger: &Ledger, current: &Storage, new: &Storage) -> Result<(), Failure> {
+    if current.has_locations() && !new.has_locations() && !new.has_flag(StorageFlag::Removed) {
         return Err(Failure::invalid(format!(
             "this change would drop the copies and the scrub settings of the storage {:?}: upgrade nuthatch on this \
              machine, and run the command again",

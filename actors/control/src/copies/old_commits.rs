@@ -9,7 +9,7 @@ use protocol::{
     ids::{ClientId, Hash, LeaseId, RepositoryId},
 };
 
-use super::{Directory, Object};
+use super::{CopiedObject, ObjectDirectory};
 use crate::Ledger;
 
 /// The lease of each client's newest commit at one log position, by which both locations are divided alike.
@@ -25,25 +25,25 @@ impl NewestLeases {
     }
 
     /// Whether an object is a commit from before its client's newest.
-    pub fn follow(&self, object: &Object) -> bool {
-        let Directory::Snapshot(client) = object.directory else { return false };
+    pub fn is_old_commit(&self, object: &CopiedObject) -> bool {
+        let ObjectDirectory::Snapshot(client) = object.directory else { return false };
         self.0.get(&client).is_some_and(|newest| object.name.lease < *newest)
     }
 }
 
 /// Sums up the objects that were left out of a listing, in constant space for each client.
 #[derive(Debug, Default)]
-pub struct Digests {
+pub struct OldCommitDigests {
     /// The sum of the hashes of each client's commit names and lengths, which does not depend on their order.
     sums: BTreeMap<ClientId, u128>,
     bytes: u64,
 }
 
-impl Digests {
+impl OldCommitDigests {
     /// Adds an object. One that is added twice makes its client differ, which only costs another listing.
-    pub fn add(&mut self, object: Object, len: u64) {
+    pub fn add(&mut self, object: CopiedObject, len: u64) {
         self.bytes = self.bytes.saturating_add(len);
-        let Directory::Snapshot(client) = object.directory else { return };
+        let ObjectDirectory::Snapshot(client) = object.directory else { return };
         let hash = Hash::of(&codec::encode(&(object.name, len)));
         let term = u128::from_le_bytes(std::array::from_fn(|index| hash.0[index]));
         let sum = self.sums.entry(client).or_default();
@@ -69,13 +69,16 @@ mod tests {
     use super::*;
     use crate::testing::*;
 
-    fn commit(owner: u8, index: u64) -> Object {
-        Object { directory: Directory::Snapshot(client(owner)), name: object(LeaseId { incarnation: 1, index }, 0) }
+    fn commit(owner: u8, index: u64) -> CopiedObject {
+        CopiedObject {
+            directory: ObjectDirectory::Snapshot(client(owner)),
+            name: object(LeaseId { incarnation: 1, index }, 0),
+        }
     }
 
     /// The digests of these indexes and lengths of the first client, and of one commit of the second.
-    fn digests(commits: &[(u64, u64)]) -> Digests {
-        let mut digests = Digests::default();
+    fn digests(commits: &[(u64, u64)]) -> OldCommitDigests {
+        let mut digests = OldCommitDigests::default();
         digests.add(commit(1, 9), 5);
         for (index, len) in commits.iter() {
             digests.add(commit(0, *index), *len);
@@ -105,10 +108,10 @@ mod tests {
             commit.object
         });
         let leases = NewestLeases::of(&ledger, &repository(1));
-        let is_old = |directory, name| leases.follow(&Object { directory, name });
-        assert!(is_old(Directory::Snapshot(client(0)), first));
-        assert!(!is_old(Directory::Snapshot(client(0)), newest));
-        assert!(!is_old(Directory::Snapshot(client(1)), first));
-        assert!(!is_old(Directory::Pack(DOMAIN), first));
+        let is_old = |directory, name| leases.is_old_commit(&CopiedObject { directory, name });
+        assert!(is_old(ObjectDirectory::Snapshot(client(0)), first));
+        assert!(!is_old(ObjectDirectory::Snapshot(client(0)), newest));
+        assert!(!is_old(ObjectDirectory::Snapshot(client(1)), first));
+        assert!(!is_old(ObjectDirectory::Pack(DOMAIN), first));
     }
 }

@@ -6,7 +6,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{Due, Facts};
+use super::{CopyScheduleInputs, DueCopyWork};
 use crate::testing::storage_named;
 
 const DAY_SECS: u64 = 86_400;
@@ -18,8 +18,8 @@ fn after_sweep(problem: Option<&str>) -> LocationState {
 }
 
 fn is_due(state: &LocationState, secs_later: u64) -> bool {
-    let facts = Facts { now: LAST_SWEEP.plus_secs(secs_later), ..Facts::default() };
-    Due::of(&storage_named("copy").primary(), state, facts).sweep
+    let facts = CopyScheduleInputs { now: LAST_SWEEP.plus_secs(secs_later), ..CopyScheduleInputs::default() };
+    DueCopyWork::of(&storage_named("copy").primary(), state, facts).sweep
 }
 
 #[test]

@@ -50,19 +50,19 @@ fn at(secs: u64) -> UnixMillis {
     UnixMillis(secs * 1000)
 }
 
-fn stored(directory: Directory, salt: u8) -> Object {
-    Object { directory, name: object(LEASE, salt) }
+fn stored(directory: ObjectDirectory, salt: u8) -> CopiedObject {
+    CopiedObject { directory, name: object(LEASE, salt) }
 }
 
-fn pack(salt: u8) -> Object {
-    stored(Directory::Pack(DOMAIN), salt)
+fn pack(salt: u8) -> CopiedObject {
+    stored(ObjectDirectory::Pack(DOMAIN), salt)
 }
 
-fn listing(objects: &[Object]) -> Listing {
+fn listing(objects: &[CopiedObject]) -> LocationListing {
     objects.iter().map(|object| (*object, 10)).collect()
 }
 
-fn objects(listing: &Listing) -> Vec<Object> {
+fn objects(listing: &LocationListing) -> Vec<CopiedObject> {
     listing.iter().map(|(object, _)| object).collect()
 }
 
@@ -91,15 +91,15 @@ fn copy_status(ledger: &Ledger) -> LocationStatus {
 #[test]
 fn promotion_swaps_addresses_and_keeps_each_credential_in_its_slot() {
     let mut storage = with_copy();
-    storage.set(StorageFlag::NoAcl, true);
+    storage.set_flag(StorageFlag::NoAcl, true);
     storage.promote(1, at(5)).unwrap();
     assert_eq!((&*storage.name, &*storage.bucket, storage.credential), ("main", "b2", bucket("b2").credential));
-    assert!(!storage.has(StorageFlag::NoAcl));
+    assert!(!storage.has_flag(StorageFlag::NoAcl));
     assert_eq!(storage.primary().storage, bucket("b2"));
     let former = storage.copies().remove(0);
-    assert_eq!(former.secret(), SecretId::StorageMinting(repository(1)));
-    assert!(former.storage.has(StorageFlag::NoAcl) && !former.storage.has_locations());
-    let subject = Subject::Secret(storage.secret());
+    assert_eq!(former.credential_id(), SecretId::StorageMinting(repository(1)));
+    assert!(former.storage.has_flag(StorageFlag::NoAcl) && !former.storage.has_locations());
+    let subject = Subject::Secret(storage.credential_id());
     assert_eq!(subject, Subject::Secret(SecretId::StorageLocation(repository(1), 1)));
     assert_eq!(codec::decode::<Subject>("subject", &codec::encode(&subject)), Ok(subject));
 }
@@ -125,16 +125,16 @@ fn locations_are_distinct_and_bounded_and_slots_are_not_reused() {
 fn record_may_not_drop_copies_or_promote_during_deletion() {
     let mut ledger = ledger();
     let known = with_copy();
-    assert_eq!(check_change(&ledger, &known, &bucket("main")).unwrap_err().code, Code::Invalid);
+    assert_eq!(check_storage_change(&ledger, &known, &bucket("main")).unwrap_err().code, Code::Invalid);
     let mut promoted = known.clone();
     promoted.promote(1, at(1)).unwrap();
     let phase = CopyPhase::Deleting;
     let deleting = CopyProgress { phase, elapsed_ms: 0, objects: 0, objects_total: 0, bytes: 0, bytes_total: 0 };
     let sweeper = claim(&mut ledger);
     step(&mut ledger, 1, sweeper, CopyStep::Progress(deleting)).unwrap();
-    assert_eq!(check_change(&ledger, &known, &promoted).unwrap_err().code, Code::Retry);
+    assert_eq!(check_storage_change(&ledger, &known, &promoted).unwrap_err().code, Code::Retry);
     claim(&mut ledger);
-    check_change(&ledger, &known, &promoted).unwrap();
+    check_storage_change(&ledger, &known, &promoted).unwrap();
     assert_eq!(step(&mut ledger, 1, sweeper, CopyStep::Progress(deleting)).unwrap_err().code, Code::Fenced);
 }
 
@@ -157,7 +157,7 @@ fn request_is_answered_only_by_a_run_that_began_after_it() {
     }
     let mut loaded = empty();
     for (key, part) in ledger.parts() {
-        loaded.put_part(&key, &part).unwrap();
+        loaded.load_part(&key, &part).unwrap();
     }
     assert_eq!(loaded, ledger);
 }
@@ -181,7 +181,7 @@ fn newest_copied_snapshot_is_complete_whole_in_the_copy_and_older_than_the_round
         apply(&mut ledger, secs * 1000, Command::Commit { client: client(0), commit: commit.clone() }).unwrap();
         commit.object
     });
-    let summaries = crate::health::Summaries::default();
+    let summaries = crate::health::ClientSummaries::default();
     let newest = |ledger: &Ledger| {
         let primary = copy_status(&empty());
         let copies = vec![copy_status(ledger)];
@@ -214,11 +214,19 @@ fn copy_of_nothing_is_not_complete_and_gets_the_first_backup_within_a_minute() {
     for (secs, complete, expected) in [(1, false, None), (2, true, Some(at(2))), (3, true, Some(at(2)))] {
         let commit = commit_of(&grant(&mut ledger, 0, 1), complete);
         apply(&mut ledger, secs * 1000, Command::Commit { client: client(0), commit }).unwrap();
-        assert_eq!(ledger.last_first_backup(&repository(1)), expected);
+        assert_eq!(ledger.latest_first_backup_at(&repository(1)), expected);
     }
     let copy = with_copy().copies().remove(0);
-    let facts = Facts { has_changed: true, has_first_backup: true, listing: Some(Duration::ZERO), ..Facts::default() };
-    assert_eq!([59, 60].map(|secs| Due::of(&copy, &state(0), Facts { now: at(secs), ..facts }).round), [false, true]);
+    let facts = CopyScheduleInputs {
+        has_new_commit: true,
+        has_first_backup: true,
+        listing_duration: Some(Duration::ZERO),
+        ..CopyScheduleInputs::default()
+    };
+    assert_eq!(
+        [59, 60].map(|secs| DueCopyWork::of(&copy, &state(0), CopyScheduleInputs { now: at(secs), ..facts }).round),
+        [false, true]
+    );
 }
 
 #[test]
@@ -245,26 +253,27 @@ fn purged_snapshot_stays_in_a_copy_for_its_delay_and_on_a_disk_until_its_sweep()
 #[test]
 fn listings_differ_by_presence_and_length() {
     let copy = [(pack(2), 10), (pack(3), 4), (pack(4), 10), (pack(4), 10)].into_iter().collect();
-    let Difference { only_primary, only_copy, unequal } =
-        Difference::between(listing(&[pack(3), pack(1), pack(2)]), copy);
+    let ListingDifference { only_primary, only_copy, unequal_lengths: unequal } =
+        ListingDifference::between(listing(&[pack(3), pack(1), pack(2)]), copy);
     assert_eq!([&only_primary, &only_copy, &unequal].map(objects), [[pack(1)], [pack(4)], [pack(3)]]);
 }
 
 #[test]
 fn commits_follow_their_data_and_prune_records_follow_newer_commits() {
     let ordered = [
-        stored(Directory::Deleted(DOMAIN), 1),
+        stored(ObjectDirectory::Deleted(DOMAIN), 1),
         pack(1),
-        stored(Directory::Index(DOMAIN), 1),
-        stored(Directory::Snapshot(client(0)), 2),
-        stored(Directory::Pruned(DOMAIN), 1),
-        stored(Directory::Snapshot(client(0)), 1),
+        stored(ObjectDirectory::Index(DOMAIN), 1),
+        stored(ObjectDirectory::Snapshot(client(0)), 2),
+        stored(ObjectDirectory::Pruned(DOMAIN), 1),
+        stored(ObjectDirectory::Snapshot(client(0)), 1),
     ];
-    let Stages { data, commits } = Stages::of(listing(&ordered), &BTreeSet::from([ordered[3].key().unwrap()]));
+    let TransferStages { data, commits } =
+        TransferStages::of(listing(&ordered), &BTreeSet::from([ordered[3].key().unwrap()]));
     assert_eq!(data.iter().chain(&commits).map(objects).collect::<Vec<_>>(), ordered.map(|object| vec![object]));
     for object in ordered {
-        assert_eq!(Object::parse(&object.to_string()), Some(object));
-        assert_eq!(Object::parse(&format!("{object}.partial")), None);
+        assert_eq!(CopiedObject::parse(&object.to_string()), Some(object));
+        assert_eq!(CopiedObject::parse(&format!("{object}.partial")), None);
     }
 }
 
@@ -276,13 +285,13 @@ fn only_objects_whose_newest_deletion_record_is_old_are_due() {
     };
     let old = record(6, &[1, 2, 9]);
     let young = record(7, &[2, 3]);
-    let segment = stored(Directory::Index(DOMAIN), 1);
-    let foreign = stored(Directory::Pack(DomainId([9; 16])), 1);
+    let segment = stored(ObjectDirectory::Index(DOMAIN), 1);
+    let foreign = stored(ObjectDirectory::Pack(DomainId([9; 16])), 1);
     for records in [[&old, &young], [&young, &old]] {
         let mut only_copy = listing(&[pack(1), pack(2), pack(3), pack(4), segment, foreign]);
-        let mut deletions = Deletions::new(DOMAIN, &mut only_copy, 14 * DAY, at(20 * DAY));
+        let mut deletions = CopyDeletions::new(DOMAIN, &mut only_copy, 14 * DAY, at(20 * DAY));
         for record in records {
-            deletions.apply(record);
+            deletions.apply_record(record);
         }
         assert_eq!(objects(&deletions.due), [pack(1)]);
         assert_eq!(objects(&deletions.unrecorded), [pack(4), segment]);
@@ -297,15 +306,22 @@ fn rounds_are_hourly_after_commits_and_otherwise_daily() {
     for (has_changed, is_urgent, listing_secs, due_at) in
         [(true, false, 1, 3600), (false, false, 1, DAY), (true, false, 600, 6000), (false, true, 1, 60)]
     {
-        let facts =
-            Facts { has_changed, is_urgent, listing: Some(Duration::from_secs(listing_secs)), ..Facts::default() };
-        let is_due = |secs| Due::of(&copy, &state, Facts { now: at(secs), ..facts }).round;
+        let facts = CopyScheduleInputs {
+            has_new_commit: has_changed,
+            is_urgent,
+            listing_duration: Some(Duration::from_secs(listing_secs)),
+            ..CopyScheduleInputs::default()
+        };
+        let is_due = |secs| DueCopyWork::of(&copy, &state, CopyScheduleInputs { now: at(secs), ..facts }).round;
         assert_eq!([due_at - 1, due_at].map(is_due), [false, true]);
     }
-    assert!(Due::of(&copy, &state, Facts::default()).round, "a new leader begins with a round");
-    let weekly = Facts { now: at(7 * DAY), ..Facts::default() };
-    assert_eq!(Due::of(&copy, &state, weekly), Due { round: true, prefixes: 0, sweep: true });
-    assert_eq!(Due::of(&copy, &state, Facts { is_primary: true, ..weekly }), Due::default());
+    assert!(DueCopyWork::of(&copy, &state, CopyScheduleInputs::default()).round, "a new leader begins with a round");
+    let weekly = CopyScheduleInputs { now: at(7 * DAY), ..CopyScheduleInputs::default() };
+    assert_eq!(DueCopyWork::of(&copy, &state, weekly), DueCopyWork { round: true, scrub_prefixes: 0, sweep: true });
+    assert_eq!(
+        DueCopyWork::of(&copy, &state, CopyScheduleInputs { is_primary: true, ..weekly }),
+        DueCopyWork::default()
+    );
 }
 
 #[test]
@@ -314,7 +330,10 @@ fn scrub_is_spread_over_its_period_and_catches_up() {
     copy.settings.read_every_secs = Some(25_600);
     let state =
         LocationState { scrub: CopyScrub { at: Some(at(0)), ..CopyScrub::default() }, ..LocationState::default() };
-    let prefixes = |secs| Due::of(&copy, &state, Facts { now: at(secs), ..Facts::default() }).prefixes;
+    let prefixes = |secs| {
+        DueCopyWork::of(&copy, &state, CopyScheduleInputs { now: at(secs), ..CopyScheduleInputs::default() })
+            .scrub_prefixes
+    };
     assert_eq!([99, 100, 1000, 1_000_000].map(prefixes), [0, 1, 10, 256]);
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct SuspectEntry {
     pub epoch: u64,
     /// The owner, if the published index may lack the object's contents. This applies to a client's unpublished
     /// segment, and to a pack that was skipped when its lease was reindexed.
-    pub own: Option<ClientId>,
+    pub unindexed_owner: Option<ClientId>,
 }
 
 /// The suspect objects of one domain in one repository.
@@ -35,12 +35,12 @@ pub(crate) struct SuspectSet {
     packs: BTreeMap<ObjectName, SuspectEntry>,
     segments: BTreeMap<ObjectName, SuspectEntry>,
     /// Commits, by the only client that reads them.
-    private: BTreeMap<ClientId, BTreeMap<ObjectKey, SuspectEntry>>,
+    commits: BTreeMap<ClientId, BTreeMap<ObjectKey, SuspectEntry>>,
 }
 
 impl SuspectSet {
     pub fn all(&self) -> impl Iterator<Item = &SuspectEntry> {
-        let private = self.private.values().flat_map(BTreeMap::values);
+        let private = self.commits.values().flat_map(BTreeMap::values);
         self.packs.values().chain(self.segments.values()).chain(private)
     }
 
@@ -48,7 +48,7 @@ impl SuspectSet {
         match key.prefix {
             ObjectPrefix::Pack(_) => self.packs.get(&key.name),
             ObjectPrefix::Index(_) => self.segments.get(&key.name),
-            ObjectPrefix::Snapshot(client) => self.private.get(&client)?.get(key),
+            ObjectPrefix::Snapshot(client) => self.commits.get(&client)?.get(key),
         }
     }
 
@@ -57,7 +57,7 @@ impl SuspectSet {
         let entry = match key.prefix {
             ObjectPrefix::Pack(_) => self.packs.get_mut(&key.name),
             ObjectPrefix::Index(_) => self.segments.get_mut(&key.name),
-            ObjectPrefix::Snapshot(client) => self.private.get_mut(&client).and_then(|private| private.get_mut(key)),
+            ObjectPrefix::Snapshot(client) => self.commits.get_mut(&client).and_then(|private| private.get_mut(key)),
         };
         if let Some(entry) = entry {
             entry.suspect.is_missing = false;
@@ -66,7 +66,7 @@ impl SuspectSet {
 
     /// The names of a client's suspect commits.
     pub fn commits_of(&self, client: &ClientId) -> impl Iterator<Item = ObjectName> {
-        self.private.get(client).into_iter().flat_map(BTreeMap::keys).map(|key| key.name)
+        self.commits.get(client).into_iter().flat_map(BTreeMap::keys).map(|key| key.name)
     }
 
     /// The names of the suspect segments.
@@ -83,13 +83,13 @@ impl SuspectSet {
     }
 
     /// Whether any suspect pack or segment has contents that the published index may lack.
-    pub fn has_own(&self) -> bool {
-        self.packs.values().chain(self.segments.values()).any(|entry| entry.own.is_some())
+    pub fn has_unindexed(&self) -> bool {
+        self.packs.values().chain(self.segments.values()).any(|entry| entry.unindexed_owner.is_some())
     }
 
     /// The number of suspects that several clients may depend on.
-    pub fn shared(&self) -> usize {
-        self.packs.len() + self.segments.values().filter(|segment| segment.own.is_none()).count()
+    pub fn shared_count(&self) -> usize {
+        self.packs.len() + self.segments.values().filter(|segment| segment.unindexed_owner.is_none()).count()
     }
 
     pub fn insert(&mut self, entry: SuspectEntry) {
@@ -98,7 +98,7 @@ impl SuspectSet {
             ObjectPrefix::Pack(_) => _ = self.packs.insert(key.name, entry),
             ObjectPrefix::Index(_) => _ = self.segments.insert(key.name, entry),
             ObjectPrefix::Snapshot(client) => {
-                let commits = self.private.entry(client).or_default();
+                let commits = self.commits.entry(client).or_default();
                 commits.insert(key, entry);
                 // Evict the oldest. `for_view` flags a full list as possibly incomplete.
                 if commits.len() > limits::SUSPECTS_PRIVATE_MAX
@@ -115,10 +115,10 @@ impl SuspectSet {
             ObjectPrefix::Pack(_) => self.packs.remove(&key.name),
             ObjectPrefix::Index(_) => self.segments.remove(&key.name),
             ObjectPrefix::Snapshot(client) => {
-                let commits = self.private.get_mut(&client)?;
+                let commits = self.commits.get_mut(&client)?;
                 let removed = commits.remove(key);
                 if commits.is_empty() {
-                    self.private.remove(&client);
+                    self.commits.remove(&client);
                 }
                 removed
             }
@@ -133,13 +133,13 @@ impl SuspectSet {
     pub fn mark_reindexed(&mut self, client: ClientId, lease: LeaseId) {
         let packs = self.packs.iter_mut().filter(|(name, _)| name.lease == lease);
         for (_, pack) in packs {
-            pack.own = Some(client);
+            pack.unindexed_owner = Some(client);
         }
     }
 
     /// The epoch of the newest suspect that several clients may depend on.
-    pub fn newest_shared(&self) -> u64 {
-        let segments = self.segments.values().filter(|segment| segment.own.is_none());
+    pub fn newest_shared_epoch(&self) -> u64 {
+        let segments = self.segments.values().filter(|segment| segment.unindexed_owner.is_none());
         self.packs.values().chain(segments).map(|entry| entry.epoch).max().unwrap_or(0)
     }
 
@@ -147,7 +147,7 @@ impl SuspectSet {
     ///
     /// The flag `is_segment` tells the client that the extent of its loss is unknown, so it does not just give the
     /// kind.
-    pub fn view(&self, client: &ClientId, may_use_segment: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
+    pub fn for_view(&self, client: &ClientId, may_use_segment: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
         let object = |entry: &SuspectEntry, is_segment| SuspectObject {
             name: entry.suspect.key.name,
             epoch: entry.epoch,
@@ -155,17 +155,17 @@ impl SuspectSet {
         };
 
         let mut listed: Vec<SuspectObject> = self.packs.values().map(|pack| object(pack, false)).collect();
-        let shared = self.segments.iter().filter(|(_, segment)| segment.own.is_none());
+        let shared = self.segments.iter().filter(|(_, segment)| segment.unindexed_owner.is_none());
         listed.extend(shared.map(|(name, segment)| object(segment, may_use_segment(name))));
 
         // A client cannot depend on another client's unpublished segments.
-        let own = self.segments.values().filter(|segment| segment.own == Some(*client));
+        let own = self.segments.values().filter(|segment| segment.unindexed_owner == Some(*client));
         let mut own: Vec<SuspectObject> = own.map(|segment| object(segment, true)).collect();
         // Keep only the newest: any one of them already tells the client that the index is incomplete.
         own.sort_by_key(|segment| segment.epoch);
         listed.extend(own.split_off(own.len().saturating_sub(limits::SUSPECT_SEGMENTS_MAX)));
 
-        let commits = self.private.get(client).into_iter().flat_map(BTreeMap::values);
+        let commits = self.commits.get(client).into_iter().flat_map(BTreeMap::values);
         let mut commits: Vec<SuspectObject> = commits.map(|entry| object(entry, false)).collect();
         // Older entries may have been evicted from a full list. Flag the oldest like a lost segment, which tells the
         // client that the extent of the loss is unknown.

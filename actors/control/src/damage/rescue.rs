@@ -11,14 +11,14 @@ use protocol::{
     wire::{StorageCopies, StorageHealth},
 };
 
-use crate::{Ledger, RecordSet, advice::Cure, copies::Holdings};
+use crate::{Ledger, RecordSet, advice::Cure, copies::CopyContents};
 
-const DELETED: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash \
+const DELETED_OBJECTS_ADVICE: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash \
     --config FILE --since 14d`) or among a bucket's old versions (`nuthatch storage undelete --since 14d \
     --credentials-file FILE`).";
 
 /// Ends the advice to run a round, which would otherwise be followed again and again.
-const ONE_ROUND: &str = "A second round of the same copy brings back nothing more. ";
+const ONE_ROUND_ADVICE: &str = "A second round of the same copy brings back nothing more. ";
 
 /// The places that may still have data which a location has lost. It displays as whole sentences.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Rescue {
         let mut names = Vec::new();
         for copy in records.storages().flat_map(Storage::copies) {
             let repository = copy.storage.repository;
-            let contents = Holdings::of(&ledger.location_state(&repository, copy.slot));
+            let contents = CopyContents::of(&ledger.location_state(&repository, copy.slot));
             if contents.may_repair(ledger, &repository, client) {
                 names.push(copy.storage.name);
             }
@@ -89,7 +89,7 @@ impl fmt::Display for Rescue {
             Self::AnyCopy => write!(
                 f,
                 "A copy of the storage may still have the data: {list_copies} names the copies, and {run_copy} \
-                 repairs the storage from one. {ONE_ROUND}",
+                 repairs the storage from one. {ONE_ROUND_ADVICE}",
                 list_copies = Cure::ListCopies,
                 run_copy = Cure::RunCopy("NAME")
             )?,
@@ -99,7 +99,7 @@ impl fmt::Display for Rescue {
                     write!(f, "The copy {name:?} may still have the data: connect it, and run {run} once. ")?;
                 }
                 if !names.is_empty() {
-                    f.write_str(ONE_ROUND)?;
+                    f.write_str(ONE_ROUND_ADVICE)?;
                 }
             }
             Self::Primary(copy) => {
@@ -118,7 +118,7 @@ impl fmt::Display for Rescue {
                 Cure::ReadCopy("NAME")
             )?,
         }
-        f.write_str(DELETED)
+        f.write_str(DELETED_OBJECTS_ADVICE)
     }
 }
 
@@ -132,14 +132,14 @@ mod tests {
         let positions = ["copy run usb`", "\"a; b\"", "copy run 'a; b'`", "restore-trash", "undelete"]
             .map(|words| text.find(words).unwrap_or_else(|| panic!("{words} is not in {text}")));
         assert!(positions.is_sorted(), "{text}");
-        assert_eq!(Rescue::Copies(Vec::new()).to_string(), DELETED);
+        assert_eq!(Rescue::Copies(Vec::new()).to_string(), DELETED_OBJECTS_ADVICE);
     }
 
     #[test]
     fn the_advice_to_run_a_round_says_when_to_stop() {
         let named = Rescue::Copies(vec!["usb".into()]).to_string();
         for text in [named, Rescue::AnyCopy.to_string()] {
-            assert_eq!(text.matches(ONE_ROUND).count(), 1, "{text}");
+            assert_eq!(text.matches(ONE_ROUND_ADVICE).count(), 1, "{text}");
         }
     }
 }

@@ -36,20 +36,20 @@ use protocol::{
     wire::{EarlierGood, Health, RunningBackup},
 };
 
-use self::terms::JobTerms;
+use self::terms::JobHealthPolicy;
 pub use self::{
-    causes::words,
-    observed::{Observed, StorageState, is_of_storage},
-    summaries::{Summaries, Totals},
-    terms::Terms,
+    causes::describe_cause,
+    observed::{HealthObservations, StorageAvailability, is_storage_issue},
+    summaries::{ClientSummaries, ClientTotals},
+    terms::HealthPolicy,
 };
 use crate::{
     Ledger, RecordSet,
     advice::client_word,
     damage::Rescue,
-    ledger::{Protection, Reported},
-    policy::{self, Layers, Selection},
-    problem::{backups::Idle, machines},
+    ledger::{RestorableSummary, StoredReport},
+    policy::{self, PolicyLayers, SelectedPolicies},
+    problem::{backups::IdleReason, machines},
 };
 
 /// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
@@ -57,20 +57,20 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// Evaluates client health. Effective policies are cached, because most clients share theirs.
 #[derive(Debug, Default)]
-pub struct Judge {
-    cache: BTreeMap<(System, Vec<Hash>), Arc<Terms>>,
-    observed: Observed,
-    summaries: Summaries,
+pub struct HealthJudge {
+    policy_cache: BTreeMap<(System, Vec<Hash>), Arc<HealthPolicy>>,
+    observed: HealthObservations,
+    summaries: ClientSummaries,
 }
 
 /// The inputs of one client's health checks.
-struct Case<'a> {
+struct MachineFacts<'a> {
     name: &'a str,
     enrollment: &'a Enrollment,
-    terms: &'a Terms,
-    protection: Protection,
-    totals: Arc<Totals>,
-    summaries: Summaries,
+    policy: &'a HealthPolicy,
+    restorable: RestorableSummary,
+    totals: Arc<ClientTotals>,
+    summaries: ClientSummaries,
     /// Its latest report.
     report: Option<&'a ClientReport>,
     /// The time of that report.
@@ -82,27 +82,27 @@ struct Case<'a> {
     /// Whether it can still report, and has neither reported nor backed up since a rebuild. A rebuild loses the
     /// reports, so its schedule and its checks are unknown.
     is_report_lost: bool,
-    joined: UnixMillis,
+    enrolled_at: UnixMillis,
     /// Whether its keys are revoked, so that it cannot back up until it is recovered.
     is_locked_out: bool,
     /// The progress that its running backup has reported.
-    running: Option<RunningBackup>,
+    running_backup: Option<RunningBackup>,
     now: UnixMillis,
 }
 
-impl Judge {
+impl HealthJudge {
     /// A judge that shares these summaries with others.
-    pub fn new(summaries: Summaries) -> Self {
+    pub fn new(summaries: ClientSummaries) -> Self {
         Self { summaries, ..Self::default() }
     }
 
     /// The summaries of the clients' records.
-    pub fn summaries(&self) -> &Summaries {
+    pub fn summaries(&self) -> &ClientSummaries {
         &self.summaries
     }
 
     /// Replaces the observations by which clients are judged.
-    pub fn observe(&mut self, observed: Observed) {
+    pub fn set_observations(&mut self, observed: HealthObservations) {
         self.observed = observed;
     }
 
@@ -113,194 +113,196 @@ impl Judge {
         ledger: &Ledger,
         enrollment: &Enrollment,
         now: UnixMillis,
-    ) -> Option<(Health, Arc<Terms>)> {
+    ) -> Option<(Health, Arc<HealthPolicy>)> {
         let client = &enrollment.client;
-        if records.client_revoked(client) {
+        if records.is_client_revoked(client) {
             return None;
         }
-        let selection = Selection::of(records, enrollment);
-        let system = ledger.reported(client).and_then(|reported| reported.report.system());
-        let policy = self.terms(selection.as_ref().ok(), system.unwrap_or_default());
-        let mut machine = self.case(records, ledger, enrollment, &policy, now);
+        let selection = SelectedPolicies::of(records, enrollment);
+        let system = ledger.last_report(client).and_then(|reported| reported.report.system());
+        let policy = self.effective_policy(selection.as_ref().ok(), system.unwrap_or_default());
+        let mut machine = self.gather_facts(records, ledger, enrollment, &policy, now);
         let jobs_with_holds = &policy.jobs_with_holds;
         let held = if jobs_with_holds.is_empty() {
             Default::default()
         } else {
-            self.summaries.held((records, ledger), client, jobs_with_holds)
+            self.summaries.held_snapshots((records, ledger), client, jobs_with_holds)
         };
         let mut jobs = machine.judge_jobs((records, ledger), &held);
         machine.is_late = jobs.is_all_late;
-        machine.protection.is_behind |= jobs.is_behind;
+        machine.restorable.has_newer_incomplete |= jobs.has_newer_incomplete;
 
         let mut issues = std::mem::take(&mut jobs.issues);
-        issues.extend(machine.damaged(records, ledger, client));
-        issues.extend(machine.too_many_jobs());
-        issues.extend(machine.outdated());
-        issues.extend(machine.manual());
-        issues.extend(machine.reported());
-        issues.extend(machine.checks(ledger));
-        issues.extend(machine.without_kit(records, ledger));
-        issues.extend(machine.left_escrow(records, ledger));
-        issues.extend(machine.cloned(ledger));
-        issues.extend(machine.read_by_kit(ledger));
-        issues.extend(machine.over_quota(records, ledger));
-        issues.extend(machine.forgotten_by_owner(ledger));
-        if let Some(blocking_issue) = self.obstacle(&machine, records, &selection) {
+        issues.extend(machine.damage_issue(records, ledger, client));
+        issues.extend(machine.too_many_jobs_issue());
+        issues.extend(machine.outdated_issue());
+        issues.extend(machine.nothing_scheduled_issue());
+        issues.extend(machine.reported_issues());
+        issues.extend(machine.check_issue(ledger));
+        issues.extend(machine.missing_kit_issue(records, ledger));
+        issues.extend(machine.left_escrow_issue(records, ledger));
+        issues.extend(machine.cloned_issue(ledger));
+        issues.extend(machine.read_by_kit_issue(ledger));
+        issues.extend(machine.quota_issue(records, ledger));
+        issues.extend(machine.owner_forgot_issue(ledger));
+        if let Some(blocking_issue) = self.blocking_issue(&machine, records, &selection) {
             // It replaces what the client has reported of the same kind.
             issues.retain(|issue| issue.kind != blocking_issue.kind);
             issues.push(blocking_issue);
         }
         let silence = records.silence(client, now);
         if let Some(silence) = silence {
-            issues.push(machines::silenced(&machine.word(), silence.until, &silence.reason));
+            issues.push(machines::silenced(&machine.command_argument(), silence.until, &silence.reason));
         }
         keep_worst_of_each_kind(&mut issues);
 
         let report = machine.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
         let mut health = Health {
-            tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
+            tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.attributes.tags),
             newest: jobs.leading.newest,
-            is_present: jobs.leading.is_present,
-            lacking: machine.protection.incomplete,
+            is_present: jobs.leading.is_attested,
+            lacking: machine.restorable.incomplete_count,
             overdue_secs: jobs.overdue.map(|overdue| overdue.as_secs()),
             issues,
             report: machine.reported_at.zip(report),
             more: Default::default(),
         };
-        if let Some(last_good) = held.last_good(ledger, health.newest) {
-            health.more.set(verdict::BEFORE_CHANGE, &last_good);
+        if let Some(last_good) = held.last_good_at(ledger, health.newest) {
+            health.more.set(verdict::BEFORE_CHANGE_EXTENSION, &last_good);
         }
-        if jobs.before_failures < health.newest {
-            health.more.set(verdict::BEFORE_FAILURES, &EarlierGood { at: jobs.before_failures });
+        if jobs.last_before_failures < health.newest {
+            health.more.set(verdict::BEFORE_FAILURES_EXTENSION, &EarlierGood { at: jobs.last_before_failures });
         }
         crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
-        let storages_with_copies = &self.observed.copies;
+        let storages_with_copies = &self.observed.storages_with_copies;
         let copied = if storages_with_copies.is_empty() {
             None
         } else {
             let newest_copied = self.summaries.newest_copied(storages_with_copies, ledger, client);
-            Some(newest_copied.map(|at| ledger.corrected(at)))
+            Some(newest_copied.map(|at| ledger.corrected_time(at)))
         };
-        let health = health.with_silence(silence).with_running(machine.running).with_newest_copied(copied);
-        Some((health.with_jobs(&jobs.named), policy))
+        let health = health.with_silence(silence).with_running(machine.running_backup).with_newest_copied(copied);
+        Some((health.with_jobs(&jobs.named_jobs), policy))
     }
 
-    /// Gathers the inputs of a client's health checks.
-    fn case<'a>(
+    fn gather_facts<'a>(
         &self,
         records: &'a RecordSet,
         ledger: &'a Ledger,
         enrollment: &'a Enrollment,
-        policy: &'a Terms,
+        policy: &'a HealthPolicy,
         now: UnixMillis,
-    ) -> Case<'a> {
+    ) -> MachineFacts<'a> {
         let client = &enrollment.client;
-        let reported = ledger.reported(client);
-        let is_running = ledger.leases(client).next().is_some();
-        let has_next_run = reported.is_some_and(|Reported { report, .. }| {
+        let reported = ledger.last_report(client);
+        let is_running = ledger.open_leases_of(client).next().is_some();
+        let has_next_run = reported.is_some_and(|StoredReport { report, .. }| {
             report.next_run.is_some() || report.jobs().iter().any(|job| job.next_run.is_some())
         });
-        let is_locked_out = records.keys_revoked(client, enrollment.certificate_number);
-        let newest_lease = ledger.snapshot_newest(client).map(|snapshot| snapshot.commit.lease);
+        let is_locked_out = records.are_keys_revoked(client, enrollment.certificate_number);
+        let newest_lease = ledger.newest_complete_backup(client).map(|snapshot| snapshot.commit.lease);
         let predates_rebuild =
             ledger.is_rebuilt() && newest_lease.is_some_and(|lease| lease.incarnation < ledger.incarnation());
-        Case {
+        MachineFacts {
             name: records.client_name(enrollment),
             enrollment,
-            terms: policy,
-            protection: ledger.protection(client),
+            policy,
+            restorable: ledger.restorable_summary(client),
             report: reported.map(|reported| &reported.report),
-            reported_at: reported.map(|stored| ledger.corrected(stored.at)),
+            reported_at: reported.map(|stored| ledger.corrected_time(stored.received_at)),
             totals: self.summaries.totals(ledger, client),
             summaries: self.summaries.clone(),
             is_late: false,
             has_next_run,
             is_report_lost: reported.is_none() && predates_rebuild && !is_locked_out,
-            joined: ledger.corrected(enrollment.at),
+            enrolled_at: ledger.corrected_time(enrollment.at),
             is_locked_out,
-            running: if is_running { self.observed.running.get(client).copied() } else { None },
+            running_backup: if is_running { self.observed.running_backups.get(client).copied() } else { None },
             now,
         }
     }
 
     /// The issue that prevents all backups of a client: its policy yields no storage, or that storage is blocked.
-    fn obstacle(
+    fn blocking_issue(
         &self,
-        machine: &Case<'_>,
+        machine: &MachineFacts<'_>,
         records: &RecordSet,
-        selection: &Result<Selection<'_>, Failure>,
+        selection: &Result<SelectedPolicies<'_>, Failure>,
     ) -> Option<HealthIssue> {
         let storage = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records));
         match storage {
-            Ok(storage) => machine.blocked(storage, self.observed.storages.get(&storage.repository).copied()),
+            Ok(storage) => {
+                machine.blocked_storage_issue(storage, self.observed.storages.get(&storage.repository).copied())
+            }
             Err(failure) => Some(machines::unusable_policy(&failure.to_string())),
         }
     }
 
     /// The effective policy for these policy records and this system. Without a selection, it has the defaults.
-    fn terms(&mut self, selection: Option<&Selection<'_>>, system: System) -> Arc<Terms> {
+    fn effective_policy(&mut self, selection: Option<&SelectedPolicies<'_>>, system: System) -> Arc<HealthPolicy> {
         let policies = selection.iter().flat_map(|selection| &selection.policies);
         let key = (system, policies.map(|(_, record, _)| *record.hash()).collect());
-        let layers = || Layers { system, ..selection.map_or_else(Layers::default, Selection::layers) };
-        self.cache.entry(key).or_insert_with(|| Arc::new(Terms::of(&layers()))).clone()
+        let layers =
+            || PolicyLayers { system, ..selection.map_or_else(PolicyLayers::default, SelectedPolicies::layers) };
+        self.policy_cache.entry(key).or_insert_with(|| Arc::new(HealthPolicy::of(&layers()))).clone()
     }
 
     /// Clears the policy cache if it has grown too large.
-    pub fn tidy(&mut self) {
-        if self.cache.len() > 4096 {
-            self.cache.clear();
+    pub fn trim_cache(&mut self) {
+        if self.policy_cache.len() > 4096 {
+            self.policy_cache.clear();
         }
     }
 }
 
-impl Case<'_> {
+impl MachineFacts<'_> {
     /// The client as an argument of a command.
-    fn word(&self) -> String {
+    fn command_argument(&self) -> String {
         client_word(self.name, &self.enrollment.client)
     }
 
     /// The reason why nothing is scheduled, for a machine whose agent has announced no run.
-    fn idle(&self) -> Idle {
+    fn idle_reason(&self) -> IdleReason {
         if self.is_locked_out {
-            return Idle::LockedOut;
+            return IdleReason::LockedOut;
         }
-        Idle::Stopped(self.report.and_then(ClientReport::system).unwrap_or_default())
+        IdleReason::Stopped(self.report.and_then(ClientReport::system).unwrap_or_default())
     }
 
-    fn too_many_jobs(&self) -> Option<HealthIssue> {
-        let name = self.terms.surplus_job.as_ref()?;
-        Some(machines::too_many_jobs(&self.word(), name.as_str()))
+    fn too_many_jobs_issue(&self) -> Option<HealthIssue> {
+        let name = self.policy.surplus_job.as_ref()?;
+        Some(machines::too_many_jobs(&self.command_argument(), name.as_str()))
     }
 
     /// The issue of a machine on which no backup is scheduled: `main` is its only job and is manual, or it has a
     /// scheduled job and no agent has announced a run. A machine without a snapshot is shown as new instead.
-    fn manual(&self) -> Option<HealthIssue> {
-        self.protection.newest?;
-        let jobs = &self.terms.jobs;
-        let is_manual = jobs.iter().all(JobTerms::is_manual);
-        let idle = if is_manual && !self.terms.has_named_jobs() {
+    fn nothing_scheduled_issue(&self) -> Option<HealthIssue> {
+        self.restorable.newest?;
+        let jobs = &self.policy.jobs;
+        let is_manual = jobs.iter().all(JobHealthPolicy::is_manual);
+        let idle = if is_manual && !self.policy.has_named_jobs() {
             None
         } else if !is_manual && !self.has_next_run && !self.is_report_lost {
-            Some(self.idle())
+            Some(self.idle_reason())
         } else {
             return None;
         };
         let is_never_late = is_manual && jobs.iter().all(|job| job.overdue.is_none());
-        Some(machines::manual(&self.word(), idle, is_never_late))
+        Some(machines::manual(&self.command_argument(), idle, is_never_late))
     }
 
-    fn damaged(&self, records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Option<HealthIssue> {
-        if self.protection.incomplete == 0 {
+    fn damage_issue(&self, records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Option<HealthIssue> {
+        if self.restorable.incomplete_count == 0 {
             return None;
         }
         let rescue = Rescue::of_client(records, ledger, client);
-        Some(machines::damaged(&self.word(), self.protection.is_behind, &rescue))
+        Some(machines::damaged(&self.command_argument(), self.restorable.has_newer_incomplete, &rescue))
     }
 
     /// The issue of a client that is older than the policy's minimum version, or else than the version that it wants.
-    fn outdated(&self) -> Option<HealthIssue> {
+    fn outdated_issue(&self) -> Option<HealthIssue> {
         let agent = self.report.map(|report| report.agent.as_str());
-        let values = &self.terms.values;
+        let values = &self.policy.values;
         let is_older = |than: &&semver::Version| policy::is_older(agent, than);
         let least = values.least_version.as_ref().filter(is_older);
         let version = least.or(values.wanted_version.as_ref().filter(is_older))?;

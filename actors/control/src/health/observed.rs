@@ -9,23 +9,23 @@ use protocol::{
     wire::{RunningBackup, StorageCopies},
 };
 
-use super::{Case, table::describe};
+use super::{MachineFacts, table::describe_kind};
 use crate::problem::machines;
 
 /// An orchestrator's recent observations.
 #[derive(Debug, Default)]
-pub struct Observed {
+pub struct HealthObservations {
     /// The storages whose state is known.
-    pub storages: BTreeMap<RepositoryId, StorageState>,
+    pub storages: BTreeMap<RepositoryId, StorageAvailability>,
     /// The progress that clients have reported.
-    pub running: BTreeMap<ClientId, RunningBackup>,
+    pub running_backups: BTreeMap<ClientId, RunningBackup>,
     /// The storages that have copies.
-    pub copies: Vec<StorageCopies>,
+    pub storages_with_copies: Vec<StorageCopies>,
 }
 
 /// Whether a storage accepts backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StorageState {
+pub enum StorageAvailability {
     /// It reports free space.
     HasSpace,
     /// It refuses backups for lack of space.
@@ -35,24 +35,28 @@ pub enum StorageState {
 }
 
 /// Whether a client's issue only repeats an issue of its storage, which has one alert for all clients.
-pub fn is_of_storage(issue: &HealthIssue) -> bool {
-    describe(issue.kind.clone()).is_of_storage
+pub fn is_storage_issue(issue: &HealthIssue) -> bool {
+    describe_kind(issue.kind.clone()).is_of_storage
 }
 
-impl Case<'_> {
+impl MachineFacts<'_> {
     /// The issue of a client whose storage accepts no backups.
-    pub(super) fn blocked(&self, storage: &Storage, state: Option<StorageState>) -> Option<HealthIssue> {
+    pub(super) fn blocked_storage_issue(
+        &self,
+        storage: &Storage,
+        state: Option<StorageAvailability>,
+    ) -> Option<HealthIssue> {
         match state {
-            Some(StorageState::Full) => Some(machines::storage_full(&storage.name)),
-            Some(StorageState::Unreachable) => Some(machines::storage_unreachable(&storage.name)),
+            Some(StorageAvailability::Full) => Some(machines::storage_full(&storage.name)),
+            Some(StorageAvailability::Unreachable) => Some(machines::storage_unreachable(&storage.name)),
             // A bucket shows that it is full only to those who upload. One client's word counts for that client alone.
-            None if self.waits_for() == Some(Cause::STORAGE_FULL) => Some(machines::uploads_refused(&storage.name)),
-            Some(StorageState::HasSpace) | None => None,
+            None if self.wait_cause() == Some(Cause::STORAGE_FULL) => Some(machines::uploads_refused(&storage.name)),
+            Some(StorageAvailability::HasSpace) | None => None,
         }
     }
 
     /// The reason why the running backup waits.
-    pub(super) fn waits_for(&self) -> Option<Cause> {
-        self.running?.waits.map(|(cause, _)| cause)
+    pub(super) fn wait_cause(&self) -> Option<Cause> {
+        self.running_backup?.waits.map(|(cause, _)| cause)
     }
 }

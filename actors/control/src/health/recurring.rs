@@ -19,7 +19,7 @@ const DAYS_MIN: usize = 3;
 pub(super) struct RecentSeries {
     pub id: SeriesId,
     /// Its last complete backup.
-    pub last: SnapshotId,
+    pub last_snapshot: SnapshotId,
     pub last_at: UnixMillis,
     first_at: UnixMillis,
     days: BTreeSet<u32>,
@@ -27,18 +27,18 @@ pub(super) struct RecentSeries {
 
 /// A client's regular series. One is left out if a new series of its job began after its last backup, because its
 /// sources were probably renamed.
-pub(super) fn series(ledger: &Ledger, client: &ClientId, today: u32) -> Vec<RecentSeries> {
+pub(super) fn regular_series(ledger: &Ledger, client: &ClientId, today: u32) -> Vec<RecentSeries> {
     let mut all = BTreeMap::new();
     let recent = ledger.committed_since(client, UnixMillis::of_day(today.saturating_sub(WINDOW_DAYS - 1)));
-    for snapshot in recent.filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none()) {
+    for snapshot in recent.filter(|snapshot| snapshot.commit.complete && snapshot.original_time().is_none()) {
         let id = snapshot.commit.series;
-        let at = ledger.corrected(snapshot.at);
-        let new = || RecentSeries { id, last: snapshot.id, last_at: at, first_at: at, days: BTreeSet::new() };
+        let at = ledger.corrected_time(snapshot.at);
+        let new = || RecentSeries { id, last_snapshot: snapshot.id, last_at: at, first_at: at, days: BTreeSet::new() };
         let series = all.entry(id).or_insert_with(new);
         series.first_at = series.first_at.min(at);
         series.days.insert(at.day());
         if at > series.last_at {
-            series.last = snapshot.id;
+            series.last_snapshot = snapshot.id;
             series.last_at = at;
         }
     }

@@ -2,55 +2,57 @@
 
 use protocol::replicated::{HealthIssue, Severity};
 
-use super::Case;
+use super::MachineFacts;
 use crate::{
     policy::{self, FileErrors, FsSnapshot},
     problem::{
-        backups::{self, Torn},
+        backups::{self, TornFileFacts},
         machines,
     },
 };
 
-impl Case<'_> {
+impl MachineFacts<'_> {
     /// The health issues that come from the client's own report.
-    pub(super) fn reported(&self) -> Vec<HealthIssue> {
+    pub(super) fn reported_issues(&self) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
         let mut issues = Vec::new();
         let torn = report.torn_files();
-        let ignores_errors = self.terms.values.file_errors == FileErrors::Ignore;
+        let ignores_errors = self.policy.values.file_errors == FileErrors::Ignore;
         let files = torn.by_policy.saturating_add(torn.named);
         if files > 0 {
-            let facts = Torn {
+            let facts = TornFileFacts {
                 files,
                 is_in_named_paths: torn.named > 0,
                 system: report.system().unwrap_or_default(),
-                are_snapshots_off: self.terms.values.fs_snapshot == FsSnapshot::Off,
+                are_snapshots_off: self.policy.values.fs_snapshot == FsSnapshot::Off,
             };
             let severity = if ignores_errors { Severity::Info } else { Severity::Warning };
-            issues.push(backups::torn_in_main(&self.word(), facts, severity));
+            issues.push(backups::torn_in_main(&self.command_argument(), facts, severity));
         }
-        if report.cloud_only() > 0 {
+        if report.cloud_only_count() > 0 {
             // Most Windows machines have some cloud-only files, so a warning for each would hide the real problems.
-            let is_majority = report.backup.is_some_and(|run| run.failed.is_none() && report.cloud_only() > run.files);
+            let is_majority =
+                report.backup.is_some_and(|run| run.failed.is_none() && report.cloud_only_count() > run.files);
             let severity = if is_majority && !ignores_errors { Severity::Warning } else { Severity::Info };
-            issues.push(backups::cloud_only(report.cloud_only(), severity));
+            issues.push(backups::cloud_only(report.cloud_only_count(), severity));
         }
-        if report.lapsed() > 0 && !ignores_errors {
-            issues.push(backups::lapsed(report.lapsed()));
+        if report.lapsed_paths() > 0 && !ignores_errors {
+            issues.push(backups::lapsed(report.lapsed_paths()));
         }
         // The version is the policy's, not what a client has made up.
-        let target_version = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
+        let target_version = self.policy.values.target_version(&self.enrollment.client).map(ToString::to_string);
         if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == target_version.as_ref())
         {
-            issues.push(machines::upgrade_failed(&self.word(), &failed.version, failed.cause));
+            issues.push(machines::upgrade_failed(&self.command_argument(), &failed.version, failed.cause));
         }
         // An older client also reports as not understood the settings that it may safely ignore.
-        let ignorable = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
+        let ignorable =
+            self.policy.ignorable_settings_since.iter().filter(|since| policy::is_older(Some(&report.agent), since));
         if report.not_understood as usize > ignorable.count() {
             issues.push(machines::ignored_settings());
         }
         if let Some(until) = report.paused.filter(|until| *until > self.now) {
-            issues.push(machines::paused(&self.word(), until));
+            issues.push(machines::paused(&self.command_argument(), until));
         }
         if report.unfinished_recovery().is_some() {
             issues.push(machines::unfinished_recovery());

@@ -7,11 +7,11 @@ use std::time::Duration;
 use protocol::ids::LeaseId;
 
 /// The delay after a read that the storage did not answer.
-const RETRY: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The result of reading the commit that the ledger lists as a client's newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Read {
+pub enum CommitReadResult {
     /// The ledger has none.
     Nothing,
     /// The commit under this lease has the client's valid signature.
@@ -20,7 +20,7 @@ pub enum Read {
     Unfounded(LeaseId),
 }
 
-impl Read {
+impl CommitReadResult {
     fn lease(self) -> Option<LeaseId> {
         match self {
             Self::Nothing => None,
@@ -31,9 +31,9 @@ impl Read {
 
 /// The observations of one client.
 #[derive(Debug, Clone, Copy)]
-pub struct Sighting {
+pub struct CommitWatch {
     /// The last read that the storage has answered.
-    last: Read,
+    last_read: CommitReadResult,
     /// The time of the last attempt to read.
     tried_at: Duration,
     /// Whether the storage answered that attempt.
@@ -44,18 +44,24 @@ pub struct Sighting {
     latest_seen_at: Duration,
 }
 
-impl Sighting {
+impl CommitWatch {
     /// Starts observing at `now`.
     pub fn new(now: Duration) -> Self {
-        Self { last: Read::Nothing, tried_at: now, was_answered: true, latest_lease: None, latest_seen_at: now }
+        Self {
+            last_read: CommitReadResult::Nothing,
+            tried_at: now,
+            was_answered: true,
+            latest_lease: None,
+            latest_seen_at: now,
+        }
     }
 
     /// The time of the next read: `interval` after the last one, sooner if the storage did not answer, and immediately
     /// if the commit under the lease `newest` may clear a health issue.
-    pub fn due(&self, newest: Option<LeaseId>, overdue: Option<Duration>, interval: Duration) -> Duration {
-        let may_clear_issue = newest != self.last.lease() && (self.is_unfounded() || self.is_late(overdue));
+    pub fn next_read_at(&self, newest: Option<LeaseId>, overdue: Option<Duration>, interval: Duration) -> Duration {
+        let may_clear_issue = newest != self.last_read.lease() && (self.is_unfounded() || self.is_late(overdue));
         if !self.was_answered {
-            self.tried_at + interval.min(RETRY)
+            self.tried_at + interval.min(RETRY_DELAY)
         } else if may_clear_issue {
             Duration::ZERO
         } else {
@@ -64,19 +70,19 @@ impl Sighting {
     }
 
     /// Records a read. `None` means that the storage did not answer.
-    pub fn note(&mut self, read: Option<Read>, now: Duration) {
-        self.last = read.unwrap_or(self.last);
+    pub fn record_read(&mut self, read: Option<CommitReadResult>, now: Duration) {
+        self.last_read = read.unwrap_or(self.last_read);
         self.tried_at = now;
         self.was_answered = read.is_some();
-        if matches!(self.last, Read::Genuine(lease) if Some(lease) > self.latest_lease) {
-            self.latest_lease = self.last.lease();
+        if matches!(self.last_read, CommitReadResult::Genuine(lease) if Some(lease) > self.latest_lease) {
+            self.latest_lease = self.last_read.lease();
             self.latest_seen_at = now;
         }
     }
 
     /// Whether the ledger has a newest snapshot that the storage does not bear out.
     pub fn is_unfounded(&self) -> bool {
-        matches!(self.last, Read::Unfounded(_))
+        matches!(self.last_read, CommitReadResult::Unfounded(_))
     }
 
     /// Whether reads have found no new commit for longer than `overdue`. Unanswered reads count, because a dishonest
@@ -91,17 +97,17 @@ mod tests {
     use super::*;
 
     /// The hours of a week in which a client with a 36-hour limit is late, given each hour's read result.
-    fn late_hours(read: impl Fn(u64) -> Read) -> Vec<u64> {
+    fn late_hours(read: impl Fn(u64) -> CommitReadResult) -> Vec<u64> {
         late_hours_if(|_| true, read)
     }
 
-    fn late_hours_if(answers: impl Fn(u64) -> bool, read: impl Fn(u64) -> Read) -> Vec<u64> {
+    fn late_hours_if(answers: impl Fn(u64) -> bool, read: impl Fn(u64) -> CommitReadResult) -> Vec<u64> {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
-        let mut sighting = Sighting::new(hours(0));
+        let mut sighting = CommitWatch::new(hours(0));
         let overdue = Some(hours(36));
         let mut poll = |hour: u64| {
-            if sighting.due(read(hour).lease(), overdue, hours(18)) <= hours(hour) {
-                sighting.note(answers(hour).then(|| read(hour)), hours(hour));
+            if sighting.next_read_at(read(hour).lease(), overdue, hours(18)) <= hours(hour) {
+                sighting.record_read(answers(hour).then(|| read(hour)), hours(hour));
             }
             sighting.is_late(overdue)
         };
@@ -114,15 +120,15 @@ mod tests {
 
     #[test]
     fn only_a_later_commit_that_the_client_has_signed_ends_being_late() {
-        assert_eq!(late_hours(|hour| Read::Genuine(lease(hour / 24))), []);
+        assert_eq!(late_hours(|hour| CommitReadResult::Genuine(lease(hour / 24))), []);
         let from = |first: u64| (first..168).collect::<Vec<_>>();
-        assert_eq!(late_hours(|_| Read::Nothing), from(54));
-        assert_eq!(late_hours(|_| Read::Genuine(lease(1))), from(72), "however it is dated");
-        assert_eq!(late_hours(|hour| Read::Genuine(lease(200 - hour))), from(72), "older ones");
-        assert_eq!(late_hours(|hour| Read::Unfounded(lease(hour))), from(37), "made up");
-        let returns = late_hours(|hour| Read::Genuine(lease(if hour < 100 { 1 } else { hour })));
+        assert_eq!(late_hours(|_| CommitReadResult::Nothing), from(54));
+        assert_eq!(late_hours(|_| CommitReadResult::Genuine(lease(1))), from(72), "however it is dated");
+        assert_eq!(late_hours(|hour| CommitReadResult::Genuine(lease(200 - hour))), from(72), "older ones");
+        assert_eq!(late_hours(|hour| CommitReadResult::Unfounded(lease(hour))), from(37), "made up");
+        let returns = late_hours(|hour| CommitReadResult::Genuine(lease(if hour < 100 { 1 } else { hour })));
         assert_eq!(returns, (72..100).collect::<Vec<_>>());
-        let daily = |hour| Read::Genuine(lease(hour / 24));
+        let daily = |hour| CommitReadResult::Genuine(lease(hour / 24));
         assert_eq!(late_hours_if(|hour| hour % 18 != 0, daily), [], "a storage that fails now and then");
         assert_eq!(late_hours_if(|_| false, daily), from(37), "and one that never answers");
     }

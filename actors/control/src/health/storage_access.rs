@@ -9,7 +9,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::problem::storages::{self, Subject};
+use crate::problem::storages::{self, NamedLocation};
 
 /// The time before a certificate's end from which it is reported.
 const NOTICE_MS: u64 = 21 * 86_400_000;
@@ -19,7 +19,7 @@ const LAST_PART_DIVISOR: u64 = 4;
 
 /// An orchestrator's knowledge of its access to one location of a storage.
 #[derive(Debug, Clone)]
-pub struct StorageAccess<'a> {
+pub struct LocationAccess<'a> {
     /// The name of the storage.
     pub storage: &'a str,
     /// The location's name and address.
@@ -32,7 +32,7 @@ pub struct StorageAccess<'a> {
     pub is_credential_temporary: bool,
 }
 
-impl StorageAccess<'_> {
+impl LocationAccess<'_> {
     /// The location's issues, each with the name under which it is alerted.
     pub fn issues(&self, now: UnixMillis) -> Vec<(String, HealthIssue)> {
         let about =
@@ -41,18 +41,18 @@ impl StorageAccess<'_> {
         issues.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
     }
 
-    fn subject(&self) -> Subject<'_> {
-        if self.is_primary { Subject::Primary(self.storage) } else { Subject::Copy(&self.location.name) }
+    fn subject(&self) -> NamedLocation<'_> {
+        if self.is_primary { NamedLocation::Primary(self.storage) } else { NamedLocation::Copy(&self.location.name) }
     }
 
     /// The issue of a certificate that ends within `NOTICE_MS`. It is only a note until the last part of its life.
     fn certificate_issue(&self, now: UnixMillis) -> Option<HealthIssue> {
         let Range { start, end } = self.certificate.clone()?;
-        let left_ms = end.since(now);
+        let left_ms = end.millis_since(now);
         if left_ms > NOTICE_MS {
             return None;
         }
-        let is_due = left_ms <= end.since(start) / LAST_PART_DIVISOR;
+        let is_due = left_ms <= end.millis_since(start) / LAST_PART_DIVISOR;
         let severity = if is_due { Severity::Warning } else { Severity::Info };
         Some(storages::certificate_ends(self.subject(), &self.location.endpoint, end, severity))
     }
@@ -83,8 +83,14 @@ mod tests {
         }
     }
 
-    fn of_primary(location: &Storage) -> StorageAccess<'_> {
-        StorageAccess { storage: "main", location, is_primary: true, certificate: None, is_credential_temporary: false }
+    fn of_primary(location: &Storage) -> LocationAccess<'_> {
+        LocationAccess {
+            storage: "main",
+            location,
+            is_primary: true,
+            certificate: None,
+            is_credential_temporary: false,
+        }
     }
 
     #[test]
@@ -92,7 +98,7 @@ mod tests {
         let location = location();
         let severity = |life_days: u32, day: u32| {
             let certificate = Some(UnixMillis(0)..UnixMillis::of_day(life_days));
-            let issues = StorageAccess { certificate, ..of_primary(&location) }.issues(UnixMillis::of_day(day));
+            let issues = LocationAccess { certificate, ..of_primary(&location) }.issues(UnixMillis::of_day(day));
             issues.first().map(|(_, issue)| issue.severity)
         };
         assert_eq!(severity(90, 68), None);
@@ -109,7 +115,7 @@ mod tests {
         for (is_primary, about, command) in
             [(true, "main", "storage add main --adopt"), (false, "main/far", "storage copy add far --adopt")]
         {
-            let access = StorageAccess { is_primary, is_credential_temporary: true, ..of_primary(&location) };
+            let access = LocationAccess { is_primary, is_credential_temporary: true, ..of_primary(&location) };
             let (name, issue) = access.issues(UnixMillis(0)).remove(0);
             assert_eq!(name, about);
             assert!(issue.advice.contains(command), "{issue:?}");

@@ -20,33 +20,33 @@ use protocol::{
 
 use super::{
     recurring::{self, RecentSeries},
-    verdict::{LastGood, MachineVerdict, leading_job},
+    verdict::{LastGoodBackup, MachineVerdict, leading_job},
 };
 use crate::{
     Ledger, RecordSet, copies,
     ledger::ClientStamp,
-    retention::{Holds, Reason, Releases},
+    retention::{ClientHolds, HoldReleases, KeepReason},
 };
 
 /// The summaries of all clients. Clones share them. There is at most one of each kind for an enrolled client.
 #[derive(Debug, Clone, Default)]
-pub struct Summaries {
-    totals: Cache<(), Arc<Totals>>,
-    held: Cache<HoldInputs, Arc<HeldSnapshots>>,
-    activity: Cache<(DayInputs, Option<Option<JobId>>), Activity>,
-    recurring: Cache<DayInputs, Arc<Vec<RecentSeries>>>,
-    copied: Cache<CopyInputs, Option<UnixMillis>>,
+pub struct ClientSummaries {
+    totals: PerClientCache<(), Arc<ClientTotals>>,
+    held: PerClientCache<HoldInputs, Arc<HeldSnapshots>>,
+    activity: PerClientCache<(DayInputs, Option<Option<JobId>>), Activity>,
+    recurring: PerClientCache<DayInputs, Arc<Vec<RecentSeries>>>,
+    newest_copied: PerClientCache<CopyInputs, Option<UnixMillis>>,
 }
 
 /// The figures that follow from a client's part of the ledger alone.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Totals {
+pub struct ClientTotals {
     /// The number of its snapshots, without the forgotten ones.
     pub snapshots: u64,
     /// The bytes that count against its quota.
     pub bytes: u64,
     /// The time of its last snapshot by policy, if several complete ones followed it.
-    pub(super) overtaken: Option<UnixMillis>,
+    pub(super) overtaken_backup_at: Option<UnixMillis>,
     /// The times at which its owner forgot the snapshots that are not purged yet.
     pub(super) forgotten_by_owner: Vec<UnixMillis>,
 }
@@ -55,21 +55,21 @@ pub struct Totals {
 #[derive(Debug, Default)]
 pub(crate) struct HeldSnapshots {
     /// The held snapshots, oldest first.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldSnapshot>,
     /// As in `ClientHolds`.
     pub attacked: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
 }
 
 /// A held snapshot.
 #[derive(Debug, Clone)]
-pub(crate) struct Held {
+pub(crate) struct HeldSnapshot {
     pub id: SnapshotId,
     pub at: UnixMillis,
     pub job: Option<JobId>,
-    pub reason: Reason,
+    pub reason: KeepReason,
     pub is_damaged: bool,
     /// The time of the next backup of its series, unless that has files which look encrypted.
-    pub plain_successor: Option<UnixMillis>,
+    pub unencrypted_successor_at: Option<UnixMillis>,
 }
 
 /// The inputs of `ClientHolds::of_jobs` that a stamp does not cover.
@@ -77,7 +77,7 @@ pub(crate) struct Held {
 struct HoldInputs {
     jobs: Vec<Option<JobId>>,
     cluster_version: u8,
-    released: Releases,
+    released: HoldReleases,
     incomplete: BTreeSet<SnapshotId>,
     removed_storages: Vec<RepositoryId>,
 }
@@ -103,17 +103,17 @@ struct CopyInputs {
     correction: Option<u64>,
 }
 
-impl Summaries {
+impl ClientSummaries {
     /// A client's totals.
-    pub fn totals(&self, ledger: &Ledger, client: &ClientId) -> Arc<Totals> {
-        self.totals.get(ledger, client, (), || {
+    pub fn totals(&self, ledger: &Ledger, client: &ClientId) -> Arc<ClientTotals> {
+        self.totals.get_or_compute(ledger, client, (), || {
             let by_owner = ledger
-                .forgotten(client)
+                .forgotten_snapshots(client)
                 .filter(|forgotten| forgotten.by == ForgottenBy::Owner && forgotten.purged.is_none());
-            Arc::new(Totals {
+            Arc::new(ClientTotals {
                 snapshots: ledger.snapshots_count(client) as u64,
                 bytes: ledger.bytes_of_client(client),
-                overtaken: overtaken(ledger, client),
+                overtaken_backup_at: overtaken_backup_at(ledger, client),
                 forgotten_by_owner: by_owner.map(|forgotten| forgotten.at).collect(),
             })
         })
@@ -123,11 +123,12 @@ impl Summaries {
     /// failures.
     pub fn activity(&self, ledger: &Ledger, client: &ClientId, health: Option<&Health>, now: UnixMillis) -> Activity {
         let job = health.map(|health| leading_job(health).and_then(|job| job.name.id()));
-        let mut activity = self.activity.get(ledger, client, (DayInputs::of(ledger, now), job), || match job {
-            Some(job) => ledger.activity_by(client, now, |series| series.job() == job),
-            None => ledger.activity(client, now),
-        });
-        if let Some(LastGood::BeforeFailures(at)) = health.map(|health| MachineVerdict::of(health).last_good) {
+        let mut activity =
+            self.activity.get_or_compute(ledger, client, (DayInputs::of(ledger, now), job), || match job {
+                Some(job) => ledger.activity_by(client, now, |series| series.job() == job),
+                None => ledger.activity(client, now),
+            });
+        if let Some(LastGoodBackup::BeforeFailures(at)) = health.map(|health| MachineVerdict::of(health).last_good) {
             let age = at.map_or(Activity::DAYS, |at| activity.today.saturating_sub(at.day()));
             // Bit `n` stands for the day `n` days ago, so this clears the days after the last good backup.
             activity.good &= u32::MAX << age.min(Activity::DAYS);
@@ -142,12 +143,12 @@ impl Summaries {
         client: &ClientId,
         now: UnixMillis,
     ) -> Arc<Vec<RecentSeries>> {
-        let find = || Arc::new(recurring::series(ledger, client, now.day()));
-        self.recurring.get(ledger, client, DayInputs::of(ledger, now), find)
+        let find = || Arc::new(recurring::regular_series(ledger, client, now.day()));
+        self.recurring.get_or_compute(ledger, client, DayInputs::of(ledger, now), find)
     }
 
     /// A client's held snapshots in these jobs.
-    pub(crate) fn held(
+    pub(crate) fn held_snapshots(
         &self,
         (records, ledger): (&RecordSet, &Ledger),
         client: &ClientId,
@@ -163,23 +164,23 @@ impl Summaries {
                 .filter(|repository| records.is_storage_removed(repository))
                 .collect(),
         };
-        self.held.get(ledger, client, inputs, || {
-            let holds = Holds::of_jobs((records, ledger), client, jobs);
+        self.held.get_or_compute(ledger, client, inputs, || {
+            let holds = ClientHolds::of_jobs((records, ledger), client, jobs);
             let reasons = &holds.held;
-            let entries = if reasons.is_empty() { Vec::new() } else { ledger.entries(client) };
-            let history: Vec<_> = entries.iter().map(|entry| entry.record()).collect();
+            let entries = if reasons.is_empty() { Vec::new() } else { ledger.history_entries(client) };
+            let history: Vec<_> = entries.iter().map(|entry| entry.judged_record()).collect();
             let damaged = ledger.incomplete_snapshots(client);
             let held = history.iter().enumerate().filter_map(|(index, snapshot)| {
-                Some(Held {
+                Some(HeldSnapshot {
                     reason: *reasons.get(&snapshot.id)?,
                     id: snapshot.id,
                     at: snapshot.at,
                     job: snapshot.commit.series.job(),
                     is_damaged: damaged.contains(&snapshot.id),
-                    plain_successor: plain_successor(ledger, &history, index),
+                    unencrypted_successor_at: unencrypted_successor_at(ledger, &history, index),
                 })
             });
-            Arc::new(HeldSnapshots { held: held.collect(), attacked: holds.attacked })
+            Arc::new(HeldSnapshots { held: held.collect(), attacked: holds.attacked_series })
         })
     }
 
@@ -194,19 +195,19 @@ impl Summaries {
         for storage in storages {
             for state in storage.copies.iter().map(|copy| &copy.state) {
                 let Some(round) = state.round else { continue };
-                let contents = copies::Holdings::of(state);
+                let contents = copies::CopyContents::of(state);
                 let damage = Some(contents.damage()).filter(|damage| **damage != CopyDamage::default());
                 let hash = damage.map(|damage| Hash::of(&codec::encode(damage)));
                 inputs.copies.push((storage.repository, round.began, hash));
             }
         }
         let find = || copies::newest_copied(storages, ledger, client).map(|snapshot| snapshot.taken_at());
-        self.copied.get(ledger, client, inputs, find)
+        self.newest_copied.get_or_compute(ledger, client, inputs, find)
     }
 }
 
 /// The time of the next complete snapshot in the series of `history[index]`, unless it has files that look encrypted.
-fn plain_successor(
+fn unencrypted_successor_at(
     ledger: &Ledger,
     history: &[std::borrow::Cow<'_, SnapshotRecord>],
     index: usize,
@@ -218,50 +219,50 @@ fn plain_successor(
 }
 
 /// The time of the snapshot that a client's report is about, if several complete ones of `main` followed it.
-fn overtaken(ledger: &Ledger, client: &ClientId) -> Option<UnixMillis> {
-    let reported = ledger.reported(client)?.newest?;
+fn overtaken_backup_at(ledger: &Ledger, client: &ClientId) -> Option<UnixMillis> {
+    let reported = ledger.last_report(client)?.newest_at_backup?;
     if ledger.newest_of_main(client)?.id == reported {
         return None;
     }
-    let newest_first = ledger.snapshots(client).into_iter().rev();
+    let newest_first = ledger.visible_snapshots(client).into_iter().rev();
     let of_main = newest_first.filter(|snapshot| snapshot.commit.series.job().is_none());
-    let backups = of_main.filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none());
+    let backups = of_main.filter(|snapshot| snapshot.commit.complete && snapshot.original_time().is_none());
     let overtaken = backups.skip(2).find(|snapshot| snapshot.id == reported)?;
     Some(overtaken.at)
 }
 
 /// One result for each client.
 #[derive(Debug, Clone)]
-struct Cache<I, R>(Arc<Mutex<BTreeMap<ClientId, Entry<I, R>>>>);
+struct PerClientCache<I, R>(Arc<Mutex<BTreeMap<ClientId, CachedResult<I, R>>>>);
 
 #[derive(Debug)]
-struct Entry<I, R> {
+struct CachedResult<I, R> {
     stamp: ClientStamp,
     inputs: I,
     result: R,
 }
 
-impl<I, R> Default for Cache<I, R> {
+impl<I, R> Default for PerClientCache<I, R> {
     fn default() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<I: PartialEq, R: Clone> Cache<I, R> {
+impl<I: PartialEq, R: Clone> PerClientCache<I, R> {
     /// The cached result, or else a new one. The lock is not held while `compute` runs.
-    fn get(&self, ledger: &Ledger, client: &ClientId, inputs: I, compute: impl FnOnce() -> R) -> R {
-        let Some(stamp) = ledger.stamp(client) else { return compute() };
+    fn get_or_compute(&self, ledger: &Ledger, client: &ClientId, inputs: I, compute: impl FnOnce() -> R) -> R {
+        let Some(stamp) = ledger.client_stamp(client) else { return compute() };
         if let Some(entry) =
             self.entries().get(client).filter(|cached| cached.stamp == stamp && cached.inputs == inputs)
         {
             return entry.result.clone();
         }
         let result = compute();
-        self.entries().insert(*client, Entry { stamp, inputs, result: result.clone() });
+        self.entries().insert(*client, CachedResult { stamp, inputs, result: result.clone() });
         result
     }
 
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<ClientId, Entry<I, R>>> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<ClientId, CachedResult<I, R>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

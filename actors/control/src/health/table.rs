@@ -35,11 +35,11 @@ pub struct IssueDescription {
     pub ends_with_backup: bool,
 }
 
-const HELD: &str = "Files have suddenly changed or disappeared, which can mean ransomware or a missing disk. Their \
+const HELD_USER_TEXT: &str = "Files have suddenly changed or disappeared, which can mean ransomware or a missing disk. Their \
     older versions are kept. Tell your admin now.";
 
 /// The row of a kind.
-pub fn describe(kind: IssueKind) -> IssueDescription {
+pub fn describe_kind(kind: IssueKind) -> IssueDescription {
     match kind {
         IssueKind::Late => row(Critical, "The backup of {} is late")
             .ending_with_backup()
@@ -62,7 +62,7 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
             .for_user("New backups are refused, because the space for them is used up. Tell your admin."),
         IssueKind::Held => row(Warning, "Older snapshots of {} are held, because later ones lack their data")
             .never_silenced()
-            .for_user(HELD),
+            .for_user(HELD_USER_TEXT),
         IssueKind::MostlyExcluded => row(Warning, "The policy of {} has come to exclude nearly all of its data")
             .for_user(
                 "The backup settings have changed, and now leave out most files. Ask your admin if that is meant.",
@@ -154,13 +154,13 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
 
 /// An issue with the usual severity of its kind.
 pub fn new_issue(kind: IssueKind, text: impl Into<String>, advice: impl Into<String>) -> HealthIssue {
-    let severity = describe(kind.clone()).severity;
+    let severity = describe_kind(kind.clone()).severity;
     HealthIssue { kind, severity, text: text.into(), advice: advice.into() }
 }
 
 /// The title of an issue of the machine, storage or orchestrator `about`. The caller escapes it for its medium.
 pub fn title(kind: &IssueKind, about: &str) -> String {
-    let parts = describe(kind.clone()).title.split("{}");
+    let parts = describe_kind(kind.clone()).title.split("{}");
     let parts: Vec<String> = parts.map(|part| part.replace("{kind}", kind.name())).collect();
     parts.join(about)
 }

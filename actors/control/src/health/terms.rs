@@ -8,36 +8,36 @@ use protocol::{
 };
 
 use crate::{
-    policy::{FsSnapshot, Job, Layers, Values},
+    policy::{FsSnapshot, PolicyJob, PolicyLayers, Values},
     quota,
-    retention::{self, JobRules},
+    retention::{self, RetentionByJob},
 };
 
 /// A client's effective policy.
 #[derive(Debug)]
-pub struct Terms {
+pub struct HealthPolicy {
     /// The machine's plain settings.
     pub values: Values,
     /// Its jobs, in the order of `PolicyLayers::jobs`.
-    pub(super) jobs: Vec<JobTerms>,
+    pub(super) jobs: Vec<JobHealthPolicy>,
     /// The first job beyond the limit, which the tags of a token can bring about.
     pub(super) surplus_job: Option<JobName>,
     pub(super) jobs_with_holds: Vec<Option<JobId>>,
     pub(super) check_overdue: Option<Duration>,
     /// For each setting that a client may ignore, the first version that does not report it as not understood.
-    pub(super) central: Vec<semver::Version>,
+    pub(super) ignorable_settings_since: Vec<semver::Version>,
 }
 
 /// The effective policy of one job.
 #[derive(Debug)]
-pub(super) struct JobTerms {
+pub(super) struct JobHealthPolicy {
     pub name: JobName,
     pub values: Values,
     pub overdue: Option<Duration>,
 }
 
-impl Terms {
-    pub(super) fn of(layers: &Layers) -> Self {
+impl HealthPolicy {
+    pub(super) fn of(layers: &PolicyLayers) -> Self {
         let values = layers.resolve().values();
         let fields = layers.layers.iter().flat_map(|(_, layer)| layer.settings.keys());
         let is_snapshot_optional = values.fs_snapshot != FsSnapshot::Required;
@@ -46,15 +46,15 @@ impl Terms {
             // An older client serves no local user, and its backups are the same.
             "local_users" => Some(semver::Version::new(0, 4, 0)),
             "fs_snapshot" => is_snapshot_optional.then(|| semver::Version::new(0, 3, 0)),
-            _ => (retention::is_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
+            _ => (retention::is_keep_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
         });
-        let job = |Job { name, values, .. }| JobTerms { name, overdue: values.overdue_after(), values };
+        let job = |PolicyJob { name, values, .. }| JobHealthPolicy { name, overdue: values.overdue_after(), values };
         Self {
             jobs: layers.jobs().into_iter().map(job).collect(),
             surplus_job: layers.named_jobs().into_iter().nth(limits::JOBS_MAX).map(|job| job.name),
-            jobs_with_holds: JobRules::of(layers).with_holds(),
+            jobs_with_holds: RetentionByJob::of(layers).jobs_with_holds(),
             check_overdue: values.check_overdue_after(),
-            central: ignorable_since.collect(),
+            ignorable_settings_since: ignorable_since.collect(),
             values,
         }
     }
@@ -65,7 +65,7 @@ impl Terms {
     }
 }
 
-impl JobTerms {
+impl JobHealthPolicy {
     /// Whether the agent never starts the job by itself.
     pub fn is_manual(&self) -> bool {
         self.values.schedule.is_manual()

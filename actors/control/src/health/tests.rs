@@ -5,7 +5,7 @@ use protocol::{
 
 use super::{verdict::MachineVerdict, *};
 use crate::{
-    policy::Change,
+    policy::FieldChange,
     testing::{self, ADMINS, ROOT, apply, client, commit_of, enrolled, grant},
 };
 
@@ -25,8 +25,8 @@ impl World {
     fn new(settings: &[&str]) -> Self {
         let mut layer = Layer::default();
         let mut ledger = enrolled(1);
-        let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
-        Change::apply_all(&changes, &mut layer, None, None);
+        let changes: Vec<FieldChange> = settings.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
+        FieldChange::apply_all(&changes, &mut layer, None, None);
         testing::raise(&mut ledger);
         let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
         let policies = testing::policy_records(1, &[(Selector::Cluster, layer)].into());
@@ -51,7 +51,7 @@ impl World {
 
     fn health(&self, hour: u64) -> Option<Health> {
         let enrollment = self.ledger.enrollment(&client(0)).unwrap();
-        Some(Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(hour * HOUR))?.0)
+        Some(HealthJudge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(hour * HOUR))?.0)
     }
 
     /// The kinds of its health issues, except those about the kit, the storage and the agent, which this fixture lacks.
@@ -93,7 +93,7 @@ fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
 fn a_late_machine_with_revoked_keys_is_to_be_recovered() {
     let mut world = World::new(&[]);
     world.back_up(1, COMPLETE);
-    let keys_only = Revocation::new(client(0), "stolen").through(1);
+    let keys_only = Revocation::new(client(0), "stolen").through_certificate(1);
     world.records.insert(testing::record(ADMINS[0], 1, Payload::ClientRevocation(keys_only)));
     let issues = world.health(100).unwrap().issues;
     let late = issues.iter().find(|issue| issue.kind == IssueKind::Late).unwrap();
@@ -146,7 +146,7 @@ fn machine_is_unchecked_two_periods_after_its_first_backup_or_its_last_passed_ch
     world.back_up(2000, COMPLETE);
     assert_eq!([world.kinds(2000 + LIMIT), world.kinds(2001 + LIMIT)], ["", "unchecked"]);
     assert_eq!(
-        MachineVerdict::of(&world.health(2001 + LIMIT).map(without_fixture_issues).unwrap()).word(),
+        MachineVerdict::of(&world.health(2001 + LIMIT).map(without_fixture_issues).unwrap()).name(),
         "unchecked"
     );
 
@@ -232,7 +232,10 @@ fn versions_that_are_too_old_or_not_wanted_are_named() {
 fn a_dump_that_fails_each_night_is_not_made_good_by_snapshots_of_something_else() {
     let mut world = World::new(&[]);
     for (hour, severity) in [(1, Severity::Warning), (25, Severity::Warning), (49, Severity::Critical)] {
-        world.record_runs(hour, ClientReport { next_run: Some(UnixMillis(1)), ..ran(hour, Some(Cause::BEFORE), 0) });
+        world.record_runs(
+            hour,
+            ClientReport { next_run: Some(UnixMillis(1)), ..ran(hour, Some(Cause::BEFORE_HOOK), 0) },
+        );
         world.back_up(hour + 1, COMPLETE);
         let failing = world.health(hour + 1).unwrap().issues.into_iter().find(|issue| issue.kind == IssueKind::Failing);
         assert_eq!(failing.map(|issue| issue.severity), Some(severity));
@@ -284,7 +287,7 @@ fn backup_that_misses_most_files_does_not_protect_the_machine() {
 fn lapsed_paths_of_a_named_backup_are_file_errors() {
     for (settings, expected) in [(&[][..], "file_errors"), (&["file_errors=ignore"], "")] {
         let mut world = World::new(settings);
-        world.record_runs(1, ClientReport::default().with_lapsed(2));
+        world.record_runs(1, ClientReport::default().with_lapsed_paths(2));
         assert_eq!(world.kinds(1), expected);
     }
 }

@@ -11,13 +11,13 @@ use protocol::{
 
 /// The backoff, as a multiple of the failed attempt's duration.
 const BACKOFF_FACTOR: u32 = 10;
-const PAUSE_MAX: Duration = Duration::from_secs(1800);
+const BACKOFF_MAX: Duration = Duration::from_secs(1800);
 /// The time after the backoff for which the work keeps a low priority.
-const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
+const LOW_PRIORITY_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// A piece of work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Piece {
+pub enum IndexWorkItem {
     /// Reindexing the packs of a lease whose segment was lost.
     Lost(ClientId, LeaseId),
     /// Publishing a client's segment.
@@ -28,42 +28,42 @@ pub enum Piece {
 
 /// The scheduling state of a piece of work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
+pub enum WorkReadiness {
     /// It can run now.
-    Now,
+    Ready,
     /// Its backoff ended at this time. It runs when no other work is waiting.
-    Last(Duration),
+    RetryWhenIdle(Duration),
     /// It is in backoff, or this publisher cannot do it.
-    Later,
+    InBackoff,
 }
 
 /// The work that one publisher has deferred, with the end of each backoff.
 #[derive(Debug, Clone, Default)]
-pub struct Deferred(BTreeMap<Piece, Duration>);
+pub struct DeferredIndexWork(BTreeMap<IndexWorkItem, Duration>);
 
-impl Deferred {
+impl DeferredIndexWork {
     /// The scheduling state of a piece at `now`.
-    pub fn turn(&self, item: Piece, now: Duration) -> Turn {
+    pub fn readiness(&self, item: IndexWorkItem, now: Duration) -> WorkReadiness {
         match self.0.get(&item) {
-            None => Turn::Now,
-            Some(until) if *until > now => Turn::Later,
-            Some(until) => Turn::Last(*until),
+            None => WorkReadiness::Ready,
+            Some(until) if *until > now => WorkReadiness::InBackoff,
+            Some(until) => WorkReadiness::RetryWhenIdle(*until),
         }
     }
 
     /// Defers a piece whose attempt failed after `took`.
-    pub fn failed(&mut self, item: Piece, took: Duration, now: Duration) {
-        self.0.insert(item, now + took.saturating_mul(BACKOFF_FACTOR).min(PAUSE_MAX));
+    pub fn record_failure(&mut self, item: IndexWorkItem, took: Duration, now: Duration) {
+        self.0.insert(item, now + took.saturating_mul(BACKOFF_FACTOR).min(BACKOFF_MAX));
     }
 
     /// Defers a piece for the lifetime of this publisher.
-    pub fn never(&mut self, item: Piece) {
+    pub fn defer_forever(&mut self, item: IndexWorkItem) {
         self.0.insert(item, Duration::MAX);
     }
 
     /// Drops the entries whose backoff ended long ago.
-    pub fn forget(&mut self, now: Duration) {
-        self.0.retain(|_, until| until.saturating_add(REMEMBERED) > now);
+    pub fn drop_old_entries(&mut self, now: Duration) {
+        self.0.retain(|_, until| until.saturating_add(LOW_PRIORITY_PERIOD) > now);
     }
 
     /// Adds the entries of `other`.
@@ -78,15 +78,18 @@ mod tests {
 
     #[test]
     fn failed_work_is_retried_with_low_priority() {
-        let lost = |number| Piece::Lost(ClientId([number; 16]), LeaseId { incarnation: 1, index: 1 });
+        let lost = |number| IndexWorkItem::Lost(ClientId([number; 16]), LeaseId { incarnation: 1, index: 1 });
         let at = Duration::from_secs;
-        let mut aside = Deferred::default();
-        aside.failed(lost(1), at(3), at(70));
-        aside.never(lost(2));
-        let turns = |aside: &Deferred, now| [1, 2, 3].map(|number| aside.turn(lost(number), at(now)));
-        assert_eq!(turns(&aside, 99), [Turn::Later, Turn::Later, Turn::Now]);
-        assert_eq!(turns(&aside, 100), [Turn::Last(at(100)), Turn::Later, Turn::Now]);
-        aside.forget(at(100) + REMEMBERED);
-        assert_eq!(turns(&aside, 100), [Turn::Now, Turn::Later, Turn::Now]);
+        let mut aside = DeferredIndexWork::default();
+        aside.record_failure(lost(1), at(3), at(70));
+        aside.defer_forever(lost(2));
+        let turns = |aside: &DeferredIndexWork, now| [1, 2, 3].map(|number| aside.readiness(lost(number), at(now)));
+        assert_eq!(turns(&aside, 99), [WorkReadiness::InBackoff, WorkReadiness::InBackoff, WorkReadiness::Ready]);
+        assert_eq!(
+            turns(&aside, 100),
+            [WorkReadiness::RetryWhenIdle(at(100)), WorkReadiness::InBackoff, WorkReadiness::Ready]
+        );
+        aside.drop_old_entries(at(100) + LOW_PRIORITY_PERIOD);
+        assert_eq!(turns(&aside, 100), [WorkReadiness::Ready, WorkReadiness::InBackoff, WorkReadiness::Ready]);
     }
 }

@@ -18,18 +18,18 @@ use protocol::{
     },
 };
 
-use super::{Ledger, refused};
+use super::{Ledger, decode_failure};
 
 /// The number of entries that are searched for a duplicate. A repeated proposal arrives within seconds.
-const RECENT: usize = 1024;
+const DUPLICATE_SEARCH_ENTRIES: usize = 1024;
 
 /// The newest entries, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Audit {
+pub(super) struct AuditTrail {
     entries: VecDeque<AuditEntry>,
 }
 
-impl Audit {
+impl AuditTrail {
     /// Adds entries from a serialized ledger, in any order.
     pub fn load(&mut self, entries: Vec<AuditEntry>) {
         self.entries.extend(entries);
@@ -40,16 +40,16 @@ impl Audit {
 impl Ledger {
     /// Enters a record that an admin, or the root, has signed.
     pub(super) fn append_audit(&mut self, signed: &SignedRecord) -> Result<(), Failure> {
-        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
+        let record = Record::verify(signed.clone(), &self.cluster).map_err(decode_failure)?;
         let is_keyset = matches!(record.payload(), Payload::Keyset(_));
-        let name = if record.keyset_under(&self.root()).is_some() {
+        let name = if record.keyset_trusted_by(&self.root()).is_some() {
             "root".to_owned()
         } else {
             // Only the root may sign a keyset.
             let admin = if is_keyset { None } else { self.admin_name(record.author()) };
             admin.ok_or_else(|| Failure::denied("this record is not signed by an authorized key"))?
         };
-        if !self.is_recent(record.hash()) {
+        if !self.is_recently_audited(record.hash()) {
             self.record_signed_act(&record, name);
         }
         Ok(())
@@ -108,7 +108,7 @@ impl Ledger {
     }
 
     /// Records the set of voters if it has changed. Called by the code that applies the Raft log.
-    pub fn note_voters(&mut self, voters: Vec<NodeId>) {
+    pub fn record_voters(&mut self, voters: Vec<NodeId>) {
         let last = self.audit.entries.iter().rev().find_map(|entry| match &entry.act {
             Act::Voters(voters) => Some(voters),
             _ => None,
@@ -119,7 +119,7 @@ impl Ledger {
     }
 
     /// The retained entries with a number above `after`, oldest first.
-    pub fn audit(&self, after: u64) -> impl Iterator<Item = &AuditEntry> {
+    pub fn audit_entries_after(&self, after: u64) -> impl Iterator<Item = &AuditEntry> {
         self.audit.entries.iter().filter(move |entry| entry.number > after)
     }
 
@@ -127,15 +127,15 @@ impl Ledger {
         let entries = &mut self.audit.entries;
         // The newest entry is never dropped, so numbering continues from it.
         let number = entries.back().map_or(0, |last| last.number) + 1;
-        entries.push_back(AuditEntry { number, at: self.time.cluster_time(), act });
+        entries.push_back(AuditEntry { number, at: self.cluster_clock.cluster_time(), act });
         while entries.len() > limits::AUDIT_ENTRIES_MAX {
             entries.pop_front();
         }
     }
 
     /// Whether one of the last `DUPLICATE_SEARCH_ENTRIES` entries is about the record with this hash.
-    fn is_recent(&self, record_hash: &Hash) -> bool {
-        let mut recent = self.audit.entries.iter().rev().take(RECENT);
+    fn is_recently_audited(&self, record_hash: &Hash) -> bool {
+        let mut recent = self.audit.entries.iter().rev().take(DUPLICATE_SEARCH_ENTRIES);
         recent.any(|entry| matches!(&entry.act, Act::Signed { hash, .. } if hash == record_hash))
     }
 }

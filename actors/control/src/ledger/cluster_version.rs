@@ -17,43 +17,47 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, refused};
+use super::{Ledger, decode_failure};
 
 /// State added after cluster version 1. It is stored as a separate part, which a version 1 ledger lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Later {
+pub(super) struct VersionedState {
     /// The cluster version.
-    level: u8,
+    cluster_version: u8,
     /// The last backup. Cluster version 2.
-    backup: Option<LedgerBackup>,
+    last_backup: Option<LedgerBackup>,
     /// Index of the last entry that calls for a new ledger backup. Cluster version 2.
-    changed: Option<u64>,
+    last_changed_index: Option<u64>,
 }
 
-impl Default for Later {
+impl Default for VersionedState {
     fn default() -> Self {
-        Self { level: cluster_version::FIRST, backup: None, changed: None }
+        Self { cluster_version: cluster_version::FIRST, last_backup: None, last_changed_index: None }
     }
 }
 
 impl Ledger {
     /// The cluster version.
     pub fn cluster_version(&self) -> u8 {
-        self.later.level
+        self.versioned.cluster_version
     }
 
     /// The last backup of this ledger, as far as it was noted: from version 2 on.
-    pub fn backup(&self) -> Option<&LedgerBackup> {
-        self.later.backup.as_ref()
+    pub fn last_ledger_backup(&self) -> Option<&LedgerBackup> {
+        self.versioned.last_backup.as_ref()
     }
 
     /// Index of the last entry that calls for a new ledger backup. Bookkeeping such as `NoteBackup` does not.
-    pub fn changed(&self) -> Option<u64> {
-        if self.cluster_version() < cluster_version::BACKUPS_NOTED { self.applied } else { self.later.changed }
+    pub fn last_changed_index(&self) -> Option<u64> {
+        if self.cluster_version() < cluster_version::BACKUPS_NOTED {
+            self.applied_index
+        } else {
+            self.versioned.last_changed_index
+        }
     }
 
     /// Raises the cluster version by one, if every orchestrator supports the new version.
-    pub(super) fn raise_version(&mut self, version: u8, statements: &[Signed]) -> Result<u8, Failure> {
+    pub(super) fn raise_cluster_version(&mut self, version: u8, statements: &[Signed]) -> Result<u8, Failure> {
         if version == self.cluster_version() {
             return Ok(version);
         }
@@ -66,8 +70,8 @@ impl Ledger {
 
         let mut supporters: BTreeSet<PublicKey> = BTreeSet::new();
         for signed in statements {
-            let statement = Statement::open(signed, &self.cluster).map_err(refused)?;
-            if statement.levels.speaks(version) {
+            let statement = Statement::verify(signed, &self.cluster).map_err(decode_failure)?;
+            if statement.levels.supports(version) {
                 supporters.insert(signed.author);
             }
         }
@@ -85,18 +89,18 @@ impl Ledger {
             return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
 
-        self.later.level = version;
-        self.later.changed = self.applied;
+        self.versioned.cluster_version = version;
+        self.versioned.last_changed_index = self.applied_index;
         self.record_act(Act::ClusterVersion(version));
         Ok(version)
     }
 
-    pub(super) fn note_backup(&mut self, backup: &LedgerBackup) {
-        self.later.backup = Some(*backup);
+    pub(super) fn record_ledger_backup(&mut self, backup: &LedgerBackup) {
+        self.versioned.last_backup = Some(*backup);
     }
 
     /// Updates `last_changed_index`, unless the entry contains only bookkeeping commands.
-    pub(super) fn note_changed(&mut self, index: u64, entry: &Entry) {
+    pub(super) fn update_changed_index(&mut self, index: u64, entry: &Entry) {
         let is_bookkeeping = |command: &Command| {
             matches!(
                 command,
@@ -115,19 +119,19 @@ impl Ledger {
             )
         };
         if self.cluster_version() >= cluster_version::BACKUPS_NOTED && !entry.commands.iter().all(is_bookkeeping) {
-            self.later.changed = Some(index);
+            self.versioned.last_changed_index = Some(index);
         }
     }
 
     /// Refuses a command that needs a higher cluster version.
     pub(super) fn check_cluster_version(&self, command: &Command) -> Result<(), Failure> {
-        if matches!(command, Command::RaiseVersion { .. }) || command.level() <= self.cluster_version() {
+        if matches!(command, Command::RaiseVersion { .. }) || command.min_cluster_version() <= self.cluster_version() {
             return Ok(());
         }
         Err(Failure::invalid(format!(
             "this operation needs cluster version {}, but the cluster is at version {}: the version rises once all \
              orchestrators are upgraded",
-            command.level(),
+            command.min_cluster_version(),
             self.cluster_version()
         )))
     }

@@ -43,44 +43,44 @@ use protocol::{
 };
 
 use self::{
-    access::{keysets::Admitted, readers::Readers, rotation::Rotation, shares::Shares},
-    audit::Audit,
-    cluster_version::Later,
-    enrollment::{clones::Machines, redeem::TokenUse},
+    access::{keysets::ActiveKeyset, readers::AdmittedReaders, rotation::DomainGenerationRecord, shares::ClientShares},
+    audit::AuditTrail,
+    cluster_version::VersionedState,
+    enrollment::{clones::CloneTracker, redeem::TokenUse},
     fleet::{
-        Fleet,
+        LedgerFleetState,
         daily_history::{FailedDays, UsageDays},
-        results::Results,
-        runs::Runs,
+        results::ClientResults,
+        runs::StoredRuns,
     },
-    index::attest::Attestation,
-    prune::orders::PruneOrders,
-    rebuild::Import,
+    index::attest::AttestationState,
+    prune::orders::PruneInstructions,
+    rebuild::RebuildProgress,
     snapshots::{
-        dispositions::{Holds, Statement},
-        lease::Chain,
+        dispositions::{AppliedStatement, ExpiryGuards},
+        lease::SnapshotChain,
     },
-    time::Time,
+    time::ClusterClock,
 };
 pub use self::{
-    enrollment::redeem::{Refusals, check_name, read_redemption},
-    fleet::{KeptOrder, RESTORE_PATH_BYTES_MAX, Reported, check_report, runs::KeptRun},
+    enrollment::redeem::{RefusedRedemptions, check_client_name, read_redemption},
+    fleet::{RESTORE_PATH_BYTES_MAX, StoredOrder, StoredReport, check_report, runs::StoredRun},
     index::{
-        attest::Unattested,
+        attest::AttestationWork,
         known_damage::KnownDamage,
         pack_sources::PackSources,
-        publish::{Published, Reuse},
+        publish::{DedupState, PublishedSegment},
     },
     parts::{ClientPart, PartKey, difference},
     prune::{
-        floor::DropTimes,
+        floor::DropCutoffs,
         listed_commits::DroppedCommits,
         orders::PruneTask,
-        roots::{MarkInput, MemberRoots, Root, StrayCommits},
-        state::{Batch, Phase, Pruning, Withdrawn},
+        roots::{MarkInput, MarkRoot, MemberRoots, StrayCommits},
+        state::{BatchPhase, DomainPruneState, PruneBatch, WithdrawnPacks},
     },
     rebuild::backup,
-    snapshots::{lease::OpenLease, protection::Protection, replacements::HistoryEntry},
+    snapshots::{lease::OpenLease, protection::RestorableSummary, replacements::HistoryEntry},
     stamp::ClientStamp,
     storage::locations::PruneGeneration,
 };
@@ -90,37 +90,37 @@ pub use self::{
 pub struct Ledger {
     cluster: ClusterId,
     /// The first root key.
-    root: PublicKey,
+    first_root: PublicKey,
     incarnation: u32,
     /// Index of the last entry that was applied.
-    applied: Option<u64>,
-    time: Time,
-    keyset: Option<Admitted>,
+    applied_index: Option<u64>,
+    cluster_clock: ClusterClock,
+    keyset: Option<ActiveKeyset>,
     tokens: BTreeMap<TokenId, TokenUse>,
     /// Copy-on-write, so that cloning the ledger for a Raft snapshot does not duplicate every client.
-    clients: BTreeMap<ClientId, Arc<Client>>,
+    clients: BTreeMap<ClientId, Arc<ClientState>>,
     /// An index of the open leases, which are stored in their chains.
-    open: BTreeMap<LeaseId, (ClientId, RepositoryId)>,
+    open_lease_index: BTreeMap<LeaseId, (ClientId, RepositoryId)>,
     /// The deduplication state of each domain in each repository.
-    reuse: BTreeMap<(RepositoryId, DomainId), Reuse>,
+    dedup_states: BTreeMap<(RepositoryId, DomainId), DedupState>,
     /// The progress of the rebuild, if this ledger replaces a lost one.
-    import: Option<Import>,
-    audit: Audit,
-    later: Later,
+    rebuild: Option<RebuildProgress>,
+    audit: AuditTrail,
+    versioned: VersionedState,
     /// An index from the TLS keys that successions introduced to their clients, derived from `key_history`.
-    later_keys: BTreeMap<PublicKey, ClientId>,
+    clients_by_later_key: BTreeMap<PublicKey, ClientId>,
     /// An index from share keys to the sharing clients, derived from `shares`.
-    guests: BTreeMap<PublicKey, ClientId>,
+    clients_by_guest_key: BTreeMap<PublicKey, ClientId>,
     /// An index from the TLS keys of readers to the clients that they read, derived from `readers`.
-    reader_keys: BTreeMap<PublicKey, ClientId>,
+    clients_by_reader_key: BTreeMap<PublicKey, ClientId>,
     /// The newest generation of each domain that was rotated.
-    rotations: BTreeMap<DomainId, Rotation>,
+    rotations: BTreeMap<DomainId, DomainGenerationRecord>,
     /// The number of changes that must be backed up soon, such as depositions, successions and pins.
-    key_changes: u64,
+    urgent_changes: u64,
     /// Policies, orders and alerts.
-    fleet: Fleet,
+    fleet: LedgerFleetState,
     /// The instructions about pruning each storage.
-    prune_orders: BTreeMap<RepositoryId, PruneOrders>,
+    prune_instructions: BTreeMap<RepositoryId, PruneInstructions>,
     /// The space that each domain has used in each repository over time.
     usage_days: BTreeMap<(RepositoryId, DomainId), Arc<UsageDays>>,
     /// The state of copying and scrubbing in each location.
@@ -129,56 +129,56 @@ pub struct Ledger {
 
 /// One enrolled client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Client {
+struct ClientState {
     enrollment: Enrollment,
     /// Whether it has opened its token's welcome.
-    welcomed: bool,
-    chains: BTreeMap<RepositoryId, Chain>,
+    is_welcomed: bool,
+    chains: BTreeMap<RepositoryId, SnapshotChain>,
     /// The machines that use its keys, for clone detection.
-    machines: Machines,
+    clone_tracker: CloneTracker,
     /// Its keeper keys and attestation results.
-    attestation: Attestation,
+    attestation: AttestationState,
     /// Its key history, with the current keys last. Empty until it has deposited a key ring.
-    tenures: Vec<Tenure>,
+    key_history: Vec<Tenure>,
     /// The signed terms of the recovery tokens that replaced its keys, by the number of the new key certificate.
-    approvals: BTreeMap<u64, SignedRecord>,
+    recovery_approvals: BTreeMap<u64, SignedRecord>,
     /// The parties that can decrypt its backups.
     custody: Option<Custody>,
-    shares: Shares,
-    readers: Readers,
+    shares: ClientShares,
+    readers: AdmittedReaders,
     /// Its last run report.
-    reported: Option<Reported>,
+    last_report: Option<StoredReport>,
     /// Its passed checks, and its answers to orders.
-    results: Results,
+    results: ClientResults,
     /// The signed statements about its snapshots, by their numbers from 1.
-    statements: BTreeMap<u64, Statement>,
+    statements: BTreeMap<u64, AppliedStatement>,
     /// Facts that keep its snapshots from expiring.
-    holds: Holds,
+    expiry_guards: ExpiryGuards,
     /// The recent days on which its backups failed.
     failed_days: FailedDays,
     /// The history of its backups.
-    runs: Runs,
+    run_history: StoredRuns,
 }
 
-impl Client {
+impl ClientState {
     fn new(enrollment: Enrollment, welcomed: bool) -> Self {
         Self {
             enrollment,
-            welcomed,
+            is_welcomed: welcomed,
             chains: BTreeMap::new(),
-            machines: Machines::default(),
-            attestation: Attestation::default(),
-            tenures: Vec::new(),
-            approvals: BTreeMap::new(),
+            clone_tracker: CloneTracker::default(),
+            attestation: AttestationState::default(),
+            key_history: Vec::new(),
+            recovery_approvals: BTreeMap::new(),
             custody: None,
-            shares: Shares::default(),
-            readers: Readers::new(),
-            reported: None,
-            results: Results::default(),
+            shares: ClientShares::default(),
+            readers: AdmittedReaders::new(),
+            last_report: None,
+            results: ClientResults::default(),
             statements: BTreeMap::new(),
-            holds: Holds::default(),
+            expiry_guards: ExpiryGuards::default(),
             failed_days: FailedDays::default(),
-            runs: Runs::default(),
+            run_history: StoredRuns::default(),
         }
     }
 }
@@ -195,25 +195,25 @@ impl Ledger {
     pub fn new(cluster: ClusterId, root: PublicKey, incarnation: u32) -> Self {
         Self {
             cluster,
-            root,
+            first_root: root,
             incarnation,
-            applied: None,
-            time: Time::default(),
+            applied_index: None,
+            cluster_clock: ClusterClock::default(),
             keyset: None,
             tokens: BTreeMap::new(),
             clients: BTreeMap::new(),
-            open: BTreeMap::new(),
-            reuse: BTreeMap::new(),
-            import: None,
-            audit: Audit::default(),
-            later: Later::default(),
-            later_keys: BTreeMap::new(),
-            guests: BTreeMap::new(),
-            reader_keys: BTreeMap::new(),
+            open_lease_index: BTreeMap::new(),
+            dedup_states: BTreeMap::new(),
+            rebuild: None,
+            audit: AuditTrail::default(),
+            versioned: VersionedState::default(),
+            clients_by_later_key: BTreeMap::new(),
+            clients_by_guest_key: BTreeMap::new(),
+            clients_by_reader_key: BTreeMap::new(),
             rotations: BTreeMap::new(),
-            key_changes: 0,
-            fleet: Fleet::default(),
-            prune_orders: BTreeMap::new(),
+            urgent_changes: 0,
+            fleet: LedgerFleetState::default(),
+            prune_instructions: BTreeMap::new(),
             usage_days: BTreeMap::new(),
             locations: BTreeMap::new(),
         }
@@ -226,7 +226,7 @@ impl Ledger {
 
     /// The root key that has signed the keyset in force.
     pub fn root(&self) -> PublicKey {
-        self.keyset().and_then(|(_, keyset)| keyset.later_root()).unwrap_or(self.root)
+        self.keyset().and_then(|(_, keyset)| keyset.later_root()).unwrap_or(self.first_root)
     }
 
     /// The ledger's incarnation, which rises with every rebuild.
@@ -235,8 +235,8 @@ impl Ledger {
     }
 
     /// Index of the last entry that was applied.
-    pub fn applied(&self) -> Option<u64> {
-        self.applied
+    pub fn applied_index(&self) -> Option<u64> {
+        self.applied_index
     }
 
     /// The keyset in force for commands, with its number.
@@ -251,7 +251,7 @@ impl Ledger {
 
     /// The client that authenticates with this TLS key.
     pub fn client_by_key(&self, key: &PublicKey) -> Option<&Enrollment> {
-        self.holder_of(key).filter(|enrollment| enrollment.keys.tls == *key)
+        self.client_by_any_key(key).filter(|enrollment| enrollment.keys.tls == *key)
     }
 
     /// Everyone who is enrolled, by client id.
@@ -266,8 +266,8 @@ impl Ledger {
     }
 
     /// The number of clients that have redeemed a token.
-    pub fn redeemed(&self, token: &TokenId) -> u32 {
-        self.tokens.get(token).map_or(0, |token_use| token_use.redeemed)
+    pub fn redemption_count(&self, token: &TokenId) -> u32 {
+        self.tokens.get(token).map_or(0, |token_use| token_use.redemption_count)
     }
 
     /// Whether a client redeemed a token. The lookup is by client, because a token may have 100,000 uses.
@@ -277,48 +277,50 @@ impl Ledger {
 
     /// Whether a client has acknowledged that it opened its token's welcome.
     pub fn is_welcomed(&self, client: &ClientId) -> bool {
-        self.clients.get(client).is_some_and(|client| client.welcomed)
+        self.clients.get(client).is_some_and(|client| client.is_welcomed)
     }
 
     /// The number of clients that have decrypted a token's welcome. Once it equals the token's uses, the enrollment
     /// secret is no longer needed.
-    pub fn welcomed(&self, token: &TokenId) -> u32 {
-        self.tokens.get(token).map_or(0, |token_use| token_use.welcomed)
+    pub fn welcomed_count(&self, token: &TokenId) -> u32 {
+        self.tokens.get(token).map_or(0, |token_use| token_use.welcomed_count)
     }
 
     /// The tokens that more keys have tried to redeem than they have uses. Such a token may have been stolen.
-    pub fn refused_redemptions(&self) -> impl Iterator<Item = (&TokenId, &Refusals)> {
-        self.tokens.iter().filter_map(|(token, token_use)| token_use.refused.as_ref().map(|refusals| (token, refusals)))
+    pub fn refused_redemptions(&self) -> impl Iterator<Item = (&TokenId, &RefusedRedemptions)> {
+        self.tokens
+            .iter()
+            .filter_map(|(token, token_use)| token_use.refusals.as_ref().map(|refusals| (token, refusals)))
     }
 
     /// The client's open lease in a repository.
     pub fn lease(&self, client: &ClientId, repository: &RepositoryId) -> Option<&OpenLease> {
-        self.chain(client, repository)?.lease.as_ref()
+        self.chain(client, repository)?.open_lease.as_ref()
     }
 
     /// A client's open leases, by repository.
-    pub fn leases(&self, client: &ClientId) -> impl Iterator<Item = &OpenLease> {
-        self.chains(client).filter_map(|chain| chain.lease.as_ref())
+    pub fn open_leases_of(&self, client: &ClientId) -> impl Iterator<Item = &OpenLease> {
+        self.chains(client).filter_map(|chain| chain.open_lease.as_ref())
     }
 
     /// The open lease of this id.
     pub fn open_lease(&self, lease: &LeaseId) -> Option<&OpenLease> {
-        let (client, repository) = self.open.get(lease)?;
+        let (client, repository) = self.open_lease_index.get(lease)?;
         self.lease(client, repository)
     }
 
     /// All open leases, the oldest first.
     pub fn open_leases(&self) -> impl Iterator<Item = &OpenLease> {
-        self.open.values().filter_map(|(client, repository)| self.lease(client, repository))
+        self.open_lease_index.values().filter_map(|(client, repository)| self.lease(client, repository))
     }
 
     /// Open leases that have expired at `now` and should be closed, oldest first.
     pub fn overdue_leases(&self, now: UnixMillis) -> impl Iterator<Item = &OpenLease> {
-        self.open_leases().filter(move |lease| self.expires(lease) <= now)
+        self.open_leases().filter(move |lease| self.lease_expiry(lease) <= now)
     }
 
     /// A client's snapshots in all repositories, oldest first, without the forgotten ones.
-    pub fn snapshots(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
+    pub fn visible_snapshots(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
         self.history(client).into_iter().filter(|snapshot| !self.is_forgotten(snapshot)).collect()
     }
 
@@ -331,7 +333,7 @@ impl Ledger {
 
     /// The number of a client's snapshots, without the forgotten ones.
     pub fn snapshots_count(&self, client: &ClientId) -> usize {
-        self.chains(client).map(|chain| chain.snapshots.len()).sum::<usize>() - self.forgotten(client).count()
+        self.chains(client).map(|chain| chain.snapshots.len()).sum::<usize>() - self.forgotten_snapshots(client).count()
     }
 
     /// The sum of `snapshots_count` over all clients.
@@ -340,47 +342,47 @@ impl Ledger {
     }
 
     /// The time at which a client's newest complete snapshot was taken. An import counts with its original time.
-    pub fn last_taken(&self, client: &ClientId) -> Option<UnixMillis> {
-        self.chains(client).filter_map(Chain::last_taken).max()
+    pub fn last_taken_at(&self, client: &ClientId) -> Option<UnixMillis> {
+        self.chains(client).filter_map(SnapshotChain::last_taken_at).max()
     }
 
     /// The newest complete snapshot of a client that is not an import.
-    pub fn snapshot_newest(&self, client: &ClientId) -> Option<&SnapshotRecord> {
+    pub fn newest_complete_backup(&self, client: &ClientId) -> Option<&SnapshotRecord> {
         self.chains(client)
-            .filter_map(Chain::newest_complete_backup)
+            .filter_map(SnapshotChain::newest_complete_backup)
             .max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
     }
 
     /// Whether members of a domain have stored anything in a repository.
     pub fn has_stored(&self, repository: &RepositoryId, domain: &DomainId) -> bool {
-        self.reuse.contains_key(&(*repository, *domain))
+        self.dedup_states.contains_key(&(*repository, *domain))
     }
 
     /// Returns an enrolled client for modification.
-    fn enrolled_mut(&mut self, client: &ClientId) -> Result<&mut Client, Failure> {
+    fn enrolled_client_mut(&mut self, client: &ClientId) -> Result<&mut ClientState, Failure> {
         let client_state = self.clients.get_mut(client).map(Arc::make_mut);
         client_state
             .ok_or_else(|| Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())))
     }
 
     /// A client's leases and snapshots in one repository.
-    fn chain(&self, client: &ClientId, repository: &RepositoryId) -> Option<&Chain> {
+    fn chain(&self, client: &ClientId, repository: &RepositoryId) -> Option<&SnapshotChain> {
         self.clients.get(client)?.chains.get(repository)
     }
 
     /// A client's chains in all repositories.
-    fn chains(&self, client: &ClientId) -> impl Iterator<Item = &Chain> {
+    fn chains(&self, client: &ClientId) -> impl Iterator<Item = &SnapshotChain> {
         self.clients.get(client).into_iter().flat_map(|client| client.chains.values())
     }
 }
 
 /// Whether a snapshot is a finished backup of the machine itself, as opposed to a partial snapshot or an import.
 fn is_complete_backup(snapshot: &SnapshotRecord) -> bool {
-    snapshot.commit.complete && snapshot.imported().is_none()
+    snapshot.commit.complete && snapshot.original_time().is_none()
 }
 
 /// Maps a forgery to `Denied`, and any other decoding error to `Invalid`.
-fn refused(error: DecodeError) -> Failure {
+fn decode_failure(error: DecodeError) -> Failure {
     match error {
         DecodeError::Forged { .. } => Failure::denied(error.to_string()),
         _ => Failure::invalid(error.to_string()),

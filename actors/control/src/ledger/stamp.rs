@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use protocol::ids::{ClientId, RepositoryId};
 
-use super::{Client, Ledger};
+use super::{ClientState, Ledger};
 
 /// Identifies one state of a client: its enrollment, chains, marks, extents, attestations, statements and report.
 /// Equal stamps mean equal states, also across clones of the ledger. Different stamps may belong to equal states.
@@ -12,7 +12,7 @@ use super::{Client, Ledger};
 /// Every change goes through `Arc::make_mut`, which moves the client to a new allocation while a weak reference exists.
 /// That reference also keeps the old address from being reused. It does not keep the client's records in memory.
 #[derive(Debug, Clone)]
-pub struct ClientStamp(Weak<Client>);
+pub struct ClientStamp(Weak<ClientState>);
 
 impl PartialEq for ClientStamp {
     fn eq(&self, other: &Self) -> bool {
@@ -24,14 +24,14 @@ impl Eq for ClientStamp {}
 
 impl Ledger {
     /// The stamp of a client's present state. None if it is not enrolled.
-    pub fn stamp(&self, client: &ClientId) -> Option<ClientStamp> {
+    pub fn client_stamp(&self, client: &ClientId) -> Option<ClientStamp> {
         self.clients.get(client).map(|client| ClientStamp(Arc::downgrade(client)))
     }
 
     /// A value that stays equal for as long as `corrected_time` gives the same results.
     pub fn correction_stamp(&self) -> Option<u64> {
         // Timestamps are corrected only while the cluster time is ahead, and then any entry may add a clock reading.
-        if self.time.is_ahead() { self.applied } else { None }
+        if self.cluster_clock.is_ahead() { self.applied_index } else { None }
     }
 
     /// The repositories in which a client has had a lease.

@@ -21,40 +21,40 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Client, Ledger, OpenLease, refused, snapshots::lease::Chain};
+use super::{ClientState, Ledger, OpenLease, decode_failure, snapshots::lease::SnapshotChain};
 
 /// The cluster time, and the history needed to set it back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Time {
+pub(super) struct ClusterClock {
     cluster_time: UnixMillis,
     /// The last accepted clock reading.
-    clock: UnixMillis,
+    last_reading: UnixMillis,
     /// Forward jumps, oldest first, each longer than all later ones. A wrong clock may have caused one.
-    leaps: Vec<Leap>,
+    forward_jumps: Vec<ForwardJump>,
     /// Pairs of cluster time and clock time since cluster time got ahead, oldest first.
-    readings: Vec<Reading>,
+    readings: Vec<ClockReading>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Leap {
+struct ForwardJump {
     from: UnixMillis,
     to: UnixMillis,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Reading {
+struct ClockReading {
     cluster_time: UnixMillis,
     clock: UnixMillis,
 }
 
-impl Time {
+impl ClusterClock {
     pub fn cluster_time(&self) -> UnixMillis {
         self.cluster_time
     }
 
     /// The last accepted clock reading.
-    pub fn clock(&self) -> UnixMillis {
-        self.clock
+    pub fn wall_time(&self) -> UnixMillis {
+        self.last_reading
     }
 
     /// Whether the cluster time is ahead of the clocks.
@@ -66,40 +66,40 @@ impl Time {
     /// the cluster time back. If it is far behind, its readings are recorded at intervals for `corrected_time`.
     pub fn follow(&mut self, clock: Option<UnixMillis>) {
         let Some(clock) = clock else { return };
-        self.clock = clock;
+        self.last_reading = clock;
         if clock >= self.cluster_time {
-            let jump = Leap { from: self.cluster_time, to: clock };
+            let jump = ForwardJump { from: self.cluster_time, to: clock };
             self.cluster_time = clock;
             self.readings.clear();
-            if jump.to.since(jump.from) > limits::TIME_AHEAD_MS_MAX {
-                self.record_leap(jump);
+            if jump.to.millis_since(jump.from) > limits::TIME_AHEAD_MS_MAX {
+                self.record_jump(jump);
             }
             return;
         }
         let is_reading_due = match self.readings.last() {
-            None => self.cluster_time.since(clock) > limits::TIME_AHEAD_MS_MAX,
-            Some(last) => clock.since(last.clock) >= limits::READING_MS,
+            None => self.cluster_time.millis_since(clock) > limits::TIME_AHEAD_MS_MAX,
+            Some(last) => clock.millis_since(last.clock) >= limits::READING_MS,
         };
         if is_reading_due {
             // Advance by one millisecond, so that each reading has a distinct cluster time.
             self.cluster_time = UnixMillis(self.cluster_time.0.saturating_add(1));
-            self.record_reading(Reading { cluster_time: self.cluster_time, clock });
+            self.record_reading(ClockReading { cluster_time: self.cluster_time, clock });
         }
     }
 
     /// Records a forward jump, and drops the earlier ones that are not longer.
-    fn record_leap(&mut self, jump: Leap) {
-        let len = |jump: &Leap| jump.to.since(jump.from);
-        self.leaps.retain(|earlier| len(earlier) > len(&jump));
-        self.leaps.push(jump);
-        if self.leaps.len() > limits::TIME_LEAPS_MAX {
-            self.leaps.remove(0);
+    fn record_jump(&mut self, jump: ForwardJump) {
+        let len = |jump: &ForwardJump| jump.to.millis_since(jump.from);
+        self.forward_jumps.retain(|earlier| len(earlier) > len(&jump));
+        self.forward_jumps.push(jump);
+        if self.forward_jumps.len() > limits::TIME_LEAPS_MAX {
+            self.forward_jumps.remove(0);
         }
     }
 
     /// Records a reading. At the limit, every second one is dropped first.
-    fn record_reading(&mut self, reading: Reading) {
-        if self.readings.len() >= limits::READINGS_MAX {
+    fn record_reading(&mut self, reading: ClockReading) {
+        if self.readings.len() >= limits::CLOCK_READINGS_MAX {
             self.readings = self.readings.iter().copied().step_by(2).collect();
         }
         self.readings.push(reading);
@@ -107,24 +107,24 @@ impl Time {
 
     /// Converts a timestamp in cluster time to the time that the clocks showed then. It is unchanged unless cluster
     /// time is ahead of the clocks.
-    pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
+    pub fn corrected_time(&self, date: UnixMillis) -> UnixMillis {
         let Some(first) = self.readings.first() else { return date };
         let after = self.readings.partition_point(|reading| reading.cluster_time <= date);
         let last_reading_before = after.checked_sub(1).and_then(|index| self.readings.get(index));
         let corrected = match last_reading_before {
             Some(reading) => reading.clock,
-            None => self.corrected_before(first, date),
+            None => self.corrected_before_readings(first, date),
         };
         // Never move it forward: a leader could forge readings in a Raft snapshot to hide late clients.
-        corrected.min(self.clock).min(date)
+        corrected.min(self.last_reading).min(date)
     }
 
     /// Corrects a timestamp from before the first reading, which may come from a correct clock or the wrong one. The
     /// wrong clock is recognized by a jump at least as long as its lead.
-    fn corrected_before(&self, first: &Reading, date: UnixMillis) -> UnixMillis {
-        let lead_ms = first.cluster_time.since(first.clock);
-        let is_wrong = |jump: &&Leap| jump.to.since(jump.from) + limits::CLOCKS_APART_MS_MAX >= lead_ms;
-        match self.leaps.iter().rev().find(is_wrong) {
+    fn corrected_before_readings(&self, first: &ClockReading, date: UnixMillis) -> UnixMillis {
+        let lead_ms = first.cluster_time.millis_since(first.clock);
+        let is_wrong = |jump: &&ForwardJump| jump.to.millis_since(jump.from) + limits::CLOCKS_APART_MS_MAX >= lead_ms;
+        match self.forward_jumps.iter().rev().find(is_wrong) {
             Some(jump) if date > jump.from => UnixMillis(date.0.saturating_sub(lead_ms)).max(jump.from),
             Some(_) => date,
             None => date.min(first.clock),
@@ -133,16 +133,16 @@ impl Time {
 
     /// Sets the cluster time back to the clocks.
     fn set_back(&mut self) {
-        self.cluster_time = self.clock;
+        self.cluster_time = self.last_reading;
         self.readings.clear();
-        let now = self.clock;
-        self.leaps.retain(|leap| leap.to <= now);
+        let now = self.last_reading;
+        self.forward_jumps.retain(|leap| leap.to <= now);
     }
 
     /// Exports leaps and readings. A rebuild derives the cluster time itself from the imported timestamps.
-    pub fn items(&self) -> impl Iterator<Item = Item> {
-        let leaps = self.leaps.iter().map(|leap| Item::Leap { from: leap.from, to: leap.to });
-        let reading = |reading: &Reading| Item::Reading { decided: reading.cluster_time, clock: reading.clock };
+    pub fn export_items(&self) -> impl Iterator<Item = Item> {
+        let leaps = self.forward_jumps.iter().map(|leap| Item::Leap { from: leap.from, to: leap.to });
+        let reading = |reading: &ClockReading| Item::Reading { decided: reading.cluster_time, clock: reading.clock };
         leaps.chain(self.readings.iter().map(reading))
     }
 
@@ -152,14 +152,14 @@ impl Time {
     }
 
     /// Imports a leap during a rebuild.
-    pub fn import_leap(&mut self, from: UnixMillis, to: UnixMillis) {
-        self.record_leap(Leap { from, to });
+    pub fn import_jump(&mut self, from: UnixMillis, to: UnixMillis) {
+        self.record_jump(ForwardJump { from, to });
     }
 
     /// Imports a reading during a rebuild.
     pub fn import_reading(&mut self, cluster_time: UnixMillis, clock: UnixMillis) {
         self.cluster_time = self.cluster_time.max(cluster_time);
-        self.record_reading(Reading { cluster_time, clock });
+        self.record_reading(ClockReading { cluster_time, clock });
     }
 }
 
@@ -167,14 +167,14 @@ impl Ledger {
     /// Follows a proposer's clock. A leap does not count towards grace periods, or the pause after a recovery.
     pub(super) fn advance_time(&mut self, clock: Option<UnixMillis>) {
         let before = self.cluster_time();
-        self.time.follow(clock);
-        let gap_ms = self.cluster_time().since(before);
+        self.cluster_clock.follow(clock);
+        let gap_ms = self.cluster_time().millis_since(before);
         if gap_ms <= limits::GRACE_GAP_MS_MAX || self.cluster_version() < cluster_version::HOLDS {
             return;
         }
         let postponed = |at: UnixMillis| UnixMillis(at.0.saturating_add(gap_ms));
         for client in self.clients.values_mut().map(Arc::make_mut) {
-            client.holds.recovered = client.holds.recovered.map(postponed);
+            client.expiry_guards.recovered_at = client.expiry_guards.recovered_at.map(postponed);
             for disposition in client.chains.values_mut().flat_map(|chain| chain.dispositions.values_mut()) {
                 if let Disposition::Forgotten(forgotten) = disposition
                     && forgotten.purged.is_none()
@@ -187,44 +187,44 @@ impl Ledger {
 
     /// The cluster time.
     pub fn cluster_time(&self) -> UnixMillis {
-        self.time.cluster_time()
+        self.cluster_clock.cluster_time()
     }
 
     /// Corrects a timestamp that was assigned while cluster time was ahead.
-    pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
-        self.time.corrected(date)
+    pub fn corrected_time(&self, date: UnixMillis) -> UnixMillis {
+        self.cluster_clock.corrected_time(date)
     }
 
     /// The corrected expiry time of a lease.
-    pub(super) fn expires(&self, lease: &OpenLease) -> UnixMillis {
-        let duration_ms = lease.expires.since(lease.granted);
-        UnixMillis(self.time.corrected(lease.granted).0.saturating_add(duration_ms))
+    pub(super) fn lease_expiry(&self, lease: &OpenLease) -> UnixMillis {
+        let duration_ms = lease.expires.millis_since(lease.granted_at);
+        UnixMillis(self.cluster_clock.corrected_time(lease.granted_at).0.saturating_add(duration_ms))
     }
 
     /// Counts the enrollments, snapshots and leases with wrong timestamps. Returns `None` unless cluster time is ahead
     /// of `clock`.
-    pub fn misdated(&self, clock: UnixMillis) -> Option<TimeAhead> {
-        let mut time = self.time.clone();
+    pub fn count_misdated(&self, clock: UnixMillis) -> Option<TimeAhead> {
+        let mut time = self.cluster_clock.clone();
         time.follow(Some(clock));
         if !time.is_ahead() {
             return None;
         }
-        let is_wrong = |date: &UnixMillis| time.corrected(*date) != *date;
+        let is_wrong = |date: &UnixMillis| time.corrected_time(*date) != *date;
         let mut misdated = TimeAhead::default();
         for client in self.clients.values() {
             misdated.clients += u64::from(is_wrong(&client.enrollment.at));
             for chain in client.chains.values() {
                 misdated.snapshots += chain.snapshots.values().filter(|snapshot| is_wrong(&snapshot.at)).count() as u64;
-                misdated.leases += chain.lease.iter().filter(|lease| is_wrong(&lease.granted)).count() as u64;
+                misdated.leases += chain.open_lease.iter().filter(|lease| is_wrong(&lease.granted_at)).count() as u64;
             }
         }
         Some(misdated)
     }
 
     /// If cluster time is ahead, sets it back to the clocks and corrects the wrong timestamps.
-    pub(super) fn set_time(&mut self, signed: &Signed) -> Result<UnixMillis, Failure> {
-        let check = TimeCheck::open(signed, &self.cluster, &self.root()).map_err(refused)?;
-        let clock = self.time.clock;
+    pub(super) fn set_time_back(&mut self, signed: &Signed) -> Result<UnixMillis, Failure> {
+        let check = TimeCheck::verify(signed, &self.cluster, &self.root()).map_err(decode_failure)?;
+        let clock = self.cluster_clock.last_reading;
         if check.now.0.abs_diff(clock.0) > limits::CLOCKS_APART_MS_MAX {
             return Err(Failure::invalid(format!(
                 "the orchestrators' clocks show {}, but the operator's clock showed {}: synchronize the clocks with \
@@ -233,84 +233,85 @@ impl Ledger {
                 check.now.utc()
             )));
         }
-        if !self.time.is_ahead() {
+        if !self.cluster_clock.is_ahead() {
             return Ok(self.cluster_time());
         }
 
         let from = self.cluster_time();
-        let time = self.time.clone();
+        let time = self.cluster_clock.clone();
         for client in self.clients.values_mut() {
             // A client without wrong timestamps stays shared with clones of the ledger.
             if client.has_wrong_dates(&time) {
-                Arc::make_mut(client).correct(&time);
+                Arc::make_mut(client).correct_dates(&time);
             }
         }
-        for refusals in self.tokens.values_mut().filter_map(|token| token.refused.as_mut()) {
-            refusals.last_at = time.corrected(refusals.last_at);
+        for refusals in self.tokens.values_mut().filter_map(|token| token.refusals.as_mut()) {
+            refusals.last_at = time.corrected_time(refusals.last_at);
         }
-        for dedup in self.reuse.values_mut() {
-            dedup.pruning.correct(|date| time.corrected(date));
+        for dedup in self.dedup_states.values_mut() {
+            dedup.pruning.correct_dates(|date| time.corrected_time(date));
         }
         for state in self.locations.values_mut() {
-            super::storage::locations::correct(state, |date| time.corrected(date));
+            super::storage::locations::correct_dates(state, |date| time.corrected_time(date));
         }
 
-        self.time.set_back();
+        self.cluster_clock.set_back();
         self.record_act(Act::TimeSet { from, to: self.cluster_time() });
         Ok(self.cluster_time())
     }
 }
 
-impl Client {
+impl ClientState {
     /// Whether a correction would change any of its timestamps.
-    fn has_wrong_dates(&self, time: &Time) -> bool {
-        let own_dates = [Some(self.enrollment.at), self.holds.recovered, self.machines.last()].into_iter().flatten();
-        let mut dates = own_dates.chain(self.chains.values().flat_map(Chain::dates));
-        dates.any(|date| time.corrected(date) != date)
+    fn has_wrong_dates(&self, time: &ClusterClock) -> bool {
+        let own_dates = [Some(self.enrollment.at), self.expiry_guards.recovered_at, self.clone_tracker.last_seen()]
+            .into_iter()
+            .flatten();
+        let mut dates = own_dates.chain(self.chains.values().flat_map(SnapshotChain::dates));
+        dates.any(|date| time.corrected_time(date) != date)
     }
 
-    /// Corrects all its timestamps.
-    fn correct(&mut self, time: &Time) {
-        self.enrollment.at = time.corrected(self.enrollment.at);
-        self.machines.correct(|date| time.corrected(date));
-        self.holds.recovered = self.holds.recovered.map(|date| time.corrected(date));
+    fn correct_dates(&mut self, time: &ClusterClock) {
+        self.enrollment.at = time.corrected_time(self.enrollment.at);
+        self.clone_tracker.correct_dates(|date| time.corrected_time(date));
+        self.expiry_guards.recovered_at = self.expiry_guards.recovered_at.map(|date| time.corrected_time(date));
         for chain in self.chains.values_mut() {
-            chain.correct(time);
+            chain.correct_dates(time);
         }
     }
 }
 
-impl Chain {
+impl SnapshotChain {
     /// The timestamps that `correct_dates` can change.
     fn dates(&self) -> impl Iterator<Item = UnixMillis> {
         let snapshots = self.snapshots.values().map(|snapshot| snapshot.at);
         let forgotten = self.dispositions.values().filter_map(Disposition::forgotten).map(|forgotten| forgotten.at);
         let summaries = self.summaries.values().map(|summary| summary.at);
         let floor = self.floor.map(|floor| floor.at);
-        let lease = self.lease.as_ref().map(|lease| lease.granted);
+        let lease = self.open_lease.as_ref().map(|lease| lease.granted_at);
         snapshots.chain(forgotten).chain(summaries).chain(floor).chain(lease)
     }
 
     /// Corrects all its timestamps. The open lease keeps its duration.
-    fn correct(&mut self, time: &Time) {
+    fn correct_dates(&mut self, time: &ClusterClock) {
         for disposition in self.dispositions.values_mut() {
             if let Disposition::Forgotten(forgotten) = disposition {
-                forgotten.at = time.corrected(forgotten.at);
+                forgotten.at = time.corrected_time(forgotten.at);
             }
         }
         for snapshot in self.snapshots.values_mut() {
-            snapshot.at = time.corrected(snapshot.at);
+            snapshot.at = time.corrected_time(snapshot.at);
         }
         for summary in self.summaries.values_mut() {
-            summary.at = time.corrected(summary.at);
+            summary.at = time.corrected_time(summary.at);
         }
         if let Some(floor) = &mut self.floor {
-            floor.at = time.corrected(floor.at);
+            floor.at = time.corrected_time(floor.at);
         }
-        if let Some(lease) = &mut self.lease {
-            let granted = time.corrected(lease.granted);
-            let duration_ms = lease.expires.since(lease.granted);
-            lease.granted = granted;
+        if let Some(lease) = &mut self.open_lease {
+            let granted = time.corrected_time(lease.granted_at);
+            let duration_ms = lease.expires.millis_since(lease.granted_at);
+            lease.granted_at = granted;
             lease.expires = UnixMillis(granted.0.saturating_add(duration_ms));
         }
     }
@@ -322,13 +323,13 @@ mod tests {
 
     #[test]
     fn the_first_reading_and_the_last_stay_however_many_come() {
-        let mut time = Time::default();
-        let count = 3 * limits::READINGS_MAX as u64;
+        let mut time = ClusterClock::default();
+        let count = 3 * limits::CLOCK_READINGS_MAX as u64;
         for number in 0..count {
-            time.record_reading(Reading { cluster_time: UnixMillis(number), clock: UnixMillis(number) });
+            time.record_reading(ClockReading { cluster_time: UnixMillis(number), clock: UnixMillis(number) });
         }
         let kept: Vec<u64> = time.readings.iter().map(|reading| reading.clock.0).collect();
-        assert!(kept.len() <= limits::READINGS_MAX && kept.is_sorted(), "{kept:?}");
+        assert!(kept.len() <= limits::CLOCK_READINGS_MAX && kept.is_sorted(), "{kept:?}");
         assert_eq!((kept.first(), kept.last()), (Some(&0), Some(&(count - 1))));
     }
 }

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::record::{Layer, Setting, Value};
 
-use super::{Field, JobKey, exclusions, jobs::update_main_only};
+use super::{JobKey, PolicyField, exclusions, jobs::update_main_only};
 
 /// One change of one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct FieldChange {
     field: String,
-    edits: Vec<Edit>,
+    edits: Vec<FieldEdit>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Edit {
+enum FieldEdit {
     /// Sets the value. A list is replaced by this item, or emptied if the text is empty.
     Set(String),
     Add(String),
@@ -23,7 +23,7 @@ enum Edit {
     Unset,
 }
 
-impl Edit {
+impl FieldEdit {
     fn added_item(&self) -> Option<&String> {
         match self {
             Self::Set(item) | Self::Add(item) => Some(item),
@@ -32,22 +32,22 @@ impl Edit {
     }
 }
 
-impl Change {
+impl FieldChange {
     /// Parses `field=value`, `field+=item` or `field-=item`, and converts name and value to their stored form.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (name, value) =
             text.split_once('=').ok_or("write FIELD=VALUE, or for a list also FIELD+=ITEM or FIELD-=ITEM")?;
-        let (name, edit): (_, fn(String) -> Edit) = match (name.strip_suffix('+'), name.strip_suffix('-')) {
-            (Some(name), _) => (name, Edit::Add),
-            (_, Some(name)) => (name, Edit::Remove),
-            _ => (name, Edit::Set),
+        let (name, edit): (_, fn(String) -> FieldEdit) = match (name.strip_suffix('+'), name.strip_suffix('-')) {
+            (Some(name), _) => (name, FieldEdit::Add),
+            (_, Some(name)) => (name, FieldEdit::Remove),
+            _ => (name, FieldEdit::Set),
         };
-        let field = Field::spelled(name).map_or_else(|| super::field(name), Ok)?;
+        let field = PolicyField::by_any_spelling(name).map_or_else(|| super::field(name), Ok)?;
         // In `exclude += *.iso` the second space belongs to the operator, and not to the pattern.
         let value = if name.ends_with(' ') { value.trim_start() } else { value };
-        let items = if Field::has_keywords(field.name) { value.split(',').collect() } else { vec![value] };
-        let edits: Vec<Edit> = items.into_iter().map(|item| edit(field.normalize(item))).collect();
-        if !field.is_list && matches!(edits[..], [Edit::Add(_) | Edit::Remove(_)]) {
+        let items = if PolicyField::has_keywords(field.name) { value.split(',').collect() } else { vec![value] };
+        let edits: Vec<FieldEdit> = items.into_iter().map(|item| edit(field.normalize(item))).collect();
+        if !field.is_list && matches!(edits[..], [FieldEdit::Add(_) | FieldEdit::Remove(_)]) {
             return Err(format!("{0} is not a list: write {0}=VALUE", field.name));
         }
         Ok(Self { field: field.name.into(), edits })
@@ -55,7 +55,7 @@ impl Change {
 
     /// A change that removes a field from the layer. The field may be one that this program does not know.
     pub fn unset(field: &str) -> Self {
-        Self { field: Field::stored_name(field).into(), edits: vec![Edit::Unset] }
+        Self { field: PolicyField::stored_name(field).into(), edits: vec![FieldEdit::Unset] }
     }
 
     /// Applies changes to a layer, or to its section for `path`. The changed settings get the flag `fixed` if it is
@@ -65,13 +65,13 @@ impl Change {
             Some(path) => layer.paths.entry(path.into()).or_default(),
             None => &mut layer.settings,
         };
-        let mut by_field = BTreeMap::<&str, Vec<&Edit>>::new();
+        let mut by_field = BTreeMap::<&str, Vec<&FieldEdit>>::new();
         for change in changes.iter() {
             by_field.entry(&change.field).or_default().extend(&change.edits);
         }
         for (name, edits) in by_field {
             let mut before = settings.remove(name);
-            let mut since_unset = edits.rsplit(|edit| **edit == Edit::Unset);
+            let mut since_unset = edits.rsplit(|edit| **edit == FieldEdit::Unset);
             let edits = since_unset.next().unwrap_or_default();
             let is_rewritten = since_unset.next().is_some();
             if is_rewritten {
@@ -80,7 +80,7 @@ impl Change {
             let fixed = fixed.or(before.as_ref().map(|before| before.fixed)).unwrap_or(false);
             let value = match edits.last() {
                 None => None,
-                Some(Edit::Set(text)) if !Field::named(name).is_some_and(|field| field.is_list) => {
+                Some(FieldEdit::Set(text)) if !PolicyField::named(name).is_some_and(|field| field.is_list) => {
                     Some(Value::One(text.clone()))
                 }
                 Some(_) => Some(edit_list(before.map(|before| before.value), edits)),
@@ -123,7 +123,7 @@ fn merge_preset(preset: &BTreeMap<String, Setting>, settings: &mut BTreeMap<Stri
         };
 
         if JobKey::field_of(name) == "exclude" {
-            *add = exclusions::correct_copies(add).into_owned();
+            *add = exclusions::update_copied_defaults(add).into_owned();
         }
         let is_new = |item: &&String| !add.contains(item) && !remove.contains(item);
         let new_additions: Vec<String> = preset_adds.iter().filter(is_new).cloned().collect();
@@ -139,12 +139,12 @@ fn merge_preset(preset: &BTreeMap<String, Setting>, settings: &mut BTreeMap<Stri
 }
 
 /// Applies the edits of one command to a list. A list that the command sets several times gets all those items.
-fn edit_list(before: Option<Value>, edits: &[&Edit]) -> Value {
+fn edit_list(before: Option<Value>, edits: &[&FieldEdit]) -> Value {
     let (mut replace, mut remove, mut add) = match before {
         Some(Value::List { replace, remove, add }) => (replace, remove, add),
         _ => Default::default(),
     };
-    let first_set = edits.iter().position(|edit| matches!(edit, Edit::Set(_)));
+    let first_set = edits.iter().position(|edit| matches!(edit, FieldEdit::Set(_)));
     if first_set.is_some() {
         replace = true;
         remove = Vec::new();
@@ -155,10 +155,10 @@ fn edit_list(before: Option<Value>, edits: &[&Edit]) -> Value {
     let mut last_edits = Vec::new();
     for edit in edits[first_set.unwrap_or(0)..].iter().rev() {
         let (item, is_in) = match edit {
-            Edit::Set(item) => (item, !item.is_empty()),
-            Edit::Add(item) => (item, true),
-            Edit::Remove(item) => (item, false),
-            Edit::Unset => continue,
+            FieldEdit::Set(item) => (item, !item.is_empty()),
+            FieldEdit::Add(item) => (item, true),
+            FieldEdit::Remove(item) => (item, false),
+            FieldEdit::Unset => continue,
         };
         if edited.insert(item) {
             last_edits.push((item, is_in));

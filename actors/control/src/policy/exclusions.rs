@@ -92,7 +92,7 @@ pub struct KeptDirectory {
     pub whole: &'static [&'static str],
 }
 
-const fn kept(pattern: &'static str, depth: usize) -> KeptDirectory {
+const fn kept_directory(pattern: &'static str, depth: usize) -> KeptDirectory {
     KeptDirectory { pattern, depth, whole: &[] }
 }
 
@@ -100,20 +100,20 @@ const fn kept(pattern: &'static str, depth: usize) -> KeptDirectory {
 pub(super) const KEPT_DIRECTORIES: &[KeptDirectory] = &[
     // The depth reaches `apt/archives/partial`. BIND keeps zones and DNSSEC keys here, and debconf the admin's answers.
     KeptDirectory { pattern: "/var/cache", depth: 3, whole: &["bind", "debconf"] },
-    kept("/var/crash", 0),
-    kept("/var/tmp", 0),
-    kept("/var/lib/apt/lists", 1),
-    kept("/var/lib/lxcfs", 0),
-    kept("/var/lib/systemd/coredump", 0),
-    kept("/home/*/.cache", 0),
-    kept("/root/.cache", 0),
-    kept("/C:/Users/*/AppData/Local/Temp", 0),
-    kept("/Users/*/.cache", 0),
-    kept("/Users/*/Library/Caches", 0),
+    kept_directory("/var/crash", 0),
+    kept_directory("/var/tmp", 0),
+    kept_directory("/var/lib/apt/lists", 1),
+    kept_directory("/var/lib/lxcfs", 0),
+    kept_directory("/var/lib/systemd/coredump", 0),
+    kept_directory("/home/*/.cache", 0),
+    kept_directory("/root/.cache", 0),
+    kept_directory("/C:/Users/*/AppData/Local/Temp", 0),
+    kept_directory("/Users/*/.cache", 0),
+    kept_directory("/Users/*/Library/Caches", 0),
 ];
 
 /// Patterns of earlier releases, each with the patterns that have taken its place.
-const REPLACED: &[(&str, &[&str])] = &[
+const REPLACED_PATTERNS: &[(&str, &[&str])] = &[
     ("*.ost", &[OUTLOOK_CACHES]),
     (DOCKER_OVERLAY, &[DOCKER_OVERLAY, DOCKER_REST, ROOTLESS_DOCKER, CONTAINERD]),
     (PODMAN_OVERLAY, &[PODMAN_OVERLAY, PODMAN_REST, ROOTLESS_PODMAN]),
@@ -184,12 +184,12 @@ pub(super) const DOCKER_LAYERS: &[&str] = &[DOCKER_REST, ROOTLESS_DOCKER, CONTAI
 pub(super) const PODMAN_LAYERS: &[&str] = &[PODMAN_REST, ROOTLESS_PODMAN];
 
 fn replacements(pattern: &str) -> Option<&'static [&'static str]> {
-    REPLACED.iter().find(|(old, _)| *old == pattern).map(|(_, new)| *new)
+    REPLACED_PATTERNS.iter().find(|(old, _)| *old == pattern).map(|(_, new)| *new)
 }
 
 /// Updates the patterns that a setting adds. If they contain a whole list of `RELEASED_LISTS`, its outdated patterns
 /// are replaced as `REPLACED_PATTERNS` says. Any other pattern stays as it was written.
-pub(super) fn correct_copies(added: &[String]) -> Cow<'_, [String]> {
+pub(super) fn update_copied_defaults(added: &[String]) -> Cow<'_, [String]> {
     let is_copied = |list: &&[&str]| list.iter().all(|pattern| added.iter().any(|own| own == pattern));
     let copied: Vec<&str> = RELEASED_LISTS.into_iter().filter(is_copied).flatten().copied().collect();
     if copied.is_empty() {
@@ -210,7 +210,7 @@ pub(super) fn correct_copies(added: &[String]) -> Cow<'_, [String]> {
 }
 
 /// The patterns that a setting removes. One that removes a replaced pattern, or negates it, removes its replacements.
-pub(super) fn removed_by(removed: &[String], added: &[String]) -> Vec<String> {
+pub(super) fn removed_patterns(removed: &[String], added: &[String]) -> Vec<String> {
     let negated = added.iter().filter_map(|pattern| Some(pattern.strip_prefix('!')?.trim_end_matches('/')));
     let cancelled = removed.iter().map(String::as_str).chain(negated);
     let replacing = cancelled.filter_map(replacements).flatten().map(ToString::to_string);
@@ -225,21 +225,21 @@ mod tests {
     };
 
     use super::*;
-    use crate::policy::{Change, Layers, Resolved, apply_preset};
+    use crate::policy::{FieldChange, PolicyLayers, ResolvedSettings, apply_preset};
 
     fn layer(operator: &str, patterns: &[&str]) -> Layer {
-        let change = |pattern| Change::parse(&format!("exclude{operator}{pattern}")).unwrap();
-        let changes: Vec<Change> = patterns.iter().map(change).collect();
+        let change = |pattern| FieldChange::parse(&format!("exclude{operator}{pattern}")).unwrap();
+        let changes: Vec<FieldChange> = patterns.iter().map(change).collect();
         let mut layer = Layer::default();
-        Change::apply_all(&changes, &mut layer, None, None);
+        FieldChange::apply_all(&changes, &mut layer, None, None);
         layer
     }
 
-    fn resolve(system: System, layer: Layer) -> Resolved {
-        Layers { system, layers: vec![(Selector::Cluster, layer)], ..Layers::default() }.resolve()
+    fn resolve(system: System, layer: Layer) -> ResolvedSettings {
+        PolicyLayers { system, layers: vec![(Selector::Cluster, layer)], ..PolicyLayers::default() }.resolve()
     }
 
-    fn excludes(resolved: &Resolved, pattern: &str) -> bool {
+    fn excludes(resolved: &ResolvedSettings, pattern: &str) -> bool {
         resolved.texts("exclude").iter().any(|text| text == pattern)
     }
 

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
-use protocol::{local::Right, path::PathBuf};
+use protocol::{local::LocalRight, path::PathBuf};
 use semver::Version;
 
 use super::{
     exclusions,
-    rollout::Rollout,
+    rollout::UpgradeRollout,
     spelling, systems,
-    values::{self as parse, Bandwidth, Battery, FileErrors, FsSnapshot, Overdue},
+    values::{self as parse, BandwidthLimit, BatteryThreshold, FileErrors, FsSnapshot, OverdueRule},
 };
-use crate::schedule::{self, Schedule, Window};
+use crate::schedule::{self, Schedule, TimeWindow};
 
 /// The layers in which a field may be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum FieldScope {
     /// In any layer, for the whole machine.
     Machine,
     /// In any layer, for the machine or for a job.
@@ -27,7 +27,7 @@ pub enum Scope {
     Client,
 }
 
-impl Scope {
+impl FieldScope {
     /// Whether a job can have a value of its own.
     pub fn allows_jobs(self) -> bool {
         matches!(self, Self::Job | Self::Path)
@@ -36,7 +36,7 @@ impl Scope {
 
 /// The first release whose clients read a field, or some of its values. Older clients ignore the setting.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Since {
+pub(super) struct FirstRelease {
     pub version: &'static str,
     /// Selects the values that need that release. Without it, all do.
     pub only_if: Option<fn(&str) -> bool>,
@@ -63,7 +63,7 @@ const ALIASES: &[(&str, &str)] = &[
 
 /// One field.
 #[derive(Debug)]
-pub struct Field {
+pub struct PolicyField {
     /// As people write it.
     pub name: &'static str,
     pub(super) about: &'static str,
@@ -72,28 +72,28 @@ pub struct Field {
     /// The value on Linux if no layer sets it.
     pub default: &'static [&'static str],
     /// The layers in which it may be set.
-    pub scope: Scope,
+    pub scope: FieldScope,
     pub(super) set: fn(&mut Values, &[&str]) -> Result<(), String>,
     /// Converts an everyday spelling to the form that `set` parses.
     pub(super) convert: fn(&str) -> Result<String, String>,
-    pub(super) since: Option<Since>,
+    pub(super) since: Option<FirstRelease>,
 }
 
-impl Field {
+impl PolicyField {
     /// The field of this name.
     pub fn named(name: &str) -> Option<&'static Self> {
         FIELDS.iter().find(|field| field.name == name)
     }
 
     /// Finds the field that a person means: by an alias, in any letter case, or with hyphens.
-    pub fn spelled(name: &str) -> Option<&'static Self> {
+    pub fn by_any_spelling(name: &str) -> Option<&'static Self> {
         let name = name.trim().to_lowercase().replace('-', "_");
         Self::named(ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name.as_str(), |(_, own)| *own))
     }
 
     /// Returns the name under which a field is stored and sent. The name of an unknown field is returned unchanged.
     pub fn stored_name(name: &str) -> &str {
-        Self::spelled(name).map_or(name, |field| field.name)
+        Self::by_any_spelling(name).map_or(name, |field| field.name)
     }
 
     /// Whether the field of this name is a list of gitignore patterns.
@@ -177,7 +177,7 @@ macro_rules! fields {
         pub struct Values { $($(#[doc = $about])+ pub $name: $type,)* }
 
         /// All fields.
-        pub const FIELDS: &[Field] = &[$(Field {
+        pub const FIELDS: &[PolicyField] = &[$(PolicyField {
             name: stringify!($name),
             about: concat!($($about),+),
             is_list: matches!(stringify!($shape).as_bytes(), b"list"),
@@ -185,7 +185,7 @@ macro_rules! fields {
             scope: Scope::$scope,
             set: |values, texts| $shape(texts, $parse).map(|value| values.$name = value),
             convert: first!($(spelling::$convert,)? spelling::keyword),
-            since: first!($(Some(Since { version: $version, only_if: first!($(Some($is_new),)? None) }),)? None),
+            since: first!($(Some(FirstRelease { version: $version, only_if: first!($(Some($is_new),)? None) }),)? None),
         }),*];
     };
 }
@@ -228,11 +228,11 @@ fields! {
     /// The longest delay after a scheduled time of day. Each machine has its own fixed delay, which spreads the load.
     Job jitter: Duration = one(parse::span, ["30m"]) from duration;
     /// Periods in which scheduled runs are allowed, such as mon..fri 22:00-06:00. If empty, they may run at any time.
-    Job windows: Vec<Window> = list(Window::parse, []) from window;
+    Job windows: Vec<TimeWindow> = list(TimeWindow::parse, []) from window;
     /// Upload limits in bytes per second, such as 10MB or mon..fri 08:00-18:00 1MB. The last match applies.
-    Job bandwidth: Vec<Bandwidth> = list(Bandwidth::parse, []) from bandwidth;
+    Job bandwidth: Vec<BandwidthLimit> = list(BandwidthLimit::parse, []) from bandwidth;
     /// Scheduled runs on battery power: run, wait, or a charge such as 30% below which they wait.
-    Job on_battery: Battery = one(Battery::parse, ["20%"]) from percent;
+    Job on_battery: BatteryThreshold = one(BatteryThreshold::parse, ["20%"]) from percent;
     /// Allows scheduled runs on networks that NetworkManager or Windows marks as metered.
     Job on_metered: bool = one(parse::switch, ["true"]) from switch;
     /// The niceness of a backup, from 0 to 19. A higher value gives it a lower priority.
@@ -263,7 +263,7 @@ fields! {
     /// The age of the newest snapshot at which a client is reported as late: a duration such as 36h, never, or auto.
     /// With auto, it is the schedule's longest gap plus a margin of half that gap, or of 2h if that is more. For a manual
     /// schedule, auto means never.
-    Job overdue: Overdue = one(Overdue::parse, ["auto"]) from duration;
+    Job overdue: OverdueRule = one(OverdueRule::parse, ["auto"]) from duration;
     /// Keeps the newest N snapshots, and the newest of each of the last N days. If no keep_ field is set, all snapshots
     /// are kept.
     Job keep_last: u32 = one(parse::keep_count, ["0"]);
@@ -288,13 +288,13 @@ fields! {
     /// The alert targets that receive the client's alerts. * means all targets except those added with --only-named.
     Machine notify: Vec<String> = list(parse::name, ["*"]);
     /// What the machine's users may do without root: any of status, restore (their own files), backup and pause.
-    Machine local_users: Vec<Right> = list(parse::right, ["status"]) since "0.4.0";
+    Machine local_users: Vec<LocalRight> = list(parse::right, ["status"]) since "0.4.0";
     /// The oldest version of nuthatch that may back up, such as 1.2.0, or none. Older clients can still restore.
     Machine least_version: Option<Version> = one(parse::version, ["none"]) from version;
     /// The recommended version of nuthatch, such as 1.2.0, or none. Older clients are reported, but still back up.
     Machine wanted_version: Option<Version> = one(parse::version, ["none"]) from version;
     /// The release that clients install: 1.2.0 for all of them, 1.2.0 10% for a staged rollout, or none.
-    Machine upgrade: Option<Rollout> = one(Rollout::parse, ["none"]) from rollout;
+    Machine upgrade: Option<UpgradeRollout> = one(UpgradeRollout::parse, ["none"]) from rollout;
     /// The URL from which clients download releases: https://HOST/PATH, or none.
     Machine upgrade_from: Option<String> = one(parse::address, ["none"]) from address;
     /// The time in which an upgraded client must report to the cluster. Otherwise the upgrade is rolled back.
@@ -308,12 +308,12 @@ mod tests {
     use protocol::record::{Layer, Setting, Value};
 
     use super::*;
-    use crate::policy::{Change, normalize};
+    use crate::policy::{FieldChange, normalize};
 
     #[test]
     fn every_alias_belongs_to_one_field_and_hides_none() {
         for (alias, own) in ALIASES {
-            assert!(Field::named(alias).is_none(), "{alias}");
+            assert!(PolicyField::named(alias).is_none(), "{alias}");
             let owners: Vec<_> = FIELDS.iter().filter(|it| it.aliases().contains(alias)).map(|it| it.name).collect();
             assert_eq!(owners, [*own]);
         }
@@ -322,13 +322,13 @@ mod tests {
     #[test]
     fn aliases_in_commands_are_stored_under_the_released_name() {
         for (alias, own) in ALIASES {
-            let change = |name: &str| Change::parse(&format!("{name}=1")).unwrap();
+            let change = |name: &str| FieldChange::parse(&format!("{name}=1")).unwrap();
             assert_eq!(change(alias), change(own));
             assert_eq!(change(&alias.to_uppercase().replace('_', "-")), change(own));
-            assert_eq!(Change::unset(alias), Change::unset(own));
+            assert_eq!(FieldChange::unset(alias), FieldChange::unset(own));
         }
-        assert_eq!(Change::parse("pre_hook+=dump").unwrap(), Change::parse("before+=dump").unwrap());
-        assert_eq!(Field::stored_name("of_a_later_release"), "of_a_later_release");
+        assert_eq!(FieldChange::parse("pre_hook+=dump").unwrap(), FieldChange::parse("before+=dump").unwrap());
+        assert_eq!(PolicyField::stored_name("of_a_later_release"), "of_a_later_release");
     }
 
     #[test]
@@ -336,7 +336,7 @@ mod tests {
         let layer = |texts: &[&str]| {
             let mut layer = Layer::default();
             for text in texts.iter() {
-                Change::apply_all(&[Change::parse(text).unwrap()], &mut layer, None, None);
+                FieldChange::apply_all(&[FieldChange::parse(text).unwrap()], &mut layer, None, None);
             }
             layer
         };

@@ -8,14 +8,14 @@ use protocol::{
     wire::Amendment,
 };
 
-use super::{Layers, Selection};
+use super::{PolicyLayers, SelectedPolicies};
 use crate::{Ledger, RecordSet};
 
 /// The fields besides `exclude` that decide which files of the sources a backup stores.
-const SELECTING: [&str; 6] =
+const FILE_SELECTING_FIELDS: [&str; 6] =
     ["exclude_if_present", "exclude_caches", "ignore_files", "ignore_file_names", "one_file_system", "largest_file"];
 
-impl Layers {
+impl PolicyLayers {
     /// Whether these layers of a job can exclude a file that `earlier` ones did not.
     pub fn may_exclude_more_than(&self, earlier: &Self) -> bool {
         let mut paths = self.paths();
@@ -34,7 +34,7 @@ impl Layers {
             let was_fixed = |text: &str| old.items("exclude").iter().any(|item| item.fixed && item.text == text);
             let has_new_fixed_pattern = new.items("exclude").iter().any(|item| item.fixed && !was_fixed(&item.text));
 
-            let has_other_selection = SELECTING.iter().any(|field| old.texts(field) != new.texts(field));
+            let has_other_selection = FILE_SELECTING_FIELDS.iter().any(|field| old.texts(field) != new.texts(field));
             has_other_patterns || has_new_fixed_pattern || has_other_selection
         })
     }
@@ -42,7 +42,7 @@ impl Layers {
 
 impl RecordSet {
     /// The index of policies that an amendment has put in force, if its signature holds.
-    pub(crate) fn index_of(&self, amendment: &Amendment) -> Option<PolicyIndex> {
+    pub(crate) fn index_of_amendment(&self, amendment: &Amendment) -> Option<PolicyIndex> {
         match self.open(amendment.index.clone()).ok()?.payload() {
             Payload::Policies(index) => Some(index.clone()),
             _ => None,
@@ -58,17 +58,17 @@ pub fn excluding_revisions(
     (after, until): (UnixMillis, UnixMillis),
 ) -> Vec<u64> {
     let layers_in = |index: Option<&PolicyIndex>| layers_of_job((records, ledger), enrollment, job, index);
-    let amendments: Vec<&Amendment> = ledger.amendments(0).collect();
+    let amendments: Vec<&Amendment> = ledger.amendments_after(0).collect();
     let mut revisions = Vec::new();
     for (position, amendment) in amendments.iter().enumerate().rev() {
-        let at = ledger.corrected(amendment.at);
+        let at = ledger.corrected_time(amendment.at);
         if at < after || at > until {
             continue;
         }
-        let Some(index) = records.index_of(amendment) else { continue };
+        let Some(index) = records.index_of_amendment(amendment) else { continue };
         let Some(new) = layers_in(Some(&index)) else { continue };
         // Without a previous revision, as after a rebuild, the defaults stand in for it.
-        let previous = position.checked_sub(1).and_then(|previous| records.index_of(amendments[previous]));
+        let previous = position.checked_sub(1).and_then(|previous| records.index_of_amendment(amendments[previous]));
         if adds_exclusions(layers_in(previous.as_ref()), &new) {
             revisions.push(index.number);
         }
@@ -89,7 +89,7 @@ pub fn excluding_revision_in_force(
 }
 
 /// `old` is `None` if the job did not exist.
-fn adds_exclusions(old: Option<Layers>, new: &Layers) -> bool {
+fn adds_exclusions(old: Option<PolicyLayers>, new: &PolicyLayers) -> bool {
     old.is_none_or(|old| old != *new && new.may_exclude_more_than(&old))
 }
 
@@ -98,9 +98,10 @@ fn layers_of_job(
     enrollment: &Enrollment,
     job: Option<JobId>,
     index: Option<&PolicyIndex>,
-) -> Option<Layers> {
-    let system = ledger.reported(&enrollment.client).and_then(|reported| reported.report.system()).unwrap_or_default();
-    let layers = Layers { system, ..Selection::in_index(records, enrollment, index).ok()?.layers() };
+) -> Option<PolicyLayers> {
+    let system =
+        ledger.last_report(&enrollment.client).and_then(|reported| reported.report.system()).unwrap_or_default();
+    let layers = PolicyLayers { system, ..SelectedPolicies::in_index(records, enrollment, index).ok()?.layers() };
     match job {
         None => Some(layers),
         Some(_) => Some(layers.named_jobs().into_iter().find(|named| named.name.id() == job)?.layers),

@@ -1,6 +1,6 @@
 //! Policies: selects the layers that apply to a client, and resolves them to values.
 //!
-//! A policy is stored as a `protocol::record::Layer`, edited by a [`Change`], and merged into [`Resolved`] (typed as
+//! A policy is stored as a `protocol::record::Layer`, edited by a [`FieldChange`], and merged into [`ResolvedSettings`] (typed as
 //! [`Values`]). Layers apply in this order: cluster, domain, tags by name, client, the same for a job, paths.
 //!
 //! Invariant: resolution fails unless every policy that the index lists for the client is present (I1).
@@ -37,22 +37,22 @@ use protocol::{
 };
 
 pub use self::{
-    change::{Change, apply_preset},
+    change::{FieldChange, apply_preset},
     exclusions::KeptDirectory,
-    fields::{FIELDS, Field, Scope, Values},
+    fields::{FIELDS, FieldScope, PolicyField, Values},
     history::{excluding_revision_in_force, excluding_revisions},
     jobs::{
-        Job, JobKey, adds_job_settings, check_job_limits, check_job_names, divide_for_job, job_section,
-        keep_new_exclusions_to_main, set_job_section,
+        JobKey, PolicyJob, adds_job_settings, check_job_limits, check_job_names, job_section,
+        keep_new_exclusions_to_main, set_job_section, split_preset_for_job,
     },
-    resolved::{Item, Layers, Origin, Resolved, Unheeded},
+    resolved::{PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin, UnappliedSetting},
     review::{abbreviate, normalize, normalize_path},
-    rollout::Rollout,
+    rollout::UpgradeRollout,
     systems::{shown_value, windows_pattern},
-    values::{Bandwidth, Battery, FileErrors, FsSnapshot, Overdue, action, percent},
+    values::{BandwidthLimit, BatteryThreshold, FileErrors, FsSnapshot, OverdueRule, action, percent},
 };
 use crate::{
-    Inserted, RecordSet,
+    InsertOutcome, RecordSet,
     schedule::{Schedule, Timetable},
 };
 
@@ -61,7 +61,7 @@ pub type Policies = BTreeMap<Selector, Layer>;
 
 /// The attributes of a client that selectors match.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct ClientAttributes {
     /// Its id.
     pub client: ClientId,
     /// Its domain.
@@ -70,15 +70,15 @@ pub struct Member {
     pub tags: Vec<String>,
 }
 
-impl Member {
+impl ClientAttributes {
     /// Reads a client's attributes from its enrollment, and applies the `tags` setting of its `own` policy.
     fn new(enrollment: &Enrollment, own: Option<&Layer>) -> Self {
         let client = enrollment.client;
         let domain = enrollment.domain;
         let mut tags = enrollment.tags.clone();
         if let Some(setting) = own.and_then(|layer| layer.settings.get("tags")) {
-            let mut resolved = Resolved::new(&tags, System::Linux);
-            resolved.merge("tags", setting, &Origin::Policy(Selector::Client(client), None));
+            let mut resolved = ResolvedSettings::new(&tags, System::Linux);
+            resolved.merge("tags", setting, &SettingOrigin::Policy(Selector::Client(client), None));
             tags = resolved.texts("tags");
         }
         tags.sort();
@@ -96,7 +96,7 @@ impl Member {
     }
 
     /// Whether the selector matches this client.
-    pub fn is_selected(&self, selector: &Selector) -> bool {
+    pub fn matches(&self, selector: &Selector) -> bool {
         match selector {
             Selector::Cluster => true,
             Selector::Domain(domain) => *domain == self.domain,
@@ -108,17 +108,17 @@ impl Member {
 
 /// The policies of one client in a set of records.
 #[derive(Debug)]
-pub struct Selection<'a> {
+pub struct SelectedPolicies<'a> {
     /// The client.
-    pub member: Member,
+    pub attributes: ClientAttributes,
     token_tags: &'a [String],
     /// The number of the index; 0 if there is none.
-    pub number: u64,
+    pub revision: u64,
     /// The matching policies, each with its record.
     pub policies: Vec<(Selector, &'a Record, &'a Layer)>,
 }
 
-impl<'a> Selection<'a> {
+impl<'a> SelectedPolicies<'a> {
     /// Fails if the index names a policy for the client that is not there, or cannot be read by this program.
     pub fn of(records: &'a RecordSet, enrollment: &'a Enrollment) -> Result<Self, Failure> {
         Self::in_index(records, enrollment, records.policy_index()?)
@@ -135,54 +135,59 @@ impl<'a> Selection<'a> {
             hash.map(|hash| records.policy(hash)).transpose()
         };
         let own_policy = find(&Selector::Client(enrollment.client))?;
-        let member = Member::new(enrollment, own_policy.map(|(_, layer)| layer));
+        let member = ClientAttributes::new(enrollment, own_policy.map(|(_, layer)| layer));
         let mut policies = Vec::new();
         for selector in member.selectors() {
             if let Some((record, layer)) = find(&selector)? {
                 policies.push((selector, record, layer));
             }
         }
-        Ok(Self { member, token_tags: &enrollment.tags, number: index.map_or(0, |index| index.number), policies })
+        Ok(Self {
+            attributes: member,
+            token_tags: &enrollment.tags,
+            revision: index.map_or(0, |index| index.number),
+            policies,
+        })
     }
 
     /// The layers of the matching policies.
-    pub fn layers(&self) -> Layers {
+    pub fn layers(&self) -> PolicyLayers {
         let layers = self.policies.iter().map(|(selector, _, layer)| (selector.clone(), (*layer).clone()));
-        Layers { token_tags: self.token_tags.to_vec(), layers: layers.collect(), system: System::Linux }
+        PolicyLayers { token_tags: self.token_tags.to_vec(), layers: layers.collect(), system: System::Linux }
     }
 
     /// Resolves only one field, which is cheaper. The others stay empty, as does this one if no layer sets it.
-    pub fn only(&self, name: &str) -> Values {
+    pub fn resolve_field(&self, name: &str) -> Values {
         let mut values = Values::default();
         let mut resolved = None;
         for (selector, _, layer) in &self.policies {
             let Some(setting) = layer.settings.get(name) else { continue };
-            let origin = Origin::Policy(selector.clone(), None);
-            resolved.get_or_insert_with(|| Resolved::new(&[], System::Linux)).merge(name, setting, &origin);
+            let origin = SettingOrigin::Policy(selector.clone(), None);
+            resolved.get_or_insert_with(|| ResolvedSettings::new(&[], System::Linux)).merge(name, setting, &origin);
         }
         if let Some(resolved) = resolved
-            && let Some(field) = Field::named(name)
+            && let Some(field) = PolicyField::named(name)
         {
-            resolved.set(field, &mut values);
+            resolved.write_field(field, &mut values);
         }
         values
     }
 
     /// Returns the storage that the client backs up to.
     pub fn storage(&self, records: &'a RecordSet) -> Result<&'a Storage, Failure> {
-        records.storage_for(self.only("storage").storage.as_deref(), &self.member.domain)
+        records.storage_for(self.resolve_field("storage").storage.as_deref(), &self.attributes.domain)
     }
 
     /// Returns the storages that the client's policy may mean. There are several if they share a name.
     pub fn storage_candidates(&self, records: &'a RecordSet) -> Result<Vec<&'a Storage>, Failure> {
-        records.storage_candidates(self.only("storage").storage.as_deref(), &self.member.domain)
+        records.storage_candidates(self.resolve_field("storage").storage.as_deref(), &self.attributes.domain)
     }
 }
 
-impl Layers {
+impl PolicyLayers {
     /// Those of these policies that select a client.
     pub fn of(policies: &Policies, enrollment: &Enrollment) -> Self {
-        let member = Member::new(enrollment, policies.get(&Selector::Client(enrollment.client)));
+        let member = ClientAttributes::new(enrollment, policies.get(&Selector::Client(enrollment.client)));
         let layers =
             member.selectors().filter_map(|selector| policies.get(&selector).map(|layer| (selector, layer.clone())));
         Self { token_tags: enrollment.tags.clone(), layers: layers.collect(), system: System::Linux }
@@ -235,15 +240,17 @@ impl RecordSet {
     pub fn policy_index(&self) -> Result<Option<&PolicyIndex>, Failure> {
         match self.winner(&Subject::Policies).map(Record::payload) {
             Some(Payload::Policies(index)) => Ok(Some(index)),
-            Some(_) => Err(later()),
+            Some(_) => Err(newer_version_failure()),
             None => Ok(None),
         }
     }
 
     /// Returns a policy index from the ledger if it is new to this set. It is verified like any record, because a
     /// leader can put anything into a Raft snapshot.
-    pub fn committed_index(&self, signed: SignedRecord) -> Option<Record> {
-        let is_news = |record: &Record| record.subject() == Subject::Policies && self.judge(record) == Inserted::New;
+    pub fn verified_new_index(&self, signed: SignedRecord) -> Option<Record> {
+        let is_news = |record: &Record| {
+            record.subject() == Subject::Policies && self.insert_outcome(record) == InsertOutcome::New
+        };
         self.open(signed).ok().filter(is_news)
     }
 
@@ -255,23 +262,23 @@ impl RecordSet {
         })?;
         match record.payload() {
             Payload::Policy(policy) => Ok((record, &policy.layer)),
-            _ => Err(later()),
+            _ => Err(newer_version_failure()),
         }
     }
 }
 
-fn later() -> Failure {
+fn newer_version_failure() -> Failure {
     Failure::invalid("the policies were written by a newer version: upgrade nuthatch")
 }
 
 impl Values {
     /// The backup timetable of a client in the time zone `local`.
-    pub fn backups(&self, client: &ClientId, local: TimeZone) -> Timetable {
+    pub fn backup_timetable(&self, client: &ClientId, local: TimeZone) -> Timetable {
         self.timetable(&self.schedule, client, local)
     }
 
     /// The verification timetable of a client in the time zone `local`.
-    pub fn verifications(&self, client: &ClientId, local: TimeZone) -> Timetable {
+    pub fn check_timetable(&self, client: &ClientId, local: TimeZone) -> Timetable {
         self.timetable(&self.verify, client, local)
     }
 
@@ -288,12 +295,12 @@ impl Values {
     /// The age of the newest snapshot at which a client is late. Returns `None` if it is never late.
     pub fn overdue_after(&self) -> Option<Duration> {
         match self.overdue {
-            Overdue::Never => None,
-            Overdue::After(limit) => Some(limit),
-            Overdue::Auto if self.schedule.is_manual() => None,
-            Overdue::Auto => {
+            OverdueRule::Never => None,
+            OverdueRule::After(limit) => Some(limit),
+            OverdueRule::Auto if self.schedule.is_manual() => None,
+            OverdueRule::Auto => {
                 let in_utc = Self { time_zone: None, ..self.clone() };
-                let gap = in_utc.backups(&ClientId([0; 16]), TimeZone::UTC).gap_max();
+                let gap = in_utc.backup_timetable(&ClientId([0; 16]), TimeZone::UTC).longest_gap();
                 // A schedule that ends, for example through a mistyped year, must still make the client late.
                 let gap = gap.unwrap_or(Duration::from_secs(24 * 3600));
                 // Allow for the backup's duration and for the end of daylight saving time.
@@ -305,7 +312,7 @@ impl Values {
     /// The maximum age of the last passed check, if checks recur. One check may be missed.
     pub fn check_overdue_after(&self) -> Option<Duration> {
         let in_utc = Self { time_zone: None, ..self.clone() };
-        let gap = in_utc.verifications(&ClientId([0; 16]), TimeZone::UTC).gap_max()?;
+        let gap = in_utc.check_timetable(&ClientId([0; 16]), TimeZone::UTC).longest_gap()?;
         // A laptop may be on battery power or on a metered network for days.
         Some(gap + gap.max(Duration::from_secs(7 * 24 * 3600)))
     }
@@ -354,8 +361,8 @@ pub fn version_of(agent: &str) -> Option<semver::Version> {
 }
 
 /// The field of this name.
-pub fn field(name: &str) -> Result<&'static Field, String> {
-    Field::named(name)
+pub fn field(name: &str) -> Result<&'static PolicyField, String> {
+    PolicyField::named(name)
         .ok_or_else(|| abbreviate(format!("there is no field {name:?}: `nuthatch policy fields` lists them")))
 }
 
@@ -370,13 +377,17 @@ pub fn override_value(values: &mut Values, name: &str, text: &str) -> Result<(),
 }
 
 /// Validates a layer. Settings unchanged from `before` are accepted, because a newer release may have written them.
-pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
+pub fn check_layer(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
     review::check_size(layer)?;
     jobs::check_job_count(layer, before)?;
-    check_section(&layer.settings, before.map(|before| &before.settings), &Origin::Policy(selector.clone(), None))?;
+    check_section(
+        &layer.settings,
+        before.map(|before| &before.settings),
+        &SettingOrigin::Policy(selector.clone(), None),
+    )?;
     for (path, settings) in &layer.paths {
         values::path(path).map_err(|why| abbreviate(format!("{path:?}: {why}")))?;
-        let origin = Origin::Policy(selector.clone(), Some(path.clone()));
+        let origin = SettingOrigin::Policy(selector.clone(), Some(path.clone()));
         check_section(settings, before.and_then(|before| before.paths.get(path)), &origin)?;
     }
     Ok(())
@@ -386,12 +397,12 @@ pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Resu
 fn check_section(
     settings: &BTreeMap<String, Setting>,
     before: Option<&BTreeMap<String, Setting>>,
-    origin: &Origin,
+    origin: &SettingOrigin,
 ) -> Result<(), String> {
     for (name, setting) in settings {
         let is_unchanged = before.and_then(|before| before.get(name)) == Some(setting);
         if !is_unchanged {
-            resolved::check(name, setting, origin).map_err(|why| abbreviate(JobKey::label(name)) + &why)?;
+            resolved::check_setting(name, setting, origin).map_err(|why| abbreviate(JobKey::label(name)) + &why)?;
         }
     }
     Ok(())

@@ -16,14 +16,14 @@ use protocol::{
 
 use super::{
     exclusions::{self, KeptDirectory},
-    fields::{FIELDS, Field, Scope, Values},
+    fields::{FIELDS, FieldScope, PolicyField, Values},
     jobs::JobKey,
     systems,
 };
 
 /// The source of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Origin {
+pub enum SettingOrigin {
     /// The built-in default.
     Default,
     /// The token by which the client has joined.
@@ -34,44 +34,44 @@ pub enum Origin {
 
 /// The value of a field, or one item of its list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Item {
+pub struct ResolvedItem {
     /// As it was written.
     pub text: String,
     /// Its source.
-    pub origin: Origin,
+    pub origin: SettingOrigin,
     /// Whether more specific layers cannot undo it.
     pub fixed: bool,
 }
 
 /// A setting that was ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unheeded {
+pub struct UnappliedSetting {
     /// The field's name.
     pub field: String,
     /// The layer that contains the setting.
-    pub origin: Origin,
+    pub origin: SettingOrigin,
     /// The layer that fixed the field. `None` if this release does not understand the setting.
-    pub fixed_by: Option<Origin>,
+    pub fixed_by: Option<SettingOrigin>,
 }
 
 /// The merged layers for a machine or one of its paths.
 #[derive(Debug, Clone)]
-pub struct Resolved {
-    items: BTreeMap<&'static str, Vec<Item>>,
+pub struct ResolvedSettings {
+    items: BTreeMap<&'static str, Vec<ResolvedItem>>,
     /// Fields that later layers cannot change, with the layer that fixed each.
-    closed: BTreeMap<&'static str, Origin>,
+    fixed_by: BTreeMap<&'static str, SettingOrigin>,
     /// The last layer that set each field.
-    set_by: BTreeMap<&'static str, Origin>,
+    set_by: BTreeMap<&'static str, SettingOrigin>,
     /// The settings that were ignored.
-    pub unheeded: Vec<Unheeded>,
+    pub unapplied: Vec<UnappliedSetting>,
     /// The sources that were ignored because they are for another system.
-    pub foreign_sources: Vec<Item>,
+    pub foreign_sources: Vec<ResolvedItem>,
     system: System,
 }
 
 /// The layers that select a client, the least specific first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Layers {
+pub struct PolicyLayers {
     /// The tags that it has from its token.
     pub token_tags: Vec<String>,
     /// The layers.
@@ -80,18 +80,18 @@ pub struct Layers {
     pub system: System,
 }
 
-impl Layers {
+impl PolicyLayers {
     /// Resolves the machine-wide settings.
-    pub fn resolve(&self) -> Resolved {
-        let mut resolved = Resolved::new(&self.token_tags, self.system);
+    pub fn resolve(&self) -> ResolvedSettings {
+        let mut resolved = ResolvedSettings::new(&self.token_tags, self.system);
         for (selector, layer) in &self.layers {
-            resolved.merge_all(&layer.settings, &Origin::Policy(selector.clone(), None));
+            resolved.merge_section(&layer.settings, &SettingOrigin::Policy(selector.clone(), None));
         }
         resolved
     }
 
     /// Resolves the settings at a path: the machine's, then those of each directory from the root down.
-    pub fn resolve_at(&self, path: &Path) -> Resolved {
+    pub fn resolve_at(&self, path: &Path) -> ResolvedSettings {
         let mut resolved = self.resolve();
         let path: PathBuf = path.components().collect();
         let ancestors: Vec<&str> = path.ancestors().filter_map(Path::to_str).collect();
@@ -103,7 +103,7 @@ impl Layers {
                     layer.paths.get_key_value(ancestor).into_iter().collect()
                 };
                 for (name, settings) in sections {
-                    resolved.merge_all(settings, &Origin::Policy(selector.clone(), Some(name.clone())));
+                    resolved.merge_section(settings, &SettingOrigin::Policy(selector.clone(), Some(name.clone())));
                 }
             }
         }
@@ -116,32 +116,34 @@ impl Layers {
     }
 }
 
-impl Resolved {
+impl ResolvedSettings {
     /// The defaults and the token's tags.
     pub(super) fn new(token_tags: &[String], system: System) -> Self {
-        let item = |text: &str, origin| Item { text: text.into(), origin, fixed: false };
-        let defaults =
-            |field: &Field| field.default_on(system).iter().map(|text| item(text, Origin::Default)).collect();
-        let mut items: BTreeMap<_, Vec<Item>> = FIELDS.iter().map(|field| (field.name, defaults(field))).collect();
-        items.insert("tags", token_tags.iter().map(|tag| item(tag, Origin::Token)).collect());
+        let item = |text: &str, origin| ResolvedItem { text: text.into(), origin, fixed: false };
+        let defaults = |field: &PolicyField| {
+            field.default_on(system).iter().map(|text| item(text, SettingOrigin::Default)).collect()
+        };
+        let mut items: BTreeMap<_, Vec<ResolvedItem>> =
+            FIELDS.iter().map(|field| (field.name, defaults(field))).collect();
+        items.insert("tags", token_tags.iter().map(|tag| item(tag, SettingOrigin::Token)).collect());
         Self {
             items,
-            closed: BTreeMap::new(),
+            fixed_by: BTreeMap::new(),
             set_by: BTreeMap::new(),
-            unheeded: Vec::new(),
+            unapplied: Vec::new(),
             foreign_sources: Vec::new(),
             system,
         }
     }
 
     /// The value of a field, or the items of its list.
-    pub fn items(&self, field: &str) -> &[Item] {
+    pub fn items(&self, field: &str) -> &[ResolvedItem] {
         self.items.get(field).map_or(&[], Vec::as_slice)
     }
 
     /// The last layer that set a field, which for an empty list is the one that emptied it.
-    pub fn emptied_by(&self, field: &str) -> &Origin {
-        self.set_by.get(field).unwrap_or(&Origin::Default)
+    pub fn last_set_by(&self, field: &str) -> &SettingOrigin {
+        self.set_by.get(field).unwrap_or(&SettingOrigin::Default)
     }
 
     /// The items as text.
@@ -153,13 +155,13 @@ impl Resolved {
     pub fn values(&self) -> Values {
         let mut values = Values::default();
         for field in FIELDS.iter() {
-            self.set(field, &mut values);
+            self.write_field(field, &mut values);
         }
         values.tags = self.texts("tags");
         values
     }
 
-    pub(super) fn set(&self, field: &Field, values: &mut Values) {
+    pub(super) fn write_field(&self, field: &PolicyField, values: &mut Values) {
         let texts: Vec<&str> = self.items(field.name).iter().map(|item| item.text.as_str()).collect();
         // `merge` has validated every item.
         let _ = (field.set)(values, &texts);
@@ -167,9 +169,9 @@ impl Resolved {
 
     /// Drops the default exclusions, for paths that a user names explicitly.
     pub fn without_default_exclusions(mut self) -> Self {
-        self.items.entry("exclude").or_default().retain(|item| item.origin != Origin::Default);
+        self.items.entry("exclude").or_default().retain(|item| item.origin != SettingOrigin::Default);
         let caches = self.items.entry("exclude_caches").or_default().iter_mut();
-        for item in caches.filter(|item| item.origin == Origin::Default) {
+        for item in caches.filter(|item| item.origin == SettingOrigin::Default) {
             item.text = "false".into();
         }
         self
@@ -185,7 +187,7 @@ impl Resolved {
     pub fn kept_directories(&self) -> impl Iterator<Item = KeptDirectory> {
         exclusions::KEPT_DIRECTORIES.iter().filter_map(|kept| {
             let item = self.items("exclude").iter().find(|item| item.text == kept.pattern)?;
-            let whole = if item.origin == Origin::Default { kept.whole } else { &[] };
+            let whole = if item.origin == SettingOrigin::Default { kept.whole } else { &[] };
             Some(KeptDirectory { whole, ..*kept })
         })
     }
@@ -205,8 +207,8 @@ impl Resolved {
     }
 
     /// The number of settings that this release does not understand.
-    pub fn not_understood(&self) -> usize {
-        self.unheeded.iter().filter(|setting| setting.fixed_by.is_none()).count()
+    pub fn not_understood_count(&self) -> usize {
+        self.unapplied.iter().filter(|setting| setting.fixed_by.is_none()).count()
     }
 
     /// Whether the default sources apply although the policy names some, because those are for another system.
@@ -214,37 +216,38 @@ impl Resolved {
         let sources = self.items("sources");
         !self.foreign_sources.is_empty()
             && !sources.is_empty()
-            && sources.iter().all(|source| source.origin == Origin::Default)
+            && sources.iter().all(|source| source.origin == SettingOrigin::Default)
     }
 
     /// Merges one section of a layer. The settings of named jobs are not applied here, but only validated, so that the
     /// invalid ones are listed as ignored.
-    fn merge_all(&mut self, settings: &BTreeMap<String, Setting>, origin: &Origin) {
+    fn merge_section(&mut self, settings: &BTreeMap<String, Setting>, origin: &SettingOrigin) {
         for (name, setting) in settings {
-            if !JobKey::is_one(name) {
+            if !JobKey::is_of_named_job(name) {
                 self.merge(name, setting, origin);
-            } else if check(name, setting, origin).is_err() {
-                self.unheeded.push(Unheeded { field: name.clone(), origin: origin.clone(), fixed_by: None });
+            } else if check_setting(name, setting, origin).is_err() {
+                self.unapplied.push(UnappliedSetting { field: name.clone(), origin: origin.clone(), fixed_by: None });
             }
         }
     }
 
     /// Applies a setting from a more specific layer.
-    pub(super) fn merge(&mut self, name: &str, setting: &Setting, origin: &Origin) {
-        let unapplied = |fixed_by: Option<Origin>| Unheeded { field: name.into(), origin: origin.clone(), fixed_by };
-        let Ok(field) = check(name, setting, origin) else {
-            self.unheeded.push(unapplied(None));
+    pub(super) fn merge(&mut self, name: &str, setting: &Setting, origin: &SettingOrigin) {
+        let unapplied =
+            |fixed_by: Option<SettingOrigin>| UnappliedSetting { field: name.into(), origin: origin.clone(), fixed_by };
+        let Ok(field) = check_setting(name, setting, origin) else {
+            self.unapplied.push(unapplied(None));
             return;
         };
-        if let Some(fixed_by) = self.closed.get(field.name) {
-            self.unheeded.push(unapplied(Some(fixed_by.clone())));
+        if let Some(fixed_by) = self.fixed_by.get(field.name) {
+            self.unapplied.push(unapplied(Some(fixed_by.clone())));
             return;
         }
 
-        let new_item = |text: String| Item { text, origin: origin.clone(), fixed: setting.fixed };
+        let new_item = |text: String| ResolvedItem { text, origin: origin.clone(), fixed: setting.fixed };
         let mut edit = ListEdit::of(name, &setting.value);
         if name == "sources" && !edit.add.is_empty() {
-            let (own, foreign) = systems::divide_sources(&edit.add, self.system);
+            let (own, foreign) = systems::partition_sources(&edit.add, self.system);
             self.foreign_sources.extend(foreign.into_iter().map(new_item));
             if own.is_empty() && edit.remove.is_empty() {
                 return;
@@ -254,19 +257,19 @@ impl Resolved {
             edit.add = own.into();
         }
 
-        let ignores_case = self.system.ignores_case() && (name == "sources" || Field::has_patterns(name));
+        let ignores_case = self.system.ignores_case() && (name == "sources" || PolicyField::has_patterns(name));
         let items = self.items.entry(field.name).or_default();
         if let Some(fixed_by) = edit.apply(items, ignores_case, new_item) {
-            self.unheeded.push(unapplied(Some(fixed_by)));
+            self.unapplied.push(unapplied(Some(fixed_by)));
         }
         // The last match wins in these lists, so fixed items go last to prevent overrides.
-        if name == "bandwidth" || Field::has_patterns(name) {
+        if name == "bandwidth" || PolicyField::has_patterns(name) {
             items.sort_by_key(|item| item.fixed);
         }
 
         self.set_by.insert(field.name, origin.clone());
         if setting.fixed && edit.replace {
-            self.closed.insert(field.name, origin.clone());
+            self.fixed_by.insert(field.name, origin.clone());
         }
     }
 }
@@ -285,27 +288,38 @@ impl<'a> ListEdit<'a> {
             Value::List { replace, remove, add } => (*replace, &remove[..], &add[..]),
         };
         if name == "exclude" {
-            Self { replace, remove: exclusions::removed_by(remove, add).into(), add: exclusions::correct_copies(add) }
+            Self {
+                replace,
+                remove: exclusions::removed_patterns(remove, add).into(),
+                add: exclusions::update_copied_defaults(add),
+            }
         } else {
             Self { replace, remove: remove.into(), add: add.into() }
         }
     }
 
     /// Changes the items, except for the fixed ones. Returns the origin of a fixed item that it was meant to remove.
-    fn apply(&self, items: &mut Vec<Item>, ignores_case: bool, new_item: impl Fn(String) -> Item) -> Option<Origin> {
-        let removed: BTreeSet<_> = self.remove.iter().map(|text| key(text, ignores_case)).collect();
-        let added: BTreeSet<_> = self.add.iter().map(|text| key(text, ignores_case)).collect();
-        let is_in = |keys: &BTreeSet<Cow<'_, str>>, item: &Item| keys.contains(&*key(&item.text, ignores_case));
+    fn apply(
+        &self,
+        items: &mut Vec<ResolvedItem>,
+        ignores_case: bool,
+        new_item: impl Fn(String) -> ResolvedItem,
+    ) -> Option<SettingOrigin> {
+        let removed: BTreeSet<_> = self.remove.iter().map(|text| comparison_key(text, ignores_case)).collect();
+        let added: BTreeSet<_> = self.add.iter().map(|text| comparison_key(text, ignores_case)).collect();
+        let is_in = |keys: &BTreeSet<Cow<'_, str>>, item: &ResolvedItem| {
+            keys.contains(&*comparison_key(&item.text, ignores_case))
+        };
         let fixed_by = items.iter().find(|item| item.fixed && is_in(&removed, item)).map(|item| item.origin.clone());
 
         // An item that is added again moves to the end.
         items.retain(|item| item.fixed || !(self.replace || is_in(&removed, item) || is_in(&added, item)));
         let mut to_append = added;
         for item in items.iter() {
-            to_append.remove(&*key(&item.text, ignores_case));
+            to_append.remove(&*comparison_key(&item.text, ignores_case));
         }
         for text in self.add.iter() {
-            if to_append.remove(&*key(text, ignores_case)) {
+            if to_append.remove(&*comparison_key(text, ignores_case)) {
                 items.push(new_item(text.clone()));
             }
         }
@@ -314,28 +328,28 @@ impl<'a> ListEdit<'a> {
 }
 
 /// The text by which the items of a list are compared.
-fn key(text: &str, ignores_case: bool) -> Cow<'_, str> {
+fn comparison_key(text: &str, ignores_case: bool) -> Cow<'_, str> {
     if ignores_case { text.to_lowercase().into() } else { text.into() }
 }
 
 /// Validates a setting's scope and value, and returns its field. The name may be the key of a job's setting.
-pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static Field, String> {
-    let of_job = JobKey::is_one(name).then(|| JobKey::parse(name)).transpose()?;
+pub fn check_setting(name: &str, setting: &Setting, origin: &SettingOrigin) -> Result<&'static PolicyField, String> {
+    let of_job = JobKey::is_of_named_job(name).then(|| JobKey::parse(name)).transpose()?;
     let name = of_job.as_ref().map_or(name, |key| key.field);
     let field = super::field(name)?;
     match (field.scope, origin) {
-        (Scope::Machine | Scope::Client, _) if of_job.is_some() => {
+        (FieldScope::Machine | FieldScope::Client, _) if of_job.is_some() => {
             return Err(format!(
                 "{name} applies to the whole machine and cannot be set for a job: set it outside the job"
             ));
         }
-        (_, Origin::Policy(_, Some(_))) if of_job.is_some() => {
+        (_, SettingOrigin::Policy(_, Some(_))) if of_job.is_some() => {
             return Err("the settings of a path apply to all jobs, and cannot be set for one".into());
         }
-        (Scope::Machine | Scope::Job | Scope::Client, Origin::Policy(_, Some(_))) => {
+        (FieldScope::Machine | FieldScope::Job | FieldScope::Client, SettingOrigin::Policy(_, Some(_))) => {
             return Err(format!("{name} applies to the whole machine and cannot be set for a path"));
         }
-        (Scope::Client, Origin::Policy(Selector::Cluster | Selector::Domain(_) | Selector::Tag(_), _)) => {
+        (FieldScope::Client, SettingOrigin::Policy(Selector::Cluster | Selector::Domain(_) | Selector::Tag(_), _)) => {
             return Err(format!("{name} can be set only for a single client"));
         }
         _ => {}

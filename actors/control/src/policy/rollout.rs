@@ -7,13 +7,13 @@ use super::values::percent;
 
 /// A target version for a percentage of the machines.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rollout {
+pub struct UpgradeRollout {
     /// The target version.
     pub version: Version,
     percent: u8,
 }
 
-impl Rollout {
+impl UpgradeRollout {
     /// `1.2.0 10%`, `1.2.0` for all, or `none`.
     pub fn parse(text: &str) -> Result<Option<Self>, String> {
         let (version, share) = text.split_once(' ').unwrap_or((text, "100%"));

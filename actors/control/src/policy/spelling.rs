@@ -2,7 +2,7 @@
 //!
 //! Clients parse policy text themselves and ignore a setting that they cannot read. A value is therefore stored in a form
 //! that release 0.1.0 reads, and the parsers in `values` accept nothing else. The field table names a converter from
-//! this module for each field; [`super::Field::normalize`] calls it only for text that is not in the stored form already.
+//! this module for each field; [`super::PolicyField::normalize`] calls it only for text that is not in the stored form already.
 
 use super::{systems, values};
 pub use crate::schedule::spelling::{schedule, window};
@@ -21,12 +21,16 @@ pub fn keyword(text: &str) -> Result<String, String> {
 }
 
 pub fn switch(text: &str) -> Result<String, String> {
-    units::switch(text).map(|is_on| is_on.to_string())
+    units::parse_switch(text).map(|is_on| is_on.to_string())
 }
 
 /// Converts a duration. A single word is taken for a keyword of the field, such as `never`.
 pub fn duration(text: &str) -> Result<String, String> {
-    if text.chars().all(char::is_alphabetic) { keyword(text) } else { units::duration(text).map(units::duration_text) }
+    if text.chars().all(char::is_alphabetic) {
+        keyword(text)
+    } else {
+        units::parse_duration(text).map(units::duration_text)
+    }
 }
 
 pub fn keep_duration(text: &str) -> Result<String, String> {
@@ -35,7 +39,7 @@ pub fn keep_duration(text: &str) -> Result<String, String> {
 }
 
 pub fn size_or_none(text: &str) -> Result<String, String> {
-    if is_none(text) { Ok("none".into()) } else { units::size(text).map(units::size_text) }
+    if is_none(text) { Ok("none".into()) } else { units::parse_size(text).map(units::size_text) }
 }
 
 /// Converts `[WINDOW] RATE`.
@@ -47,7 +51,7 @@ pub fn bandwidth(text: &str) -> Result<String, String> {
     let rate = match rate.join(" ") {
         rate if is_none(&rate) => "none".into(),
         rate if rate.contains(':') => return Err("the rate comes last: write 08:00-18:00 1MB".into()),
-        rate => units::size_text(units::rate(&rate)?),
+        rate => units::size_text(units::parse_rate(&rate)?),
     };
     if hours.is_empty() { Ok(rate) } else { Ok(format!("{} {rate}", window(&hours.join(" "))?)) }
 }

@@ -8,13 +8,13 @@ use protocol::{
     system::System,
 };
 
-use super::{Field, exclusions};
+use super::{PolicyField, exclusions};
 
 /// Directories that macOS lacks, or keeps empty.
 const LINUX_DIRECTORIES: &[&str] = &["/boot", "/home", "/media", "/mnt", "/root", "/srv"];
 const MACOS_DIRECTORIES: &[&str] = &["/Applications", "/Library", "/Users", "/Volumes"];
 
-impl Field {
+impl PolicyField {
     /// The value on this system if no layer sets it.
     pub fn default_on(&self, system: System) -> &'static [&'static str] {
         match (system, self.name) {
@@ -35,7 +35,7 @@ pub(super) fn is_windows(text: &str) -> bool {
 
 /// Divides the sources of one setting into those for this system and those for others. If any is a directory of Linux,
 /// a Mac takes only the directories of macOS.
-pub(super) fn divide_sources(sources: &[String], system: System) -> (Vec<String>, Vec<String>) {
+pub(super) fn partition_sources(sources: &[String], system: System) -> (Vec<String>, Vec<String>) {
     let is_below =
         |text: &str, directories: &[&str]| directories.iter().any(|directory| Path::new(text).starts_with(directory));
     // With `/etc` and `/home`, a Mac would report good backups that hold none of its users' files.

@@ -12,10 +12,10 @@ fn tag(name: &str) -> Selector {
 
 /// Changes a layer as a command would.
 fn set(policies: &mut Policies, selector: Selector, path: Option<&str>, fixed: bool, changes: &[&str]) {
-    let changes: Vec<Change> = changes.iter().map(|text| Change::parse(text).unwrap()).collect();
+    let changes: Vec<FieldChange> = changes.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
     let layer = policies.entry(selector.clone()).or_default();
-    Change::apply_all(&changes, layer, path, Some(fixed));
-    check(&selector, layer, None).unwrap();
+    FieldChange::apply_all(&changes, layer, path, Some(fixed));
+    check_layer(&selector, layer, None).unwrap();
 }
 
 fn enrollment(tags: &[&str]) -> Enrollment {
@@ -33,7 +33,7 @@ fn every_default_is_a_value_of_its_field() {
             }
         }
     }
-    assert_eq!(Layers::default().resolve().values().overdue_after(), Some(Duration::from_secs(36 * 3600)));
+    assert_eq!(PolicyLayers::default().resolve().values().overdue_after(), Some(Duration::from_secs(36 * 3600)));
 }
 
 #[test]
@@ -45,10 +45,10 @@ fn the_most_specific_value_wins_and_says_where_it_is_from() {
     set(&mut policies, tag("other"), None, false, &["nice=19"]);
     for (nice, selector) in order.into_iter().enumerate() {
         set(&mut policies, selector.clone(), None, false, &[&format!("nice={nice}")]);
-        let resolved = Layers::of(&policies, &enrollment).resolve();
+        let resolved = PolicyLayers::of(&policies, &enrollment).resolve();
         assert_eq!(
             (usize::from(resolved.values().nice), &resolved.items("nice")[0].origin),
-            (nice, &Origin::Policy(selector, None))
+            (nice, &SettingOrigin::Policy(selector, None))
         );
     }
 }
@@ -57,7 +57,7 @@ fn the_most_specific_value_wins_and_says_where_it_is_from() {
 fn lists_add_up_and_can_be_undone_unless_they_are_fixed() {
     let mut policies = Policies::new();
     let enrollment = enrollment(&["a"]);
-    let resolved = |policies: &Policies| Layers::of(policies, &enrollment).resolve();
+    let resolved = |policies: &Policies| PolicyLayers::of(policies, &enrollment).resolve();
     set(&mut policies, Selector::Cluster, None, false, &["sources=/a", "sources=/b", "schedule=manual"]);
     set(&mut policies, Selector::Cluster, None, true, &["exclude+=*.key", "before=lock", "nice=5"]);
     let own = ["sources+=/c", "sources-=/a", "schedule=hourly", "exclude=!*.key", "before+=other", "nice=1"];
@@ -65,8 +65,8 @@ fn lists_add_up_and_can_be_undone_unless_they_are_fixed() {
     let texts =
         ["sources", "schedule", "exclude", "before", "nice"].map(|field| resolved(&policies).texts(field).join(" "));
     assert_eq!(texts, ["/b /c", "hourly", "!*.key *.key", "lock", "5"]);
-    let in_vain: Vec<String> = resolved(&policies).unheeded.into_iter().map(|unheeded| unheeded.field).collect();
-    assert_eq!((in_vain, resolved(&policies).not_understood()), (vec!["before".into(), "nice".into()], 0));
+    let in_vain: Vec<String> = resolved(&policies).unapplied.into_iter().map(|unheeded| unheeded.field).collect();
+    assert_eq!((in_vain, resolved(&policies).not_understood_count()), (vec!["before".into(), "nice".into()], 0));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_path_inherits_the_settings_of_its_ancestors() {
     set(&mut policies, Selector::Client(client(0)), None, false, &["largest_file=1B"]);
     set(&mut policies, Selector::Client(client(0)), Some("/srv"), false, &["largest_file=2B"]);
     set(&mut policies, Selector::Cluster, Some("/srv/db"), false, &["largest_file=none"]);
-    let largest = |path| Layers::of(&policies, &enrollment).resolve_at(Path::new(path)).values().largest_file;
+    let largest = |path| PolicyLayers::of(&policies, &enrollment).resolve_at(Path::new(path)).values().largest_file;
     assert_eq!(["/etc", "/srv", "/srv/dbx", "/srv/db/x"].map(largest), [Some(1), Some(2), Some(2), None]);
 }
 
@@ -87,7 +87,7 @@ fn a_clients_own_layer_says_which_tags_it_has() {
     set(&mut policies, tag("old"), None, false, &["before+=old"]);
     set(&mut policies, tag("new"), None, false, &["before+=new"]);
     set(&mut policies, Selector::Client(client(0)), None, false, &["tags+=new", "tags-=old"]);
-    let values = Layers::of(&policies, &enrollment).resolve().values();
+    let values = PolicyLayers::of(&policies, &enrollment).resolve().values();
     assert_eq!((values.before, values.tags), (vec!["new".into()], vec!["kept".into(), "new".into()]));
 }
 
@@ -99,15 +99,15 @@ fn invalid_settings_are_refused_and_those_of_newer_releases_are_kept() {
         wrong.map(|text| (None, text)).into_iter().chain([(Some("/a"), "nice=1"), (Some("a"), "exclude+=b")])
     {
         let mut layer = Layer::default();
-        Change::apply_all(&[Change::parse(text).unwrap()], &mut layer, path, None);
-        check(&Selector::Cluster, &layer, None).unwrap_err();
+        FieldChange::apply_all(&[FieldChange::parse(text).unwrap()], &mut layer, path, None);
+        check_layer(&Selector::Cluster, &layer, None).unwrap_err();
     }
     let one = |text: &str| Setting { value: Value::One(text.into()), fixed: false };
     let later =
         Layer { settings: [("keep".into(), one("7")), ("nice".into(), one("very"))].into(), ..Layer::default() };
-    check(&Selector::Cluster, &later, Some(&later)).unwrap();
-    let resolved = Layers { layers: vec![(Selector::Cluster, later)], ..Layers::default() }.resolve();
-    assert_eq!((resolved.not_understood(), resolved.values().nice), (2, 10));
+    check_layer(&Selector::Cluster, &later, Some(&later)).unwrap();
+    let resolved = PolicyLayers { layers: vec![(Selector::Cluster, later)], ..PolicyLayers::default() }.resolve();
+    assert_eq!((resolved.not_understood_count(), resolved.values().nice), (2, 10));
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn nothing_is_resolved_while_a_policy_is_withheld() {
         let mut records = RecordSet::new(testing::cluster(), testing::key(testing::ROOT));
         let given = all.iter().enumerate().filter(|(index, _)| *index != withheld).map(|(_, record)| record.clone());
         records.insert_all(given.chain([testing::keyset(1)]));
-        Selection::of(&records, &enrollment).ok().map(|selection| selection.policies.len())
+        SelectedPolicies::of(&records, &enrollment).ok().map(|selection| selection.policies.len())
     };
     assert_eq!([0, 1, 2].map(selected), [None, None, Some(2)]);
 }
@@ -137,7 +137,7 @@ proptest! {
             let selector = [tag("a"), tag("b"), Selector::Client(client(0))][layer].clone();
             set(&mut policies, selector, None, false, &[&format!("after{sign}=a{item}")]);
         }
-        let after = Layers::of(&policies, &enrollment).resolve().texts("after");
+        let after = PolicyLayers::of(&policies, &enrollment).resolve().texts("after");
         prop_assert_eq!(&after[0], "a0");
         prop_assert_eq!(after.iter().collect::<std::collections::BTreeSet<_>>().len(), after.len());
     }
@@ -145,7 +145,7 @@ proptest! {
 
 #[test]
 fn keep_within_refuses_the_m_that_restic_reads_as_months() {
-    let field = Field::named("keep_within").unwrap();
+    let field = PolicyField::named("keep_within").unwrap();
     for text in ["6m", "120m", "6 M", "2y5m"] {
         assert!(field.check(&field.normalize(text)).unwrap_err().contains("minutes or months"), "{text}");
     }
@@ -155,11 +155,11 @@ fn keep_within_refuses_the_m_that_restic_reads_as_months() {
 }
 
 /// The layers of a machine on this system, after changes to the cluster's policy and to that of its tag.
-fn layers_on(system: System, cluster: &[&str], tagged: &[&str]) -> Layers {
+fn layers_on(system: System, cluster: &[&str], tagged: &[&str]) -> PolicyLayers {
     let mut policies = Policies::new();
     set(&mut policies, Selector::Cluster, None, false, cluster);
     set(&mut policies, tag("a"), None, false, tagged);
-    Layers { system, layers: policies.into_iter().collect(), ..Layers::default() }
+    PolicyLayers { system, layers: policies.into_iter().collect(), ..PolicyLayers::default() }
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn each_system_takes_its_own_sources() {
     }
     let resolved = layers_on(System::Windows, &["sources=/home"], &[]).resolve();
     assert!(resolved.falls_back_to_default_sources());
-    assert_eq!((resolved.not_understood(), resolved.values().fs_snapshot), (0, FsSnapshot::Auto));
+    assert_eq!((resolved.not_understood_count(), resolved.values().fs_snapshot), (0, FsSnapshot::Auto));
     assert!(!layers_on(System::Windows, &[], &[]).resolve().falls_back_to_default_sources());
 }
 
@@ -188,17 +188,18 @@ fn fixed_sources_bind_only_their_own_system() {
     let mut policies = Policies::new();
     set(&mut policies, Selector::Cluster, None, true, &["sources=/home"]);
     set(&mut policies, tag("a"), None, false, &["sources=/srv", r"sources=D:\x"]);
-    let layers = Layers::of(&policies, &enrollment(&["a"]));
+    let layers = PolicyLayers::of(&policies, &enrollment(&["a"]));
     assert_eq!(layers.resolve().texts("sources"), ["/home"]);
-    assert_eq!(Layers { system: System::Windows, ..layers }.resolve().texts("sources"), ["/D:/x"]);
+    assert_eq!(PolicyLayers { system: System::Windows, ..layers }.resolve().texts("sources"), ["/D:/x"]);
 }
 
 #[test]
 fn path_layers_ignore_case_where_the_system_does() {
     let mut policies = Policies::new();
     set(&mut policies, Selector::Cluster, Some(&normalize_path(r"c:\users\zoë\")), false, &["largest_file=1kB"]);
-    let layers = Layers::of(&policies, &enrollment(&[]));
-    let largest = |system, path| Layers { system, ..layers.clone() }.resolve_at(Path::new(path)).values().largest_file;
+    let layers = PolicyLayers::of(&policies, &enrollment(&[]));
+    let largest =
+        |system, path| PolicyLayers { system, ..layers.clone() }.resolve_at(Path::new(path)).values().largest_file;
     assert_eq!(largest(System::Windows, "/C:/Users/ZOË/a"), Some(1000));
     assert_eq!(largest(System::Windows, "/C:/Users/ZOË2"), None);
     assert_eq!(largest(System::Linux, "/C:/Users/ZOË/a"), None);

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use jiff::civil::DateTime;
-use protocol::{limits, local::Right, path::PathBuf};
+use protocol::{limits, local::LocalRight, path::PathBuf};
 use semver::Version;
 
-use crate::{schedule::Window, units::stored};
+use crate::{schedule::TimeWindow, units::stored};
 
 /// Bytes a second below which transfers would be taken to have stalled.
 const BANDWIDTH_MIN: u64 = 100_000;
@@ -16,33 +16,33 @@ const SPAN_MAX: Duration = Duration::from_secs(3660 * 86_400);
 
 /// An upload rate limit, optionally restricted to a time window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bandwidth {
-    window: Option<Window>,
+pub struct BandwidthLimit {
+    window: Option<TimeWindow>,
     /// Bytes a second. None: as fast as it can.
     rate: Option<u64>,
 }
 
-impl Bandwidth {
+impl BandwidthLimit {
     /// `10MB`, `08:00-18:00 1MB`, `sat,sun none`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (window, rate) = text.rsplit_once(' ').map_or((None, text), |(window, rate)| (Some(window), rate));
         match size_or_none(rate.strip_suffix("/s").unwrap_or(rate))? {
             Some(..BANDWIDTH_MIN) => Err(format!("{rate} per second is too slow for a backup: the minimum is 100kB")),
-            rate => Ok(Self { window: window.map(Window::parse).transpose()?, rate }),
+            rate => Ok(Self { window: window.map(TimeWindow::parse).transpose()?, rate }),
         }
     }
 
     /// The limit at a moment, in bytes per second. The last matching entry wins.
-    pub fn at(all: &[Self], moment: DateTime) -> Option<u64> {
-        all.iter().rfind(|one| one.window.is_none_or(|window| window.has(moment)))?.rate
+    pub fn rate_at(all: &[Self], moment: DateTime) -> Option<u64> {
+        all.iter().rfind(|one| one.window.is_none_or(|window| window.contains(moment)))?.rate
     }
 }
 
 /// The battery charge, in percent, below which a machine waits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Battery(u8);
+pub struct BatteryThreshold(u8);
 
-impl Battery {
+impl BatteryThreshold {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         match text {
             "run" => Ok(Self(0)),
@@ -58,8 +58,8 @@ impl Battery {
 }
 
 /// An item of `local_users`.
-pub(super) fn right(text: &str) -> Result<Right, String> {
-    let found = Right::ALL.into_iter().find(|right| right.name() == text);
+pub(super) fn right(text: &str) -> Result<LocalRight, String> {
+    let found = LocalRight::ALL.into_iter().find(|right| right.name() == text);
     found.ok_or_else(|| "write status, restore, backup or pause".into())
 }
 
@@ -111,7 +111,7 @@ impl FsSnapshot {
 
 /// The rule by which a client counts as late.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Overdue {
+pub enum OverdueRule {
     /// The limit is derived from its schedule.
     #[default]
     Auto,
@@ -121,7 +121,7 @@ pub enum Overdue {
     After(Duration),
 }
 
-impl Overdue {
+impl OverdueRule {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         match text {
             "auto" => Ok(Self::Auto),

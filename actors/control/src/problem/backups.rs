@@ -8,32 +8,32 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{Problem, machines::UPGRADE};
+use super::{ProblemText, machines::UPGRADE_ADVICE};
 use crate::{
-    advice::{Cure, sentences::fold},
-    health::words,
+    advice::{Cure, sentences::with_details},
+    health::describe_cause,
     policy::JOBS_SINCE,
     units::duration_text,
 };
 
 /// The reason why a machine's agent starts no backups.
 #[derive(Debug, Clone, Copy)]
-pub enum Idle {
+pub enum IdleReason {
     /// Its keys are revoked.
     LockedOut,
     /// The agent does not run on a machine with this system.
     Stopped(System),
 }
 
-impl Idle {
+impl IdleReason {
     /// The advice that gets scheduled backups going.
     pub(super) fn advice(self, client: &str) -> String {
         match self {
-            Self::LockedOut => fold(
+            Self::LockedOut => with_details(
                 &format!("Run {} on the machine that replaces it.", Cure::Recover),
                 &format!("If there will be none, run {}.", Cure::RevokeClient(client)),
             ),
-            Self::Stopped(System::Linux) => fold(
+            Self::Stopped(System::Linux) => with_details(
                 "Start the agent on the machine with `systemctl enable --now nuthatch-client`.",
                 &format!("Without systemd, {} there shows the command.", Cure::ScheduleStatus),
             ),
@@ -44,12 +44,12 @@ impl Idle {
 
 /// The likeliest reason why a job is late.
 #[derive(Debug, Clone, Copy)]
-pub enum Delay {
-    Idle(Idle),
+pub enum LatenessCause {
+    Idle(IdleReason),
     /// A backup is running, and may wait for this cause.
     Running(Option<Cause>),
     /// The machine's program does not know jobs.
-    TooOld,
+    ProgramTooOld,
     /// The machine last reported at this time.
     Silent(UnixMillis),
     Waiting(Cause),
@@ -58,18 +58,22 @@ pub enum Delay {
     Unknown,
 }
 
-impl Delay {
-    fn add_to(self, problem: Problem, client: &str) -> Problem {
-        let explained = |problem: Problem, opening: &str, cause| {
-            let (why, advise) = words(cause);
+impl LatenessCause {
+    fn add_to(self, problem: ProblemText, client: &str) -> ProblemText {
+        let explained = |problem: ProblemText, opening: &str, cause| {
+            let (why, advise) = describe_cause(cause);
             problem.cause(format!("{opening} {why}.")).step(advise(client))
         };
         match self {
-            Self::Idle(idle @ Idle::LockedOut) => problem.cause("Its keys are revoked.").step(idle.advice(client)),
+            Self::Idle(idle @ IdleReason::LockedOut) => {
+                problem.cause("Its keys are revoked.").step(idle.advice(client))
+            }
             Self::Idle(idle) => problem.cause("No backup is scheduled on the machine.").step(idle.advice(client)),
             Self::Running(Some(cause)) => explained(problem, "The running backup is waiting because", cause),
             Self::Running(None) => problem.cause("A backup is running now.").step("Wait for it to finish."),
-            Self::TooOld => problem.cause(format!("Jobs need nuthatch {JOBS_SINCE} or later.")).step(UPGRADE),
+            Self::ProgramTooOld => {
+                problem.cause(format!("Jobs need nuthatch {JOBS_SINCE} or later.")).step(UPGRADE_ADVICE)
+            }
             Self::Silent(at) => problem
                 .explain(format!("The client last reported at {}.", at.utc()))
                 .step("Check whether the machine is off or offline.")
@@ -90,7 +94,7 @@ impl Delay {
 
 /// The start of the time in which a job has made no backup.
 #[derive(Debug, Clone, Copy)]
-pub enum Since {
+pub enum LateSince {
     Backup(UnixMillis),
     Enrollment(UnixMillis),
     /// A named job has never made one.
@@ -99,50 +103,50 @@ pub enum Since {
 
 pub fn late(
     client: &str,
-    since: Since,
+    since: LateSince,
     overdue: Duration,
     has_later_imports: bool,
-    lateness_cause: Delay,
+    lateness_cause: LatenessCause,
 ) -> HealthIssue {
     let limit = duration_text(overdue);
     let mut problem = match since {
-        Since::Backup(at) => Problem::new("Backups are late.")
+        LateSince::Backup(at) => ProblemText::new("Backups are late.")
             .cause(format!("The last backup was at {}.", at.utc()))
             .explain(format!("The age limit is {limit}.")),
-        Since::Never => Problem::new(format!("It has made no backup within {limit}.")),
-        Since::Enrollment(at) => Problem::new(format!("The machine has made no backup within {limit}."))
+        LateSince::Never => ProblemText::new(format!("It has made no backup within {limit}.")),
+        LateSince::Enrollment(at) => ProblemText::new(format!("The machine has made no backup within {limit}."))
             .explain(format!("It enrolled at {}.", at.utc())),
     };
     if has_later_imports {
         problem = problem.cause("Later snapshots were imported, and do not count.");
     }
-    lateness_cause.add_to(problem, client).issue(IssueKind::Late)
+    lateness_cause.add_to(problem, client).into_issue(IssueKind::Late)
 }
 
 /// Begins the problem that no backup has followed the policy `since` that time. It is critical if `is_certain`, which
 /// says that the later snapshots are known to have other paths or exclusions.
-fn off_policy(since: UnixMillis, is_certain: bool) -> (Problem, Severity) {
+fn off_policy_problem(since: UnixMillis, is_certain: bool) -> (ProblemText, Severity) {
     let (severity, later) = if is_certain {
         (Severity::Critical, "have other paths or exclusions")
     } else {
         (Severity::Warning, "may cover other paths")
     };
-    let problem = Problem::new(format!("No backup has followed the policy since {}.", since.utc()))
+    let problem = ProblemText::new(format!("No backup has followed the policy since {}.", since.utc()))
         .explain(format!("Later snapshots were made by hand, and {later}."));
     (problem, severity)
 }
 
 /// The issue of a machine with an agent that only manual backups keep from being late. `lateness_cause` is the likely
 /// reason.
-pub fn unscheduled(client: &str, since: UnixMillis, lateness_cause: Delay) -> HealthIssue {
-    let (problem, severity) = off_policy(since, true);
-    lateness_cause.add_to(problem, client).issue_as(IssueKind::Unscheduled, severity)
+pub fn unscheduled(client: &str, since: UnixMillis, lateness_cause: LatenessCause) -> HealthIssue {
+    let (problem, severity) = off_policy_problem(since, true);
+    lateness_cause.add_to(problem, client).into_issue_as(IssueKind::Unscheduled, severity)
 }
 
 /// The issue of a machine whose recent backups were all made by hand, for no known reason. `derived_limit` is the age
 /// limit if it is derived from the schedule, and so would end with `schedule=manual`.
 pub fn only_by_hand(client: &str, since: UnixMillis, is_certain: bool, derived_limit: Option<Duration>) -> HealthIssue {
-    let (problem, severity) = off_policy(since, is_certain);
+    let (problem, severity) = off_policy_problem(since, is_certain);
     let mut commands = Cure::SetForClient(client, "schedule=manual").to_string();
     if let Some(limit) = derived_limit {
         commands += &format!(" and {}", Cure::SetForClient(client, &format!("overdue={}", duration_text(limit))));
@@ -150,30 +154,32 @@ pub fn only_by_hand(client: &str, since: UnixMillis, is_certain: bool, derived_l
     problem
         .step("Check that the agent is running on the machine.")
         .otherwise(format!("If a timer is to start all its backups, run {commands}."))
-        .issue_as(IssueKind::Unscheduled, severity)
+        .into_issue_as(IssueKind::Unscheduled, severity)
 }
 
 pub fn failed(client: &str, cause: Cause, severity: Severity) -> HealthIssue {
-    let (why, advise) = words(cause);
-    Problem::new(format!("The last backup failed: {why}.")).step(advise(client)).issue_as(IssueKind::Failing, severity)
+    let (why, advise) = describe_cause(cause);
+    ProblemText::new(format!("The last backup failed: {why}."))
+        .step(advise(client))
+        .into_issue_as(IssueKind::Failing, severity)
 }
 
 /// The issue of a job whose failure outlasts later snapshots.
 pub fn failed_sources(client: &str, cause: Cause, severity: Severity) -> HealthIssue {
-    let (why, advise) = words(cause);
-    Problem::new(format!("A backup failed: {why}."))
+    let (why, advise) = describe_cause(cause);
+    ProblemText::new(format!("A backup failed: {why}."))
         .cause("Good backups of other sources do not make up for it.")
         .step(advise(client))
-        .issue_as(IssueKind::Failing, severity)
+        .into_issue_as(IssueKind::Failing, severity)
 }
 
 /// The issue of a job that is on time, although the series of the snapshot `id` has stopped.
 pub fn stopped_sources(id: &str, at: UnixMillis, overdue: Duration) -> HealthIssue {
-    Problem::new(format!("The sources of snapshot {id} have had no backup since {}.", at.utc()))
+    ProblemText::new(format!("The sources of snapshot {id} have had no backup since {}.", at.utc()))
         .explain(format!("The age limit is {}, and only other sources of the job are on time.", duration_text(overdue)))
         .step("Check the timer or cron job that backs them up.")
         .otherwise("If you have retired them, this warning ends within four weeks.")
-        .issue_as(IssueKind::Late, Severity::Warning)
+        .into_issue_as(IssueKind::Late, Severity::Warning)
 }
 
 pub fn empty(client: &str, has_unread: bool) -> HealthIssue {
@@ -182,19 +188,19 @@ pub fn empty(client: &str, has_unread: bool) -> HealthIssue {
     } else {
         "The last backup contains no files."
     };
-    Problem::new(headline)
+    ProblemText::new(headline)
         .step("Check that the disk is mounted.")
         .otherwise(format!("{} shows why a file is excluded.", Cure::TestPolicy(client)))
-        .issue(IssueKind::Empty)
+        .into_issue(IssueKind::Empty)
 }
 
-fn file_errors(client: &str, headline: String) -> Problem {
-    Problem::new(headline).step(format!("For the paths and the reason for each, run {}.", Cure::Diagnose(client)))
+fn file_errors(client: &str, headline: String) -> ProblemText {
+    ProblemText::new(headline).step(format!("For the paths and the reason for each, run {}.", Cure::Diagnose(client)))
 }
 
 pub fn mostly_unread(client: &str, unread: u64, read: u64) -> HealthIssue {
     let headline = format!("The last backup could not read {unread} files or directories, and read only {read}.");
-    file_errors(client, headline).issue_as(IssueKind::FileErrors, Severity::Critical)
+    file_errors(client, headline).into_issue_as(IssueKind::FileErrors, Severity::Critical)
 }
 
 pub fn unread(client: &str, count: u64) -> HealthIssue {
@@ -202,7 +208,7 @@ pub fn unread(client: &str, count: u64) -> HealthIssue {
         1 => "The last backup could not read a file, a directory or a disk.".to_owned(),
         _ => format!("The last backup could not read {count} files, directories or disks."),
     };
-    file_errors(client, headline).issue(IssueKind::FileErrors)
+    file_errors(client, headline).into_issue(IssueKind::FileErrors)
 }
 
 pub fn lapsed(paths: u64) -> HealthIssue {
@@ -210,22 +216,22 @@ pub fn lapsed(paths: u64) -> HealthIssue {
         1 => "A backup of named paths no longer reads a file or directory that still exists.".to_owned(),
         _ => format!("A backup of named paths no longer reads {paths} files or directories that still exist."),
     };
-    Problem::new(headline)
+    ProblemText::new(headline)
         .step(format!("{} on the machine lists them, each with the reason.", Cure::ShowLatest))
         .otherwise(
             "If that backup is not the latest, give its id instead. This issue ends when the same paths or the \
              policy's sources are backed up without such paths.",
         )
-        .issue(IssueKind::FileErrors)
+        .into_issue(IssueKind::FileErrors)
 }
 
 pub fn missed(count: u32) -> HealthIssue {
-    Problem::new(format!("The client missed {count} of its scheduled backups; the last backup caught up."))
-        .issue(IssueKind::Missed)
+    ProblemText::new(format!("The client missed {count} of its scheduled backups; the last backup caught up."))
+        .into_issue(IssueKind::Missed)
 }
 
-fn torn(files: u64) -> Problem {
-    Problem::new(match files {
+fn torn(files: u64) -> ProblemText {
+    ProblemText::new(match files {
         1 => "1 file changed while it was backed up, and may be unusable after a restore.".to_owned(),
         _ => format!("{files} files changed while they were backed up, and may be unusable after a restore."),
     })
@@ -235,12 +241,12 @@ pub fn torn_in_job(client: &str, files: u64, severity: Severity) -> HealthIssue 
     torn(files)
         .step(format!("For the paths, run {}.", Cure::Diagnose(client)))
         .otherwise("Set `fs_snapshot=auto` for the job, or dump databases with a hook and exclude their files.")
-        .issue_as(IssueKind::Inconsistent, severity)
+        .into_issue_as(IssueKind::Inconsistent, severity)
 }
 
 /// The facts about files that changed while `main` or a backup of named paths read them.
 #[derive(Debug, Clone, Copy)]
-pub struct Torn {
+pub struct TornFileFacts {
     pub files: u64,
     pub is_in_named_paths: bool,
     pub system: System,
@@ -249,7 +255,7 @@ pub struct Torn {
 
 /// The issue of files that changed while `main` or a backup of named paths read them. A report has only their number,
 /// so the advice must fit every reason.
-pub fn torn_in_main(client: &str, facts: Torn, severity: Severity) -> HealthIssue {
+pub fn torn_in_main(client: &str, facts: TornFileFacts, severity: Severity) -> HealthIssue {
     let remedy = match facts.system {
         System::Windows => "Otherwise check with `nuthatch self-test` that shadow copies work there. They are used \
                             unless the policy has `fs_snapshot=off`."
@@ -273,7 +279,7 @@ pub fn torn_in_main(client: &str, facts: Torn, severity: Severity) -> HealthIssu
              when the same paths or the policy's sources are backed up without such files.",
         );
     }
-    problem.issue_as(IssueKind::Inconsistent, severity)
+    problem.into_issue_as(IssueKind::Inconsistent, severity)
 }
 
 pub fn cloud_only(items: u64, severity: Severity) -> HealthIssue {
@@ -281,15 +287,15 @@ pub fn cloud_only(items: u64, severity: Severity) -> HealthIssue {
         1 => "1 cloud-only file or folder is not backed up.".to_owned(),
         _ => format!("{items} cloud-only files or folders are not backed up."),
     };
-    Problem::new(headline)
+    ProblemText::new(headline)
         .step("Make the files available offline on the machine.")
         .otherwise(format!("Or exclude their folders. {} on the machine lists them.", Cure::DryRun))
-        .issue_as(IssueKind::CloudOnly, severity)
+        .into_issue_as(IssueKind::CloudOnly, severity)
 }
 
 pub fn check_failed(client: &str, cause: Cause) -> HealthIssue {
-    let (why, advise) = words(cause);
-    let failed = Problem::new(format!("The last check failed: {why}."));
+    let (why, advise) = describe_cause(cause);
+    let failed = ProblemText::new(format!("The last check failed: {why}."));
     // An outage that still lasts has an issue of its own, and one that has ended leaves nothing to check.
     let mut problem = if cause == Cause::UNREACHABLE {
         failed.step(format!("Repeat it with {}.", Cure::Check(client))).otherwise(advise(client))
@@ -304,21 +310,21 @@ pub fn check_failed(client: &str, cause: Cause) -> HealthIssue {
             forget = Cure::Forget(client)
         ));
     }
-    problem.issue(IssueKind::CheckFailed)
+    problem.into_issue(IssueKind::CheckFailed)
 }
 
 pub fn check_of_copy_failed(client: &str, copy: &str) -> HealthIssue {
-    Problem::new(format!("The last check of the copy {copy:?} found damaged or missing data."))
+    ProblemText::new(format!("The last check of the copy {copy:?} found damaged or missing data."))
         .step(format!("Its next round repairs it. Then run {}.", Cure::Check(client)))
         .otherwise(format!("{} shows the rounds.", Cure::ListCopies))
-        .issue(IssueKind::CheckFailed)
+        .into_issue(IssueKind::CheckFailed)
 }
 
 /// The issue of a machine that has passed no check within `limit`. If its agent is `idle`, the owner may have chosen
 /// that, so the issue is only a note.
-pub fn unchecked(client: &str, passed: Option<UnixMillis>, limit: Duration, idle: Option<Idle>) -> HealthIssue {
+pub fn unchecked(client: &str, passed: Option<UnixMillis>, limit: Duration, idle: Option<IdleReason>) -> HealthIssue {
     let limit = duration_text(limit);
-    let problem = Problem::new(match passed {
+    let problem = ProblemText::new(match passed {
         Some(at) => format!("The last passed check was at {}; the age limit is {limit}.", at.utc()),
         None => format!("No check has passed within {limit} of the first backup."),
     });
@@ -329,11 +335,11 @@ pub fn unchecked(client: &str, passed: Option<UnixMillis>, limit: Duration, idle
                 "Scheduled checks wait while the machine is paused or outside the policy's windows, and as \
                  `on_battery` and `on_metered` say.",
             )
-            .issue(IssueKind::Unchecked);
+            .into_issue(IssueKind::Unchecked);
     };
     problem
         .cause("Only the agent runs checks.")
         .step(idle.advice(client))
         .otherwise(format!("To do without them, run {}.", Cure::SetForClient(client, "verify=manual")))
-        .issue_as(IssueKind::Unchecked, Severity::Info)
+        .into_issue_as(IssueKind::Unchecked, Severity::Info)
 }

@@ -2,14 +2,14 @@
 
 use protocol::replicated::{HealthIssue, IssueKind};
 
-use super::Problem;
+use super::ProblemText;
 use crate::advice::{self, Cure, sentences};
 
 const STOPPED: &str = "Backups have stopped, because the cluster has no quorum.";
 const STILL_SAFE: &str = "Machines can still restore, and no stored data is lost.";
 
 pub fn too_few_orchestrators(voters: usize, online: usize, needed: usize) -> HealthIssue {
-    let mut problem = Problem::new(STOPPED)
+    let mut problem = ProblemText::new(STOPPED)
         .cause(format!("It has {online} of {voters} voting orchestrators online and needs {} more.", needed - online))
         .cause(STILL_SAFE);
     if voters - online >= needed {
@@ -19,173 +19,175 @@ pub fn too_few_orchestrators(voters: usize, online: usize, needed: usize) -> Hea
         .step("Start the missing orchestrators.")
         .otherwise(format!("If they have moved, run {}.", Cure::Reconnect))
         .otherwise(format!("If their disks are lost for good, stop the remaining ones and run {}.", Cure::Rebuild))
-        .issue(IssueKind::NoQuorum)
+        .into_issue(IssueKind::NoQuorum)
 }
 
 pub fn no_connected_quorum(voters: usize, needed: usize) -> HealthIssue {
-    Problem::new(STOPPED)
+    ProblemText::new(STOPPED)
         .cause(format!("It needs {needed} of its {voters} voting orchestrators to reach each other."))
         .cause(STILL_SAFE)
         .step("Check the network between the orchestrators (UDP).")
         .otherwise("Start any that are stopped.")
-        .issue(IssueKind::NoQuorum)
+        .into_issue(IssueKind::NoQuorum)
 }
 
 pub fn no_leader() -> HealthIssue {
-    Problem::new("The orchestrators have not elected a leader.")
+    ProblemText::new("The orchestrators have not elected a leader.")
         .cause("An election takes a few seconds.")
         .step("If this persists, check the network between the orchestrators (UDP).")
-        .issue(IssueKind::NoLeader)
+        .into_issue(IssueKind::NoLeader)
 }
 
 /// `why` is the orchestrator's own explanation, which lists every remedy.
 pub fn unfit(name: &str, why: &str) -> HealthIssue {
     let step = match sentences::remedy_of_unfit(why) {
-        Some(sentences::Remedy::Vouch) => format!("If it was only moved, stop it and run {} there.", Cure::Vouch),
-        Some(sentences::Remedy::Replace) => {
+        Some(sentences::OrchestratorRemedy::Vouch) => {
+            format!("If it was only moved, stop it and run {} there.", Cure::Vouch)
+        }
+        Some(sentences::OrchestratorRemedy::Replace) => {
             format!("Start it with an empty data directory, and run {}.", Cure::ReplaceOrchestrator(name))
         }
         None => "Read its log.".into(),
     };
-    Problem::new(format!("{name} runs and does not take part."))
+    ProblemText::new(format!("{name} runs and does not take part."))
         .error(&sentences::with_orchestrator_name(why, name))
         .step(step)
-        .issue(IssueKind::OrchestratorDown)
+        .into_issue(IssueKind::OrchestratorDown)
 }
 
 pub fn waiting(name: &str) -> HealthIssue {
     let replace = Cure::ReplaceOrchestrator(name);
-    Problem::new(format!("{name} runs, but is still starting or has an empty disk."))
+    ProblemText::new(format!("{name} runs, but is still starting or has an empty disk."))
         .step(format!("If its data was lost, run {replace} with the code that it printed at startup."))
-        .issue(IssueKind::OrchestratorDown)
+        .into_issue(IssueKind::OrchestratorDown)
 }
 
 pub fn removed(name: &str) -> HealthIssue {
-    Problem::new(format!("{name} reports that it was removed, but the keyset still lists it."))
+    ProblemText::new(format!("{name} reports that it was removed, but the keyset still lists it."))
         .step(format!("Replace it with {}.", Cure::ReplaceOrchestrator(name)))
-        .issue(IssueKind::OrchestratorDown)
+        .into_issue(IssueKind::OrchestratorDown)
 }
 
 pub fn unreachable_from_here(name: &str, error: &str) -> HealthIssue {
-    Problem::new(format!("{name} does not answer this machine, but the other orchestrators reach it."))
+    ProblemText::new(format!("{name} does not answer this machine, but the other orchestrators reach it."))
         .error(error)
         .step("Unless it has just stopped, check the network between this machine and it.")
-        .issue(IssueKind::Network)
+        .into_issue(IssueKind::Network)
 }
 
 pub fn down(name: &str, error: &str) -> HealthIssue {
-    Problem::new(format!("{name} does not answer."))
+    ProblemText::new(format!("{name} does not answer."))
         .error(error)
         .step("Start it, or read its log.")
         .otherwise(format!("If its disk is lost, replace it with {}.", Cure::ReplaceOrchestrator(name)))
-        .issue(IssueKind::OrchestratorDown)
+        .into_issue(IssueKind::OrchestratorDown)
 }
 
 pub fn disk_nearly_full(name: &str, free: &str, total: &str, directory: &str) -> HealthIssue {
-    Problem::new(format!("{name} has {free} left of {total} on the disk of its data directory ({directory})."))
+    ProblemText::new(format!("{name} has {free} left of {total} on the disk of its data directory ({directory})."))
         .explain("An orchestrator stops taking part while its disk is full.")
         .step("Free some space there.")
-        .issue(IssueKind::OrchestratorDisk)
+        .into_issue(IssueKind::OrchestratorDisk)
 }
 
 /// `sides` has a sentence for each side.
 pub fn partitioned(sides: &[String]) -> HealthIssue {
-    Problem::new("The network between the orchestrators is partitioned.")
+    ProblemText::new("The network between the orchestrators is partitioned.")
         .cause(sides.join(" "))
         .explain("A side without the quorum serves only restores.")
         .step("Check the network between the sides (UDP). Do not stop or replace an orchestrator meanwhile.")
-        .issue(IssueKind::Network)
+        .into_issue(IssueKind::Network)
 }
 
 pub fn broken_link(from: &str, to: &str, address: &str) -> HealthIssue {
-    Problem::new(format!("{from} cannot reach {to}, although both answer this machine."))
+    ProblemText::new(format!("{from} cannot reach {to}, although both answer this machine."))
         .step(format!("Check the network between them (UDP to {address})."))
-        .issue(IssueKind::Network)
+        .into_issue(IssueKind::Network)
 }
 
 pub fn not_voting(name: &str) -> HealthIssue {
-    Problem::new(format!("{name} does not vote yet."))
+    ProblemText::new(format!("{name} does not vote yet."))
         .cause("It will once it has caught up.")
         .step("If that takes long, read its log.")
-        .issue(IssueKind::Membership)
+        .into_issue(IssueKind::Membership)
 }
 
 pub fn removed_voters(counted: &str) -> HealthIssue {
-    Problem::new(format!("The voters still include {counted}."))
+    ProblemText::new(format!("The voters still include {counted}."))
         .step("Wait for the change to finish.")
-        .issue(IssueKind::Membership)
+        .into_issue(IssueKind::Membership)
 }
 
 pub fn old_keyset(name: &str, own: u64, newest: u64) -> HealthIssue {
-    Problem::new(format!("{name} still has keyset {own}; the newest is {newest}."))
+    ProblemText::new(format!("{name} still has keyset {own}; the newest is {newest}."))
         .step("Wait for it to catch up.")
-        .issue(IssueKind::Membership)
+        .into_issue(IssueKind::Membership)
 }
 
 pub fn records_differ() -> HealthIssue {
-    Problem::new("The orchestrators' records differ.")
+    ProblemText::new("The orchestrators' records differ.")
         .cause("They normally synchronize within seconds.")
         .step("If this persists, check the network between the orchestrators.")
-        .issue(IssueKind::Lagging)
+        .into_issue(IssueKind::Lagging)
 }
 
 pub fn lagging(name: &str, changes: &str) -> HealthIssue {
-    Problem::new(format!("{name} is {changes} behind the others."))
+    ProblemText::new(format!("{name} is {changes} behind the others."))
         .step("Unless it has just started, check whether its disk or its network is slow.")
-        .issue(IssueKind::Lagging)
+        .into_issue(IssueKind::Lagging)
 }
 
 pub fn different_programs(oldest: &str, newest: &str, outdated: &str) -> HealthIssue {
-    Problem::new(format!("The orchestrators run different versions, {oldest} and {newest}."))
+    ProblemText::new(format!("The orchestrators run different versions, {oldest} and {newest}."))
         .step(format!("Upgrade {outdated}, one orchestrator at a time."))
-        .issue(IssueKind::Versions)
+        .into_issue(IssueKind::Versions)
 }
 
 pub fn too_old(name: &str, active: u8, first: u8, last: u8) -> HealthIssue {
-    Problem::new(format!("{name} cannot take part."))
+    ProblemText::new(format!("{name} cannot take part."))
         .cause(format!("The cluster version is {active}, and its program supports {first} to {last}."))
         .step("Upgrade Nuthatch on that machine.")
-        .issue(IssueKind::Versions)
+        .into_issue(IssueKind::Versions)
 }
 
 pub fn version_held_back(active: u8, next: u8, obstacles: &str) -> HealthIssue {
-    Problem::new(format!(
+    ProblemText::new(format!(
         "The cluster version stays at {active} until all orchestrators support version {next}: {obstacles}."
     ))
     .step("Upgrade or start them to enable the new features.")
-    .issue(IssueKind::Versions)
+    .into_issue(IssueKind::Versions)
 }
 
 /// `offset` is a phrase such as `2 minutes ahead of`.
 pub fn wrong_clock(name: &str, offset: &str, redirects: bool) -> HealthIssue {
     let effect = if redirects { "It redirects backups and restores to the other orchestrators." } else { "" };
-    Problem::new(format!("{name}'s clock is {offset} the others."))
+    ProblemText::new(format!("{name}'s clock is {offset} the others."))
         .cause(effect)
         .step("Set its clock with NTP.")
-        .issue(IssueKind::Clocks)
+        .into_issue(IssueKind::Clocks)
 }
 
 pub fn wrong_local_clock(offset: &str, orchestrators: usize) -> HealthIssue {
     let whose = if orchestrators == 1 { "orchestrator's" } else { "orchestrators'" };
-    Problem::new(format!("This machine's clock is {offset} the {whose}."))
+    ProblemText::new(format!("This machine's clock is {offset} the {whose}."))
         .explain("Storages refuse requests whose time is 15 minutes off.")
         .step("Set the wrong clock with NTP.")
-        .issue(IssueKind::Clocks)
+        .into_issue(IssueKind::Clocks)
 }
 
 pub fn time_ahead(time: &str, offset: &str, misdated: &str) -> HealthIssue {
-    Problem::new(format!("The cluster's time is {time}, which is {offset} the clocks."))
+    ProblemText::new(format!("The cluster's time is {time}, which is {offset} the clocks."))
         .cause("Most of them were once wrong.")
         .explain(format!("New tokens expire before they can be used. The date is wrong on {misdated}."))
         .step(format!("Once all clocks are right, run {}.", Cure::SetTime))
-        .issue(IssueKind::Clocks)
+        .into_issue(IssueKind::Clocks)
 }
 
 pub fn rebuilding() -> HealthIssue {
-    Problem::new("The ledger is being rebuilt from its backup.")
+    ProblemText::new("The ledger is being rebuilt from its backup.")
         .cause("Backups are blocked until that has finished.")
         .step(format!("If {} was interrupted, run it again.", Cure::Rebuild))
-        .issue(IssueKind::Rebuilding)
+        .into_issue(IssueKind::Rebuilding)
 }
 
 /// `last` is the time of the last ledger backup, and `full` a storage that has no space for it.
@@ -195,41 +197,41 @@ pub fn ledger_backup(error: &str, last: Option<&str>, full: Option<&str>) -> Hea
         None => "The leader knows of no earlier ledger backup.".to_owned(),
     };
     if sentences::lacks_only_secrets(error) {
-        return Problem::new("The leader lacks a secret that the ledger's backup needs.")
+        return ProblemText::new("The leader lacks a secret that the ledger's backup needs.")
             .explain(format!("Reason: {error}. {last}"))
             .step("Start the other orchestrators, because any that has the secret passes it on.")
             .otherwise(format!(
                 "If none has it and it is a storage's credential, run {}.",
                 Cure::AdoptStorage("NAME", None)
             ))
-            .issue(IssueKind::LedgerBackup);
+            .into_issue(IssueKind::LedgerBackup);
     }
-    Problem::new("The ledger could not be backed up to every storage.")
+    ProblemText::new("The ledger could not be backed up to every storage.")
         .error(error)
         .explain(last)
         .explain("Client backups may be failing too. Losing all orchestrators now would lose the changes since then.")
-        .step(full.map_or_else(|| advice::check_storage("NAME", None), advice::free_space))
-        .issue(IssueKind::LedgerBackup)
+        .step(full.map_or_else(|| advice::check_storage_advice("NAME", None), advice::free_space_advice))
+        .into_issue(IssueKind::LedgerBackup)
 }
 
 pub fn tokens_overused(tokens: &str) -> HealthIssue {
-    Problem::new(format!("{tokens} may have been stolen: more machines tried to enroll than allowed."))
+    ProblemText::new(format!("{tokens} may have been stolen: more machines tried to enroll than allowed."))
         .step(format!("Run {} to see which.", Cure::ListTokens))
         .otherwise(format!("{} revokes a token.", Cure::RevokeToken))
-        .issue(IssueKind::TokenOverused)
+        .into_issue(IssueKind::TokenOverused)
 }
 
 /// `subject` is a phrase such as `2 clients are`.
 pub fn clients_cloned(subject: &str) -> HealthIssue {
-    Problem::new(format!("{subject} used by several machines."))
+    ProblemText::new(format!("{subject} used by several machines."))
         .cause("They are clones of one disk, and their snapshots are mixed.")
         .step(format!("Run {} on one of the clones.", Cure::Separate))
         .otherwise(format!("{} shows which they are.", Cure::ListClients))
-        .issue(IssueKind::Cloned)
+        .into_issue(IssueKind::Cloned)
 }
 
 pub fn leases_overdue(leases: &str) -> HealthIssue {
-    Problem::new(format!("{leases} expired without being closed."))
+    ProblemText::new(format!("{leases} expired without being closed."))
         .step("Check that the cluster has a quorum and that the clocks are right.")
-        .issue(IssueKind::LeasesOverdue)
+        .into_issue(IssueKind::LeasesOverdue)
 }

@@ -7,10 +7,10 @@ use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
 };
 
-use super::Problem;
+use super::ProblemText;
 use crate::{advice::Cure, units::duration_text};
 
-const DIVIDE: &str = "divide the fleet between two clusters, as docs/cluster.md describes";
+const DIVIDE_FLEET_ADVICE: &str = "divide the fleet between two clusters, as docs/cluster.md describes";
 
 /// The issue of a ledger backup that approaches its limit of volumes. The first remedy that applies is the next step.
 /// `unpruned` is a storage that is in use and never pruned.
@@ -23,20 +23,20 @@ pub fn ledger_backup(volumes: usize, needs_upgrade: bool, unpruned: Option<&str>
     let shrink = "If the number still grows, back up less often or keep fewer snapshots.".to_owned();
     let mut steps = upgrade.into_iter().chain(prune).chain([shrink]);
     let problem =
-        Problem::new(format!("The ledger backup uses {volumes} of its {} volumes.", limits::LEDGER_VOLUMES_MAX))
+        ProblemText::new(format!("The ledger backup uses {volumes} of its {} volumes.", limits::LEDGER_VOLUMES_MAX))
             .cause("At the limit, the ledger is no longer backed up.")
             .step(steps.next().unwrap_or_default());
     steps
-        .fold(problem, Problem::otherwise)
+        .fold(problem, ProblemText::otherwise)
         .otherwise(format!(
             "A prune drops a record 15 days after it has purged the snapshot, once every copy has had a round. If \
-             nothing helps, {DIVIDE}."
+             nothing helps, {DIVIDE_FLEET_ADVICE}."
         ))
-        .issue_as(IssueKind::Limit, severity)
+        .into_issue_as(IssueKind::Limit, severity)
 }
 
 pub fn policies(count: usize, percent: usize) -> HealthIssue {
-    Problem::new(format!("The {count} policies use {percent}% of the space in their index."))
+    ProblemText::new(format!("The {count} policies use {percent}% of the space in their index."))
         .cause("At the limit, no policy can be added.")
         .step("Move the settings that machines share into the policy of a tag or domain.")
         .otherwise(format!(
@@ -44,53 +44,53 @@ pub fn policies(count: usize, percent: usize) -> HealthIssue {
             export = Cure::ExportPolicies,
             apply = Cure::ApplyPolicies
         ))
-        .issue(IssueKind::Limit)
+        .into_issue(IssueKind::Limit)
 }
 
 pub fn signed_records(count: usize) -> HealthIssue {
-    Problem::new(format!("The cluster has {count} signed records."))
+    ProblemText::new(format!("The cluster has {count} signed records."))
         .cause(format!("Commands cannot list more than {}.", limits::LIST_ITEMS_MAX))
         .step("Each token is a record, so enroll many machines with one token.")
-        .otherwise(format!("Or {DIVIDE}."))
-        .issue(IssueKind::Limit)
+        .otherwise(format!("Or {DIVIDE_FLEET_ADVICE}."))
+        .into_issue(IssueKind::Limit)
 }
 
 pub fn alerts(count: usize) -> HealthIssue {
-    Problem::new(format!("The cluster keeps {count} of at most {} alerts.", limits::ALERTS_MAX))
+    ProblemText::new(format!("The cluster keeps {count} of at most {} alerts.", limits::ALERTS_MAX))
         .cause("At the limit, new ones are not sent.")
         .step(format!("Fix the issues that {} shows.", Cure::ListClients))
         .otherwise("Revoke the machines that are gone.")
-        .issue(IssueKind::Limit)
+        .into_issue(IssueKind::Limit)
 }
 
 /// The issue of a machine that approaches its limit of key replacements. The advice names it by `id`, because its new
 /// enrollment usually has the same name.
 pub fn key_certificates(name: &str, id: &str, count: usize) -> HealthIssue {
     let limit = limits::KEY_CERTIFICATES_MAX;
-    Problem::new(format!("The machine {name:?} has had {count} of at most {limit} sets of keys."))
+    ProblemText::new(format!("The machine {name:?} has had {count} of at most {limit} sets of keys."))
         .cause("At the limit, it cannot be recovered.")
         .step("Keep its recovery kit, and enroll it again with a new token and data directory.")
         .otherwise(format!("The kit opens its old snapshots. Once it has backed up, run {}.", Cure::RevokeClient(id)))
-        .issue(IssueKind::Limit)
+        .into_issue(IssueKind::Limit)
 }
 
 pub fn slow_prunes(about: &str, storage: &str) -> HealthIssue {
-    Problem::new(format!("The scheduled prunes of {about} do not keep up: they delete one batch a day."))
+    ProblemText::new(format!("The scheduled prunes of {about} do not keep up: they delete one batch a day."))
         .step(format!("Run {} while no restore is running.", Cure::PruneNow(storage)))
         .otherwise("If this returns, back up less often, or enroll machines in another domain.")
-        .issue(IssueKind::Limit)
+        .into_issue(IssueKind::Limit)
 }
 
 pub fn segments(about: &str, count: usize) -> HealthIssue {
-    Problem::new(format!("The index of {about} has {count} of at most {} segments.", limits::SHARED_SEGMENTS_MAX))
+    ProblemText::new(format!("The index of {about} has {count} of at most {} segments.", limits::SHARED_SEGMENTS_MAX))
         .cause("At the limit, new backups are no longer published or attested.")
         .step("Keep fewer snapshots.")
         .otherwise("Or enroll machines in another domain.")
-        .issue(IssueKind::Limit)
+        .into_issue(IssueKind::Limit)
 }
 
 pub fn backlog(waited: Duration, unpublished: usize, unattested: usize) -> HealthIssue {
-    Problem::new("The leader does not keep up with the backups, so damage is found late.")
+    ProblemText::new("The leader does not keep up with the backups, so damage is found late.")
         .explain(format!(
             "Machines whose backups have waited for over {}: {unpublished} for publishing, and {unattested} for \
              attestation.",
@@ -99,7 +99,7 @@ pub fn backlog(waited: Duration, unpublished: usize, unattested: usize) -> Healt
         .step("Read the leader's log for errors.")
         .otherwise(format!(
             "After a rebuild or a large import, this ends by itself. If the log has no errors, move the orchestrators \
-             closer to the storage, back up less often, or {DIVIDE}."
+             closer to the storage, back up less often, or {DIVIDE_FLEET_ADVICE}."
         ))
-        .issue(IssueKind::Limit)
+        .into_issue(IssueKind::Limit)
 }

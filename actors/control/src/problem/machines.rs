@@ -6,16 +6,16 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{Problem, backups::Idle};
+use super::{ProblemText, backups::IdleReason};
 use crate::{
-    advice::{Cure, free_space},
+    advice::{Cure, free_space_advice},
     damage::Rescue,
-    health::words,
-    quota::Exceeded,
-    retention::Reason,
+    health::describe_cause,
+    quota::ExceededQuota,
+    retention::KeepReason,
 };
 
-pub(super) const UPGRADE: &str = "Upgrade nuthatch on the machine.";
+pub(super) const UPGRADE_ADVICE: &str = "Upgrade nuthatch on the machine.";
 
 pub fn damaged(client: &str, is_newest: bool, rescue: &Rescue) -> HealthIssue {
     let (severity, which) = if is_newest {
@@ -23,23 +23,23 @@ pub fn damaged(client: &str, is_newest: bool, rescue: &Rescue) -> HealthIssue {
     } else {
         (Severity::Warning, "An earlier snapshot")
     };
-    Problem::new(format!("{which} cannot be fully restored."))
+    ProblemText::new(format!("{which} cannot be fully restored."))
         .cause("Some of its data is missing, damaged or archived.")
         .rescue(rescue, &format!("Run {} to upload again what the machine still has.", Cure::BackUp(client)))
         .otherwise(format!(
             "Restore what you need from the snapshots that stay damaged, and give them up with {}.",
             Cure::ForgetNow(client)
         ))
-        .issue_as(IssueKind::Damaged, severity)
+        .into_issue_as(IssueKind::Damaged, severity)
 }
 
 /// The hold that a message is about.
 #[derive(Debug, Clone)]
-pub struct Hold {
+pub struct HoldDetails {
     /// The short id of its snapshot.
     pub id: String,
     pub at: UnixMillis,
-    pub reason: Reason,
+    pub reason: KeepReason,
     pub is_damaged: bool,
     /// The policy revision that added exclusions at that time.
     pub revision: Option<u64>,
@@ -49,19 +49,19 @@ pub struct Hold {
 
 /// The issue of a snapshot that is kept from expiring because later backups lack its data. Replaced data is critical,
 /// because ransomware may be at work.
-pub fn held(client: &str, hold: &Hold) -> HealthIssue {
-    let Hold { id, at, reason, is_damaged, revision, others } = hold;
+pub fn held(client: &str, hold: &HoldDetails) -> HealthIssue {
+    let HoldDetails { id, at, reason, is_damaged, revision, others } = hold;
     let loss = match reason {
-        Reason::BeforeChange => "have replaced or lost more files than is usual",
-        Reason::BeforeMissingSource => "lack a source or disk that earlier ones have",
+        KeepReason::BeforeChange => "have replaced or lost more files than is usual",
+        KeepReason::BeforeMissingSource => "lack a source or disk that earlier ones have",
         _ => "have shrunk to less than half",
     };
-    let (severity, check) = if *reason == Reason::BeforeChange {
+    let (severity, check) = if *reason == KeepReason::BeforeChange {
         (Severity::Critical, "Check the machine for ransomware and for deleted files.")
     } else {
         (Severity::Warning, "Check the machine's disks and exclusions.")
     };
-    let mut problem = Problem::new(format!("The backups after {} {loss}.", at.utc()))
+    let mut problem = ProblemText::new(format!("The backups after {} {loss}.", at.utc()))
         .explain(format!("A hold keeps the data from expiring, in snapshot {id}."));
     if !others.is_empty() {
         problem = problem.explain(format!("Also held: {}.", others.join(", ")));
@@ -76,53 +76,56 @@ pub fn held(client: &str, hold: &Hold) -> HealthIssue {
             .otherwise(format!("{check}{caveat} {restore}")),
         None => problem.step(format!("{check} {restore}")).otherwise(caveat.trim_start()).otherwise(release),
     };
-    problem.issue_as(IssueKind::Held, severity)
+    problem.into_issue_as(IssueKind::Held, severity)
 }
 
 pub fn mostly_excluded(client: &str, id: &str, at: UnixMillis) -> HealthIssue {
-    Problem::new("A change of the policy excludes more than nine tenths of the data.")
+    ProblemText::new("A change of the policy excludes more than nine tenths of the data.")
         .explain(format!("A hold keeps snapshot {id} of {} from expiring.", at.utc()))
         .step(format!("If that is intended, run {}.", Cure::ReleaseHolds(client, id)))
         .otherwise("Otherwise remove the exclusion, and the next backup ends the hold.")
-        .issue(IssueKind::MostlyExcluded)
+        .into_issue(IssueKind::MostlyExcluded)
 }
 
 pub fn forgotten_by_owner(client: &str, count: usize) -> HealthIssue {
-    Problem::new(format!("The machine's owner has forgotten {count} of its snapshots."))
+    ProblemText::new(format!("The machine's owner has forgotten {count} of its snapshots."))
         .cause("They can be undeleted for seven days.")
         .step(format!("{} lists them.", Cure::ListSnapshots(client)))
         .otherwise(format!("{} brings one back.", Cure::Undelete(client)))
-        .issue(IssueKind::Forgotten)
+        .into_issue(IssueKind::Forgotten)
 }
 
-pub fn over_quota(exceeded: &Exceeded) -> HealthIssue {
-    Problem::new("New backups are refused.").cause(&exceeded.text).step(&exceeded.advice).issue(IssueKind::Quota)
+pub fn over_quota(exceeded: &ExceededQuota) -> HealthIssue {
+    ProblemText::new("New backups are refused.")
+        .cause(&exceeded.text)
+        .step(&exceeded.advice)
+        .into_issue(IssueKind::Quota)
 }
 
-fn unprotected(storage: &str, why: &str) -> Problem {
-    Problem::new(format!("The machine is not protected, because its storage {storage} {why}."))
+fn unprotected(storage: &str, why: &str) -> ProblemText {
+    ProblemText::new(format!("The machine is not protected, because its storage {storage} {why}."))
 }
 
 pub fn storage_full(storage: &str) -> HealthIssue {
-    unprotected(storage, "is full").step(free_space(storage)).issue(IssueKind::StorageFull)
+    unprotected(storage, "is full").step(free_space_advice(storage)).into_issue(IssueKind::StorageFull)
 }
 
 pub fn storage_unreachable(storage: &str) -> HealthIssue {
     let step = format!("For the cause, run {}.", Cure::Status);
-    unprotected(storage, "is unreachable").step(step).issue(IssueKind::StorageUnreachable)
+    unprotected(storage, "is unreachable").step(step).into_issue(IssueKind::StorageUnreachable)
 }
 
 pub fn uploads_refused(storage: &str) -> HealthIssue {
-    let problem = unprotected(storage, "has no space for its uploads").step(free_space(storage));
-    problem.issue_as(IssueKind::Failing, Severity::Critical)
+    let problem = unprotected(storage, "has no space for its uploads").step(free_space_advice(storage));
+    problem.into_issue_as(IssueKind::Failing, Severity::Critical)
 }
 
 pub fn no_kit(severity: Severity) -> HealthIssue {
-    Problem::new("The machine has no recovery kit.")
+    ProblemText::new("The machine has no recovery kit.")
         .cause("If it is lost, nobody can decrypt its backups.")
         .step(format!("On the machine, run {}.", Cure::ExportKit))
         .otherwise(format!("Then confirm the saved kit with {}.", Cure::CheckKit))
-        .issue_as(IssueKind::NoKit, severity)
+        .into_issue_as(IssueKind::NoKit, severity)
 }
 
 /// The issue of a machine that has no recovery kit and uses an earlier escrow key. A company's machines change to the
@@ -132,90 +135,90 @@ pub fn earlier_escrow_key(ownership: Ownership) -> HealthIssue {
         Ownership::Company => (Severity::Info, "The machine changes to the current one with its next backup.".into()),
         Ownership::Personal => (Severity::Warning, format!("On the machine, run {}.", Cure::Consent)),
     };
-    Problem::new("The machine has no recovery kit, and still uses an earlier escrow or recovery key.")
+    ProblemText::new("The machine has no recovery kit, and still uses an earlier escrow or recovery key.")
         .explain("The current key cannot decrypt its backups.")
         .step(format!("Keep the earlier key. {step}"))
-        .issue_as(IssueKind::NoKit, severity)
+        .into_issue_as(IssueKind::NoKit, severity)
 }
 
 pub fn left_escrow(client: &str) -> HealthIssue {
-    Problem::new("The machine has left escrow, so only its own recovery kit decrypts its new backups.")
+    ProblemText::new("The machine has left escrow, so only its own recovery kit decrypts its new backups.")
         .cause("It was the company's, and was recovered as a personal machine.")
         .step(format!("On the machine, run {}.", Cure::Consent))
         .otherwise(format!("If it no longer belongs to the company, run {}.", Cure::RevokeClient(client)))
-        .issue(IssueKind::LeftEscrow)
+        .into_issue(IssueKind::LeftEscrow)
 }
 
 pub fn cloned() -> HealthIssue {
-    Problem::new("Several machines are using this client's keys, so their snapshots are mixed.")
+    ProblemText::new("Several machines are using this client's keys, so their snapshots are mixed.")
         .step(format!("Run {} on one of them.", Cure::Separate))
-        .issue(IssueKind::Cloned)
+        .into_issue(IssueKind::Cloned)
 }
 
 pub fn read_by_kit(at: UnixMillis) -> HealthIssue {
-    Problem::new(format!("Somebody began to read this machine's backups with its recovery kit at {}.", at.utc()))
+    ProblemText::new(format!("Somebody began to read this machine's backups with its recovery kit at {}.", at.utc()))
         .step(format!("Unless that was the owner, run {} on the machine.", Cure::ReplaceKit))
         .otherwise(format!(
             "If the machine is lost, run {} on its replacement. If it was the owner, nothing needs doing, and this \
              warning ends after a day.",
             Cure::RecoverWithNewKit
         ))
-        .issue(IssueKind::ReadByKit)
+        .into_issue(IssueKind::ReadByKit)
 }
 
 pub fn unfinished_recovery() -> HealthIssue {
-    Problem::new("The recovery of this machine has not finished, so it may lack files.")
+    ProblemText::new("The recovery of this machine has not finished, so it may lack files.")
         .step("If the recovery has stopped, repeat its command on the machine.")
         .otherwise(format!(
             "To do without the remaining files, run {} there. Until then, the snapshots that it reads do not expire.",
             Cure::AbandonRecovery
         ))
-        .issue(IssueKind::Recovering)
+        .into_issue(IssueKind::Recovering)
 }
 
 pub fn too_many_jobs(client: &str, job: &str) -> HealthIssue {
-    Problem::new(format!("The machine has more than {} jobs, so the job {job} does not run.", limits::JOBS_MAX))
+    ProblemText::new(format!("The machine has more than {} jobs, so the job {job} does not run.", limits::JOBS_MAX))
         .step(format!("Remove a job from one of its policies. {} lists them.", Cure::ExplainPolicy(client)))
-        .issue_as(IssueKind::Policy, Severity::Critical)
+        .into_issue_as(IssueKind::Policy, Severity::Critical)
 }
 
 pub fn unusable_policy(error: &str) -> HealthIssue {
-    Problem::new("The machine cannot back up.")
+    ProblemText::new("The machine cannot back up.")
         .error(error)
         .step(format!("Find a working revision with {}, and roll back to it.", Cure::PolicyHistory))
-        .issue_as(IssueKind::Policy, Severity::Critical)
+        .into_issue_as(IssueKind::Policy, Severity::Critical)
 }
 
 pub fn ignored_settings() -> HealthIssue {
-    Problem::new("The client's version of nuthatch does not understand some policy settings, and ignores them.")
-        .step(UPGRADE)
-        .issue(IssueKind::Policy)
+    ProblemText::new("The client's version of nuthatch does not understand some policy settings, and ignores them.")
+        .step(UPGRADE_ADVICE)
+        .into_issue(IssueKind::Policy)
 }
 
 /// The issue of a machine on which nothing is scheduled. `idle` says why its agent starts no backups. If it is `None`,
 /// the policy has no schedule.
-pub fn manual(client: &str, idle: Option<Idle>, is_never_late: bool) -> HealthIssue {
+pub fn manual(client: &str, idle: Option<IdleReason>, is_never_late: bool) -> HealthIssue {
     let schedule = || format!("If that is not intended, run {}.", Cure::SetForClient(client, "schedule=daily"));
-    let mut problem = Problem::new("Nothing is scheduled on the machine.")
+    let mut problem = ProblemText::new("Nothing is scheduled on the machine.")
         .explain("It is backed up only when somebody starts a backup.")
         .step(idle.map_or_else(schedule, |idle| idle.advice(client)));
     if is_never_late {
         problem = problem.cause("It is never reported as late, because its policy has no `overdue` limit.");
     }
-    problem.issue(IssueKind::Manual)
+    problem.into_issue(IssueKind::Manual)
 }
 
 pub fn paused(client: &str, until: UnixMillis) -> HealthIssue {
-    Problem::new(format!("The client is paused until {}.", until.utc()))
+    ProblemText::new(format!("The client is paused until {}.", until.utc()))
         .step(format!("To resume, run {}.", Cure::Resume(client)))
-        .issue(IssueKind::Paused)
+        .into_issue(IssueKind::Paused)
 }
 
 pub fn silenced(client: &str, until: UnixMillis, reason: &str) -> HealthIssue {
     let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-    Problem::new(format!("Alerts are silenced until {}{reason}.", until.utc()))
+    ProblemText::new(format!("Alerts are silenced until {}{reason}.", until.utc()))
         .step(format!("To end the silence, run {}.", Cure::Unsilence(client)))
-        .issue(IssueKind::Silenced)
+        .into_issue(IssueKind::Silenced)
 }
 
 pub fn outdated(agent: Option<&str>, version: &semver::Version, is_required: bool) -> HealthIssue {
@@ -225,13 +228,13 @@ pub fn outdated(agent: Option<&str>, version: &semver::Version, is_required: boo
     } else {
         (IssueKind::Behind, format!("recommends {version} or later"))
     };
-    Problem::new(format!("The client {has}; the policy {demand}.")).step(UPGRADE).issue(kind)
+    ProblemText::new(format!("The client {has}; the policy {demand}.")).step(UPGRADE_ADVICE).into_issue(kind)
 }
 
 pub fn upgrade_failed(client: &str, version: &str, cause: Cause) -> HealthIssue {
     let severity = if cause == Cause::NOT_ALLOWED { Severity::Info } else { Severity::Warning };
-    let (why, advise) = words(cause);
-    Problem::new(format!("The upgrade to {version} failed: {why}."))
+    let (why, advise) = describe_cause(cause);
+    ProblemText::new(format!("The upgrade to {version} failed: {why}."))
         .step(advise(client))
-        .issue_as(IssueKind::UpgradeFailed, severity)
+        .into_issue_as(IssueKind::UpgradeFailed, severity)
 }

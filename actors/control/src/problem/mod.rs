@@ -16,14 +16,14 @@ mod tests;
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use crate::{
-    advice::sentences::{brief, first_sentence, fold, unfold},
+    advice::sentences::{first_sentence, split_brief_error, split_details, with_details},
     damage::Rescue,
     health::table::new_issue,
 };
 
 /// A problem as people read it. Each part has whole sentences, and all but the headline may be empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Problem {
+pub struct ProblemText {
     /// One sentence that says what is wrong.
     pub headline: String,
     /// The likeliest cause, or the consequence.
@@ -36,15 +36,15 @@ pub struct Problem {
     pub alternatives: String,
 }
 
-impl Problem {
+impl ProblemText {
     /// A problem with this headline.
     pub fn new(headline: impl Into<String>) -> Self {
         Self { headline: headline.into(), ..Self::default() }
     }
 
     /// Reads the text and the advice of a health issue. Those of releases before 0.6.0 have no fold.
-    pub fn read(text: &str, advice: &str) -> Self {
-        let (shown, explanation) = unfold(text);
+    pub fn from_issue_text(text: &str, advice: &str) -> Self {
+        let (shown, explanation) = split_details(text);
         let (headline, cause) = first_sentence(shown);
         Self::new(headline).cause(cause).explain(explanation).step(advice)
     }
@@ -58,7 +58,7 @@ impl Problem {
     /// Gives the start of an error as the cause, and folds the rest. Any program may have written the error.
     pub fn error(self, error: &str) -> Self {
         let error = error.trim().trim_end_matches('.');
-        let (start, rest) = brief(error);
+        let (start, rest) = split_brief_error(error);
         let rest = if rest.is_empty() { String::new() } else { format!("{rest}.") };
         self.cause(format!("Reason: {start}.")).explain(rest)
     }
@@ -71,7 +71,7 @@ impl Problem {
 
     /// Sets the next step. Advice that errors share with health issues may bring a fold of its own.
     pub fn step(mut self, advice: impl AsRef<str>) -> Self {
-        let (step, alternatives) = unfold(advice.as_ref());
+        let (step, alternatives) = split_details(advice.as_ref());
         self.next_step = step.to_owned();
         self.otherwise(alternatives)
     }
@@ -98,7 +98,7 @@ impl Problem {
     }
 
     /// Everything before the fold.
-    pub fn short(&self) -> String {
+    pub fn without_details(&self) -> String {
         joined([&self.headline, &self.cause, &self.next_step])
     }
 
@@ -109,28 +109,28 @@ impl Problem {
 
     /// The text of a health issue. It is complete, because scripts and older programs read it.
     pub fn text(&self) -> String {
-        fold(&self.summary(), &self.explanation)
+        with_details(&self.summary(), &self.explanation)
     }
 
     /// The advice of a health issue: the next step, with the alternatives behind the fold.
     pub fn advice(&self) -> String {
-        fold(&self.next_step, &self.alternatives)
+        with_details(&self.next_step, &self.alternatives)
     }
 
     /// The health issue, with the usual severity of its kind.
-    pub fn issue(self, kind: IssueKind) -> HealthIssue {
+    pub fn into_issue(self, kind: IssueKind) -> HealthIssue {
         new_issue(kind, self.text(), self.advice())
     }
 
     /// The health issue, with another severity.
-    pub fn issue_as(self, kind: IssueKind, severity: Severity) -> HealthIssue {
-        HealthIssue { severity, ..self.issue(kind) }
+    pub fn into_issue_as(self, kind: IssueKind, severity: Severity) -> HealthIssue {
+        HealthIssue { severity, ..self.into_issue(kind) }
     }
 }
 
-impl From<&HealthIssue> for Problem {
+impl From<&HealthIssue> for ProblemText {
     fn from(issue: &HealthIssue) -> Self {
-        Self::read(&issue.text, &issue.advice)
+        Self::from_issue_text(&issue.text, &issue.advice)
     }
 }
 

@@ -15,17 +15,17 @@ use protocol::{
 };
 
 use super::{
-    backups::{Delay, Idle, Since, Torn},
-    copies::Gap,
-    machines::Hold,
-    storages::Subject,
+    backups::{IdleReason, LateSince, LatenessCause, TornFileFacts},
+    copies::MissingDataSource,
+    machines::HoldDetails,
+    storages::NamedLocation,
     *,
 };
 use crate::{
-    advice::{Cure, refill, sentences::outage},
-    health::{issues, words},
-    quota::Exceeded,
-    retention::Reason,
+    advice::{Cure, refill_advice, sentences::classify_outage},
+    health::{describe_cause, issues},
+    quota::ExceededQuota,
+    retention::KeepReason,
     testing::storage_named,
 };
 
@@ -54,22 +54,32 @@ fn loss() -> String {
 /// Each cause that has a description of its own.
 fn causes() -> Vec<Cause> {
     let mut described = BTreeSet::new();
-    (0..1000).map(Cause).filter(|cause| described.insert(words(*cause).0)).collect()
+    (0..1000).map(Cause).filter(|cause| described.insert(describe_cause(*cause).0)).collect()
 }
 
 fn of_backups() -> Vec<HealthIssue> {
-    let idle = [Idle::LockedOut, Idle::Stopped(System::Linux), Idle::Stopped(System::Windows)];
-    let others = [Delay::Running(None), Delay::TooOld, Delay::Silent(AT), Delay::Manual, Delay::Unknown];
-    let with_cause =
-        [Delay::Running(Some(Cause::STORAGE_FULL)), Delay::Waiting(Cause::WINDOW), Delay::Failed(Cause::UNREACHABLE)];
-    let delays = idle.map(Delay::Idle).into_iter().chain(others).chain(with_cause);
-    let torn = |system, are_snapshots_off| Torn { files: 2, is_in_named_paths: true, system, are_snapshots_off };
+    let idle = [IdleReason::LockedOut, IdleReason::Stopped(System::Linux), IdleReason::Stopped(System::Windows)];
+    let others = [
+        LatenessCause::Running(None),
+        LatenessCause::ProgramTooOld,
+        LatenessCause::Silent(AT),
+        LatenessCause::Manual,
+        LatenessCause::Unknown,
+    ];
+    let with_cause = [
+        LatenessCause::Running(Some(Cause::STORAGE_FULL)),
+        LatenessCause::Waiting(Cause::OUTSIDE_WINDOW),
+        LatenessCause::Failed(Cause::UNREACHABLE),
+    ];
+    let delays = idle.map(LatenessCause::Idle).into_iter().chain(others).chain(with_cause);
+    let torn =
+        |system, are_snapshots_off| TornFileFacts { files: 2, is_in_named_paths: true, system, are_snapshots_off };
 
-    let mut all = Vec::from_iter(delays.map(|delay| backups::late(PC, Since::Backup(AT), DAYS, false, delay)));
+    let mut all = Vec::from_iter(delays.map(|delay| backups::late(PC, LateSince::Backup(AT), DAYS, false, delay)));
     all.extend([
-        backups::late(PC, Since::Enrollment(AT), DAYS, true, Delay::Unknown),
-        backups::late(PC, Since::Never, DAYS, false, Delay::Unknown),
-        backups::unscheduled(PC, AT, Delay::Waiting(Cause::PAUSED)),
+        backups::late(PC, LateSince::Enrollment(AT), DAYS, true, LatenessCause::Unknown),
+        backups::late(PC, LateSince::Never, DAYS, false, LatenessCause::Unknown),
+        backups::unscheduled(PC, AT, LatenessCause::Waiting(Cause::PAUSED)),
         backups::only_by_hand(PC, AT, false, Some(DAYS)),
         backups::failed(PC, Cause::SOURCE_MISSING, Warning),
         backups::failed(PC, Cause::REFUSED, Warning),
@@ -96,16 +106,16 @@ fn of_backups() -> Vec<HealthIssue> {
 fn of_machines() -> Vec<HealthIssue> {
     let hold = |reason, revision| {
         let others = vec![format!("77c0aa12 of {}", AT.utc())];
-        Hold { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, revision, others }
+        HoldDetails { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, revision, others }
     };
     let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));
-    let exceeded = Exceeded { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };
+    let exceeded = ExceededQuota { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };
     let version = semver::Version::new(0, 6, 0);
     vec![
         machines::damaged(PC, true, &Rescue::Copies(vec!["usb".into(), "far".into()])),
         machines::damaged(PC, false, &Rescue::Copies(Vec::new())),
-        machines::held(PC, &hold(Reason::BeforeChange, None)),
-        machines::held(PC, &hold(Reason::BeforeMissingSource, Some(7))),
+        machines::held(PC, &hold(KeepReason::BeforeChange, None)),
+        machines::held(PC, &hold(KeepReason::BeforeMissingSource, Some(7))),
         machines::mostly_excluded(PC, "3fa9bb34", AT),
         machines::forgotten_by_owner(PC, 2),
         machines::over_quota(&exceeded),
@@ -123,7 +133,7 @@ fn of_machines() -> Vec<HealthIssue> {
         machines::unusable_policy("the policy names the storage \"far\", which does not exist"),
         machines::ignored_settings(),
         machines::manual(PC, None, true),
-        machines::manual(PC, Some(Idle::Stopped(System::Linux)), false),
+        machines::manual(PC, Some(IdleReason::Stopped(System::Linux)), false),
         machines::paused(PC, AT),
         machines::silenced(PC, AT, "holiday"),
         machines::outdated(Some("nuthatch/0.5.0"), &version, true),
@@ -133,9 +143,10 @@ fn of_machines() -> Vec<HealthIssue> {
 }
 
 fn of_storages() -> Vec<HealthIssue> {
-    let main = Subject::Primary("main");
-    let unreachable = |error: &str, is_built_in| storages::unreachable("main", outage(error), error, is_built_in);
-    let empty = format!("its marker is missing: check that its disk is mounted. {}", refill(&storage("main")));
+    let main = NamedLocation::Primary("main");
+    let unreachable =
+        |error: &str, is_built_in| storages::unreachable("main", classify_outage(error), error, is_built_in);
+    let empty = format!("its marker is missing: check that its disk is mounted. {}", refill_advice(&storage("main")));
     let space = |is_stated| StorageSpace { capacity: 1 << 40, free: 1 << 36, is_stated, growth_per_day: Some(1 << 32) };
     vec![
         storages::none(),
@@ -151,7 +162,7 @@ fn of_storages() -> Vec<HealthIssue> {
         storages::full("main"),
         storages::short_of_space(main, &space(true), true, 1 << 41),
         storages::short_of_space(main, &space(false), false, 1 << 41),
-        storages::short_of_space(Subject::Copy("usb"), &space(false), false, 1 << 41),
+        storages::short_of_space(NamedLocation::Copy("usb"), &space(false), false, 1 << 41),
         storages::damaged_objects("3 objects", false, "main", &Rescue::Copies(vec!["usb".into()])),
         storages::damaged_objects("1 object", true, "main", &Rescue::Copies(Vec::new())),
         storages::repaired("usb", 2, AT, false),
@@ -185,9 +196,9 @@ fn of_copies() -> Vec<HealthIssue> {
         copies::late("usb", &disk.settings, Some(AT), Some(DOWN)),
         copies::late("far", &bucket.settings, None, Some(DOWN)),
         copies::write_cache("far"),
-        copies::failing("far", Some(&bucket), AT, outage(DOWN), DOWN, Warning),
-        copies::failing("far", Some(&bucket), AT, outage(REFUSED), REFUSED, Warning),
-        copies::failing("far", Some(&remote()), AT, outage(DOWN), DOWN, Warning),
+        copies::failing("far", Some(&bucket), AT, classify_outage(DOWN), DOWN, Warning),
+        copies::failing("far", Some(&bucket), AT, classify_outage(REFUSED), REFUSED, Warning),
+        copies::failing("far", Some(&remote()), AT, classify_outage(DOWN), DOWN, Warning),
         copies::unserved(&remote(), AT, DOWN, Warning),
         copies::emptied(&bucket, false),
         copies::emptied(&disk, true),
@@ -199,7 +210,13 @@ fn of_copies() -> Vec<HealthIssue> {
         copies::returned_backups("usb", &returned),
     ];
     all.extend(
-        [Gap::Unknown, Gap::Shared, Gap::OnDisk, Gap::Online].map(|gap| copies::incomplete("usb", 2, true, gap)),
+        [
+            MissingDataSource::Unknown,
+            MissingDataSource::AlsoMissingInPrimary,
+            MissingDataSource::OnDisk,
+            MissingDataSource::Online,
+        ]
+        .map(|gap| copies::incomplete("usb", 2, true, gap)),
     );
     all
 }
@@ -251,19 +268,19 @@ fn of_one_orchestrator() -> Vec<HealthIssue> {
     vec![
         issues::of_cluster(IssueKind::OrchestratorDown, Critical, "An orchestrator is down."),
         issues::unconfirmed_disk(&["two".into()]),
-        issues::cut_off(),
+        issues::cut_off_from_quorum(),
         issues::clocks_disagree(),
-        issues::unfounded(),
-        issues::unseen(DAYS),
-        issues::forged(Some("two"), AT, "a client is missing", 2),
+        issues::unfounded_snapshot(),
+        issues::no_commit_seen(DAYS),
+        issues::forged_ledger(Some("two"), AT, "a client is missing", 2),
         issues::cloned_orchestrator("two", &"192.0.2.7:7300".parse().unwrap()),
-        issues::unreached("ops"),
-        issues::unreported("ops"),
+        issues::alerts_undelivered("ops"),
+        issues::report_undelivered("ops"),
         issues::rejected_recipients("ops", "ada@example.org: 550 no such user"),
         issues::prune_stopped("main", &loss()),
         issues::integrity_check_failed("a pack that snapshot 3fa9 needs was deleted"),
-        issues::expiring("main", RULE),
-        issues::archived("domain/1/pack/2"),
+        issues::expiring_objects("main", RULE),
+        issues::archived_objects("domain/1/pack/2"),
     ]
 }
 
@@ -280,8 +297,8 @@ fn commands(text: &str) -> usize {
 fn every_problem_is_short_and_has_at_most_one_command_before_the_fold() {
     let mut lengths = Vec::new();
     for issue in all() {
-        let problem = Problem::from(&issue);
-        let short = problem.short();
+        let problem = ProblemText::from(&issue);
+        let short = problem.without_details();
         let length = short.split_whitespace().count();
         println!("{length:3} {}: {short}\n      {}", issue.kind, problem.details());
         assert!(commands(&short) <= 1 && length <= WORDS_MAX, "{short}");
@@ -295,7 +312,7 @@ fn every_problem_is_short_and_has_at_most_one_command_before_the_fold() {
     assert!(median <= MEDIAN_WORDS_MAX, "{median}");
 
     for cause in causes() {
-        let short = Problem::from(&backups::failed(PC, cause, Warning)).short();
+        let short = ProblemText::from(&backups::failed(PC, cause, Warning)).without_details();
         assert!(commands(&short) <= 1 && short.split_whitespace().count() <= WORDS_MAX, "{short}");
     }
 }
@@ -323,12 +340,12 @@ fn every_kind_and_every_wording_has_a_sample() {
 
 #[test]
 fn a_long_error_is_folded_whole_and_a_name_cannot_cut_a_command() {
-    let problem = Problem::new("It failed.").error("usb is gone: run `nuthatch a. b`, or `nuthatch c`. Sorry.");
+    let problem = ProblemText::new("It failed.").error("usb is gone: run `nuthatch a. b`, or `nuthatch c`. Sorry.");
     assert_eq!(problem.summary(), "It failed. Reason: usb is gone.");
     assert_eq!(problem.details(), "usb is gone: run `nuthatch a. b`, or `nuthatch c`. Sorry.");
-    assert!(Problem::new("It failed.").error(&"word ".repeat(200)).short().split(' ').count() < 30);
+    assert!(ProblemText::new("It failed.").error(&"word ".repeat(200)).without_details().split(' ').count() < 30);
 
-    let full = Problem::from(&copies::full("a. Details: b"));
+    let full = ProblemText::from(&copies::full("a. Details: b"));
     assert!(full.next_step.contains("free 'a. Details: b'` shows"), "{full:?}");
 }
 
@@ -341,14 +358,15 @@ fn an_idle_remote_is_not_called_failing_and_its_advice_names_its_node() {
     assert!(issue.advice.contains("node run") && issue.advice.contains("copy-9301.toml"), "{issue:?}");
 
     copy.settings = LocationSettings::default();
-    assert_eq!(crate::advice::serve_copy(&copy), None);
+    assert_eq!(crate::advice::serve_copy_advice(&copy), None);
 }
 
 #[test]
 fn a_remote_gets_advice_about_its_login_and_not_about_a_disk() {
-    for issue in
-        [copies::emptied(&remote(), true), copies::failing("far", Some(&remote()), AT, outage(DOWN), DOWN, Warning)]
-    {
+    for issue in [
+        copies::emptied(&remote(), true),
+        copies::failing("far", Some(&remote()), AT, classify_outage(DOWN), DOWN, Warning),
+    ] {
         assert!(issue.advice.contains("--remote sftp://box.example.org/backups --adopt"), "{issue:?}");
         assert!(!issue.advice.contains("disk") && !issue.advice.contains("--endpoint"), "{issue:?}");
     }

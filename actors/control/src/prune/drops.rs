@@ -16,11 +16,11 @@ use protocol::{
 
 use crate::{
     Ledger, RecordSet,
-    ledger::DropTimes,
-    retention::{Unneeded, unneeded},
+    ledger::DropCutoffs,
+    retention::{UnneededRecords, unneeded_records},
 };
 
-impl DropTimes {
+impl DropCutoffs {
     /// The times for a run in a repository. None if nothing may be dropped there.
     ///
     /// A round also returns the commits that only its copy has. So a run takes these times before it looks for unknown
@@ -32,10 +32,10 @@ impl DropTimes {
         let mut times = Self::at(now);
         for copy in records.storage(repository).map(Storage::copies)? {
             let round = ledger.location_state(repository, copy.slot).round?;
-            times.purged = times.purged.min(round.began);
+            times.purged_before = times.purged_before.min(round.began);
             if copy.settings.delay_secs > limits::DROP_PURGED_SECS {
                 let delay_ms = copy.settings.delay_secs.saturating_mul(1000);
-                times.purged = times.purged.min(UnixMillis(now.0.saturating_sub(delay_ms)));
+                times.purged_before = times.purged_before.min(UnixMillis(now.0.saturating_sub(delay_ms)));
             }
         }
         Some(times)
@@ -43,19 +43,20 @@ impl DropTimes {
 }
 
 /// The steps that drop a client's records. Any of them may be lost or repeated, and their order does not matter.
-pub fn drops(
+pub fn drop_steps(
     records: &RecordSet,
     ledger: &Ledger,
     client: &ClientId,
     repository: &RepositoryId,
-    cutoffs: DropTimes,
+    cutoffs: DropCutoffs,
 ) -> Vec<PruneStep> {
-    let droppable = ledger.droppable(client, repository, cutoffs);
+    let droppable = ledger.droppable_records(client, repository, cutoffs);
     if droppable.is_empty() {
         return Vec::new();
     }
     let mut steps = Vec::new();
-    for Unneeded { snapshots, summary } in unneeded((records, ledger), (client, repository), &droppable) {
+    for UnneededRecords { snapshots, summary } in unneeded_records((records, ledger), (client, repository), &droppable)
+    {
         let snapshots: Vec<u64> = snapshots.into_iter().collect();
         for batch in snapshots.chunks(limits::MARKS_AT_ONCE) {
             steps.push(PruneStep::Drop { client: *client, snapshots: batch.to_vec(), summary: summary.clone() });

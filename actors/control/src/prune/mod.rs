@@ -10,9 +10,11 @@ mod records;
 mod tests;
 
 pub use self::{
-    chunks::{Chunks, Indexed, Need, Pack, Row, prefix},
-    drops::drops,
-    plan::{Intact, Plan, Repacking, Tallies, each_useful, max_unused_option, repack_download},
+    chunks::{ChunkCopy, ChunkNeed, ChunkTable, IndexedFor, PackState, id_prefix},
+    drops::drop_steps,
+    plan::{
+        IntactCopy, PackTallies, PrunePlan, RepackRules, for_each_useful_copy, max_unused_option, repack_download_bytes,
+    },
     purging::{DuePurges, InheritedSnapshots},
-    records::{FetchedRecord, RecordMerge, RecordReading},
+    records::{FetchedRecord, PruneRecordMerge, PruneRecordPass},
 };

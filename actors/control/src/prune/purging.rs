@@ -17,8 +17,8 @@ use protocol::{
 
 use crate::{
     Ledger, RecordSet,
-    copies::{Holdings, Restorable},
-    snapshots::{Fallback, fallbacks},
+    copies::{CopyContents, Restorability},
+    snapshots::{FallbackOriginal, fallback_originals},
 };
 
 /// The forgotten snapshots of one client whose grace period is over, by their sequence numbers.
@@ -38,17 +38,17 @@ impl DuePurges {
         repository: &RepositoryId,
         now: UnixMillis,
     ) -> Self {
-        let mut due = Self { snapshots: ledger.purgeable(client, repository, now), ..Self::default() };
+        let mut due = Self { snapshots: ledger.purgeable_snapshots(client, repository, now), ..Self::default() };
         if due.snapshots.is_empty() {
             return due;
         }
         let history: Vec<&SnapshotRecord> = ledger.history_in(client, repository).collect();
         let copies = records.storage(repository).map(Storage::copies).unwrap_or_default();
         for copy in copies.iter().filter(|copy| !copy.settings.has_waiver(now)) {
-            let contents = Holdings::of(&ledger.location_state(repository, copy.slot));
+            let contents = CopyContents::of(&ledger.location_state(repository, copy.slot));
             let is_listed = |snapshot: &SnapshotRecord| !ledger.is_forgotten(snapshot);
-            let is_stored = |snapshot: &SnapshotRecord| contents.restorable_in(ledger, snapshot).is_possible();
-            for Fallback { original, .. } in fallbacks(&history, &is_listed, &is_stored) {
+            let is_stored = |snapshot: &SnapshotRecord| contents.restorability_in(ledger, snapshot).is_possible();
+            for FallbackOriginal { original, .. } in fallback_originals(&history, &is_listed, &is_stored) {
                 if due.snapshots.remove(&original.commit.sequence) {
                     due.awaiting_copy.insert(original.commit.sequence, copy.storage.name.clone());
                 }
@@ -58,7 +58,7 @@ impl DuePurges {
     }
 }
 
-impl Restorable {
+impl Restorability {
     /// Whether the copy has the snapshot, as far as anybody knows.
     pub fn is_possible(self) -> bool {
         matches!(self, Self::Yes | Self::Unknown)
@@ -95,11 +95,11 @@ impl InheritedSnapshots {
                 Some(purge) => predates_rebuild(purge.incarnation),
                 None => forgotten.by != ForgottenBy::AdminNow && predates_rebuild(snapshot.commit.lease.incarnation),
             };
-            is_from_lost_ledger || ledger.corrected(forgotten.at) < promoted_at
+            is_from_lost_ledger || ledger.corrected_time(forgotten.at) < promoted_at
         };
 
         let damaged = ledger.incomplete_snapshots(client);
-        let due = ledger.purgeable(client, repository, now);
+        let due = ledger.purgeable_snapshots(client, repository, now);
         let mut inherited = Self { listed: Vec::new(), given_up: Vec::new() };
         let mut was_any_listed = false;
         for snapshot in ledger.history_in(client, repository).filter(|snapshot| snapshot.commit.complete) {
@@ -113,7 +113,7 @@ impl InheritedSnapshots {
                 }
                 None if !damaged.contains(&snapshot.id) => {
                     let is_new = !predates_rebuild(snapshot.commit.lease.incarnation)
-                        && ledger.corrected(snapshot.at) > promoted_at;
+                        && ledger.corrected_time(snapshot.at) > promoted_at;
                     if is_new {
                         return None;
                     }

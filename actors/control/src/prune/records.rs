@@ -22,7 +22,7 @@ const MERGED_BYTES_MAX: usize = MERGED_ITEMS_MAX * 32 + 1024;
 
 /// A pass over a domain's prune records that leaves out those which another includes.
 #[derive(Debug)]
-pub struct RecordReading {
+pub struct PruneRecordPass {
     /// The paths that have not been fetched, the longest record last.
     unread: Vec<String>,
     /// The hashes of the records whose ids have been seen.
@@ -39,13 +39,13 @@ pub struct FetchedRecord {
     hash: Option<Sha256>,
 }
 
-impl RecordReading {
+impl PruneRecordPass {
     /// Begins a pass over the listed paths and lengths.
     pub fn new(listed: Vec<(String, u64)>) -> Self {
         Self::up_to(listed, pruned::BYTES_MAX)
     }
 
-    /// Begins a pass over the records that a [`RecordMerge`] can use. It is empty if there are too few.
+    /// Begins a pass over the records that a [`PruneRecordMerge`] can use. It is empty if there are too few.
     pub fn for_merge(listed: Vec<(String, u64)>) -> Self {
         let mut reading = Self::up_to(listed, MERGED_BYTES_MAX);
         if reading.unread.len() < MERGED_RECORDS_MIN {
@@ -95,27 +95,27 @@ fn named_hash(path: &str) -> Option<Sha256> {
 
 /// The shortest records of a pass, as far as they fit into one.
 #[derive(Debug, Default)]
-pub struct RecordMerge {
+pub struct PruneRecordMerge {
     /// The longest first. Each has its own hash among the included ones.
     records: VecDeque<PruneRecord>,
-    ids: usize,
-    hashes: usize,
+    id_count: usize,
+    hash_count: usize,
 }
 
-impl RecordMerge {
+impl PruneRecordMerge {
     /// Adds the next record of the pass, unless it does not match the hash in its name. If the merge no longer fits
     /// into one record, the longest records are dropped from it.
     pub fn add(&mut self, fetched: FetchedRecord) {
         let FetchedRecord { mut record, hash: Some(hash) } = fetched else { return };
         record.included.push(hash);
-        self.ids += record.purged.len();
-        self.hashes += record.included.len();
+        self.id_count += record.purged.len();
+        self.hash_count += record.included.len();
         self.records.push_back(record);
-        while (self.ids + self.hashes > MERGED_ITEMS_MAX || self.hashes > pruned::INCLUDED_MAX)
+        while (self.id_count + self.hash_count > MERGED_ITEMS_MAX || self.hash_count > pruned::INCLUDED_MAX)
             && let Some(longest) = self.records.pop_front()
         {
-            self.ids -= longest.purged.len();
-            self.hashes -= longest.included.len();
+            self.id_count -= longest.purged.len();
+            self.hash_count -= longest.included.len();
         }
     }
 
@@ -161,7 +161,7 @@ mod tests {
         }
 
         /// Returns the number of requests.
-        fn visit(&self, mut reading: RecordReading, mut visit: impl FnMut(FetchedRecord)) -> usize {
+        fn visit(&self, mut reading: PruneRecordPass, mut visit: impl FnMut(FetchedRecord)) -> usize {
             let mut requests = 0;
             while let Some(paths) = reading.next_batch() {
                 requests += paths.len();
@@ -187,15 +187,16 @@ mod tests {
 
         /// Returns the path of the merged record.
         fn merge(&mut self) -> Option<String> {
-            let mut merge = RecordMerge::default();
-            self.visit(RecordReading::for_merge(self.listed()), |fetched| merge.add(fetched));
+            let mut merge = PruneRecordMerge::default();
+            self.visit(PruneRecordPass::for_merge(self.listed()), |fetched| merge.add(fetched));
             merge.finish().map(|record| self.store(&record))
         }
 
         /// Asserts that a reader finds every id, and returns its number of requests.
         fn read(&self) -> usize {
             let mut found = BTreeSet::new();
-            let requests = self.visit(RecordReading::new(self.listed()), |fetched| found.extend(fetched.record.purged));
+            let requests =
+                self.visit(PruneRecordPass::new(self.listed()), |fetched| found.extend(fetched.record.purged));
             assert!(found.is_superset(&self.purged));
             requests
         }

@@ -6,41 +6,41 @@ use protocol::{format::pack, ids::ChunkId, replicated::PruneOptions};
 use super::*;
 
 const LEN: u32 = 100;
-const KEPT: Need = Need { client: 0, is_kept: true, is_node: false };
+const KEPT: ChunkNeed = ChunkNeed { client: 0, is_kept: true, is_node: false };
 
 fn id(number: u8) -> ChunkId {
     ChunkId([number; 32])
 }
 
 struct Domain {
-    chunks: Chunks,
-    packs: Vec<Pack>,
+    chunks: ChunkTable,
+    packs: Vec<PackState>,
     client_bytes: Vec<u64>,
 }
 
 impl Domain {
-    fn mark(&mut self, id: &ChunkId, need: Need) -> Option<u64> {
-        self.chunks.mark(prefix(id), need, &mut self.client_bytes)
+    fn mark(&mut self, id: &ChunkId, need: ChunkNeed) -> Option<u64> {
+        self.chunks.mark(id_prefix(id), need, &mut self.client_bytes)
     }
 
-    fn plan(&self, max_unused: u8) -> Plan {
-        self.plan_with(Repacking { max_unused, spares_mostly_needed: false })
+    fn plan(&self, max_unused: u8) -> PrunePlan {
+        self.plan_with(RepackRules { max_unused, spares_mostly_needed: false })
     }
 
-    fn plan_with(&self, repacking: Repacking) -> Plan {
-        let mut tallies = Tallies::new(&self.packs, &self.client_bytes);
+    fn plan_with(&self, repacking: RepackRules) -> PrunePlan {
+        let mut tallies = PackTallies::new(&self.packs, &self.client_bytes);
         tallies.add(&self.chunks, &self.packs);
         tallies.plan(&self.packs, repacking, protocol::limits::PRUNE_BATCH_MAX)
     }
 
     /// The number of each pack to repack, with the positions of the chunks to copy.
-    fn sources(&self, plan: &Plan) -> Vec<(u32, Vec<u32>)> {
+    fn sources(&self, plan: &PrunePlan) -> Vec<(u32, Vec<u32>)> {
         let mut useful = BTreeSet::new();
-        for copies in self.chunks.needed() {
-            each_useful(copies, &self.packs, |row, _| _ = useful.insert((row.pack, row.offset / LEN)));
+        for copies in self.chunks.needed_chunks() {
+            for_each_useful_copy(copies, &self.packs, |row, _| _ = useful.insert((row.pack, row.offset / LEN)));
         }
         let positions = |pack: u32| useful.iter().filter(|it| it.0 == pack).map(|it| it.1).collect();
-        plan.sources.iter().map(|pack| (*pack, positions(*pack))).collect()
+        plan.packs_to_repack.iter().map(|pack| (*pack, positions(*pack))).collect()
     }
 }
 
@@ -49,11 +49,16 @@ fn stored<P: AsRef<[u8]>>(contents: &[P]) -> Domain {
     let mut rows = Vec::new();
     let mut packs = Vec::new();
     for (number, ids) in (0..).zip(contents.iter().map(P::as_ref)) {
-        let table = (0..).zip(ids).map(|(at, it)| pack::Row { id: id(*it), offset: at * LEN, len: LEN });
-        rows.extend(table.map(|row| Row::new(number, &row)));
-        packs.push(Pack { len: LEN * ids.len() as u32, key: 1, indexed: Indexed::ForAll, ..Pack::default() });
+        let table = (0..).zip(ids).map(|(at, it)| pack::PackedChunk { id: id(*it), offset: at * LEN, len: LEN });
+        rows.extend(table.map(|row| ChunkCopy::new(number, &row)));
+        packs.push(PackState {
+            len: LEN * ids.len() as u32,
+            key_number: 1,
+            indexed_for: IndexedFor::AllMembers,
+            ..PackState::default()
+        });
     }
-    Domain { chunks: Chunks::new(rows), packs, client_bytes: Vec::new() }
+    Domain { chunks: ChunkTable::new(rows), packs, client_bytes: Vec::new() }
 }
 
 fn needing(mut chunks: Domain, ids: &[u8]) -> Domain {
@@ -68,19 +73,19 @@ fn a_bucket_keeps_mostly_needed_packs_unless_a_limit_is_given() {
     let mut chunks = needing(stored(&[[1, 2, 3, 4], [5, 6, 7, 8]]), &[1, 2, 3, 5, 6]);
     let repacked = |chunks: &Domain, given, is_bucket| {
         let options = PruneOptions { max_unused: max_unused_option(given), ..PruneOptions::default() };
-        chunks.plan_with(Repacking::new(options, is_bucket)).sources
+        chunks.plan_with(RepackRules::new(options, is_bucket)).packs_to_repack
     };
     assert_eq!(repacked(&chunks, None, true), [1]);
     assert_eq!(repacked(&chunks, Some(10), true), [1, 0]);
     assert_eq!(repacked(&chunks, None, false), [1, 0]);
-    chunks.packs[0].indexed = Indexed::No;
+    chunks.packs[0].indexed_for = IndexedFor::Nobody;
     assert_eq!(repacked(&chunks, None, true), [0, 1], "a repair is not postponed");
 }
 
 #[test]
 fn the_emptiest_packs_are_repacked_until_little_enough_is_unused() {
     let chunks = needing(stored(&[&[1, 2, 3, 4], &[5, 6, 7, 8], &[9, 10, 11, 12]]), &[1, 2, 3, 6]);
-    assert_eq!((chunks.plan(100).dead, chunks.sources(&chunks.plan(100))), (vec![2], vec![]));
+    assert_eq!((chunks.plan(100).dead_packs, chunks.sources(&chunks.plan(100))), (vec![2], vec![]));
     let plan = chunks.plan(20);
     assert_eq!(chunks.sources(&plan), [(1, vec![1])]);
     assert_eq!((plan.usage.live, plan.usage.freeable, plan.usage.unused, plan.usage.to_copy), (400, 700, 100, 100));
@@ -91,21 +96,21 @@ fn the_emptiest_packs_are_repacked_until_little_enough_is_unused() {
 fn a_pack_that_a_backup_may_use_stays() {
     let mut chunks = stored(&[[1], [2]]);
     chunks.packs[0].is_pending = true;
-    assert_eq!((chunks.plan(0).dead, chunks.plan(0).usage.pending), (vec![1], 100));
+    assert_eq!((chunks.plan(0).dead_packs, chunks.plan(0).usage.pending), (vec![1], 100));
 }
 
 #[test]
 fn a_duplicate_goes_only_if_everybody_can_read_the_other_copy() {
-    let twice = |change: fn(&mut Pack)| {
+    let twice = |change: fn(&mut PackState)| {
         let mut chunks = needing(stored(&[[1], [1]]), &[1]);
         change(&mut chunks.packs[0]);
-        chunks.plan(0).dead
+        chunks.plan(0).dead_packs
     };
     assert_eq!(twice(|_| {}), [1]);
     assert_eq!(twice(|pack| pack.is_suspect = true), [0]);
-    assert_eq!(twice(|pack| pack.indexed = Indexed::Privately), [0]);
-    assert_eq!(twice(|pack| pack.key = 2), [0], "older recovery kits do not open the newer key");
-    assert_eq!(twice(|pack| (pack.key, pack.indexed) = (0, Indexed::Privately)), [0; 0]);
+    assert_eq!(twice(|pack| pack.indexed_for = IndexedFor::SomeMembers), [0]);
+    assert_eq!(twice(|pack| pack.key_number = 2), [0], "older recovery kits do not open the newer key");
+    assert_eq!(twice(|pack| (pack.key_number, pack.indexed_for) = (0, IndexedFor::SomeMembers)), [0; 0]);
 }
 
 #[test]
@@ -113,18 +118,18 @@ fn a_damaged_pack_is_repacked_once_its_needed_chunks_are_intact_under_a_newer_ke
     let sources = |newer: &[u8], indexed| {
         let mut chunks = needing(stored(&[&[1, 2], newer]), &[1, 2]);
         chunks.packs[0].is_suspect = true;
-        (chunks.packs[1].key, chunks.packs[1].indexed) = (2, indexed);
+        (chunks.packs[1].key_number, chunks.packs[1].indexed_for) = (2, indexed);
         chunks.sources(&chunks.plan(100))
     };
-    assert_eq!(sources(&[1, 2], Indexed::ForAll), [(0, vec![0, 1])]);
-    assert_eq!(sources(&[1], Indexed::ForAll), [], "a copy of the storage may still repair the other chunk");
-    assert_eq!(sources(&[1, 2], Indexed::Privately), []);
+    assert_eq!(sources(&[1, 2], IndexedFor::AllMembers), [(0, vec![0, 1])]);
+    assert_eq!(sources(&[1], IndexedFor::AllMembers), [], "a copy of the storage may still repair the other chunk");
+    assert_eq!(sources(&[1, 2], IndexedFor::SomeMembers), []);
 }
 
 #[test]
 fn a_needed_chunk_that_the_index_lacks_is_repacked() {
     let mut chunks = needing(stored(&[[1, 2]]), &[1, 2]);
-    chunks.packs[0].indexed = Indexed::No;
+    chunks.packs[0].indexed_for = IndexedFor::Nobody;
     assert_eq!(chunks.sources(&chunks.plan(100)), [(0, vec![0, 1])]);
 }
 
@@ -134,7 +139,7 @@ fn usage_distinguishes_own_from_shared_and_forgotten_bytes() {
     for (client, is_kept, number) in
         [(0, true, 1), (0, true, 1), (0, true, 2), (0, false, 3), (0, false, 4), (1, true, 2), (1, true, 3)]
     {
-        chunks.mark(&id(number), Need { client, is_kept, is_node: false });
+        chunks.mark(&id(number), ChunkNeed { client, is_kept, is_node: false });
     }
     assert_eq!(chunks.mark(&id(9), KEPT), None);
     assert_eq!(chunks.plan(0).own_and_shared, [(100, 100), (100, 100)]);
@@ -150,7 +155,7 @@ proptest! {
         for number in 0..=u8::MAX {
             let copies = packs.iter().flatten().filter(|it| **it <= number).count();
             chunks.mark(&id(number), KEPT);
-            prop_assert_eq!(chunks.chunks.needed().flatten().count(), copies, "id {}", number);
+            prop_assert_eq!(chunks.chunks.needed_chunks().flatten().count(), copies, "id {}", number);
         }
     }
 
@@ -162,14 +167,14 @@ proptest! {
     ) {
         let mut chunks = stored(&packs.iter().map(|pack| &pack.0).collect::<Vec<_>>());
         for (pack, (_, indexed, key, state)) in chunks.packs.iter_mut().zip(&packs) {
-            pack.indexed = [Indexed::No, Indexed::Privately, Indexed::ForAll][usize::from(*indexed)];
-            pack.key = *key;
+            pack.indexed_for = [IndexedFor::Nobody, IndexedFor::SomeMembers, IndexedFor::AllMembers][usize::from(*indexed)];
+            pack.key_number = *key;
             pack.is_pending = *state == 0;
             pack.is_suspect = *state == 1;
         }
         let needed: BTreeSet<u8> = needed.into_iter().filter(|it| chunks.mark(&id(*it), KEPT).is_some()).collect();
         let plan = chunks.plan(max_unused);
-        let dead = &plan.dead;
+        let dead = &plan.dead_packs;
         let sources = chunks.sources(&plan);
         let mut left = BTreeSet::new();
         for (number, (ids, ..)) in (0..).zip(&packs).filter(|(number, _)| !dead.contains(number)) {

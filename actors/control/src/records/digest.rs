@@ -43,6 +43,6 @@ impl RecordSet {
 
 /// The number of requested hashes that a reply ending with `last` has settled. Earlier hashes that it omits no longer
 /// exist, and later ones did not fit. An empty reply means that none exists.
-pub fn served(requested: &[Hash], last: Option<Hash>) -> usize {
+pub fn settled_count(requested: &[Hash], last: Option<Hash>) -> usize {
     requested.iter().position(|hash| Some(*hash) == last).map_or(requested.len(), |index| index + 1)
 }

@@ -19,24 +19,24 @@ use std::{
     sync::Arc,
 };
 
-pub use digest::{SHARDS, served};
+pub use digest::{SHARDS, settled_count};
 use protocol::{
     codec::DecodeError,
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},
     record::{
-        Authors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Person, Record, SecretId, SignedRecord, Storage,
-        StorageFlag, Subject, TokenTerms, Version,
+        AllowedAuthors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Person, Record, SecretId, SignedRecord,
+        Storage, StorageFlag, Subject, TokenTerms, Version,
     },
 };
 
 use crate::{
     network::addresses,
-    records::reconcile::{Hashed, Trie},
+    records::reconcile::{Hashed, MerkleTrie},
 };
 
 /// The result of inserting a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Inserted {
+pub enum InsertOutcome {
     /// It is kept. An older one of the same subject and author is gone.
     New,
     /// It was already in the set.
@@ -53,20 +53,20 @@ pub struct RecordSet {
     cluster: ClusterId,
     /// The newest root key that is known.
     root: PublicKey,
-    kept: BTreeMap<(Subject, PublicKey), Arc<Record>>,
-    by_hash: Trie<Arc<Record>>,
+    admitted: BTreeMap<(Subject, PublicKey), Arc<Record>>,
+    by_hash: MerkleTrie<Arc<Record>>,
     /// Shared secrets that the newest keyset no longer admits. They are kept because their boxes may be the only ones
     /// that a node can decrypt, but never win and are not sent to peers.
-    boxes: BTreeMap<(Subject, PublicKey), Arc<Record>>,
+    unadmitted_secrets: BTreeMap<(Subject, PublicKey), Arc<Record>>,
 }
 
 /// The disk changes to make before a batch of records is inserted.
 #[derive(Debug, Default)]
-pub struct Sifted {
+pub struct DiskChanges {
     /// The records to write, at most one for each subject and author.
-    pub fresh: Vec<Record>,
+    pub to_write: Vec<Record>,
     /// The hashes of the records to delete.
-    pub replaced: Vec<Hash>,
+    pub to_delete: Vec<Hash>,
 }
 
 impl Hashed for Arc<Record> {
@@ -77,88 +77,97 @@ impl Hashed for Arc<Record> {
 
 impl PartialEq for RecordSet {
     fn eq(&self, other: &Self) -> bool {
-        (&self.cluster, &self.root, &self.kept) == (&other.cluster, &other.root, &other.kept)
+        (&self.cluster, &self.root, &self.admitted) == (&other.cluster, &other.root, &other.admitted)
     }
 }
 
 impl RecordSet {
     /// An empty set that trusts `root` and its successors.
     pub fn new(cluster: ClusterId, root: PublicKey) -> Self {
-        Self { cluster, root, kept: BTreeMap::new(), by_hash: Trie::default(), boxes: BTreeMap::new() }
+        Self {
+            cluster,
+            root,
+            admitted: BTreeMap::new(),
+            by_hash: MerkleTrie::default(),
+            unadmitted_secrets: BTreeMap::new(),
+        }
     }
 
     /// Rebuilds a set from the records on disk.
     pub fn restore(cluster: ClusterId, root: PublicKey, records: impl IntoIterator<Item = Record>) -> Self {
         let mut set = Self::new(cluster, root);
-        set.boxes = records.into_iter().map(|record| (record.subject_and_author(), Arc::new(record))).collect();
-        set.review();
+        set.unadmitted_secrets =
+            records.into_iter().map(|record| (record.subject_and_author(), Arc::new(record))).collect();
+        set.recheck_against_keyset();
         set
     }
 
     /// Checks form, size, signature and cluster of a record, for `insert`.
     pub fn open(&self, signed: SignedRecord) -> Result<Record, DecodeError> {
-        Record::open(signed, &self.cluster)
+        Record::verify(signed, &self.cluster)
     }
 
     /// The result that `insert` would return.
-    pub fn judge(&self, record: &Record) -> Inserted {
+    pub fn insert_outcome(&self, record: &Record) -> InsertOutcome {
         if !self.admits(record) {
-            return Inserted::Refused;
+            return InsertOutcome::Refused;
         }
-        let Some(head) = self.kept.get(&record.subject_and_author()) else { return Inserted::New };
+        let Some(head) = self.admitted.get(&record.subject_and_author()) else { return InsertOutcome::New };
         match rank(record).cmp(&rank(head)) {
-            std::cmp::Ordering::Greater => Inserted::New,
-            std::cmp::Ordering::Equal => Inserted::Known,
-            std::cmp::Ordering::Less => Inserted::Superseded,
+            std::cmp::Ordering::Greater => InsertOutcome::New,
+            std::cmp::Ordering::Equal => InsertOutcome::Known,
+            std::cmp::Ordering::Less => InsertOutcome::Superseded,
         }
     }
 
     /// Computes the effect of inserting a batch, so that the caller can persist it first.
-    pub fn sift(&self, mut records: Vec<Record>) -> Sifted {
+    pub fn plan_insert(&self, mut records: Vec<Record>) -> DiskChanges {
         // Keep refused records for now: a secret's storage or domain may be in the same batch.
-        records.retain(|record| !matches!(self.judge(record), Inserted::Known | Inserted::Superseded));
+        records
+            .retain(|record| !matches!(self.insert_outcome(record), InsertOutcome::Known | InsertOutcome::Superseded));
         let subjects = || records.iter().map(Record::subject);
         let has_keyset = subjects().any(|subject| subject == Subject::Keyset);
         let has_secret = subjects().any(|subject| matches!(subject, Subject::Secret(_)));
         let has_secret_owner = subjects().any(|subject| matches!(subject, Subject::Storage(_) | Subject::Domain(_)));
         if has_keyset || (has_secret && has_secret_owner) {
-            self.sift_dependent(records)
+            self.plan_dependent_insert(records)
         } else {
-            self.sift_independent(records)
+            self.plan_independent_insert(records)
         }
     }
 
     /// Sifts records of which one can change the validity of another, by inserting them into a clone of the set.
-    fn sift_dependent(&self, records: Vec<Record>) -> Sifted {
+    fn plan_dependent_insert(&self, records: Vec<Record>) -> DiskChanges {
         let mut next = self.clone();
         next.insert_all(records);
-        let fresh = next.held().filter(|record| !self.holds(record)).cloned().collect();
-        let replaced = self.held().filter(|record| !next.holds(record)).map(|record| *record.hash()).collect();
-        Sifted { fresh, replaced }
+        let fresh = next.stored_records().filter(|record| !self.is_stored(record)).cloned().collect();
+        let replaced =
+            self.stored_records().filter(|record| !next.is_stored(record)).map(|record| *record.hash()).collect();
+        DiskChanges { to_write: fresh, to_delete: replaced }
     }
 
     /// Sifts records that can be judged one by one. The best of each subject and author is kept.
-    fn sift_independent(&self, records: Vec<Record>) -> Sifted {
+    fn plan_independent_insert(&self, records: Vec<Record>) -> DiskChanges {
         let mut best: BTreeMap<(Subject, PublicKey), Record> = BTreeMap::new();
-        for record in records.into_iter().filter(|record| self.judge(record) == Inserted::New) {
+        for record in records.into_iter().filter(|record| self.insert_outcome(record) == InsertOutcome::New) {
             let is_better = best.get(&record.subject_and_author()).is_none_or(|other| rank(&record) > rank(other));
             if is_better {
                 best.insert(record.subject_and_author(), record);
             }
         }
-        let predecessors = |slot| self.kept.get(slot).into_iter().chain(self.boxes.get(slot));
+        let predecessors = |slot| self.admitted.get(slot).into_iter().chain(self.unadmitted_secrets.get(slot));
         let replaced = best.keys().flat_map(predecessors).map(|record| *record.hash()).collect();
-        Sifted { fresh: best.into_values().collect(), replaced }
+        DiskChanges { to_write: best.into_values().collect(), to_delete: replaced }
     }
 
     /// Adds a record of this cluster.
-    pub fn insert(&mut self, record: Record) -> Inserted {
-        let inserted = self.judge(&record);
-        if inserted == Inserted::New {
+    pub fn insert(&mut self, record: Record) -> InsertOutcome {
+        let inserted = self.insert_outcome(&record);
+        if inserted == InsertOutcome::New {
             let is_keyset = record.subject() == Subject::Keyset;
-            self.keep(Arc::new(record));
+            self.store(Arc::new(record));
             if is_keyset {
-                self.review();
+                self.recheck_against_keyset();
             }
         }
         inserted
@@ -176,38 +185,40 @@ impl RecordSet {
 
     /// Stores an admitted record in place of its predecessor. A keyset by another author makes that author the root
     /// key.
-    fn keep(&mut self, record: Arc<Record>) {
+    fn store(&mut self, record: Arc<Record>) {
         if record.subject() == Subject::Keyset && *record.author() != self.root {
             // Drop the previous root's keyset, whatever its number.
             let old_root = std::mem::replace(&mut self.root, *record.author());
-            if let Some(before) = self.kept.remove(&(Subject::Keyset, old_root)) {
+            if let Some(before) = self.admitted.remove(&(Subject::Keyset, old_root)) {
                 self.by_hash.remove(before.hash());
             }
         }
-        self.boxes.remove(&record.subject_and_author());
-        if let Some(replaced) = self.kept.insert(record.subject_and_author(), record.clone()) {
+        self.unadmitted_secrets.remove(&record.subject_and_author());
+        if let Some(replaced) = self.admitted.insert(record.subject_and_author(), record.clone()) {
             self.by_hash.remove(replaced.hash());
         }
         self.by_hash.insert(record);
     }
 
     /// Checks all records against the newest keyset, and drops those that it does not admit.
-    fn review(&mut self) {
-        let kept = std::mem::take(&mut self.kept);
-        let boxes = std::mem::take(&mut self.boxes);
-        self.by_hash = Trie::default();
+    fn recheck_against_keyset(&mut self) {
+        let kept = std::mem::take(&mut self.admitted);
+        let boxes = std::mem::take(&mut self.unadmitted_secrets);
+        self.by_hash = MerkleTrie::default();
         // Subjects sort so that the keyset comes first.
         for (slot, record) in kept.into_iter().chain(boxes) {
-            match self.judge(&record) {
-                Inserted::New => self.keep(record),
-                Inserted::Refused if matches!(slot.0, Subject::Secret(_)) => _ = self.boxes.insert(slot, record),
+            match self.insert_outcome(&record) {
+                InsertOutcome::New => self.store(record),
+                InsertOutcome::Refused if matches!(slot.0, Subject::Secret(_)) => {
+                    _ = self.unadmitted_secrets.insert(slot, record)
+                }
                 _ => {}
             }
         }
     }
 
     /// The first record that would be refused if the whole batch were inserted.
-    pub fn refused<'a>(&self, records: &'a [Record]) -> Option<&'a Record> {
+    pub fn first_refused<'a>(&self, records: &'a [Record]) -> Option<&'a Record> {
         let is_plain = |record: &Record| record.subject() != Subject::Keyset && self.admits(record);
         if records.iter().all(is_plain) {
             return None;
@@ -224,24 +235,27 @@ impl RecordSet {
         let version = record.version();
         if subject == Subject::Keyset {
             // Refuse a keyset that this program cannot decode, which would leave it without a usable one.
-            return version.counter == 0 && record.keyset_under(&self.root).is_some();
+            return version.counter == 0 && record.keyset_trusted_by(&self.root).is_some();
         }
         let Some((number, keyset)) = self.keyset() else { return false };
         version.keyset <= number
             && may_author(keyset, &self.root, &subject, author)
             // Without an owner, an orchestrator could store any number of secrets.
-            && secret_id(&subject).is_none_or(|id| self.winner(&id.owner()).is_some())
+            && secret_id(&subject).is_none_or(|id| self.winner(&id.owner_subject()).is_some())
     }
 
     /// All records that must be on disk.
-    fn held(&self) -> impl Iterator<Item = &Record> {
-        self.kept.values().chain(self.boxes.values()).map(Arc::as_ref)
+    fn stored_records(&self) -> impl Iterator<Item = &Record> {
+        self.admitted.values().chain(self.unadmitted_secrets.values()).map(Arc::as_ref)
     }
 
     /// Whether this exact record is stored, either as an admitted one or as a secret that is kept only for its boxes.
-    fn holds(&self, record: &Record) -> bool {
+    fn is_stored(&self, record: &Record) -> bool {
         let key = record.subject_and_author();
-        self.kept.get(&key).or_else(|| self.boxes.get(&key)).is_some_and(|stored| stored.hash() == record.hash())
+        self.admitted
+            .get(&key)
+            .or_else(|| self.unadmitted_secrets.get(&key))
+            .is_some_and(|stored| stored.hash() == record.hash())
     }
 
     /// The record with this hash.
@@ -250,18 +264,18 @@ impl RecordSet {
     }
 
     /// The records by their hashes, for reconciliation.
-    pub fn by_hash(&self) -> &Trie<Arc<Record>> {
+    pub fn by_hash(&self) -> &MerkleTrie<Arc<Record>> {
         &self.by_hash
     }
 
     /// The number of records.
     pub fn count(&self) -> usize {
-        self.kept.len()
+        self.admitted.len()
     }
 
     /// All records, including those that do not win their subject.
     pub fn iter(&self) -> impl Iterator<Item = &Record> {
-        self.kept.values().map(Arc::as_ref)
+        self.admitted.values().map(Arc::as_ref)
     }
 
     /// The newest keyset that the root signed, with its number.
@@ -280,7 +294,7 @@ impl RecordSet {
 
     /// The record of the newest keyset.
     pub fn keyset_record(&self) -> Option<&Record> {
-        self.kept.get(&(Subject::Keyset, self.root)).map(Arc::as_ref)
+        self.admitted.get(&(Subject::Keyset, self.root)).map(Arc::as_ref)
     }
 
     /// The orchestrators of the newest keyset, with their announced addresses added.
@@ -312,16 +326,16 @@ impl RecordSet {
     /// The winning records of some subjects, by subject.
     pub fn winners_in(&self, subjects: impl RangeBounds<Subject>) -> impl Iterator<Item = &Record> {
         let start = match subjects.start_bound() {
-            Bound::Included(subject) => Bound::Included((*subject, LOWEST)),
-            Bound::Excluded(subject) => Bound::Excluded((*subject, HIGHEST)),
+            Bound::Included(subject) => Bound::Included((*subject, LOWEST_AUTHOR)),
+            Bound::Excluded(subject) => Bound::Excluded((*subject, HIGHEST_AUTHOR)),
             Bound::Unbounded => Bound::Unbounded,
         };
         let end = match subjects.end_bound() {
-            Bound::Included(subject) => Bound::Included((*subject, HIGHEST)),
-            Bound::Excluded(subject) => Bound::Excluded((*subject, LOWEST)),
+            Bound::Included(subject) => Bound::Included((*subject, HIGHEST_AUTHOR)),
+            Bound::Excluded(subject) => Bound::Excluded((*subject, LOWEST_AUTHOR)),
             Bound::Unbounded => Bound::Unbounded,
         };
-        let mut heads = self.kept.range((start, end)).peekable();
+        let mut heads = self.admitted.range((start, end)).peekable();
         std::iter::from_fn(move || {
             let ((subject, _), mut winner) = heads.next()?;
             while let Some((_, other)) = heads.next_if(|((next, _), _)| next == subject) {
@@ -354,7 +368,7 @@ impl RecordSet {
     /// A repository's storage, unless it was removed.
     pub fn storage(&self, id: &RepositoryId) -> Option<&Storage> {
         match self.winner(&Subject::Storage(*id))?.payload() {
-            Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage),
+            Payload::Storage(storage) if !storage.has_flag(StorageFlag::Removed) => Some(storage),
             _ => None,
         }
     }
@@ -363,7 +377,7 @@ impl RecordSet {
     pub fn storages(&self) -> impl Iterator<Item = &Storage> {
         let all = Subject::Storage(RepositoryId([0; 16]))..=Subject::Storage(RepositoryId([u8::MAX; 16]));
         self.winners_in(all).filter_map(|record| match record.payload() {
-            Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage),
+            Payload::Storage(storage) if !storage.has_flag(StorageFlag::Removed) => Some(storage),
             _ => None,
         })
     }
@@ -387,7 +401,7 @@ impl RecordSet {
 
     /// The hash of a secret, from its storage or domain record. It identifies the valid secret, regardless of the
     /// version and author of the record that carries the boxes.
-    pub fn commitment(&self, id: &SecretId) -> Option<Hash> {
+    pub fn secret_commitment(&self, id: &SecretId) -> Option<Hash> {
         let credential = |repository, slot| Some(self.storage(repository)?.location(slot)?.storage.credential);
         match id {
             SecretId::StorageMinting(repository) => credential(repository, 0),
@@ -397,24 +411,27 @@ impl RecordSet {
     }
 
     /// The ids of the shared secrets that have both a record and a commitment.
-    pub fn secrets(&self) -> impl Iterator<Item = SecretId> {
+    pub fn secret_ids(&self) -> impl Iterator<Item = SecretId> {
         let first = Subject::Secret(SecretId::StorageMinting(RepositoryId([0; 16])));
         let last = Subject::Secret(SecretId::StorageLocation(RepositoryId([u8::MAX; 16]), protocol::limits::SLOT_MAX));
-        let all = self.kept.range((first, LOWEST)..=(last, HIGHEST)).chain(&self.boxes);
+        let all = self.admitted.range((first, LOWEST_AUTHOR)..=(last, HIGHEST_AUTHOR)).chain(&self.unadmitted_secrets);
         let ids: BTreeSet<SecretId> = all.filter_map(|((subject, _), _)| secret_id(subject)).collect();
-        ids.into_iter().filter(|id| self.commitment(id).is_some())
+        ids.into_iter().filter(|id| self.secret_commitment(id).is_some())
     }
 
     /// All records about a subject, including those that do not win.
-    pub fn about(&self, subject: Subject) -> impl Iterator<Item = &Record> {
-        self.kept.range((subject, LOWEST)..=(subject, HIGHEST)).map(|(_, record)| record.as_ref())
+    pub fn all_about(&self, subject: Subject) -> impl Iterator<Item = &Record> {
+        self.admitted.range((subject, LOWEST_AUTHOR)..=(subject, HIGHEST_AUTHOR)).map(|(_, record)| record.as_ref())
     }
 
     /// All records that carry a shared secret, including those of removed authors, newest first.
-    pub fn sealed(&self, id: SecretId) -> Vec<&Record> {
+    pub fn secret_records(&self, id: SecretId) -> Vec<&Record> {
         let subject = Subject::Secret(id);
-        let left = self.boxes.range((subject, LOWEST)..=(subject, HIGHEST)).map(|(_, record)| record.as_ref());
-        let mut sealed: Vec<&Record> = self.about(subject).chain(left).collect();
+        let left = self
+            .unadmitted_secrets
+            .range((subject, LOWEST_AUTHOR)..=(subject, HIGHEST_AUTHOR))
+            .map(|(_, record)| record.as_ref());
+        let mut sealed: Vec<&Record> = self.all_about(subject).chain(left).collect();
         sealed.sort_by_key(|record| std::cmp::Reverse(record.version()));
         sealed
     }
@@ -428,18 +445,18 @@ impl RecordSet {
     }
 
     /// Whether a client was revoked for good.
-    pub fn client_revoked(&self, id: &ClientId) -> bool {
-        self.keys_revoked(id, u64::MAX)
+    pub fn is_client_revoked(&self, id: &ClientId) -> bool {
+        self.are_keys_revoked(id, u64::MAX)
     }
 
     /// Whether a client's key certificate of this number is revoked.
-    pub fn keys_revoked(&self, id: &ClientId, certificate_number: u64) -> bool {
+    pub fn are_keys_revoked(&self, id: &ClientId, certificate_number: u64) -> bool {
         self.winner(&Subject::ClientRevocation(*id))
             .is_some_and(|revocation| certificate_number <= revoked_through(revocation))
     }
 
     /// Whether a token was revoked.
-    pub fn token_revoked(&self, id: &TokenId) -> bool {
+    pub fn is_token_revoked(&self, id: &TokenId) -> bool {
         self.winner(&Subject::TokenRevocation(*id)).is_some()
     }
 }
@@ -448,13 +465,13 @@ impl RecordSet {
 /// narrow a revocation.
 fn revoked_through(record: &Record) -> u64 {
     match record.payload() {
-        Payload::ClientRevocation(revocation) => revocation.last_ended(),
+        Payload::ClientRevocation(revocation) => revocation.last_revoked_certificate(),
         _ => u64::MAX,
     }
 }
 
-const LOWEST: PublicKey = PublicKey([0; 32]);
-const HIGHEST: PublicKey = PublicKey([u8::MAX; 32]);
+const LOWEST_AUTHOR: PublicKey = PublicKey([0; 32]);
+const HIGHEST_AUTHOR: PublicKey = PublicKey([u8::MAX; 32]);
 
 /// Of two records with the same subject and author, the one with the higher rank is kept.
 fn rank(record: &Record) -> (u64, Version, &Hash) {
@@ -467,14 +484,16 @@ pub fn may_author(keyset: &Keyset, root: &PublicKey, subject: &Subject, author: 
     let is_orchestrator = || keyset.orchestrators.iter().any(|orchestrator| orchestrator.key == *author);
     let is_known = !matches!(subject, Subject::Unknown { .. });
     match subject.authors() {
-        Authors::Root => author == root,
-        Authors::Admins => is_admin(),
+        AllowedAuthors::Root => author == root,
+        AllowedAuthors::Admins => is_admin(),
         // Any orchestrator may re-encrypt a secret for a new one. Unknown kinds could not be bounded, so orchestrators
         // sign a new kind only once all of them know it.
-        Authors::Orchestrators => is_admin() || is_known && is_orchestrator(),
+        AllowedAuthors::Orchestrators => is_admin() || is_known && is_orchestrator(),
         // An orchestrator may announce only its own address.
-        Authors::Itself => is_known && is_orchestrator() && subject.parts().1.as_slice() == NodeId::of_key(author).0,
-        Authors::Nobody => false,
+        AllowedAuthors::Itself => {
+            is_known && is_orchestrator() && subject.parts().1.as_slice() == NodeId::of_key(author).0
+        }
+        AllowedAuthors::Nobody => false,
     }
 }
 

@@ -25,7 +25,7 @@ impl RecordSet {
     /// Whether an admin has removed this storage. One whose record has not arrived yet is not removed.
     pub fn is_storage_removed(&self, id: &RepositoryId) -> bool {
         let payload = self.winner(&Subject::Storage(*id)).map(Record::payload);
-        matches!(payload, Some(Payload::Storage(storage)) if storage.has(StorageFlag::Removed))
+        matches!(payload, Some(Payload::Storage(storage)) if storage.has_flag(StorageFlag::Removed))
     }
 
     /// Refuses a record that would create a domain or a storage under a name that another one has.
@@ -60,7 +60,9 @@ impl RecordSet {
         // Names are compared first, because that is much cheaper than a lookup for each client.
         let mut candidates = ledger.enrollments_after(None).filter(|other| other.name == name).chain(renamed);
         candidates.any(|other| {
-            other.client != enrollment.client && self.client_name(other) == name && !self.client_revoked(&other.client)
+            other.client != enrollment.client
+                && self.client_name(other) == name
+                && !self.is_client_revoked(&other.client)
         })
     }
 }

@@ -12,19 +12,19 @@ use protocol::{
     wire::{FleetReport, MachineReport, ReportPeriod},
 };
 
-use super::tables::{Table, Tables, size};
+use super::tables::{ReportTable, TableBuilder, size};
 use crate::{
     cluster_health::{ClusterIssue, ClusterIssues},
     health::{
-        is_of_storage,
-        verdict::{Coverage, MachineVerdict, Tone},
+        is_storage_issue,
+        verdict::{FleetCoverage, MachineVerdict, Tone},
     },
-    text::{count, counted, safe},
+    text::{count, counted, escape_controls},
 };
 
 /// An administrative change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct AdminChange {
     /// Its time.
     pub at: UnixMillis,
     /// Its author.
@@ -35,7 +35,7 @@ pub struct Change {
     pub details: String,
 }
 
-impl Change {
+impl AdminChange {
     /// Stands for the changes of a period that the audit log has lost, so that a report does not deny them. The log
     /// drops its oldest entries, and starts afresh in a rebuild. `entries` is the whole log, oldest first.
     pub fn of_lost_entries<'a>(entries: impl Iterator<Item = &'a AuditEntry>, period: ReportPeriod) -> Option<Self> {
@@ -58,14 +58,14 @@ impl Change {
         const STEP_MS_MAX: u64 = 10 * 60_000;
 
         let steps: Vec<&AuditEntry> = entries.filter(|entry| matches!(entry.act, Act::ClusterVersion(_))).collect();
-        let followed = steps.windows(2).filter(|pair| pair[1].at.since(pair[0].at) <= STEP_MS_MAX);
+        let followed = steps.windows(2).filter(|pair| pair[1].at.millis_since(pair[0].at) <= STEP_MS_MAX);
         followed.map(|pair| pair[0].number).collect()
     }
 }
 
 /// The sums over all machines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct ReportTotals {
     /// The machines that are not permanently revoked.
     pub machines: u64,
     /// Those that are protected.
@@ -82,7 +82,7 @@ pub struct Totals {
     pub issues: u64,
 }
 
-impl Totals {
+impl ReportTotals {
     /// Adds up a report.
     pub fn of(report: &FleetReport) -> Self {
         let coverage = coverage(report);
@@ -115,12 +115,12 @@ impl Totals {
         }
     }
 
-    fn figures(&self) -> Vec<Figure> {
+    fn figures(&self) -> Vec<ReportFigure> {
         vec![
-            Figure { label: "Backups made", value: count(self.backups) },
-            Figure { label: "Backups missed", value: count(self.missed) },
-            Figure { label: "Data added", value: size(self.bytes_added) },
-            Figure {
+            ReportFigure { label: "Backups made", value: count(self.backups) },
+            ReportFigure { label: "Backups missed", value: count(self.missed) },
+            ReportFigure { label: "Data added", value: size(self.bytes_added) },
+            ReportFigure {
                 label: "Machines with a passed check",
                 value: format!("{} of {}", count(self.checked), count(self.machines)),
             },
@@ -128,14 +128,14 @@ impl Totals {
     }
 }
 
-fn coverage(report: &FleetReport) -> Coverage {
-    Coverage::count(report.machines.items.iter().map(MachineVerdict::of_report)).unwrap_or_default()
+fn coverage(report: &FleetReport) -> FleetCoverage {
+    FleetCoverage::count(report.machines.items.iter().map(MachineVerdict::of_report)).unwrap_or_default()
 }
 
 /// The warnings and critical issues, each with the name of what has it.
 pub(super) fn open_issues(report: &FleetReport) -> impl Iterator<Item = (&str, &HealthIssue)> {
     let is_repeated = |issue: &HealthIssue| {
-        is_of_storage(issue) && report.issues.iter().any(|condition| condition.issue.kind == issue.kind)
+        is_storage_issue(issue) && report.issues.iter().any(|condition| condition.issue.kind == issue.kind)
     };
     let of_machines = report.machines.items.iter().flat_map(|machine| {
         machine.health.iter().flat_map(|health| &health.issues).map(|issue| (machine.name.as_str(), issue))
@@ -147,7 +147,7 @@ pub(super) fn open_issues(report: &FleetReport) -> impl Iterator<Item = (&str, &
 
 /// A number with its caption.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Figure {
+pub struct ReportFigure {
     /// The caption.
     pub label: &'static str,
     /// The number.
@@ -156,7 +156,7 @@ pub struct Figure {
 
 /// A report for people. Control characters in its texts are escaped, but markup is not.
 #[derive(Debug, Clone)]
-pub struct Document {
+pub struct ReportDocument {
     /// The name of the report, with the cluster's.
     pub title: String,
     /// The verdict in one sentence, without a full stop.
@@ -166,31 +166,31 @@ pub struct Document {
     /// The period and its time zone.
     pub period: String,
     /// The sums over all machines.
-    pub figures: Vec<Figure>,
+    pub figures: Vec<ReportFigure>,
     /// The open issues, if there are any, and then the machines, any jobs, storages, copies and changes.
-    pub tables: Vec<Table>,
+    pub tables: Vec<ReportTable>,
     /// Says which figures are about the period, and when the report was made.
     pub footnote: String,
 }
 
-impl Document {
+impl ReportDocument {
     /// Words a report. `changes` is None if the reader may not see them. Each table has at most `rows_max` rows.
-    pub fn new(report: &FleetReport, changes: Option<&[Change]>, zone: &TimeZone, rows_max: usize) -> Self {
-        let totals = Totals::of(report);
-        let tables = Tables { report, zone, rows_max };
+    pub fn new(report: &FleetReport, changes: Option<&[AdminChange]>, zone: &TimeZone, rows_max: usize) -> Self {
+        let totals = ReportTotals::of(report);
+        let tables = TableBuilder { report, zone, rows_max };
         let cluster_issues: ClusterIssues =
             report.issues.iter().map(|condition| ClusterIssue::of(&condition.about, condition.issue.clone())).collect();
         let tone = cluster_issues.tone(Some(coverage(report)));
-        let from = tables.time(report.period.from);
-        let until = tables.time(report.period.until);
+        let from = tables.format_time(report.period.from);
+        let until = tables.format_time(report.period.until);
         let mut period = format!("{from} to {until} ({})", zone.iana_name().unwrap_or("local time"));
         let mut footnote = format!(
             "Backups, missed backups, added data, growth and changes are those of the period. Everything else is the \
              state at {}.",
-            tables.time(report.at)
+            tables.format_time(report.at)
         );
         if let Some(complete_from) = report.machines.items.iter().filter_map(MachineReport::complete_from).max() {
-            let complete_from = tables.time(complete_from);
+            let complete_from = tables.format_time(complete_from);
             period += &format!(", incomplete before {complete_from}");
             footnote += &format!(
                 " The cluster keeps no record of purged snapshots that are over 30 days old, so the counts of backups, \
@@ -198,7 +198,7 @@ impl Document {
             );
         }
         Self {
-            title: format!("Backup report for {}", safe(&report.cluster)),
+            title: format!("Backup report for {}", escape_controls(&report.cluster)),
             headline: totals.headline(),
             tone,
             period,
@@ -216,7 +216,7 @@ impl Document {
     }
 
     /// The whole report as plain text. `layout` turns the rows of a table into lines.
-    pub fn text(&self, layout: impl Fn(&Table) -> String) -> String {
+    pub fn text(&self, layout: impl Fn(&ReportTable) -> String) -> String {
         let mut text = self.head_text();
         for table in &self.tables {
             text += &format!("\n{}\n", table.title);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every text of the report passes through `escaped`.
 
-use super::{Column, Document, Table};
+use super::{ReportColumn, ReportDocument, ReportTable};
 
 const HEAD: &str = r#"<!doctype html>
 <html lang="en">
@@ -63,23 +63,23 @@ fn escaped(text: &str) -> String {
 }
 
 /// Sentences in which backticks mark commands.
-fn prose(text: &str) -> String {
+fn prose_html(text: &str) -> String {
     let piece = |(index, piece): (usize, &str)| {
         if index % 2 == 0 { escaped(piece) } else { format!("<code>{}</code>", escaped(piece)) }
     };
     text.split('`').enumerate().map(piece).collect()
 }
 
-fn table(table: &Table) -> String {
+fn table_html(table: &ReportTable) -> String {
     let mut html = format!("<h2>{}</h2>\n", escaped(table.title));
     if !table.rows.is_empty() {
-        let heading = |column: &Column| format!(r#"<th class="{}">{}</th>"#, column.class, escaped(column.label));
+        let heading = |column: &ReportColumn| format!(r#"<th class="{}">{}</th>"#, column.class, escaped(column.label));
         let headings: String = table.columns.iter().map(heading).collect();
         html += &format!("<table>\n<thead><tr>{headings}</tr></thead>\n<tbody>\n");
         for row in &table.rows {
             html += "<tr>";
             for (column, cell) in table.columns.iter().zip(row) {
-                let mut text = if column.is_prose() { prose(&cell.text) } else { escaped(&cell.text) };
+                let mut text = if column.is_prose() { prose_html(&cell.text) } else { escaped(&cell.text) };
                 if let Some(tone) = cell.tone {
                     text = format!(r#"<b class="{}">{text}</b>"#, tone.name());
                 }
@@ -89,11 +89,11 @@ fn table(table: &Table) -> String {
         }
         html += "</tbody>\n</table>\n";
     }
-    html.extend(table.note.iter().map(|note| format!("<p class=\"muted\">{}</p>\n", prose(note))));
+    html.extend(table.note.iter().map(|note| format!("<p class=\"muted\">{}</p>\n", prose_html(note))));
     html
 }
 
-impl Document {
+impl ReportDocument {
     /// The whole report as an HTML document.
     pub fn html(&self) -> String {
         let title = escaped(&self.title);
@@ -103,7 +103,7 @@ impl Document {
         for figure in &self.figures {
             html += &format!("<p class=\"figure\">{} <b>{}</b></p>\n", escaped(figure.label), escaped(&figure.value));
         }
-        html.extend(self.tables.iter().map(table));
+        html.extend(self.tables.iter().map(table_html));
         html + &format!("<br>\n<p class=\"muted\">{}</p>\n</body>\n</html>\n", escaped(&self.footnote))
     }
 }

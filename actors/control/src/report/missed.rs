@@ -25,7 +25,7 @@ use protocol::{
 
 use crate::{
     Ledger, RecordSet,
-    policy::{Selection, Values},
+    policy::{SelectedPolicies, Values},
     schedule::Timetable,
 };
 
@@ -36,17 +36,17 @@ const OFFSET_MS_MAX: u64 = 14 * HOUR_MS;
 const OFFSET_STEP_MS: usize = 1_800_000;
 
 /// The policies from one change to the next.
-struct Revision {
+struct RevisionInForce {
     since: UnixMillis,
     /// None before the first policy was set.
     index: Option<PolicyIndex>,
 }
 
 /// The values of each job of a machine.
-type Jobs = BTreeMap<JobName, Arc<Values>>;
+type ValuesByJob = BTreeMap<JobName, Arc<Values>>;
 
 /// A span of time in which a job had one schedule.
-pub(super) struct Stretch {
+pub(super) struct SchedulePeriod {
     since: UnixMillis,
     until: UnixMillis,
     /// None if the job did not exist, or the policies of that time are not known.
@@ -54,43 +54,44 @@ pub(super) struct Stretch {
 }
 
 /// The schedules that were in force during a period.
-pub(super) struct Schedules<'a> {
+pub(super) struct ScheduleHistory<'a> {
     records: &'a RecordSet,
     period: ReportPeriod,
     /// Oldest first.
-    revisions: Vec<Revision>,
-    cache: BTreeMap<Vec<Hash>, Arc<Jobs>>,
-    work: usize,
+    revisions: Vec<RevisionInForce>,
+    cache: BTreeMap<Vec<Hash>, Arc<ValuesByJob>>,
+    work_done: usize,
 }
 
-impl<'a> Schedules<'a> {
+impl<'a> ScheduleHistory<'a> {
     pub fn new(records: &'a RecordSet, ledger: &Ledger, period: ReportPeriod) -> Self {
-        Self { records, period, revisions: revisions(records, ledger, period), cache: BTreeMap::new(), work: 0 }
+        Self { records, period, revisions: revisions(records, ledger, period), cache: BTreeMap::new(), work_done: 0 }
     }
 
     /// The number of slots and revisions that were evaluated so far.
-    pub fn work(&self) -> usize {
-        self.work
+    pub fn work_done(&self) -> usize {
+        self.work_done
     }
 
     /// The runs that a job has missed among those due from `known_from` on. `backups` are in ascending order, and
     /// include the last one before the period. None if nothing was scheduled, or too much to count.
-    pub fn missed(
+    pub fn count_missed(
         &mut self,
         client: &ClientId,
-        periods: Vec<Stretch>,
+        periods: Vec<SchedulePeriod>,
         known_from: UnixMillis,
         backups: &[UnixMillis],
     ) -> Option<u64> {
         let mut total = None;
-        for Stretch { since, until, values } in periods {
+        for SchedulePeriod { since, until, values } in periods {
             let Some(values) = values.filter(|values| !values.schedule.is_manual() && values.wait_for.is_none()) else {
                 continue;
             };
             let margin = if values.time_zone.is_some() { 0 } else { OFFSET_MS_MAX };
-            let counted = Scope { since: since.max(known_from), from: self.period.from, until, margin };
-            let slots = counted.slots(&values.backups(client, TimeZone::UTC));
-            self.work += slots.len();
+            let counted =
+                CountedRuns { since: since.max(known_from), from: self.period.from, until, margin_ms: margin };
+            let slots = counted.slots(&values.backup_timetable(client, TimeZone::UTC));
+            self.work_done += slots.len();
             if slots.len() > limits::REPORT_SLOTS_MAX {
                 return None;
             }
@@ -100,10 +101,10 @@ impl<'a> Schedules<'a> {
     }
 
     /// The jobs that a machine has had in the period, each with the stretches of its schedule.
-    pub fn of_jobs(&mut self, enrollment: &Enrollment) -> Vec<(JobName, Vec<Stretch>)> {
+    pub fn periods_by_job(&mut self, enrollment: &Enrollment) -> Vec<(JobName, Vec<SchedulePeriod>)> {
         let mut history = Vec::new();
         for revision in &self.revisions {
-            let selection = Selection::in_index(self.records, enrollment, revision.index.as_ref()).ok();
+            let selection = SelectedPolicies::in_index(self.records, enrollment, revision.index.as_ref()).ok();
             let jobs = selection.map(|selection| {
                 let key = selection.policies.iter().map(|(_, record, _)| *record.hash()).collect();
                 self.cache.entry(key).or_insert_with(|| Arc::new(resolve_jobs(&selection))).clone()
@@ -112,18 +113,22 @@ impl<'a> Schedules<'a> {
         }
 
         let names: BTreeSet<&JobName> = history.iter().flat_map(|(_, jobs)| jobs.keys()).collect();
-        self.work += history.len() * names.len().max(1);
-        names.into_iter().map(|name| (name.clone(), stretches(&history, name, self.period.until))).collect()
+        self.work_done += history.len() * names.len().max(1);
+        names.into_iter().map(|name| (name.clone(), schedule_periods(&history, name, self.period.until))).collect()
     }
 }
 
-fn resolve_jobs(selection: &Selection<'_>) -> Jobs {
+fn resolve_jobs(selection: &SelectedPolicies<'_>) -> ValuesByJob {
     selection.layers().jobs().into_iter().map(|job| (job.name, Arc::new(job.values))).collect()
 }
 
 /// Divides the time up to `until` at the changes of a job's schedule.
-fn stretches(history: &[(UnixMillis, Arc<Jobs>)], job: &JobName, until: UnixMillis) -> Vec<Stretch> {
-    let mut stretches: Vec<Stretch> = Vec::new();
+fn schedule_periods(
+    history: &[(UnixMillis, Arc<ValuesByJob>)],
+    job: &JobName,
+    until: UnixMillis,
+) -> Vec<SchedulePeriod> {
+    let mut stretches: Vec<SchedulePeriod> = Vec::new();
     for (since, jobs) in history {
         let values = jobs.get(job).cloned();
         if let Some(last) = stretches.last_mut() {
@@ -132,7 +137,7 @@ fn stretches(history: &[(UnixMillis, Arc<Jobs>)], job: &JobName, until: UnixMill
             }
             last.until = *since;
         }
-        stretches.push(Stretch { since: *since, until, values });
+        stretches.push(SchedulePeriod { since: *since, until, values });
     }
     stretches
 }
@@ -146,21 +151,21 @@ fn is_same_schedule(old: &Values, new: &Values) -> bool {
 }
 
 /// The revisions that were in force during a period, as far as the ledger remembers them.
-fn revisions(records: &RecordSet, ledger: &Ledger, period: ReportPeriod) -> Vec<Revision> {
+fn revisions(records: &RecordSet, ledger: &Ledger, period: ReportPeriod) -> Vec<RevisionInForce> {
     let index_of = |amendment: &Amendment| match records.open(amendment.index.clone()).ok()?.payload() {
         Payload::Policies(index) => Some(index.clone()),
         _ => None,
     };
-    let Some(oldest) = ledger.amendments(0).next() else {
+    let Some(oldest) = ledger.amendments_after(0).next() else {
         // Either no policy was ever set, or a rebuild has dropped the history.
-        return vec![Revision { since: UnixMillis(0), index: records.policy_index().ok().flatten().cloned() }];
+        return vec![RevisionInForce { since: UnixMillis(0), index: records.policy_index().ok().flatten().cloned() }];
     };
 
     let mut revisions = Vec::new();
-    for amendment in ledger.amendments(0).rev() {
-        let since = ledger.corrected(amendment.at);
+    for amendment in ledger.amendments_after(0).rev() {
+        let since = ledger.corrected_time(amendment.at);
         if since < period.until {
-            revisions.extend(index_of(amendment).map(|index| Revision { since, index: Some(index) }));
+            revisions.extend(index_of(amendment).map(|index| RevisionInForce { since, index: Some(index) }));
         }
         if since <= period.from {
             revisions.reverse();
@@ -169,28 +174,28 @@ fn revisions(records: &RecordSet, ledger: &Ledger, period: ReportPeriod) -> Vec<
     }
     // Before the first revision, the defaults were in force.
     if index_of(oldest).is_some_and(|index| index.number == 1) {
-        revisions.push(Revision { since: UnixMillis(0), index: None });
+        revisions.push(RevisionInForce { since: UnixMillis(0), index: None });
     }
     revisions.reverse();
     revisions
 }
 
 /// Selects the runs that count: those due at `since` or later, whose successor is due after `from` and by `until`.
-struct Scope {
+struct CountedRuns {
     since: UnixMillis,
     from: UnixMillis,
     until: UnixMillis,
     /// The time in milliseconds by which the machine's slots may differ from the computed ones.
-    margin: u64,
+    margin_ms: u64,
 }
 
-impl Scope {
+impl CountedRuns {
     /// The times at which those runs and their successors may be due. It stops after one more than the limit.
     fn slots(&self, timetable: &Timetable) -> Vec<UnixMillis> {
-        let next = |last: &UnixMillis| Some(timetable.open_from(timetable.slot_after(*last)?));
-        let earliest = UnixMillis(self.since.0.saturating_sub(self.margin + 1));
-        let from = UnixMillis(self.from.0.saturating_sub(self.margin));
-        let until = UnixMillis(self.until.0.saturating_add(self.margin));
+        let next = |last: &UnixMillis| Some(timetable.next_allowed_time(timetable.slot_after(*last)?));
+        let earliest = UnixMillis(self.since.0.saturating_sub(self.margin_ms + 1));
+        let from = UnixMillis(self.from.0.saturating_sub(self.margin_ms));
+        let until = UnixMillis(self.until.0.saturating_add(self.margin_ms));
 
         // A timetable looks only forward, so step back until the last slot before the period lies ahead.
         let mut start = from;
@@ -205,10 +210,10 @@ impl Scope {
 
     /// The lowest number of missed runs among all time zone offsets within the margin, tried in steps of half an hour.
     fn fewest_missed(&self, slots: &[UnixMillis], backups: &[UnixMillis]) -> u64 {
-        let distances = (0..=self.margin as i64).step_by(OFFSET_STEP_MS);
+        let distances = (0..=self.margin_ms as i64).step_by(OFFSET_STEP_MS);
         let mut fewest = u64::MAX;
         for shift in distances.flat_map(|distance| [distance, -distance]) {
-            fewest = fewest.min(self.missed(slots, shift, backups));
+            fewest = fewest.min(self.count_missed(slots, shift, backups));
             if fewest == 0 {
                 break;
             }
@@ -217,7 +222,7 @@ impl Scope {
     }
 
     /// The missed runs if each slot is `shift` milliseconds later.
-    fn missed(&self, slots: &[UnixMillis], shift: i64, mut backups: &[UnixMillis]) -> u64 {
+    fn count_missed(&self, slots: &[UnixMillis], shift: i64, mut backups: &[UnixMillis]) -> u64 {
         let mut missed = 0;
         for pair in slots.windows(2) {
             let due = UnixMillis(pair[0].0.saturating_add_signed(shift));

@@ -1,6 +1,6 @@
 //! The report about a period. The command, the page and the weekly message all take it from here, so that they agree.
 //!
-//! An orchestrator gathers the figures with a [`Reporter`]. A [`Document`] puts them into words and tables.
+//! An orchestrator gathers the figures with a [`ReportCollector`]. A [`ReportDocument`] puts them into words and tables.
 //!
 //! Invariant: backups are counted from the ledger's snapshots, and never from a client's word.
 
@@ -23,37 +23,37 @@ use protocol::{
     wire::{Health, MachineReport, Page, ReportPeriod},
 };
 
-use self::missed::Schedules;
+use self::missed::ScheduleHistory;
 pub use self::{
     csv::csv,
-    document::{Change, Document, Figure, Totals},
+    document::{AdminChange, ReportDocument, ReportFigure, ReportTotals},
     jobs::JobFigures,
-    tables::{Cell, Column, Table},
+    tables::{ReportCell, ReportColumn, ReportTable},
 };
 pub use crate::health::verdict::Tone;
-use crate::{Ledger, RecordSet, health::Judge};
+use crate::{Ledger, RecordSet, health::HealthJudge};
 
 /// Gathers the machines' figures for one page of a report.
-pub struct Reporter<'a> {
+pub struct ReportCollector<'a> {
     records: &'a RecordSet,
     ledger: &'a Ledger,
-    judge: Judge,
-    schedules: Schedules<'a>,
+    judge: HealthJudge,
+    schedules: ScheduleHistory<'a>,
     period: ReportPeriod,
     now: UnixMillis,
 }
 
-impl<'a> Reporter<'a> {
+impl<'a> ReportCollector<'a> {
     /// A reporter that evaluates the machines' health with `judge`.
     pub fn new(
         records: &'a RecordSet,
         ledger: &'a Ledger,
-        judge: Judge,
+        judge: HealthJudge,
         period: ReportPeriod,
         now: UnixMillis,
     ) -> Self {
         let elapsed = ReportPeriod { until: period.until.min(now), ..period };
-        Self { records, ledger, judge, schedules: Schedules::new(records, ledger, elapsed), period, now }
+        Self { records, ledger, judge, schedules: ScheduleHistory::new(records, ledger, elapsed), period, now }
     }
 
     /// The machines after a client. The page ends early if their schedules take long to evaluate.
@@ -61,10 +61,10 @@ impl<'a> Reporter<'a> {
         let mut enrollments = self.ledger.enrollments_after(after).peekable();
         let mut machines = Vec::new();
         while machines.len() < limits::REPORT_PAGE_MACHINES_MAX
-            && self.schedules.work() < limits::REPORT_PAGE_SLOTS_MAX
+            && self.schedules.work_done() < limits::REPORT_PAGE_SLOTS_MAX
             && let Some(enrollment) = enrollments.next()
         {
-            machines.extend(self.machine(enrollment));
+            machines.extend(self.machine_report(enrollment));
         }
         let page = Page::of(machines);
         Page { more: page.more || enrollments.peek().is_some(), ..page }
@@ -72,30 +72,30 @@ impl<'a> Reporter<'a> {
 
     /// Gathers one machine's figures. Returns `None` for a permanently revoked client that has no snapshots left, and
     /// has made no backup in the period.
-    fn machine(&mut self, enrollment: &Enrollment) -> Option<MachineReport> {
+    fn machine_report(&mut self, enrollment: &Enrollment) -> Option<MachineReport> {
         let ledger = self.ledger;
         let client = &enrollment.client;
         let mut backups = Vec::new();
         let mut bytes_added: u64 = 0;
         for snapshot in ledger.committed_since(client, self.period.from) {
-            let at = ledger.corrected(snapshot.at);
+            let at = ledger.corrected_time(snapshot.at);
             if !self.period.contains(at) {
                 continue;
             }
             bytes_added = bytes_added.saturating_add(snapshot.commit.bytes_stored);
-            if snapshot.commit.complete && snapshot.imported().is_none() {
+            if snapshot.commit.complete && snapshot.original_time().is_none() {
                 backups.push((snapshot.commit.series.job(), at));
             }
         }
         let count = backups.len() as u64;
-        let complete_from = ledger.complete_from(client);
+        let complete_from = ledger.records_complete_from(client);
 
         let mut health = self.judge.health(self.records, ledger, enrollment, self.now).map(|(health, _)| health);
         let totals = self.judge.summaries().totals(ledger, client);
         let mut jobs = Vec::new();
         if let Some(health) = &mut health {
             health.report = None;
-            jobs = self.jobs(enrollment, &backups);
+            jobs = self.job_figures(enrollment, &backups);
         } else if count == 0 && totals.snapshots == 0 {
             return None;
         }
@@ -117,21 +117,21 @@ impl<'a> Reporter<'a> {
     }
 
     /// The figures of each job that a machine has had in the period. `backups` are those of all jobs.
-    fn jobs(&mut self, enrollment: &Enrollment, backups: &[(Option<JobId>, UnixMillis)]) -> Vec<JobFigures> {
+    fn job_figures(&mut self, enrollment: &Enrollment, backups: &[(Option<JobId>, UnixMillis)]) -> Vec<JobFigures> {
         let client = &enrollment.client;
         // Without its record, a backup would look like a missed one.
-        let complete_from = self.ledger.complete_from(client);
-        let known_from = self.ledger.corrected(enrollment.at).max(complete_from.unwrap_or_default());
+        let complete_from = self.ledger.records_complete_from(client);
+        let known_from = self.ledger.corrected_time(enrollment.at).max(complete_from.unwrap_or_default());
         let is_known = complete_from.is_none_or(|from| from < self.period.until);
 
         let mut jobs = Vec::new();
-        for (name, periods) in self.schedules.of_jobs(enrollment) {
+        for (name, periods) in self.schedules.periods_by_job(enrollment) {
             let id = name.id();
             let mut times: Vec<UnixMillis> = backups.iter().filter(|(job, _)| *job == id).map(|(_, at)| *at).collect();
             let backups = times.len() as u64;
             times.extend(self.ledger.last_backup_before(client, id, self.period.from));
             times.sort_unstable();
-            let missed = if is_known { self.schedules.missed(client, periods, known_from, &times) } else { None };
+            let missed = if is_known { self.schedules.count_missed(client, periods, known_from, &times) } else { None };
             jobs.push(JobFigures { name, backups, missed });
         }
         jobs
@@ -140,7 +140,12 @@ impl<'a> Reporter<'a> {
 
 /// The change of a repository's stored bytes over the UTC days that a period touches. None if the daily history begins
 /// too late, as it does after a rebuild.
-pub fn growth(ledger: &Ledger, repository: &RepositoryId, period: ReportPeriod, now: UnixMillis) -> Option<i64> {
+pub fn storage_growth(
+    ledger: &Ledger,
+    repository: &RepositoryId,
+    period: ReportPeriod,
+    now: UnixMillis,
+) -> Option<i64> {
     let history = ledger.usage_history(repository, now);
     let stored_before = |time: UnixMillis| {
         if let Some(sample) = history.iter().rev().find(|sample| sample.day < time) {
@@ -153,7 +158,7 @@ pub fn growth(ledger: &Ledger, repository: &RepositoryId, period: ReportPeriod, 
 }
 
 /// Names the means by which a client's backups can be decrypted without the machine.
-pub fn recovery(custody: Option<Custody>, health: Option<&Health>) -> &'static str {
+pub fn recovery_label(custody: Option<Custody>, health: Option<&Health>) -> &'static str {
     recovery_words(custody, health, health.is_some_and(crate::escrow::has_recovery_key))
 }
 

@@ -37,7 +37,7 @@ impl World {
     fn set_policy(&mut self, at: u64, settings: &[&str]) {
         let layer = testing::layer_with_jobs(settings);
         let records = testing::policy_records(self.ledger.policy_entry() + 1, &[(Selector::Cluster, layer)].into());
-        let after = self.ledger.amendments(0).next_back().map(|last| last.index.hash());
+        let after = self.ledger.amendments_after(0).next_back().map(|last| last.index.hash());
         let index = records.last().unwrap().signed().clone();
         apply(&mut self.ledger, at, Command::AmendPolicies { after, index }).unwrap();
         self.records.insert_all(records);
@@ -66,7 +66,7 @@ impl World {
     }
 
     fn machines(&self, period: ReportPeriod) -> Vec<MachineReport> {
-        Reporter::new(&self.records, &self.ledger, Judge::default(), period, WEEK.until).page(None).items
+        ReportCollector::new(&self.records, &self.ledger, HealthJudge::default(), period, WEEK.until).page(None).items
     }
 
     fn made_and_missed(&self) -> (u64, Option<u64>) {
@@ -84,7 +84,7 @@ impl World {
     }
 
     fn owed(&self, now: u64) -> Vec<Target> {
-        weekly::owed(&self.records, &self.ledger, weekly::last_week(UnixMillis(now)))
+        weekly::targets_awaiting_report(&self.records, &self.ledger, weekly::last_week(UnixMillis(now)))
     }
 
     /// Sends what is owed, and returns the names of the targets.
@@ -187,14 +187,16 @@ fn revoked_machine_is_listed_while_it_has_snapshots() {
     world.back_up(1, &[-1]);
     assert_eq!(world.made_and_missed(), (0, None));
     let machine = world.machines(ReportPeriod { from: UnixMillis(0), ..WEEK }).remove(0);
-    assert_eq!((MachineVerdict::of_report(&machine).word(), machine.backups, machine.missed), ("revoked", 1, None));
+    assert_eq!((MachineVerdict::of_report(&machine).name(), machine.backups, machine.missed), ("revoked", 1, None));
 }
 
 #[test]
 fn frequent_schedules_end_a_page_early_and_lose_no_machine() {
     let mut world = World::new(30);
     world.set_policy(DAY, &["schedule=every 1m", "time_zone=UTC"]);
-    let page = |after| Reporter::new(&world.records, &world.ledger, Judge::default(), WEEK, WEEK.until).page(after);
+    let page = |after| {
+        ReportCollector::new(&world.records, &world.ledger, HealthJudge::default(), WEEK, WEEK.until).page(after)
+    };
     let first = page(None);
     let second = page(first.items.last().map(|last| last.client));
     assert_eq!((first.more, second.more, first.items.len() + second.items.len()), (true, false, 30));
@@ -205,7 +207,7 @@ fn frequent_schedules_end_a_page_early_and_lose_no_machine() {
 fn growth_is_the_change_over_the_days_of_the_period() {
     let mut world = World::new(1);
     world.back_up(1, &[-2, -1, 0, 6, 7]);
-    let growth = |period| growth(&world.ledger, &testing::repository(1), period, UnixMillis(MONDAY + 8 * DAY));
+    let growth = |period| storage_growth(&world.ledger, &testing::repository(1), period, UnixMillis(MONDAY + 8 * DAY));
     assert_eq!(growth(WEEK), Some(2000));
     assert_eq!(growth(ReportPeriod { from: UnixMillis(0), ..WEEK }), Some(4000));
 }
@@ -238,7 +240,7 @@ fn no_report_is_sent_while_the_log_cannot_record_it() {
     testing::raise_to(&mut world.ledger, cluster_version::COPIES);
     world.add_target("ops", true);
     assert_eq!(world.owed(MONDAY), []);
-    let change = weekly::sent_change(world.records.targets().next().unwrap().0, WEEK);
+    let change = weekly::sent_change(world.records.alert_targets().next().unwrap().0, WEEK);
     apply(&mut world.ledger, MONDAY, Command::UpdateAlerts { changes: vec![change] }).unwrap_err();
 }
 
@@ -248,7 +250,7 @@ fn weekly_changes_are_grouped_by_author_and_kind() {
     for day in [1, 12, 13] {
         world.set_policy(day * DAY, &["keep_last=3"]);
     }
-    let changes = weekly::changes(&world.ledger, WEEK);
+    let changes = weekly::admin_changes(&world.ledger, WEEK);
     let found: Vec<_> = changes.iter().map(|change| (change.at.0, &*change.action, &*change.details)).collect();
     assert_eq!(found, [(13 * DAY, "policies changed", "the last of 2 times")]);
 }
@@ -265,7 +267,7 @@ fn only_the_last_step_of_each_upgrade_is_reported() {
         entry(4, 2, Act::ClusterVersion(4)),
         entry(5, 86_400, Act::ClusterVersion(5)),
     ];
-    assert_eq!(Vec::from_iter(Change::intermediate_steps(log.iter())), [1, 3]);
+    assert_eq!(Vec::from_iter(AdminChange::intermediate_steps(log.iter())), [1, 3]);
 }
 
 #[test]
@@ -273,7 +275,7 @@ fn a_period_that_the_audit_log_does_not_cover_is_not_called_unchanged() {
     use protocol::replicated::audit::{Act, AuditEntry};
 
     let entry = |number, at, act| AuditEntry { number, at, act };
-    let is_lost = |entries: &[AuditEntry]| Change::of_lost_entries(entries.iter(), WEEK).is_some();
+    let is_lost = |entries: &[AuditEntry]| AdminChange::of_lost_entries(entries.iter(), WEEK).is_some();
     let first = entry(1, UnixMillis(0), Act::ClusterVersion(9));
     assert!(!is_lost(&[]) && !is_lost(&[entry(1, WEEK.until, Act::ClusterVersion(9))]));
     assert!(is_lost(&[entry(2, WEEK.until, Act::ClusterVersion(9))]));
@@ -317,7 +319,7 @@ fn report(machines: Vec<MachineReport>) -> FleetReport {
 #[test]
 fn headline_says_all_is_well_only_if_it_is() {
     let verdict = |report: &FleetReport| {
-        let document = Document::new(report, None, &TimeZone::UTC, 10);
+        let document = ReportDocument::new(report, None, &TimeZone::UTC, 10);
         (document.headline, document.tone)
     };
     let with = |issues| report(vec![machine("a", Vec::new()), machine("b", issues)]);
@@ -343,7 +345,7 @@ fn headline_says_all_is_well_only_if_it_is() {
 fn message_of_a_large_fleet_is_bounded_and_starts_with_the_trouble() {
     let mut machines: Vec<_> = (0..2000).map(|number| machine(&format!("m{number}"), Vec::new())).collect();
     machines.push(machine("zebra", vec![issue(IssueKind::Late, Severity::Critical, "It is late.")]));
-    let message = weekly::Message::new(&report(machines), &[]);
+    let message = weekly::WeeklyMessage::new(&report(machines), &[]);
     assert_eq!(message.title, "Weekly report: 2,000 of 2,001 machines are protected, and 1 issue is open");
     assert!(message.summary.contains("- zebra. Severity: critical; Issue: It is late.\n"), "{}", message.summary);
     assert!(message.text.contains("\nMachines\n- zebra. Health: late; Backups: 7; Missed: 1;"));
@@ -359,7 +361,7 @@ fn a_check_shows_the_files_that_it_restored() {
             CheckScope { location: "main".into(), bytes_read, bytes_total: 4, files_restored: 2, is_copy: false };
         let check = Some(PassedCheck { at: WEEK.from, scope: Some(scope) });
         let report = report(vec![MachineReport { check, ..machine("a", Vec::new()) }]);
-        let html = weekly::Message::new(&report, &[]).html;
+        let html = weekly::WeeklyMessage::new(&report, &[]).html;
         assert!(html.contains(expected), "{html}");
     }
 }
@@ -369,8 +371,8 @@ fn names_stay_text_in_html_and_mail() {
     let name = "<x a='\"`<x>`&lt;\u{202e}\n";
     let mut report = report(vec![machine(name, vec![issue(IssueKind::Late, Severity::Critical, name)])]);
     report.cluster = name.into();
-    let change = Change { at: WEEK.from, who: name.into(), action: name.into(), details: name.into() };
-    let message = weekly::Message::new(&report, &[change]);
+    let change = AdminChange { at: WEEK.from, who: name.into(), action: name.into(), details: name.into() };
+    let message = weekly::WeeklyMessage::new(&report, &[change]);
     assert!(message.html.contains(r"&lt;x a=&#39;&quot;`&lt;x&gt;`&amp;lt;\u{202e}\n"), "{}", message.html);
     assert!(!message.html.contains("<x"));
     for text in [message.title, message.summary, message.text, message.html] {
@@ -391,7 +393,7 @@ fn names_stay_text_in_spreadsheets() {
         ("a\",=1", r#""a"",=1""#),
         ("\t=1\r\n=2", r#""\t=1\r\n=2""#),
     ] {
-        assert_eq!(csv::text(name), field);
+        assert_eq!(csv::quoted_cell(name), field);
     }
     let table = csv(&report(vec![machine("=a", vec![issue(IssueKind::Late, Severity::Critical, "")])]));
     let time = "1970-01-12 00:00:00";

@@ -20,7 +20,7 @@ use protocol::{
     wire::{FleetReport, ReportPeriod},
 };
 
-use super::{Change, Document, Table, tables::Tables};
+use super::{AdminChange, ReportDocument, ReportTable, tables::TableBuilder};
 use crate::{Ledger, RecordSet, orders};
 
 /// The most issues and storages in the summary for chats.
@@ -34,19 +34,20 @@ pub fn last_week(now: UnixMillis) -> ReportPeriod {
 }
 
 /// The targets that must still get the report of a week. There is none about a week before the first enrollment.
-pub fn owed(records: &RecordSet, ledger: &Ledger, week: ReportPeriod) -> Vec<Target> {
+pub fn targets_awaiting_report(records: &RecordSet, ledger: &Ledger, week: ReportPeriod) -> Vec<Target> {
     // A leader whose clock is slightly behind may not have reached the week that its predecessor has reported.
     // A later week than that was reported by clocks that were wrong.
     let next_end = UnixMillis::of_day(week.until.day().saturating_add(7));
-    let has_received =
-        |target: &Target| ledger.report_sent(&target.name).is_some_and(|sent| sent == week.until || sent == next_end);
+    let has_received = |target: &Target| {
+        ledger.last_report_week_sent(&target.name).is_some_and(|sent| sent == week.until || sent == next_end)
+    };
     let is_owed = |(target, channel): &(&Target, &Channel)| {
         target.wants_weekly_report() && !matches!(channel, Channel::Heartbeat { .. }) && !has_received(target)
     };
-    let targets: Vec<Target> = records.targets().filter(is_owed).map(|(target, _)| target.clone()).collect();
+    let targets: Vec<Target> = records.alert_targets().filter(is_owed).map(|(target, _)| target.clone()).collect();
 
     let can_record = ledger.cluster_version() >= cluster_version::RECOVERY && !ledger.is_importing();
-    let had_machines = || ledger.enrollments().any(|enrollment| ledger.corrected(enrollment.at) < week.until);
+    let had_machines = || ledger.enrollments().any(|enrollment| ledger.corrected_time(enrollment.at) < week.until);
     if !targets.is_empty() && can_record && had_machines() { targets } else { Vec::new() }
 }
 
@@ -63,20 +64,22 @@ pub fn message_id(cluster: &ClusterId, week: ReportPeriod) -> String {
 /// The administrative changes of a period, with one entry for each author and kind of change, oldest first.
 ///
 /// The details stay in the audit log: only admins may read it, whereas a target may be a chat room.
-pub fn changes(ledger: &Ledger, period: ReportPeriod) -> Vec<Change> {
+pub fn admin_changes(ledger: &Ledger, period: ReportPeriod) -> Vec<AdminChange> {
     let mut times: BTreeMap<(&str, &str), Vec<UnixMillis>> = BTreeMap::new();
-    let omitted = Change::intermediate_steps(ledger.audit(0));
-    for entry in ledger.audit(0).filter(|entry| period.contains(entry.at) && !omitted.contains(&entry.number)) {
+    let omitted = AdminChange::intermediate_steps(ledger.audit_entries_after(0));
+    for entry in
+        ledger.audit_entries_after(0).filter(|entry| period.contains(entry.at) && !omitted.contains(&entry.number))
+    {
         times.entry(author_and_action(ledger.cluster(), &entry.act)).or_default().push(entry.at);
     }
-    let change = |((who, action), times): ((&str, &str), Vec<UnixMillis>)| Change {
+    let change = |((who, action), times): ((&str, &str), Vec<UnixMillis>)| AdminChange {
         at: times.last().copied().unwrap_or_default(),
         who: who.into(),
         action: action.into(),
         details: if times.len() > 1 { format!("the last of {} times", times.len()) } else { String::new() },
     };
-    let lost = Change::of_lost_entries(ledger.audit(0), period);
-    let mut changes: Vec<Change> = lost.into_iter().chain(times.into_iter().map(change)).collect();
+    let lost = AdminChange::of_lost_entries(ledger.audit_entries_after(0), period);
+    let mut changes: Vec<AdminChange> = lost.into_iter().chain(times.into_iter().map(change)).collect();
     changes.sort_by_key(|change| change.at);
     changes
 }
@@ -84,10 +87,11 @@ pub fn changes(ledger: &Ledger, period: ReportPeriod) -> Vec<Change> {
 /// The author of an act, and the kind of change in a few words.
 pub fn author_and_action<'a>(cluster: &ClusterId, act: &'a Act) -> (&'a str, &'static str) {
     match act {
-        Act::Signed { name, subject: Subject::Order(_), .. } => {
-            (name, orders::of_act(cluster, act).map_or("order given", |order| orders::action(order.task)))
-        }
-        Act::Signed { name, subject, .. } => (name, action(subject)),
+        Act::Signed { name, subject: Subject::Order(_), .. } => (
+            name,
+            orders::from_audit_entry(cluster, act).map_or("order given", |order| orders::audit_label(order.task)),
+        ),
+        Act::Signed { name, subject, .. } => (name, action_label(subject)),
         Act::Voters(_) => ("the cluster", "voters changed"),
         Act::ClusterVersion(_) => ("the cluster", "cluster version raised"),
         Act::Rebuilt(_) => ("root", "cluster rebuilt"),
@@ -100,7 +104,7 @@ pub fn author_and_action<'a>(cluster: &ClusterId, act: &'a Act) -> (&'a str, &'s
 }
 
 /// The kind of change that an entry about this subject stands for.
-pub fn action(subject: &Subject) -> &'static str {
+pub fn action_label(subject: &Subject) -> &'static str {
     match subject {
         Subject::Keyset => "admins and orchestrators set",
         Subject::Domain(_) => "domain saved",
@@ -130,7 +134,7 @@ pub fn action(subject: &Subject) -> &'static str {
 
 /// The forms of a weekly report. Times are in UTC, because the reader's time zone is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message {
+pub struct WeeklyMessage {
     /// One sentence.
     pub title: String,
     /// A few lines for a chat, the most important first.
@@ -141,28 +145,28 @@ pub struct Message {
     pub html: String,
 }
 
-impl Message {
+impl WeeklyMessage {
     /// Words a report.
-    pub fn new(report: &FleetReport, changes: &[Change]) -> Self {
-        let document = Document::new(report, Some(changes), &TimeZone::UTC, limits::REPORT_MESSAGE_ROWS_MAX);
-        let short = Tables { report, zone: &TimeZone::UTC, rows_max: SUMMARY_ROWS_MAX };
+    pub fn new(report: &FleetReport, changes: &[AdminChange]) -> Self {
+        let document = ReportDocument::new(report, Some(changes), &TimeZone::UTC, limits::REPORT_MESSAGE_ROWS_MAX);
+        let short = TableBuilder { report, zone: &TimeZone::UTC, rows_max: SUMMARY_ROWS_MAX };
         let mut summary = document.head_text();
         for table in [short.issues(), short.storages()].iter().filter(|table| !table.rows.is_empty()) {
-            summary += &lines(table);
+            summary += &table_as_lines(table);
             summary.extend(table.note.iter().map(|note| format!("{note}\n")));
         }
         summary += "For each machine and change, run `nuthatch report`.";
         Self {
             title: format!("Weekly report: {}", document.headline),
             summary,
-            text: document.text(lines),
+            text: document.text(table_as_lines),
             html: document.html(),
         }
     }
 }
 
 /// One line for each row, because mail and chats show text in a proportional font.
-fn lines(table: &Table) -> String {
+fn table_as_lines(table: &ReportTable) -> String {
     let mut lines = String::new();
     for row in &table.rows {
         let cells = table.columns.iter().zip(row).skip(1).filter(|(_, cell)| !cell.text.is_empty());

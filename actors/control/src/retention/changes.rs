@@ -14,23 +14,23 @@ use std::collections::BTreeSet;
 use protocol::{
     codec::{self, blob::Blob},
     ids::LeaseId,
-    replicated::{Amount, Comparison, Coverage, Excluded, Loss, Measure, SeriesSummary, TreeSize},
+    replicated::{ChangeAmount, Comparison, Coverage, Excluded, Loss, Measure, SeriesSummary, TreeSize},
     time::UnixMillis,
 };
 
 use super::{
     PartialChange, exclusions, thresholds,
-    tracker::{Base, DAY_MS, LOSS_MEMORY_MS, Memory, RUN_MS, Tracker},
+    tracker::{BaseSnapshot, CONTINUED_LOSS_MS, DAY_MS, LOSS_MEMORY_MS, LossTracker, StoredTracker},
 };
 
 /// The time after a rotation of the domain in which files may be read again, and so be stored under new ids.
 const ROTATION_MS: u64 = 7 * DAY_MS;
 /// The time for which a snapshot stays after large directories of it were replaced, or a part of it was excluded.
-const STAY_MS: u64 = 30 * DAY_MS;
+const KEEP_AFTER_CHANGE_MS: u64 = 30 * DAY_MS;
 
 /// A measured snapshot of a series.
 #[derive(Debug, Clone, Copy)]
-pub struct Step<'a> {
+pub struct MeasuredBackup<'a> {
     /// Its sequence number.
     pub sequence: u64,
     /// The time of its commit.
@@ -44,31 +44,31 @@ pub struct Step<'a> {
     /// The part of its predecessor that the policy has excluded.
     pub excluded: Option<&'a Excluded>,
     /// Whether new default exclusions explain its losses.
-    pub is_correction: bool,
+    pub adopts_new_defaults: bool,
 }
 
-impl Step<'_> {
+impl MeasuredBackup<'_> {
     pub(super) fn losses(&self) -> &[Loss] {
-        self.comparison.map_or(&[], Comparison::of_snapshots)
+        self.comparison.map_or(&[], Comparison::snapshot_losses)
     }
 
     pub(super) fn excluded_data(&self) -> TreeSize {
         self.excluded.map(|excluded| excluded.data).unwrap_or_default()
     }
 
-    fn amount(&self, measure: Measure) -> Amount {
+    fn amount(&self, measure: Measure) -> ChangeAmount {
         self.comparison.map(|comparison| comparison.amount(measure)).unwrap_or_default()
     }
 
     /// Whether it has replaced an unusual part of its predecessor, and nothing explains that.
-    fn has_replaced(&self, measure: Measure) -> bool {
-        self.amount(measure).unusual > 0 && !self.is_released && !self.is_correction
+    fn has_unusual_replacement(&self, measure: Measure) -> bool {
+        self.amount(measure).unusual > 0 && !self.is_released && !self.adopts_new_defaults
     }
 }
 
 /// The facts about a snapshot that later steps need.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct PastBackup {
     sequence: u64,
     at: UnixMillis,
     size: TreeSize,
@@ -79,13 +79,13 @@ struct Seen {
     encrypted_files: u64,
     wiped_chunks: u64,
     /// Its predecessor, if large directories of that were replaced.
-    wiped: Option<u64>,
+    wiped_predecessor: Option<u64>,
     /// Its predecessor, if the policy has excluded a notable part of that.
     excluded_from: Option<u64>,
 }
 
-impl Seen {
-    fn of(backup: &Step<'_>, before: Option<Self>) -> Self {
+impl PastBackup {
+    fn of(backup: &MeasuredBackup<'_>, before: Option<Self>) -> Self {
         let predecessor = backup.losses().first().map(|loss| loss.base);
         let has_excluded = match (backup.excluded, before) {
             (Some(excluded), Some(before)) => !backup.is_released && exclusions::is_notable(excluded, before.size),
@@ -100,7 +100,7 @@ impl Seen {
             lost: backup.losses().first().map(|loss| loss.size.minus(backup.excluded_data())).unwrap_or_default(),
             encrypted_files: backup.amount(Measure::EncryptedFiles).seen,
             wiped_chunks: backup.amount(Measure::WipedChunks).seen,
-            wiped: if backup.has_replaced(Measure::WipedChunks) { predecessor } else { None },
+            wiped_predecessor: if backup.has_unusual_replacement(Measure::WipedChunks) { predecessor } else { None },
             excluded_from: if has_excluded { predecessor } else { None },
         }
     }
@@ -115,35 +115,35 @@ impl Seen {
 
 /// The changes of one series.
 #[derive(Debug)]
-pub struct Changes {
-    seen: Vec<Seen>,
-    trackers: [Tracker; 2],
+pub struct SeriesChanges {
+    past_backups: Vec<PastBackup>,
+    trackers: [LossTracker; 2],
     /// The last sequence number that the trackers knew from a summary.
-    summarized: u64,
+    summarized_through: u64,
     /// Whether a snapshot so far has the default exclusions of release 0.4.0.
     pub(super) has_corrected_defaults: bool,
     /// The snapshots that began or continued a hold. Those measured below cluster version 10 have no stored finding.
     pub(super) attacked: BTreeSet<u64>,
 }
 
-impl Default for Changes {
+impl Default for SeriesChanges {
     fn default() -> Self {
         Self {
-            seen: Vec::new(),
-            summarized: 0,
+            past_backups: Vec::new(),
+            summarized_through: 0,
             has_corrected_defaults: false,
             attacked: BTreeSet::new(),
-            trackers: [Tracker::new(|size| size.bytes), Tracker::new(|size| size.chunks)],
+            trackers: [LossTracker::new(|size| size.bytes), LossTracker::new(|size| size.chunks)],
         }
     }
 }
 
-impl Changes {
+impl SeriesChanges {
     /// Continues from a summary, or returns `None` if it cannot be decoded. `released` is the last lease whose losses
     /// an admin has confirmed by now.
     pub(super) fn resume(summary: &SeriesSummary, released: Option<LeaseId>) -> Option<Self> {
-        let (memories, rest): ([Memory; 2], _) = codec::decode_first(&summary.changes.0)?;
-        let mut changes = Self { summarized: summary.through, ..Self::default() };
+        let (memories, rest): ([StoredTracker; 2], _) = codec::decode_first(&summary.changes.0)?;
+        let mut changes = Self { summarized_through: summary.through, ..Self::default() };
         for (tracker, memory) in changes.trackers.iter_mut().zip(memories) {
             tracker.resume(memory, summary.at);
             if Some(summary.lease) <= released {
@@ -161,7 +161,7 @@ impl Changes {
     /// The `changes` of a summary that ends with the last snapshot that was added.
     pub(super) fn encode(self) -> Blob {
         let excluded: Vec<u64> = self.bases().map(|base| base.excluded).collect();
-        let mut bytes = codec::encode(&self.trackers.map(Tracker::into_memory));
+        let mut bytes = codec::encode(&self.trackers.map(LossTracker::into_stored));
         // Release 0.5.0 refuses further bytes, and exclusions are recorded only once no orchestrator runs it.
         if excluded.iter().any(|amount| *amount > 0) {
             codec::append(&excluded, &mut bytes);
@@ -170,13 +170,13 @@ impl Changes {
     }
 
     /// Adds the next snapshot.
-    pub fn add(&mut self, backup: &Step<'_>) {
+    pub fn add(&mut self, backup: &MeasuredBackup<'_>) {
         let loss = backup.losses().first();
-        let before = loss.and_then(|loss| self.find(loss.base));
-        if backup.sequence > self.summarized
+        let before = loss.and_then(|loss| self.past_backup(loss.base));
+        if backup.sequence > self.summarized_through
             && let Some((loss, before)) = loss.zip(before)
         {
-            let rest = backup.excluded.map_or(before.size, |excluded| excluded.rest_of(before.size));
+            let rest = backup.excluded.map_or(before.size, |excluded| excluded.remainder_of(before.size));
             let loss = &Loss { base: loss.base, size: loss.size.minus(backup.excluded_data()) };
             for tracker in &mut self.trackers {
                 if backup.excluded.is_some() {
@@ -186,100 +186,104 @@ impl Changes {
             }
             // The first chunk of a large file is few of its bytes, so the chunks show best when the files are back.
             let [_, by_chunks] = &mut self.trackers;
-            if backup.has_replaced(Measure::EncryptedFiles) && !thresholds::is_tiny(before.size) {
+            if backup.has_unusual_replacement(Measure::EncryptedFiles) && !thresholds::is_tiny(before.size) {
                 by_chunks.hold_part(backup, loss, backup.amount(Measure::EncryptedFiles).unusual);
             }
         }
-        if backup.sequence > self.summarized && self.is_holding() {
+        if backup.sequence > self.summarized_through && self.is_holding() {
             self.attacked.insert(backup.sequence);
         }
-        self.seen.push(Seen::of(backup, before));
+        self.past_backups.push(PastBackup::of(backup, before));
     }
 
     /// The sequence numbers of the snapshots to hold.
-    pub fn held(&self) -> BTreeSet<u64> {
+    pub fn bases_to_hold(&self) -> BTreeSet<u64> {
         self.bases().filter(|base| base.is_held()).map(|base| base.sequence).collect()
     }
 
     /// The watched snapshots of which a quarter is lost. They must outlast short retention rules, or there would be
     /// nothing to hold when more of their data is lost.
-    pub fn at_risk(&self) -> BTreeSet<u64> {
-        self.bases().filter(|base| base.is_at_risk()).map(|base| base.sequence).collect()
+    pub fn partly_lost_bases(&self) -> BTreeSet<u64> {
+        self.bases().filter(|base| base.has_lost_quarter()).map(|base| base.sequence).collect()
     }
 
     /// The snapshots of which large directories were replaced in the 30 days before the last backup.
-    pub fn wiped(&self) -> BTreeSet<u64> {
-        self.recent().filter_map(|past| past.wiped).collect()
+    pub fn before_wiped_directories(&self) -> BTreeSet<u64> {
+        self.recent_backups().filter_map(|past| past.wiped_predecessor).collect()
     }
 
     /// The snapshots of which the policy has excluded a notable part in those 30 days.
     pub fn before_exclusions(&self) -> BTreeSet<u64> {
-        self.recent().filter_map(|past| past.excluded_from).collect()
+        self.recent_backups().filter_map(|past| past.excluded_from).collect()
     }
 
-    fn recent(&self) -> impl Iterator<Item = &Seen> {
-        let last = self.seen.last().map(|last| last.at).unwrap_or_default();
-        self.seen.iter().filter(move |past| last.since(past.at) <= STAY_MS)
+    fn recent_backups(&self) -> impl Iterator<Item = &PastBackup> {
+        let last = self.past_backups.last().map(|last| last.at).unwrap_or_default();
+        self.past_backups.iter().filter(move |past| last.millis_since(past.at) <= KEEP_AFTER_CHANGE_MS)
     }
 
     /// Whether the next snapshot, which has this coverage, is the first with the default exclusions of release 0.4.0.
-    pub fn is_corrected_by(&self, coverage: &Coverage) -> bool {
+    pub fn is_first_with_new_defaults(&self, coverage: &Coverage) -> bool {
         !self.has_corrected_defaults && coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
     }
 
     /// Whether the next snapshot begins or continues a hold.
-    pub fn looks_attacked(mut self, backup: &Step<'_>) -> bool {
+    pub fn looks_attacked(mut self, backup: &MeasuredBackup<'_>) -> bool {
         self.add(backup);
         self.is_holding()
     }
 
     pub(super) fn is_holding(&self) -> bool {
-        self.bases().any(Base::is_held)
+        self.bases().any(BaseSnapshot::is_held)
     }
 
     /// The amounts to record for the next snapshot, which is committed `at` that time.
-    pub fn judge_parts(&self, change: &PartialChange, at: UnixMillis) -> Vec<(Measure, Amount)> {
-        let judge = |measure| Some((measure, change.judge(measure, self.usual(measure, at))?));
+    pub fn judge_partial_change(&self, change: &PartialChange, at: UnixMillis) -> Vec<(Measure, ChangeAmount)> {
+        let judge = |measure| Some((measure, change.judge(measure, self.usual_amount(measure, at))?));
         Measure::ALL.into_iter().filter_map(judge).collect()
     }
 
     /// The amount of this measure that is usual for the series: the second largest recent one, so that one attack does
     /// not excuse the next. A larger amount of the last snapshot or of the last `CONTINUED_LOSS_MS` counts instead,
     /// because the next snapshot may continue it. Returns `None` if no snapshot was compared yet.
-    fn usual(&self, measure: Measure, now: UnixMillis) -> Option<u64> {
-        let within = |time_ms| self.seen.iter().filter(move |past| now.since(past.at) <= time_ms);
+    fn usual_amount(&self, measure: Measure, now: UnixMillis) -> Option<u64> {
+        let within = |time_ms| self.past_backups.iter().filter(move |past| now.millis_since(past.at) <= time_ms);
         let mut recent: Vec<u64> = within(LOSS_MEMORY_MS).map(|past| past.amount(measure)).collect();
         recent.sort_unstable();
         let second_largest = recent.iter().rev().nth(1).copied().unwrap_or(0);
-        let continued = within(RUN_MS).chain(self.seen.last()).map(|past| past.amount(measure)).max().unwrap_or(0);
-        self.seen.iter().any(|past| past.is_compared).then_some(second_largest.max(continued))
+        let continued = within(CONTINUED_LOSS_MS)
+            .chain(self.past_backups.last())
+            .map(|past| past.amount(measure))
+            .max()
+            .unwrap_or(0);
+        self.past_backups.iter().any(|past| past.is_compared).then_some(second_largest.max(continued))
     }
 
     /// The earlier snapshots to compare the next one with, given its size and what it lacks of its predecessor. The
     /// most important come first. There are none after an ordinary backup, so that it costs only one comparison.
     /// However small an exclusion is, each of them must learn how much of it was its own.
     pub fn further_bases(&self, size: TreeSize, loss: &Loss, has_exclusion: bool) -> Vec<u64> {
-        let Some(before) = self.find(loss.base) else { return Vec::new() };
+        let Some(before) = self.past_backup(loss.base) else { return Vec::new() };
         let changed = self.trackers.iter().flat_map(|tracker| tracker.changed_bases(before.size, size, loss));
-        let mut bases: Vec<&Base> = if has_exclusion { self.bases().collect() } else { changed.collect() };
-        bases.sort_by_key(|base| base.rank());
+        let mut bases: Vec<&BaseSnapshot> = if has_exclusion { self.bases().collect() } else { changed.collect() };
+        bases.sort_by_key(|base| base.comparison_priority());
         let mut named = BTreeSet::from([loss.base]);
         bases.into_iter().map(|base| base.sequence).filter(|sequence| named.insert(*sequence)).collect()
     }
 
     /// Whether the domain was rotated after this snapshot, or shortly before it. `generation` is the current one.
     pub fn is_rotated_since(&self, sequence: u64, generation: u32) -> bool {
-        let Some(base) = self.find(sequence) else { return false };
-        let recent = self.seen.iter().rev().take_while(|past| base.at.since(past.at) <= ROTATION_MS);
+        let Some(base) = self.past_backup(sequence) else { return false };
+        let recent = self.past_backups.iter().rev().take_while(|past| base.at.millis_since(past.at) <= ROTATION_MS);
         recent.filter_map(|past| past.generation).any(|earlier| earlier != generation)
     }
 
-    fn find(&self, sequence: u64) -> Option<Seen> {
-        let index = self.seen.binary_search_by_key(&sequence, |past| past.sequence).ok()?;
-        Some(self.seen[index])
+    fn past_backup(&self, sequence: u64) -> Option<PastBackup> {
+        let index = self.past_backups.binary_search_by_key(&sequence, |past| past.sequence).ok()?;
+        Some(self.past_backups[index])
     }
 
-    fn bases(&self) -> impl Iterator<Item = &Base> {
+    fn bases(&self) -> impl Iterator<Item = &BaseSnapshot> {
         self.trackers.iter().flat_map(|tracker| &tracker.bases)
     }
 }

@@ -12,16 +12,16 @@ use protocol::{
 };
 
 use super::{
-    Changes,
+    SeriesChanges,
     holds::{bytes_with_disk_back, cause_of_shrinking},
-    measured::{Measured, Measurements, with_expected_sizes},
+    measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
     thresholds::is_about_as_large,
 };
 use crate::{Ledger, RecordSet};
 
 /// The records of one series that no hold needs.
 #[derive(Debug)]
-pub struct Unneeded {
+pub struct UnneededRecords {
     /// Their sequence numbers.
     pub snapshots: BTreeSet<u64>,
     /// The summary that includes their comparisons, unless the stored one does.
@@ -29,21 +29,21 @@ pub struct Unneeded {
 }
 
 /// Sorts these records of a chain into their series, and leaves out those that holds need.
-pub fn unneeded(
+pub fn unneeded_records(
     (records, ledger): (&RecordSet, &Ledger),
     (client, repository): (&ClientId, &RepositoryId),
     droppable: &BTreeSet<u64>,
-) -> Vec<Unneeded> {
+) -> Vec<UnneededRecords> {
     let mut candidates = BTreeMap::<SeriesId, BTreeSet<u64>>::new();
     for snapshot in
         ledger.history_in(client, repository).filter(|snapshot| droppable.contains(&snapshot.commit.sequence))
     {
         candidates.entry(snapshot.commit.series).or_default().insert(snapshot.commit.sequence);
     }
-    let mut measured = Measurements::of((records, ledger), client).series;
+    let mut measured = MeasuredSeries::of((records, ledger), client).series;
     let by_series = candidates.into_iter().filter_map(|(id, snapshots)| {
         let series = measured.remove(&(*repository, id)).unwrap_or_default();
-        unneeded_in((records, ledger), &series, snapshots)
+        unneeded_in_series((records, ledger), &series, snapshots)
     });
     by_series.filter(|unneeded| !unneeded.snapshots.is_empty()).collect()
 }
@@ -51,12 +51,12 @@ pub fn unneeded(
 /// Narrows `snapshots` to those whose records no hold of this series needs, and summarizes their comparisons.
 ///
 /// None if the series has so many holds that its summary would be too long.
-fn unneeded_in(
+fn unneeded_in_series(
     (records, ledger): (&RecordSet, &Ledger),
-    series: &[Measured<'_>],
+    series: &[MeasuredSnapshot<'_>],
     mut snapshots: BTreeSet<u64>,
-) -> Option<Unneeded> {
-    for sequence in recoveries(series).into_iter().chain(correction(ledger, series)) {
+) -> Option<UnneededRecords> {
+    for sequence in records_showing_recovery(series).into_iter().chain(records_around_new_defaults(ledger, series)) {
         snapshots.remove(&sequence);
     }
 
@@ -65,7 +65,12 @@ fn unneeded_in(
         series.iter().rposition(|snapshot| snapshot.comparison.is_some() && snapshots.contains(&snapshot.sequence()));
     let summary = last.filter(|last| series[*last].sequence() > stored_through).map(|last| {
         let SnapshotRecord { client, at, commit, .. } = &*series[last].record;
-        let changes = Changes::of(ledger, &series[..=last], records.released_holds(client).of(&commit.series)).encode();
+        let changes = SeriesChanges::replay(
+            ledger,
+            &series[..=last],
+            records.released_holds(client).released_through(&commit.series),
+        )
+        .encode();
         SeriesSummary { series: commit.series, through: commit.sequence, lease: commit.lease, at: *at, changes }
     });
     if summary.as_ref().is_some_and(|summary| summary.changes.0.len() > limits::SUMMARY_BYTES_MAX) {
@@ -78,12 +83,12 @@ fn unneeded_in(
     for loss in later.filter_map(|snapshot| snapshot.comparison.as_ref()?.losses.first()) {
         snapshots.remove(&loss.base);
     }
-    Some(Unneeded { snapshots, summary })
+    Some(UnneededRecords { snapshots, summary })
 }
 
 /// For each loss after an unpurged snapshot, the first later one that shows that the data came back. Also those with an
 /// exclusion since then, because they explain why later snapshots are smaller.
-fn recoveries(series: &[Measured<'_>]) -> Vec<u64> {
+fn records_showing_recovery(series: &[MeasuredSnapshot<'_>]) -> Vec<u64> {
     let before_exclusions: BTreeSet<u64> =
         series.iter().filter_map(|snapshot| Some(snapshot.excluded.as_ref()?.base)).collect();
 
@@ -92,42 +97,42 @@ fn recoveries(series: &[Measured<'_>]) -> Vec<u64> {
         if let Some(cause) = cause_of_shrinking(series, index) {
             let after_loss = with_expected_sizes(series, index).skip(cause);
             let regrown = after_loss.filter(|(later, expected)| is_about_as_large(*expected, later.extent.size));
-            needed.extend(witnesses(regrown.map(|(later, _)| later)));
+            needed.extend(recovery_witnesses(regrown.map(|(later, _)| later)));
         }
         if let Some(bytes) = bytes_with_disk_back(series, index) {
             // The snapshot at `index + 1` is the one that has lost the disk.
             let with_disk = series[index + 2..].iter().filter(|later| later.extent.size.bytes >= bytes);
-            needed.extend(witnesses(with_disk));
+            needed.extend(recovery_witnesses(with_disk));
         }
         if before_exclusions.contains(&before.sequence()) {
             let regrown =
                 series[index + 1..].iter().filter(|later| is_about_as_large(before.extent.size, later.extent.size));
-            needed.extend(witnesses(regrown));
+            needed.extend(recovery_witnesses(regrown));
         }
     }
 
     let since_unpurged = series.iter().skip_while(|snapshot| snapshot.is_purged);
-    needed.extend(since_unpurged.filter(|snapshot| snapshot.excluded.is_some()).map(Measured::sequence));
+    needed.extend(since_unpurged.filter(|snapshot| snapshot.excluded.is_some()).map(MeasuredSnapshot::sequence));
     needed
 }
 
 /// Of the snapshots in which lost data is `back`, selects those whose records must stay. One is the first, because it
 /// has ended a hold. The other is the first that stayed good until it was purged: an unpurged one would not do, because
 /// the earlier snapshot must stay if a person forgets it.
-fn witnesses<'s, 'a: 's>(back: impl Iterator<Item = &'s Measured<'a>>) -> Vec<u64> {
-    let mut back = back.filter(|snapshot| !snapshot.is_skipped).peekable();
+fn recovery_witnesses<'s, 'a: 's>(back: impl Iterator<Item = &'s MeasuredSnapshot<'a>>) -> Vec<u64> {
+    let mut back = back.filter(|snapshot| !snapshot.is_skipped_as_base).peekable();
     let first = back.peek().copied();
     let lasting = back.find(|snapshot| snapshot.is_good && snapshot.is_purged);
-    first.into_iter().chain(lasting).map(Measured::sequence).collect()
+    first.into_iter().chain(lasting).map(MeasuredSnapshot::sequence).collect()
 }
 
 /// The first backup with the corrected default exclusions, and the one before it. Without them a later backup would
 /// count as the correction, which excuses its losses.
-fn correction(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
+fn records_around_new_defaults(ledger: &Ledger, series: &[MeasuredSnapshot<'_>]) -> Vec<u64> {
     let Some(first) = series.iter().find(|snapshot| snapshot.has_corrected_defaults()) else { return Vec::new() };
     let SnapshotRecord { client, repository, commit, .. } = &*first.record;
     let predecessor = ledger.history_in(client, repository).find(|earlier| {
-        let is_backup = earlier.commit.complete && earlier.imported().is_none();
+        let is_backup = earlier.commit.complete && earlier.original_time().is_none();
         is_backup && earlier.commit.series == commit.series && earlier.commit.sequence < commit.sequence
     });
     predecessor.map(|earlier| earlier.commit.sequence).into_iter().chain([commit.sequence]).collect()

@@ -10,7 +10,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::thresholds::{NOTABLE_PARTS, TINY};
+use super::thresholds::{NOTABLE_DIVISOR, TINY_SIZE};
 use crate::{
     Ledger, RecordSet,
     policy::{excluding_revision_in_force, excluding_revisions},
@@ -31,9 +31,9 @@ pub fn confirm_exclusion(
 
     // The ledger does not know when the predecessor began, but that was after the backup before it had ended.
     let previous = earlier.iter().find(|other| other.commit.complete && other.commit.sequence < stated.base);
-    let after = previous.map_or(UnixMillis(0), |previous| ledger.corrected(previous.at));
+    let after = previous.map_or(UnixMillis(0), |previous| ledger.corrected_time(previous.at));
     let revisions =
-        excluding_revisions((records, ledger), enrollment, series.job(), (after, ledger.corrected(snapshot.at)));
+        excluding_revisions((records, ledger), enrollment, series.job(), (after, ledger.corrected_time(snapshot.at)));
     let mut revision = revisions.into_iter().find(|number| *number <= stated.revision);
 
     // A rebuild drops the history of the policies, so the revision in force stands for those before it.
@@ -52,15 +52,15 @@ pub fn confirm_exclusion(
 
 /// Whether an exclusion from a snapshot of this size is large enough to hide a loss.
 pub(super) fn is_notable(excluded: &Excluded, size: TreeSize) -> bool {
-    let part = size.minus(excluded.rest_of(size));
+    let part = size.minus(excluded.remainder_of(size));
     !excluded.mounts.is_empty()
-        || part.chunks >= size.chunks.div_ceil(NOTABLE_PARTS)
-        || part.bytes >= size.bytes.div_ceil(NOTABLE_PARTS)
+        || part.chunks >= size.chunks.div_ceil(NOTABLE_DIVISOR)
+        || part.bytes >= size.bytes.div_ceil(NOTABLE_DIVISOR)
 }
 
 /// Whether an exclusion leaves less than a tenth of both the bytes and the chunks, as a mistyped pattern does. A tiny
 /// snapshot does not count.
 pub(super) fn is_nearly_all(excluded: &Excluded, size: TreeSize) -> bool {
-    let rest = excluded.rest_of(size);
-    size.bytes >= TINY.bytes && rest.bytes < size.bytes / 10 && rest.chunks < size.chunks / 10
+    let rest = excluded.remainder_of(size);
+    size.bytes >= TINY_SIZE.bytes && rest.bytes < size.bytes / 10 && rest.chunks < size.chunks / 10
 }

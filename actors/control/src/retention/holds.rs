@@ -21,39 +21,39 @@ use protocol::{
 };
 
 use super::{
-    Changes, Reason, exclusions,
-    measured::{Measured, Measurements, with_expected_sizes},
-    thresholds::{SUDDEN_BACKUPS, TINY, has_halved, is_about_as_large},
+    KeepReason, SeriesChanges, exclusions,
+    measured::{MeasuredSeries, MeasuredSnapshot, with_expected_sizes},
+    thresholds::{SUDDEN_BACKUPS, TINY_SIZE, has_halved, is_about_as_large},
 };
 use crate::{Ledger, RecordSet};
 
 /// The holds of one client.
 #[derive(Debug, Clone, Default)]
-pub struct Holds {
+pub struct ClientHolds {
     /// The last snapshot before each loss, with the kind of loss.
-    pub held: BTreeMap<SnapshotId, Reason>,
+    pub held: BTreeMap<SnapshotId, KeepReason>,
     /// The snapshots that cannot be compared yet: the unmeasured ones, and those directly before them.
-    pub(super) pending: BTreeSet<SnapshotId>,
+    pub(super) awaiting_measurement: BTreeSet<SnapshotId>,
     /// The snapshots that stay without an alert: a loss in slices may go on, large directories were replaced, or the
     /// data has come back only in snapshots that are damaged or forgotten by now.
-    pub(super) at_risk: BTreeSet<SnapshotId>,
+    pub(super) kept_without_alert: BTreeSet<SnapshotId>,
     /// The snapshots that stay without an alert, because the policy has recently excluded a part of them.
     pub(super) before_exclusion: BTreeSet<SnapshotId>,
     /// For each series whose newest intact snapshot looks attacked, its job, and the time of that snapshot and of the
     /// last good one.
-    pub(crate) attacked: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
+    pub(crate) attacked_series: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
-    pub(super) with_disk: Vec<BTreeSet<SnapshotId>>,
+    pub(super) snapshots_by_lost_disk: Vec<BTreeSet<SnapshotId>>,
 }
 
 /// A part of the sources that a snapshot either has or lacks, by the digest of its path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Disk {
+enum SourceDisk {
     Mount(u64),
     Directory(u64),
 }
 
-impl Disk {
+impl SourceDisk {
     fn named_by(coverage: &Coverage) -> impl Iterator<Item = Self> {
         mounts(coverage).map(Self::Mount).chain(coverage.emptied.iter().copied().map(Self::Directory))
     }
@@ -71,12 +71,12 @@ struct DiskGroup {
 }
 
 impl DiskGroup {
-    fn all_of(series: &[Measured<'_>]) -> BTreeSet<Self> {
+    fn all_of(series: &[MeasuredSnapshot<'_>]) -> BTreeSet<Self> {
         let Some(last) = series.last() else { return BTreeSet::new() };
-        let named_now: BTreeSet<Disk> = Disk::named_by(&last.extent.coverage).collect();
+        let named_now: BTreeSet<SourceDisk> = SourceDisk::named_by(&last.extent.coverage).collect();
         let mut groups = BTreeSet::new();
         for (disk, named_by) in named_disks(series) {
-            let is_mount = matches!(disk, Disk::Mount(_));
+            let is_mount = matches!(disk, SourceDisk::Mount(_));
             groups.insert(Self { is_mount, is_there_now: named_now.contains(&disk) == is_mount, named_by });
         }
         groups
@@ -90,21 +90,21 @@ impl DiskGroup {
 
 /// Each disk with the positions of the judged snapshots that name it. Mounts that were excluded on purpose, by new
 /// defaults or by the policy, are left out.
-fn named_disks(series: &[Measured<'_>]) -> BTreeMap<Disk, BTreeSet<usize>> {
-    let mut named = BTreeMap::<Disk, BTreeSet<usize>>::new();
+fn named_disks(series: &[MeasuredSnapshot<'_>]) -> BTreeMap<SourceDisk, BTreeSet<usize>> {
+    let mut named = BTreeMap::<SourceDisk, BTreeSet<usize>>::new();
     for (index, snapshot) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
-        for disk in Disk::named_by(&snapshot.extent.coverage) {
+        for disk in SourceDisk::named_by(&snapshot.extent.coverage) {
             named.entry(disk).or_default().insert(index);
         }
     }
 
-    for pair in series.windows(2).filter(|pair| pair[1].is_correction) {
+    for pair in series.windows(2).filter(|pair| pair[1].adopts_new_defaults) {
         for excluded in lost_mounts(&pair[0], &pair[1]) {
-            named.remove(&Disk::Mount(excluded));
+            named.remove(&SourceDisk::Mount(excluded));
         }
     }
     for (index, snapshot) in series.iter().enumerate() {
-        for mount in excluded_mounts(snapshot).iter().copied().map(Disk::Mount) {
+        for mount in excluded_mounts(snapshot).iter().copied().map(SourceDisk::Mount) {
             let has_stayed_excluded = named.get(&mount).is_some_and(|named_by| named_by.last() < Some(&index));
             if has_stayed_excluded {
                 named.remove(&mount);
@@ -115,18 +115,18 @@ fn named_disks(series: &[Measured<'_>]) -> BTreeMap<Disk, BTreeSet<usize>> {
 }
 
 /// The ids of the judged snapshots with these sequence numbers, oldest first.
-fn judged_ids(series: &[Measured<'_>], sequences: &BTreeSet<u64>) -> impl Iterator<Item = SnapshotId> {
+fn judged_ids(series: &[MeasuredSnapshot<'_>], sequences: &BTreeSet<u64>) -> impl Iterator<Item = SnapshotId> {
     let named = series.iter().filter(|snapshot| snapshot.is_judged && sequences.contains(&snapshot.sequence()));
     named.map(|snapshot| snapshot.record.id)
 }
 
 /// The sequence number of the snapshot that carries the hold on `held`. The hold of a forgotten snapshot passes to the
 /// last good one before it, which has most of the same data.
-fn holder_of(series: &[Measured<'_>], held: u64) -> Option<u64> {
-    let can_hold = |snapshot: &Measured<'_>| {
+fn snapshot_carrying_hold(series: &[MeasuredSnapshot<'_>], held: u64) -> Option<u64> {
+    let can_hold = |snapshot: &MeasuredSnapshot<'_>| {
         snapshot.sequence() == held || (snapshot.sequence() < held && !snapshot.looks_attacked)
     };
-    series.iter().rfind(|snapshot| snapshot.is_judged && can_hold(snapshot)).map(Measured::sequence)
+    series.iter().rfind(|snapshot| snapshot.is_judged && can_hold(snapshot)).map(MeasuredSnapshot::sequence)
 }
 
 fn mounts(coverage: &Coverage) -> impl Iterator<Item = u64> {
@@ -134,43 +134,43 @@ fn mounts(coverage: &Coverage) -> impl Iterator<Item = u64> {
 }
 
 /// The mount points of `before` that `after` lacks, except for those that its policy excludes.
-fn lost_mounts(before: &Measured<'_>, after: &Measured<'_>) -> impl Iterator<Item = u64> {
+fn lost_mounts(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> impl Iterator<Item = u64> {
     let is_lost =
         |digest: &u64| !after.extent.coverage.mounted.contains(digest) && !excluded_mounts(after).contains(digest);
     mounts(&before.extent.coverage).filter(is_lost)
 }
 
-fn excluded_mounts<'a>(snapshot: &'a Measured<'_>) -> &'a [u64] {
+fn excluded_mounts<'a>(snapshot: &'a MeasuredSnapshot<'_>) -> &'a [u64] {
     snapshot.excluded.as_ref().map_or(&[], |excluded| &excluded.mounts)
 }
 
 /// Finds the snapshot with which a series has halved soon after the one at `index`. The result is an offset from
 /// `index + 1`, or `None` if the series has not shrunk suddenly.
-pub(super) fn cause_of_shrinking(series: &[Measured<'_>], index: usize) -> Option<usize> {
+pub(super) fn cause_of_shrinking(series: &[MeasuredSnapshot<'_>], index: usize) -> Option<usize> {
     let soon_after = with_expected_sizes(series, index).take(SUDDEN_BACKUPS);
-    let mut comparable = soon_after.take_while(|(later, _)| !later.is_correction);
+    let mut comparable = soon_after.take_while(|(later, _)| !later.adopts_new_defaults);
     comparable.position(|(later, expected)| has_halved(expected, later.extent.size))
 }
 
 /// If the snapshot after the one at `index` has lost a disk, returns the size in bytes at which a later snapshot has
 /// half of that loss back. Returns `None` if no disk was lost, or only a tiny amount of data.
-pub(super) fn bytes_with_disk_back(series: &[Measured<'_>], index: usize) -> Option<u64> {
+pub(super) fn bytes_with_disk_back(series: &[MeasuredSnapshot<'_>], index: usize) -> Option<u64> {
     let before = &series[index];
     let (after, expected) = with_expected_sizes(series, index).next()?;
     let coverage_before = &before.extent.coverage;
-    let has_lost_mount = !after.is_correction && lost_mounts(before, after).next().is_some();
+    let has_lost_mount = !after.adopts_new_defaults && lost_mounts(before, after).next().is_some();
     let has_emptied_directory =
         after.extent.coverage.emptied.iter().any(|digest| !coverage_before.emptied.contains(digest));
     let has_lost_disk = has_lost_mount || has_emptied_directory;
     let bytes_left = after.extent.size.bytes;
-    (has_lost_disk && expected.bytes.saturating_sub(bytes_left) >= TINY.bytes)
+    (has_lost_disk && expected.bytes.saturating_sub(bytes_left) >= TINY_SIZE.bytes)
         .then(|| expected.bytes.midpoint(bytes_left))
 }
 
 /// Whether a snapshot has replaced its predecessor's data by that of an earlier snapshot, as a restore after ransomware
 /// does. Encrypted files do not compress, so such a restore can halve the series.
-fn is_return(before: &Measured<'_>, after: &Measured<'_>) -> bool {
-    let losses = after.comparison.as_ref().map_or(&[][..], |comparison| comparison.of_snapshots());
+fn is_restore_of_earlier_data(before: &MeasuredSnapshot<'_>, after: &MeasuredSnapshot<'_>) -> bool {
+    let losses = after.comparison.as_ref().map_or(&[][..], |comparison| comparison.snapshot_losses());
     let [of_predecessor, of_earlier @ ..] = losses else { return false };
     let negligible = after.extent.size.bytes / 10;
     let kept = before.extent.size.bytes.saturating_sub(of_predecessor.size.bytes);
@@ -181,52 +181,53 @@ fn is_return(before: &Measured<'_>, after: &Measured<'_>) -> bool {
 
 /// The losses of one client that an admin has confirmed by releasing their holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Releases {
+pub struct HoldReleases {
     of_all: Option<LeaseId>,
     by_series: BTreeMap<SeriesId, LeaseId>,
 }
 
-impl Releases {
+impl HoldReleases {
     /// The last lease whose losses are confirmed in this series.
-    pub fn of(&self, series: &SeriesId) -> Option<LeaseId> {
+    pub fn released_through(&self, series: &SeriesId) -> Option<LeaseId> {
         self.by_series.get(series).copied().max(self.of_all)
     }
 }
 
 impl RecordSet {
     /// The releases of a client's holds.
-    pub fn released_holds(&self, client: &ClientId) -> Releases {
+    pub fn released_holds(&self, client: &ClientId) -> HoldReleases {
         match self.winner(&Subject::ReleasedHolds(*client)).map(Record::payload) {
             Some(Payload::ReleasedHolds(released_through)) => {
-                Releases { of_all: Some(released_through.through), by_series: released_through.series() }
+                HoldReleases { of_all: Some(released_through.through), by_series: released_through.series() }
             }
-            _ => Releases::default(),
+            _ => HoldReleases::default(),
         }
     }
 }
 
-impl Holds {
+impl ClientHolds {
     /// Derives the holds of these jobs that an admin has not released.
     pub fn of_jobs((records, ledger): (&RecordSet, &Ledger), client: &ClientId, jobs: &[Option<JobId>]) -> Self {
         let mut holds = Self::default();
         if jobs.is_empty() || ledger.cluster_version() < cluster_version::HOLDS {
             return holds;
         }
-        let Measurements { series: mut all_series, pending } = Measurements::of((records, ledger), client);
-        holds.pending = pending;
+        let MeasuredSeries { series: mut all_series, awaiting_measurement: pending } =
+            MeasuredSeries::of((records, ledger), client);
+        holds.awaiting_measurement = pending;
         all_series.retain(|(_, series), _| jobs.contains(&series.job()));
-        if !holds.pending.is_empty() {
+        if !holds.awaiting_measurement.is_empty() {
             for other in
                 ledger.history(client).into_iter().filter(|snapshot| !jobs.contains(&snapshot.commit.series.job()))
             {
-                holds.pending.remove(&other.id);
+                holds.awaiting_measurement.remove(&other.id);
             }
         }
         all_series.retain(|(repository, _), _| !records.is_storage_removed(repository));
         let releases = records.released_holds(client);
         for ((_, series_id), mut series) in all_series {
-            let released_through = releases.of(&series_id);
-            let changes = Changes::of(ledger, &series, released_through);
+            let released_through = releases.released_through(&series_id);
+            let changes = SeriesChanges::replay(ledger, &series, released_through);
             for snapshot in &mut series {
                 snapshot.looks_attacked |= changes.attacked.contains(&snapshot.sequence());
             }
@@ -242,13 +243,13 @@ impl Holds {
     }
 
     /// A damaged snapshot may lack the data for which it is held, so the last intact one before it is held too.
-    fn add_intact_predecessors(&mut self, series: &[Measured<'_>]) {
+    fn add_intact_predecessors(&mut self, series: &[MeasuredSnapshot<'_>]) {
         for (index, damaged) in series.iter().enumerate() {
             if !damaged.is_judged || damaged.is_good {
                 continue;
             }
             let Some(reason) = self.held.get(&damaged.record.id).copied() else { continue };
-            let has_its_data = |earlier: &Measured<'_>| damaged.looks_attacked || !earlier.looks_attacked;
+            let has_its_data = |earlier: &MeasuredSnapshot<'_>| damaged.looks_attacked || !earlier.looks_attacked;
             if let Some(intact) = series[..index].iter().rfind(|earlier| earlier.is_intact() && has_its_data(earlier)) {
                 self.held.entry(intact.record.id).or_insert(reason);
             }
@@ -257,12 +258,12 @@ impl Holds {
 
     /// If the snapshots since a restore are all damaged or forgotten, the last one before the attack stays. It gets no
     /// hold, whose alert would advise restoring old files over the current ones.
-    fn add_last_good(&mut self, series: &[Measured<'_>]) {
+    fn add_last_good(&mut self, series: &[MeasuredSnapshot<'_>]) {
         let mut intact = series.iter().rev().filter(|snapshot| snapshot.is_intact());
         let Some(attacked) = intact.next().filter(|newest| newest.looks_attacked) else { return };
         if let Some(good) = intact.find(|snapshot| !snapshot.looks_attacked) {
-            self.at_risk.insert(good.record.id);
-            self.attacked.push((good.record.commit.series.job(), attacked.record.at, good.record.at));
+            self.kept_without_alert.insert(good.record.id);
+            self.attacked_series.push((good.record.commit.series.job(), attacked.record.at, good.record.at));
         }
     }
 
@@ -270,21 +271,21 @@ impl Holds {
     /// are, it needs none, but is recorded as at risk so that it stays without an alert.
     fn needs_hold<'s, 'a: 's>(
         &mut self,
-        before: &Measured<'_>,
-        with_data_back: impl Iterator<Item = &'s Measured<'a>>,
+        before: &MeasuredSnapshot<'_>,
+        with_data_back: impl Iterator<Item = &'s MeasuredSnapshot<'a>>,
     ) -> bool {
-        let mut with_data_back = with_data_back.filter(|snapshot| !snapshot.is_skipped).peekable();
+        let mut with_data_back = with_data_back.filter(|snapshot| !snapshot.is_skipped_as_base).peekable();
         if with_data_back.peek().is_none() {
             return true;
         }
         if !with_data_back.any(|snapshot| snapshot.is_good) {
-            self.at_risk.insert(before.record.id);
+            self.kept_without_alert.insert(before.record.id);
         }
         false
     }
 
     /// Holds the snapshots from which a change of the policy has left almost nothing, until that is undone.
-    fn add_mostly_excluded(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
+    fn add_mostly_excluded(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
         let mut held = Vec::new();
         let unreleased =
             series.iter().enumerate().filter(|(_, snapshot)| Some(snapshot.record.commit.lease) > released_through);
@@ -300,58 +301,60 @@ impl Holds {
             }
         }
         for id in held.into_iter().take(limits::HOLDS_MAX) {
-            self.held.entry(id).or_insert(Reason::MostlyExcluded);
+            self.held.entry(id).or_insert(KeepReason::MostlyExcluded);
         }
     }
 
     /// Holds the snapshots whose data later backups have replaced.
     ///
     /// A snapshot that is held already keeps its reason, which says more. Beyond the limit the oldest holds stay.
-    fn add_changed(&mut self, series: &[Measured<'_>], changes: &Changes) {
-        let holders = changes.held().into_iter().filter_map(|held| holder_of(series, held)).collect();
+    fn add_changed(&mut self, series: &[MeasuredSnapshot<'_>], changes: &SeriesChanges) {
+        let holders =
+            changes.bases_to_hold().into_iter().filter_map(|held| snapshot_carrying_hold(series, held)).collect();
         for id in judged_ids(series, &holders).take(limits::HOLDS_MAX) {
-            self.held.entry(id).or_insert(Reason::BeforeChange);
+            self.held.entry(id).or_insert(KeepReason::BeforeChange);
         }
-        self.at_risk.extend(judged_ids(series, &changes.at_risk()));
-        self.at_risk.extend(judged_ids(series, &changes.wiped()).take(limits::HOLDS_MAX));
+        self.kept_without_alert.extend(judged_ids(series, &changes.partly_lost_bases()));
+        self.kept_without_alert.extend(judged_ids(series, &changes.before_wiped_directories()).take(limits::HOLDS_MAX));
         self.before_exclusion.extend(judged_ids(series, &changes.before_exclusions()));
     }
 
     /// Holds the last snapshot before each sudden shrinking of the series.
     ///
     /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.
-    fn add_shrunk(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
+    fn add_shrunk(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
         let mut held = Vec::new();
         for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(cause) = cause_of_shrinking(series, index) else { continue };
             let shrunk = &series[index + 1 + cause];
             let is_released = Some(shrunk.record.commit.lease) <= released_through;
-            if is_released || is_return(&series[index + cause], shrunk) {
+            if is_released || is_restore_of_earlier_data(&series[index + cause], shrunk) {
                 continue;
             }
 
-            let is_as_large = |(later, expected): &(&Measured<'_>, _)| is_about_as_large(*expected, later.extent.size);
+            let is_as_large =
+                |(later, expected): &(&MeasuredSnapshot<'_>, _)| is_about_as_large(*expected, later.extent.size);
             // An intact snapshot of the same size between this one and the loss is held instead.
             let mut until_loss = with_expected_sizes(series, index).take(cause).filter(is_as_large);
             let is_taken_over = until_loss.any(|(later, _)| later.is_intact());
             let after_loss = with_expected_sizes(series, index).skip(cause);
             let regrown = after_loss.filter(is_as_large).map(|(later, _)| later);
             if !is_taken_over && self.needs_hold(before, regrown) {
-                held.push((before.record.id, Reason::BeforeShrinking));
+                held.push((before.record.id, KeepReason::BeforeShrinking));
             }
         }
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));
     }
 
     /// A disk that returns may be a blank replacement, so its hold lasts until half of the lost size is back too.
-    fn add_replaced_disks(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
+    fn add_replaced_disks(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
         let mut held = Vec::new();
         for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(bytes) = bytes_with_disk_back(series, index) else { continue };
             let back = series[index + 2..].iter().filter(|snapshot| snapshot.extent.size.bytes >= bytes);
             let is_released = Some(series[index + 1].record.commit.lease) <= released_through;
             if !is_released && self.needs_hold(before, back) {
-                held.push((before.record.id, Reason::BeforeMissingSource));
+                held.push((before.record.id, KeepReason::BeforeMissingSource));
             }
         }
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));
@@ -361,7 +364,7 @@ impl Holds {
     /// snapshot lacks.
     ///
     /// Beyond the limit, disks that are missing now come first, and then those that the most snapshots have.
-    fn add_lost_disks(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
+    fn add_lost_disks(&mut self, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) {
         let judged: Vec<usize> = (0..series.len()).filter(|index| series[*index].is_judged).collect();
         let mut lost = BTreeSet::new();
         for group in DiskGroup::all_of(series) {
@@ -383,9 +386,9 @@ impl Holds {
 
         for (is_back, _, last, having) in lost {
             if !is_back {
-                self.held.insert(series[last].record.id, Reason::BeforeMissingSource);
+                self.held.insert(series[last].record.id, KeepReason::BeforeMissingSource);
             }
-            self.with_disk.push(having.into_iter().map(|index| series[index].record.id).collect());
+            self.snapshots_by_lost_disk.push(having.into_iter().map(|index| series[index].record.id).collect());
         }
     }
 }

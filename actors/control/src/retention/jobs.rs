@@ -11,28 +11,28 @@ use protocol::{
     system::System,
 };
 
-use super::{HOLDS_FIELD, Keep, wants_holds};
-use crate::policy::{self, JobKey, Layers, Values};
+use super::{HOLDS_FIELD, KeepRules, wants_holds};
+use crate::policy::{self, JobKey, PolicyLayers, Values};
 
 /// The rules of all jobs of one machine.
 #[derive(Debug, Clone)]
-pub struct JobRules(BTreeMap<Option<JobId>, Rules>);
+pub struct RetentionByJob(BTreeMap<Option<JobId>, JobRetention>);
 
 #[derive(Debug, Clone)]
-struct Rules {
+struct JobRetention {
     job: JobName,
-    keep: Keep,
+    keep: KeepRules,
     wants_holds: bool,
 }
 
-impl JobRules {
+impl RetentionByJob {
     /// The rules of a policy. `main` has them even if it is off, because backups of named paths belong to it.
-    pub fn of(layers: &Layers) -> Self {
+    pub fn of(layers: &PolicyLayers) -> Self {
         Self::from_values(values_by_job(layers))
     }
 
-    /// The same with other values for some fields. A key is `FIELD` for `main`, or `FIELD@JOB`.
-    pub(super) fn overridden(layers: &Layers, overrides: &[&(String, String)]) -> Result<Self, String> {
+    /// The same with other values for some fields. A key is `EXCLUDE_FIELD` for `main`, or `FIELD@JOB`.
+    pub(super) fn with_overrides(layers: &PolicyLayers, overrides: &[&(String, String)]) -> Result<Self, String> {
         let mut all = values_by_job(layers);
         for (key, _) in overrides {
             let job = JobKey::parse(key)?.job;
@@ -51,13 +51,13 @@ impl JobRules {
 
     fn from_values(all: BTreeMap<JobName, Values>) -> Self {
         let rules = |(job, values): (JobName, Values)| {
-            (job.id(), Rules { job, keep: Keep::of(&values), wants_holds: wants_holds(&values) })
+            (job.id(), JobRetention { job, keep: KeepRules::of(&values), wants_holds: wants_holds(&values) })
         };
         Self(all.into_iter().map(rules).collect())
     }
 
     /// The rules of a series, unless its job is not in the policy.
-    pub fn keep(&self, series: &SeriesId) -> Option<&Keep> {
+    pub fn rules_of(&self, series: &SeriesId) -> Option<&KeepRules> {
         self.0.get(&series.job()).map(|rules| &rules.keep)
     }
 
@@ -67,13 +67,13 @@ impl JobRules {
     }
 
     /// The jobs that ask for holds.
-    pub fn with_holds(&self) -> Vec<Option<JobId>> {
+    pub fn jobs_with_holds(&self) -> Vec<Option<JobId>> {
         self.0.iter().filter(|(_, rules)| rules.wants_holds).map(|(job, _)| *job).collect()
     }
 
     /// The rules that are set: those of `main` as `field=value`, and then the others as `field@job=value`.
     pub fn texts(&self) -> Vec<String> {
-        let mut all: Vec<&Rules> = self.0.values().collect();
+        let mut all: Vec<&JobRetention> = self.0.values().collect();
         all.sort_by_key(|rules| (!rules.job.is_main(), &rules.job));
         let mut texts = Vec::new();
         for rules in all {
@@ -86,13 +86,13 @@ impl JobRules {
     }
 }
 
-fn values_by_job(layers: &Layers) -> BTreeMap<JobName, Values> {
+fn values_by_job(layers: &PolicyLayers) -> BTreeMap<JobName, Values> {
     let mut all = BTreeMap::from([(JobName::main(), layers.resolve().values())]);
     if layers.layers.iter().all(|(_, layer)| JobKey::jobs_in(layer).is_empty()) {
         return all;
     }
     for system in [System::Linux, System::Windows, System::MacOs] {
-        let jobs = Layers { system, ..layers.clone() }.named_jobs();
+        let jobs = PolicyLayers { system, ..layers.clone() }.named_jobs();
         all.extend(jobs.into_iter().map(|job| (job.name, job.values)));
     }
     all
@@ -108,9 +108,9 @@ mod tests {
     #[test]
     fn preview_without_holds_has_none_in_any_job() {
         let layer = layer_with_jobs(&["keep_last=1", "sources@db=/dumps"]);
-        let layers = Layers { layers: vec![(Selector::Cluster, layer)], ..Layers::default() };
-        assert_eq!(JobRules::of(&layers).with_holds().len(), 2);
-        let released = JobRules::overridden(&layers, &[&(HOLDS_FIELD.into(), "false".into())]).unwrap();
-        assert_eq!(released.with_holds(), []);
+        let layers = PolicyLayers { layers: vec![(Selector::Cluster, layer)], ..PolicyLayers::default() };
+        assert_eq!(RetentionByJob::of(&layers).jobs_with_holds().len(), 2);
+        let released = RetentionByJob::with_overrides(&layers, &[&(HOLDS_FIELD.into(), "false".into())]).unwrap();
+        assert_eq!(released.jobs_with_holds(), []);
     }
 }

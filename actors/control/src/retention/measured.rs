@@ -16,11 +16,11 @@ use protocol::{
     },
 };
 
-use super::{Changes, Step, is_judged};
+use super::{MeasuredBackup, SeriesChanges, is_judged};
 use crate::{Ledger, RecordSet};
 
 /// A snapshot whose extent is known.
-pub(super) struct Measured<'a> {
+pub(super) struct MeasuredSnapshot<'a> {
     /// See `HistoryEntry::judged_record`.
     pub record: Cow<'a, SnapshotRecord>,
     pub extent: Cow<'a, Extent>,
@@ -35,12 +35,12 @@ pub(super) struct Measured<'a> {
     /// False if a person has forgotten it, or it is damaged.
     pub is_good: bool,
     /// Whether it was forgotten before the next backup, which was therefore compared with an earlier one.
-    pub is_skipped: bool,
+    pub is_skipped_as_base: bool,
     /// Whether it differs from its predecessor only by new default exclusions. A series has at most one such snapshot.
-    pub is_correction: bool,
+    pub adopts_new_defaults: bool,
 }
 
-impl Measured<'_> {
+impl MeasuredSnapshot<'_> {
     pub fn sequence(&self) -> u64 {
         self.record.commit.sequence
     }
@@ -52,7 +52,7 @@ impl Measured<'_> {
 
     /// The stored summary of its series.
     pub fn summary<'l>(&self, ledger: &'l Ledger) -> Option<&'l SeriesSummary> {
-        ledger.summary(&self.record.client, &self.record.repository, &self.record.commit.series)
+        ledger.series_summary(&self.record.client, &self.record.repository, &self.record.commit.series)
     }
 
     pub fn has_corrected_defaults(&self) -> bool {
@@ -62,15 +62,15 @@ impl Measured<'_> {
 
 /// The snapshots after the one at `index`, each with the size of what its policy has not excluded from that one.
 pub(super) fn with_expected_sizes<'s, 'a>(
-    series: &'s [Measured<'a>],
+    series: &'s [MeasuredSnapshot<'a>],
     index: usize,
-) -> impl Iterator<Item = (&'s Measured<'a>, TreeSize)> {
+) -> impl Iterator<Item = (&'s MeasuredSnapshot<'a>, TreeSize)> {
     let mut expected = series[index].extent.size;
     let mut counted_through = series[index].sequence();
     series[index + 1..].iter().map(move |snapshot| {
         // If the first snapshot with an exclusion is forgotten, the next one states the same exclusion again.
         if let Some(excluded) = snapshot.excluded.as_ref().filter(|excluded| excluded.base >= counted_through) {
-            expected = excluded.rest_of(expected);
+            expected = excluded.remainder_of(expected);
             counted_through = snapshot.sequence();
         }
         (snapshot, expected)
@@ -79,14 +79,14 @@ pub(super) fn with_expected_sizes<'s, 'a>(
 
 /// The snapshots of a client.
 #[derive(Default)]
-pub(super) struct Measurements<'a> {
+pub(super) struct MeasuredSeries<'a> {
     /// The measured ones of each series, oldest first.
-    pub series: BTreeMap<(RepositoryId, SeriesId), Vec<Measured<'a>>>,
+    pub series: BTreeMap<(RepositoryId, SeriesId), Vec<MeasuredSnapshot<'a>>>,
     /// Those that cannot be compared yet: the unmeasured ones, and those directly before them.
-    pub pending: BTreeSet<SnapshotId>,
+    pub awaiting_measurement: BTreeSet<SnapshotId>,
 }
 
-impl<'a> Measurements<'a> {
+impl<'a> MeasuredSeries<'a> {
     /// Sorts a client's measured snapshots into their series. A judged and undamaged snapshot that is not measured yet
     /// becomes pending, together with the last measured one before it.
     pub fn of((records, ledger): (&RecordSet, &'a Ledger), client: &'a ClientId) -> Self {
@@ -95,8 +95,8 @@ impl<'a> Measurements<'a> {
         let mut all = Self::default();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
         let mut is_measured = BTreeMap::new();
-        for (entry, extent) in ledger.extents(client) {
-            let record = entry.record();
+        for (entry, extent) in ledger.backups_with_extents(client) {
+            let record = entry.judged_record();
             let disposition = entry.disposition;
             let key = (record.repository, record.commit.series);
             let series = all.series.entry(key).or_default();
@@ -105,32 +105,34 @@ impl<'a> Measurements<'a> {
             let is_incomplete = incomplete.contains(&record.id);
             let Some(extent) = extent else {
                 if is_judged && !is_incomplete {
-                    all.pending.extend(series.last().map(|before| before.record.id));
-                    all.pending.insert(record.id);
+                    all.awaiting_measurement.extend(series.last().map(|before| before.record.id));
+                    all.awaiting_measurement.insert(record.id);
                 }
                 continue;
             };
 
             let forgotten_by = disposition.as_ref().and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
             let Findings { excluded, looks_attacked } = record.findings();
-            let mut snapshot = Measured {
-                record: entry.record(),
+            let mut snapshot = MeasuredSnapshot {
+                record: entry.judged_record(),
                 extent,
                 comparison: ledger.comparison(entry.original),
                 excluded,
-                looks_attacked: looks_attacked && Some(record.commit.lease) > releases.of(&record.commit.series),
+                looks_attacked: looks_attacked
+                    && Some(record.commit.lease) > releases.released_through(&record.commit.series),
                 is_judged,
                 is_purged: disposition.is_some_and(|disposition| disposition.is_purged()),
                 is_good: !is_incomplete && matches!(forgotten_by, None | Some(ForgottenBy::Policy(_))),
-                is_skipped: false,
-                is_correction: false,
+                is_skipped_as_base: false,
+                adopts_new_defaults: false,
             };
-            snapshot.is_correction = follows_measured
+            snapshot.adopts_new_defaults = follows_measured
                 && snapshot.has_corrected_defaults()
-                && !series.iter().rev().any(Measured::has_corrected_defaults);
-            if let Some(loss) = snapshot.comparison.as_ref().and_then(|comparison| comparison.of_snapshots().first()) {
+                && !series.iter().rev().any(MeasuredSnapshot::has_corrected_defaults);
+            if let Some(loss) = snapshot.comparison.as_ref().and_then(|comparison| comparison.snapshot_losses().first())
+            {
                 for skipped in series.iter_mut().rev().take_while(|earlier| earlier.sequence() > loss.base) {
-                    skipped.is_skipped = true;
+                    skipped.is_skipped_as_base = true;
                 }
             }
             series.push(snapshot);
@@ -139,37 +141,41 @@ impl<'a> Measurements<'a> {
     }
 }
 
-impl Changes {
+impl SeriesChanges {
     /// The changes of a snapshot's series up to its predecessor.
     pub fn before((records, ledger): (&RecordSet, &Ledger), snapshot: &SnapshotRecord) -> Self {
-        let mut all = Measurements::of((records, ledger), &snapshot.client).series;
+        let mut all = MeasuredSeries::of((records, ledger), &snapshot.client).series;
         let mut series = all.remove(&(snapshot.repository, snapshot.commit.series)).unwrap_or_default();
         series.retain(|earlier| earlier.record.commit.sequence < snapshot.commit.sequence);
         for forgotten in series.iter_mut().rev().take_while(|earlier| !earlier.is_judged) {
-            forgotten.is_skipped = true;
+            forgotten.is_skipped_as_base = true;
         }
-        Self::of(ledger, &series, records.released_holds(&snapshot.client).of(&snapshot.commit.series))
+        Self::replay(
+            ledger,
+            &series,
+            records.released_holds(&snapshot.client).released_through(&snapshot.commit.series),
+        )
     }
 
     /// Replays the snapshots of a series, starting from its stored summary if it has one. `released_through` is the
     /// last lease whose losses an admin has confirmed.
-    pub(super) fn of(ledger: &Ledger, series: &[Measured<'_>], released_through: Option<LeaseId>) -> Self {
+    pub(super) fn replay(ledger: &Ledger, series: &[MeasuredSnapshot<'_>], released_through: Option<LeaseId>) -> Self {
         let summary = series.first().and_then(|first| first.summary(ledger));
         let mut changes = summary.and_then(|summary| Self::resume(summary, released_through)).unwrap_or_default();
-        changes.has_corrected_defaults = series.iter().any(Measured::has_corrected_defaults);
+        changes.has_corrected_defaults = series.iter().any(MeasuredSnapshot::has_corrected_defaults);
         for snapshot in series {
             // The next comparison starts before it, and shows by itself whether the held data is back.
-            if snapshot.is_skipped && changes.is_holding() {
+            if snapshot.is_skipped_as_base && changes.is_holding() {
                 continue;
             }
-            changes.add(&Step {
+            changes.add(&MeasuredBackup {
                 sequence: snapshot.record.commit.sequence,
                 at: snapshot.record.at,
                 size: snapshot.extent.size,
                 comparison: snapshot.comparison.as_deref(),
                 is_released: Some(snapshot.record.commit.lease) <= released_through,
                 excluded: snapshot.excluded.as_ref(),
-                is_correction: snapshot.is_correction,
+                adopts_new_defaults: snapshot.adopts_new_defaults,
             });
         }
         changes

@@ -33,21 +33,21 @@ use protocol::{
 };
 
 pub use self::{
-    changes::{Changes, Step},
+    changes::{MeasuredBackup, SeriesChanges},
     exclusions::confirm_exclusion,
-    holds::{Holds, Releases},
-    jobs::JobRules,
+    holds::{ClientHolds, HoldReleases},
+    jobs::RetentionByJob,
     partial::PartialChange,
-    rules::{Dated, Keep, Reason},
+    rules::{DatedSnapshot, KeepReason, KeepRules},
 };
 pub(crate) use self::{
-    evidence::{Unneeded, unneeded},
+    evidence::{UnneededRecords, unneeded_records},
     thresholds::SUDDEN_BACKUPS,
 };
 use crate::{
     Ledger, RecordSet,
     advice::Cure,
-    policy::{JobKey, Layers, Selection, Values},
+    policy::{JobKey, PolicyLayers, SelectedPolicies, Values},
 };
 
 /// The prefix of the policy fields for retention.
@@ -73,18 +73,18 @@ pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) ->
 }
 
 /// Whether a field is one of retention.
-pub fn is_field(name: &str) -> bool {
+pub fn is_keep_field(name: &str) -> bool {
     name.starts_with(FIELD_PREFIX)
 }
 
 /// Whether a field, which may be that of a job, has an effect on which snapshots expire.
 pub fn depends_on(name: &str) -> bool {
-    is_field(name) || name == "time_zone" || JobKey::field_of(name) == HOLDS_FIELD
+    is_keep_field(name) || name == "time_zone" || JobKey::field_of(name) == HOLDS_FIELD
 }
 
 /// Whether a policy asks for holds. Without rules nothing expires, so nothing needs one.
 pub(crate) fn wants_holds(values: &Values) -> bool {
-    values.retention_holds && !Keep::of(values).is_off()
+    values.retention_holds && !KeepRules::of(values).is_off()
 }
 
 impl RecordSet {
@@ -99,30 +99,30 @@ impl RecordSet {
 
 /// One client's snapshots and retention rules, copied out of the ledger.
 #[derive(Debug, Clone)]
-pub struct History {
+pub struct RetentionHistory {
     /// The client.
     pub client: ClientId,
     /// The rules of each job.
-    pub keep: JobRules,
+    pub rules: RetentionByJob,
     /// The entry number of the policy amendment that the rules come from.
-    pub policy: u64,
+    pub policy_entry: u64,
     /// The reason why nothing expires at present, for a person.
-    pub pause: Option<String>,
+    pub pause_reason: Option<String>,
     /// The `HistoryEntry::judged_record` of all snapshots with their marks, oldest first. Dates are corrected for wrong
     /// clocks.
     pub snapshots: Vec<(SnapshotRecord, Option<Disposition>)>,
-    holds: Holds,
-    missing_data: BTreeSet<SnapshotId>,
-    shared: BTreeSet<SnapshotId>,
+    holds: ClientHolds,
+    damaged: BTreeSet<SnapshotId>,
+    read_by_shares: BTreeSet<SnapshotId>,
     /// The snapshots that the client's unfinished recovery reads. Their number is bounded.
-    recovering: Vec<SnapshotId>,
+    read_by_recovery: Vec<SnapshotId>,
     /// The last lease whose imports are accepted.
-    accepted: Option<LeaseId>,
+    imports_accepted_through: Option<LeaseId>,
     /// Whether backups displace imports. Older orchestrators would take that for a forged expiry.
-    has_rewrites: bool,
+    backups_displace_imports: bool,
 }
 
-impl History {
+impl RetentionHistory {
     /// Fails if one of the client's policies is missing, or has a retention setting that this program cannot read.
     /// `overrides` set fields to other values.
     pub fn of(
@@ -135,7 +135,7 @@ impl History {
         let enrollment =
             enrollment.ok_or_else(|| Failure::not_found(format!("there is no client {}", client.short())))?;
         check_policies_are_current(records, ledger)?;
-        let layers = Selection::of(records, enrollment)?.layers();
+        let layers = SelectedPolicies::of(records, enrollment)?.layers();
         check_fields_are_readable(&layers)?;
 
         let (accepting, overrides): (Vec<_>, Vec<_>) = overrides.iter().partition(|(name, _)| name == ACCEPT_IMPORTS);
@@ -150,78 +150,79 @@ impl History {
                 "{name} has no effect on retention: give keep_*, time_zone or {HOLDS_FIELD}"
             )));
         }
-        let rules = JobRules::overridden(&layers, &overrides).map_err(Failure::invalid)?;
+        let rules = RetentionByJob::with_overrides(&layers, &overrides).map_err(Failure::invalid)?;
 
         // The commits in a removed storage cannot be read, and its snapshots must not come back.
         let mut snapshots = Vec::new();
-        for entry in ledger.entries(client) {
+        for entry in ledger.history_entries(client) {
             if !records.is_storage_removed(&entry.original.repository) {
-                let at = ledger.corrected(entry.original.at);
-                snapshots.push((SnapshotRecord { at, ..entry.record().into_owned() }, entry.disposition));
+                let at = ledger.corrected_time(entry.original.at);
+                snapshots.push((SnapshotRecord { at, ..entry.judged_record().into_owned() }, entry.disposition));
             }
         }
         Ok(Self {
             client: *client,
-            policy: ledger.policy_entry(),
-            pause: pause(ledger, client, now),
-            holds: Holds::of_jobs((records, ledger), client, &rules.with_holds()),
-            keep: rules,
+            policy_entry: ledger.policy_entry(),
+            pause_reason: retention_pause_reason(ledger, client, now),
+            holds: ClientHolds::of_jobs((records, ledger), client, &rules.jobs_with_holds()),
+            rules,
             snapshots,
-            missing_data: ledger.incomplete_snapshots(client),
-            shared: ledger.shared_snapshots(client, now),
-            recovering: ledger
-                .reported(client)
+            damaged: ledger.incomplete_snapshots(client),
+            read_by_shares: ledger.shared_snapshots(client, now),
+            read_by_recovery: ledger
+                .last_report(client)
                 .and_then(|stored| stored.report.unfinished_recovery())
                 .unwrap_or_default(),
-            accepted,
-            has_rewrites: ledger.cluster_version() >= cluster_version::REWRITES,
+            imports_accepted_through: accepted,
+            backups_displace_imports: ledger.cluster_version() >= cluster_version::REWRITES,
         })
     }
 
     /// The snapshots that retention judges: all but those that a person has forgotten, and purged ones.
-    pub fn judged(&self) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
+    pub fn judged_snapshots(&self) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
         self.snapshots.iter().filter(|(_, disposition)| is_judged(*disposition))
     }
 
     /// Whether snapshots stay until their sizes have been measured.
     pub fn needs_measuring(&self) -> bool {
-        !self.holds.pending.is_empty()
+        !self.holds.awaiting_measurement.is_empty()
     }
 
     /// The policy entry under which expired snapshots may be purged. None while retention is paused.
     pub fn purge_policy(&self) -> Option<u64> {
-        self.pause.is_none().then_some(self.policy)
+        self.pause_reason.is_none().then_some(self.policy_entry)
     }
 
     /// The reasons for keeping each judged snapshot. One without any expires.
-    pub fn reasons(&self, signed_dates: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
-        let judged = || self.judged().map(|(snapshot, _)| snapshot);
-        let by_ledger = self.evaluate(judged(), |snapshot| Some(snapshot.taken_at()), &self.missing_data);
-        let by_client = self.evaluate(judged(), |snapshot| signed_dates.get(&snapshot.id).copied(), &BTreeSet::new());
+    pub fn keep_reasons(&self, signed_dates: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<KeepReason>> {
+        let judged = || self.judged_snapshots().map(|(snapshot, _)| snapshot);
+        let by_ledger = self.apply_rules(judged(), |snapshot| Some(snapshot.taken_at()), &self.damaged);
+        let by_client =
+            self.apply_rules(judged(), |snapshot| signed_dates.get(&snapshot.id).copied(), &BTreeSet::new());
         let kept_for_disk = self.kept_for_lost_disks();
 
         let mut all = BTreeMap::new();
-        for (snapshot, disposition) in self.judged() {
+        for (snapshot, disposition) in self.judged_snapshots() {
             let id = &snapshot.id;
             let mut reasons = by_ledger.get(id).cloned().unwrap_or_default();
             if *disposition == Some(Disposition::Pinned) {
-                reasons.insert(Reason::Pinned);
+                reasons.insert(KeepReason::Pinned);
             }
-            if self.shared.contains(id) {
-                reasons.insert(Reason::Shared);
+            if self.read_by_shares.contains(id) {
+                reasons.insert(KeepReason::Shared);
             }
-            if self.recovering.contains(id) {
-                reasons.insert(Reason::Recovering);
+            if self.read_by_recovery.contains(id) {
+                reasons.insert(KeepReason::Recovering);
             }
             reasons.extend(self.holds.held.get(id));
 
             // The other reasons are precautions. Only the first is given, and only if nothing else keeps the snapshot.
             match by_client.get(id) {
                 _ if !reasons.is_empty() => {}
-                None => _ = reasons.insert(Reason::Unreadable),
-                Some(by_client) if !by_client.is_empty() => _ = reasons.insert(Reason::ClientClock),
-                Some(_) if kept_for_disk.contains(id) => _ = reasons.insert(Reason::HasMissingSource),
-                Some(_) => reasons.extend(self.precaution(id, *disposition)),
+                None => _ = reasons.insert(KeepReason::Unreadable),
+                Some(by_client) if !by_client.is_empty() => _ = reasons.insert(KeepReason::ClientClock),
+                Some(_) if kept_for_disk.contains(id) => _ = reasons.insert(KeepReason::HasMissingSource),
+                Some(_) => reasons.extend(self.precautionary_reason(id, *disposition)),
             }
             all.insert(*id, reasons);
         }
@@ -233,15 +234,15 @@ impl History {
     ///
     /// The ledger drops the damage of an expired snapshot. That one would then come back to stand in for a damaged one,
     /// be found damaged, and expire again, without end.
-    fn keep_damaged_together(&self, reasons_by_id: &mut BTreeMap<SnapshotId, BTreeSet<Reason>>) {
-        if self.missing_data.is_empty() {
+    fn keep_damaged_together(&self, reasons_by_id: &mut BTreeMap<SnapshotId, BTreeSet<KeepReason>>) {
+        if self.damaged.is_empty() {
             return;
         }
-        let judged = || self.judged().map(|(snapshot, _)| snapshot);
-        let damaged = || judged().filter(|snapshot| self.missing_data.contains(&snapshot.id));
+        let judged = || self.judged_snapshots().map(|(snapshot, _)| snapshot);
+        let damaged = || judged().filter(|snapshot| self.damaged.contains(&snapshot.id));
         let series_of = |snapshot: &SnapshotRecord| (snapshot.repository, snapshot.commit.series);
 
-        let if_whole = self.evaluate(judged(), |snapshot| Some(snapshot.taken_at()), &BTreeSet::new());
+        let if_whole = self.apply_rules(judged(), |snapshot| Some(snapshot.taken_at()), &BTreeSet::new());
         let is_kept = |snapshot: &&SnapshotRecord| {
             [&*reasons_by_id, &if_whole]
                 .iter()
@@ -253,9 +254,9 @@ impl History {
         for snapshot in damaged().filter(|snapshot| staying.contains(&series_of(snapshot))) {
             let reasons = reasons_by_id.entry(snapshot.id).or_default();
             // The signed dates are judged without the damage, so this reason need not mean that the clocks differ.
-            reasons.remove(&Reason::ClientClock);
+            reasons.remove(&KeepReason::ClientClock);
             if reasons.is_empty() {
-                reasons.insert(Reason::Damaged);
+                reasons.insert(KeepReason::Damaged);
             }
         }
     }
@@ -263,10 +264,10 @@ impl History {
     /// The snapshots that the rules keep among those that have a lost disk.
     fn kept_for_lost_disks(&self) -> BTreeSet<SnapshotId> {
         let mut kept = BTreeSet::new();
-        for having in &self.holds.with_disk {
+        for having in &self.holds.snapshots_by_lost_disk {
             let snapshots =
-                self.judged().map(|(snapshot, _)| snapshot).filter(|snapshot| having.contains(&snapshot.id));
-            for (id, reasons) in self.evaluate(snapshots, |snapshot| Some(snapshot.taken_at()), &self.missing_data) {
+                self.judged_snapshots().map(|(snapshot, _)| snapshot).filter(|snapshot| having.contains(&snapshot.id));
+            for (id, reasons) in self.apply_rules(snapshots, |snapshot| Some(snapshot.taken_at()), &self.damaged) {
                 if !reasons.is_empty() {
                     kept.insert(id);
                 }
@@ -276,15 +277,15 @@ impl History {
     }
 
     /// A reason for keeping a snapshot that no rule keeps.
-    fn precaution(&self, id: &SnapshotId, disposition: Option<Disposition>) -> Option<Reason> {
-        if self.holds.at_risk.contains(id) {
-            Some(Reason::AtRisk)
+    fn precautionary_reason(&self, id: &SnapshotId, disposition: Option<Disposition>) -> Option<KeepReason> {
+        if self.holds.kept_without_alert.contains(id) {
+            Some(KeepReason::AtRisk)
         } else if self.holds.before_exclusion.contains(id) {
-            Some(Reason::BeforeExclusion)
-        } else if self.pause.is_some() && disposition.is_none() {
-            Some(Reason::Paused)
-        } else if self.holds.pending.contains(id) {
-            Some(Reason::Unmeasured)
+            Some(KeepReason::BeforeExclusion)
+        } else if self.pause_reason.is_some() && disposition.is_none() {
+            Some(KeepReason::Paused)
+        } else if self.holds.awaiting_measurement.contains(id) {
+            Some(KeepReason::Unmeasured)
         } else {
             None
         }
@@ -293,9 +294,9 @@ impl History {
     /// The commands that bring the ledger's marks in line with the policy. They expire the snapshots that nothing
     /// keeps, and restore the expired ones that are kept again.
     pub fn expiries(&self, signed_dates: &SignedDates) -> Vec<Expiry> {
-        let reasons = self.reasons(signed_dates);
+        let reasons = self.keep_reasons(signed_dates);
         let mut expiries = Vec::<Expiry>::new();
-        for (snapshot, disposition) in self.judged() {
+        for (snapshot, disposition) in self.judged_snapshots() {
             let is_kept = reasons.get(&snapshot.id).is_some_and(|reasons| !reasons.is_empty());
             let is_marked = disposition.is_some_and(|disposition| disposition.forgotten().is_some());
             let is_mark_correct = is_kept != is_marked;
@@ -309,7 +310,7 @@ impl History {
             if !expiries.last().is_some_and(can_take_more) {
                 let client = self.client;
                 let repository = snapshot.repository;
-                let policy = self.policy;
+                let policy = self.policy_entry;
                 expiries.push(Expiry { client, repository, policy, expire: Vec::new(), restore: Vec::new() });
             }
             if let Some(Expiry { expire, restore, .. }) = expiries.last_mut() {
@@ -321,7 +322,7 @@ impl History {
     }
 
     /// The snapshots that an integrity check at `now` compares: every one that can have justified a recent expiry.
-    pub fn checkable(&self, now: UnixMillis) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
+    pub fn checkable_snapshots(&self, now: UnixMillis) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
         let is_recent = move |forgotten: &Forgotten| {
             forgotten.purged.is_none() || forgotten.at.plus_secs(purged_memory_secs()) > now
         };
@@ -332,20 +333,22 @@ impl History {
 
     /// The expired snapshots that the signed policy keeps by their signed dates. Adding snapshots to an evaluation
     /// never makes it keep more of the others, so later snapshots cannot turn an honest expiry into one of these.
-    pub fn unjustified(&self, signed_dates: &SignedDates, now: UnixMillis) -> Vec<SnapshotId> {
+    pub fn unjustified_expiries(&self, signed_dates: &SignedDates, now: UnixMillis) -> Vec<SnapshotId> {
         // A lost commit may have been the one that displaced them. The mark reports the loss.
-        if !self.keep.is_off() && self.checkable(now).any(|(snapshot, _)| !signed_dates.contains_key(&snapshot.id)) {
+        if !self.rules.is_off()
+            && self.checkable_snapshots(now).any(|(snapshot, _)| !signed_dates.contains_key(&snapshot.id))
+        {
             return Vec::new();
         }
-        let all = self.checkable(now).map(|(snapshot, _)| snapshot);
+        let all = self.checkable_snapshots(now).map(|(snapshot, _)| snapshot);
         let signed_date =
             |snapshot: &SnapshotRecord| Some(signed_dates.get(&snapshot.id).copied().unwrap_or(snapshot.taken_at()));
-        let kept = self.evaluate(all, signed_date, &BTreeSet::new());
+        let kept = self.apply_rules(all, signed_date, &BTreeSet::new());
 
         let mut unjustified = Vec::new();
-        for (snapshot, disposition) in self.checkable(now) {
+        for (snapshot, disposition) in self.checkable_snapshots(now) {
             let Some(forgotten) = disposition.as_ref().and_then(Disposition::forgotten) else { continue };
-            let is_checked = is_expired(forgotten) || forgotten.by == ForgottenBy::Policy(self.policy);
+            let is_checked = is_expired(forgotten) || forgotten.by == ForgottenBy::Policy(self.policy_entry);
             let must_be_kept =
                 kept.get(&snapshot.id).is_some_and(|reasons| reasons.iter().any(|reason| reason.is_binding()));
             // It may have expired in the place of an original that was undeleted since.
@@ -359,18 +362,18 @@ impl History {
 
     /// Applies the rules to each repository and series. Its ordinary snapshots are judged without its imports.
     /// Snapshots without a date are left out.
-    fn evaluate<'a>(
+    fn apply_rules<'a>(
         &self,
         snapshots: impl Iterator<Item = &'a SnapshotRecord>,
         date: impl Fn(&SnapshotRecord) -> Option<UnixMillis>,
         missing_data: &BTreeSet<SnapshotId>,
-    ) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
-        let mut by_series: BTreeMap<_, (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
+    ) -> BTreeMap<SnapshotId, BTreeSet<KeepReason>> {
+        let mut by_series: BTreeMap<_, (Vec<SnapshotId>, Vec<DatedSnapshot>)> = BTreeMap::new();
         let mut unaccepted = Vec::new();
         for snapshot in snapshots {
-            let is_import = snapshot.imported().is_some();
-            if is_import && Some(snapshot.commit.lease) > self.accepted {
-                unaccepted.push((snapshot.id, BTreeSet::from([Reason::Imported])));
+            let is_import = snapshot.original_time().is_some();
+            if is_import && Some(snapshot.commit.lease) > self.imports_accepted_through {
+                unaccepted.push((snapshot.id, BTreeSet::from([KeepReason::Imported])));
                 continue;
             }
             let Some(at) = date(snapshot) else { continue };
@@ -378,14 +381,20 @@ impl History {
             let sequence = snapshot.commit.sequence;
             let is_complete = snapshot.commit.complete;
             ids.push(snapshot.id);
-            dated.push(Dated { sequence, at, is_complete, is_missing_data: missing_data.contains(&snapshot.id) });
+            dated.push(DatedSnapshot {
+                sequence,
+                at,
+                is_complete,
+                is_missing_data: missing_data.contains(&snapshot.id),
+            });
         }
         let mut judged = BTreeMap::from_iter(unaccepted);
         for (&(repository, series, is_import), (ids, dated)) in &by_series {
-            let reasons = match self.keep.keep(&series) {
-                None => vec![BTreeSet::from([Reason::RemovedJob]); dated.len()],
+            let reasons = match self.rules.rules_of(&series) {
+                None => vec![BTreeSet::from([KeepReason::RemovedJob]); dated.len()],
                 Some(rules) if is_import => {
-                    let backups = if self.has_rewrites { by_series.get(&(repository, series, false)) } else { None };
+                    let backups =
+                        if self.backups_displace_imports { by_series.get(&(repository, series, false)) } else { None };
                     rules.reasons_of_imports(dated, backups.map_or(&[][..], |(_, backups)| backups))
                 }
                 Some(rules) => rules.reasons(dated),
@@ -407,8 +416,8 @@ pub fn is_expired(forgotten: &Forgotten) -> bool {
 }
 
 /// Fails if a policy has a retention setting that this program does not understand.
-fn check_fields_are_readable(layers: &Layers) -> Result<(), Failure> {
-    for setting in &layers.resolve().unheeded {
+fn check_fields_are_readable(layers: &PolicyLayers) -> Result<(), Failure> {
+    for setting in &layers.resolve().unapplied {
         let field = &setting.field;
         // A setting that no fixed one overrides is unheeded because it is invalid for this program.
         if setting.fixed_by.is_none() && depends_on(field) {
@@ -422,19 +431,19 @@ fn check_fields_are_readable(layers: &Layers) -> Result<(), Failure> {
 
 /// Fails if the ledger has a policy amendment that the records lack.
 fn check_policies_are_current(records: &RecordSet, ledger: &Ledger) -> Result<(), Failure> {
-    let last = ledger.amendments(0).next_back().filter(|last| records.get(&last.index.hash()).is_none());
-    match last.and_then(|last| records.committed_index(last.index.clone())) {
+    let last = ledger.amendments_after(0).next_back().filter(|last| records.get(&last.index.hash()).is_none());
+    match last.and_then(|last| records.verified_new_index(last.index.clone())) {
         Some(_) => Err(Failure::retry("the newest policies have not reached this orchestrator yet")),
         None => Ok(()),
     }
 }
 
 /// The reason why none of a client's snapshots expires at present.
-fn pause(ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Option<String> {
-    if !ledger.machines(client).is_empty() {
+fn retention_pause_reason(ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Option<String> {
+    if !ledger.active_clones(client).is_empty() {
         return Some(format!("several machines back up as this client; run {} on one of them", Cure::Separate));
     }
-    let until = ledger.recovered(client)?.plus_secs(limits::RECOVERY_HOLD_SECS);
+    let until = ledger.recovered_at(client)?.plus_secs(limits::RECOVERY_HOLD_SECS);
     (now < until)
         .then(|| format!("this client was recovered or got new keys, so retention pauses until {}", until.utc()))
 }

@@ -6,12 +6,12 @@
 //! Invariant: a snapshot is judged once, when it is measured, and its comparison records the result. Dropping the
 //! records that showed what was usual therefore changes no hold.
 
-use protocol::replicated::{Amount, FileCounts, Measure};
+use protocol::replicated::{ChangeAmount, FileCounts, Measure};
 
 use super::thresholds::{is_similar, notable_encrypted_files};
 
 /// The replaced chunks that are notable. A file of less than a chunk counts as one.
-const WIPED_CHUNKS: u64 = 200;
+const NOTABLE_WIPED_CHUNKS: u64 = 200;
 
 /// The difference between a snapshot and its predecessor.
 #[derive(Debug, Clone, Copy, Default)]
@@ -21,32 +21,32 @@ pub struct PartialChange {
     /// Whether the client's count can be unusual. It cannot be if the predecessor has none.
     pub is_count_comparable: bool,
     /// The predecessor's file chunks that the snapshot lacks.
-    pub lost: u64,
+    pub lost_chunks: u64,
     /// Those of them in directories that have lost all their data.
-    pub wiped: u64,
+    pub wiped_chunks: u64,
     /// The snapshot's file chunks that the predecessor lacks.
-    pub gained: u64,
+    pub gained_chunks: u64,
 }
 
 impl PartialChange {
     /// The amount of this measure to record, with the part of it that is unusual. Returns `None` if the amount is too
     /// small to matter. `usual` is `None` while nothing is known about the series, and then nothing is unusual.
-    pub(super) fn judge(&self, measure: Measure, usual: Option<u64>) -> Option<Amount> {
+    pub(super) fn judge(&self, measure: Measure, usual: Option<u64>) -> Option<ChangeAmount> {
         let (seen, replaced, notable) = match measure {
             Measure::EncryptedFiles => {
                 let FileCounts { all, encrypted } = self.files;
                 // Each replaced file has lost a chunk, which the orchestrator sees for itself.
-                let replaced = if self.is_count_comparable { encrypted.min(self.lost) } else { 0 };
+                let replaced = if self.is_count_comparable { encrypted.min(self.lost_chunks) } else { 0 };
                 (encrypted, replaced, notable_encrypted_files(all))
             }
             Measure::WipedChunks => {
                 // Deleting a directory to save space must save it.
-                let replaced = self.wiped.min(self.gained);
-                (replaced, replaced, WIPED_CHUNKS)
+                let replaced = self.wiped_chunks.min(self.gained_chunks);
+                (replaced, replaced, NOTABLE_WIPED_CHUNKS)
             }
         };
         let is_unusual = replaced >= notable && usual.is_some_and(|usual| !is_similar(usual, replaced));
-        is_similar(seen, notable).then_some(Amount { seen, unusual: if is_unusual { replaced } else { 0 } })
+        is_similar(seen, notable).then_some(ChangeAmount { seen, unusual: if is_unusual { replaced } else { 0 } })
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
 
     fn unusual_files(Files { all, encrypted, lost, usual }: Files) -> u64 {
         let files = FileCounts { all, encrypted };
-        let change = PartialChange { files, is_count_comparable: true, lost, ..PartialChange::default() };
+        let change = PartialChange { files, is_count_comparable: true, lost_chunks: lost, ..PartialChange::default() };
         change.judge(Measure::EncryptedFiles, usual).unwrap_or_default().unusual
     }
 
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn the_first_count_after_an_upgrade_is_never_unusual() {
         let files = FileCounts { all: 1000, encrypted: 200 };
-        let change = PartialChange { files, lost: 200, ..PartialChange::default() };
-        assert_eq!(change.judge(Measure::EncryptedFiles, Some(0)), Some(Amount { seen: 200, unusual: 0 }));
+        let change = PartialChange { files, lost_chunks: 200, ..PartialChange::default() };
+        assert_eq!(change.judge(Measure::EncryptedFiles, Some(0)), Some(ChangeAmount { seen: 200, unusual: 0 }));
     }
 }

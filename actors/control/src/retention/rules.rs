@@ -9,7 +9,7 @@ use crate::{policy::Values, units::duration_text};
 
 /// A client's retention rules. A count of 0 keeps nothing by that rule, and `u32::MAX` has no limit.
 #[derive(Debug, Clone)]
-pub struct Keep {
+pub struct KeepRules {
     /// The number of newest snapshots.
     pub last: u32,
     /// The number of hours, days, weeks, months and years whose newest snapshot is kept.
@@ -22,7 +22,7 @@ pub struct Keep {
 
 /// A snapshot, as the rules see it.
 #[derive(Debug, Clone, Copy)]
-pub struct Dated {
+pub struct DatedSnapshot {
     /// Its position in the client's chain.
     pub sequence: u64,
     /// Its date.
@@ -35,7 +35,7 @@ pub struct Dated {
 
 /// A reason for keeping a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum KeepReason {
     /// A person has pinned it.
     Pinned,
     /// An open share reads it.
@@ -100,7 +100,7 @@ pub enum Reason {
     ImportedLast,
 }
 
-impl Reason {
+impl KeepReason {
     /// Whether an integrity check may accuse a leader that has ignored this reason. Releases before 0.6.0 do not know
     /// `FirstOfPeriod`, and a later snapshot can give that reason to one that has expired rightly.
     pub(super) fn is_binding(self) -> bool {
@@ -113,7 +113,7 @@ impl Reason {
     }
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for KeepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Pinned => "pinned",
@@ -152,20 +152,20 @@ impl fmt::Display for Reason {
 }
 
 /// A calendar period: the field that counts it, the reason that it gives, and a key that is equal within one period.
-type Period = (&'static str, Reason, fn(DateTime) -> (i16, i16, i8));
+type CalendarPeriod = (&'static str, KeepReason, fn(DateTime) -> (i16, i16, i8));
 
-const DAY: fn(DateTime) -> (i16, i16, i8) = |at| (at.year(), at.day_of_year(), 0);
-const PERIODS: [Period; 5] = [
-    ("keep_hourly", Reason::Hourly, |at| (at.year(), at.day_of_year(), at.hour())),
-    ("keep_daily", Reason::Daily, DAY),
-    ("keep_weekly", Reason::Weekly, |at| (at.iso_week_date().year(), 0, at.iso_week_date().week())),
-    ("keep_monthly", Reason::Monthly, |at| (at.year(), 0, at.month())),
-    ("keep_yearly", Reason::Yearly, |at| (at.year(), 0, 0)),
+const DAY_KEY: fn(DateTime) -> (i16, i16, i8) = |at| (at.year(), at.day_of_year(), 0);
+const PERIODS: [CalendarPeriod; 5] = [
+    ("keep_hourly", KeepReason::Hourly, |at| (at.year(), at.day_of_year(), at.hour())),
+    ("keep_daily", KeepReason::Daily, DAY_KEY),
+    ("keep_weekly", KeepReason::Weekly, |at| (at.iso_week_date().year(), 0, at.iso_week_date().week())),
+    ("keep_monthly", KeepReason::Monthly, |at| (at.year(), 0, at.month())),
+    ("keep_yearly", KeepReason::Yearly, |at| (at.year(), 0, 0)),
 ];
 /// The greatest length of each of `PERIODS`, in hours.
 const PERIOD_HOURS: [u64; 5] = [1, 24, 7 * 24, 31 * 24, 366 * 24];
 
-impl Keep {
+impl KeepRules {
     /// The rules of a resolved policy. Orchestrators do not know a machine's local time zone, so that means UTC.
     pub fn of(values: &Values) -> Self {
         Self {
@@ -207,29 +207,30 @@ impl Keep {
     }
 
     /// The reasons for keeping each of these snapshots of one series, in their order.
-    pub fn reasons(&self, snapshots: &[Dated]) -> Vec<BTreeSet<Reason>> {
+    pub fn reasons(&self, snapshots: &[DatedSnapshot]) -> Vec<BTreeSet<KeepReason>> {
         if self.is_off() {
-            return vec![BTreeSet::from([Reason::NoRules]); snapshots.len()];
+            return vec![BTreeSet::from([KeepReason::NoRules]); snapshots.len()];
         }
         let mut reasons = vec![BTreeSet::new(); snapshots.len()];
         let mut keep = |index: usize, reason| _ = reasons[index].insert(reason);
 
         let complete = || snapshots.iter().enumerate().filter(|(_, snapshot)| snapshot.is_complete);
-        let mut good: Vec<(usize, &Dated)> = complete().filter(|(_, snapshot)| !snapshot.is_missing_data).collect();
+        let mut good: Vec<(usize, &DatedSnapshot)> =
+            complete().filter(|(_, snapshot)| !snapshot.is_missing_data).collect();
         let newest_complete = complete().max_by_key(|(_, snapshot)| snapshot.sequence);
         let newest_good = good.iter().max_by_key(|(_, snapshot)| snapshot.sequence).copied();
         for (index, _) in [newest_complete, newest_good].into_iter().flatten() {
-            keep(index, Reason::Newest);
+            keep(index, KeepReason::Newest);
         }
         for (index, partial) in snapshots.iter().enumerate().filter(|(_, snapshot)| !snapshot.is_complete) {
             if newest_good.is_none_or(|(_, newest)| newest.sequence < partial.sequence) {
-                keep(index, Reason::Unfinished);
+                keep(index, KeepReason::Unfinished);
             }
         }
 
         good.sort_by_key(|(_, snapshot)| std::cmp::Reverse((snapshot.at, snapshot.sequence)));
         for (index, _) in good.iter().take(self.last as usize) {
-            keep(*index, Reason::Last);
+            keep(*index, KeepReason::Last);
         }
         for (period, count) in PERIODS.into_iter().zip(self.periods) {
             for (index, reason) in self.newest_of_periods(&good, period, count) {
@@ -237,14 +238,14 @@ impl Keep {
             }
         }
         // Malware can make any number of snapshots in a day, but it cannot make days.
-        for (index, reason) in self.newest_of_periods(&good, ("keep_last", Reason::LastDay, DAY), self.last) {
+        for (index, reason) in self.newest_of_periods(&good, ("keep_last", KeepReason::LastDay, DAY_KEY), self.last) {
             keep(index, reason);
         }
         for index in self.firsts_of_periods(&good) {
-            keep(index, Reason::FirstOfPeriod);
+            keep(index, KeepReason::FirstOfPeriod);
         }
-        for index in self.within_span(&good) {
-            keep(index, Reason::Within);
+        for index in self.kept_by_within(&good) {
+            keep(index, KeepReason::Within);
         }
         reasons
     }
@@ -253,10 +254,10 @@ impl Keep {
     /// `good` has the newest snapshot first, each with the index that is returned.
     fn newest_of_periods(
         &self,
-        good: &[(usize, &Dated)],
-        (_, reason, period_of): Period,
+        good: &[(usize, &DatedSnapshot)],
+        (_, reason, period_of): CalendarPeriod,
         count: u32,
-    ) -> Vec<(usize, Reason)> {
+    ) -> Vec<(usize, KeepReason)> {
         let mut kept = Vec::new();
         let mut periods_left = count;
         let mut previous_period = None;
@@ -264,17 +265,17 @@ impl Keep {
             if periods_left == 0 {
                 break;
             }
-            let period = Some(period_of(self.local(snapshot.at)));
+            let period = Some(period_of(self.local_time(snapshot.at)));
             if period != previous_period {
                 periods_left -= 1;
                 previous_period = period;
                 // The last snapshots are kept as such, and need no second reason from `keep_last`.
-                if reason != Reason::LastDay || position >= self.last as usize {
+                if reason != KeepReason::LastDay || position >= self.last as usize {
                     kept.push((*index, reason));
                 }
-            } else if position + 1 == good.len() && reason != Reason::LastDay {
+            } else if position + 1 == good.len() && reason != KeepReason::LastDay {
                 // The rule has periods to spare, so the oldest snapshot stays too, as it does in restic.
-                kept.push((*index, Reason::Oldest));
+                kept.push((*index, KeepReason::Oldest));
             }
         }
         kept
@@ -282,7 +283,7 @@ impl Keep {
 
     /// The snapshots that `keep_within` keeps. `good` has the newest snapshot first, each with the index that is
     /// returned.
-    fn within_span(&self, good: &[(usize, &Dated)]) -> Vec<usize> {
+    fn kept_by_within(&self, good: &[(usize, &DatedSnapshot)]) -> Vec<usize> {
         let Some(within) = self.within else { return Vec::new() };
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let mut kept = Vec::new();
@@ -290,7 +291,7 @@ impl Keep {
         let mut later = None::<UnixMillis>;
         for (index, snapshot) in good {
             // A long sleep or a clock jump must not age the whole history at once.
-            let gap_ms = later.map_or(0, |later| later.since(snapshot.at).min(within_ms / 2));
+            let gap_ms = later.map_or(0, |later| later.millis_since(snapshot.at).min(within_ms / 2));
             age_ms = age_ms.saturating_add(gap_ms);
             later = Some(snapshot.at);
             if age_ms <= within_ms {
@@ -301,17 +302,21 @@ impl Keep {
     }
 
     /// The reasons for keeping the imports of a series, which its backups displace.
-    pub(super) fn reasons_of_imports(&self, imports: &[Dated], backups: &[Dated]) -> Vec<BTreeSet<Reason>> {
+    pub(super) fn reasons_of_imports(
+        &self,
+        imports: &[DatedSnapshot],
+        backups: &[DatedSnapshot],
+    ) -> Vec<BTreeSet<KeepReason>> {
         let together = self.reasons(&[imports, backups].concat());
         // The ledger lets an import expire only after a later import, so the last ones are found without the backups.
         let judged = together.into_iter().zip(self.reasons(imports));
-        let combine = |(mut reasons, alone): (BTreeSet<Reason>, BTreeSet<Reason>)| {
-            reasons.remove(&Reason::Newest);
-            if alone.contains(&Reason::Newest) {
-                reasons.insert(Reason::ImportedLast);
+        let combine = |(mut reasons, alone): (BTreeSet<KeepReason>, BTreeSet<KeepReason>)| {
+            reasons.remove(&KeepReason::Newest);
+            if alone.contains(&KeepReason::Newest) {
+                reasons.insert(KeepReason::ImportedLast);
             }
-            if alone.contains(&Reason::Unfinished) {
-                reasons.insert(Reason::Unfinished);
+            if alone.contains(&KeepReason::Unfinished) {
+                reasons.insert(KeepReason::Unfinished);
             }
             reasons
         };
@@ -321,11 +326,13 @@ impl Keep {
     /// The oldest snapshot of each counted period, if it is more than half a period away from both the snapshot before
     /// it and the period's newest. Otherwise a nightly backup that ends after midnight would be displaced by the next
     /// one that ends before. `good` has the newest snapshot first, each with the index that is returned.
-    fn firsts_of_periods(&self, good: &[(usize, &Dated)]) -> Vec<usize> {
+    fn firsts_of_periods(&self, good: &[(usize, &DatedSnapshot)]) -> Vec<usize> {
         let mut firsts = Vec::new();
         for (((_, _, period), hours), count) in PERIODS.into_iter().zip(PERIOD_HOURS).zip(self.periods) {
-            let is_far = |earlier: &Dated, later: &Dated| later.at.since(earlier.at) > hours * 3_600_000 / 2;
-            let key = |snapshot: &Dated| period(self.local(snapshot.at));
+            let is_far = |earlier: &DatedSnapshot, later: &DatedSnapshot| {
+                later.at.millis_since(earlier.at) > hours * 3_600_000 / 2
+            };
+            let key = |snapshot: &DatedSnapshot| period(self.local_time(snapshot.at));
             let mut passed = 0;
             for members in good.chunk_by(|(_, one), (_, next)| key(one) == key(next)).take(count as usize) {
                 passed += members.len();
@@ -338,7 +345,7 @@ impl Keep {
         firsts
     }
 
-    fn local(&self, at: UnixMillis) -> DateTime {
+    fn local_time(&self, at: UnixMillis) -> DateTime {
         let at = i64::try_from(at.0).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
         self.zone.to_datetime(at.unwrap_or(Timestamp::MAX))
     }

@@ -8,20 +8,20 @@ use super::*;
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
 
-fn no_rules() -> Keep {
-    Keep { last: 0, periods: [0; 5], within: None, zone: TimeZone::UTC }
+fn no_rules() -> KeepRules {
+    KeepRules { last: 0, periods: [0; 5], within: None, zone: TimeZone::UTC }
 }
 
-fn keep_last(last: u32) -> Keep {
-    Keep { last, ..no_rules() }
+fn keep_last(last: u32) -> KeepRules {
+    KeepRules { last, ..no_rules() }
 }
 
-fn keep_daily(days: u32) -> Keep {
-    Keep { periods: [0, days, 0, 0, 0], ..no_rules() }
+fn keep_daily(days: u32) -> KeepRules {
+    KeepRules { periods: [0, days, 0, 0, 0], ..no_rules() }
 }
 
-fn keep_weekly(weeks: u32) -> Keep {
-    Keep { periods: [0, 0, weeks, 0, 0], ..no_rules() }
+fn keep_weekly(weeks: u32) -> KeepRules {
+    KeepRules { periods: [0, 0, weeks, 0, 0], ..no_rules() }
 }
 
 fn at(text: &str) -> u64 {
@@ -29,13 +29,14 @@ fn at(text: &str) -> u64 {
 }
 
 /// Complete snapshots with these dates, in the order of the chain.
-fn history(dates: impl IntoIterator<Item = u64>) -> Vec<Dated> {
-    let dated = |(sequence, at)| Dated { sequence, at: UnixMillis(at), is_complete: true, is_missing_data: false };
+fn history(dates: impl IntoIterator<Item = u64>) -> Vec<DatedSnapshot> {
+    let dated =
+        |(sequence, at)| DatedSnapshot { sequence, at: UnixMillis(at), is_complete: true, is_missing_data: false };
     (1..).zip(dates).map(dated).collect()
 }
 
 /// The sequence numbers of the snapshots that are kept.
-fn kept(keep: &Keep, snapshots: &[Dated]) -> Vec<u64> {
+fn kept(keep: &KeepRules, snapshots: &[DatedSnapshot]) -> Vec<u64> {
     let all = snapshots.iter().zip(keep.reasons(snapshots));
     all.filter(|(_, reasons)| !reasons.is_empty()).map(|(snapshot, _)| snapshot.sequence).collect()
 }
@@ -57,7 +58,7 @@ fn a_daily_rule_counts_only_days_that_have_a_snapshot() {
 fn the_oldest_snapshot_stays_while_a_count_is_not_filled() {
     let snapshots = history([DAY, DAY + HOUR, 2 * DAY]);
     let reasons = keep_daily(7).reasons(&snapshots);
-    assert_eq!(reasons[0], BTreeSet::from([Reason::Oldest]));
+    assert_eq!(reasons[0], BTreeSet::from([KeepReason::Oldest]));
     assert_eq!(kept(&keep_daily(2), &snapshots), [2, 3]);
 }
 
@@ -73,7 +74,7 @@ fn days_follow_the_time_zone_of_the_policy() {
     let snapshots = history(["01T12", "02T20", "02T23", "03T12"].map(|it| at(&format!("2026-03-{it}:30:00Z"))));
     let daily = keep_daily(2);
     assert_eq!(kept(&daily, &snapshots), [3, 4]);
-    assert_eq!(kept(&Keep { zone: TimeZone::fixed(jiff::tz::offset(2)), ..daily }, &snapshots), [2, 4]);
+    assert_eq!(kept(&KeepRules { zone: TimeZone::fixed(jiff::tz::offset(2)), ..daily }, &snapshots), [2, 4]);
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn a_flood_of_snapshots_does_not_push_out_earlier_days() {
 
 #[test]
 fn a_long_pause_does_not_age_the_whole_history_at_once() {
-    let within = Keep { within: Some(Duration::from_millis(4 * DAY)), ..no_rules() };
+    let within = KeepRules { within: Some(Duration::from_millis(4 * DAY)), ..no_rules() };
     assert_eq!(kept(&within, &history((1..=7).map(|day| day * DAY))), [3, 4, 5, 6, 7]);
     assert_eq!(kept(&within, &history([1, 2, 3, 4, 400].map(|day| day * DAY))), [2, 3, 4, 5]);
 }
@@ -111,19 +112,19 @@ fn a_nightly_backup_that_sometimes_ends_after_midnight_loses_no_night() {
     assert_eq!(kept(&keep_daily(14), &nights), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
     // The rule uses up no count, and keeps nothing of a day that is not counted.
     assert_eq!(kept(&keep_daily(3), &nights), [6, 7, 8, 9]);
-    assert_eq!(keep_daily(3).reasons(&nights)[6], BTreeSet::from([Reason::FirstOfPeriod]));
+    assert_eq!(keep_daily(3).reasons(&nights)[6], BTreeSet::from([KeepReason::FirstOfPeriod]));
 
     let hours = history((0..72).map(|hour| hour * HOUR));
     assert_eq!(kept(&keep_daily(2), &hours), [48, 72]);
 }
 
-fn any_rules() -> impl Strategy<Value = Keep> {
+fn any_rules() -> impl Strategy<Value = KeepRules> {
     (0..4u32, [0..4u32, 0..4, 0..4, 0..4, 0..3], proptest::option::of(1..60u64)).prop_map(|(last, periods, days)| {
-        Keep { within: days.map(|days| Duration::from_millis(days * DAY)), last, periods, ..no_rules() }
+        KeepRules { within: days.map(|days| Duration::from_millis(days * DAY)), last, periods, ..no_rules() }
     })
 }
 
-fn any_history() -> impl Strategy<Value = Vec<Dated>> {
+fn any_history() -> impl Strategy<Value = Vec<DatedSnapshot>> {
     let gap = prop_oneof![1..HOUR, HOUR..2 * DAY, DAY..200 * DAY];
     proptest::collection::vec(gap, 1..60).prop_map(|gaps| {
         history(gaps.into_iter().scan(at("2024-01-01T00:00:00Z"), |now, gap| {
@@ -155,8 +156,8 @@ proptest! {
     /// The integrity check relies on this.
     #[test]
     fn a_later_snapshot_never_brings_an_earlier_one_back(keep in any_rules(), snapshots in any_history()) {
-        let bound = |snapshots: &[Dated]| -> Vec<u64> {
-            let is_bound = |reasons: &BTreeSet<Reason>| reasons.iter().any(|reason| reason.is_binding());
+        let bound = |snapshots: &[DatedSnapshot]| -> Vec<u64> {
+            let is_bound = |reasons: &BTreeSet<KeepReason>| reasons.iter().any(|reason| reason.is_binding());
             (1..).zip(keep.reasons(snapshots)).filter(|(_, reasons)| is_bound(reasons)).map(|(sequence, _)| sequence).collect()
         };
         let before = bound(&snapshots[..snapshots.len() - 1]);

@@ -5,15 +5,15 @@
 use protocol::replicated::TreeSize;
 
 /// A series that was smaller than this by one measure loses nothing notable by that measure.
-pub const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
+pub const TINY_SIZE: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
 /// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
 pub const SUDDEN_BACKUPS: usize = 3;
 /// A change of less than one part in this many is ignored.
-pub(super) const NOTABLE_PARTS: u64 = 20;
+pub(super) const NOTABLE_DIVISOR: u64 = 20;
 
 /// Whether a snapshot is too small for the replacement of its data to be notable.
 pub fn is_tiny(size: TreeSize) -> bool {
-    size.chunks < TINY.chunks || size.bytes < TINY.bytes
+    size.chunks < TINY_SIZE.chunks || size.bytes < TINY_SIZE.bytes
 }
 
 /// The number of encrypted files that is notable among `all` files: 20, or from 5 on if they are the majority.
@@ -49,6 +49,6 @@ pub fn is_about_as_large(before: TreeSize, after: TreeSize) -> bool {
 /// The measures by which `before` is not tiny, each with its value in `after`. Bytes alone would miss the loss of many
 /// small files, and chunks alone that of a few large ones.
 fn measures(before: TreeSize, after: TreeSize) -> impl Iterator<Item = (u64, u64)> {
-    let chunks = (before.chunks >= TINY.chunks).then_some((before.chunks, after.chunks));
-    chunks.into_iter().chain((before.bytes >= TINY.bytes).then_some((before.bytes, after.bytes)))
+    let chunks = (before.chunks >= TINY_SIZE.chunks).then_some((before.chunks, after.chunks));
+    chunks.into_iter().chain((before.bytes >= TINY_SIZE.bytes).then_some((before.bytes, after.bytes)))
 }

@@ -15,8 +15,8 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Step,
-    thresholds::{self, NOTABLE_PARTS, is_similar},
+    MeasuredBackup,
+    thresholds::{self, NOTABLE_DIVISOR, is_similar},
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -28,7 +28,7 @@ pub(super) const LOSS_MEMORY_MS: u64 = 70 * DAY_MS;
 /// The same for growth, which shows how much a directory of dumps will lose once it drops the oldest ones.
 const GROWTH_MEMORY_MS: u64 = 15 * DAY_MS;
 /// A loss that follows a similar one within this time continues it, even if hourly backups lie between them.
-pub(super) const RUN_MS: u64 = 36 * HOUR_MS;
+pub(super) const CONTINUED_LOSS_MS: u64 = 36 * HOUR_MS;
 /// The changes that are remembered, which bounds the work for each snapshot.
 const CHANGES_MAX: usize = 64;
 /// The watched snapshots, and the passed ones, for each measure. Each may cost a comparison after a backup.
@@ -38,22 +38,22 @@ const COUNTED_HOLDS_MAX: usize = 2;
 
 /// The difference between a snapshot and its predecessor, by one measure.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Change {
+struct SizeChange {
     /// The size of the predecessor.
-    before: u64,
+    size_before: u64,
     lost: u64,
     gained: u64,
 }
 
-impl Change {
+impl SizeChange {
     /// Whether the loss or the growth is large enough to be remembered as a sign of what is usual.
     fn is_notable(&self) -> bool {
         // Smaller changes than a notable loss count too, because they can be similar to one.
-        is_similar(self.lost.max(self.gained), self.before.div_ceil(NOTABLE_PARTS))
+        is_similar(self.lost.max(self.gained), self.size_before.div_ceil(NOTABLE_DIVISOR))
     }
 
     fn is_notable_loss(&self) -> bool {
-        self.lost > 0 && self.lost >= self.before.div_ceil(NOTABLE_PARTS)
+        self.lost > 0 && self.lost >= self.size_before.div_ceil(NOTABLE_DIVISOR)
     }
 
     /// The part of the loss that counts towards a hold. A slice counts without the usual loss that came with it, or
@@ -61,7 +61,7 @@ impl Change {
     fn unusual_loss(&self, usual: u64) -> u64 {
         if !self.is_notable_loss() || is_similar(usual, self.lost) {
             0
-        } else if self.lost > self.before / 2 {
+        } else if self.lost > self.size_before / 2 {
             self.lost
         } else {
             self.lost - usual
@@ -69,56 +69,56 @@ impl Change {
     }
 
     /// Scales the loss to a snapshot of this size, so that it is the same share of it.
-    fn lost_of(&self, size: u64) -> u64 {
-        let scaled = u128::from(self.lost) * u128::from(size) / u128::from(self.before.max(1));
+    fn loss_scaled_to(&self, size: u64) -> u64 {
+        let scaled = u128::from(self.lost) * u128::from(size) / u128::from(self.size_before.max(1));
         u64::try_from(scaled).unwrap_or(u64::MAX)
     }
 }
 
 /// An earlier snapshot that later ones are compared with.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Base {
+pub(super) struct BaseSnapshot {
     pub sequence: u64,
     /// The time of the first backup that lacked some of its data.
-    left_at: UnixMillis,
+    first_loss_at: UnixMillis,
     /// Its size, or that of the lost part if a client's count has caused its hold.
     size: u64,
     /// How much of its data the last comparison missed.
     missing: u64,
-    state: State,
+    state: BaseState,
     /// How much of its data the policy has excluded since. It is no part of `missing`. A summary stores it apart.
     #[serde(skip)]
     pub excluded: u64,
 }
 
-impl Base {
+impl BaseSnapshot {
     pub fn is_held(&self) -> bool {
-        matches!(self.state, State::Held { .. })
+        matches!(self.state, BaseState::Held { .. })
     }
 
     /// Whether it is watched, and has lost a quarter.
-    pub fn is_at_risk(&self) -> bool {
-        matches!(self.state, State::Watched(watch) if !watch.is_released && watch.lost >= self.size / 4)
+    pub fn has_lost_quarter(&self) -> bool {
+        matches!(self.state, BaseState::Watched(watch) if !watch.is_released && watch.lost >= self.size / 4)
     }
 
     /// Orders the bases by the importance of comparing them.
-    pub fn rank(&self) -> u8 {
+    pub fn comparison_priority(&self) -> u8 {
         match self.state {
-            State::Watched(_) => 0,
-            State::Held { .. } => 1,
-            State::Passed => 2,
+            BaseState::Watched(_) => 0,
+            BaseState::Held { .. } => 1,
+            BaseState::Passed => 2,
         }
     }
 
     fn has_lost_most(&self) -> bool {
-        matches!(self.state, State::Watched(watch) if watch.lost > self.size / 2)
+        matches!(self.state, BaseState::Watched(watch) if watch.lost > self.size / 2)
     }
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-enum State {
+enum BaseState {
     /// An unusual loss followed it.
-    Watched(Watch),
+    Watched(LossWatch),
     /// Most of its data is lost. The holds of one loss all end when the data of the first of them is back.
     Held { first: u64 },
     /// It needs no hold. Going back to its data, as a restore or a branch switch does, is not a loss.
@@ -126,9 +126,9 @@ enum State {
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Watch {
+struct LossWatch {
     /// The loss that was usual when the watch began. The slices of one attack must not make each other usual.
-    usual: u64,
+    usual_loss: u64,
     /// Whether the loss that began it was less than a quarter.
     is_minor: bool,
     /// The data that unusual losses have taken, and that has not come back.
@@ -139,61 +139,66 @@ struct Watch {
 
 /// The changes of a series by one measure.
 #[derive(Debug)]
-pub(super) struct Tracker {
+pub(super) struct LossTracker {
     measure: fn(TreeSize) -> u64,
     /// Whether an earlier snapshot was compared. Before that, nothing can be called unusual.
     has_history: bool,
     /// The notable changes with their times, oldest first. Returns to earlier data are left out.
-    changes: VecDeque<(UnixMillis, Change)>,
+    changes: VecDeque<(UnixMillis, SizeChange)>,
     /// The last notable loss, while the next one may continue it.
-    run: Option<(UnixMillis, Change)>,
+    last_notable_loss: Option<(UnixMillis, SizeChange)>,
     /// Oldest first.
-    pub bases: Vec<Base>,
+    pub bases: Vec<BaseSnapshot>,
 }
 
 /// The fields of a `LossTracker` that a summary stores.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Memory {
+pub(super) struct StoredTracker {
     has_history: bool,
-    changes: VecDeque<(UnixMillis, Change)>,
-    run: Option<(UnixMillis, Change)>,
-    bases: Vec<Base>,
+    changes: VecDeque<(UnixMillis, SizeChange)>,
+    last_notable_loss: Option<(UnixMillis, SizeChange)>,
+    bases: Vec<BaseSnapshot>,
 }
 
-impl Tracker {
+impl LossTracker {
     pub fn new(measure: fn(TreeSize) -> u64) -> Self {
-        Self { measure, has_history: false, changes: VecDeque::new(), run: None, bases: Vec::new() }
+        Self { measure, has_history: false, changes: VecDeque::new(), last_notable_loss: None, bases: Vec::new() }
     }
 
     /// Takes over a stored state. Dates after `latest` come from a clock that has been corrected since.
-    pub fn resume(&mut self, Memory { has_history, changes, run, bases }: Memory, latest: UnixMillis) {
-        *self = Self { measure: self.measure, has_history, changes, run, bases };
-        let changed_at = self.changes.iter_mut().chain(&mut self.run).map(|(at, _)| at);
-        for at in changed_at.chain(self.bases.iter_mut().map(|base| &mut base.left_at)) {
+    pub fn resume(
+        &mut self,
+        StoredTracker { has_history, changes, last_notable_loss: run, bases }: StoredTracker,
+        latest: UnixMillis,
+    ) {
+        *self = Self { measure: self.measure, has_history, changes, last_notable_loss: run, bases };
+        let changed_at = self.changes.iter_mut().chain(&mut self.last_notable_loss).map(|(at, _)| at);
+        for at in changed_at.chain(self.bases.iter_mut().map(|base| &mut base.first_loss_at)) {
             *at = latest.min(*at);
         }
     }
 
-    pub fn into_memory(self) -> Memory {
-        let Self { has_history, changes, run, bases, .. } = self;
-        Memory { has_history, changes, run, bases }
+    pub fn into_stored(self) -> StoredTracker {
+        let Self { has_history, changes, last_notable_loss: run, bases, .. } = self;
+        StoredTracker { has_history, changes, last_notable_loss: run, bases }
     }
 
     /// The bases with which a snapshot must be compared, because it has changed notably for them.
-    pub fn changed_bases(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> impl Iterator<Item = &Base> {
-        let change = self.change(before, after, loss);
-        let may_be_back = move |base: &Base| base.is_held() && change.gained >= base.missing.div_ceil(NOTABLE_PARTS);
+    pub fn changed_bases(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> impl Iterator<Item = &BaseSnapshot> {
+        let change = self.size_change(before, after, loss);
+        let may_be_back =
+            move |base: &BaseSnapshot| base.is_held() && change.gained >= base.missing.div_ceil(NOTABLE_DIVISOR);
         self.bases.iter().filter(move |base| change.is_notable() || may_be_back(base))
     }
 
     /// Holds a snapshot's predecessor until a later one lacks almost nothing of it, measured by the `size` of the part.
-    pub fn hold_part(&mut self, backup: &Step<'_>, loss: &Loss, size: u64) {
+    pub fn hold_part(&mut self, backup: &MeasuredBackup<'_>, loss: &Loss, size: u64) {
         let held: Vec<u64> = self.bases.iter().filter(|base| base.is_held()).map(|base| base.sequence).collect();
         if held.len() >= COUNTED_HOLDS_MAX || held.contains(&loss.base) {
             return;
         }
         self.bases.retain(|base| base.sequence != loss.base);
-        let mut base = self.predecessor(backup, loss, size, State::Held { first: loss.base });
+        let mut base = self.base_of_predecessor(backup, loss, size, BaseState::Held { first: loss.base });
         // The excluded amount is too large if files were moved out of an excluded directory. The part is lost anyway.
         let overstated = size.saturating_sub(base.missing).min(base.excluded);
         base.excluded -= overstated;
@@ -202,37 +207,47 @@ impl Tracker {
     }
 
     /// The base for the predecessor of a snapshot.
-    fn predecessor(&self, backup: &Step<'_>, loss: &Loss, size: u64, state: State) -> Base {
+    fn base_of_predecessor(
+        &self,
+        backup: &MeasuredBackup<'_>,
+        loss: &Loss,
+        size: u64,
+        state: BaseState,
+    ) -> BaseSnapshot {
         let missing = (self.measure)(loss.size);
         let excluded = (self.measure)(backup.excluded_data());
-        Base { sequence: loss.base, left_at: backup.at, size, missing, state, excluded }
+        BaseSnapshot { sequence: loss.base, first_loss_at: backup.at, size, missing, state, excluded }
     }
 
     /// Confirms all losses so far.
     pub fn release(&mut self) {
         for base in &mut self.bases {
             match &mut base.state {
-                State::Watched(watch) => watch.is_released = true,
-                State::Held { .. } => base.state = State::Passed,
-                State::Passed => {}
+                BaseState::Watched(watch) => watch.is_released = true,
+                BaseState::Held { .. } => base.state = BaseState::Passed,
+                BaseState::Passed => {}
             }
         }
     }
 
-    fn change(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> Change {
+    fn size_change(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> SizeChange {
         let before = (self.measure)(before);
         let lost = (self.measure)(loss.size).min(before);
-        Change { before, lost, gained: (self.measure)(after).saturating_sub(before - lost) }
+        SizeChange { size_before: before, lost, gained: (self.measure)(after).saturating_sub(before - lost) }
     }
 
     /// How much of a base's data a snapshot lacks although the policy does not exclude it, if the two were compared.
-    fn missing(measure: fn(TreeSize) -> u64, backup: &Step<'_>, base: &Base) -> Option<u64> {
+    fn missing_from_base(
+        measure: fn(TreeSize) -> u64,
+        backup: &MeasuredBackup<'_>,
+        base: &BaseSnapshot,
+    ) -> Option<u64> {
         let loss = backup.losses().iter().find(|loss| loss.base == base.sequence)?;
         Some(measure(loss.size).saturating_sub(base.excluded))
     }
 
     /// Updates how much of each base's data the policy excludes.
-    fn note_exclusion(&mut self, backup: &Step<'_>) {
+    fn update_excluded(&mut self, backup: &MeasuredBackup<'_>) {
         let excluded = (self.measure)(backup.excluded_data());
         for base in &mut self.bases {
             let Some(loss) = backup.losses().iter().find(|loss| loss.base == base.sequence) else { continue };
@@ -250,73 +265,84 @@ impl Tracker {
     /// An exclusion can make a daily dump most of a series, and its next change must not look unusual.
     pub fn continue_in_rest(&mut self, at: UnixMillis, lost: TreeSize, rest: TreeSize) {
         let before = (self.measure)(rest);
-        let change = Change { before, lost: (self.measure)(lost).min(before), gained: 0 };
+        let change = SizeChange { size_before: before, lost: (self.measure)(lost).min(before), gained: 0 };
         if change.is_notable_loss() {
-            self.run = Some((at, change));
+            self.last_notable_loss = Some((at, change));
         }
     }
 
     /// Adds a snapshot. The size of its predecessor and its loss are given without what the policy has excluded.
-    pub fn add(&mut self, backup: &Step<'_>, before: TreeSize, loss: &Loss) {
+    pub fn add(&mut self, backup: &MeasuredBackup<'_>, before: TreeSize, loss: &Loss) {
         self.drop_old_bases(backup);
-        self.note_exclusion(backup);
-        if backup.is_correction {
-            self.bases.retain(|base| !matches!(base.state, State::Watched(_)));
+        self.update_excluded(backup);
+        if backup.adopts_new_defaults {
+            self.bases.retain(|base| !matches!(base.state, BaseState::Watched(_)));
             return;
         }
 
-        let change = self.change(before, backup.size, loss);
-        let is_return = self.is_return(backup, change);
+        let change = self.size_change(before, backup.size, loss);
+        let is_return = self.is_return_to_earlier_data(backup, change);
         if change.is_notable_loss() && !thresholds::is_tiny(before) {
-            let state = if is_return || !self.has_history { Some(State::Passed) } else { self.watch(backup, change) };
+            let state = if is_return || !self.has_history {
+                Some(BaseState::Passed)
+            } else {
+                self.watch_if_unusual(backup, change)
+            };
             if let Some(state) = state {
-                self.add_base(self.predecessor(backup, loss, change.before, state));
+                self.add_base(self.base_of_predecessor(backup, loss, change.size_before, state));
             }
         }
         self.update_bases(backup, change);
         self.hold_lost_bases(backup);
-        self.remember(backup, change, is_return);
+        self.record_change(backup, change, is_return);
     }
 
     /// Drops the watched and passed bases whose time is over. Held ones stay.
-    fn drop_old_bases(&mut self, backup: &Step<'_>) {
+    fn drop_old_bases(&mut self, backup: &MeasuredBackup<'_>) {
         self.bases.retain(|base| {
-            let age = backup.at.since(base.left_at);
+            let age = backup.at.millis_since(base.first_loss_at);
             match base.state {
                 // Losses after a release do not add to those that it confirmed.
-                State::Watched(watch) => age <= WATCH_MS && watch.is_released == backup.is_released,
-                State::Held { .. } => true,
-                State::Passed => age <= LOSS_MEMORY_MS,
+                BaseState::Watched(watch) => age <= WATCH_MS && watch.is_released == backup.is_released,
+                BaseState::Held { .. } => true,
+                BaseState::Passed => age <= LOSS_MEMORY_MS,
             }
         });
     }
 
     /// Whether most of a snapshot's new data is that of an earlier one.
-    fn is_return(&self, backup: &Step<'_>, change: Change) -> bool {
+    fn is_return_to_earlier_data(&self, backup: &MeasuredBackup<'_>, change: SizeChange) -> bool {
         self.bases.iter().any(|base| {
             // A base that was not compared has regained nothing.
-            let missing_now = Self::missing(self.measure, backup, base).unwrap_or(u64::MAX);
+            let missing_now = Self::missing_from_base(self.measure, backup, base).unwrap_or(u64::MAX);
             let regained = base.missing.saturating_sub(missing_now);
-            regained >= base.size.div_ceil(NOTABLE_PARTS) && regained >= change.gained / 2
+            regained >= base.size.div_ceil(NOTABLE_DIVISOR) && regained >= change.gained / 2
         })
     }
 
     /// The watch that a loss starts, unless the loss is usual or continues another.
-    fn watch(&self, backup: &Step<'_>, change: Change) -> Option<State> {
-        let usual = self.usual_loss(backup.at, change.before);
-        let is_continued = self.run.is_some_and(|(_, last)| is_similar(last.lost_of(change.before), change.lost));
+    fn watch_if_unusual(&self, backup: &MeasuredBackup<'_>, change: SizeChange) -> Option<BaseState> {
+        let usual = self.usual_loss(backup.at, change.size_before);
+        let is_continued = self
+            .last_notable_loss
+            .is_some_and(|(_, last)| is_similar(last.loss_scaled_to(change.size_before), change.lost));
         let is_unusual = !is_similar(usual, change.lost) && !is_continued;
-        let is_minor = change.lost < change.before / 4;
-        is_unusual.then_some(State::Watched(Watch { usual, is_minor, lost: 0, is_released: backup.is_released }))
+        let is_minor = change.lost < change.size_before / 4;
+        is_unusual.then_some(BaseState::Watched(LossWatch {
+            usual_loss: usual,
+            is_minor,
+            lost: 0,
+            is_released: backup.is_released,
+        }))
     }
 
     /// The second largest recent change. The largest is left out, so that one attack does not excuse the next.
     fn usual_loss(&self, now: UnixMillis, size: u64) -> u64 {
         let mut largest = 0;
         let mut second = 0;
-        for (at, change) in self.changes.iter().filter(|(at, _)| now.since(*at) <= LOSS_MEMORY_MS) {
-            let gained = if now.since(*at) <= GROWTH_MEMORY_MS { change.gained } else { 0 };
-            let amount = change.lost_of(size).max(gained);
+        for (at, change) in self.changes.iter().filter(|(at, _)| now.millis_since(*at) <= LOSS_MEMORY_MS) {
+            let gained = if now.millis_since(*at) <= GROWTH_MEMORY_MS { change.gained } else { 0 };
+            let amount = change.loss_scaled_to(size).max(gained);
             second = second.max(amount.min(largest));
             largest = largest.max(amount);
         }
@@ -325,24 +351,25 @@ impl Tracker {
 
     /// Adds a base. If `BASES_MAX` have its state already, the oldest of those is dropped. Among watched bases the
     /// second oldest is dropped instead, because the oldest has lost the most.
-    fn add_base(&mut self, base: Base) {
-        let is_same_kind = |other: &Base| std::mem::discriminant(&other.state) == std::mem::discriminant(&base.state);
+    fn add_base(&mut self, base: BaseSnapshot) {
+        let is_same_kind =
+            |other: &BaseSnapshot| std::mem::discriminant(&other.state) == std::mem::discriminant(&base.state);
         let same_kind: Vec<usize> = (0..self.bases.len()).filter(|index| is_same_kind(&self.bases[*index])).collect();
         if same_kind.len() >= BASES_MAX {
-            let evicted = if matches!(base.state, State::Watched(_)) { same_kind[1] } else { same_kind[0] };
+            let evicted = if matches!(base.state, BaseState::Watched(_)) { same_kind[1] } else { same_kind[0] };
             self.bases.remove(evicted);
         }
         self.bases.push(base);
     }
 
     /// Takes over the comparisons of a snapshot, and ends the holds whose data is back.
-    fn update_bases(&mut self, backup: &Step<'_>, change: Change) {
+    fn update_bases(&mut self, backup: &MeasuredBackup<'_>, change: SizeChange) {
         let mut recovered_bases = Vec::new();
         for base in &mut self.bases {
-            let Some(missing) = Self::missing(self.measure, backup, base) else { continue };
+            let Some(missing) = Self::missing_from_base(self.measure, backup, base) else { continue };
             base.missing = missing;
-            if let State::Watched(watch) = &mut base.state {
-                watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual)).min(missing);
+            if let BaseState::Watched(watch) = &mut base.state {
+                watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual_loss)).min(missing);
             }
             let is_data_back = missing <= base.size / 10;
             if is_data_back {
@@ -350,46 +377,48 @@ impl Tracker {
             }
         }
         for base in &mut self.bases {
-            if matches!(base.state, State::Held { first } if recovered_bases.contains(&first)) {
-                base.state = State::Passed;
+            if matches!(base.state, BaseState::Held { first } if recovered_bases.contains(&first)) {
+                base.state = BaseState::Passed;
             }
         }
-        self.bases.retain(|base| !matches!(base.state, State::Watched(watch) if watch.lost == 0));
+        self.bases.retain(|base| !matches!(base.state, BaseState::Watched(watch) if watch.lost == 0));
     }
 
     /// Holds the oldest watched snapshot that has lost most of its data. The later watched ones are held with it,
     /// because the first loss may have been intended, and then one of them is the last good snapshot.
-    fn hold_lost_bases(&mut self, backup: &Step<'_>) {
-        let Some(newest) = self.bases.iter().rfind(|base| base.has_lost_most()).map(|base| base.left_at) else {
+    fn hold_lost_bases(&mut self, backup: &MeasuredBackup<'_>) {
+        let Some(newest) = self.bases.iter().rfind(|base| base.has_lost_most()).map(|base| base.first_loss_at) else {
             return;
         };
         // A small loss of days ago is no part of one that suffices by itself.
-        let is_unrelated = |base: &Base| {
-            matches!(base.state, State::Watched(watch) if watch.is_minor) && newest.since(base.left_at) > 2 * RUN_MS
+        let is_unrelated = |base: &BaseSnapshot| {
+            matches!(base.state, BaseState::Watched(watch) if watch.is_minor)
+                && newest.millis_since(base.first_loss_at) > 2 * CONTINUED_LOSS_MS
         };
         self.bases.retain(|base| !is_unrelated(base));
 
         let mut first = None;
-        for base in self.bases.iter_mut().filter(|base| matches!(base.state, State::Watched(_))) {
+        for base in self.bases.iter_mut().filter(|base| matches!(base.state, BaseState::Watched(_))) {
             if first.is_none() && base.has_lost_most() {
                 first = Some(base.sequence);
             }
             if let Some(first) = first {
-                base.state = if backup.is_released { State::Passed } else { State::Held { first } };
+                base.state = if backup.is_released { BaseState::Passed } else { BaseState::Held { first } };
             }
         }
     }
 
     /// Records a change as evidence of what is usual. A return to earlier data is not recorded, and ends the current
     /// run of losses.
-    fn remember(&mut self, backup: &Step<'_>, change: Change, is_return: bool) {
+    fn record_change(&mut self, backup: &MeasuredBackup<'_>, change: SizeChange, is_return: bool) {
         self.has_history = true;
-        self.run = self.run.filter(|(at, _)| !is_return && backup.at.since(*at) <= RUN_MS);
+        self.last_notable_loss =
+            self.last_notable_loss.filter(|(at, _)| !is_return && backup.at.millis_since(*at) <= CONTINUED_LOSS_MS);
         if is_return {
             return;
         }
         if change.is_notable_loss() {
-            self.run = Some((backup.at, change));
+            self.last_notable_loss = Some((backup.at, change));
         }
         if change.is_notable() {
             if self.changes.len() == CHANGES_MAX {

@@ -23,36 +23,36 @@ const SHORTHANDS: [(&str, &str); 9] = [
     ("annually", "*-01-01"),
 ];
 
-type Set = BTreeSet<i16>;
+type NumberSet = BTreeSet<i16>;
 
 /// A field of an expression: its name, minimum and maximum.
 #[derive(Clone, Copy)]
-struct Unit(&'static str, i16, i16);
+struct CalendarField(&'static str, i16, i16);
 
-const YEAR: Unit = Unit("year", 1970, 2199);
-const MONTH: Unit = Unit("month", 1, 12);
-const DAY: Unit = Unit("day", 1, 31);
-const HOUR: Unit = Unit("hour", 0, 23);
-const MINUTE: Unit = Unit("minute", 0, 59);
-const SECOND: Unit = Unit("second", 0, 59);
+const YEAR: CalendarField = CalendarField("year", 1970, 2199);
+const MONTH: CalendarField = CalendarField("month", 1, 12);
+const DAY: CalendarField = CalendarField("day", 1, 31);
+const HOUR: CalendarField = CalendarField("hour", 0, 23);
+const MINUTE: CalendarField = CalendarField("minute", 0, 59);
+const SECOND: CalendarField = CalendarField("second", 0, 59);
 /// In cron, both 0 and 7 are Sunday.
-const WEEKDAY: Unit = Unit("weekday", 0, 7);
+const WEEKDAY: CalendarField = CalendarField("weekday", 0, 7);
 
 /// A set of recurring civil dates and times.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Calendar {
+pub struct CalendarEvent {
     weekdays: Weekdays,
     /// `None` matches every year.
-    years: Option<Set>,
-    months: Set,
-    days: Set,
+    years: Option<NumberSet>,
+    months: NumberSet,
+    days: NumberSet,
     /// Whether days are counted from the end of the month.
-    from_end: bool,
+    counts_days_from_end: bool,
     /// Whether the day or the weekday is enough, as for cron where both are given.
-    either: bool,
-    hours: Set,
-    minutes: Set,
-    seconds: Set,
+    day_or_weekday_suffices: bool,
+    hours: NumberSet,
+    minutes: NumberSet,
+    seconds: NumberSet,
 }
 
 /// Some days of the week.
@@ -82,7 +82,7 @@ impl Weekdays {
     }
 
     /// Whether this date is one of them.
-    pub fn has(&self, date: Date) -> bool {
+    pub fn contains(&self, date: Date) -> bool {
         self.0[date.weekday().to_monday_zero_offset().unsigned_abs() as usize]
     }
 }
@@ -96,9 +96,9 @@ fn names_to_numbers(text: &str, names: &[&str]) -> String {
     text
 }
 
-impl Calendar {
+impl CalendarEvent {
     /// `[WEEKDAYS] [[YEAR-]MONTH-DAY] [HOUR:MINUTE[:SECOND]]` as systemd.time(7) has it, or a shorthand like `daily`.
-    pub fn systemd(text: &str) -> Result<Self, String> {
+    pub fn parse_systemd(text: &str) -> Result<Self, String> {
         let text = SHORTHANDS.iter().find(|(short, _)| text.eq_ignore_ascii_case(short)).map_or(text, |(_, long)| long);
         let mut words = text.split_whitespace().peekable();
         let weekdays = words.next_if(|word| word.starts_with(char::is_alphabetic)).map(Weekdays::parse).transpose()?;
@@ -121,27 +121,27 @@ impl Calendar {
         let days = match day.split_once('/').filter(|(first, _)| from_end && !first.contains(['.', ',', '*'])) {
             // With `~`, the repetition runs towards the end of the month.
             Some((first, step)) => {
-                let first = DAY.number(first)?;
-                let step = DAY.step(step)?;
+                let first = DAY.parse_number(first)?;
+                let step = DAY.parse_step(step)?;
                 (1..=first).rev().step_by(step).collect()
             }
-            None => DAY.set(day, "..")?,
+            None => DAY.parse_set(day, "..")?,
         };
         Ok(Self {
             weekdays: weekdays.unwrap_or(Weekdays::ALL),
-            years: (year != "*").then(|| YEAR.set(year, "..")).transpose()?,
-            months: MONTH.set(month, "..")?,
+            years: (year != "*").then(|| YEAR.parse_set(year, "..")).transpose()?,
+            months: MONTH.parse_set(month, "..")?,
             days,
-            from_end,
-            either: false,
-            hours: HOUR.set(hour, "..")?,
-            minutes: MINUTE.set(minute, "..")?,
-            seconds: SECOND.set(second, "..")?,
+            counts_days_from_end: from_end,
+            day_or_weekday_suffices: false,
+            hours: HOUR.parse_set(hour, "..")?,
+            minutes: MINUTE.parse_set(minute, "..")?,
+            seconds: SECOND.parse_set(second, "..")?,
         })
     }
 
     /// `MINUTE HOUR DAY MONTH WEEKDAY` as crontab(5) has it.
-    pub fn cron(text: &str) -> Result<Self, String> {
+    pub fn parse_cron(text: &str) -> Result<Self, String> {
         let text = text.to_ascii_lowercase();
         let [minute, hour, day, month, weekday] = text.split_whitespace().collect::<Vec<_>>()[..] else {
             return Err("a cron expression has five fields: minute, hour, day, month and weekday".into());
@@ -149,36 +149,36 @@ impl Calendar {
         let month = names_to_numbers(month, &MONTHS);
         // Sunday is 7, except at the start of a range.
         let numbered = names_to_numbers(&weekday.replace("sun-", "0-"), &WEEKDAYS.map(|name| &name[..3]));
-        let numbers = WEEKDAY.set(&numbered, "-")?;
+        let numbers = WEEKDAY.parse_set(&numbered, "-")?;
         Ok(Self {
             weekdays: Weekdays([1, 2, 3, 4, 5, 6, 7].map(|day| numbers.contains(&day) || numbers.contains(&(day % 7)))),
             years: None,
-            months: MONTH.set(&month, "-")?,
-            days: DAY.set(day, "-")?,
-            from_end: false,
-            either: !day.starts_with('*') && !weekday.starts_with('*'),
-            hours: HOUR.set(hour, "-")?,
-            minutes: MINUTE.set(minute, "-")?,
-            seconds: Set::from([0]),
+            months: MONTH.parse_set(&month, "-")?,
+            days: DAY.parse_set(day, "-")?,
+            counts_days_from_end: false,
+            day_or_weekday_suffices: !day.starts_with('*') && !weekday.starts_with('*'),
+            hours: HOUR.parse_set(hour, "-")?,
+            minutes: MINUTE.parse_set(minute, "-")?,
+            seconds: NumberSet::from([0]),
         })
     }
 
     /// The first match after `moment`, if there is one.
-    pub fn after(&self, moment: DateTime) -> Option<DateTime> {
+    pub fn next_after(&self, moment: DateTime) -> Option<DateTime> {
         let dates = std::iter::successors(Some(moment.date()), |date| date.tomorrow().ok()).take(DAYS_MAX);
-        dates.filter(|date| self.has(*date)).find_map(|date| {
+        dates.filter(|date| self.matches_date(*date)).find_map(|date| {
             let time = self.time_after((date == moment.date()).then(|| moment.time()))?;
             Some(date.to_datetime(time))
         })
     }
 
-    fn has(&self, date: Date) -> bool {
-        let day = if self.from_end { date.days_in_month() + 1 - date.day() } else { date.day() };
+    fn matches_date(&self, date: Date) -> bool {
+        let day = if self.counts_days_from_end { date.days_in_month() + 1 - date.day() } else { date.day() };
         let is_day = self.days.contains(&day.into());
-        let is_weekday = self.weekdays.has(date);
+        let is_weekday = self.weekdays.contains(date);
         self.months.contains(&date.month().into())
             && self.years.as_ref().is_none_or(|years| years.contains(&date.year()))
-            && if self.either { is_day || is_weekday } else { is_day && is_weekday }
+            && if self.day_or_weekday_suffices { is_day || is_weekday } else { is_day && is_weekday }
     }
 
     /// The first matching time of day, after `time` if that is given.
@@ -197,33 +197,33 @@ impl Calendar {
     }
 }
 
-impl Unit {
+impl CalendarField {
     /// Parses `*`, `5`, `1,15`, `8..17`, `0/15` or `*/2`. `through` is the range separator.
-    fn set(self, text: &str, through: &str) -> Result<Set, String> {
+    fn parse_set(self, text: &str, through: &str) -> Result<NumberSet, String> {
         let Self(name, least, most) = self;
-        let mut set = Set::new();
+        let mut set = NumberSet::new();
         for part in text.split(',') {
             let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
             let (first, last) = match range.split_once(through) {
                 _ if range == "*" => (least, most),
-                Some((first, last)) => (self.number(first)?, self.number(last)?),
-                None => (self.number(range)?, if step.is_some() { most } else { self.number(range)? }),
+                Some((first, last)) => (self.parse_number(first)?, self.parse_number(last)?),
+                None => (self.parse_number(range)?, if step.is_some() { most } else { self.parse_number(range)? }),
             };
             if first > last {
                 return Err(format!("the range of {name}s {range} ends before it begins"));
             }
-            set.extend((first..=last).step_by(step.map_or(Ok(1), |step| self.step(step))?));
+            set.extend((first..=last).step_by(step.map_or(Ok(1), |step| self.parse_step(step))?));
         }
         Ok(set)
     }
 
-    fn number(self, text: &str) -> Result<i16, String> {
+    fn parse_number(self, text: &str) -> Result<i16, String> {
         let Self(name, least, most) = self;
         let number = text.parse().ok().filter(|number| (least..=most).contains(number));
         number.ok_or_else(|| format!("{text:?} is not a valid {name}: write {least} to {most}"))
     }
 
-    fn step(self, text: &str) -> Result<usize, String> {
+    fn parse_step(self, text: &str) -> Result<usize, String> {
         text.parse()
             .ok()
             .filter(|step| *step > 0)

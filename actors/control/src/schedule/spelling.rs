@@ -2,7 +2,7 @@
 //!
 //! The results still go through [`Schedule::parse`] and [`Window::parse`], which decide whether they are valid.
 
-use super::{FORMS, Schedule, calendar::WEEKDAYS};
+use super::{SCHEDULE_EXAMPLES, Schedule, calendar::WEEKDAYS};
 use crate::units;
 
 /// Converts a schedule such as `Every 4 hours`, `daily 2:30 PM`, `mon, wed 12:30`, `@daily` or `0 2 * * *`.
@@ -30,7 +30,7 @@ fn rule(text: &str) -> Result<String, String> {
         "every" | "@every" | "each" => interval(rest),
         _ if first.starts_with('@') => cron_shorthand(&text.to_lowercase()),
         _ if is_cron_line(text) => Ok(format!("cron {text}")),
-        _ if units::duration(text).is_ok() && !text.contains(':') => {
+        _ if units::parse_duration(text).is_ok() && !text.contains(':') => {
             Err(format!("{text:?} is a duration; for an interval, write every {text}"))
         }
         _ => calendar(text),
@@ -57,17 +57,17 @@ fn cron_shorthand(text: &str) -> Result<String, String> {
 fn interval(text: &str) -> Result<String, String> {
     let every = |span| format!("every {}", units::duration_text(span));
     if !text.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
-        return units::duration(&format!("1 {text}")).map(every).or_else(|_| calendar(text));
+        return units::parse_duration(&format!("1 {text}")).map(every).or_else(|_| calendar(text));
     }
     if text.to_lowercase().contains(" at ") || (text.contains(':') && text.contains(' ')) {
         return Err("an interval has no time of day: write either every 2d, or days and a time like mon 02:00".into());
     }
-    units::duration(text).map(every)
+    units::parse_duration(text).map(every)
 }
 
 /// Converts `[DAYS] [DATE] [TIMES]`. Several times become several rules.
 fn calendar(text: &str) -> Result<String, String> {
-    let text = tidy(text);
+    let text = normalize_words(text);
     let (days, rest) = split_days(&text);
     let days = match days.split_once(' ').unwrap_or((days, "")) {
         ("" | "daily" | "nightly" | "day" | "night", "") if !text.is_empty() => String::new(),
@@ -75,7 +75,7 @@ fn calendar(text: &str) -> Result<String, String> {
         ("weekly" | "week", days) => weekdays(days)?,
         ("monthly" | "month", "") => "*-*-01".into(),
         ("hourly", "") => return Err("hourly takes no time of day: for a quarter past each hour, write *:15".into()),
-        _ => weekdays(days).map_err(|why| format!("{why}. {FORMS}"))?,
+        _ => weekdays(days).map_err(|why| format!("{why}. {SCHEDULE_EXAMPLES}"))?,
     };
     let mut words = rest.split_whitespace().peekable();
     let date = words.next_if(|word| word.contains(['-', '~']) && !word.contains(':') && !word.ends_with('m'));
@@ -99,7 +99,7 @@ fn calendar(text: &str) -> Result<String, String> {
 /// Converts a window such as `22:00 - 06:00`, `10pm to 6am` or `Weekdays 8.00-18.00`.
 pub fn window(text: &str) -> Result<String, String> {
     let wrong = || format!("{text:?} is not one window: write 22:00-06:00, or mon..fri 08:00-18:00");
-    let tidied = tidy(text);
+    let tidied = normalize_words(text);
     let (days, hours) = split_days(&tidied);
     let days = if ["", "daily"].contains(&days) { String::new() } else { weekdays(days)? };
     if hours.is_empty() {
@@ -114,7 +114,7 @@ pub fn window(text: &str) -> Result<String, String> {
 }
 
 /// Lowers the case, drops filler words, and removes the spaces around separators and before `am` and `pm`.
-fn tidy(text: &str) -> String {
+fn normalize_words(text: &str) -> String {
     let text = text.to_lowercase().replace(['\u{2013}', '\u{2014}'], "-").replace("a.m.", "am").replace("p.m.", "pm");
     let text = text.replace("midnight", "00:00").replace("noon", "12:00");
     let mut tidied = String::new();

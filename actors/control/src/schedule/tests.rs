@@ -11,12 +11,12 @@ fn berlin() -> TimeZone {
 }
 
 fn at(text: &str) -> UnixMillis {
-    instant(&berlin(), text.parse().unwrap()).unwrap()
+    first_instant(&berlin(), text.parse().unwrap()).unwrap()
 }
 
 fn timetable(schedule: &str, windows: &[&str], jitter_secs: u64, client: u8) -> Timetable {
     let schedule = Schedule::parse(schedule).unwrap();
-    let windows = windows.iter().map(|text| Window::parse(text).unwrap());
+    let windows = windows.iter().map(|text| TimeWindow::parse(text).unwrap());
     let client = ClientId(blake3::hash(&[client]).as_bytes()[..16].try_into().unwrap());
     Timetable::new(schedule, berlin(), windows.collect(), Duration::from_secs(jitter_secs), &client)
 }
@@ -28,8 +28,9 @@ fn slots(timetable: &Timetable, after: UnixMillis) -> impl Iterator<Item = UnixM
 /// The next `count` slots in local time.
 fn shown(schedule: &str, after: &str, count: usize) -> String {
     let timetable = timetable(schedule, &[], 0, 0);
-    let shown =
-        slots(&timetable, at(after)).take(count).map(|slot| civil(&berlin(), slot).strftime("%m-%d %H:%M").to_string());
+    let shown = slots(&timetable, at(after))
+        .take(count)
+        .map(|slot| local_time(&berlin(), slot).strftime("%m-%d %H:%M").to_string());
     shown.collect::<Vec<_>>().join(", ")
 }
 
@@ -74,7 +75,7 @@ fn invalid_schedules_are_refused() {
         Schedule::parse(text).unwrap_err();
     }
     for text in ["", "22-06", "22:00-22:00", "24:00-06:00", "22:60-23:00", "someday"] {
-        Window::parse(text).unwrap_err();
+        TimeWindow::parse(text).unwrap_err();
     }
 }
 
@@ -94,7 +95,7 @@ fn fleet_start_times_are_staggered() {
         let mut quarters = [0; 4];
         for client in 0..=u8::MAX {
             let slot = timetable(schedule, &[], 3599, client).slot_after(UnixMillis(midnight.0 - 1)).unwrap();
-            quarters[(slot.since(midnight) * 4 / spread) as usize] += 1;
+            quarters[(slot.millis_since(midnight) * 4 / spread) as usize] += 1;
         }
         assert!(quarters.iter().all(|count| *count > 40), "{schedule}: {quarters:?}");
     }
@@ -104,13 +105,13 @@ fn fleet_start_times_are_staggered() {
 fn a_window_may_go_through_the_night() {
     let nights = timetable("hourly", &["mon..fri 22:00-06:00"], 0, 0);
     let open = ["2027-01-01 21:59", "2027-01-01 22:00", "2027-01-02 05:59", "2027-01-02 06:00", "2027-01-02 23:00"];
-    assert_eq!(open.map(|moment| nights.is_open(at(moment))), [false, true, true, false, false]);
-    assert_eq!(nights.open_from(at("2027-01-02 06:00")), at("2027-01-04 22:00"));
+    assert_eq!(open.map(|moment| nights.is_in_window(at(moment))), [false, true, true, false, false]);
+    assert_eq!(nights.next_allowed_time(at("2027-01-02 06:00")), at("2027-01-04 22:00"));
 }
 
 #[test]
 fn gaps_know_of_weekends_and_windows() {
-    let hours = |schedule, windows| timetable(schedule, windows, 0, 0).gap_max().map(|gap| gap.as_secs() / 3600);
+    let hours = |schedule, windows| timetable(schedule, windows, 0, 0).longest_gap().map(|gap| gap.as_secs() / 3600);
     assert!(hours("*-*-1..25 *:0/15", &[]) >= Some(5 * 24));
     assert_eq!(hours("*:0,15:00", &[]), Some(0), "45 minutes");
     assert_eq!(
@@ -126,31 +127,33 @@ fn gaps_know_of_weekends_and_windows() {
 #[test]
 fn failed_run_is_retried_with_backoff() {
     let weekly = timetable("weekly", &[], 0, 0);
-    let mut runs = Runs::default();
+    let mut runs = ScheduleProgress::default();
     let mut now = at("2027-01-04 01:00");
     let pauses = [(); 7].map(|()| {
-        weekly.note(&mut runs, (now, now), Some(Duration::from_secs(900)));
-        let due = weekly.due(&runs, now).unwrap();
-        due.since(std::mem::replace(&mut now, due)) / MINUTE
+        weekly.record_run(&mut runs, (now, now), Some(Duration::from_secs(900)));
+        let due = weekly.next_due(&runs, now).unwrap();
+        due.millis_since(std::mem::replace(&mut now, due)) / MINUTE
     });
     assert_eq!(pauses, [15, 30, 60, 120, 240, 360, 360]);
-    weekly.note(&mut runs, (now, now), None);
-    assert_eq!(weekly.due(&runs, now), Some(at("2027-01-11")));
+    weekly.record_run(&mut runs, (now, now), None);
+    assert_eq!(weekly.next_due(&runs, now), Some(at("2027-01-11")));
 }
 
 /// A machine that checks its clock occasionally, and starts any due run.
 struct Laptop {
     timetable: Timetable,
-    runs: Runs,
+    runs: ScheduleProgress,
     /// The true time of each run, and the number of missed slots that it reported.
     made: Vec<(UnixMillis, u32)>,
 }
 
 impl Laptop {
     fn poll(&mut self, real: UnixMillis, clock: UnixMillis) {
-        self.timetable.follow(&mut self.runs, || None, clock);
-        if self.timetable.due(&self.runs, clock).is_some_and(|due| due <= clock) && self.timetable.is_open(clock) {
-            self.made.push((real, self.timetable.note(&mut self.runs, (clock, clock), None)));
+        self.timetable.replan(&mut self.runs, || None, clock);
+        if self.timetable.next_due(&self.runs, clock).is_some_and(|due| due <= clock)
+            && self.timetable.is_in_window(clock)
+        {
+            self.made.push((real, self.timetable.record_run(&mut self.runs, (clock, clock), None)));
         }
     }
 }
@@ -161,9 +164,13 @@ fn laptop_runs_each_due_slot_once_and_reports_missed_ones() {
     let last = at("2027-12-31 20:00");
     let away = at("2027-07-01")..at("2027-08-01");
     for schedule in ["02:30", "12:30", "every 4h", "mon..fri 9..17:00", "cron 0 */6 * * *"] {
-        let mut laptop =
-            Laptop { timetable: timetable(schedule, &[], 1800, 7), runs: Runs::default(), made: Vec::new() };
-        let is_awake = |real: &UnixMillis| (8..22).contains(&civil(&berlin(), *real).hour()) && !away.contains(real);
+        let mut laptop = Laptop {
+            timetable: timetable(schedule, &[], 1800, 7),
+            runs: ScheduleProgress::default(),
+            made: Vec::new(),
+        };
+        let is_awake =
+            |real: &UnixMillis| (8..22).contains(&local_time(&berlin(), *real).hour()) && !away.contains(real);
         let polls: Vec<UnixMillis> =
             (first.0..=last.0).step_by(5 * MINUTE as usize).map(UnixMillis).filter(is_awake).collect();
         for real in polls.iter() {
@@ -188,36 +195,37 @@ fn a_wrong_clock_costs_a_run_too_many_at_most() {
     for (off, lasts, more) in
         [(3650 * DAY as i64, MINUTE, 2), (-(first as i64), 3 * DAY, 2), (-(HOUR as i64), 30 * DAY, 0)]
     {
-        let mut laptop = Laptop { timetable: timetable("12:30", &[], 0, 0), runs: Runs::default(), made: Vec::new() };
+        let mut laptop =
+            Laptop { timetable: timetable("12:30", &[], 0, 0), runs: ScheduleProgress::default(), made: Vec::new() };
         for real in (first..first + 20 * DAY).step_by(MINUTE as usize) {
             let is_wrong = (wrong_from..wrong_from + lasts).contains(&real);
             laptop.poll(UnixMillis(real), UnixMillis(real.saturating_add_signed(if is_wrong { off } else { 0 })));
         }
         assert!((21..=21 + more).contains(&laptop.made.len()), "{off}: {:?}", laptop.made);
-        assert!(laptop.made.windows(2).all(|pair| pair[1].0.since(pair[0].0) <= DAY + HOUR), "{off}");
+        assert!(laptop.made.windows(2).all(|pair| pair[1].0.millis_since(pair[0].0) <= DAY + HOUR), "{off}");
     }
 }
 
 #[test]
 fn slots_of_another_schedule_were_not_missed() {
-    let mut runs = Runs::default();
+    let mut runs = ScheduleProgress::default();
     let then = at("2027-01-01");
     let now = at("2027-01-01 20:00");
-    timetable("daily", &[], 0, 0).note(&mut runs, (then, then), None);
-    assert_eq!(timetable("hourly", &[], 0, 0).note(&mut runs, (now, now), None), 0);
+    timetable("daily", &[], 0, 0).record_run(&mut runs, (then, then), None);
+    assert_eq!(timetable("hourly", &[], 0, 0).record_run(&mut runs, (now, now), None), 0);
 }
 
 /// The record of a run at 02:00 on 1 January, under this schedule.
-fn after_night_run(schedule: &str, retry: Option<Duration>) -> Runs {
-    let mut runs = Runs::default();
+fn after_night_run(schedule: &str, retry: Option<Duration>) -> ScheduleProgress {
+    let mut runs = ScheduleProgress::default();
     let night = at("2027-01-01 02:00");
-    timetable(schedule, &[], 0, 0).note(&mut runs, (night, night), retry);
+    timetable(schedule, &[], 0, 0).record_run(&mut runs, (night, night), retry);
     runs
 }
 
-fn due_after_change(timetable: &Timetable, runs: &mut Runs, now: &str) -> Option<UnixMillis> {
-    timetable.follow(runs, || None, at(now));
-    timetable.due(runs, at(now))
+fn due_after_change(timetable: &Timetable, runs: &mut ScheduleProgress, now: &str) -> Option<UnixMillis> {
+    timetable.replan(runs, || None, at(now));
+    timetable.next_due(runs, at(now))
 }
 
 #[test]
@@ -240,7 +248,7 @@ fn new_schedule_starts_no_run_that_was_not_missed() {
 
     let with_jitter = timetable("02:00", &[], 1800, 7);
     let due = due_after_change(&with_jitter, &mut after_night_run("02:00", None), "2027-01-01 12:00");
-    assert_eq!(due, Some(at("2027-01-02 02:00").plus_secs(with_jitter.delay().as_secs())));
+    assert_eq!(due, Some(at("2027-01-02 02:00").plus_secs(with_jitter.jitter_delay().as_secs())));
 }
 
 #[test]
@@ -251,8 +259,8 @@ fn new_schedule_starts_a_run_if_waiting_would_make_the_machine_late() {
     {
         let mut runs = after_night_run(old, None);
         let nightly = timetable("03:00", &[], 0, 0);
-        nightly.follow(&mut runs, overdue, at(now));
-        assert_eq!(nightly.due(&runs, at(now)), Some(at(expected)));
+        nightly.replan(&mut runs, overdue, at(now));
+        assert_eq!(nightly.next_due(&runs, at(now)), Some(at(expected)));
     }
 }
 
@@ -270,7 +278,7 @@ fn change_of_the_timetable_drops_no_missed_run_and_no_retry() {
     let moved = due_after_change(&tokyo, &mut after_night_run("02:00", None), "2027-01-01 20:00");
     assert_eq!(moved, Some(at("2027-01-01 18:00")));
 
-    let mut of_older_release = Runs { planned: None, ..after_night_run("02:00", None) };
+    let mut of_older_release = ScheduleProgress { planned: None, ..after_night_run("02:00", None) };
     let missed = due_after_change(&timetable("02:00", &[], 0, 0), &mut of_older_release, "2027-01-02 12:00");
     assert_eq!(missed, Some(at("2027-01-02 02:00")));
 }
@@ -281,7 +289,7 @@ fn only_a_failed_run_is_retried_early() {
     for (retry, expected) in [(Some(Duration::from_secs(900)), now), (None, at("2027-01-02 02:00"))] {
         let mut runs = after_night_run("02:00", retry);
         runs.retry_now(now);
-        assert_eq!(timetable("02:00", &[], 0, 0).due(&runs, now), Some(expected));
+        assert_eq!(timetable("02:00", &[], 0, 0).next_due(&runs, now), Some(expected));
     }
 }
 
@@ -297,7 +305,11 @@ fn announced_start_is_after_the_pause_and_within_a_window() {
         ("01 23:00", Some("02 09:00"), "01 23:30", "02 22:00"),
     ] {
         let time = |text: &str| at(&format!("2027-01-{text}"));
-        assert_eq!(nights.start(time(due), paused_until.map(time), time(now)), time(expected), "{due} at {now}");
+        assert_eq!(
+            nights.announced_start(time(due), paused_until.map(time), time(now)),
+            time(expected),
+            "{due} at {now}"
+        );
     }
 }
 

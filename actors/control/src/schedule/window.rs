@@ -8,13 +8,13 @@ const DAY_MINUTES: u16 = 24 * 60;
 
 /// A range between two times of day, which may cross midnight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Window {
+pub struct TimeWindow {
     /// The days on which it opens.
     days: Weekdays,
     /// Minutes after midnight.
-    opens: u16,
+    opening_minute: u16,
     /// Minutes after midnight.
-    closes: u16,
+    closing_minute: u16,
 }
 
 /// Parses a time from `00:00` to `24:00` into minutes since midnight.
@@ -26,7 +26,7 @@ fn minute_of_day(time: &str) -> Option<u16> {
     (minute < 60 && total <= DAY_MINUTES).then_some(total)
 }
 
-impl Window {
+impl TimeWindow {
     /// Parses a window such as `22:00-06:00`, `mon..fri 08:00-18:00` or `sat,sun`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is not a window: write 22:00-06:00, or mon..fri 08:00-18:00");
@@ -43,23 +43,26 @@ impl Window {
         if opens == closes || opens >= DAY_MINUTES {
             return Err(wrong());
         }
-        Ok(Self { days, opens, closes })
+        Ok(Self { days, opening_minute: opens, closing_minute: closes })
     }
 
     /// Whether it is open at this moment.
-    pub fn has(&self, moment: DateTime) -> bool {
+    pub fn contains(&self, moment: DateTime) -> bool {
         let minute = u16::from(moment.hour().unsigned_abs()) * 60 + u16::from(moment.minute().unsigned_abs());
-        let is_overnight = self.closes < self.opens;
-        let since_today =
-            self.days.has(moment.date()) && minute >= self.opens && (is_overnight || minute < self.closes);
-        let since_yesterday = is_overnight && minute < self.closes;
-        since_today || since_yesterday && moment.date().yesterday().is_ok_and(|date| self.days.has(date))
+        let is_overnight = self.closing_minute < self.opening_minute;
+        let since_today = self.days.contains(moment.date())
+            && minute >= self.opening_minute
+            && (is_overnight || minute < self.closing_minute);
+        let since_yesterday = is_overnight && minute < self.closing_minute;
+        since_today || since_yesterday && moment.date().yesterday().is_ok_and(|date| self.days.contains(date))
     }
 
     /// The next opening after `moment`.
     pub fn opens_after(&self, moment: DateTime) -> Option<DateTime> {
-        let time = Time::new((self.opens / 60).try_into().ok()?, (self.opens % 60).try_into().ok()?, 0, 0).ok()?;
+        let time =
+            Time::new((self.opening_minute / 60).try_into().ok()?, (self.opening_minute % 60).try_into().ok()?, 0, 0)
+                .ok()?;
         let dates = std::iter::successors(Some(moment.date()), |date| date.tomorrow().ok());
-        dates.filter(|date| self.days.has(*date)).map(|date| date.to_datetime(time)).find(|opens| *opens > moment)
+        dates.filter(|date| self.days.contains(*date)).map(|date| date.to_datetime(time)).find(|opens| *opens > moment)
     }
 }

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use jiff::civil::Date;
 
-/// The formats in which a date can begin, least ambiguous first. [`field`] defines the letters.
+/// The formats in which a date can begin, least ambiguous first. [`after_field`] defines the letters.
 const CLEAR_FORMATS: &str = "Y-n-n$ n-n-Y$ n.n.Y$ Y.n.n$ Y_n_n$ n_n_Y$ n?b?Y$ b?n?Y$ Y?b?n$ s$ Ymd$ ddY$ Ymd";
 const VAGUE_FORMATS: &str = "n?b?y$ y?b?n$ b?n$ n?b$ b?Y$ y/n/n$ n/n/y$ ymd ddy$ m/Y$ Y A$";
 const SEPARATORS: [char; 7] = ['-', '_', '.', ':', ' ', ',', '+'];
@@ -22,18 +22,18 @@ const TIME_WORDS: &str = "T Z at am pm AM PM UTC GMT BST WET WEST CET CEST EET E
 /// made.
 pub fn without_dates(name: &str, archive_date: Date) -> String {
     // In `01-03-2024-12-30`, only the archive's own date shows which of the numbers are the date.
-    let exact = near(archive_date).flat_map(exact_formats);
+    let exact = adjacent_days(archive_date).flat_map(exact_formats);
     // Formats with a full year come first.
     let (long, short): (Vec<_>, Vec<_>) = exact.partition(|format| format.len() > "yy/mm/dd$".len());
     let formats = long.iter().map(String::as_str).chain(CLEAR_FORMATS.split(' '));
     let formats = formats.chain(short.iter().map(String::as_str)).chain(VAGUE_FORMATS.split(' '));
     let year = archive_date.year().unsigned_abs().into();
-    formats.map(|format| replace(name, format, year)).find(|masked| masked != name).unwrap_or_else(|| name.into())
+    formats.map(|format| mask_dates(name, format, year)).find(|masked| masked != name).unwrap_or_else(|| name.into())
 }
 
 /// Replaces dates by `*`, but only those in `CLEAR_FORMATS`, which cannot be mistaken for other numbers.
 pub(super) fn without_clear_dates(text: &str) -> String {
-    replace_first(text, CLEAR_FORMATS.split(' '))
+    mask_first_format(text, CLEAR_FORMATS.split(' '))
 }
 
 /// Replaces only the date of `archive_date` itself in a path, because any other date names the data and not the run.
@@ -41,7 +41,7 @@ pub(super) fn without_clear_dates(text: &str) -> String {
 pub(super) fn without_own_date(path: &str, archive_date: Date, or_month: bool) -> String {
     let mut path = path.to_owned();
     let mut formats = vec!["s$".to_owned()];
-    for day in near(archive_date) {
+    for day in adjacent_days(archive_date) {
         path = format!("{path}/").replace(&day.strftime("/%Y/%m/%d/").to_string(), "/*/");
         path.pop();
         formats.extend(exact_formats(day));
@@ -50,10 +50,10 @@ pub(super) fn without_own_date(path: &str, archive_date: Date, or_month: bool) -
     // Formats with a full year come first.
     formats.sort_by_key(|format| std::cmp::Reverse(format.len()));
     if or_month {
-        formats.extend(near(archive_date).map(|day| day.strftime("%Y/%m$").to_string()));
+        formats.extend(adjacent_days(archive_date).map(|day| day.strftime("%Y/%m$").to_string()));
     }
     let names: Vec<String> =
-        path.split('/').map(|name| replace_first(name, formats.iter().map(String::as_str))).collect();
+        path.split('/').map(|name| mask_first_format(name, formats.iter().map(String::as_str))).collect();
     names.join("/")
 }
 
@@ -68,7 +68,7 @@ pub(super) fn is_month(word: &str) -> bool {
 }
 
 /// The days that `archive_date` can be in some time zone.
-fn near(archive_date: Date) -> impl Iterator<Item = Date> {
+fn adjacent_days(archive_date: Date) -> impl Iterator<Item = Date> {
     [Ok(archive_date), archive_date.yesterday(), archive_date.tomorrow()].into_iter().flatten()
 }
 
@@ -87,28 +87,29 @@ fn exact_formats(day: Date) -> impl Iterator<Item = String> {
 }
 
 /// Applies the first format that matches. None of them may have a year of two unknown digits.
-fn replace_first<'a>(text: &str, formats: impl Iterator<Item = &'a str>) -> String {
+fn mask_first_format<'a>(text: &str, formats: impl Iterator<Item = &'a str>) -> String {
     if !text.contains(|letter: char| letter.is_ascii_digit()) {
         return text.into();
     }
-    formats.map(|format| replace(text, format, 0)).find(|replaced| replaced != text).unwrap_or_else(|| text.into())
+    formats.map(|format| mask_dates(text, format, 0)).find(|replaced| replaced != text).unwrap_or_else(|| text.into())
 }
 
 /// Replaces by `*` each date in this format, with its weekday and time. `year` is the archive's year, which a year of
 /// two digits must be close to.
-fn replace(name: &str, format: &str, year: u64) -> String {
+fn mask_dates(name: &str, format: &str, year: u64) -> String {
     let mut kept = String::new();
     let mut rest = name;
     while let Some(first) = rest.chars().next() {
         let after_date = ["", "a?", "t?"].iter().find_map(|before| {
-            before.chars().chain(format.chars()).try_fold(rest, |text, letter| field(text, letter, year))
+            before.chars().chain(format.chars()).try_fold(rest, |text, letter| after_field(text, letter, year))
         });
         if let Some(after) = after_date {
             kept.push('*');
             rest = skip_time(after, format == "Y");
         } else {
             // A date does not begin in the middle of a word or a number.
-            let (token, after) = rest.split_at(digits(rest).max(word(rest).len()).max(first.len_utf8()));
+            let (token, after) =
+                rest.split_at(leading_digit_count(rest).max(leading_word(rest).len()).max(first.len_utf8()));
             kept.push_str(token);
             rest = after;
         }
@@ -117,9 +118,9 @@ fn replace(name: &str, format: &str, year: u64) -> String {
 }
 
 /// Returns the text after one field of a format, if it starts with that field.
-fn field(text: &str, letter: char, year: u64) -> Option<&str> {
+fn after_field(text: &str, letter: char, year: u64) -> Option<&str> {
     let number = |len: usize, range: RangeInclusive<u64>| {
-        (len <= digits(text) && text[..len].parse::<u64>().is_ok_and(|value| range.contains(&value)))
+        (len <= leading_digit_count(text) && text[..len].parse::<u64>().is_ok_and(|value| range.contains(&value)))
             .then(|| &text[len..])
     };
     match letter {
@@ -129,7 +130,7 @@ fn field(text: &str, letter: char, year: u64) -> Option<&str> {
         'm' => number(2, 1..=12),
         'd' => number(2, 1..=31),
         // A day or a month, with or without a leading zero.
-        'n' => number(digits(text), 1..=31),
+        'n' => number(leading_digit_count(text), 1..=31),
         // Seconds or milliseconds since 1970.
         's' => number(13, 1_000_000_000_000..=1_999_999_999_999).or_else(|| number(10, 1_000_000_000..=1_999_999_999)),
         't' => Some(
@@ -138,12 +139,12 @@ fn field(text: &str, letter: char, year: u64) -> Option<&str> {
         'b' => after_name(text, MONTHS),
         'a' => after_name(text, WEEKDAYS),
         // A weekday that is written in full.
-        'A' if word(text).len() > 3 => after_name(text, WEEKDAYS),
+        'A' if leading_word(text).len() > 3 => after_name(text, WEEKDAYS),
         'A' => None,
         '/' => text.strip_prefix(SEPARATORS),
         '?' => Some(text.trim_start_matches(SEPARATORS)),
         // The end of a number.
-        '$' => (digits(text) == 0).then_some(text),
+        '$' => (leading_digit_count(text) == 0).then_some(text),
         literal => text.strip_prefix(literal),
     }
 }
@@ -152,13 +153,13 @@ fn field(text: &str, letter: char, year: u64) -> Option<&str> {
 fn skip_time(mut text: &str, lacks_month: bool) -> &str {
     loop {
         let rest = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || SEPARATORS.contains(&letter));
-        let (word, after) = rest.split_at(word(rest).len());
+        let (word, after) = rest.split_at(leading_word(rest).len());
         let follows_number = text[..text.len() - rest.len()].ends_with(|letter: char| letter.is_ascii_digit());
 
         // The units are those of `12h30m`, and the periods those of `2024-W07` and `2024-Q1`.
         let is_unit = follows_number && matches!(word, "h" | "m" | "s");
-        let is_period = matches!(word, "W" | "Q") && digits(after) > 0;
-        let is_weekday = after_name(rest, WEEKDAYS).is_some() && digits(after) == 0;
+        let is_period = matches!(word, "W" | "Q") && leading_digit_count(after) > 0;
+        let is_weekday = after_name(rest, WEEKDAYS).is_some() && leading_digit_count(after) == 0;
         let is_month = lacks_month && after_name(rest, MONTHS).is_some();
         let is_time_word = TIME_WORDS.split(' ').any(|time_word| time_word == word);
         if !(is_unit || is_period || is_weekday || is_month || is_time_word) {
@@ -170,16 +171,16 @@ fn skip_time(mut text: &str, lacks_month: bool) -> &str {
 
 /// Returns the text after one of these names or its first three letters.
 fn after_name<'a>(text: &'a str, names: &str) -> Option<&'a str> {
-    let word = word(text);
+    let word = leading_word(text);
     let is_meant = |name: &str| word.eq_ignore_ascii_case(name) || word.eq_ignore_ascii_case(&name[..3]);
     names.split(' ').any(is_meant).then(|| &text[word.len()..])
 }
 
-fn word(text: &str) -> &str {
+fn leading_word(text: &str) -> &str {
     text.split(|letter: char| !letter.is_alphabetic()).next().unwrap_or_default()
 }
 
-fn digits(text: &str) -> usize {
+fn leading_digit_count(text: &str) -> usize {
     text.bytes().take_while(u8::is_ascii_digit).count()
 }
 

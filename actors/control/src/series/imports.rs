@@ -9,14 +9,14 @@ use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use protocol::time::UnixMillis;
 
 use super::{
-    Traits, dates,
-    traits::{Labels, add_returning, replace_tokens},
+    BackupTraits, dates,
+    traits::{TraitDigests, add_returning_traits, replace_tokens},
 };
 
 /// Snapshots that are closer than this, in milliseconds, may come from one loop over several things.
 const BATCH_GAP_MAX: u64 = 30 * 60_000;
 /// A gap of this length, in milliseconds, lies between two runs of such a loop.
-const PAUSE_MIN: u64 = 50 * 60_000;
+const RUN_GAP_MIN: u64 = 50 * 60_000;
 /// The shortest random part, which is that of `mktemp NAME.XXXXXX`.
 const RANDOM_LEN_MIN: usize = 6;
 /// The shortest number that counts as a process id.
@@ -26,7 +26,7 @@ const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 
 /// A snapshot of the other program.
 #[derive(Debug, Clone, Default)]
-pub struct Original {
+pub struct ForeignSnapshot {
     /// The time at which it was taken.
     pub at: UnixMillis,
     /// The machine.
@@ -41,7 +41,7 @@ pub struct Original {
 
 /// The things that the snapshots of one series have in common, besides their host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Group {
+pub struct ImportGroup {
     /// The name of the history without its random parts, followed by the labels.
     pub name: String,
     /// The sources in their order, without their dates and random parts.
@@ -50,7 +50,7 @@ pub struct Group {
     is_batched: bool,
 }
 
-impl Group {
+impl ImportGroup {
     /// Removes the date and the random parts from a source that the list of snapshots did not have.
     pub fn mask_unlisted(&self, path: &str, at: UnixMillis) -> String {
         let undated = without_run_date(path, at, false);
@@ -59,26 +59,26 @@ impl Group {
 }
 
 /// The group of each of these snapshots, which have the oldest first.
-pub fn group(originals: &[Original]) -> Vec<Group> {
-    let traits: Vec<Traits> = originals.iter().map(|original| Traits::of(&original.tags, None)).collect();
-    let usage = Usage::of(originals);
-    let mut groups: Vec<Group> = originals.iter().map(|original| usage.mask(original)).collect();
+pub fn group_snapshots(originals: &[ForeignSnapshot]) -> Vec<ImportGroup> {
+    let traits: Vec<BackupTraits> = originals.iter().map(|original| BackupTraits::of(&original.tags, None)).collect();
+    let usage = TokenCounts::of(originals);
+    let mut groups: Vec<ImportGroup> = originals.iter().map(|original| usage.mask(original)).collect();
 
     let similar_sets = positions_by(originals, |index| (groups[index].clone(), traits[index].digests()));
     for positions in similar_sets {
-        let run: Vec<&Original> = positions.iter().map(|index| &originals[*index]).collect();
+        let run: Vec<&ForeignSnapshot> = positions.iter().map(|index| &originals[*index]).collect();
         if is_batched(&run) {
             for index in positions {
-                let Original { name, paths, .. } = originals[index].clone();
-                groups[index] = Group { name, paths, is_batched: true };
+                let ForeignSnapshot { name, paths, .. } = originals[index].clone();
+                groups[index] = ImportGroup { name, paths, is_batched: true };
             }
         }
     }
 
     for positions in positions_by(originals, |index| (groups[index].name.clone(), groups[index].paths.clone())) {
-        let history: Vec<&Traits> = positions.iter().map(|index| &traits[*index]).collect();
+        let history: Vec<&BackupTraits> = positions.iter().map(|index| &traits[*index]).collect();
         let is_stream = positions.iter().all(|index| originals[*index].paths == ["/stdin"]);
-        let labels = labels(&history, is_stream);
+        let labels = distinguishing_labels(&history, is_stream);
         for index in positions {
             groups[index].name.extend(traits[index].among(&labels).iter().map(|label| format!("\0{label:016x}")));
         }
@@ -87,7 +87,7 @@ pub fn group(originals: &[Original]) -> Vec<Group> {
 }
 
 /// The positions of the snapshots that have the same host and the same key.
-fn positions_by<K: Ord>(originals: &[Original], key: impl Fn(usize) -> K) -> Vec<Vec<usize>> {
+fn positions_by<K: Ord>(originals: &[ForeignSnapshot], key: impl Fn(usize) -> K) -> Vec<Vec<usize>> {
     let mut positions = BTreeMap::<_, Vec<usize>>::new();
     for (index, original) in originals.iter().enumerate() {
         positions.entry((&original.host, key(index))).or_default().push(index);
@@ -97,23 +97,23 @@ fn positions_by<K: Ord>(originals: &[Original], key: impl Fn(usize) -> K) -> Vec
 
 /// The traits that tell these snapshots apart. Snapshots of one thing have none, and so keep the series of earlier
 /// releases.
-fn labels(history: &[&Traits], is_stream: bool) -> Labels {
-    let mut labels: Labels = history.windows(2).flat_map(|pair| pair[0].rival_words(pair[1])).collect();
+fn distinguishing_labels(history: &[&BackupTraits], is_stream: bool) -> TraitDigests {
+    let mut labels: TraitDigests = history.windows(2).flat_map(|pair| pair[0].rival_words(pair[1])).collect();
     if is_stream {
         labels.extend(history.iter().flat_map(|traits| traits.words()));
         labels.retain(|word| history.iter().any(|traits| !traits.words().contains(word)));
     }
-    add_returning(&mut labels, history);
+    add_returning_traits(&mut labels, history);
     labels
 }
 
 /// Whether snapshots whose paths differ only in their changing parts may be of different things. That is assumed if at
 /// least a third of them closely follow another, as in a loop over several volumes.
-fn is_batched(snapshots: &[&Original]) -> bool {
+fn is_batched(snapshots: &[&ForeignSnapshot]) -> bool {
     let differing = snapshots.windows(2).filter(|pair| pair[0].paths != pair[1].paths || pair[0].paths.is_empty());
-    let gaps: Vec<u64> = differing.map(|pair| pair[1].at.since(pair[0].at)).collect();
+    let gaps: Vec<u64> = differing.map(|pair| pair[1].at.millis_since(pair[0].at)).collect();
     let short_gaps = gaps.iter().filter(|gap| **gap < BATCH_GAP_MAX).count();
-    let has_gap_between_runs = gaps.iter().any(|gap| *gap >= PAUSE_MIN);
+    let has_gap_between_runs = gaps.iter().any(|gap| *gap >= RUN_GAP_MIN);
     // Outside a temporary directory, even a single run may be a loop over volumes with random names.
     let is_in_temporary_directory =
         snapshots.iter().flat_map(|original| &original.paths).all(|path| is_temporary(path));
@@ -121,10 +121,10 @@ fn is_batched(snapshots: &[&Original]) -> bool {
 }
 
 /// The number of snapshots that have each path, and each run of letters and digits in a path or name.
-struct Usage<'a>(BTreeMap<&'a str, usize>);
+struct TokenCounts<'a>(BTreeMap<&'a str, usize>);
 
-impl<'a> Usage<'a> {
-    fn of(originals: &'a [Original]) -> Self {
+impl<'a> TokenCounts<'a> {
+    fn of(originals: &'a [ForeignSnapshot]) -> Self {
         let mut counts = BTreeMap::new();
         for original in originals {
             let mut used = BTreeSet::new();
@@ -140,20 +140,20 @@ impl<'a> Usage<'a> {
         Self(counts)
     }
 
-    fn is_single(&self, text: &str) -> bool {
+    fn occurs_once(&self, text: &str) -> bool {
         self.0.get(text).is_none_or(|count| *count == 1)
     }
 
     /// The group of a snapshot before labels are added: its name without random parts, and its paths without random
     /// parts or its own date.
-    fn mask(&self, original: &Original) -> Group {
+    fn mask(&self, original: &ForeignSnapshot) -> ImportGroup {
         let mask_path = |path: &String| {
             // A directory for each month is a source of its own if it was backed up again and again.
-            let undated = without_run_date(path, original.at, self.is_single(path));
+            let undated = without_run_date(path, original.at, self.occurs_once(path));
             self.mask_random(&undated, &['.'])
         };
         let paths = original.paths.iter().map(mask_path).collect();
-        Group { name: self.mask_random(&original.name, &['.', '-', '_']), paths, is_batched: false }
+        ImportGroup { name: self.mask_random(&original.name, &['.', '-', '_']), paths, is_batched: false }
     }
 
     /// Masks the random parts of a name or path that occur only once. A suffix begins with one of the `separators`.
@@ -168,7 +168,7 @@ impl<'a> Usage<'a> {
                 // Here a name such as `OldLaptop` or `iPhone` looks just as random, and belongs to other data.
                 looks_random(part) && (is_suffix(part) || is_of_uuid(part))
             };
-            self.is_single(part) && is_random
+            self.occurs_once(part) && is_random
         })
     }
 }
@@ -176,7 +176,7 @@ impl<'a> Usage<'a> {
 /// Masks a snapshot's own date, except in the name of a source that may be a folder. Each of those may have other data,
 /// as the folders of a camera do.
 fn without_run_date(path: &str, at: UnixMillis, or_month: bool) -> String {
-    let undated = dates::without_own_date(path, day(at), or_month);
+    let undated = dates::without_own_date(path, utc_date(at), or_month);
     let name = path.rsplit('/').next().unwrap_or_default();
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
     let is_file = extension.starts_with(char::is_alphabetic) || extension.parse::<u32>().is_ok_and(|time| time > 9999);
@@ -224,7 +224,7 @@ fn is_temporary(path: &str) -> bool {
     path.split('/').any(is_named_so) || ["/dev/shm/", "/var/folders/"].iter().any(|above| path.starts_with(above))
 }
 
-pub(super) fn day(at: UnixMillis) -> Date {
+pub(super) fn utc_date(at: UnixMillis) -> Date {
     let at = i64::try_from(at.0).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
     TimeZone::UTC.to_datetime(at.unwrap_or_default()).date()
 }

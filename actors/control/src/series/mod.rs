@@ -20,12 +20,12 @@ use std::collections::BTreeSet;
 use protocol::{codec::blob::Blob, ids::SeriesId, time::UnixMillis};
 use serde::Serialize;
 
-use self::traits::{Labels, add_returning};
-pub use self::{dates::without_dates, note::SeriesNote, traits::Traits};
+use self::traits::{TraitDigests, add_returning_traits};
+pub use self::{dates::without_dates, note::SeriesNote, traits::BackupTraits};
 
 /// The way in which a backup got its sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub enum Origin {
+pub enum SourcesOrigin {
     /// They are the policy's.
     Policy,
     /// A person has named them.
@@ -42,34 +42,34 @@ pub struct NewBackup {
     /// Its sources as they were written.
     pub sources: BTreeSet<Blob>,
     /// The origin of the sources.
-    pub origin: Origin,
+    pub origin: SourcesOrigin,
     /// Its tags and its own exclusions.
-    pub traits: Traits,
+    pub traits: BackupTraits,
 }
 
 /// A series of the backup's job.
 #[derive(Debug, Clone)]
-pub struct Series {
+pub struct KnownSeries {
     /// Its id.
     pub id: SeriesId,
     /// Its last complete snapshots, or else its partial ones, the newest first. Unreadable ones are left out.
-    pub members: Vec<Member>,
+    pub members: Vec<SeriesMember>,
 }
 
 /// A snapshot of a series.
 #[derive(Debug, Clone)]
-pub struct Member {
+pub struct SeriesMember {
     /// Its position in the client's chain.
     pub sequence: u64,
     /// Its tags and its own exclusions.
-    pub traits: Traits,
+    pub traits: BackupTraits,
     /// Its note, unless an earlier release made it.
     pub note: Option<SeriesNote>,
 }
 
 /// The state on this machine of the sources that two backups do not share.
 #[derive(Debug, Clone, Default)]
-pub struct Survey {
+pub struct SourceSurvey {
     /// The sources of earlier backups that lie within the new backup's, and that no exclusion keeps from it.
     pub reached: BTreeSet<Blob>,
     /// The new backup's sources that are missing.
@@ -78,26 +78,26 @@ pub struct Survey {
 
 /// The series of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Choice {
+pub struct SeriesChoice {
     /// The series that it continues. None means that it begins one.
     pub continued: Option<SeriesId>,
     /// The note for its manifest.
     pub note: SeriesNote,
 }
 
-impl Series {
+impl KnownSeries {
     /// Its newest note.
     pub fn note(&self) -> Option<&SeriesNote> {
         self.members.iter().find_map(|member| member.note.as_ref())
     }
 
     /// The id that is derived from its sources. Earlier releases gave that id to each series.
-    pub fn derived(&self) -> SeriesId {
+    pub fn derived_id(&self) -> SeriesId {
         self.note().map_or(self.id, |note| note.derived)
     }
 
     /// The labels that it was given.
-    pub fn labels(&self) -> Labels {
+    pub fn labels(&self) -> TraitDigests {
         self.note().map(|note| note.labels.iter().copied().collect()).unwrap_or_default()
     }
 
@@ -113,15 +113,15 @@ impl Series {
         !self.members.is_empty() && deciding.all(|member| member.traits.has_own_exclusions())
     }
 
-    fn sequence(&self) -> u64 {
+    fn newest_sequence(&self) -> u64 {
         self.members.first().map_or(0, |newest| newest.sequence)
     }
 
     /// Whether a backup with these `traits` fits the series, comparing only the traits among `labels`. It fits if it
     /// matches the newest member, the member before a single stray backup, or the labels in the series' note.
-    fn is_for(&self, traits: &Traits, labels: &Labels) -> bool {
+    fn fits(&self, traits: &BackupTraits, labels: &TraitDigests) -> bool {
         let wanted = traits.among(labels);
-        let is_alike = |member: &Member| member.traits.among(labels) == wanted;
+        let is_alike = |member: &SeriesMember| member.traits.among(labels) == wanted;
         let [newest, earlier @ ..] = &self.members[..] else { return wanted.is_empty() };
         if self.is_of_policy() && !self.has_own_exclusions() {
             return wanted.is_empty();
@@ -138,42 +138,43 @@ impl Series {
 
 impl NewBackup {
     /// Whether it has the policy's sources and exclusions. Its data is then the same whatever its tags are.
-    pub fn is_plain(&self) -> bool {
-        self.origin == Origin::Policy && !self.traits.has_own_exclusions()
+    pub fn follows_policy(&self) -> bool {
+        self.origin == SourcesOrigin::Policy && !self.traits.has_own_exclusions()
     }
 
     /// Whether it can continue a series of fewer sources. Paths that a person names belong together only in a named
     /// job.
     pub fn can_extend(&self) -> bool {
-        self.origin == Origin::Policy || self.origin == Origin::Paths && self.derived.job().is_some()
+        self.origin == SourcesOrigin::Policy || self.origin == SourcesOrigin::Paths && self.derived.job().is_some()
     }
 
     /// The sources of a series that this backup must reach from its own to continue it. None if it cannot do so anyway.
-    pub fn unlisted_sources<'a>(&self, series: &'a Series) -> Option<Vec<&'a Blob>> {
+    pub fn unlisted_sources<'a>(&self, series: &'a KnownSeries) -> Option<Vec<&'a Blob>> {
         let note = series.note().filter(|note| self.can_extend() && !note.sources.is_empty())?;
-        let is_same_kind = note.is_of_policy == (self.origin == Origin::Policy);
+        let is_same_kind = note.is_of_policy == (self.origin == SourcesOrigin::Policy);
         is_same_kind.then(|| note.sources.iter().filter(|source| !self.sources.contains(*source)).collect())
     }
 
     /// Whether the backup has all sources of a series, and finds those that it adds. A mistyped one would cause a hold,
     /// and leave the history behind when it is corrected.
-    fn extends(&self, series: &Series, survey: &Survey) -> bool {
+    fn extends(&self, series: &KnownSeries, survey: &SourceSurvey) -> bool {
         let Some((unlisted, note)) = self.unlisted_sources(series).zip(series.note()) else { return false };
         unlisted.iter().all(|source| survey.reached.contains(*source))
             && survey.missing.iter().all(|source| note.sources.contains(source))
     }
 
     /// Chooses which of its job's `existing` series the backup continues, if any, and builds the note for its manifest.
-    pub fn choose(&self, existing: &[Series], survey: &Survey) -> Choice {
-        let candidates: Vec<&Series> = existing.iter().filter(|series| self.is_candidate(series, survey)).collect();
-        let labels = if self.is_plain() { Labels::new() } else { self.labels(&candidates) };
-        let has_fitting_labels = |series: &&Series| {
-            if self.is_plain() { series.labels().is_empty() } else { series.is_for(&self.traits, &labels) }
+    pub fn choose_series(&self, existing: &[KnownSeries], survey: &SourceSurvey) -> SeriesChoice {
+        let candidates: Vec<&KnownSeries> =
+            existing.iter().filter(|series| self.is_candidate(series, survey)).collect();
+        let labels = if self.follows_policy() { TraitDigests::new() } else { self.distinguishing_labels(&candidates) };
+        let has_fitting_labels = |series: &&KnownSeries| {
+            if self.follows_policy() { series.labels().is_empty() } else { series.fits(&self.traits, &labels) }
         };
         let continued = candidates.into_iter().filter(has_fitting_labels).max_by_key(|series| self.rank(series));
 
-        let was_extended = continued.and_then(Series::note).is_some_and(|note| note.is_extended);
-        let is_of_policy = self.origin == Origin::Policy || continued.is_some_and(Series::is_of_policy);
+        let was_extended = continued.and_then(KnownSeries::note).is_some_and(|note| note.is_extended);
+        let is_of_policy = self.origin == SourcesOrigin::Policy || continued.is_some_and(KnownSeries::is_of_policy);
         let lists_sources = is_of_policy || self.can_extend();
         let note = SeriesNote {
             derived: self.derived,
@@ -183,48 +184,54 @@ impl NewBackup {
             is_extended: was_extended || continued.is_some_and(|series| !self.has_sources_of(series)),
             labels: self.traits.among(&labels).into_iter().take(note::LABELS_MAX).collect(),
         };
-        Choice { continued: continued.map(|series| series.id), note }
+        SeriesChoice { continued: continued.map(|series| series.id), note }
     }
 
-    fn has_sources_of(&self, series: &Series) -> bool {
-        series.derived() == self.derived
+    fn has_sources_of(&self, series: &KnownSeries) -> bool {
+        series.derived_id() == self.derived
     }
 
     /// Whether the sources and exclusions of this backup allow it to continue a series.
-    fn is_candidate(&self, series: &Series, survey: &Survey) -> bool {
+    fn is_candidate(&self, series: &KnownSeries, survey: &SourceSurvey) -> bool {
         let has_same_exclusions = series.has_own_exclusions() == self.traits.has_own_exclusions();
         // The policy's backup has more than the others, so it may take over a series that an earlier release began.
-        let may_take_over = self.is_plain() && series.note().is_none();
+        let may_take_over = self.follows_policy() && series.note().is_none();
         (self.has_sources_of(series) || self.extends(series, survey)) && (has_same_exclusions || may_take_over)
     }
 
     /// A sort key that is greatest for the series that this backup should continue.
-    fn rank(&self, series: &Series) -> (bool, bool, bool, u64) {
-        let are_both_of_policy = series.is_of_policy() && self.origin == Origin::Policy;
+    fn rank(&self, series: &KnownSeries) -> (bool, bool, bool, u64) {
+        let are_both_of_policy = series.is_of_policy() && self.origin == SourcesOrigin::Policy;
         let has_same_traits = series.members.first().is_some_and(|newest| newest.traits == self.traits);
         // The same sources come before fewer, or a source that comes and goes would leave a series behind each time.
-        (are_both_of_policy, self.has_sources_of(series), has_same_traits && !self.is_plain(), series.sequence())
+        (
+            are_both_of_policy,
+            self.has_sources_of(series),
+            has_same_traits && !self.follows_policy(),
+            series.newest_sequence(),
+        )
     }
 
     /// The traits that distinguish this backup and those in these series from each other.
-    fn labels(&self, candidates: &[&Series]) -> Labels {
-        let mut labels: Labels = candidates.iter().flat_map(|series| series.labels()).collect();
-        if self.origin == Origin::Stream {
+    fn distinguishing_labels(&self, candidates: &[&KnownSeries]) -> TraitDigests {
+        let mut labels: TraitDigests = candidates.iter().flat_map(|series| series.labels()).collect();
+        if self.origin == SourcesOrigin::Stream {
             labels.extend(self.traits.words());
         }
 
         let newest = candidates.iter().filter_map(|series| series.members.first());
-        let current: Vec<&Traits> = newest.map(|member| &member.traits).chain([&self.traits]).collect();
+        let current: Vec<&BackupTraits> = newest.map(|member| &member.traits).chain([&self.traits]).collect();
         for (position, one) in current.iter().enumerate() {
             for other in &current[..position] {
                 labels.extend(one.rival_words(other));
             }
         }
 
-        let mut members: Vec<&Member> = candidates.iter().flat_map(|series| &series.members).collect();
+        let mut members: Vec<&SeriesMember> = candidates.iter().flat_map(|series| &series.members).collect();
         members.sort_by_key(|member| member.sequence);
-        let history: Vec<&Traits> = members.into_iter().map(|member| &member.traits).chain([&self.traits]).collect();
-        add_returning(&mut labels, &history);
+        let history: Vec<&BackupTraits> =
+            members.into_iter().map(|member| &member.traits).chain([&self.traits]).collect();
+        add_returning_traits(&mut labels, &history);
         labels
     }
 }
@@ -251,7 +258,7 @@ pub fn new_id(note: &SeriesNote, taken: &BTreeSet<SeriesId>, salted: impl Fn(&st
 /// Replaces by `*` the dates in a source of a backup that was made `at` that time. Vague ones count only if they are
 /// the backup's own, so `/photos/2024` stays as it is.
 pub fn without_path_dates(path: &str, at: UnixMillis) -> String {
-    let path = dates::without_own_date(path, imports::day(at), true);
+    let path = dates::without_own_date(path, imports::utc_date(at), true);
     let names: Vec<String> = path.split('/').map(dates::without_clear_dates).collect();
     names.join("/")
 }

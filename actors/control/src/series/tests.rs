@@ -1,13 +1,13 @@
 use protocol::{ids::Hash, job::JobName, time::UnixMillis};
 
-use super::{imports::Original, *};
+use super::{imports::ForeignSnapshot, *};
 
 /// The series of one job. A backup is written as its sources, then `#TAG` and `-EXCLUSION`, and `policy` or `stream`.
 #[derive(Default)]
 struct Machine {
     job: JobName,
-    known: Vec<Series>,
-    survey: Survey,
+    known: Vec<KnownSeries>,
+    survey: SourceSurvey,
     sequence: u64,
 }
 
@@ -23,23 +23,23 @@ impl Machine {
         let tags: Vec<String> = starting('#').map(|tag| tag[1..].into()).collect();
         let exclusions: Vec<String> = starting('-').map(Into::into).collect();
         let origin = match text.split(' ').next() {
-            Some("policy") => Origin::Policy,
-            Some("stream") => Origin::Stream,
-            _ => Origin::Paths,
+            Some("policy") => SourcesOrigin::Policy,
+            Some("stream") => SourcesOrigin::Stream,
+            _ => SourcesOrigin::Paths,
         };
-        let traits = Traits::of(&tags, (!exclusions.is_empty()).then_some(&exclusions[..]));
+        let traits = BackupTraits::of(&tags, (!exclusions.is_empty()).then_some(&exclusions[..]));
         NewBackup { derived: self.id(&sources), sources, origin, traits }
     }
 
     /// Adds a snapshot, and returns the letter of its series.
-    fn add(&mut self, id: SeriesId, traits: Traits, note: Option<SeriesNote>) -> char {
+    fn add(&mut self, id: SeriesId, traits: BackupTraits, note: Option<SeriesNote>) -> char {
         assert_eq!(id.job(), self.job.id());
         if self.known.iter().all(|series| series.id != id) {
-            self.known.push(Series { id, members: Vec::new() });
+            self.known.push(KnownSeries { id, members: Vec::new() });
         }
         let position = self.known.iter().position(|series| series.id == id).unwrap();
         self.sequence += 1;
-        self.known[position].members.insert(0, Member { sequence: self.sequence, traits, note });
+        self.known[position].members.insert(0, SeriesMember { sequence: self.sequence, traits, note });
         char::from(b'A' + position as u8)
     }
 
@@ -56,7 +56,7 @@ impl Machine {
         let mut letters = String::new();
         for text in backups.split(", ") {
             let backup = self.parse(text);
-            let Choice { continued, note } = backup.choose(&self.known, &self.survey);
+            let SeriesChoice { continued, note } = backup.choose_series(&self.known, &self.survey);
             let taken = self.known.iter().map(|series| series.id).collect();
             let id = continued.unwrap_or_else(|| new_id(&note, &taken, |salt| self.id(&(&backup.sources, salt))));
             assert!(note.is_extended || is_related(&id, &backup.derived));
@@ -175,9 +175,9 @@ fn imported(snapshots: &str) -> String {
         let minutes = (day.parse::<u64>().unwrap() - 1) * 1440 + minute.parse::<u64>().unwrap();
         let tags = words[2..].iter().map(|tag| tag[1..].into()).collect();
         let at = UnixMillis(1_735_689_600_000 + minutes * 60_000);
-        Original { at, paths: vec![words[1].into()], tags, ..Original::default() }
+        ForeignSnapshot { at, paths: vec![words[1].into()], tags, ..ForeignSnapshot::default() }
     };
-    let groups = imports::group(&snapshots.split(", ").map(parse).collect::<Vec<_>>());
+    let groups = imports::group_snapshots(&snapshots.split(", ").map(parse).collect::<Vec<_>>());
     let mut distinct = Vec::new();
     for group in &groups {
         if !distinct.contains(&group) {
@@ -196,8 +196,9 @@ fn imports_keep_jobs_apart_by_their_tags() {
     assert_eq!(imported("1 /d #2025-01-01, 2 /d #build-2, 3 /d #build-3 #keep"), "AAA");
 
     // A single job continues the series that an earlier release has begun.
-    let original = Original { paths: vec!["/stdin".into()], tags: vec!["shop".into()], ..Original::default() };
-    let group = imports::group(&[original.clone(), original]).remove(0);
+    let original =
+        ForeignSnapshot { paths: vec!["/stdin".into()], tags: vec!["shop".into()], ..ForeignSnapshot::default() };
+    let group = imports::group_snapshots(&[original.clone(), original]).remove(0);
     assert_eq!((&*group.name, group.paths), ("", vec!["/stdin".to_owned()]));
 }
 
@@ -219,7 +220,7 @@ fn imports_keep_a_job_together_whose_path_changes() {
     }
     let tagged = "1 /tmp/d.aB3xYz #shop, 1.1 /tmp/d.Zk8LmN #wiki, 2 /tmp/d.9fKe2b #shop, 2.1 /tmp/d.Xa81Qz #wiki";
     assert_eq!(imported(tagged), "ABAB");
-    let group = imports::Group::default();
+    let group = imports::ImportGroup::default();
     assert_eq!(group.mask_unlisted("/tmp/d.aB3xYz/db-1970-01-01.sql", UnixMillis(0)), "/tmp/d.?/db-*sql");
     assert_eq!(group.mask_unlisted("/volumes/aB3xYz", UnixMillis(0)), "/volumes/aB3xYz");
 }
@@ -230,12 +231,12 @@ fn imports_keep_different_things_apart_whose_names_look_alike() {
     assert_eq!(imported("10 /srv/server01, 11 /srv/server02, 12 /srv/10001, 13 /srv/10002"), "ABCD");
     assert_eq!(imported("10 /v/a3f9c2e7, 11 /v/77b01ffa, 12 /v/a3f9c2e7, 13 /v/77b01ffa"), "ABAB");
     for folder in ["/camera/2025-01-DD", "/camera/2025/01/DD", "/scans/scan-202501DD", "/trips/day DD.01.2025"] {
-        let [first, second] = ["10", "11"].map(|day| Original {
+        let [first, second] = ["10", "11"].map(|day| ForeignSnapshot {
             at: UnixMillis(1_735_689_600_000 + (day.parse::<u64>().unwrap() - 1) * 86_400_000),
             paths: vec![folder.replace("DD", day)],
-            ..Original::default()
+            ..ForeignSnapshot::default()
         });
-        let groups = imports::group(&[first, second]);
+        let groups = imports::group_snapshots(&[first, second]);
         assert_ne!(groups[0], groups[1], "{folder}");
     }
     // Each run is a loop over several things.

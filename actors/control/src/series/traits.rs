@@ -10,19 +10,19 @@ use protocol::{codec, ids::Hash};
 use super::dates;
 
 /// A set of digests of traits.
-pub type Labels = BTreeSet<u64>;
+pub type TraitDigests = BTreeSet<u64>;
 
 /// The digests of a backup's tags and of its own exclusions. Dates are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Traits {
+pub struct BackupTraits {
     /// The tags without their numbers, if a word remains: `shop` or `build-#`.
-    words: Labels,
+    words: TraitDigests,
     /// The tags that have a number or a random part: `db1` or `build-17`.
-    numbered: Labels,
+    numbered: TraitDigests,
     exclusions: Option<u64>,
 }
 
-impl Traits {
+impl BackupTraits {
     /// The traits of a backup. `exclusions` are those of its command line, if it does not follow the policy's.
     pub fn of<'a>(tags: impl IntoIterator<Item = &'a String>, exclusions: Option<&[String]>) -> Self {
         let mut traits = Self { exclusions: exclusions.map(|rules| digest("exclusions", &rules)), ..Self::default() };
@@ -46,16 +46,16 @@ impl Traits {
     }
 
     /// Those of `labels` that the backup has.
-    pub(super) fn among(&self, labels: &Labels) -> Labels {
+    pub(super) fn among(&self, labels: &TraitDigests) -> TraitDigests {
         &self.digests() & labels
     }
 
     /// All of its traits.
-    pub(super) fn digests(&self) -> Labels {
-        self.words.iter().copied().chain(self.changeable()).collect()
+    pub(super) fn digests(&self) -> TraitDigests {
+        self.words.iter().copied().chain(self.changeable_digests()).collect()
     }
 
-    pub(super) fn words(&self) -> &Labels {
+    pub(super) fn words(&self) -> &TraitDigests {
         &self.words
     }
 
@@ -66,36 +66,36 @@ impl Traits {
 
     /// The words in which two backups differ, if each has one that the other lacks. A tag that is only added, such as
     /// `before-upgrade`, does not show that the data is different.
-    pub(super) fn rival_words(&self, other: &Self) -> Labels {
+    pub(super) fn rival_words(&self, other: &Self) -> TraitDigests {
         if self.words.is_subset(&other.words) || other.words.is_subset(&self.words) {
-            return Labels::new();
+            return TraitDigests::new();
         }
         &self.words ^ &other.words
     }
 
     /// The traits that may change with each run.
-    fn changeable(&self) -> impl Iterator<Item = u64> {
+    fn changeable_digests(&self) -> impl Iterator<Item = u64> {
         self.numbered.iter().copied().chain(self.exclusions)
     }
 }
 
 /// Adds the traits that have come back after a backup without them. `history` has the oldest backup first.
-pub(super) fn add_returning(labels: &mut Labels, history: &[&Traits]) {
-    labels.extend(returning(history.iter().map(|traits| traits.words.clone())));
+pub(super) fn add_returning_traits(labels: &mut TraitDigests, history: &[&BackupTraits]) {
+    labels.extend(returning_digests(history.iter().map(|traits| traits.words.clone())));
 
     // A version that stays with `shop` must not seem to come back after each backup of `wiki`.
-    let mut by_words = BTreeMap::<Labels, Vec<Labels>>::new();
+    let mut by_words = BTreeMap::<TraitDigests, Vec<TraitDigests>>::new();
     for traits in history {
-        by_words.entry(&traits.words & &*labels).or_default().push(traits.changeable().collect());
+        by_words.entry(&traits.words & &*labels).or_default().push(traits.changeable_digests().collect());
     }
     for group in by_words.into_values() {
-        labels.extend(returning(group));
+        labels.extend(returning_digests(group));
     }
 }
 
 /// The digests that were absent from at least one backup between two that have them.
-fn returning(history: impl IntoIterator<Item = Labels>) -> Labels {
-    let mut returned = Labels::new();
+fn returning_digests(history: impl IntoIterator<Item = TraitDigests>) -> TraitDigests {
+    let mut returned = TraitDigests::new();
     let mut last_seen = BTreeMap::new();
     for (position, digests) in history.into_iter().enumerate() {
         for digest in digests {

@@ -45,12 +45,12 @@ impl SnapshotAddress {
         let bytes = text.as_ref().as_encoded_bytes();
         let colon = bytes.iter().position(|byte| *byte == b':').unwrap_or(bytes.len());
         let path = bytes.get(colon + 1..).filter(|path| !path.is_empty());
-        Self { snapshot: SnapshotRef::from(&*String::from_utf8_lossy(&bytes[..colon])), path: path.map(stored) }
+        Self { snapshot: SnapshotRef::from(&*String::from_utf8_lossy(&bytes[..colon])), path: path.map(stored_path) }
     }
 }
 
 /// Converts a typed path. Backslashes separate names after a drive or a share, and in all that is typed on Windows.
-fn stored(typed: &[u8]) -> PathBuf {
+fn stored_path(typed: &[u8]) -> PathBuf {
     let slash = |byte: &u8| if char::from(*byte) == std::path::MAIN_SEPARATOR { b'/' } else { *byte };
     from_windows(typed).unwrap_or_else(|| OsString::from_vec(typed.iter().map(slash).collect()).into())
 }

@@ -3,16 +3,18 @@
 //! `actors_client::snapshots::cautions` detects them, and `node_session::selection::wording` words them for every
 //! command and page.
 
-use protocol::{format::tree::What, ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord, time::UnixMillis};
+use protocol::{
+    format::tree::EntryContent, ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord, time::UnixMillis,
+};
 
-use super::{Contents, Obstacle};
+use super::{SnapshotContents, UnreadableReason};
 use crate::retention::thresholds::is_lost;
 
 /// A reason why a snapshot may not have the files that the user expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Caution {
+pub enum SnapshotCaution {
     /// An earlier snapshot has data that this one lacks.
-    Loss(Box<Loss>),
+    Loss(Box<DataLoss>),
     /// The search for losses has failed.
     Uncompared {
         /// The selected snapshot.
@@ -25,7 +27,7 @@ pub enum Caution {
         /// Their number.
         count: u64,
         /// The reason.
-        obstacle: Obstacle,
+        obstacle: UnreadableReason,
     },
     /// The list of snapshots is from an orchestrator that cannot reach a quorum, so newer ones may exist.
     NoQuorum,
@@ -68,7 +70,7 @@ pub struct OlderForPath {
 
 /// Data that an earlier snapshot has and a later one lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Loss {
+pub struct DataLoss {
     /// The evidence.
     pub kind: LossKind,
     /// The snapshot that has the data.
@@ -76,9 +78,9 @@ pub struct Loss {
     /// The snapshot that lacks it.
     pub later: SnapshotId,
     /// The contents of the earlier snapshot, unless its manifest is unreadable.
-    pub before: Option<Contents>,
+    pub before: Option<SnapshotContents>,
     /// The same for the later one.
-    pub after: Option<Contents>,
+    pub after: Option<SnapshotContents>,
     /// Whether the earlier snapshot itself follows a loss, as when files were encrypted and then deleted.
     pub follows_loss: bool,
 }
@@ -96,20 +98,20 @@ pub enum LossKind {
     Attacked,
 }
 
-impl Caution {
+impl SnapshotCaution {
     /// The loss that this caution reports, if it is one.
-    pub fn loss(&self) -> Option<&Loss> {
+    pub fn loss(&self) -> Option<&DataLoss> {
         if let Self::Loss(loss) = self { Some(loss) } else { None }
     }
 }
 
-impl Loss {
+impl DataLoss {
     /// Whether the loss can affect one path, given its entries in the earlier and in the later snapshot.
-    pub fn affects(&self, before: Option<&What>, after: Option<&What>) -> bool {
+    pub fn affects(&self, before: Option<&EntryContent>, after: Option<&EntryContent>) -> bool {
         match (before, after) {
             (None, _) => false,
             // The size of a snapshot says nothing about an edit of one file.
-            (Some(What::File { len: before, .. }), Some(What::File { len: after, .. }))
+            (Some(EntryContent::File { len: before, .. }), Some(EntryContent::File { len: after, .. }))
                 if self.kind == LossKind::Shrank =>
             {
                 is_lost(*before, *after)

@@ -9,7 +9,7 @@ use protocol::{ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMi
 
 /// A forgotten original that a location has instead of its listed replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fallback<'a> {
+pub struct FallbackOriginal<'a> {
     /// The original.
     pub original: &'a SnapshotRecord,
     /// The replacement.
@@ -30,13 +30,14 @@ pub fn originals_of_rewrites<'a>(records: &[&'a SnapshotRecord]) -> BTreeMap<Sna
         let taken_at = record.taken_at();
         if let Some(sequence) = record.replaces() {
             originals.extend(by_sequence.get(&(chain, sequence)).map(|original| (record.id, *original)));
-        } else if record.imported().is_some() {
+        } else if record.original_time().is_some() {
             let earliest = UnixMillis(taken_at.0.saturating_sub(limits::REPLACEMENT_TIME_TOLERANCE_MS));
             let latest = UnixMillis(taken_at.0.saturating_add(limits::REPLACEMENT_TIME_TOLERANCE_MS));
             let near = by_time.range((series, earliest)..=(series, latest)).map(|(_, earlier)| *earlier);
             // No clock changes the time of an import, and another program's snapshots may be close together.
-            let candidates =
-                near.filter(|earlier: &&SnapshotRecord| earlier.imported().is_none() || earlier.taken_at() == taken_at);
+            let candidates = near.filter(|earlier: &&SnapshotRecord| {
+                earlier.original_time().is_none() || earlier.taken_at() == taken_at
+            });
             let closest = candidates.min_by_key(|earlier| earlier.taken_at().0.abs_diff(taken_at.0));
             originals.extend(closest.map(|original| (record.id, original)));
         }
@@ -48,12 +49,13 @@ pub fn originals_of_rewrites<'a>(records: &[&'a SnapshotRecord]) -> BTreeMap<Sna
 
 /// For each listed replacement that a location lacks, the newest of its originals that the location has, unless that
 /// one is listed too.
-pub fn fallbacks<'a>(
+pub fn fallback_originals<'a>(
     records: &[&'a SnapshotRecord],
     is_listed: &dyn Fn(&SnapshotRecord) -> bool,
     is_stored: &dyn Fn(&SnapshotRecord) -> bool,
-) -> Vec<Fallback<'a>> {
-    let is_missing = |record: &SnapshotRecord| record.imported().is_some() && is_listed(record) && !is_stored(record);
+) -> Vec<FallbackOriginal<'a>> {
+    let is_missing =
+        |record: &SnapshotRecord| record.original_time().is_some() && is_listed(record) && !is_stored(record);
     let missing: Vec<&SnapshotRecord> = records.iter().copied().filter(|record| is_missing(record)).collect();
     if missing.is_empty() {
         return Vec::new();
@@ -67,7 +69,7 @@ pub fn fallbacks<'a>(
         if let Some(original) = earlier_versions.find(|record| is_stored(record))
             && !is_listed(original)
         {
-            stand_ins.push(Fallback { original, replacement });
+            stand_ins.push(FallbackOriginal { original, replacement });
         }
     }
     stand_ins

@@ -71,10 +71,10 @@ pub fn in_time_order<'a>(snapshots: impl IntoIterator<Item = &'a SnapshotRecord>
     let mut newest = UnixMillis(0);
     let mut timed = Vec::new();
     for snapshot in snapshots {
-        if snapshot.imported().is_none() {
+        if snapshot.original_time().is_none() {
             newest = newest.max(snapshot.at);
         }
-        let time = if snapshot.imported().is_some() { snapshot.taken_at() } else { newest };
+        let time = if snapshot.original_time().is_some() { snapshot.taken_at() } else { newest };
         timed.push((time, snapshot));
     }
     timed.sort_by_key(|(time, _)| *time);

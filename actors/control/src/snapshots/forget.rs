@@ -25,13 +25,14 @@ pub struct ForgetSelection<'a> {
     /// Limits the selection to this job.
     pub job: Option<&'a JobName>,
     /// Whether the grace period is waived.
-    pub now: bool,
+    pub skips_grace: bool,
 }
 
 impl ForgetSelection<'_> {
     /// The selected snapshots whose mark would change, oldest first. Pinned snapshots are never among them.
     pub fn apply(&self, snapshots: &[ReviewedSnapshot]) -> Vec<SnapshotRecord> {
-        let named: BTreeSet<SnapshotId> = self.named.iter().flat_map(|named| with_parts(named, snapshots)).collect();
+        let named: BTreeSet<SnapshotId> =
+            self.named.iter().flat_map(|named| with_partial_snapshots(named, snapshots)).collect();
         let mut selected = Vec::new();
         for snapshot in snapshots {
             let is_in_job = self.job.is_none_or(|job| is_of_job(&snapshot.record, job));
@@ -52,7 +53,7 @@ impl ForgetSelection<'_> {
             return false;
         }
 
-        if self.now {
+        if self.skips_grace {
             is_named || is_expired || self.forgotten
         } else {
             // A change of the policy would bring an expired snapshot back.
@@ -62,7 +63,7 @@ impl ForgetSelection<'_> {
 }
 
 /// The id of a snapshot and, if it is complete, the ids of the partial snapshots that led up to it.
-fn with_parts(snapshot: &SnapshotRecord, all: &[ReviewedSnapshot]) -> Vec<SnapshotId> {
+fn with_partial_snapshots(snapshot: &SnapshotRecord, all: &[ReviewedSnapshot]) -> Vec<SnapshotId> {
     if !snapshot.commit.complete {
         return vec![snapshot.id];
     }

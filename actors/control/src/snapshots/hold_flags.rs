@@ -4,33 +4,36 @@ use protocol::{ids::ClientId, replicated::SnapshotRecord};
 
 use crate::{
     Ledger, RecordSet,
-    policy::Selection,
-    retention::{Holds, JobRules, Releases},
+    policy::SelectedPolicies,
+    retention::{ClientHolds, HoldReleases, RetentionByJob},
 };
 
 /// The holds of one client, and their releases.
 #[derive(Debug)]
 pub struct HoldFlags {
     client: ClientId,
-    holds: Holds,
-    released: Releases,
+    holds: ClientHolds,
+    released: HoldReleases,
 }
 
 impl HoldFlags {
     /// Derives the holds from the ledger alone. There are none unless the client's policy asks for them.
     pub fn of(records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Self {
-        let selection = ledger.enrollment(client).and_then(|enrollment| Selection::of(records, enrollment).ok());
-        let jobs = selection.map(|selection| JobRules::of(&selection.layers()).with_holds()).unwrap_or_default();
-        let holds = Holds::of_jobs((records, ledger), client, &jobs);
+        let selection = ledger.enrollment(client).and_then(|enrollment| SelectedPolicies::of(records, enrollment).ok());
+        let jobs =
+            selection.map(|selection| RetentionByJob::of(&selection.layers()).jobs_with_holds()).unwrap_or_default();
+        let holds = ClientHolds::of_jobs((records, ledger), client, &jobs);
         Self { client: *client, holds, released: records.released_holds(client) }
     }
 
     /// Adds the marks that apply to a listed snapshot.
-    pub fn flag(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
+    pub fn add_flags(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
         if self.holds.held.contains_key(&snapshot.id) {
             snapshot.more.set(SnapshotRecord::HELD, &());
         }
-        if snapshot.client == self.client && Some(snapshot.commit.lease) <= self.released.of(&snapshot.commit.series) {
+        if snapshot.client == self.client
+            && Some(snapshot.commit.lease) <= self.released.released_through(&snapshot.commit.series)
+        {
             snapshot.more.set(SnapshotRecord::LOSS_CONFIRMED, &());
         }
         snapshot

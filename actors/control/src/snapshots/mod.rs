@@ -20,18 +20,18 @@ mod unlisted;
 
 pub use self::{
     address::{SnapshotAddress, SnapshotRef},
-    caution::{Caution, Loss, LossKind, OlderForPath},
-    fallbacks::{Fallback, fallbacks, originals_of_rewrites},
+    caution::{DataLoss, LossKind, OlderForPath, SnapshotCaution},
+    fallbacks::{FallbackOriginal, fallback_originals, originals_of_rewrites},
     filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
-    replacement::{Totals, last_before_replacement, rewrites_to_compare, series_up_to},
+    replacement::{CommitTotals, last_before_replacement, rewrites_to_compare, series_up_to},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
         newest_of_other_series, partition_current,
     },
-    shrinkage::{Contents, ShrinkageSearch},
+    shrinkage::{ShrinkageSearch, SnapshotContents},
     state::{DataState, RetentionState},
-    unlisted::{Obstacle, Unlisted},
+    unlisted::{UnlistedSnapshot, UnreadableReason},
 };

@@ -7,17 +7,17 @@
 //! trees may lower that count, because malware can rewrite snapshots too.
 
 use protocol::{
-    format::manifest::{ExcludedFiles, Stats},
+    format::manifest::{BackupStats, ExcludedFiles},
     replicated::{FileCounts, SnapshotRecord, TreeSize},
 };
 
 use super::in_time_order;
-use crate::retention::thresholds::{TINY, is_lost, is_tiny, notable_encrypted_files};
+use crate::retention::thresholds::{TINY_SIZE, is_lost, is_tiny, notable_encrypted_files};
 
 /// A replacement is reported for this long, because nothing in a storage says that an admin has confirmed it.
 const RECENT_SECS: u64 = 30 * 24 * 3600;
 /// More replacements than this in that time are usual for the series, as with a weekly dump.
-const UNUSUAL_MAX: usize = 2;
+const UNUSUAL_REPLACEMENTS_MAX: usize = 2;
 /// The most snapshots whose manifests are decrypted.
 const SERIES_MAX: usize = 256;
 /// The most rewritten snapshots whose trees are compared. It covers the daily backups of `RECENT_SECS`.
@@ -37,9 +37,9 @@ pub fn series_up_to<'a>(
 
 /// The totals of a snapshot, from its commit.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Totals {
+pub struct CommitTotals {
     /// Its statistics.
-    pub stats: Stats,
+    pub stats: BackupStats,
     /// The client's count of its files.
     pub counts: FileCounts,
     /// The files that changes of the policy have taken out of its series so far.
@@ -51,7 +51,7 @@ pub struct Totals {
 }
 
 /// The backup that followed a complete snapshot.
-struct Step<'a> {
+struct SeriesTransition<'a> {
     from: &'a SnapshotRecord,
     /// The position of the resulting snapshot in the series.
     to: usize,
@@ -60,7 +60,7 @@ struct Step<'a> {
 }
 
 /// The steps between the complete snapshots of a series, oldest first.
-fn steps_of<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Vec<Step<'a>> {
+fn transitions_of<'a>(series: &[(&'a SnapshotRecord, CommitTotals)]) -> Vec<SeriesTransition<'a>> {
     let Some((newest, _)) = series.last() else { return Vec::new() };
     let now = newest.taken_at();
     let mut steps = Vec::new();
@@ -76,7 +76,12 @@ fn steps_of<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Vec<Step<'a>> {
         }
         if let Some((from, before)) = previous {
             let is_recent = now < snapshot.taken_at().plus_secs(RECENT_SECS);
-            steps.push(Step { from, to, is_replacement: is_replaced(before, totals, bytes_new), is_recent });
+            steps.push(SeriesTransition {
+                from,
+                to,
+                is_replacement: is_replaced(before, totals, bytes_new),
+                is_recent,
+            });
         }
         previous = Some((*snapshot, totals));
         bytes_new = 0;
@@ -84,19 +89,19 @@ fn steps_of<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Vec<Step<'a>> {
     steps
 }
 
-/// The rewritten snapshots that need [`Totals::bytes_added`], because their statistics look like a recent replacement.
+/// The rewritten snapshots that need [`CommitTotals::bytes_added`], because their statistics look like a recent replacement.
 /// Each is given as the snapshot to compare it with and its own position in the series, newest first.
-pub fn rewrites_to_compare<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Vec<(&'a SnapshotRecord, usize)> {
-    let mut steps = steps_of(series);
+pub fn rewrites_to_compare<'a>(series: &[(&'a SnapshotRecord, CommitTotals)]) -> Vec<(&'a SnapshotRecord, usize)> {
+    let mut steps = transitions_of(series);
     steps.retain(|step| step.is_recent && step.is_replacement && series[step.to].1.is_rewritten);
     steps.iter().rev().take(COMPARED_MAX).map(|step| (step.from, step.to)).collect()
 }
 
 /// The last snapshot before a recent and unusual replacement, given the statistics of [`series_up_to`].
-pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Option<&'a SnapshotRecord> {
-    let steps = steps_of(series);
+pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, CommitTotals)]) -> Option<&'a SnapshotRecord> {
+    let steps = transitions_of(series);
     let replacements = steps.iter().filter(|step| step.is_recent && step.is_replacement).count();
-    if replacements > UNUSUAL_MAX {
+    if replacements > UNUSUAL_REPLACEMENTS_MAX {
         return None;
     }
     // Only an ordinary backup before it shows that a replacement is unusual.
@@ -105,13 +110,13 @@ pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> O
 }
 
 /// Whether many files were encrypted, or less than half of the earlier data can be left although the size has not halved.
-fn is_replaced(before: &Totals, after: &Totals, bytes_new: u64) -> bool {
+fn is_replaced(before: &CommitTotals, after: &CommitTotals, bytes_new: u64) -> bool {
     let excluded = after.excluded.since(before.excluded);
-    let Totals { stats: after, counts, .. } = after;
+    let CommitTotals { stats: after, counts, .. } = after;
     let whole = TreeSize { chunks: before.stats.files, bytes: before.stats.bytes_source };
     let size = whole.minus(TreeSize { chunks: excluded.files, bytes: excluded.bytes });
     let bytes_old = after.bytes_source.saturating_sub(bytes_new);
     let is_mostly_new = !is_tiny(size) && !is_lost(size.bytes, after.bytes_source) && is_lost(size.bytes, bytes_old);
-    let looks_encrypted = whole.bytes >= TINY.bytes && counts.encrypted >= notable_encrypted_files(counts.all);
+    let looks_encrypted = whole.bytes >= TINY_SIZE.bytes && counts.encrypted >= notable_encrypted_files(counts.all);
     is_mostly_new || looks_encrypted
 }

@@ -10,7 +10,7 @@ use protocol::{
     wire::ReviewedSnapshot,
 };
 
-use super::{Obstacle, filter::in_time_order};
+use super::{UnreadableReason, filter::in_time_order};
 
 /// The digits of an id that are needed to forget, undelete or pin a snapshot. A shorter prefix could be a typing error.
 pub const STRICT_PREFIX_DIGITS_MIN: usize = 4;
@@ -35,7 +35,7 @@ pub enum NoMatch {
         /// The number of those snapshots.
         count: u64,
         /// The kind of keys.
-        obstacle: Obstacle,
+        obstacle: UnreadableReason,
         /// The newest snapshot that the keys decrypt, with its time.
         readable: Option<(SnapshotId, UnixMillis)>,
     },

@@ -25,7 +25,7 @@ const OTHER_SERIES_MAX: usize = 16;
 
 /// The size and the sources of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contents {
+pub struct SnapshotContents {
     /// The number of files.
     pub files: u64,
     /// Their total length.
@@ -38,7 +38,7 @@ pub struct Contents {
     pub is_of_policy: bool,
 }
 
-impl Contents {
+impl SnapshotContents {
     /// The contents according to a manifest.
     pub fn of(manifest: &Manifest) -> Self {
         let sources = manifest.paths.iter().map(|path| Path::new(OsStr::from_bytes(&path.0)).to_path_buf());
@@ -74,11 +74,11 @@ pub struct ShrinkageSearch<'a> {
     /// The chosen snapshot and the earlier ones of its series, newest first. A position in it is called an age.
     series: Vec<&'a SnapshotRecord>,
     /// The last earlier snapshot of each other series of its job, unless an admin has confirmed a loss after it.
-    others: Vec<&'a SnapshotRecord>,
+    last_of_other_series: Vec<&'a SnapshotRecord>,
     /// The series that have a snapshot after the first one of the chosen series.
-    continued: BTreeSet<SeriesId>,
+    continued_series: BTreeSet<SeriesId>,
     /// `None` stands for a manifest that cannot be read.
-    read: BTreeMap<SnapshotId, Option<Contents>>,
+    contents_by_id: BTreeMap<SnapshotId, Option<SnapshotContents>>,
 }
 
 impl<'a> ShrinkageSearch<'a> {
@@ -106,42 +106,43 @@ impl<'a> ShrinkageSearch<'a> {
             }
         }
         others.truncate(OTHER_SERIES_MAX);
-        Self { series, others, continued, read: BTreeMap::new() }
+        Self { series, last_of_other_series: others, continued_series: continued, contents_by_id: BTreeMap::new() }
     }
 
     /// The snapshots whose manifests are needed next.
-    pub fn unread(&self) -> Vec<&'a SnapshotRecord> {
-        if self.series.len() + self.others.len() < 2 {
+    pub fn manifests_to_read(&self) -> Vec<&'a SnapshotRecord> {
+        if self.series.len() + self.last_of_other_series.len() < 2 {
             return Vec::new();
         }
         let oldest = self.series.len() - 1;
         let doubling = std::iter::successors(Some(1_usize), |age| age.checked_mul(2));
         let mut ages: BTreeSet<usize> = doubling.take_while(|age| *age < oldest).chain([0, oldest]).collect();
-        ages.extend(self.held());
-        for age in self.larger() {
-            let newer = (0..age).rfind(|newer| self.read.contains_key(&self.series[*newer].id)).unwrap_or(0);
+        ages.extend(self.held_ages());
+        for age in self.much_larger_ages() {
+            let newer = (0..age).rfind(|newer| self.contents_by_id.contains_key(&self.series[*newer].id)).unwrap_or(0);
             ages.insert(newer.midpoint(age));
             ages.extend(age.saturating_sub(SUDDEN_BACKUPS)..age);
         }
-        let wanted = ages.into_iter().map(|age| self.series[age]).chain(self.others.iter().copied());
-        wanted.filter(|snapshot| !self.read.contains_key(&snapshot.id)).collect()
+        let wanted = ages.into_iter().map(|age| self.series[age]).chain(self.last_of_other_series.iter().copied());
+        wanted.filter(|snapshot| !self.contents_by_id.contains_key(&snapshot.id)).collect()
     }
 
     /// Records the contents of a snapshot, or that they cannot be read.
-    pub fn record(&mut self, snapshot: SnapshotId, contents: Option<Contents>) {
-        self.read.insert(snapshot, contents);
+    pub fn record(&mut self, snapshot: SnapshotId, contents: Option<SnapshotContents>) {
+        self.contents_by_id.insert(snapshot, contents);
     }
 
     /// The contents that were recorded for a snapshot.
-    pub fn contents(&self, snapshot: &SnapshotRecord) -> Option<&Contents> {
-        self.read.get(&snapshot.id)?.as_ref()
+    pub fn contents(&self, snapshot: &SnapshotRecord) -> Option<&SnapshotContents> {
+        self.contents_by_id.get(&snapshot.id)?.as_ref()
     }
 
     /// The snapshots with data that the chosen one lacks: those of its own series first, and the newest first.
     pub fn finish(&self) -> Vec<&'a SnapshotRecord> {
-        let sudden = self.larger().filter(|age| self.has_unconfirmed_loss_after(*age));
-        let ages: BTreeSet<usize> = sudden.chain(self.held()).collect();
-        let replaced = self.others.iter().copied().filter(|other| self.is_replaced(other)).take(limits::HOLDS_MAX);
+        let sudden = self.much_larger_ages().filter(|age| self.has_unconfirmed_loss_after(*age));
+        let ages: BTreeSet<usize> = sudden.chain(self.held_ages()).collect();
+        let replaced =
+            self.last_of_other_series.iter().copied().filter(|other| self.is_replaced(other)).take(limits::HOLDS_MAX);
         ages.into_iter().map(|age| self.series[age]).chain(replaced).collect()
     }
 
@@ -153,12 +154,12 @@ impl<'a> ShrinkageSearch<'a> {
         let covers_some = before.sources.iter().any(|source| after.covers(source));
         // A missing source can start a new series. The smaller backup is deliberate if the old one goes on, or if its
         // sources are the policy's, because only an edit changes those.
-        let is_deliberate = after.is_of_policy || self.continued.contains(&other.commit.series);
+        let is_deliberate = after.is_of_policy || self.continued_series.contains(&other.commit.series);
         (covers_all || (covers_some && !is_deliberate)) && before.shrinks_to(after, after.excluded)
     }
 
     /// The ages of the snapshots that are held, or that were held when the chosen one was made.
-    fn held(&self) -> impl Iterator<Item = usize> {
+    fn held_ages(&self) -> impl Iterator<Item = usize> {
         // The hold has ended if the files were restored later, but the chosen snapshot is no better for that.
         let is_attacked = self.series.first().is_some_and(|chosen| chosen.looks_attacked());
         let has_hold = self.series.iter().skip(1).any(|snapshot| snapshot.is_held());
@@ -172,7 +173,7 @@ impl<'a> ShrinkageSearch<'a> {
 
     /// The ages at which the series may have lost data: that of the newest snapshot that is much larger than the chosen
     /// one, then that of the newest that is much larger than this one, and so on.
-    fn larger(&self) -> impl Iterator<Item = usize> {
+    fn much_larger_ages(&self) -> impl Iterator<Item = usize> {
         let next = |newer: &usize| (newer + 1..self.series.len()).find(|age| self.has_shrunk(*age, *newer));
         std::iter::successors(Some(0), next).skip(1).take(limits::HOLDS_MAX)
     }

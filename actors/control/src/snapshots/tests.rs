@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use protocol::{
-    format::{commit::CommitFacts, manifest::Stats},
+    format::{commit::CommitFacts, manifest::BackupStats},
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     job::JobName,
     names::ObjectName,
@@ -201,14 +201,14 @@ fn forgetting_selects_only_snapshots_whose_disposition_would_change() {
     ];
     let selected = |selection: ForgetSelection<'_>| numbers(&selection.apply(&all));
     assert_eq!(selected(ForgetSelection { all: true, ..Default::default() }), [1, 2, 4]);
-    assert_eq!(selected(ForgetSelection { all: true, now: true, ..Default::default() }), [1, 2, 4, 5]);
+    assert_eq!(selected(ForgetSelection { all: true, skips_grace: true, ..Default::default() }), [1, 2, 4, 5]);
     assert_eq!(selected(ForgetSelection { expired: true, ..Default::default() }), [2]);
-    assert_eq!(selected(ForgetSelection { expired: true, now: true, ..Default::default() }), [2, 4]);
-    assert_eq!(selected(ForgetSelection { forgotten: true, now: true, ..Default::default() }), [4, 5]);
+    assert_eq!(selected(ForgetSelection { expired: true, skips_grace: true, ..Default::default() }), [2, 4]);
+    assert_eq!(selected(ForgetSelection { forgotten: true, skips_grace: true, ..Default::default() }), [4, 5]);
 }
 
-fn sized(files: u64, source: &str) -> Option<Contents> {
-    Some(Contents {
+fn sized(files: u64, source: &str) -> Option<SnapshotContents> {
+    Some(SnapshotContents {
         files,
         bytes: files * 10,
         sources: vec![source.into()],
@@ -218,11 +218,11 @@ fn sized(files: u64, source: &str) -> Option<Contents> {
 }
 
 /// Searches for the last of `all`. Returns the numbers of the snapshots that are found, and the count of manifests read.
-fn search_shrinkage(all: &[SnapshotRecord], contents: impl Fn(u64) -> Option<Contents>) -> (Vec<u64>, usize) {
+fn search_shrinkage(all: &[SnapshotRecord], contents: impl Fn(u64) -> Option<SnapshotContents>) -> (Vec<u64>, usize) {
     let mut search = ShrinkageSearch::new(all, all.last().unwrap());
     let mut reads = 0;
-    while !search.unread().is_empty() {
-        for snapshot in search.unread() {
+    while !search.manifests_to_read().is_empty() {
+        for snapshot in search.manifests_to_read() {
             search.record(snapshot.id, contents(snapshot.commit.sequence));
             reads += 1;
         }
@@ -248,17 +248,17 @@ fn sudden_loss_names_the_last_snapshot_before_it() {
 
 /// The snapshot that is named in a series, given the megabytes that each snapshot has and that it has added.
 fn before_replacement(all: &[SnapshotRecord], sizes: &[(u64, u64)]) -> Option<u64> {
-    let stats = |(total, new): &(u64, u64)| Stats {
+    let stats = |(total, new): &(u64, u64)| BackupStats {
         files: 100,
         bytes_source: total << 20,
         bytes_new: new << 20,
-        ..Stats::default()
+        ..BackupStats::default()
     };
     let series = series_up_to(all, all.last().unwrap());
     let series: Vec<_> = series
         .into_iter()
         .zip(sizes)
-        .map(|(record, size)| (record, Totals { stats: stats(size), ..Totals::default() }))
+        .map(|(record, size)| (record, CommitTotals { stats: stats(size), ..CommitTotals::default() }))
         .collect();
     last_before_replacement(&series).map(|snapshot| snapshot.commit.sequence)
 }
@@ -293,8 +293,9 @@ fn only_a_comparison_of_trees_clears_a_rewritten_snapshot() {
     // megabytes that a comparison finds.
     let named = |last: &[Option<u64>]| {
         let totals = |new: u64, is_rewritten| {
-            let stats = Stats { files: 100, bytes_source: 10 << 20, bytes_new: new << 20, ..Stats::default() };
-            Totals { stats, is_rewritten, ..Totals::default() }
+            let stats =
+                BackupStats { files: 100, bytes_source: 10 << 20, bytes_new: new << 20, ..BackupStats::default() };
+            CommitTotals { stats, is_rewritten, ..CommitTotals::default() }
         };
         let later = last.iter().map(|added| totals(9, added.is_some()));
         let mut series: Vec<_> =
@@ -313,10 +314,10 @@ fn only_a_comparison_of_trees_clears_a_rewritten_snapshot() {
 #[test]
 fn encrypted_files_name_the_last_snapshot_before_them_however_small_they_are() {
     let all: Vec<_> = (0..4).map(snapshot).collect();
-    let stats = Stats { files: 1000, bytes_source: 1 << 30, bytes_new: 1 << 20, ..Stats::default() };
+    let stats = BackupStats { files: 1000, bytes_source: 1 << 30, bytes_new: 1 << 20, ..BackupStats::default() };
     let named = |encrypted: [u64; 4]| {
         let series = all.iter().zip(encrypted).map(|(record, encrypted)| {
-            (record, Totals { stats, counts: FileCounts { all: 1000, encrypted }, ..Totals::default() })
+            (record, CommitTotals { stats, counts: FileCounts { all: 1000, encrypted }, ..CommitTotals::default() })
         });
         last_before_replacement(&series.collect::<Vec<_>>()).map(|snapshot| snapshot.commit.sequence)
     };
@@ -372,7 +373,7 @@ fn other_series_counts_only_if_the_chosen_snapshot_covers_its_sources() {
 #[test]
 fn series_with_more_sources_counts_unless_it_continues() {
     let found = |all: &[SnapshotRecord], source: &str| {
-        let both = Contents {
+        let both = SnapshotContents {
             files: 100,
             bytes: 1000,
             sources: vec!["/data".into(), "/home".into()],
@@ -391,18 +392,22 @@ fn series_with_more_sources_counts_unless_it_continues() {
 #[test]
 fn dropped_sources_and_exclusions_of_a_policy_are_no_loss() {
     let all = [in_series(snapshot(0), 2), snapshot(1)];
-    let found = |earlier: &[&str], later: Contents| {
+    let found = |earlier: &[&str], later: SnapshotContents| {
         let earlier =
-            Contents { sources: earlier.iter().copied().map(Into::into).collect(), ..sized(100, "/").unwrap() };
+            SnapshotContents { sources: earlier.iter().copied().map(Into::into).collect(), ..sized(100, "/").unwrap() };
         search_shrinkage(&all, |number| Some(if number == 0 { earlier.clone() } else { later.clone() })).0
     };
-    let mut small = Contents { is_of_policy: true, ..sized(10, "/home").unwrap() };
+    let mut small = SnapshotContents { is_of_policy: true, ..sized(10, "/home").unwrap() };
     assert!(found(&["/data", "/home"], small.clone()).is_empty());
     assert_eq!(found(&["/home/ada"], small.clone()), [0]);
     small.excluded.files = 90;
     assert!(found(&["/home/ada"], small.clone()).is_empty());
     small.excluded.files = 100;
-    assert_eq!(found(&["/home/ada"], Contents { files: 0, ..small }), [0], "an empty snapshot restores nothing");
+    assert_eq!(
+        found(&["/home/ada"], SnapshotContents { files: 0, ..small }),
+        [0],
+        "an empty snapshot restores nothing"
+    );
 }
 
 fn job(name: &str) -> JobName {
@@ -451,7 +456,12 @@ fn smaller_job_over_the_same_paths_is_no_loss() {
 fn unlisted_snapshot_of_another_job_does_not_supersede_a_path() {
     let listed = [in_job(snapshot(1), "db"), snapshot(2)];
     let supersedes = |record| {
-        Unlisted::of(record, Obstacle::NotReplicated).may_supersede(&listed[1], &listed, &Default::default(), true)
+        UnlistedSnapshot::of(record, UnreadableReason::NotReplicated).may_supersede(
+            &listed[1],
+            &listed,
+            &Default::default(),
+            true,
+        )
     };
     assert!(!supersedes(in_job(snapshot(3), "db")));
     assert!(supersedes(snapshot(3)));

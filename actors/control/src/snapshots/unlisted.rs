@@ -6,7 +6,7 @@ use super::{SnapshotFilter, is_same_job};
 
 /// The reason why a reader cannot read a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
+pub enum UnreadableReason {
     /// It was made after the reader's recovery kit was replaced.
     ReplacedKit,
     /// It was made under later keys than the reader's.
@@ -19,7 +19,7 @@ pub enum Obstacle {
     NotReplicated,
 }
 
-impl Obstacle {
+impl UnreadableReason {
     /// Whether `latest` is refused, because the user only has to give other keys. Otherwise the newest readable
     /// snapshot may be all that is left, so it is selected.
     pub fn refuses_latest(&self) -> bool {
@@ -29,18 +29,18 @@ impl Obstacle {
 
 /// A snapshot that is absent from a reader's list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unlisted {
+pub struct UnlistedSnapshot {
     /// The reason.
-    pub obstacle: Obstacle,
+    pub obstacle: UnreadableReason,
     /// Its lease. For a missing commit, this is the lease of the next snapshot.
     pub lease: LeaseId,
     /// Its record, if orchestrators have supplied one.
     pub record: Option<SnapshotRecord>,
 }
 
-impl Unlisted {
+impl UnlistedSnapshot {
     /// A snapshot that the orchestrators list.
-    pub fn of(record: SnapshotRecord, obstacle: Obstacle) -> Self {
+    pub fn of(record: SnapshotRecord, obstacle: UnreadableReason) -> Self {
         Self { obstacle, lease: record.commit.lease, record: Some(record) }
     }
 
@@ -58,7 +58,7 @@ impl Unlisted {
             return self.lease > selected.commit.lease && !is_after_until;
         };
 
-        let has_import = record.imported().or(selected.imported()).is_some();
+        let has_import = record.original_time().or(selected.original_time()).is_some();
         let is_newer =
             if has_import { record.taken_at() > selected.taken_at() } else { self.lease > selected.commit.lease };
         let selects_by_source = has_path || !filter.sources.is_empty();

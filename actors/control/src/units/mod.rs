@@ -14,7 +14,7 @@ const DAY_MILLIS: u64 = 86_400_000;
 /// Digits after a decimal point that count. More could overflow, and mean less than a byte in a terabyte.
 const DECIMALS_MAX: usize = 12;
 /// The symbols and names of size prefixes, the largest first.
-const PREFIXES: [(&str, &str, u64); 9] = [
+const SIZE_PREFIXES: [(&str, &str, u64); 9] = [
     ("Ti", "tebi", 1 << 40),
     ("T", "tera", 1_000_000_000_000),
     ("Gi", "gibi", 1 << 30),
@@ -27,11 +27,11 @@ const PREFIXES: [(&str, &str, u64); 9] = [
 ];
 
 /// Parses a duration such as `90s`, `1h30m`, `1.5d`, `2w` or `36 hours`. A month has 30 days and a year 365.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     refuse_comma(text)?;
     let lower = text.to_lowercase();
-    let millis = match Decimal::split(&lower) {
+    let millis = match ExactDecimal::split(&lower) {
         Some((_, "")) => {
             return Err(format!("the duration {text:?} has no unit: write {text}s, {text}m, {text}h or {text}d"));
         }
@@ -92,38 +92,41 @@ pub fn duration_text(duration: Duration) -> String {
 }
 
 /// Parses a number of bytes such as `512KiB`, `64 MiB` or `1.5GB`, in any letter case.
-pub fn size(text: &str) -> Result<u64, String> {
+pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     match strip_unit(text, &["bits", "bit"]) {
         Some(_) => Err(format!("{text:?} counts bits, but a size is in bytes: write 64MiB or 2GB")),
-        None => amount(text, "size"),
+        None => parse_amount(text, "size"),
     }
 }
 
 /// Parses a rate such as `10MB`, `10 MB/s`, `10Mbit` or `10 Mbps`, and returns bytes per second.
-pub fn rate(text: &str) -> Result<u64, String> {
+pub fn parse_rate(text: &str) -> Result<u64, String> {
     let text = text.trim();
     if let Some(bytes) = text.strip_suffix("Bps") {
-        return amount(&format!("{bytes}B"), "rate");
+        return parse_amount(&format!("{bytes}B"), "rate");
     }
     let each_second = strip_unit(text, &["/s", "/sec", "/second", "per second"]).unwrap_or(text).trim_end();
     match strip_unit(each_second, &["bits", "bit", "bps"]) {
-        Some(bits) => amount(&format!("{bits}{}", if bits.ends_with(char::is_alphabetic) { "" } else { "B" }), "rate")
-            .map(|bits| bits / 8),
-        None => amount(each_second, "rate"),
+        Some(bits) => {
+            parse_amount(&format!("{bits}{}", if bits.ends_with(char::is_alphabetic) { "" } else { "B" }), "rate")
+                .map(|bits| bits / 8)
+        }
+        None => parse_amount(each_second, "rate"),
     }
 }
 
 /// Parses a number with a size unit. `kind` names the value in messages.
-fn amount(text: &str, kind: &str) -> Result<u64, String> {
+fn parse_amount(text: &str, kind: &str) -> Result<u64, String> {
     refuse_comma(text)?;
-    let (number, unit) = Decimal::split(text).ok_or_else(|| format!("{text:?} is not a {kind}: write 64MiB or 2GB"))?;
+    let (number, unit) =
+        ExactDecimal::split(text).ok_or_else(|| format!("{text:?} is not a {kind}: write 64MiB or 2GB"))?;
     if unit.is_empty() {
         return Err(format!("the {kind} {text:?} has no unit: write {text}MiB or {text}GB"));
     }
     let prefix = strip_unit(unit, &["bytes", "byte", "b"]).unwrap_or(unit);
     let is_meant = |name: &str| name.eq_ignore_ascii_case(prefix);
-    let found = PREFIXES.iter().find(|(symbol, name, _)| is_meant(symbol) || is_meant(name));
+    let found = SIZE_PREFIXES.iter().find(|(symbol, name, _)| is_meant(symbol) || is_meant(name));
     let (_, _, each) =
         found.ok_or_else(|| format!("{unit:?} is not a unit of size: use KiB, MiB, GiB, TiB, or kB, MB, GB, TB"))?;
     number.times(*each).ok_or_else(|| format!("{text} is too large"))
@@ -131,13 +134,13 @@ fn amount(text: &str, kind: &str) -> Result<u64, String> {
 
 /// Formats a number of bytes in its stored form, in the largest unit of which it is a whole number.
 pub fn size_text(bytes: u64) -> String {
-    let whole = PREFIXES.iter().find(|(_, _, each)| bytes >= *each && bytes.is_multiple_of(*each));
+    let whole = SIZE_PREFIXES.iter().find(|(_, _, each)| bytes >= *each && bytes.is_multiple_of(*each));
     whole.map_or_else(|| "0B".into(), |(symbol, _, each)| format!("{}{symbol}B", bytes / each))
 }
 
 /// The rounding of a size that people read. Released output has both forms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rounding {
+pub enum SizeRounding {
     /// `999 B`, `1.23 GB` or `123 GB`, as in the output of commands.
     ThreeDigits,
     /// `0.5 kB` or `123.4 GB`, from kB to TB, as in alerts and the messages of orchestrators.
@@ -145,12 +148,12 @@ pub enum Rounding {
 }
 
 /// Formats a number of bytes for people, in powers of a thousand, as disks are sold.
-pub fn rounded_size(bytes: u64, rounding: Rounding) -> String {
+pub fn rounded_size(bytes: u64, rounding: SizeRounding) -> String {
     const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
     let (units, next_unit_from) = match rounding {
-        Rounding::ThreeDigits if bytes < 1000 => return format!("{bytes} B"),
-        Rounding::ThreeDigits => (&UNITS[..], 999.5),
-        Rounding::OneDecimal => (&UNITS[..4], 1000.0),
+        SizeRounding::ThreeDigits if bytes < 1000 => return format!("{bytes} B"),
+        SizeRounding::ThreeDigits => (&UNITS[..], 999.5),
+        SizeRounding::OneDecimal => (&UNITS[..4], 1000.0),
     };
 
     let mut value = bytes as f64 / 1000.0;
@@ -161,15 +164,15 @@ pub fn rounded_size(bytes: u64, rounding: Rounding) -> String {
     }
 
     let decimals: usize = match rounding {
-        Rounding::ThreeDigits if value < 9.995 => 2,
-        Rounding::ThreeDigits => usize::from(value < 99.95),
-        Rounding::OneDecimal => 1,
+        SizeRounding::ThreeDigits if value < 9.995 => 2,
+        SizeRounding::ThreeDigits => usize::from(value < 99.95),
+        SizeRounding::OneDecimal => 1,
     };
     format!("{value:.decimals$} {}", units[unit])
 }
 
 /// Parses `true`, `yes`, `on` or `1`, and their opposites, in any letter case.
-pub fn switch(text: &str) -> Result<bool, String> {
+pub fn parse_switch(text: &str) -> Result<bool, String> {
     match text.trim().to_lowercase().as_str() {
         "true" | "yes" | "y" | "on" | "1" | "enabled" => Ok(true),
         "false" | "no" | "n" | "off" | "0" | "disabled" => Ok(false),
@@ -197,12 +200,12 @@ fn refuse_comma(text: &str) -> Result<(), String> {
 
 /// An exact decimal number: `digits / scale`.
 #[derive(Clone, Copy)]
-struct Decimal {
+struct ExactDecimal {
     digits: u128,
     scale: u128,
 }
 
-impl Decimal {
+impl ExactDecimal {
     /// Splits a text into its leading number and the rest.
     fn split(text: &str) -> Option<(Self, &str)> {
         let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());

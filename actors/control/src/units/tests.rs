@@ -19,7 +19,7 @@ fn durations_are_read_as_people_write_them() {
         ("1y", "365d"),
         ("PT30M", "30m"),
     ] {
-        assert_eq!(duration(text).map(duration_text).as_deref(), Ok(expected), "{text}");
+        assert_eq!(parse_duration(text).map(duration_text).as_deref(), Ok(expected), "{text}");
     }
 }
 
@@ -28,12 +28,12 @@ fn sizes_and_rates_are_read_as_people_write_them() {
     for (text, expected) in
         [("64 MiB", "64MiB"), ("1.5GB", "1500MB"), ("0.5 gib", "512MiB"), ("2Gi", "2GiB"), ("3 megabytes", "3MB")]
     {
-        assert_eq!(size(text).map(size_text).as_deref(), Ok(expected), "{text}");
+        assert_eq!(parse_size(text).map(size_text).as_deref(), Ok(expected), "{text}");
     }
     for text in ["10MB", "10 MB/s", "10mb/sec", "10MBps", "10 MB per second", "80Mbit", "80 Mbit/s", "0.08 Gbps"] {
-        assert_eq!(rate(text), Ok(10_000_000), "{text}");
+        assert_eq!(parse_rate(text), Ok(10_000_000), "{text}");
     }
-    assert_eq!(rate("800 bit/s"), Ok(100));
+    assert_eq!(parse_rate("800 bit/s"), Ok(100));
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn refused_values_name_the_cause() {
         ("1y6m", "minutes or months"),
         ("18446744073709551615d", "too long"),
     ] {
-        assert!(duration(text).unwrap_err().contains(cause), "{text}: {:?}", duration(text));
+        assert!(parse_duration(text).unwrap_err().contains(cause), "{text}: {:?}", parse_duration(text));
     }
     for (text, cause) in [
         ("MiB", "not a size"),
@@ -62,15 +62,15 @@ fn refused_values_name_the_cause() {
         ("10Mbit", "bits"),
         ("99999999999TiB", "too large"),
     ] {
-        assert!(size(text).unwrap_err().contains(cause), "{text}: {:?}", size(text));
+        assert!(parse_size(text).unwrap_err().contains(cause), "{text}: {:?}", parse_size(text));
     }
 }
 
 #[test]
 fn switches_have_their_usual_spellings() {
-    assert_eq!(["Yes", "on", "TRUE", "1"].map(switch), [const { Ok(true) }; 4]);
-    assert_eq!(["No", "off", "False", "0"].map(switch), [const { Ok(false) }; 4]);
-    switch("maybe").unwrap_err();
+    assert_eq!(["Yes", "on", "TRUE", "1"].map(parse_switch), [const { Ok(true) }; 4]);
+    assert_eq!(["No", "off", "False", "0"].map(parse_switch), [const { Ok(false) }; 4]);
+    parse_switch("maybe").unwrap_err();
 }
 
 proptest! {
@@ -85,10 +85,10 @@ proptest! {
     #[test]
     fn stored_forms_keep_their_meaning(text in "[0-9]{1,12} ?(ms|s|m|min|h|d|b|B|kb|k|Mb|M|GB|t|KiB|mib|GiB|TiB)") {
         if let Ok(span) = stored::duration(&text) {
-            prop_assert_eq!(duration(&text), Ok(span));
+            prop_assert_eq!(parse_duration(&text), Ok(span));
         }
         if let Ok(bytes) = stored::size(&text) {
-            prop_assert_eq!((size(&text), rate(&text)), (Ok(bytes), Ok(bytes)));
+            prop_assert_eq!((parse_size(&text), parse_rate(&text)), (Ok(bytes), Ok(bytes)));
         }
     }
 }
@@ -102,7 +102,7 @@ fn sizes_are_rounded_in_two_forms() {
         (123_400_000_000, "123 GB", "123.4 GB"),
         (2_000_000_000_000_000, "2.00 PB", "2000.0 TB"),
     ] {
-        assert_eq!(rounded_size(bytes, Rounding::ThreeDigits), three_digits);
-        assert_eq!(rounded_size(bytes, Rounding::OneDecimal), one_decimal);
+        assert_eq!(rounded_size(bytes, SizeRounding::ThreeDigits), three_digits);
+        assert_eq!(rounded_size(bytes, SizeRounding::OneDecimal), one_decimal);
     }
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::policy::Values;
 
 /// The longest backoff between two attempts.
-const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+const BACKOFF_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The time in which an upgrade can be undone. A later downgrade is more likely an attack on a flaw in the old version.
 const UNDO_SECS: u64 = 30 * 24 * 3600;
@@ -30,23 +30,23 @@ pub const STARTS_MAX: u8 = 3;
 
 impl Values {
     /// The version that a machine is to have.
-    pub fn upgrade_of(&self, client: &ClientId) -> Option<&Version> {
+    pub fn target_version(&self, client: &ClientId) -> Option<&Version> {
         self.upgrade.as_ref().filter(|rollout| rollout.includes(client)).map(|rollout| &rollout.version)
     }
 }
 
 /// A machine's persistent upgrade state. Other versions of the program read it too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upgrades {
-    last: Option<Step>,
-    pending: Option<Pending>,
-    probation: Option<Probation>,
+pub struct UpgradeState {
+    last: Option<VersionChange>,
+    pending: Option<PendingUpgrade>,
+    probation: Option<UpgradeProbation>,
     more: Extensions,
 }
 
 /// A change from one version to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Step {
+struct VersionChange {
     from: String,
     to: String,
     at: UnixMillis,
@@ -54,8 +54,8 @@ struct Step {
 
 /// The trial period of a new program. It ends with its first backup, or after `UNDO_SECS`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Probation {
-    step: Step,
+struct UpgradeProbation {
+    step: VersionChange,
     terms: Hash,
     /// Starts since the last clean shutdown.
     starts: u8,
@@ -63,18 +63,18 @@ struct Probation {
 
 /// The upgrade state of a program at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Start {
+pub enum StartupState {
     /// It is not on probation.
     Proven,
     /// It is newly installed, and has not made a backup yet.
     OnProbation,
     /// It has crashed too often, and must restore the previous program.
-    TakeBack,
+    RollBack,
 }
 
 /// An upgrade that is yet to be made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Pending {
+struct PendingUpgrade {
     version: String,
     /// The `UpgradeGoal::settings_hash` of the attempts so far. A change resets the backoff.
     terms: Hash,
@@ -84,11 +84,11 @@ struct Pending {
     failed: Option<(Cause, String)>,
 }
 
-impl Pending {
+impl PendingUpgrade {
     /// Postpones the next attempt by `retry`, doubled for each attempt after the first, up to `BACKOFF_MAX`.
-    fn pause(&mut self, retry: Duration, now: UnixMillis) {
+    fn back_off(&mut self, retry: Duration, now: UnixMillis) {
         let doublings = self.attempts.saturating_sub(1).min(20);
-        let backoff = Backoff::new(retry, PAUSE_MAX).delay(doublings);
+        let backoff = Backoff::new(retry, BACKOFF_MAX).delay(doublings);
         self.due = now.plus_secs(backoff.as_secs());
     }
 }
@@ -97,97 +97,100 @@ impl Pending {
 #[derive(Debug, Clone, Copy)]
 pub struct UpgradeGoal<'a> {
     /// The running version.
-    pub own: &'a Version,
+    pub running_version: &'a Version,
     /// The target version.
-    pub wanted: Option<&'a Version>,
+    pub target_version: Option<&'a Version>,
     /// A hash of the settings whose change may fix a failure: the download address, release key and owner's consent.
-    pub terms: Hash,
+    pub settings_hash: Hash,
     /// The delay before the first attempt, which staggers a fleet's downloads.
     pub delay: Duration,
     /// The start of the last backup, if it succeeded.
-    pub backed_up: Option<UnixMillis>,
+    pub last_backup_at: Option<UnixMillis>,
 }
 
-impl Step {
+impl VersionChange {
     /// The range `from..to`, if the step was an upgrade.
     fn range(&self) -> Option<Range<Version>> {
         Some(self.from.parse().ok()?..self.to.parse().ok()?).filter(|range| !range.is_empty())
     }
 }
 
-impl Upgrades {
+impl UpgradeState {
     /// Updates the pending upgrade, and returns whether an attempt is due.
     pub fn plan(&mut self, goal: UpgradeGoal<'_>, now: UnixMillis) -> bool {
         // A backup by the new version ends its probation.
-        self.probation.take_if(|probation| goal.backed_up > Some(probation.step.at));
+        self.probation.take_if(|probation| goal.last_backup_at > Some(probation.step.at));
 
         // A downgrade is allowed only to undo the last upgrade, and only for a while.
         let recent_upgrade = self.last.as_ref().filter(|last| now < last.at.plus_secs(UNDO_SECS));
-        let undoable = recent_upgrade.and_then(Step::range);
-        let undoes = |target| undoable.as_ref().is_some_and(|range| range.end == *goal.own && range.contains(target));
-        let Some(target) = goal.wanted.filter(|target| *target > goal.own || undoes(*target)) else {
+        let undoable = recent_upgrade.and_then(VersionChange::range);
+        let undoes = |target| {
+            undoable.as_ref().is_some_and(|range| range.end == *goal.running_version && range.contains(target))
+        };
+        let Some(target) = goal.target_version.filter(|target| *target > goal.running_version || undoes(*target))
+        else {
             self.pending = None;
             return false;
         };
         let version = target.to_string();
-        let terms = goal.terms;
-        let delay = if target < goal.own { Duration::ZERO } else { goal.delay.min(PAUSE_MAX) };
+        let terms = goal.settings_hash;
+        let delay = if target < goal.running_version { Duration::ZERO } else { goal.delay.min(BACKOFF_MAX) };
         let unchanged = self.pending.take().filter(|pending| pending.version == version && pending.terms == terms);
         let due = now.plus_secs(delay.as_secs());
         let pending =
-            self.pending.insert(unchanged.unwrap_or(Pending { version, terms, due, attempts: 0, failed: None }));
+            self.pending.insert(unchanged.unwrap_or(PendingUpgrade { version, terms, due, attempts: 0, failed: None }));
         // A due time far in the future was recorded while the clock was ahead.
-        pending.due <= now || pending.due > now.plus_secs(2 * PAUSE_MAX.as_secs())
+        pending.due <= now || pending.due > now.plus_secs(2 * BACKOFF_MAX.as_secs())
     }
 
     /// Records the start of an attempt. The backoff begins at `retry`, and doubles with each attempt.
-    pub fn note_begun(&mut self, retry: Duration, now: UnixMillis) {
+    pub fn record_attempt(&mut self, retry: Duration, now: UnixMillis) {
         if let Some(pending) = &mut self.pending {
             pending.attempts = pending.attempts.saturating_add(1);
-            pending.pause(retry, now);
+            pending.back_off(retry, now);
         }
     }
 
     /// Records a failure and restarts the backoff, so that backups can run between slow attempts.
-    pub fn note_failed(&mut self, failed: (Cause, String), retry: Duration, now: UnixMillis) {
+    pub fn record_failure(&mut self, failed: (Cause, String), retry: Duration, now: UnixMillis) {
         if let Some(pending) = &mut self.pending {
             pending.failed = Some(failed);
-            pending.pause(retry, now);
+            pending.back_off(retry, now);
         }
     }
 
     /// Begins the probation of the pending version, which has passed its trial run and is about to replace
     /// `running_version`.
-    pub fn note_installing(&mut self, running_version: &Version, now: UnixMillis) {
+    pub fn begin_probation(&mut self, running_version: &Version, now: UnixMillis) {
         self.probation = self.pending.as_ref().map(|pending| {
-            let step = Step { from: running_version.to_string(), to: pending.version.clone(), at: now };
-            Probation { step, terms: pending.terms, starts: 0 }
+            let step = VersionChange { from: running_version.to_string(), to: pending.version.clone(), at: now };
+            UpgradeProbation { step, terms: pending.terms, starts: 0 }
         });
     }
 
     /// Records a start of version `running_version`, and decides whether to roll it back.
-    pub fn start(&mut self, running_version: &Version, now: UnixMillis) -> Start {
+    pub fn record_start(&mut self, running_version: &Version, now: UnixMillis) -> StartupState {
         // The probation ends if another version runs, or if the upgrade can no longer be undone.
         self.probation.take_if(|probation| {
             probation.step.to != running_version.to_string() || probation.step.at.plus_secs(UNDO_SECS) < now
         });
         let Some(probation) = &mut self.probation else {
-            return Start::Proven;
+            return StartupState::Proven;
         };
         if probation.step.range().is_some() {
             self.last = Some(probation.step.clone());
         }
         if probation.starts < STARTS_MAX {
             probation.starts += 1;
-            return Start::OnProbation;
+            return StartupState::OnProbation;
         }
         // It stays on probation, because the rollback may fail.
-        let failed = Some((Cause::TAKEN_BACK, format!("it was installed, but crashed {STARTS_MAX} times in a row")));
+        let failed = Some((Cause::ROLLED_BACK, format!("it was installed, but crashed {STARTS_MAX} times in a row")));
         let version = probation.step.to.clone();
         let terms = probation.terms;
-        let due = now.plus_secs(PAUSE_MAX.as_secs());
-        self.pending = Some(Pending { version, terms, due, attempts: u32::MAX, failed });
-        Start::TakeBack
+        let due = now.plus_secs(BACKOFF_MAX.as_secs());
+        self.pending = Some(PendingUpgrade { version, terms, due, attempts: u32::MAX, failed });
+        StartupState::RollBack
     }
 
     /// Whether the program is new, and has yet to make a backup.
@@ -196,7 +199,7 @@ impl Upgrades {
     }
 
     /// Records a clean shutdown.
-    pub fn note_stopped(&mut self) {
+    pub fn record_clean_shutdown(&mut self) {
         if let Some(probation) = &mut self.probation {
             probation.starts = 0;
         }
@@ -210,7 +213,7 @@ impl Upgrades {
     }
 
     /// The target version and due time of the next attempt.
-    pub fn next(&self) -> Option<(&str, UnixMillis)> {
+    pub fn next_attempt(&self) -> Option<(&str, UnixMillis)> {
         self.pending.as_ref().map(|pending| (&*pending.version, pending.due))
     }
 }

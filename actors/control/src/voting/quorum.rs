@@ -5,32 +5,32 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster_health::quorum::size;
+use crate::cluster_health::quorum::quorum_size;
 
 /// A leader, and the voters that have recently acknowledged it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Acknowledged {
+pub struct LeaderSupport {
     /// The leader's voter id, if one is known and alive.
     pub leader: Option<u64>,
     /// The number of voters.
-    pub voters: usize,
+    pub voter_count: usize,
     /// The ids of the acknowledging voters, with the leader's own.
     pub acknowledging: BTreeSet<u64>,
 }
 
-impl Acknowledged {
+impl LeaderSupport {
     /// The state of a cluster without a leader.
-    pub fn none(voters: usize) -> Self {
-        Self { voters, ..Self::default() }
+    pub fn without_leader(voters: usize) -> Self {
+        Self { voter_count: voters, ..Self::default() }
     }
 
     /// Whether the leader can commit.
     pub fn has_quorum(&self) -> bool {
-        self.leader.is_some() && self.acknowledging.len() >= size(self.voters)
+        self.leader.is_some() && self.acknowledging.len() >= quorum_size(self.voter_count)
     }
 
     /// Whether more voters acknowledge the leader than it needs.
     pub fn may_lose_one(&self) -> bool {
-        self.leader.is_some() && self.acknowledging.len() > size(self.voters)
+        self.leader.is_some() && self.acknowledging.len() > quorum_size(self.voter_count)
     }
 }

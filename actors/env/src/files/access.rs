@@ -20,7 +20,7 @@ pub fn access_list(xattrs: &[Xattr]) -> Option<&[u8]> {
 }
 
 /// The named entries of a Linux ACL: whether each is a user rather than a group, and its little-endian id.
-pub fn named(list: &mut [u8]) -> impl Iterator<Item = (bool, &mut [u8; 4])> {
+pub fn named_acl_entries(list: &mut [u8]) -> impl Iterator<Item = (bool, &mut [u8; 4])> {
     let entries = list.get_mut(VERSION_LEN..).unwrap_or_default().as_chunks_mut::<8>().0;
     entries.iter_mut().filter_map(|[tag, tag_high, _, _, id @ ..]| match u16::from_le_bytes([*tag, *tag_high]) {
         USER => Some((true, id)),
@@ -35,7 +35,7 @@ pub fn is_access_list(xattr: &Xattr) -> bool {
 }
 
 /// Whether an ACL grants write access to a named user or group.
-pub(super) fn lets_write(list: &[u8]) -> bool {
+pub(super) fn grants_named_write(list: &[u8]) -> bool {
     const WRITE: u16 = 2;
     let entries = list.get(VERSION_LEN..).unwrap_or_default().as_chunks::<8>().0;
     let may_write = |tags: &[u16]| {

@@ -43,20 +43,20 @@ impl Limitation {
 
 impl From<Limitation> for io::Error {
     fn from(limitation: Limitation) -> Self {
-        Self::new(io::ErrorKind::Unsupported, Unsupported { limitations: vec![limitation], attribute: None })
+        Self::new(io::ErrorKind::Unsupported, UnsupportedMetadata { limitations: vec![limitation], attribute: None })
     }
 }
 
 /// The payload of an error from a call that has done everything except what cannot be stored there.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Unsupported {
+pub struct UnsupportedMetadata {
     /// The kinds that the call has met.
     pub limitations: Vec<Limitation>,
     /// The description of one further attribute, such as an extended one.
     pub attribute: Option<String>,
 }
 
-impl Unsupported {
+impl UnsupportedMetadata {
     /// The payload of an error, if it has this type.
     pub fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
@@ -68,7 +68,7 @@ impl Unsupported {
     }
 }
 
-impl fmt::Display for Unsupported {
+impl fmt::Display for UnsupportedMetadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut reasons: Vec<String> = self.limitations.iter().map(ToString::to_string).collect();
         reasons.extend(self.attribute.iter().map(|attribute| format!("{attribute} cannot be stored here")));
@@ -76,4 +76,4 @@ impl fmt::Display for Unsupported {
     }
 }
 
-impl std::error::Error for Unsupported {}
+impl std::error::Error for UnsupportedMetadata {}

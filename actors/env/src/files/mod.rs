@@ -26,10 +26,10 @@ pub use protocol::{
     time::FileTime,
 };
 
-use self::access::lets_write;
+use self::access::grants_named_write;
 pub use self::{
-    access::{access_list, is_access_list, named, narrow_groups},
-    limitation::{Limitation, Unsupported},
+    access::{access_list, is_access_list, named_acl_entries, narrow_groups},
+    limitation::{Limitation, UnsupportedMetadata},
     names::{Name, Names},
 };
 
@@ -98,8 +98,8 @@ pub struct Metadata {
 impl Metadata {
     /// Whether anyone but the owner and root may write to it. A group with the owner's id is assumed to be that user's
     /// private group, so its write bit counts only if an ACL lets a named user or group write.
-    pub fn is_shared(&self, xattrs: impl FnOnce() -> io::Result<Vec<Xattr>>) -> bool {
-        let is_named = || xattrs().map_or(true, |xattrs| access_list(&xattrs).is_some_and(lets_write));
+    pub fn is_writable_by_others(&self, xattrs: impl FnOnce() -> io::Result<Vec<Xattr>>) -> bool {
+        let is_named = || xattrs().map_or(true, |xattrs| access_list(&xattrs).is_some_and(grants_named_write));
         self.mode & 0o002 != 0 || self.mode & 0o020 != 0 && (self.gid != self.uid || is_named())
     }
 }
@@ -112,16 +112,16 @@ pub fn is_preserved_xattr(xattr: &Blob) -> bool {
 
 #[derive(Debug, thiserror::Error)]
 #[error("it is stored only in the cloud")]
-struct CloudOnly;
+struct CloudOnlyError;
 
 /// The error for opening a file, or listing a directory, that would first have to be downloaded.
-pub fn cloud_only() -> io::Error {
-    io::Error::other(CloudOnly)
+pub fn cloud_only_error() -> io::Error {
+    io::Error::other(CloudOnlyError)
 }
 
-/// Whether an error was made by [`cloud_only`].
+/// Whether an error was made by [`cloud_only_error`].
 pub fn is_cloud_only(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<CloudOnly>())
+    error.get_ref().is_some_and(|inner| inner.is::<CloudOnlyError>())
 }
 
 /// The attributes that a restore puts back.
@@ -140,17 +140,17 @@ pub struct Attributes {
     /// Extended attributes, sorted by name. They replace the existing ones as far as privileges allow. A failure to set
     /// one is returned after all other attributes are set.
     pub xattrs: Vec<Xattr>,
-    /// The `chattr` flags. If any of [`FLAGS`] are set, they replace the existing ones; a file system without flags
-    /// ignores them. [`LOCKS`] are set last, by [`Handle::lock`]. Other systems get a subset of [`WINDOWS_FLAGS`] or
+    /// The `chattr` flags. If any of [`CHATTR_FLAGS`] are set, they replace the existing ones; a file system without flags
+    /// ignores them. [`IMMUTABLE_FLAGS`] are set last, by [`Handle::lock`]. Other systems get a subset of [`WINDOWS_FLAGS`] or
     /// [`MACOS_FLAGS`] instead.
     pub flags: u32,
 }
 
 /// The `chattr` flags that are restored: compression on or off, synchronous updates, data journaling, no dump, no atime
 /// and no copy-on-write (`c`, `m`, `S`, `D`, `j`, `d`, `A`, `C`).
-pub const FLAGS: u32 = 0x4 | 0x400 | 0x8 | 0x1_0000 | 0x4000 | 0x40 | 0x80 | 0x80_0000;
+pub const CHATTR_FLAGS: u32 = 0x4 | 0x400 | 0x8 | 0x1_0000 | 0x4000 | 0x40 | 0x80 | 0x80_0000;
 /// The immutable and append-only flags (`i`, `a`), which bind even root.
-pub const LOCKS: u32 = 0x10 | 0x20;
+pub const IMMUTABLE_FLAGS: u32 = 0x10 | 0x20;
 
 /// A file opened for reading, front to back.
 pub trait SourceFile: Any + Send {
@@ -229,9 +229,9 @@ pub trait Handle: Any + Send + Sync {
     /// `FileTooLarge` if they are more than `limits::XATTRS_BYTES_MAX`.
     fn xattrs(&self) -> io::Result<Vec<Xattr>>;
     /// Sets its attributes. `InvalidInput` if it is of another kind than they are for. The error has an
-    /// [`Unsupported`] if everything was set that the entry can have.
+    /// [`UnsupportedMetadata`] if everything was set that the entry can have.
     fn set_attributes(&self, attributes: &Attributes) -> io::Result<()>;
-    /// Sets immutable or append-only flags ([`LOCKS`]).
+    /// Sets immutable or append-only flags ([`IMMUTABLE_FLAGS`]).
     fn lock(&self, _flags: u32) -> io::Result<()> {
         Ok(())
     }
@@ -292,7 +292,7 @@ pub trait Directory: Handle {
     fn clone_file(&self, _name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Reads the target of a symbolic link or junction. `Unsupported` for the other kinds of link that Windows has.
+    /// Reads the target of a symbolic link or junction. `UnsupportedMetadata` for the other kinds of link that Windows has.
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString>;
     /// The type of a link, on Windows.
     fn link_kind(&self, _name: Name<'_>) -> Option<LinkKind> {

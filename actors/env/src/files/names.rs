@@ -124,12 +124,12 @@ impl Names {
     }
 
     /// Whether the list, which must be sorted, contains `name`.
-    pub fn has(&self, name: &OsStr) -> bool {
+    pub fn contains(&self, name: &OsStr) -> bool {
         self.start_of(name).is_some()
     }
 
     /// Whether the list, which must be sorted, has `name` as a directory. Some file systems list no types.
-    pub fn has_directory(&self, name: &OsStr) -> bool {
+    pub fn contains_directory(&self, name: &OsStr) -> bool {
         self.start_of(name).is_some_and(|start| self.directories.binary_search(&start).is_ok())
     }
 
@@ -140,7 +140,7 @@ impl Names {
 
     /// Whether a name of the list, which must be sorted, was listed as a directory or possibly without a type.
     pub fn may_be_directory(&self, name: &OsStr) -> bool {
-        !self.has_all_types || self.has_directory(name)
+        !self.has_all_types || self.contains_directory(name)
     }
 
     fn start_of(&self, name: &OsStr) -> Option<u32> {
@@ -198,7 +198,7 @@ mod tests {
             assert!(names.push_listed(OsStr::new(name), is_directory));
         }
         names.sort();
-        let marks = ["a", "b", "c", "d", "e"].map(|name| names.has_directory(OsStr::new(name)));
+        let marks = ["a", "b", "c", "d", "e"].map(|name| names.contains_directory(OsStr::new(name)));
         assert_eq!(marks, [false, true, false, true, false]);
     }
 
@@ -213,7 +213,7 @@ mod tests {
             names.to_vec(),
             ["", "a", "b", "ba"].map(OsString::from).into_iter().chain([odd.to_owned()]).collect::<Vec<_>>()
         );
-        assert!(names.has(odd) && names.has(OsStr::new("ba")) && !names.has(OsStr::new("c")));
+        assert!(names.contains(odd) && names.contains(OsStr::new("ba")) && !names.contains(OsStr::new("c")));
         assert_eq!((names.len(), names.get(2), names.get(5)), (5, Some(OsStr::new("b")), None));
     }
 }

@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use env::disk::{Disk, DiskSpace, Guard, Marker};
+use env::disk::{CopyFingerprint, Disk, DiskLockGuard, DiskSpace};
 use redb::StorageBackend;
 
 /// A file in memory. Clones share it.
@@ -53,7 +53,7 @@ impl StorageBackend for Memory {
     }
 }
 
-impl Guard for Memory {}
+impl DiskLockGuard for Memory {}
 
 type Files = Mutex<BTreeMap<String, Memory>>;
 
@@ -69,7 +69,7 @@ fn open_exclusive(files: &Files, name: &str) -> io::Result<Memory> {
 pub struct MemoryDisk {
     files: Files,
     locks: Files,
-    marker: Mutex<Option<Marker>>,
+    marker: Mutex<Option<CopyFingerprint>>,
     replaced: Mutex<Option<Instant>>,
 }
 
@@ -81,7 +81,7 @@ impl MemoryDisk {
 
     /// Sets the inode number and change time that all files report.
     pub fn set_marker(&self, inode: u64, changed_ns: i128) {
-        *self.marker.lock().unwrap() = Some(Marker { inode, born_ns: None, changed_ns, machine: None });
+        *self.marker.lock().unwrap() = Some(CopyFingerprint { inode, born_ns: None, changed_ns, machine: None });
     }
 
     /// The real time of the last `replace`.
@@ -115,10 +115,10 @@ impl Disk for MemoryDisk {
         self.files.lock().unwrap().remove(name);
         Ok(())
     }
-    fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>> {
+    fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLockGuard>> {
         Ok(Box::new(open_exclusive(&self.locks, name)?))
     }
-    fn marker(&self, _: &str) -> io::Result<Marker> {
+    fn marker(&self, _: &str) -> io::Result<CopyFingerprint> {
         self.marker.lock().unwrap().clone().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
     fn space(&self) -> io::Result<DiskSpace> {

@@ -10,8 +10,8 @@ use std::{
 
 use bytes::Bytes;
 use env::{
-    Blocking, Cache, Env, Files, Net, ObjectStore, Rng, Storages, TicketedStore, blocking::Job, files::Directory,
-    store::StoreError,
+    Blocking, Cache, Env, Files, Net, ObjectStore, Rng, Storages, TicketedStore, blocking::BlockingTask,
+    files::Directory, store::StoreError,
 };
 use protocol::record::{Storage, StorageCredential};
 
@@ -93,7 +93,7 @@ impl Cache for Nothing {
 pub struct Inline(pub usize);
 
 impl Blocking for Inline {
-    fn start(&self, job: Job) {
+    fn start(&self, job: BlockingTask) {
         job();
     }
     fn parallelism(&self) -> usize {

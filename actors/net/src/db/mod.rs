@@ -21,7 +21,7 @@ use env::{Blocking, Disk, Env, run_blocking};
 use protocol::failure::Failure;
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
-use self::overlay::Overlay;
+use self::overlay::CopyOnWriteOverlay;
 use crate::small_file;
 
 /// Memory that one small database may use for its pages. Ours hold kilobytes to a
@@ -29,11 +29,11 @@ use crate::small_file;
 const CACHE_BYTES: usize = 16 << 20;
 
 /// The result of a database operation.
-pub type Io<T> = Result<T, redb::Error>;
+pub type DbResult<T> = Result<T, redb::Error>;
 
 /// A database of a node, and what a person can do when it is damaged.
 #[derive(Debug, Clone, Copy)]
-pub struct What {
+pub struct DbSpec {
     /// The name of its file.
     pub name: &'static str,
     /// Advice for a damaged file: a sentence without its full stop.
@@ -50,23 +50,23 @@ pub struct Db {
 impl Db {
     /// Opens a database of the node, creating it empty, and checks all of it.
     #[env::boxed]
-    pub async fn open(env: &Env, spec: What) -> Result<Self, Failure> {
+    pub async fn open(env: &Env, spec: DbSpec) -> Result<Self, Failure> {
         let disk = env.disk.clone();
         let file = run_blocking(&*env.blocking, move || DbFile::open(disk, spec)).await?;
         Ok(Self { blocking: env.blocking.clone(), file: Arc::new(file) })
     }
 
     /// Runs a read transaction on the calling thread.
-    pub fn read<T>(&self, work: impl FnOnce(&ReadTransaction) -> Io<T>) -> Io<T> {
+    pub fn read<T>(&self, work: impl FnOnce(&ReadTransaction) -> DbResult<T>) -> DbResult<T> {
         self.file.database().read(work)
     }
 
     /// Runs a write transaction on a blocking thread. After an I/O error, such as a full disk, the next write reopens
     /// the file.
-    pub async fn write<T, F>(&self, durability: Durability, work: F) -> Io<T>
+    pub async fn write<T, F>(&self, durability: Durability, work: F) -> DbResult<T>
     where
         T: Send + 'static,
-        F: FnOnce(&WriteTransaction) -> Io<T> + Send + 'static,
+        F: FnOnce(&WriteTransaction) -> DbResult<T> + Send + 'static,
     {
         let file = self.file.clone();
         run_blocking(&*self.blocking, move || file.write(durability, work)).await
@@ -74,32 +74,32 @@ impl Db {
 
     /// Converts a database error into a message for the operator.
     pub fn failure(&self, error: &redb::Error) -> Failure {
-        self.file.what.failure(&self.file.disk.location(), error)
+        self.file.spec.failure(&self.file.disk.location(), error)
     }
 }
 
 /// The shared state of a `Db`. Its methods block.
 struct DbFile {
-    what: What,
+    spec: DbSpec,
     disk: Arc<dyn Disk>,
-    database: RwLock<Guarded>,
+    database: RwLock<PanicSafeDb>,
     /// Whether the disk failed a write: redb then refuses all others.
     has_failed: AtomicBool,
 }
 
 impl DbFile {
-    fn open(disk: Arc<dyn Disk>, spec: What) -> Result<Self, Failure> {
+    fn open(disk: Arc<dyn Disk>, spec: DbSpec) -> Result<Self, Failure> {
         let database = RwLock::new(spec.open_or_create(&*disk)?);
-        Ok(Self { what: spec, disk, database, has_failed: AtomicBool::new(false) })
+        Ok(Self { spec, disk, database, has_failed: AtomicBool::new(false) })
     }
 
-    fn database(&self) -> RwLockReadGuard<'_, Guarded> {
+    fn database(&self) -> RwLockReadGuard<'_, PanicSafeDb> {
         self.database.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write<T>(&self, durability: Durability, work: impl FnOnce(&WriteTransaction) -> Io<T>) -> Io<T> {
+    fn write<T>(&self, durability: Durability, work: impl FnOnce(&WriteTransaction) -> DbResult<T>) -> DbResult<T> {
         if self.has_failed.load(Ordering::Acquire) {
-            self.open_again()?;
+            self.reopen()?;
         }
         let result = self.database().write(durability, work);
         if matches!(result, Err(redb::Error::Io(_) | redb::Error::PreviousIo)) {
@@ -109,12 +109,12 @@ impl DbFile {
     }
 
     /// Reopens the database after a failed write, unless another thread has done so while this one waited for the lock.
-    fn open_again(&self) -> Io<()> {
+    fn reopen(&self) -> DbResult<()> {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         if self.has_failed.load(Ordering::Acquire) {
             // Close the file first: it cannot be open twice.
-            *database = Guarded(None);
-            *database = open(self.disk.file(self.what.name)?)?;
+            *database = PanicSafeDb(None);
+            *database = open(self.disk.file(self.spec.name)?)?;
             self.has_failed.store(false, Ordering::Release);
             probe::sometimes("a database that a full disk stopped goes on");
         }
@@ -122,11 +122,11 @@ impl DbFile {
     }
 }
 
-impl What {
+impl DbSpec {
     /// Opens or creates the database. redb's creation is not atomic, so an `.unmade` marker exists meanwhile. A file
     /// with that marker was left by a crash and is recreated; an invalid file without it is damage.
-    fn open_or_create(self, disk: &dyn Disk) -> Result<Guarded, Failure> {
-        let failed = |error: io::Error| small_file::failure("open", disk, &error);
+    fn open_or_create(self, disk: &dyn Disk) -> Result<PanicSafeDb, Failure> {
+        let failed = |error: io::Error| small_file::disk_failure("open", disk, &error);
         let creation_marker = format!("{}.unmade", self.name);
         let file = disk.file(self.name).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Failure::retry(format!(
@@ -170,26 +170,26 @@ impl What {
 ///
 /// redb's crash recovery cannot distinguish a power loss from damage, and may roll back a transaction. So it first runs
 /// on an in-memory overlay, and the real file is opened only if that passes the integrity check.
-pub fn open(backend: Box<dyn StorageBackend>) -> Io<Guarded> {
+pub fn open(backend: Box<dyn StorageBackend>) -> DbResult<PanicSafeDb> {
     let file: Arc<dyn StorageBackend> = Arc::from(backend);
-    guard(|| {
-        let mut copy = create(Overlay::new(file.clone())?)?;
+    catch_panic(|| {
+        let mut copy = create(CopyOnWriteOverlay::new(file.clone())?)?;
         match copy.check_integrity() {
             Ok(true) => Ok(()),
             Ok(false) => Err(redb::Error::Corrupted("its pages do not match their checksums".into())),
             Err(error) => Err(redb::Error::from(error)),
         }
     })
-    .map_err(as_damage)?;
-    guard(|| create(Boxed(file))).map(|database| Guarded(Some(database))).map_err(as_damage)
+    .map_err(reclassify_as_damage)?;
+    catch_panic(|| create(BoxedBackend(file))).map(|database| PanicSafeDb(Some(database))).map_err(reclassify_as_damage)
 }
 
-fn create(backend: impl StorageBackend) -> Io<Database> {
+fn create(backend: impl StorageBackend) -> DbResult<Database> {
     Ok(redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend)?)
 }
 
 /// Reclassifies the I/O errors that redb returns for a truncated or foreign file as corruption.
-fn as_damage(error: redb::Error) -> redb::Error {
+fn reclassify_as_damage(error: redb::Error) -> redb::Error {
     match error {
         redb::Error::Io(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
             redb::Error::Corrupted(error.to_string())
@@ -199,17 +199,17 @@ fn as_damage(error: redb::Error) -> redb::Error {
 }
 
 /// A database whose panics end the operation only.
-pub struct Guarded(Option<Database>);
+pub struct PanicSafeDb(Option<Database>);
 
-impl Guarded {
+impl PanicSafeDb {
     /// Runs one read transaction.
-    pub fn read<T>(&self, work: impl FnOnce(&ReadTransaction) -> Io<T>) -> Io<T> {
-        guard(|| work(&self.database()?.begin_read()?))
+    pub fn read<T>(&self, work: impl FnOnce(&ReadTransaction) -> DbResult<T>) -> DbResult<T> {
+        catch_panic(|| work(&self.database()?.begin_read()?))
     }
 
     /// Runs one write transaction.
-    pub fn write<T>(&self, durability: Durability, work: impl FnOnce(&WriteTransaction) -> Io<T>) -> Io<T> {
-        guard(|| {
+    pub fn write<T>(&self, durability: Durability, work: impl FnOnce(&WriteTransaction) -> DbResult<T>) -> DbResult<T> {
+        catch_panic(|| {
             let mut transaction = self.database()?.begin_write()?;
             transaction.set_durability(durability).map_err(|error| redb::Error::Corrupted(error.to_string()))?;
             let result = work(&transaction)?;
@@ -218,16 +218,16 @@ impl Guarded {
         })
     }
 
-    fn database(&self) -> Io<&Database> {
+    fn database(&self) -> DbResult<&Database> {
         self.0.as_ref().ok_or(redb::Error::DatabaseClosed)
     }
 }
 
-impl Drop for Guarded {
+impl Drop for PanicSafeDb {
     fn drop(&mut self) {
         let database = self.0.take();
         // Ignore errors: `drop` cannot return them, and any damage was reported when it was found.
-        let _ = guard(|| {
+        let _ = catch_panic(|| {
             drop(database);
             Ok(())
         });
@@ -241,22 +241,21 @@ thread_local! {
 
 /// Suppresses the unhelpful messages of panics that this module turns into errors. The hook is global, so call this at
 /// process start.
-pub fn hush_panics() {
+pub fn silence_caught_panics() {
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        if !is_guarded() {
+        if !is_catching_panics() {
             before(panic);
         }
     }));
 }
 
 /// Whether a panic on this thread, now, becomes an error.
-pub fn is_guarded() -> bool {
+pub fn is_catching_panics() -> bool {
     GUARDED.get()
 }
 
-/// Turns a panic of redb into an error.
-fn guard<T>(work: impl FnOnce() -> Io<T>) -> Io<T> {
+fn catch_panic<T>(work: impl FnOnce() -> DbResult<T>) -> DbResult<T> {
     let was_guarded = GUARDED.replace(true);
     let result = panic::catch_unwind(AssertUnwindSafe(work));
     GUARDED.set(was_guarded);
@@ -265,9 +264,9 @@ fn guard<T>(work: impl FnOnce() -> Io<T>) -> Io<T> {
 
 /// redb takes a concrete backend; `Disk` gives a boxed one.
 #[derive(Debug)]
-struct Boxed(Arc<dyn StorageBackend>);
+struct BoxedBackend(Arc<dyn StorageBackend>);
 
-impl StorageBackend for Boxed {
+impl StorageBackend for BoxedBackend {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }

@@ -15,31 +15,31 @@ const BLOCK_BYTES: u64 = 4096;
 
 /// A file, and what was written over it.
 #[derive(Debug)]
-pub struct Overlay {
+pub struct CopyOnWriteOverlay {
     file: Arc<dyn StorageBackend>,
-    written: Mutex<Written>,
+    written: Mutex<OverlayWrites>,
 }
 
 #[derive(Debug)]
-struct Written {
+struct OverlayWrites {
     len: u64,
     /// The length of the underlying file that has not been truncated away.
     file_len: u64,
     blocks: BTreeMap<u64, Box<[u8; BLOCK_BYTES as usize]>>,
 }
 
-impl Overlay {
+impl CopyOnWriteOverlay {
     pub fn new(file: Arc<dyn StorageBackend>) -> io::Result<Self> {
         let len = file.len()?;
-        Ok(Self { file, written: Mutex::new(Written { len, file_len: len, blocks: BTreeMap::new() }) })
+        Ok(Self { file, written: Mutex::new(OverlayWrites { len, file_len: len, blocks: BTreeMap::new() }) })
     }
 
-    fn written(&self) -> MutexGuard<'_, Written> {
+    fn written(&self) -> MutexGuard<'_, OverlayWrites> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A block as it is in the file: zeros beyond its end.
-    fn block(&self, number: u64, file_len: u64) -> io::Result<Box<[u8; BLOCK_BYTES as usize]>> {
+    fn read_file_block(&self, number: u64, file_len: u64) -> io::Result<Box<[u8; BLOCK_BYTES as usize]>> {
         let mut block = Box::new([0; BLOCK_BYTES as usize]);
         let start = number * BLOCK_BYTES;
         let bytes_in_file = file_len.saturating_sub(start).min(BLOCK_BYTES) as usize;
@@ -51,7 +51,7 @@ impl Overlay {
 }
 
 /// Splits a byte range into (block number, offset in the block, length).
-fn blocks(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
+fn split_into_blocks(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
     let mut at = offset;
     let end = offset.saturating_add(len as u64);
     std::iter::from_fn(move || {
@@ -63,7 +63,7 @@ fn blocks(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> 
     })
 }
 
-impl StorageBackend for Overlay {
+impl StorageBackend for CopyOnWriteOverlay {
     fn len(&self) -> io::Result<u64> {
         Ok(self.written().len)
     }
@@ -77,11 +77,11 @@ impl StorageBackend for Overlay {
             return self.file.read(offset, out);
         }
         let mut rest = out;
-        for (number, from, count) in blocks(offset, rest.len()) {
+        for (number, from, count) in split_into_blocks(offset, rest.len()) {
             let (in_block, after_block) = rest.split_at_mut(count);
             match written.blocks.get(&number) {
                 Some(block) => in_block.copy_from_slice(&block[from..from + count]),
-                None => in_block.copy_from_slice(&self.block(number, written.file_len)?[from..from + count]),
+                None => in_block.copy_from_slice(&self.read_file_block(number, written.file_len)?[from..from + count]),
             }
             rest = after_block;
         }
@@ -111,10 +111,10 @@ impl StorageBackend for Overlay {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut written = self.written();
         let mut rest = data;
-        for (number, from, count) in blocks(offset, data.len()) {
+        for (number, from, count) in split_into_blocks(offset, data.len()) {
             let (in_block, after_block) = rest.split_at(count);
             if !written.blocks.contains_key(&number) {
-                let block = self.block(number, written.file_len)?;
+                let block = self.read_file_block(number, written.file_len)?;
                 written.blocks.insert(number, block);
             }
             if let Some(block) = written.blocks.get_mut(&number) {

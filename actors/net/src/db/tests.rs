@@ -6,7 +6,7 @@ use std::{
     },
 };
 
-use env::disk::{DiskSpace, Guard, Marker};
+use env::disk::{CopyFingerprint, DiskLockGuard, DiskSpace};
 use proptest::prelude::*;
 use protocol::failure::Code;
 use redb::{ReadableTable, TableDefinition};
@@ -24,10 +24,10 @@ type Rows = BTreeMap<u64, Vec<u8>>;
 /// redb panics on some damage, and printing backtraces would make the tests too slow.
 fn hush() {
     static ONCE: Once = Once::new();
-    ONCE.call_once(hush_panics);
+    ONCE.call_once(silence_caught_panics);
 }
 
-fn rows(database: &Guarded) -> Io<Rows> {
+fn rows(database: &PanicSafeDb) -> DbResult<Rows> {
     database.read(|transaction| {
         let table = transaction.open_table(ROWS)?;
         table
@@ -41,7 +41,7 @@ fn value(key: u64) -> Vec<u8> {
     blake3::hash(&key.to_le_bytes()).as_bytes().repeat(1 + (key % 40) as usize)
 }
 
-fn commit(database: &Guarded, number: u64) -> Io<()> {
+fn commit(database: &PanicSafeDb, number: u64) -> DbResult<()> {
     database.write(Durability::Immediate, |transaction| {
         let mut table = transaction.open_table(ROWS)?;
         for key in number * ROWS_PER_COMMIT..(number + 1) * ROWS_PER_COMMIT {
@@ -144,7 +144,7 @@ fn a_file_that_was_cut_or_zeroed_is_an_error() {
 #[test]
 fn error_names_the_damaged_file_and_the_remedy() {
     hush();
-    let what = What { name: "nuts", remedy: "look for them" };
+    let what = DbSpec { name: "nuts", remedy: "look for them" };
     let (stopped, ..) = sound();
     let refused = open(Box::new(Memory::of(&stopped[..stopped.len() / 2]))).err().unwrap();
     let failure = what.failure("/var/lib/nuthatch", &refused);
@@ -190,10 +190,10 @@ impl Disk for Dying {
         self.step()?;
         self.disk.remove(name)
     }
-    fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>> {
+    fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLockGuard>> {
         self.disk.lock(name)
     }
-    fn marker(&self, name: &str) -> io::Result<Marker> {
+    fn marker(&self, name: &str) -> io::Result<CopyFingerprint> {
         self.disk.marker(name)
     }
     fn space(&self) -> io::Result<DiskSpace> {
@@ -239,7 +239,7 @@ impl StorageBackend for DyingFile {
 #[test]
 fn creation_survives_a_kill_at_any_step() {
     hush();
-    let what = What { name: "nuts", remedy: "look for them" };
+    let what = DbSpec { name: "nuts", remedy: "look for them" };
     let disk = Arc::new(MemoryDisk::default());
     // Kill it one step later each time, until creation succeeds.
     let kills = (0..).take_while(|steps| {
@@ -260,7 +260,7 @@ fn creation_survives_a_kill_at_any_step() {
 
 #[test]
 fn writes_resume_after_disk_errors() {
-    let what = What { name: "nuts", remedy: "look for them" };
+    let what = DbSpec { name: "nuts", remedy: "look for them" };
     let steps = Arc::new(AtomicI32::new(i32::MAX));
     let file = DbFile::open(Arc::new(Dying { disk: Arc::default(), steps: steps.clone() }), what).unwrap();
     let put = |key: u64| {
@@ -285,7 +285,7 @@ fn a_panic_ends_the_operation_only() {
     let memory = Memory::default();
     let database = open(Box::new(memory.clone())).unwrap();
     commit(&database, 0).unwrap();
-    let broken = database.write(Durability::Immediate, |transaction| -> Io<()> {
+    let broken = database.write(Durability::Immediate, |transaction| -> DbResult<()> {
         transaction.open_table(ROWS)?.insert(7, [].as_slice())?;
         assert!(GUARDED.get());
         panic!("as redb may");
@@ -307,7 +307,7 @@ proptest! {
         changes in proptest::collection::vec((0..14_000_usize, 0..6000_usize, 0..4_u8), 0..12),
     ) {
         let memory = Memory::of(&file);
-        let overlay = Overlay::new(Arc::new(memory.clone())).unwrap();
+        let overlay = CopyOnWriteOverlay::new(Arc::new(memory.clone())).unwrap();
         let model = Memory::of(&file);
         for (offset, len, kind) in changes {
             let data = vec![kind + 1; len];

@@ -5,13 +5,13 @@ use std::time::Duration;
 use env::Clock;
 use protocol::{failure::Failure, wire};
 
-use super::Link;
+use super::ClusterLink;
 
 /// A cluster that was just created or upgraded reaches its version within a few seconds.
 const POLLS_MAX: u32 = 40;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Link {
+impl ClusterLink {
     /// Fails unless the cluster is at `version` or later. `what` names the operation in the message.
     #[env::boxed]
     pub async fn require_cluster_version(&self, clock: &dyn Clock, version: u8, what: &str) -> Result<(), Failure> {
@@ -21,7 +21,7 @@ impl Link {
             if active >= Some(version) {
                 return Ok(());
             }
-            if !levels.speaks(version) || polls.next().is_none() {
+            if !levels.supports(version) || polls.next().is_none() {
                 let found =
                     active.map(|active| format!(", but the cluster is at version {active}")).unwrap_or_default();
                 return Err(Failure::invalid(format!(

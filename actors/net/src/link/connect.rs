@@ -2,7 +2,7 @@
 //!
 //! Invariant: a connection is used only after a verified keyset has listed the node at its other end.
 
-use control::network::{addresses, failover::Next};
+use control::network::{addresses, failover::FailoverStep};
 use probe::Point;
 use protocol::{
     failure::Failure,
@@ -10,45 +10,45 @@ use protocol::{
     wire::{Hello, Inspect, Readiness},
 };
 
-use super::{DIAL_TIMEOUT, Link, LinkReport, lock};
-use crate::{AGENT, Peer, endpoint::first_of};
+use super::{ClusterLink, DIAL_TIMEOUT, LinkReport, lock};
+use crate::{AGENT, PeerConnection, endpoint::first_success};
 
 #[derive(Clone)]
-pub(super) struct Connected {
+pub(super) struct CurrentConnection {
     /// Its entry in `candidates`.
     pub(super) address: String,
-    pub(super) peer: Peer,
+    pub(super) peer: PeerConnection,
 }
 
-impl Link {
+impl ClusterLink {
     /// The open connection, or a new one.
     #[env::boxed]
-    pub(super) async fn connected(&self) -> Result<Connected, Failure> {
+    pub(super) async fn ensure_connected(&self) -> Result<CurrentConnection, Failure> {
         let mut current = self.0.current.lock().await;
         if let Some(connected) = current.as_ref() {
             if connected.peer.is_open() && !probe::buggify(Point::LinkLeaves) {
                 return Ok(connected.clone());
             }
-            self.failed(&connected.address);
+            self.mark_address_failed(&connected.address);
             *current = None;
         }
-        self.settle();
+        self.record_disconnection();
         let address = self.next_address().await?;
-        match Box::pin(self.introduce_any(&address)).await {
+        match Box::pin(self.dial_chosen_or_other(&address)).await {
             Ok((address, peer, orchestrator)) => {
-                Box::pin(self.try_given_addresses()).await;
+                Box::pin(self.probe_initial_addresses()).await;
                 // The keyset that it sent may have changed its entry in `candidates`.
-                let lists_peer = |entry: &&String| addresses::each(entry).any(|one| one == peer.address());
+                let lists_peer = |entry: &&String| addresses::split_list(entry).any(|one| one == peer.address());
                 let address = lock(&self.0.trust).addresses.iter().find(lists_peer).cloned().unwrap_or(address);
-                lock(&self.0.candidates).worked(&address);
-                let connected = Connected { address, peer };
+                lock(&self.0.candidates).record_success(&address);
+                let connected = CurrentConnection { address, peer };
                 *current = Some(connected.clone());
-                self.note(&connected, orchestrator);
+                self.record_connection(&connected, orchestrator);
                 self.record_route(connected.peer.route());
                 Ok(connected)
             }
             Err(failure) => {
-                self.failed(&address);
+                self.mark_address_failed(&address);
                 Box::pin(self.record_problem(&address, &failure)).await;
                 Err(failure)
             }
@@ -61,38 +61,38 @@ impl Link {
         if self.report().failovers == since.failovers {
             let connected = self.0.current.lock().await.clone();
             if let Some(connected) = connected {
-                self.leave(connected).await;
+                self.abandon_connection(connected).await;
             }
         }
     }
 
     /// Gives up a connection, unless someone else already has.
     #[env::boxed]
-    pub(super) async fn leave(&self, from: Connected) {
+    pub(super) async fn abandon_connection(&self, from: CurrentConnection) {
         let mut current = self.0.current.lock().await;
         let id = from.peer.connection().stable_id();
         let is_current = current.as_ref().is_some_and(|connected| connected.peer.connection().stable_id() == id);
         if is_current {
-            self.failed(&from.address);
+            self.mark_address_failed(&from.address);
             *current = None;
-            self.settle();
+            self.record_disconnection();
             from.peer.close();
         }
     }
 
-    fn failed(&self, address: &str) {
+    fn mark_address_failed(&self, address: &str) {
         let jitter = u64::from_le_bytes(self.0.env.rng.array());
-        lock(&self.0.candidates).failed(address, self.0.env.clock.monotonic(), jitter);
+        lock(&self.0.candidates).record_failure(address, self.0.env.clock.monotonic(), jitter);
     }
 
     /// Chooses the orchestrator to dial next, and waits if all are in backoff. Fails if no address is known.
     async fn next_address(&self) -> Result<String, Failure> {
         loop {
             let now = self.0.env.clock.monotonic();
-            let wait = match lock(&self.0.candidates).next(now) {
-                Next::Try(address) => return Ok(address.to_owned()),
-                Next::WaitUntil(when) => when.saturating_sub(now),
-                Next::Nobody => return Err(Failure::invalid("no orchestrator address is known")),
+            let wait = match lock(&self.0.candidates).next_step(now) {
+                FailoverStep::Try(address) => return Ok(address.to_owned()),
+                FailoverStep::WaitUntil(when) => when.saturating_sub(now),
+                FailoverStep::Nobody => return Err(Failure::invalid("no orchestrator address is known")),
             };
             self.0.env.clock.sleep(wait).await;
         }
@@ -101,42 +101,42 @@ impl Link {
     /// Connects and verifies that the callee is an orchestrator. All of its addresses are verified concurrently,
     /// because another node may answer at an old one.
     #[env::boxed]
-    pub(super) async fn introduce(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
-        first_of(addresses::each(address).map(|single| self.introduce_at(single))).await
+    pub(super) async fn dial_and_verify(&self, address: &str) -> Result<(PeerConnection, Orchestrator), Failure> {
+        first_success(addresses::split_list(address).map(|single| self.dial_and_verify_single(single))).await
     }
 
     /// Dials a single address, verifies the keyset that the node sends, and checks that this keyset lists the node as
     /// an orchestrator. The keyset and the address are then remembered.
-    async fn introduce_at(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
+    async fn dial_and_verify_single(&self, address: &str) -> Result<(PeerConnection, Orchestrator), Failure> {
         let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
         // The dialer's TLS handshake succeeds even if the callee then refuses it, so only a reply proves the
         // connection.
         let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await?;
-        let Some(keyset) = welcome.keyset else { return Err(why_idle(&peer, address).await) };
+        let Some(keyset) = welcome.keyset else { return Err(explain_missing_keyset(&peer, address).await) };
         let keyset = self.verify_keyset(keyset)?;
         let orchestrator = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *peer.key());
         let orchestrator = orchestrator.cloned().ok_or_else(|| {
             Failure::retry(format!("the node at {address} is not an orchestrator of this cluster and is ignored"))
         })?;
         self.update_addresses(|book| {
-            book.note_keyset(&keyset.orchestrators);
-            book.note_proof(peer.key(), address);
+            book.set_roster(&keyset.orchestrators);
+            book.record_handshake(peer.key(), address);
         });
         Ok((peer, Orchestrator { address: address.to_owned(), ..orchestrator }))
     }
 
     /// Verifies that an orchestrator is at `address`, and remembers the address.
     #[env::boxed]
-    pub async fn find(&self, address: &str) -> Result<Orchestrator, Failure> {
-        self.0.endpoint.extend_to(&[address.to_owned()])?;
-        let (peer, orchestrator) = self.0.endpoint.despite_slow_dns(address, || self.introduce(address)).await?;
+    pub async fn find_orchestrator_at(&self, address: &str) -> Result<Orchestrator, Failure> {
+        self.0.endpoint.rebind_for_addresses(&[address.to_owned()])?;
+        let (peer, orchestrator) =
+            self.0.endpoint.redial_if_dns_is_slow(address, || self.dial_and_verify(address)).await?;
         peer.close();
         Ok(orchestrator)
     }
 }
 
-/// Explains why a node has no keyset.
-async fn why_idle(peer: &Peer, address: &str) -> Failure {
+async fn explain_missing_keyset(peer: &PeerConnection, address: &str) -> Failure {
     let inspection = peer.call(Inspect {}, DIAL_TIMEOUT).await;
     let is_unfit = inspection.is_ok_and(|inspection| inspection.readiness == Readiness::Unfit);
     Failure::retry(if is_unfit {

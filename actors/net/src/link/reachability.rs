@@ -19,24 +19,24 @@ impl Reachability {
     /// Combines the results of the probes with the state of this machine's own network.
     pub async fn of(net: &dyn Net, probes: Vec<(String, Result<(), Failure>)>) -> Self {
         let mut is_offline = net.own_ip().is_none();
-        let all: Vec<&str> = probes.iter().flat_map(|(entry, _)| addresses::each(entry)).collect();
+        let all: Vec<&str> = probes.iter().flat_map(|(entry, _)| addresses::split_list(entry)).collect();
         for address in all {
             is_offline = is_offline && !has_route(net, address).await;
         }
         Self { probes, is_offline }
     }
 
-    fn reached(&self) -> usize {
+    fn reached_count(&self) -> usize {
         self.probes.iter().filter(|(_, reached)| reached.is_ok()).count()
     }
 
     fn has_majority(&self) -> bool {
-        self.reached() > self.probes.len() / 2
+        self.reached_count() > self.probes.len() / 2
     }
 
     /// The refusal of an orchestrator that is behind this machine's trust anchors, if no other one answers.
-    fn outdated(&self) -> Option<&Failure> {
-        if self.reached() > 0 {
+    fn outdated_refusal(&self) -> Option<&Failure> {
+        if self.reached_count() > 0 {
             return None;
         }
         let mut failures = self.probes.iter().filter_map(|(_, reached)| reached.as_ref().err());
@@ -45,8 +45,8 @@ impl Reachability {
 
     /// Describes the lack of a majority.
     fn summary(&self) -> String {
-        match (self.reached(), self.probes.len()) {
-            (0, _) if self.outdated().is_some() => "an orchestrator answers, but is out of date".into(),
+        match (self.reached_count(), self.probes.len()) {
+            (0, _) if self.outdated_refusal().is_some() => "an orchestrator answers, but is out of date".into(),
             (0, _) if self.is_offline => "this machine has no network connection".into(),
             (0, 1) => "the orchestrator cannot be reached".into(),
             (0, all) => format!("none of {all} orchestrators can be reached"),
@@ -57,7 +57,7 @@ impl Reachability {
     }
 
     /// Describes what a call is waiting for, given its last failure.
-    pub fn waits_for(&self, last_failure: &Failure) -> String {
+    pub fn describe_wait(&self, last_failure: &Failure) -> String {
         if sentences::is_rate_limited(last_failure) {
             return last_failure.to_string();
         }
@@ -65,31 +65,31 @@ impl Reachability {
     }
 
     /// Builds a call's final error, which names the unreachable orchestrators and says what to do if they have moved.
-    pub fn explain(&self, last_failure: Failure, remedy: &str) -> Failure {
+    pub fn final_error(&self, last_failure: Failure, remedy: &str) -> Failure {
         if self.has_majority() || self.probes.is_empty() {
             return last_failure;
         }
         if self.probes.len() == 1
-            && let Some(outdated) = self.outdated()
+            && let Some(outdated) = self.outdated_refusal()
         {
             return outdated.clone();
         }
         let each = self.probes.iter().map(|(address, reached)| match reached {
             Ok(()) => format!("{address} is reachable"),
             // Most of them name the address already.
-            Err(failure) => sentences::address_and_reason(failure, addresses::each(address))
+            Err(failure) => sentences::address_and_reason(failure, addresses::split_list(address))
                 .unwrap_or_else(|| format!("{address}: {failure}")),
         });
         let summary = self.summary();
         let each = each.collect::<Vec<String>>().join("; ");
-        let message = match self.reached() {
+        let message = match self.reached_count() {
             0 if self.is_offline => {
                 let all: Vec<&str> = self.probes.iter().map(|(address, _)| address.as_str()).collect();
                 format!("{summary} to {}", all.join(" or "))
             }
-            0 if self.outdated().is_some() => format!("{summary} ({each})"),
+            0 if self.outdated_refusal().is_some() => format!("{summary} ({each})"),
             0 => format!("{summary} ({each}). If the orchestrators have moved, {remedy}"),
-            _ => format!("{summary} ({each}). {READING}"),
+            _ => format!("{summary} ({each}). {NO_QUORUM_ADVICE}"),
         };
         Failure::new(last_failure.code, message)
     }
@@ -104,7 +104,7 @@ async fn has_route(net: &dyn Net, address: &str) -> bool {
 }
 
 /// Advice for a cluster without a quorum.
-const READING: &str = "Backups and changes wait for the others. Machines can still restore, and `nuthatch restore --from-storage` needs no \
+const NO_QUORUM_ADVICE: &str = "Backups and changes wait for the others. Machines can still restore, and `nuthatch restore --from-storage` needs no \
                        orchestrator at all";
 
 #[cfg(test)]
@@ -127,29 +127,29 @@ mod tests {
         let mut single = reach(0);
         let last = Failure::retry("no answer");
         single.probes.truncate(1);
-        assert_eq!(single.waits_for(&last), "the orchestrator cannot be reached");
+        assert_eq!(single.describe_wait(&last), "the orchestrator cannot be reached");
         single.is_offline = true;
-        assert_eq!(single.explain(last, REMEDY).message, "this machine has no network connection to o0:7300");
+        assert_eq!(single.final_error(last, REMEDY).message, "this machine has no network connection to o0:7300");
     }
 
     #[test]
     fn rate_limit_is_not_blamed_on_the_cluster() {
         let last = Failure::retry("this client has sent too many requests: try again in 9 s");
-        assert_eq!(reach(3).waits_for(&last), last.to_string());
+        assert_eq!(reach(3).describe_wait(&last), last.to_string());
     }
 
     #[test]
     fn messages_count_and_name_reachable_orchestrators() {
         let last = Failure::retry("the log is restarting");
-        assert!(reach(0).waits_for(&last).contains("none of 3"));
-        assert!(reach(1).waits_for(&last).contains("only 1 of 3"));
-        assert!(reach(2).waits_for(&last).contains("the log is restarting"));
-        let said = reach(1).explain(last.clone(), REMEDY).message;
+        assert!(reach(0).describe_wait(&last).contains("none of 3"));
+        assert!(reach(1).describe_wait(&last).contains("only 1 of 3"));
+        assert!(reach(2).describe_wait(&last).contains("the log is restarting"));
+        let said = reach(1).final_error(last.clone(), REMEDY).message;
         for word in ["only 1 of 3", "o0:7300 is reachable", "; o1:7300: no answer", "o2:7300"] {
             assert!(said.contains(word), "{word:?}: {said}");
         }
         assert!(!said.contains(REMEDY), "one that answers knows the others: {said}");
-        assert!(reach(0).explain(last.clone(), REMEDY).message.ends_with(REMEDY));
-        assert_eq!(reach(3).explain(last.clone(), REMEDY), last);
+        assert!(reach(0).final_error(last.clone(), REMEDY).message.ends_with(REMEDY));
+        assert_eq!(reach(3).final_error(last.clone(), REMEDY), last);
     }
 }

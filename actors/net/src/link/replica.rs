@@ -1,6 +1,6 @@
 //! Reads that go on without a quorum, from the replica of an isolated orchestrator.
 //!
-//! Invariant: a link makes such reads only after [`Link::accept_isolated`]. Before it settles for an isolated
+//! Invariant: a link makes such reads only after [`ClusterLink::accept_isolated`]. Before it settles for an isolated
 //! orchestrator, it asks all others for an answer that a quorum confirms.
 
 use std::time::Duration;
@@ -12,8 +12,8 @@ use protocol::{
     wire::{ReadReplica, ReplicaAnswer, ReplicaData, ReplicaQuery, Request},
 };
 
-use super::{CALL_TIMEOUT, Link, lock};
-use crate::Peer;
+use super::{CALL_TIMEOUT, ClusterLink, lock};
+use crate::PeerConnection;
 
 /// The time allowed for another orchestrator's answer. It covers a dial, and that node's own wait for an election.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(7);
@@ -23,7 +23,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// A link's memory of these reads.
 #[derive(Default)]
 pub(super) struct ReplicaReads {
-    is_accepted: bool,
+    accepts_isolated: bool,
     /// Whether the last page of snapshots came from an isolated orchestrator.
     is_listing_isolated: bool,
     /// The newest snapshot of the last listing. A view without it would make its data seem lost.
@@ -51,11 +51,11 @@ impl ReplicaReads {
     }
 }
 
-impl Link {
+impl ClusterLink {
     /// Lets an orchestrator without a quorum answer the later calls that are a [`ReplicaQuery`]. Only an enrolled
-    /// client may do this, and it must tell its user when [`Link::is_listing_isolated`].
+    /// client may do this, and it must tell its user when [`ClusterLink::is_listing_isolated`].
     pub fn accept_isolated(&self) {
-        lock(&self.0.replica_reads).is_accepted = true;
+        lock(&self.0.replica_reads).accepts_isolated = true;
     }
 
     /// Whether the last list of snapshots came from an orchestrator without a quorum, and so may lack the newest.
@@ -65,7 +65,7 @@ impl Link {
 
     /// The query to send in place of a call, if that needs no quorum on this link.
     pub(super) fn replica_query(&self, request: &Request) -> Option<ReplicaQuery> {
-        let is_accepted = lock(&self.0.replica_reads).is_accepted;
+        let is_accepted = lock(&self.0.replica_reads).accepts_isolated;
         if is_accepted { ReplicaQuery::of(request.clone()) } else { None }
     }
 
@@ -75,9 +75,9 @@ impl Link {
         let needs = if matches!(query, ReplicaQuery::View(_)) { newest_listed } else { None };
         let read = ReadReplica { query, needs };
 
-        let mut answer = self.exchange(|peer| ask(peer, read.clone())).await?;
+        let mut answer = self.with_failover(|peer| read_replica(peer, read.clone())).await?;
         if answer.isolated_at.is_some() && self.begin_search() {
-            answer = self.search(&read, answer).await?;
+            answer = self.search_for_quorum(&read, answer).await?;
         }
         lock(&self.0.replica_reads).record(&answer);
         Ok(answer)
@@ -95,14 +95,14 @@ impl Link {
     }
 
     /// Asks the other orchestrators concurrently. Moves to one with a quorum, or else to the one that knows most.
-    async fn search(&self, read: &ReadReplica, mut best: ReplicaAnswer) -> Result<ReplicaAnswer, Failure> {
+    async fn search_for_quorum(&self, read: &ReadReplica, mut best: ReplicaAnswer) -> Result<ReplicaAnswer, Failure> {
         let current = self.0.current.lock().await.clone();
         let mut others: Vec<String> = lock(&self.0.candidates).addresses().map(str::to_owned).collect();
         others.retain(|other| current.as_ref().is_none_or(|current| current.address != *other));
         let mut answers = FuturesUnordered::new();
         for address in others {
             answers.push(async move {
-                let answer = tokio::time::timeout(SEARCH_TIMEOUT, self.ask_at(&address, read)).await;
+                let answer = tokio::time::timeout(SEARCH_TIMEOUT, self.read_replica_at(&address, read)).await;
                 (address, answer)
             });
         }
@@ -128,22 +128,22 @@ impl Link {
 
         if let Some(address) = best_address {
             if let Some(current) = current {
-                self.leave(current).await;
+                self.abandon_connection(current).await;
             }
-            lock(&self.0.candidates).worked(&address);
+            lock(&self.0.candidates).record_success(&address);
         }
         Ok(best)
     }
 
-    async fn ask_at(&self, address: &str, read: &ReadReplica) -> Result<ReplicaAnswer, Failure> {
-        let (peer, _) = self.introduce(address).await?;
-        let answer = ask(peer.clone(), read.clone()).await;
+    async fn read_replica_at(&self, address: &str, read: &ReadReplica) -> Result<ReplicaAnswer, Failure> {
+        let (peer, _) = self.dial_and_verify(address).await?;
+        let answer = read_replica(peer.clone(), read.clone()).await;
         peer.close();
         answer
     }
 }
 
-async fn ask(peer: Peer, read: ReadReplica) -> Result<ReplicaAnswer, Failure> {
+async fn read_replica(peer: PeerConnection, read: ReadReplica) -> Result<ReplicaAnswer, Failure> {
     match peer.call(read.clone(), CALL_TIMEOUT).await {
         // Releases up to 0.4.0 do not know the call, and answer the original one only with a quorum.
         Err(failure) if failure.code == Code::Invalid => {}

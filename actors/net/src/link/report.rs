@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use protocol::record::Orchestrator;
 
-use super::{Connected, Link, lock};
-use crate::Peer;
+use super::{ClusterLink, CurrentConnection, lock};
+use crate::PeerConnection;
 
 /// A link's state and statistics.
 #[derive(Debug, Clone, Default)]
@@ -15,7 +15,7 @@ pub struct LinkReport {
     /// The number of connections made after the first.
     pub failovers: u64,
     /// The monotonic time at which the last failover finished.
-    pub failover_done: Option<Duration>,
+    pub last_failover_at: Option<Duration>,
     /// Bytes sent to orchestrators in all, on the wire.
     pub bytes_sent: u64,
     /// Bytes received from orchestrators in all, on the wire.
@@ -23,18 +23,18 @@ pub struct LinkReport {
 }
 
 #[derive(Default)]
-pub(super) struct Accounts {
+pub(super) struct LinkHistory {
     pub(super) report: LinkReport,
-    pub(super) open: Option<Peer>,
-    pub(super) ever: bool,
+    pub(super) open_peer: Option<PeerConnection>,
+    pub(super) has_ever_connected: bool,
 }
 
-impl Link {
+impl ClusterLink {
     /// The link's state and statistics.
     pub fn report(&self) -> LinkReport {
-        let history = lock(&self.0.report);
+        let history = lock(&self.0.history);
         let mut report = history.report.clone();
-        if let Some(peer) = &history.open {
+        if let Some(peer) = &history.open_peer {
             let stats = peer.connection().stats();
             report.bytes_sent += stats.udp_tx.bytes;
             report.bytes_received += stats.udp_rx.bytes;
@@ -43,14 +43,14 @@ impl Link {
     }
 
     /// The connection in use, for a call whose failure should not cause a failover.
-    pub fn peer(&self) -> Option<Peer> {
-        lock(&self.0.report).open.clone()
+    pub fn current_peer(&self) -> Option<PeerConnection> {
+        lock(&self.0.history).open_peer.clone()
     }
 
     /// Adds the traffic of the abandoned connection to the totals.
-    pub(super) fn settle(&self) {
-        let mut history = lock(&self.0.report);
-        if let Some(peer) = history.open.take() {
+    pub(super) fn record_disconnection(&self) {
+        let mut history = lock(&self.0.history);
+        if let Some(peer) = history.open_peer.take() {
             let stats = peer.connection().stats();
             history.report.bytes_sent += stats.udp_tx.bytes;
             history.report.bytes_received += stats.udp_rx.bytes;
@@ -59,15 +59,15 @@ impl Link {
     }
 
     /// Records a new connection in the link's report. Every connection after the first counts as a failover.
-    pub(super) fn note(&self, connected: &Connected, orchestrator: Orchestrator) {
-        let mut history = lock(&self.0.report);
-        history.open = Some(connected.peer.clone());
+    pub(super) fn record_connection(&self, connected: &CurrentConnection, orchestrator: Orchestrator) {
+        let mut history = lock(&self.0.history);
+        history.open_peer = Some(connected.peer.clone());
         history.report.connected = Some(orchestrator);
-        if history.ever {
+        if history.has_ever_connected {
             probe::sometimes("a client fails over");
             history.report.failovers += 1;
-            history.report.failover_done = Some(self.0.env.clock.monotonic());
+            history.report.last_failover_at = Some(self.0.env.clock.monotonic());
         }
-        history.ever = true;
+        history.has_ever_connected = true;
     }
 }

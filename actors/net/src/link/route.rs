@@ -11,15 +11,15 @@ use env::Env;
 use protocol::{failure::Failure, record::Route, wire::Hello};
 use serde::{Deserialize, Serialize};
 
-use super::{Connected, DIAL_TIMEOUT, Inner, Link, Reachability, lock};
+use super::{ClusterLink, CurrentConnection, DIAL_TIMEOUT, LinkState, Reachability, lock};
 use crate::{
-    AGENT, Pace,
-    state_file::{Locking, OnDamage, StateFile},
+    AGENT, KeepAlivePace,
+    state_file::{OnDamage, StateFile, WriterLocking},
 };
 
 /// The route that last worked. Every role that has a link keeps this file.
 pub static ROUTE: StateFile<LastRoute> =
-    StateFile::new("route", Locking::Unlocked, OnDamage::Discard, "the next connection may take longer");
+    StateFile::new("route", WriterLocking::Unlocked, OnDamage::Discard, "the next connection may take longer");
 /// The interval at which a link on a fallback tries the better routes. An attempt costs a few packets.
 const RETURN_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -63,13 +63,13 @@ impl LastRoute {
     }
 }
 
-impl Link {
+impl ClusterLink {
     /// Records the route of a new connection, and starts to look for a better one if there is any.
     pub(super) fn record_route(&self, route: Route) {
         LastRoute::of(route).save(&self.0.env);
-        self.0.returning.abort_all();
+        self.0.route_search.abort_all();
         if route != Route::default() {
-            self.0.returning.spawn(return_to_best_route(self.0.env.clone(), Arc::downgrade(&self.0)));
+            self.0.route_search.spawn(return_to_best_route(self.0.env.clone(), Arc::downgrade(&self.0)));
         }
     }
 
@@ -77,18 +77,19 @@ impl Link {
     pub(super) async fn record_problem(&self, address: &str, failure: &Failure) {
         let env = &self.0.env;
         let is_first = lock(&self.0.trust).addresses.first().is_some_and(|first| first == address);
-        if !is_first || self.0.pace != Pace::Idle || env.net.tunnels().is_none() {
+        if !is_first || self.0.pace != KeepAlivePace::Idle || env.net.tunnels().is_none() {
             return;
         }
         let reachability = Reachability::of(&*env.net, vec![(address.to_owned(), Err(failure.clone()))]).await;
-        let problem = if reachability.is_offline { reachability.waits_for(failure) } else { failure.message.clone() };
+        let problem =
+            if reachability.is_offline { reachability.describe_wait(failure) } else { failure.message.clone() };
         LastRoute { problem: Some(problem), ..LastRoute::load(env) }.save(env);
     }
 
     /// Moves to a better route to the same orchestrator, and returns it. Returns `None` if none works, or if the link
     /// has changed its connection meanwhile. Running calls finish on the old connection.
     async fn improve_route(&self) -> Option<Route> {
-        let Connected { address, peer: old } = self.0.current.lock().await.clone()?;
+        let CurrentConnection { address, peer: old } = self.0.current.lock().await.clone()?;
         let mut endpoint = self.0.endpoint.clone();
         endpoint.fallback.better_than = Some(old.route());
         let peer = endpoint.dial(&address, Some(*old.key()), self.0.pace, DIAL_TIMEOUT).await.ok()?;
@@ -101,20 +102,20 @@ impl Link {
         orchestrator.address = peer.address().to_owned();
         connected.peer = peer.clone();
         LastRoute::of(peer.route()).save(&self.0.env);
-        let mut history = lock(&self.0.report);
+        let mut history = lock(&self.0.history);
         let stats = old.connection().stats();
         history.report.bytes_sent += stats.udp_tx.bytes;
         history.report.bytes_received += stats.udp_rx.bytes;
         history.report.connected = Some(orchestrator);
-        history.open = Some(peer.clone());
+        history.open_peer = Some(peer.clone());
         Some(peer.route())
     }
 }
 
-async fn return_to_best_route(env: Env, link: Weak<Inner>) {
+async fn return_to_best_route(env: Env, link: Weak<LinkState>) {
     loop {
         env.clock.sleep(RETURN_INTERVAL).await;
-        let Some(link) = link.upgrade().map(Link) else { return };
+        let Some(link) = link.upgrade().map(ClusterLink) else { return };
         if link.improve_route().await == Some(Route::default()) {
             return;
         }

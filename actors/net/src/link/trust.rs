@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The trust anchors and addresses that a link starts with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trust {
+pub struct TrustAnchors {
     /// The cluster's first root key, by which it is named.
     pub root: PublicKey,
     /// The newest known root key, if the first has been rotated.
@@ -20,7 +20,7 @@ pub struct Trust {
     pub addresses: Vec<String>,
 }
 
-impl Trust {
+impl TrustAnchors {
     /// Creates trust anchors without a rotated root key.
     pub fn new(root: PublicKey, keyset_floor: u64, addresses: Vec<String>) -> Self {
         Self { root, later_root: None, keyset_floor, addresses }
@@ -32,7 +32,7 @@ impl Trust {
     }
 
     /// Creates a token with this secret and these trust anchors.
-    pub fn token(&self, secret: [u8; 32]) -> Token {
+    pub fn new_token(&self, secret: [u8; 32]) -> Token {
         let mut token = Token::new(secret, self.root, self.keyset_floor, self.addresses.clone());
         token.later_root = self.later_root;
         token
@@ -40,7 +40,7 @@ impl Trust {
 
     /// Adopts a link's trust anchors, unless a newer keyset is known. Addresses that another process has saved for the
     /// same orchestrators are kept. Returns whether anything changed.
-    pub fn learn(&mut self, learned: Self) -> bool {
+    pub fn merge_if_newer(&mut self, learned: Self) -> bool {
         let merged = Self { addresses: address_book::merge(&learned.addresses, &self.addresses), ..learned };
         let is_new = merged.keyset_floor >= self.keyset_floor && merged != *self;
         if is_new {
@@ -60,7 +60,7 @@ impl Trust {
     }
 
     /// An empty record set that accepts only records trusted under this root.
-    pub fn records(&self) -> RecordSet {
+    pub fn empty_record_set(&self) -> RecordSet {
         RecordSet::new(self.cluster(), self.newest_root())
     }
 }

@@ -18,8 +18,8 @@ use protocol::{
 use quinn::Connection;
 use tokio::{sync::watch, task::AbortHandle};
 
-use super::{DIAL_TIMEOUT, Dial, Peers};
-use crate::{Endpoint, Pace, Peer, tls::ProcessId};
+use super::{DIAL_TIMEOUT, DialState, PeerDialer};
+use crate::{KeepAlivePace, PeerConnection, QuicEndpoint, tls::ProcessId};
 
 /// The time that a process has to show that it is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,65 +28,65 @@ const FAILED_DIALS_MAX: u32 = 3;
 
 /// The process at the other end of a connection.
 #[derive(Debug, Clone, Copy)]
-pub struct Process {
+pub struct PeerProcess {
     id: ProcessId,
     address: SocketAddr,
 }
 
-impl Process {
+impl PeerProcess {
     pub(crate) fn of(connection: &Connection) -> Self {
-        Self { id: ProcessId::of(connection), address: crate::canonical(connection.remote_address()) }
+        Self { id: ProcessId::of(connection), address: crate::canonical_address(connection.remote_address()) }
     }
 
     /// Connects to this process. Returns nothing if another one, or none, answers at its address.
-    async fn dial(self, endpoint: &Endpoint, key: PublicKey) -> Option<Peer> {
-        let peer = endpoint.dial(&self.address.to_string(), Some(key), Pace::Busy, DIAL_TIMEOUT).await.ok()?;
+    async fn dial(self, endpoint: &QuicEndpoint, key: PublicKey) -> Option<PeerConnection> {
+        let peer = endpoint.dial(&self.address.to_string(), Some(key), KeepAlivePace::Busy, DIAL_TIMEOUT).await.ok()?;
         (ProcessId::of(peer.connection()) == self.id).then_some(peer)
     }
 }
 
 /// A second process with an orchestrator's key, which is watched for as long as it runs.
-pub(super) struct WatchedCopy {
-    process: Process,
+pub(super) struct WatchedDuplicate {
+    process: PeerProcess,
     is_running: watch::Receiver<bool>,
     task: AbortHandle,
 }
 
-impl Drop for WatchedCopy {
+impl Drop for WatchedDuplicate {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Peers {
+impl PeerDialer {
     /// Refuses a call of `node` that comes from another process than the one that this node reaches.
     #[env::boxed]
-    pub async fn admit(&self, node: NodeId, caller: Process) -> Result<(), Failure> {
-        let reached = self.with_slot(node, |state| match &*state.dial.borrow() {
-            Dial::Ready(peer) if peer.is_open() => Some(peer.clone()),
+    pub async fn refuse_duplicate_process(&self, node: NodeId, caller: PeerProcess) -> Result<(), Failure> {
+        let reached = self.with_peer_state(node, |state| match &*state.dial.borrow() {
+            DialState::Ready(peer) if peer.is_open() => Some(peer.clone()),
             _ => None,
         });
         let Some(reached) = reached.filter(|peer| ProcessId::of(peer.connection()) != caller.id) else { return Ok(()) };
         // After a restart the connection leads to a process that has ended, and cannot answer a new call.
         match reached.call(wire::GetVersions {}, PROBE_TIMEOUT).await {
             Ok(supported) if supported.active.is_some() => {
-                self.watch_copy(node, *reached.key(), caller);
+                self.watch_duplicate(node, *reached.key(), caller);
                 let at = reached.address();
                 Err(Failure::new(Code::Superseded, format!("another process with the same keys is active at {at}")))
             }
             // The process that this node reaches takes no part in the cluster, so the caller replaces it.
-            Ok(_) => self.switch(node, &reached, caller).await,
+            Ok(_) => self.switch_to_caller(node, &reached, caller).await,
             Err(_) if !reached.is_open() => Ok(()),
             Err(_) => Err(Failure::retry("an earlier process with the same keys may still be running: try again")),
         }
     }
 
     /// Returns the orchestrators of which a second process is running, each with the address of that process.
-    pub fn copies(&self) -> Vec<(Orchestrator, SocketAddr)> {
+    pub fn duplicate_processes(&self) -> Vec<(Orchestrator, SocketAddr)> {
         let running = |other: Orchestrator| {
-            let address = self.with_slot(other.id(), |state| {
+            let address = self.with_peer_state(other.id(), |state| {
                 state
-                    .copy
+                    .duplicate
                     .as_ref()
                     .filter(|duplicate| *duplicate.is_running.borrow())
                     .map(|duplicate| duplicate.process.address)
@@ -103,8 +103,8 @@ impl Peers {
 
     /// Redirects this node's calls to the `caller`, because the `idle` process that they reached takes no part in the
     /// cluster. Fails if the caller cannot be dialed.
-    async fn switch(&self, node: NodeId, idle: &Peer, caller: Process) -> Result<(), Failure> {
-        self.watch_copy(node, *idle.key(), Process::of(idle.connection()));
+    async fn switch_to_caller(&self, node: NodeId, idle: &PeerConnection, caller: PeerProcess) -> Result<(), Failure> {
+        self.watch_duplicate(node, *idle.key(), PeerProcess::of(idle.connection()));
         let Some(peer) = caller.dial(&self.0.endpoint, *idle.key()).await else {
             return Err(Failure::retry(format!(
                 "only another process with the same keys responds, at {}",
@@ -112,19 +112,19 @@ impl Peers {
             )));
         };
         self.notify_moved(&peer);
-        self.with_slot(node, |state| {
-            state.at = Some(caller.address);
-            state.dial.send_replace(Dial::Ready(peer));
+        self.with_peer_state(node, |state| {
+            state.last_address = Some(caller.address);
+            state.dial.send_replace(DialState::Ready(peer));
         });
         Ok(())
     }
 
     /// Holds a connection to a copy, so that it is reported exactly while it runs. A late call of a process
     /// that has ended is never reported, because that process cannot be dialed.
-    fn watch_copy(&self, node: NodeId, key: PublicKey, process: Process) {
-        self.with_slot(node, |state| {
+    fn watch_duplicate(&self, node: NodeId, key: PublicKey, process: PeerProcess) {
+        self.with_peer_state(node, |state| {
             if state
-                .copy
+                .duplicate
                 .as_ref()
                 .is_some_and(|duplicate| duplicate.process.id == process.id && !duplicate.task.is_finished())
             {
@@ -153,7 +153,7 @@ impl Peers {
                     peer.connection().closed().await;
                 }
             });
-            state.copy = Some(WatchedCopy { process, is_running, task });
+            state.duplicate = Some(WatchedDuplicate { process, is_running, task });
         });
     }
 }

@@ -25,82 +25,88 @@ use protocol::{
 };
 use tokio::sync::watch;
 
-pub use self::duplicates::Process;
-use self::{duplicates::WatchedCopy, silence::Contact};
+pub use self::duplicates::PeerProcess;
+use self::{duplicates::WatchedDuplicate, silence::PeerTraffic};
 use super::{
-    Connections, Endpoint, Pace, Peer,
-    peer::{CLOSE_SILENT, reply_to},
+    IncomingConnections, KeepAlivePace, PeerConnection, QuicEndpoint,
+    peer::{CLOSE_SILENT, typed_reply},
 };
-use crate::{shared::Shared, tasks::Tasks};
+use crate::{shared::SingleWriter, tasks::TaskGroup};
 
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout of best-effort calls between orchestrators.
 pub const PASS_ON_TIMEOUT: Duration = Duration::from_secs(2);
 /// Calls in a row without an answer after which a connection is given up: the peer
 /// may have restarted without our noticing.
-const SILENCES_MAX: u32 = 3;
+const UNANSWERED_CALLS_MAX: u32 = 3;
 
 #[derive(Debug, Clone)]
-enum Dial {
+enum DialState {
     Never,
     UnderWay,
-    Ready(Peer),
+    Ready(PeerConnection),
     Failed(Failure),
 }
 
-struct Slot {
-    dial: watch::Sender<Dial>,
-    silences: u32,
-    contact: Contact,
+struct PeerState {
+    dial: watch::Sender<DialState>,
+    unanswered_calls: u32,
+    traffic: PeerTraffic,
     /// The address at which it was last reached.
-    at: Option<SocketAddr>,
+    last_address: Option<SocketAddr>,
     /// A second process that was seen with its key.
-    copy: Option<WatchedCopy>,
+    duplicate: Option<WatchedDuplicate>,
 }
 
-struct Inner {
-    endpoint: Endpoint,
-    records: Shared<RecordSet>,
-    me: NodeId,
+struct PeersState {
+    endpoint: QuicEndpoint,
+    records: SingleWriter<RecordSet>,
+    own_id: NodeId,
     /// The incoming connections.
-    callers: Connections,
-    slots: Mutex<BTreeMap<NodeId, Slot>>,
+    incoming: IncomingConnections,
+    by_node: Mutex<BTreeMap<NodeId, PeerState>>,
     /// The orchestrator that has refused this process, because it works with another that has our key.
     refused_by: watch::Sender<Option<NodeId>>,
-    tasks: Tasks,
+    tasks: TaskGroup,
 }
 
 /// Dials orchestrators. Clones share the connections.
 #[derive(Clone)]
-pub struct Peers(Arc<Inner>);
+pub struct PeerDialer(Arc<PeersState>);
 
-impl Peers {
+impl PeerDialer {
     /// The peers of `own_id`, as the roster in `records` names them.
-    pub fn new(endpoint: Endpoint, records: Shared<RecordSet>, own_id: NodeId, incoming: Connections) -> Self {
+    pub fn new(
+        endpoint: QuicEndpoint,
+        records: SingleWriter<RecordSet>,
+        own_id: NodeId,
+        incoming: IncomingConnections,
+    ) -> Self {
         let refused_by = watch::Sender::new(None);
-        Self(Arc::new(Inner {
+        Self(Arc::new(PeersState {
             endpoint,
             records,
-            me: own_id,
-            callers: incoming,
+            own_id,
+            incoming,
             refused_by,
-            slots: Mutex::default(),
-            tasks: Tasks::new(),
+            by_node: Mutex::default(),
+            tasks: TaskGroup::new(),
         }))
     }
 
     /// The roster without this node, each with the addresses at which it is reached.
     pub fn others(&self) -> Vec<Orchestrator> {
         let roster = self.0.records.read().roster();
-        roster.into_iter().filter(|other| other.id() != self.0.me).collect()
+        roster.into_iter().filter(|other| other.id() != self.0.own_id).collect()
     }
 
     /// Whether there are others, and this node has no connection with any of them.
     pub fn is_alone(&self) -> bool {
         let others = self.others();
-        let is_open = |state: &mut Slot| matches!(&*state.dial.borrow(), Dial::Ready(peer) if peer.is_open());
-        let is_connected =
-            |other: &Orchestrator| self.0.callers.from(&other.key).is_some() || self.with_slot(other.id(), is_open);
+        let is_open = |state: &mut PeerState| matches!(&*state.dial.borrow(), DialState::Ready(peer) if peer.is_open());
+        let is_connected = |other: &Orchestrator| {
+            self.0.incoming.remote_address_of(&other.key).is_some() || self.with_peer_state(other.id(), is_open)
+        };
         !others.is_empty() && !others.iter().any(is_connected)
     }
 
@@ -110,8 +116,8 @@ impl Peers {
     }
 
     /// Whether the node at `address` holds this key.
-    pub async fn is_there(&self, address: &str, key: PublicKey) -> bool {
-        let dialed = self.0.endpoint.dial(address, Some(key), Pace::Busy, DIAL_TIMEOUT).await;
+    pub async fn has_key_at(&self, address: &str, key: PublicKey) -> bool {
+        let dialed = self.0.endpoint.dial(address, Some(key), KeepAlivePace::Busy, DIAL_TIMEOUT).await;
         let Ok(peer) = dialed else { return false };
         peer.close();
         true
@@ -119,19 +125,19 @@ impl Peers {
 
     /// Calls a node of the roster.
     pub async fn call<C: Call>(&self, node: NodeId, call: C, timeout: Duration) -> Result<C::Reply, Failure> {
-        reply_to::<C>(self.ask(node, call.into(), timeout).await)
+        typed_reply::<C>(self.send_request(node, call.into(), timeout).await)
     }
 
     #[env::boxed]
-    async fn ask(&self, node: NodeId, request: Request, timeout: Duration) -> Answer {
+    async fn send_request(&self, node: NodeId, request: Request, timeout: Duration) -> Answer {
         let called = tokio::time::timeout(timeout, async {
             // The outer timeout also covers the dial, so it is the one that matters.
-            self.peer(node).await?.ask(request, timeout).await
+            self.connection_to(node).await?.send_request(request, timeout).await
         })
         .await
         .unwrap_or_else(|_| Err(Failure::retry(format!("orchestrator {node} did not answer within {timeout:?}"))));
         // A peer that asks us to try again is not silent.
-        self.note(node, called.is_err());
+        self.count_unanswered(node, called.is_err());
         let answer = called?;
         if answer.as_ref().is_err_and(|failure| failure.code == Code::Superseded) {
             self.0.refused_by.send_replace(Some(node));
@@ -143,11 +149,11 @@ impl Peers {
     /// Calls all peers, and returns the successful replies that arrive within `PASS_ON_TIMEOUT`. Once these and this
     /// node are a majority, it does not wait for silent peers.
     pub async fn broadcast<C: Call + Sync>(&self, call: C) -> Vec<C::Reply> {
-        self.ask_all(call.into()).await.into_iter().filter_map(C::reply).collect()
+        self.broadcast_request(call.into()).await.into_iter().filter_map(C::reply).collect()
     }
 
     #[env::boxed]
-    async fn ask_all(&self, request: Request) -> Vec<Reply> {
+    async fn broadcast_request(&self, request: Request) -> Vec<Reply> {
         let mut awaited: Vec<NodeId> = self.others().iter().map(Orchestrator::id).collect();
         // This node counts too, so half of the others complete a majority.
         let needed = awaited.len().div_ceil(2);
@@ -155,7 +161,7 @@ impl Peers {
         let mut calls = FuturesUnordered::new();
         for &node in &awaited {
             let request = request.clone();
-            calls.push(async move { (node, self.ask(node, request, PASS_ON_TIMEOUT).await) });
+            calls.push(async move { (node, self.send_request(node, request, PASS_ON_TIMEOUT).await) });
         }
         while let Some(&next) = awaited.first() {
             let has_majority = replies.len() >= needed;
@@ -177,7 +183,7 @@ impl Peers {
             // Regular samples date the start of a silence.
             this.is_silent(node);
             let _ = tokio::time::timeout(DIAL_TIMEOUT, async {
-                if let Ok(peer) = this.peer(node).await {
+                if let Ok(peer) = this.connection_to(node).await {
                     peer.gossip(&message).await;
                 }
             })
@@ -186,32 +192,33 @@ impl Peers {
     }
 
     /// Whether a peer was last reached at this address, which is also the source address of its calls.
-    pub fn is_at(&self, address: SocketAddr) -> bool {
-        let slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let nodes_at_address = slots.iter().filter(|(_, state)| state.at == Some(address)).map(|(node, _)| *node);
+    pub fn is_peer_address(&self, address: SocketAddr) -> bool {
+        let slots = self.0.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        let nodes_at_address =
+            slots.iter().filter(|(_, state)| state.last_address == Some(address)).map(|(node, _)| *node);
         let nodes_at_address: Vec<NodeId> = nodes_at_address.collect();
         drop(slots);
         !nodes_at_address.is_empty() && self.others().iter().any(|other| nodes_at_address.contains(&other.id()))
     }
 
-    fn with_slot<R>(&self, node: NodeId, access: impl FnOnce(&mut Slot) -> R) -> R {
-        let mut slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        access(slots.entry(node).or_insert_with(|| Slot {
-            dial: watch::Sender::new(Dial::Never),
-            silences: 0,
-            contact: Contact::default(),
-            at: None,
-            copy: None,
+    fn with_peer_state<R>(&self, node: NodeId, access: impl FnOnce(&mut PeerState) -> R) -> R {
+        let mut slots = self.0.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        access(slots.entry(node).or_insert_with(|| PeerState {
+            dial: watch::Sender::new(DialState::Never),
+            unanswered_calls: 0,
+            traffic: PeerTraffic::default(),
+            last_address: None,
+            duplicate: None,
         }))
     }
 
     /// Counts consecutive unanswered calls, and closes the connection at `UNANSWERED_CALLS_MAX`.
-    fn note(&self, node: NodeId, is_silent: bool) {
-        self.with_slot(node, |state| {
-            state.silences = if is_silent { state.silences + 1 } else { 0 };
-            if state.silences >= SILENCES_MAX {
-                state.silences = 0;
-                if let Dial::Ready(peer) = &*state.dial.borrow() {
+    fn count_unanswered(&self, node: NodeId, is_silent: bool) {
+        self.with_peer_state(node, |state| {
+            state.unanswered_calls = if is_silent { state.unanswered_calls + 1 } else { 0 };
+            if state.unanswered_calls >= UNANSWERED_CALLS_MAX {
+                state.unanswered_calls = 0;
+                if let DialState::Ready(peer) = &*state.dial.borrow() {
                     peer.connection().close(CLOSE_SILENT, b"silent");
                 }
             }
@@ -219,7 +226,7 @@ impl Peers {
     }
 
     /// Whether the newest keyset lists the peer. Closes the connection if not.
-    fn in_roster(&self, peer: &Peer) -> bool {
+    fn keep_if_in_roster(&self, peer: &PeerConnection) -> bool {
         let records = self.0.records.read();
         let is_listed =
             records.keyset().is_some_and(|(_, keyset)| keyset.orchestrators.iter().any(|node| node.key == *peer.key()));
@@ -230,53 +237,55 @@ impl Peers {
     }
 
     /// Returns the open connection to a node, or waits for a dial. Concurrent callers share one dial.
-    async fn peer(&self, node: NodeId) -> Result<Peer, Failure> {
-        let mut dial = self.with_slot(node, |state| {
+    async fn connection_to(&self, node: NodeId) -> Result<PeerConnection, Failure> {
+        let mut dial = self.with_peer_state(node, |state| {
             let needs_dial = match &*state.dial.borrow() {
-                Dial::Never | Dial::Failed(_) => true,
-                Dial::UnderWay => false,
-                Dial::Ready(peer) => !peer.is_open() || !self.in_roster(peer),
+                DialState::Never | DialState::Failed(_) => true,
+                DialState::UnderWay => false,
+                DialState::Ready(peer) => !peer.is_open() || !self.keep_if_in_roster(peer),
             };
             if needs_dial {
-                state.dial.send_replace(Dial::UnderWay);
-                self.dial(node, state.dial.clone());
+                state.dial.send_replace(DialState::UnderWay);
+                self.spawn_dial(node, state.dial.clone());
             }
             state.dial.subscribe()
         });
-        let done = dial.wait_for(|dial| matches!(dial, Dial::Ready(_) | Dial::Failed(_))).await;
+        let done = dial.wait_for(|dial| matches!(dial, DialState::Ready(_) | DialState::Failed(_))).await;
         match done.as_deref() {
-            Ok(Dial::Ready(peer)) => Ok(peer.clone()),
-            Ok(Dial::Failed(failure)) => Err(failure.clone()),
+            Ok(DialState::Ready(peer)) => Ok(peer.clone()),
+            Ok(DialState::Failed(failure)) => Err(failure.clone()),
             _ => Err(Failure::retry("this orchestrator is shutting down")),
         }
     }
 
-    fn dial(&self, node: NodeId, done: watch::Sender<Dial>) {
+    fn spawn_dial(&self, node: NodeId, done: watch::Sender<DialState>) {
         let this = self.clone();
         self.0.tasks.spawn(async move {
             let orchestrator = this.others().into_iter().find(|other| other.id() == node);
             let dialed = match orchestrator {
-                Some(other) => this.reach(&other).await,
+                Some(other) => this.dial_known_addresses(&other).await,
                 None => Err(Failure::denied(format!("{node} is not an orchestrator of this cluster"))),
             };
             if let Ok(peer) = &dialed {
-                let at = crate::canonical(peer.connection().remote_address());
-                this.with_slot(node, |state| state.at = Some(at));
+                let at = crate::canonical_address(peer.connection().remote_address());
+                this.with_peer_state(node, |state| state.last_address = Some(at));
             }
-            done.send_replace(dialed.map_or_else(Dial::Failed, Dial::Ready));
+            done.send_replace(dialed.map_or_else(DialState::Failed, DialState::Ready));
         });
     }
 }
 
-impl Peers {
+impl PeerDialer {
     /// Dials a node at its recorded address, then at the source address of its calls.
-    async fn reach(&self, other: &Orchestrator) -> Result<Peer, Failure> {
-        let dial = async |address: &str| self.0.endpoint.dial(address, Some(other.key), Pace::Busy, DIAL_TIMEOUT).await;
+    async fn dial_known_addresses(&self, other: &Orchestrator) -> Result<PeerConnection, Failure> {
+        let dial = async |address: &str| {
+            self.0.endpoint.dial(address, Some(other.key), KeepAlivePace::Busy, DIAL_TIMEOUT).await
+        };
         let failure = match dial(&other.address).await {
             Err(failure) => failure,
             reached => return reached,
         };
-        let Some(from) = self.0.callers.from(&other.key) else { return Err(failure) };
+        let Some(from) = self.0.incoming.remote_address_of(&other.key) else { return Err(failure) };
         let Ok(peer) = dial(&addresses::candidates_from(from, &other.address)).await else { return Err(failure) };
         probe::sometimes("an orchestrator that moved is found where it calls from");
         self.notify_moved(&peer);
@@ -284,7 +293,7 @@ impl Peers {
     }
 
     /// Tells a node at which address it was reached.
-    fn notify_moved(&self, peer: &Peer) {
+    fn notify_moved(&self, peer: &PeerConnection) {
         let reported_peer = peer.clone();
         self.0.tasks.spawn(async move {
             // If this is lost, the next dial repeats it.
@@ -293,8 +302,8 @@ impl Peers {
     }
 }
 
-impl std::fmt::Debug for Peers {
+impl std::fmt::Debug for PeerDialer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Peers of {}", self.0.me)
+        write!(f, "Peers of {}", self.0.own_id)
     }
 }

@@ -6,46 +6,46 @@ use std::time::Duration;
 
 use protocol::ids::NodeId;
 
-use super::{Dial, Peers};
+use super::{DialState, PeerDialer};
 
 /// Longer than the keep-alive interval, and twice the gossip interval.
-const SILENCE: Duration = Duration::from_secs(1);
+const SILENCE_THRESHOLD: Duration = Duration::from_secs(1);
 /// The interval at which a waiting call checks its peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The traffic from one peer.
 #[derive(Default)]
-pub(super) struct Contact {
+pub(super) struct PeerTraffic {
     /// The bytes received on its current connections. The sum falls when one is closed.
-    received: u64,
+    bytes_received: u64,
     /// The monotonic time of the first sample, or of the last one with new bytes.
-    last: Option<Duration>,
+    last_heard_at: Option<Duration>,
 }
 
-impl Contact {
+impl PeerTraffic {
     /// Takes a sample, and returns whether the peer is silent.
     fn sample(&mut self, received: u64, now: Duration) -> bool {
-        let received_before = std::mem::replace(&mut self.received, received);
+        let received_before = std::mem::replace(&mut self.bytes_received, received);
         if received > received_before {
-            self.last = Some(now);
+            self.last_heard_at = Some(now);
         }
-        now.saturating_sub(*self.last.get_or_insert(now)) >= SILENCE
+        now.saturating_sub(*self.last_heard_at.get_or_insert(now)) >= SILENCE_THRESHOLD
     }
 }
 
-impl Peers {
+impl PeerDialer {
     /// Whether no packet has arrived from a peer for a second. The caller must not hold the lock of the records.
     pub fn is_silent(&self, node: NodeId) -> bool {
         let key = self.0.records.read().keyset().and_then(|(_, keyset)| {
             keyset.orchestrators.iter().find(|other| other.id() == node).map(|other| other.key)
         });
-        let incoming = key.map_or(0, |key| self.0.callers.bytes_from(&key));
-        self.with_slot(node, |state| {
+        let incoming = key.map_or(0, |key| self.0.incoming.bytes_from(&key));
+        self.with_peer_state(node, |state| {
             let outgoing = match &*state.dial.borrow() {
-                Dial::Ready(peer) => peer.connection().stats().udp_rx.bytes,
+                DialState::Ready(peer) => peer.connection().stats().udp_rx.bytes,
                 _ => 0,
             };
-            state.contact.sample(incoming + outgoing, self.0.endpoint.now())
+            state.traffic.sample(incoming + outgoing, self.0.endpoint.now())
         })
     }
 
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn only_new_bytes_end_a_silence() {
-        let mut contact = Contact::default();
+        let mut contact = PeerTraffic::default();
         let mut is_silent = |received, ms| contact.sample(received, Duration::from_millis(ms));
         assert!(!is_silent(0, 5000), "a new peer has time to connect");
         assert!(!is_silent(900, 9000) && !is_silent(900, 9999));

@@ -25,7 +25,7 @@ use rustls::{
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-use crate::identity::Identity;
+use crate::identity::NodeIdentity;
 
 /// PKCS #8 version 1 around a 32-byte Ed25519 seed (RFC 8410, section 7).
 const PKCS8_ED25519_PREFIX: [u8; 16] =
@@ -34,15 +34,15 @@ const PKCS8_ED25519_PREFIX: [u8; 16] =
 const SPKI_ED25519: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// A node's TLS certificate and private key.
-pub struct Credentials {
+pub struct TlsCredentials {
     provider: Arc<CryptoProvider>,
     certificate: CertificateDer<'static>,
     key: PrivatePkcs8KeyDer<'static>,
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Makes the self-signed certificate of these keys.
-    pub fn new(identity: &Identity, rng: &dyn Rng) -> Result<Self, Failure> {
+    pub fn new(identity: &NodeIdentity, rng: &dyn Rng) -> Result<Self, Failure> {
         let refuse = |error: rcgen::Error| Failure::internal(format!("cannot make a certificate: {error}"));
         let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519_PREFIX[..], identity.tls_seed()].concat());
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &rcgen::PKCS_ED25519).map_err(refuse)?;
@@ -62,18 +62,18 @@ impl Credentials {
     }
 
     /// The TLS configuration for accepting connections.
-    pub fn server(&self) -> Result<QuicServerConfig, Failure> {
+    pub fn quic_server_config(&self) -> Result<QuicServerConfig, Failure> {
         QuicServerConfig::try_from(self.server_config()?).map_err(|error| Failure::internal(error.to_string()))
     }
 
     fn server_config(&self) -> Result<rustls::ServerConfig, Failure> {
-        let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), expected: None });
+        let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), pinned_key: None });
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(refuse)?
+            .map_err(tls_setup_error)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(vec![self.certificate.clone()], PrivateKeyDer::Pkcs8(self.key.clone_key()))
-            .map_err(refuse)?;
+            .map_err(tls_setup_error)?;
         config.alpn_protocols = alpn();
         // A resumed session would carry an old identity, and 0-RTT could be replayed.
         config.send_tls13_tickets = 0;
@@ -81,27 +81,27 @@ impl Credentials {
     }
 
     /// The TLS configuration for dialing. `pinned_key` pins the callee's key.
-    pub fn client(&self, pinned_key: Option<PublicKey>) -> Result<QuicClientConfig, Failure> {
+    pub fn quic_client_config(&self, pinned_key: Option<PublicKey>) -> Result<QuicClientConfig, Failure> {
         QuicClientConfig::try_from(self.client_config(pinned_key)?)
             .map_err(|error| Failure::internal(error.to_string()))
     }
 
     fn client_config(&self, expected: Option<PublicKey>) -> Result<rustls::ClientConfig, Failure> {
-        let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), expected });
+        let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), pinned_key: expected });
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(refuse)?
+            .map_err(tls_setup_error)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(vec![self.certificate.clone()], PrivateKeyDer::Pkcs8(self.key.clone_key()))
-            .map_err(refuse)?;
+            .map_err(tls_setup_error)?;
         config.alpn_protocols = alpn();
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }
 }
 
-fn refuse(error: rustls::Error) -> Failure {
+fn tls_setup_error(error: rustls::Error) -> Failure {
     Failure::internal(format!("cannot set up TLS: {error}"))
 }
 
@@ -140,7 +140,7 @@ fn peer_certificate(connection: &quinn::Connection) -> Option<CertificateDer<'st
 #[derive(Debug)]
 struct PossessionVerifier {
     provider: Arc<CryptoProvider>,
-    expected: Option<PublicKey>,
+    pinned_key: Option<PublicKey>,
 }
 
 impl PossessionVerifier {
@@ -150,7 +150,7 @@ impl PossessionVerifier {
         if !chain.is_empty() {
             return Err(CertificateError::BadEncoding.into());
         }
-        match self.expected {
+        match self.pinned_key {
             Some(expected) if expected != key => Err(CertificateError::ApplicationVerificationFailure.into()),
             _ => Ok(()),
         }

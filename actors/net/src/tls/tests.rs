@@ -10,11 +10,11 @@ use testkit::CountingRng;
 
 use super::*;
 
-fn this_release() -> Credentials {
-    Credentials::new(&Identity::of_operator([1; 32]), &CountingRng::default()).unwrap()
+fn this_release() -> TlsCredentials {
+    TlsCredentials::new(&NodeIdentity::of_operator([1; 32]), &CountingRng::default()).unwrap()
 }
 
-fn with_groups(groups: &[&'static dyn SupportedKxGroup]) -> Credentials {
+fn with_groups(groups: &[&'static dyn SupportedKxGroup]) -> TlsCredentials {
     let mut credentials = this_release();
     Arc::make_mut(&mut credentials.provider).kx_groups = groups.to_vec();
     credentials
@@ -29,7 +29,7 @@ fn send_flight(sender: &mut Connection, receiver: &mut Connection) {
     }
 }
 
-fn handshake(dialer: &Credentials, callee: &Credentials) -> (NamedGroup, HandshakeKind) {
+fn handshake(dialer: &TlsCredentials, callee: &TlsCredentials) -> (NamedGroup, HandshakeKind) {
     let name = wire::SERVER_NAME.try_into().unwrap();
     let client = ClientConnection::new(dialer.client_config(None).unwrap().into(), Version::V1, name, vec![0]);
     let server = ServerConnection::new(callee.server_config().unwrap().into(), Version::V1, vec![0]);

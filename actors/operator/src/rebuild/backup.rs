@@ -10,14 +10,14 @@ use protocol::{
     codec,
     crypto::sign::Signer,
     failure::{Code, Failure},
-    format::ledger::{Head, Kept, VOLUMES, name, open_volume},
+    format::ledger::{LedgerBackupHead, VOLUMES_PREFIX, VolumeItem, decrypt_volume, name},
     ids::{ClusterId, PublicKey, RepositoryId},
     names::ObjectName,
     record::{Committed, Record, SecretId},
     replicated::cluster_version::ClusterVersions,
 };
 
-use super::{INCARNATIONS_LATER_MAX, Remains, objects};
+use super::{INCARNATIONS_LATER_MAX, RecoveredCluster, objects};
 
 /// Reads a backup, unless its keyset is older than `keyset_floor` or its author is in `outdated_authors`, the
 /// orchestrators known to have only outdated backups. Unreadable volumes are remembered, and backups that need them are
@@ -33,15 +33,15 @@ pub async fn read(
     keyset_floor: u64,
     outdated_authors: &BTreeSet<PublicKey>,
     unreadable: &mut BTreeSet<ObjectName>,
-) -> Result<Option<(PublicKey, Remains)>, Failure> {
+) -> Result<Option<(PublicKey, RecoveredCluster)>, Failure> {
     let cluster = *cluster;
-    let bytes = objects::read(store, path, clock).await?;
-    let (author, head) = Head::open(&bytes, &cluster)?;
+    let bytes = objects::read_verified(store, path, clock).await?;
+    let (author, head) = LedgerBackupHead::verify(&bytes, &cluster)?;
     // Otherwise an old backup could be replayed under a newer name.
     let is_own_name = |given: ObjectName| given == name(head.incarnation, head.applied, given.hash);
-    let backup = objects::named(path).filter(|given| is_own_name(*given));
+    let backup = objects::object_name_of(path).filter(|given| is_own_name(*given));
     let backup = backup.ok_or_else(|| Failure::corrupt("its object name does not match its signed header"))?;
-    let head_keyset = Record::open(head.keyset.clone(), &cluster)?;
+    let head_keyset = Record::verify(head.keyset.clone(), &cluster)?;
     let number = head_keyset.version().keyset;
     if outdated_authors.contains(&author) || number < keyset_floor {
         return Ok(None);
@@ -49,15 +49,16 @@ pub async fn read(
     check_head(&head, &head_keyset, &root.public(), path, backup)?;
 
     let mut records = RecordSet::new(cluster, root.public());
-    let Contents { kept, secrets, parts } =
+    let VolumeContents { records: kept, secrets, parts } =
         read_volumes(store, clock, &head.volumes, root, &records, unreadable).await?;
     let mut ledger = Ledger::new(cluster, root.public(), head.incarnation);
     for (key, part) in &parts {
-        ledger.put_part(key, part)?;
+        ledger.load_part(key, part)?;
     }
     records.insert_all(kept);
 
-    let matches_commitment = |(id, secret): (&SecretId, &Committed)| records.commitment(id) == Some(secret.hash(id));
+    let matches_commitment =
+        |(id, secret): (&SecretId, &Committed)| records.secret_commitment(id) == Some(secret.hash(id));
     if !secrets.iter().all(matches_commitment) {
         return Err(Failure::corrupt("a secret in it does not match the hash that an admin signed"));
     }
@@ -75,44 +76,50 @@ pub async fn read(
     let slots = locations.map(|location| (location.storage.repository, location.slot));
     let location_states =
         slots.map(|(repository, slot)| ((repository, slot), ledger.location_state(&repository, slot))).collect();
-    let recovered = Remains {
-        at: head.at,
-        backup,
+    let recovered = RecoveredCluster {
+        backed_up_at: head.at,
+        backup_name: backup,
         author: writer.map(|node| node.name.clone()).unwrap_or_default(),
         keyset,
         incarnation: head.incarnation,
-        skipped: Vec::new(),
-        later: 0,
-        unknown: Vec::new(),
-        succeeded: Vec::new(),
-        damaged: Vec::new(),
-        same_credential: false,
-        moved: None,
-        new_ca: None,
-        promoted: None,
-        absent: Vec::new(),
+        skipped_backups: Vec::new(),
+        later_snapshots: 0,
+        unknown_clients: Vec::new(),
+        rekeyed_clients: Vec::new(),
+        damaged_commits: Vec::new(),
+        has_same_credential: false,
+        moved_storage: None,
+        storage_with_new_ca: None,
+        promoted_storage: None,
+        absent_snapshots: Vec::new(),
         is_unmarked: false,
         was_rolled_back: false,
-        others: Vec::new(),
-        left_out: Vec::new(),
+        other_locations: Vec::new(),
+        excluded_locations: Vec::new(),
         public_address: None,
         repository: RepositoryId([0; RepositoryId::LEN]),
-        relocated: None,
+        relocated_storage: None,
         location_states,
-        level: head.level,
+        cluster_version: head.level,
         records,
         secrets,
-        items: ledger.items().collect(),
+        items: ledger.export_items().collect(),
     };
     Ok(Some((author, recovered)))
 }
 
 /// Fails if this program or this root key cannot use a backup. `keyset` is the record in its head.
-fn check_head(head: &Head, keyset: &Record, root: &PublicKey, path: &str, backup: ObjectName) -> Result<(), Failure> {
+fn check_head(
+    head: &LedgerBackupHead,
+    keyset: &Record,
+    root: &PublicKey,
+    path: &str,
+    backup: ObjectName,
+) -> Result<(), Failure> {
     if head.incarnation > u32::MAX - 2 * INCARNATIONS_LATER_MAX {
         return Err(Failure::invalid("it claims an impossible number of rebuilds and must be forged"));
     }
-    if !ClusterVersions::OWN.speaks(head.level) {
+    if !ClusterVersions::OWN.supports(head.level) {
         return Err(Failure::denied(format!(
             "the newest ledger backup, {path}, was written by a newer nuthatch: update nuthatch and run the command \
              again. If you suspect that the backup is forged, skip it with --skip-backup"
@@ -121,7 +128,7 @@ fn check_head(head: &Head, keyset: &Record, root: &PublicKey, path: &str, backup
     if keyset.author() == root {
         return Ok(());
     }
-    Err(match keyset.keyset_under(root) {
+    Err(match keyset.keyset_trusted_by(root) {
         Some(_) => Failure::denied(format!(
             "this root key was replaced by {}, for which the newest ledger backup is encrypted: get root.json \
              from the person who rotated the key. If an attacker rotated it, skip {backup} with --skip-backup",
@@ -137,8 +144,8 @@ fn check_head(head: &Head, keyset: &Record, root: &PublicKey, path: &str, backup
 
 /// The decrypted contents of a backup's volumes.
 #[derive(Default)]
-struct Contents {
-    kept: Vec<Record>,
+struct VolumeContents {
+    records: Vec<Record>,
     secrets: BTreeMap<SecretId, Committed>,
     parts: BTreeMap<PartKey, Vec<u8>>,
 }
@@ -151,24 +158,24 @@ async fn read_volumes(
     root: &Signer,
     records: &RecordSet,
     unreadable: &mut BTreeSet<ObjectName>,
-) -> Result<Contents, Failure> {
+) -> Result<VolumeContents, Failure> {
     if let Some(volume) = volumes.iter().find(|volume| unreadable.contains(volume)) {
-        return Err(Failure::corrupt(format!("it needs {VOLUMES}/{volume}, which cannot be read")));
+        return Err(Failure::corrupt(format!("it needs {VOLUMES_PREFIX}/{volume}, which cannot be read")));
     }
 
-    let sealing = root.sealing();
-    let mut contents = Contents::default();
+    let sealing = root.decryption_key();
+    let mut contents = VolumeContents::default();
     for volume in volumes {
-        let bytes = objects::read(store, &format!("{VOLUMES}/{volume}"), clock).await;
-        let entries = bytes.and_then(|bytes| Ok(open_volume(&sealing, &bytes)?));
+        let bytes = objects::read_verified(store, &format!("{VOLUMES_PREFIX}/{volume}"), clock).await;
+        let entries = bytes.and_then(|bytes| Ok(decrypt_volume(&sealing, &bytes)?));
         if entries.as_ref().is_err_and(|failure| failure.code != Code::Retry) {
             unreadable.insert(*volume);
         }
         for entry in entries? {
             match entry {
-                Kept::Record(signed) => contents.kept.push(records.open(signed)?),
-                Kept::Secret { id, secret } => _ = contents.secrets.insert(id, Committed::from_bytes(&secret)?),
-                Kept::Part { key, part } => match (codec::decode("key of a part of the ledger", &key.0)?, part) {
+                VolumeItem::Record(signed) => contents.records.push(records.open(signed)?),
+                VolumeItem::Secret { id, secret } => _ = contents.secrets.insert(id, Committed::from_bytes(&secret)?),
+                VolumeItem::Part { key, part } => match (codec::decode("key of a part of the ledger", &key.0)?, part) {
                     // The audit trail begins anew.
                     (PartKey::Audit(_), _) => {}
                     (key, Some(part)) => _ = contents.parts.insert(key, part.0),

@@ -6,7 +6,7 @@
 //! other commit may be all that is left, or the newest backup, and must stop a prune as an unknown one. Two kinds exist.
 //! A disk that was removed before a purge still has the snapshot, and a rolled-back log has granted old leases again.
 
-use actors_net::listings::purged;
+use actors_net::listings::purged_snapshots;
 use env::ObjectStore;
 use protocol::{
     failure::Failure,
@@ -15,10 +15,10 @@ use protocol::{
     replicated::ledger::Item,
 };
 
-use super::objects::unusable;
+use super::objects::storage_failure;
 
 /// Lowers each floor below those of the `covered` commits that the location's prune records do not name.
-pub async fn adjust(
+pub async fn lower_below_unpurged(
     store: &dyn ObjectStore,
     repository: RepositoryId,
     domains: &[DomainId],
@@ -27,7 +27,7 @@ pub async fn adjust(
 ) -> Result<(), Failure> {
     for domain in domains {
         if !covered.is_empty() {
-            let purged_ids = purged(store, domain).await.map_err(unusable)?.unwrap_or_default();
+            let purged_ids = purged_snapshots(store, domain).await.map_err(storage_failure)?.unwrap_or_default();
             covered.retain(|(_, name)| !purged_ids.contains(&SnapshotId(name.hash.0)));
         }
     }

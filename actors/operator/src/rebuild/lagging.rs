@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_net::listings::purged;
-use control::snapshots::{Fallback, fallbacks, originals_of_rewrites};
+use actors_net::listings::purged_snapshots;
+use control::snapshots::{FallbackOriginal, fallback_originals, originals_of_rewrites};
 use env::ObjectStore;
 use protocol::{
     failure::Failure,
@@ -16,34 +16,34 @@ use protocol::{
 };
 
 use super::{
-    objects::{named, unusable},
+    objects::{object_name_of, storage_failure},
     pruned,
 };
 
 /// Adjusts the items to what the location holds. Returns the listed snapshots that it lacks, which are now forgotten.
-pub async fn adjust(
+pub async fn match_location(
     store: &dyn ObjectStore,
     repository: RepositoryId,
     domains: &[DomainId],
     items: &mut Vec<Item>,
 ) -> Result<Vec<SnapshotRecord>, Failure> {
-    let listed = store.list("client").await.map_err(unusable)?;
+    let listed = store.list("client").await.map_err(storage_failure)?;
     let commits =
         listed.into_iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok()).map(|key| key.name).collect();
     let mut purged_ids = BTreeSet::new();
     for domain in domains {
-        purged_ids.extend(purged(store, domain).await.map_err(unusable)?.unwrap_or_default());
+        purged_ids.extend(purged_snapshots(store, domain).await.map_err(storage_failure)?.unwrap_or_default());
     }
-    list_fallbacks(repository, &commits, &purged_ids, items);
-    let absent = change_dispositions(repository, &commits, &purged_ids, items);
+    relist_originals(repository, &commits, &purged_ids, items);
+    let absent = forget_absent_snapshots(repository, &commits, &purged_ids, items);
     for domain in domains.iter().copied() {
-        let segments = names(store, &format!("domain/{domain}/index")).await?;
-        let indexed = indexed(items, (repository, domain));
+        let segments = list_object_names(store, &format!("domain/{domain}/index")).await?;
+        let indexed = indexed_segments(items, (repository, domain));
         // Snapshots that are listed again may need packs that a prune had taken out of the index.
         let may_need_pruned_packs = !indexed.is_empty() && !absent.is_empty();
         let lacks_segments = !indexed.is_subset(&segments);
         if lacks_segments || may_need_pruned_packs {
-            pruned::apply((repository, domain), &BTreeSet::new(), &segments, items);
+            pruned::apply_prune((repository, domain), &BTreeSet::new(), &segments, items);
             items.push(Item::Pruned { repository, domain, reindex: true });
         }
     }
@@ -51,24 +51,33 @@ pub async fn adjust(
 }
 
 /// The names of the objects below a directory.
-pub(super) async fn names(store: &dyn ObjectStore, directory: &str) -> Result<BTreeSet<ObjectName>, Failure> {
-    Ok(store.list(directory).await.map_err(unusable)?.iter().filter_map(|(path, _)| named(path)).collect())
+pub(super) async fn list_object_names(
+    store: &dyn ObjectStore,
+    directory: &str,
+) -> Result<BTreeSet<ObjectName>, Failure> {
+    Ok(store
+        .list(directory)
+        .await
+        .map_err(storage_failure)?
+        .iter()
+        .filter_map(|(path, _)| object_name_of(path))
+        .collect())
 }
 
 /// The client, the repository and the sequence number by which a disposition names its snapshot.
-type Position = (ClientId, RepositoryId, u64);
+type SnapshotPosition = (ClientId, RepositoryId, u64);
 
-fn position_of(snapshot: &SnapshotRecord) -> Position {
+fn position_of(snapshot: &SnapshotRecord) -> SnapshotPosition {
     (snapshot.client, snapshot.repository, snapshot.commit.sequence)
 }
 
 /// The snapshots among some items, with their dispositions.
-struct Snapshots<'a> {
+struct RecoveredSnapshots<'a> {
     records: Vec<&'a SnapshotRecord>,
-    dispositions: BTreeMap<Position, Disposition>,
+    dispositions: BTreeMap<SnapshotPosition, Disposition>,
 }
 
-impl<'a> Snapshots<'a> {
+impl<'a> RecoveredSnapshots<'a> {
     fn of(items: &'a [Item]) -> Self {
         let mut snapshots = Self { records: Vec::new(), dispositions: BTreeMap::new() };
         for item in items {
@@ -90,42 +99,42 @@ impl<'a> Snapshots<'a> {
 
 /// The number of snapshots that the new ledger will list. Absent and purged snapshots are forgotten, and do not count.
 pub(super) fn count_listed(items: &[Item]) -> usize {
-    let snapshots = Snapshots::of(items);
+    let snapshots = RecoveredSnapshots::of(items);
     snapshots.records.iter().filter(|snapshot| snapshots.is_listed(snapshot)).count()
 }
 
 /// The snapshots that the new ledger will list although a rewrite has removed files from them.
 pub(super) fn listed_originals(items: &[Item]) -> Vec<SnapshotRecord> {
-    let snapshots = Snapshots::of(items);
+    let snapshots = RecoveredSnapshots::of(items);
     let originals = originals_of_rewrites(&snapshots.records);
     let original_of = |replacement: &&SnapshotRecord| {
         let original = *originals.get(&replacement.id)?;
         // Two listed imports with one time may both come from another program.
         let is_rewrite =
-            original.imported().is_none() || replacement.replaces().is_some() || !snapshots.is_listed(replacement);
+            original.original_time().is_none() || replacement.replaces().is_some() || !snapshots.is_listed(replacement);
         is_rewrite.then_some(original)
     };
     let listed = snapshots.records.iter().filter_map(original_of).filter(|original| snapshots.is_listed(original));
-    let by_position: BTreeMap<Position, &SnapshotRecord> =
+    let by_position: BTreeMap<SnapshotPosition, &SnapshotRecord> =
         listed.map(|snapshot| (position_of(snapshot), snapshot)).collect();
     by_position.into_values().cloned().collect()
 }
 
 /// Lists the originals again whose replacements the location lacks, even if they were purged (I27). Each gets the pin of
 /// its replacement.
-fn list_fallbacks(
+fn relist_originals(
     repository: RepositoryId,
     commits: &BTreeSet<ObjectName>,
     purged_ids: &BTreeSet<SnapshotId>,
     items: &mut Vec<Item>,
 ) {
-    let mut snapshots = Snapshots::of(items);
+    let mut snapshots = RecoveredSnapshots::of(items);
     snapshots.records.retain(|snapshot| snapshot.repository == repository);
     let is_listed = |snapshot: &SnapshotRecord| snapshots.is_listed(snapshot);
     let is_stored =
         |snapshot: &SnapshotRecord| commits.contains(&snapshot.commit.object) && !purged_ids.contains(&snapshot.id);
     let mut revived = BTreeMap::new();
-    for Fallback { original, replacement } in fallbacks(&snapshots.records, &is_listed, &is_stored) {
+    for FallbackOriginal { original, replacement } in fallback_originals(&snapshots.records, &is_listed, &is_stored) {
         revived.insert(position_of(original), snapshots.dispositions.get(&position_of(replacement)).copied());
     }
 
@@ -142,7 +151,7 @@ fn list_fallbacks(
 }
 
 /// The index segments that the items name for a domain in a repository.
-fn indexed(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet<ObjectName> {
+fn indexed_segments(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet<ObjectName> {
     let segment = |item: &Item| match item {
         Item::Own { repository, domain, name, .. } if (*repository, *domain) == scope => Some(*name),
         Item::Published { repository, domain, segment, .. } if (*repository, *domain) == scope => Some(segment.name),
@@ -155,7 +164,7 @@ fn indexed(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet<ObjectNa
 ///
 /// Older snapshots expired because of those, and may be all that an old disk has. They are listed again, unless the
 /// location's own prune records name them.
-fn change_dispositions(
+fn forget_absent_snapshots(
     repository: RepositoryId,
     commits: &BTreeSet<ObjectName>,
     purged_ids: &BTreeSet<SnapshotId>,
@@ -257,11 +266,11 @@ mod tests {
         {
             let commits = records[..copied].iter().map(|record| record.commit.object).collect();
             let mut items = all.clone();
-            list_fallbacks(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
-            change_dispositions(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
+            relist_originals(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
+            forget_absent_snapshots(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
 
             let sequence = |record: &SnapshotRecord| record.commit.sequence;
-            let snapshots = Snapshots::of(&items);
+            let snapshots = RecoveredSnapshots::of(&items);
             let found: Vec<u64> = records.iter().filter(|it| snapshots.is_listed(it)).map(sequence).collect();
             assert_eq!(found, listed, "the copy has {copied} commits");
             let pins = snapshots.dispositions.iter().filter(|(_, it)| **it == Disposition::Pinned);
@@ -290,10 +299,10 @@ mod tests {
         let recorded = BTreeSet::from([snapshot(1).id]);
         let before = items.clone();
 
-        assert!(change_dispositions(REPOSITORY, &through(5), &recorded, &mut items).is_empty());
+        assert!(forget_absent_snapshots(REPOSITORY, &through(5), &recorded, &mut items).is_empty());
         assert_eq!(items, before, "a complete copy changes nothing");
         assert_eq!(count_listed(&items), 1, "only the pinned snapshot is listed");
-        assert_eq!(change_dispositions(REPOSITORY, &through(3), &recorded, &mut items), [snapshot(5)]);
+        assert_eq!(forget_absent_snapshots(REPOSITORY, &through(3), &recorded, &mut items), [snapshot(5)]);
         let lost = forgotten(ForgottenBy::Rebuild, None);
         assert_eq!(
             items[5..],

@@ -16,11 +16,11 @@ use protocol::{
 const ATTEMPTS: usize = 3;
 
 /// The state of a storage's recorded location.
-pub enum Found {
+pub enum RecordedLocation {
     /// It still works with this credential. The given location is a copy or an alias.
-    There(Arc<dyn ObjectStore>, StorageCredential),
+    StillWorks(Arc<dyn ObjectStore>, StorageCredential),
     /// It is unreachable from here, and the given location is local to this machine.
-    Hidden,
+    UnreachableFromHere,
     /// It is where the operator says.
     Moved,
 }
@@ -28,16 +28,16 @@ pub enum Found {
 /// Probes a storage's recorded location with each credential. `is_marked` means that a marker has confirmed the given
 /// location's repository.
 #[env::boxed]
-pub async fn probe(
+pub async fn probe_recorded(
     env: &Env,
     recorded: &Storage,
     given: &Storage,
     credentials: &[&StorageCredential],
     is_marked: bool,
-) -> Found {
+) -> RecordedLocation {
     // The cluster will use this directory's objects, whatever answers at the recorded address.
     if is_directory(given) {
-        return Found::Moved;
+        return RecordedLocation::Moved;
     }
     let mut has_answered = false;
     for _ in 0..ATTEMPTS {
@@ -45,18 +45,22 @@ pub async fn probe(
             let Ok(store) = env.storages.store(recorded, credential) else { continue };
             match store.get(MARKER, limits::MARKER_BYTES_MAX).await {
                 Ok(marker) if marker::decode(&marker).is_ok_and(|repository| repository == recorded.repository) => {
-                    return Found::There(store, (*credential).clone());
+                    return RecordedLocation::StillWorks(store, (*credential).clone());
                 }
                 Ok(_) | Err(StoreError::NotFound { .. }) => has_answered = true,
                 Err(_) => {}
             }
         }
         if has_answered && is_marked {
-            return Found::Moved;
+            return RecordedLocation::Moved;
         }
     }
     // A local endpoint means a tunnel, or that this machine hosts the storage.
-    if is_local(&given.endpoint) && !is_local(&recorded.endpoint) { Found::Hidden } else { Found::Moved }
+    if is_local_endpoint(&given.endpoint) && !is_local_endpoint(&recorded.endpoint) {
+        RecordedLocation::UnreachableFromHere
+    } else {
+        RecordedLocation::Moved
+    }
 }
 
 /// Returns the recorded storage with the `given` one's CA, if that CA now verifies the server at the known address. If
@@ -70,15 +74,15 @@ pub async fn with_new_ca(
     if recorded.ca_certificates == given.ca_certificates || !recorded.endpoint.starts_with("https://") {
         return None;
     }
-    if given.ca_certificates.is_empty() && answers(env, recorded, credential).await {
+    if given.ca_certificates.is_empty() && does_answer(env, recorded, credential).await {
         return None;
     }
     let renewed = Storage { ca_certificates: given.ca_certificates.clone(), ..recorded.clone() };
-    (is_same(recorded, given) || answers(env, &renewed, credential).await).then_some(renewed)
+    (has_same_address(recorded, given) || does_answer(env, &renewed, credential).await).then_some(renewed)
 }
 
 /// Whether a storage answers a request for its marker.
-async fn answers(env: &Env, storage: &Storage, credential: &StorageCredential) -> bool {
+async fn does_answer(env: &Env, storage: &Storage, credential: &StorageCredential) -> bool {
     let Ok(store) = env.storages.store(storage, credential) else { return false };
     for _ in 0..ATTEMPTS {
         if matches!(store.get(MARKER, limits::MARKER_BYTES_MAX).await, Ok(_) | Err(StoreError::NotFound { .. })) {
@@ -94,17 +98,17 @@ pub fn is_directory(storage: &Storage) -> bool {
 }
 
 /// Whether two storages have the same endpoint, bucket and prefix.
-pub fn is_same(one: &Storage, other: &Storage) -> bool {
-    one.endpoint.trim_end_matches('/') == other.endpoint.trim_end_matches('/') && is_alike(one, other)
+pub fn has_same_address(one: &Storage, other: &Storage) -> bool {
+    one.endpoint.trim_end_matches('/') == other.endpoint.trim_end_matches('/') && has_same_bucket(one, other)
 }
 
 /// Whether two storages have the same bucket and prefix.
-pub fn is_alike(one: &Storage, other: &Storage) -> bool {
+pub fn has_same_bucket(one: &Storage, other: &Storage) -> bool {
     (&one.bucket, &one.prefix) == (&other.bucket, &other.prefix)
 }
 
 /// Whether an endpoint is this machine's own.
-pub fn is_local(endpoint: &str) -> bool {
+pub fn is_local_endpoint(endpoint: &str) -> bool {
     let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or(rest);
     let host = match authority.strip_prefix('[') {
@@ -115,7 +119,7 @@ pub fn is_local(endpoint: &str) -> bool {
 }
 
 /// Returns the repository of the one storage that has this name or this id.
-pub(super) fn named(all: &[Storage], text: &str) -> Result<RepositoryId, Failure> {
+pub(super) fn repository_by_name(all: &[Storage], text: &str) -> Result<RepositoryId, Failure> {
     let is_meant = |storage: &&Storage| storage.name == text || storage.repository.to_string() == text;
     let matching: Vec<RepositoryId> = all.iter().filter(is_meant).map(|storage| storage.repository).collect();
     match matching[..] {
@@ -143,7 +147,7 @@ mod tests {
             ("https://s3.example.org", false),
             ("http://[fd00::1]", false),
         ] {
-            assert_eq!(is_local(endpoint), expected, "{endpoint}");
+            assert_eq!(is_local_endpoint(endpoint), expected, "{endpoint}");
         }
     }
 }

@@ -22,7 +22,7 @@ mod search;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use actors_net::Trust;
+use actors_net::TrustAnchors;
 use control::{Ledger, RecordSet};
 use env::{Env, ObjectStore};
 use protocol::{
@@ -37,31 +37,31 @@ use protocol::{
 };
 
 use self::{
-    location::Found,
-    objects::{named, unusable},
-    other_locations::Survey,
-    rollback::Backups,
-    search::Search,
+    location::RecordedLocation,
+    objects::{object_name_of, storage_failure},
+    other_locations::LocationComparison,
+    rollback::LedgerBackups,
+    search::BackupSearch,
 };
-pub use self::{location::is_local, new_cluster::survivor, other_locations::OtherLocation};
-use super::{Roster, storages_and_tokens::marked};
+pub use self::{location::is_local_endpoint, new_cluster::find_surviving_orchestrator, other_locations::OtherLocation};
+use super::{ClusterRoster, storages_and_tokens::read_marker_once};
 
 /// The most incarnations accepted beyond a backup's. Without a limit, write access to the storage would be enough to
 /// exhaust the counter with one object name.
 const INCARNATIONS_LATER_MAX: u32 = 1000;
 /// The number of attempts to read a marker, and the delay between them.
 const MARKER_READS: usize = 5;
-const MARKER_PAUSE: Duration = Duration::from_secs(3);
+const MARKER_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// A storage, and the secret of its credential.
-type StorageAccess = (Storage, Option<Committed>);
+type StorageWithSecret = (Storage, Option<Committed>);
 
 /// The state of a lost cluster, as recovered from storage.
-pub struct Remains {
+pub struct RecoveredCluster {
     /// The time of the backup.
-    pub at: UnixMillis,
+    pub backed_up_at: UnixMillis,
     /// Its name.
-    pub backup: ObjectName,
+    pub backup_name: ObjectName,
     /// The name of the orchestrator that wrote it.
     pub author: String,
     /// The newest keyset in it, with its number.
@@ -69,44 +69,44 @@ pub struct Remains {
     /// The incarnation that begins now.
     pub incarnation: u32,
     /// The reasons why newer backups were unusable.
-    pub skipped: Vec<String>,
+    pub skipped_backups: Vec<String>,
     /// Snapshots that are in the storage and not in the backup: they were committed later.
-    pub later: usize,
+    pub later_snapshots: usize,
     /// Clients that have something in the storage, and of whom the backup does not know:
     /// they joined later, and have to join again.
-    pub unknown: Vec<String>,
+    pub unknown_clients: Vec<String>,
     /// Names of clients that got new keys after it.
-    pub succeeded: Vec<String>,
+    pub rekeyed_clients: Vec<String>,
     /// Commits that the storage has damaged, or does not give: if they were snapshots, these are lost.
-    pub damaged: Vec<String>,
+    pub damaged_commits: Vec<String>,
     /// Whether the lost orchestrators used the credential that was given as well.
-    pub same_credential: bool,
+    pub has_same_credential: bool,
     /// The storage, if the lost orchestrators knew it by another address.
-    pub moved: Option<Storage>,
+    pub moved_storage: Option<Storage>,
     /// The storage, if it has kept its address and has another CA.
-    pub new_ca: Option<Storage>,
+    pub storage_with_new_ca: Option<Storage>,
     /// The storage's new record, if the location that was read is a copy, which now becomes its primary.
-    pub promoted: Option<Storage>,
+    pub promoted_storage: Option<Storage>,
     /// Snapshots that are in the backup and not in that copy, or in a storage that has moved. They are forgotten.
-    pub absent: Vec<SnapshotRecord>,
+    pub absent_snapshots: Vec<SnapshotRecord>,
     /// Whether its marker is lost, or cannot be read.
     pub is_unmarked: bool,
     /// Whether the storage also has the backups of a history that a rollback of the orchestrators abandoned.
     pub was_rolled_back: bool,
     /// The other locations of the storage that was read, except those that are left out.
-    pub others: Vec<OtherLocation>,
+    pub other_locations: Vec<OtherLocation>,
     /// The locations of that storage that are left out. They leave the cluster.
-    pub left_out: Vec<Location>,
+    pub excluded_locations: Vec<Location>,
     /// The public address that the first new orchestrator gets.
     pub public_address: Option<TunnelUrl>,
     /// The repository of the storage that was read.
     repository: RepositoryId,
     /// That storage's new record, if `relocate` has given it another primary.
-    relocated: Option<Storage>,
+    relocated_storage: Option<Storage>,
     /// The state of each location in the backup.
     location_states: BTreeMap<(RepositoryId, Slot), LocationState>,
     /// The lost log's cluster version.
-    level: u8,
+    cluster_version: u8,
     records: RecordSet,
     secrets: BTreeMap<SecretId, Committed>,
     items: Vec<Item>,
@@ -114,7 +114,7 @@ pub struct Remains {
 
 /// Storages and backups to exclude from a rebuild.
 #[derive(Debug, Clone, Default)]
-pub struct Without {
+pub struct RebuildExclusions {
     /// Names of storages that are lost, and of other locations of the storage that is read.
     pub storages: Vec<String>,
     /// Names of the ledger's backups.
@@ -122,14 +122,14 @@ pub struct Without {
 }
 
 /// The result of a rebuild.
-pub struct Rebuilt {
+pub struct RebuiltCluster {
     /// The roster, once everything is in force.
-    pub roster: Roster,
+    pub roster: ClusterRoster,
     /// The new orchestrators' keys and addresses.
-    pub trust: Trust,
+    pub trust: TrustAnchors,
 }
 
-impl Remains {
+impl RecoveredCluster {
     /// Reads the ledger backup, and later commits in all storages except those in `exclusions`. `trust` is the
     /// operator's knowledge of the cluster. Nothing is written.
     #[env::boxed]
@@ -138,58 +138,64 @@ impl Remains {
         storage: &Storage,
         credential: &StorageCredential,
         root: &Signer,
-        exclusions: &Without,
-        trust: &Trust,
+        exclusions: &RebuildExclusions,
+        trust: &TrustAnchors,
     ) -> Result<Self, Failure> {
-        let store = env.storages.store(storage, credential).map_err(unusable)?;
-        let Search { heads, found: newest, mut skipped } = Search::of(env, &*store, root, exclusions, trust).await?;
-        let mut recovered = newest.ok_or_else(|| no_backup(storage, skipped.first()))?;
+        let store = env.storages.store(storage, credential).map_err(storage_failure)?;
+        let BackupSearch { heads, newest, skip_reasons: mut skipped } =
+            BackupSearch::run(env, &*store, root, exclusions, trust).await?;
+        let mut recovered = newest.ok_or_else(|| no_backup_error(storage, skipped.first()))?;
         recovered.raise_incarnation(&heads);
         let marker = read_marker(env, &*store).await?;
-        let repository = recovered.identify(storage, marker)?;
+        let repository = recovered.identify_repository(storage, marker)?;
 
-        let backups = Backups { store: &*store, repository, heads: &heads };
+        let backups = LedgerBackups { store: &*store, repository, heads: &heads };
         if let Some(later) =
-            Box::pin(backups.after_rollback(env, &recovered, (&trust.cluster(), root), exclusions)).await?
+            Box::pin(backups.find_after_rollback(env, &recovered, (&trust.cluster(), root), exclusions)).await?
         {
             recovered.replace_backup(later);
             recovered.was_rolled_back = true;
         }
-        let mut comparison = Survey::new(env, repository, (storage, credential), exclusions);
+        let mut comparison = LocationComparison::new(env, repository, (storage, credential), exclusions);
         Box::pin(comparison.take_newest_backup(&mut recovered, root, trust)).await?;
         let storages = recovered.storages();
-        let locations = comparison.left_out(&recovered)?;
+        let locations = comparison.excluded_locations(&recovered)?;
         // A name in `exclusions` that is not a location of this storage must be that of another storage.
         let names =
             exclusions.storages.iter().filter(|name| locations.iter().all(|location| location.storage.name != **name));
-        let left_out: Vec<_> = names.map(|name| location::named(&storages, name)).collect::<Result<_, _>>()?;
+        let left_out: Vec<_> =
+            names.map(|name| location::repository_by_name(&storages, name)).collect::<Result<_, _>>()?;
         let is_left_out = |other: &Storage| left_out.contains(&other.repository);
         let is_other = |other: &Storage| other.repository != repository && !is_left_out(other);
         if let Some(newer_skipped) = recovered.search_other_storages(env, is_other, root, exclusions, trust).await? {
             skipped = newer_skipped;
         }
-        recovered.skipped = skipped;
+        recovered.skipped_backups = skipped;
         recovered.repository = repository;
         let incarnation_max = recovered.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         for other in recovered.storages().into_iter().filter(|other| !is_left_out(other)) {
             let store = if other.repository == repository {
-                recovered.promoted = recovered.promote(&other, (storage, credential), env.clock.now())?;
-                let record = recovered.promoted.clone().unwrap_or_else(|| other.clone());
-                recovered.find(env, &record, (storage, credential)).await.unwrap_or_else(|| store.clone())
+                recovered.promoted_storage =
+                    recovered.promote_given_copy(&other, (storage, credential), env.clock.now())?;
+                let record = recovered.promoted_storage.clone().unwrap_or_else(|| other.clone());
+                recovered
+                    .match_given_location(env, &record, (storage, credential))
+                    .await
+                    .unwrap_or_else(|| store.clone())
             } else {
-                recovered.store(env, &other)?
+                recovered.open_other_storage(env, &other)?
             };
             recovered.reconcile(env, &*store, &other, incarnation_max).await?;
         }
 
-        recovered.left_out = comparison.left_out(&recovered)?;
-        recovered.others = Box::pin(comparison.compare(&recovered)).await?;
+        recovered.excluded_locations = comparison.excluded_locations(&recovered)?;
+        recovered.other_locations = Box::pin(comparison.compare(&recovered)).await?;
         // The items that were added above may need a higher cluster version than the lost log had.
         if recovered.items.iter().any(Item::is_about_retention) {
-            recovered.level = recovered.level.max(cluster_version::RETENTION);
+            recovered.cluster_version = recovered.cluster_version.max(cluster_version::RETENTION);
         }
         if recovered.items.iter().any(Item::is_imported_snapshot) {
-            recovered.level = recovered.level.max(cluster_version::HISTORY);
+            recovered.cluster_version = recovered.cluster_version.max(cluster_version::HISTORY);
         }
         let next_incarnation = recovered.incarnation.checked_add(1);
         recovered.incarnation =
@@ -200,7 +206,7 @@ impl Remains {
     /// Raises the incarnation to the highest plausible one in the names of these backups.
     fn raise_incarnation(&mut self, heads: &[(String, u64)]) {
         let plausible_max = self.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
-        for name in heads.iter().filter_map(|(path, _)| named(path)) {
+        for name in heads.iter().filter_map(|(path, _)| object_name_of(path)) {
             if name.lease.incarnation <= plausible_max {
                 self.incarnation = self.incarnation.max(name.lease.incarnation);
             }
@@ -208,7 +214,11 @@ impl Remains {
     }
 
     /// The repository that the given storage holds. Its marker decides, or its address if the marker is unusable.
-    fn identify(&mut self, storage: &Storage, marker: Result<RepositoryId, Failure>) -> Result<RepositoryId, Failure> {
+    fn identify_repository(
+        &mut self,
+        storage: &Storage,
+        marker: Result<RepositoryId, Failure>,
+    ) -> Result<RepositoryId, Failure> {
         let all = self.storages();
         let failure = match marker {
             Ok(repository) if all.iter().any(|recorded| recorded.repository == repository) => return Ok(repository),
@@ -217,9 +227,9 @@ impl Remains {
         };
 
         self.is_unmarked = true;
-        let is_there = |candidate: &Location| location::is_same(&candidate.storage, storage);
+        let is_there = |candidate: &Location| location::has_same_address(&candidate.storage, storage);
         let same = all.iter().find(|recorded| recorded.locations().iter().any(is_there));
-        let alike = same.or_else(|| all.iter().find(|recorded| location::is_alike(recorded, storage)));
+        let alike = same.or_else(|| all.iter().find(|recorded| location::has_same_bucket(recorded, storage)));
         alike.map(|recorded| recorded.repository).ok_or(failure)
     }
 
@@ -232,23 +242,25 @@ impl Remains {
         env: &Env,
         is_other: impl Fn(&Storage) -> bool,
         root: &Signer,
-        exclusions: &Without,
-        trust: &Trust,
+        exclusions: &RebuildExclusions,
+        trust: &TrustAnchors,
     ) -> Result<Option<Vec<String>>, Failure> {
         let mut skipped = None;
-        let mut searched: Vec<StorageAccess> = Vec::new();
-        let mut offline: Vec<(StorageAccess, Failure)> = Vec::new();
+        let mut searched: Vec<StorageWithSecret> = Vec::new();
+        let mut offline: Vec<(StorageWithSecret, Failure)> = Vec::new();
         // A newer backup can name further storages, so the list is made again after each search.
         while let Some(access) =
             self.storage_accesses().into_iter().find(|access| is_other(&access.0) && !searched.contains(access))
         {
             searched.push(access.clone());
-            let search = async { Search::of(env, &*self.store(env, &access.0)?, root, exclusions, trust).await };
+            let search = async {
+                BackupSearch::run(env, &*self.open_other_storage(env, &access.0)?, root, exclusions, trust).await
+            };
             match search.await {
                 Ok(search) => {
-                    if let Some(newer) = search.found.filter(|found| found.age() > self.age()) {
+                    if let Some(newer) = search.newest.filter(|found| found.recency() > self.recency()) {
                         self.replace_backup(newer);
-                        skipped = Some(search.skipped);
+                        skipped = Some(search.skip_reasons);
                     }
                 }
                 Err(failure) => offline.push((access, failure)),
@@ -257,7 +269,7 @@ impl Remains {
 
         // A failure counts only if the newest backup still has that address and credential.
         match offline.iter().find(|(access, _)| self.storage_accesses().contains(access)) {
-            Some(((storage, _), failure)) => Err(lost_too(storage, failure)),
+            Some(((storage, _), failure)) => Err(storage_lost_error(storage, failure)),
             None => Ok(skipped),
         }
     }
@@ -271,25 +283,27 @@ impl Remains {
         incarnation_max: u32,
     ) -> Result<(), Failure> {
         let repository = storage.repository;
-        let storage_lost = |failure: Failure| lost_too(storage, &failure);
+        let storage_lost = |failure: Failure| storage_lost_error(storage, &failure);
         let mut later_commits = later_commits::find(store, repository, &self.items, &*env.clock, incarnation_max)
             .await
             .map_err(storage_lost)?;
-        self.incarnation = self.incarnation.max(later_commits.incarnation);
-        self.later += later_commits.snapshots;
-        self.unknown.extend(later_commits.unknown.iter().map(ToString::to_string));
-        self.succeeded.extend(later_commits.succeeded.iter().cloned());
-        self.damaged.extend_from_slice(&later_commits.damaged);
-        let covered = std::mem::take(&mut later_commits.covered);
+        self.incarnation = self.incarnation.max(later_commits.highest_incarnation);
+        self.later_snapshots += later_commits.snapshot_count;
+        self.unknown_clients.extend(later_commits.unknown_clients.iter().map(ToString::to_string));
+        self.rekeyed_clients.extend(later_commits.rekeyed_clients.iter().cloned());
+        self.damaged_commits.extend_from_slice(&later_commits.damaged);
+        let covered = std::mem::take(&mut later_commits.below_floor);
         later_commits.add_to(&mut self.items);
 
         let domains: Vec<_> = self.records.domains().map(|domain| domain.id).collect();
-        floors::adjust(store, repository, &domains, covered, &mut self.items).await.map_err(storage_lost)?;
+        floors::lower_below_unpurged(store, repository, &domains, covered, &mut self.items)
+            .await
+            .map_err(storage_lost)?;
         let is_lagging = self.changed_storage().is_some_and(|changed| changed.repository == repository);
         if is_lagging {
-            self.absent = lagging::adjust(store, repository, &domains, &mut self.items).await?;
+            self.absent_snapshots = lagging::match_location(store, repository, &domains, &mut self.items).await?;
         }
-        pruned::adjust(store, repository, &domains, &mut self.items).await.map_err(storage_lost)?;
+        pruned::apply_prune_records(store, repository, &domains, &mut self.items).await.map_err(storage_lost)?;
         Ok(())
     }
 
@@ -300,61 +314,61 @@ impl Remains {
     }
 
     /// Imports the recovered state into a ledger in memory, as the new orchestrators would.
-    pub fn rehearse(&self, trust: &Trust) -> Result<(), Failure> {
+    pub fn rehearse(&self, trust: &TrustAnchors) -> Result<(), Failure> {
         Ledger::new(trust.cluster(), trust.root, self.incarnation).check_import(&self.items)
     }
 
     /// A sort key that is greater for newer backups.
-    fn age(&self) -> (u64, UnixMillis) {
-        (self.keyset.0, self.at)
+    fn recency(&self) -> (u64, UnixMillis) {
+        (self.keyset.0, self.backed_up_at)
     }
 
     /// Opens another storage with the credential that the lost orchestrators had.
-    fn store(&self, env: &Env, other: &Storage) -> Result<Arc<dyn ObjectStore>, Failure> {
+    fn open_other_storage(&self, env: &Env, other: &Storage) -> Result<Arc<dyn ObjectStore>, Failure> {
         let name = &other.name;
-        let sealed = self.secrets.get(&other.secret()).ok_or_else(|| {
+        let sealed = self.secrets.get(&other.credential_id()).ok_or_else(|| {
             Failure::corrupt(format!(
                 "the ledger backup has no credential for {name:?}: skip that storage with --without {name}"
             ))
         })?;
         let credential: StorageCredential = codec::decode("storage credential", sealed.secret())?;
-        env.storages.store(other, &credential).map_err(unusable)
+        env.storages.store(other, &credential).map_err(storage_failure)
     }
 
     /// Compares the `given` location with the `recorded` one, and notes a new address,
     /// CA or credential in `self`. Returns the recorded location's store if it is elsewhere and still works, and `None`
     /// if the given location is to be read.
-    async fn find(
+    async fn match_given_location(
         &mut self,
         env: &Env,
         recorded: &Storage,
         (given, credential): (&Storage, &StorageCredential),
     ) -> Option<Arc<dyn ObjectStore>> {
-        let secret = recorded.secret();
+        let secret = recorded.credential_id();
         let lost_secret = self.secrets.get(&secret).cloned();
-        self.same_credential = lost_secret.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
+        self.has_same_credential = lost_secret.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
         let lost_credential =
             lost_secret.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
         let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
         if !location::is_directory(given) {
-            self.new_ca = location::with_new_ca(env, recorded, given, credential).await;
+            self.storage_with_new_ca = location::with_new_ca(env, recorded, given, credential).await;
         }
-        let recorded = &self.new_ca.clone().unwrap_or_else(|| recorded.clone());
-        if !location::is_same(recorded, given) {
+        let recorded = &self.storage_with_new_ca.clone().unwrap_or_else(|| recorded.clone());
+        if !location::has_same_address(recorded, given) {
             let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost_credential).collect();
-            match location::probe(env, recorded, given, &credentials, !self.is_unmarked).await {
-                Found::There(store, credential) => {
+            match location::probe_recorded(env, recorded, given, &credentials, !self.is_unmarked).await {
+                RecordedLocation::StillWorks(store, credential) => {
                     self.secrets.insert(secret, committed(&credential));
                     return Some(store);
                 }
-                Found::Hidden => {}
-                Found::Moved => {
+                RecordedLocation::UnreachableFromHere => {}
+                RecordedLocation::Moved => {
                     let repository = recorded.repository;
                     let name = recorded.name.clone();
                     let mut moved = Storage { repository, name, more: recorded.more.clone(), ..given.clone() };
-                    moved.set(StorageFlag::PlainHttp, given.has(StorageFlag::PlainHttp));
-                    self.moved = Some(moved);
-                    self.new_ca = None;
+                    moved.set_flag(StorageFlag::PlainHttp, given.has_flag(StorageFlag::PlainHttp));
+                    self.moved_storage = Some(moved);
+                    self.storage_with_new_ca = None;
                 }
             }
         }
@@ -369,46 +383,46 @@ impl Remains {
     }
 
     /// Each storage with its credential.
-    fn storage_accesses(&self) -> Vec<StorageAccess> {
-        let secret = |storage: &Storage| self.secrets.get(&storage.secret()).cloned();
+    fn storage_accesses(&self) -> Vec<StorageWithSecret> {
+        let secret = |storage: &Storage| self.secrets.get(&storage.credential_id()).cloned();
         self.records.storages().map(|storage| (storage.clone(), secret(storage))).collect()
     }
 
     /// The lost orchestrators' addresses.
-    pub fn addresses(&self) -> Vec<String> {
+    pub fn lost_addresses(&self) -> Vec<String> {
         self.records.roster().into_iter().map(|node| node.address).collect()
     }
 
     /// The number of clients.
-    pub fn clients(&self) -> usize {
+    pub fn client_count(&self) -> usize {
         self.items.iter().filter(|item| matches!(item, Item::Client { .. })).count()
     }
 
     /// The number of snapshots that are not forgotten, including those committed after the backup.
-    pub fn snapshots(&self) -> usize {
+    pub fn snapshot_count(&self) -> usize {
         lagging::count_listed(&self.items)
     }
 
     /// The listed snapshots that still have the files which a rewrite has removed from them.
-    pub fn unerased(&self) -> Vec<SnapshotRecord> {
+    pub fn listed_originals(&self) -> Vec<SnapshotRecord> {
         lagging::listed_originals(&self.items)
     }
 }
 
 /// Reads a storage's marker, and retries after a temporary failure. The inner result is that of the last attempt.
 async fn read_marker(env: &Env, store: &dyn ObjectStore) -> Result<Result<RepositoryId, Failure>, Failure> {
-    let mut marker = marked(store).await?;
+    let mut marker = read_marker_once(store).await?;
     for _ in 1..MARKER_READS {
         if matches!(&marker, Err(failure) if failure.code == Code::Retry) {
-            env.clock.sleep(MARKER_PAUSE).await;
-            marker = marked(store).await?;
+            env.clock.sleep(MARKER_RETRY_DELAY).await;
+            marker = read_marker_once(store).await?;
         }
     }
     Ok(marker)
 }
 
 /// The error for a storage without a usable ledger backup. `skipped` is the reason why its newest one is unusable.
-fn no_backup(storage: &Storage, skipped: Option<&String>) -> Failure {
+fn no_backup_error(storage: &Storage, skipped: Option<&String>) -> Failure {
     let advice = match skipped {
         Some(why) => format!(" The newest cannot be used: {why}."),
         None => " Use --prefix to name the part of the bucket that contains `cluster` and `domain`. If its \
@@ -424,7 +438,7 @@ fn no_backup(storage: &Storage, skipped: Option<&String>) -> Failure {
 }
 
 /// The error for a storage that cannot be read, with the advice to exclude it.
-fn lost_too(other: &Storage, failure: &Failure) -> Failure {
+fn storage_lost_error(other: &Storage, failure: &Failure) -> Failure {
     let name = &other.name;
     let copies = other.copies().into_iter().map(|copy| {
         format!(". Its copy {:?} may still have its data, and can be promoted after the rebuild", copy.storage.name)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors_net::{Endpoint, Pace, Trust, any_port, identity::Identity};
+use actors_net::{KeepAlivePace, QuicEndpoint, TrustAnchors, identity::NodeIdentity, wildcard_address_for};
 use env::Env;
 use probe::Point;
 use protocol::{
@@ -17,16 +17,16 @@ use protocol::{
     },
     replicated::{
         cluster_version,
-        ledger::{Charter, EMPTY_DIGEST, Item, digest},
+        ledger::{Charter, EMPTY_DIGEST, Item, extend_digest},
     },
     wire,
 };
 
-use super::{Rebuilt, Remains};
+use super::{RebuiltCluster, RecoveredCluster};
 use crate::{
-    Candidate, Operator, PAUSE, Roster, TIMEOUT,
-    adoption::{adopt_one, meet, names_the_same},
-    records::batches,
+    AdoptionCandidate, CALL_TIMEOUT, ClusterRoster, Operator, RETRY_DELAY,
+    adoption::{adopt_one, has_same_members, verify_candidate},
+    records::split_into_batches,
 };
 
 /// Bytes of pieces in one command: far enough below `limits::ENTRY_BYTES_MAX`.
@@ -35,39 +35,41 @@ const IMPORT_BYTES: usize = 128 << 10;
 /// have seen, and a number that is used twice would give two domain secrets the same generation.
 const KEYSETS_SKIPPED: u64 = 100;
 /// The most incarnations that one rebuild starts.
-const BEGINNINGS_MAX: usize = 3;
+const NEW_INCARNATIONS_MAX: usize = 3;
 /// The time that the new log may take to reach the lost one's cluster version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Secrets that are sealed and handed over at once.
 const SECRETS_AT_ONCE: usize = 32;
 
-impl Remains {
+impl RecoveredCluster {
     /// Adopts the candidates as the cluster's orchestrators, and imports the recovered state.
     pub async fn rebuild(
         &self,
         env: &Env,
-        candidates: &[Candidate],
+        candidates: &[AdoptionCandidate],
         root: &Signer,
         (admin_seed, admin_name): ([u8; 32], &str),
-        local_trust: &Trust,
-    ) -> Result<Rebuilt, Failure> {
+        local_trust: &TrustAnchors,
+    ) -> Result<RebuiltCluster, Failure> {
         let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
-        let identity = Identity::of_operator(admin_seed);
-        let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
+        let identity = NodeIdentity::of_operator(admin_seed);
+        let endpoint = QuicEndpoint::bind(env, &identity, wildcard_address_for(&addresses), false)?.for_operator();
         let keyset_number =
             self.adopt(env, &endpoint, candidates, root, (identity.key(), admin_name), local_trust).await;
         endpoint.close().await;
-        let trust =
-            Trust { later_root: self.keyset.1.later_root(), ..Trust::new(local_trust.root, keyset_number?, addresses) };
+        let trust = TrustAnchors {
+            later_root: self.keyset.1.later_root(),
+            ..TrustAnchors::new(local_trust.root, keyset_number?, addresses)
+        };
         let operator = Operator::new(env, admin_seed, trust)?;
-        let roster = self.fill(&operator, root).await;
+        let roster = self.import_state(&operator, root).await;
         let trust = operator.trust();
         operator.close().await;
-        Ok(Rebuilt { roster: roster?, trust })
+        Ok(RebuiltCluster { roster: roster?, trust })
     }
 
     /// The admins' effective records, for import. The keyset and the lost orchestrators' records are left out.
-    fn handed_over(&self, operator: &Operator) -> Vec<SignedRecord> {
+    fn records_to_import(&self, operator: &Operator) -> Vec<SignedRecord> {
         let is_admins = |record: &&Record| self.keyset.1.admins.iter().any(|admin| admin.key == *record.author());
         // Clients reject versions below one that they have seen. Versions under the new keyset outrank all of those.
         let version = Version::first(operator.trust().keyset_floor);
@@ -92,16 +94,16 @@ impl Remains {
     async fn adopt(
         &self,
         env: &Env,
-        endpoint: &Endpoint,
-        candidates: &[Candidate],
+        endpoint: &QuicEndpoint,
+        candidates: &[AdoptionCandidate],
         root: &Signer,
         (admin, admin_name): (PublicKey, &str),
-        local_trust: &Trust,
+        local_trust: &TrustAnchors,
     ) -> Result<u64, Failure> {
         let mut orchestrators: Vec<Orchestrator> = Vec::new();
         let mut adopted: Option<Record> = None;
         for candidate in candidates {
-            let (orchestrator, adopted_by) = meet(endpoint, candidate, &local_trust.root).await?;
+            let (orchestrator, adopted_by) = verify_candidate(endpoint, candidate, &local_trust.root).await?;
             orchestrators.push(orchestrator);
             adopted = adopted.or(adopted_by);
         }
@@ -120,7 +122,7 @@ impl Remains {
         }
         let record = match adopted {
             // An earlier attempt came this far.
-            Some(record) if names_the_same(&record, &keyset) => record,
+            Some(record) if has_same_members(&record, &keyset) => record,
             Some(_) => {
                 return Err(Failure::invalid(
                     "one of these nodes is already an orchestrator of this cluster: start it with an empty data \
@@ -141,14 +143,14 @@ impl Remains {
     }
 
     /// Imports the recovered state.
-    async fn fill(&self, operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
-        if Self::is_done(operator).await? {
+    async fn import_state(&self, operator: &Operator, root: &Signer) -> Result<ClusterRoster, Failure> {
+        if Self::is_import_complete(operator).await? {
             probe::sometimes("a rebuild finds that an earlier one has handed over everything");
-            return Self::finish(operator, root).await;
+            return Self::finish_rotations(operator, root).await;
         }
         // Orchestrators refuse a storage with copies until the cluster version allows them.
         self.await_cluster_version(operator).await?;
-        for records in batches(self.handed_over(operator).into_iter()) {
+        for records in split_into_batches(self.records_to_import(operator).into_iter()) {
             operator.call(wire::Submit { records }).await?;
         }
         let of_domains = |(id, _): &(&SecretId, &Committed)| matches!(id, SecretId::DomainIndex(_));
@@ -156,7 +158,7 @@ impl Remains {
         for batch in secrets.chunks(SECRETS_AT_ONCE) {
             let mut sealed = Vec::new();
             for (id, secret) in batch {
-                sealed.push(Payload::Secret(operator.seal(**id, secret).await?));
+                sealed.push(Payload::Secret(operator.encrypt_for_orchestrators(**id, secret).await?));
             }
             operator.submit(sealed).await?;
         }
@@ -169,28 +171,28 @@ impl Remains {
             self.submit_storage(operator, storage).await?;
         }
 
-        self.import(operator, root).await?;
-        Self::finish(operator, root).await
+        self.import_items(operator, root).await?;
+        Self::finish_rotations(operator, root).await
     }
 
     /// Submits a storage's record without the copies that are left out, and the credentials of its locations.
     async fn submit_storage(&self, operator: &Operator, mut storage: Storage) -> Result<(), Failure> {
         for copy in storage.copies() {
-            if self.left_out.iter().any(|location| location.secret() == copy.secret()) {
+            if self.excluded_locations.iter().any(|location| location.credential_id() == copy.credential_id()) {
                 storage.remove_copy(copy.slot)?;
             }
         }
 
         let mut payloads = Vec::new();
         for copy in storage.copies() {
-            if let Some(secret) = self.secrets.get(&copy.secret()) {
-                payloads.push(Payload::Secret(operator.seal(copy.secret(), secret).await?));
+            if let Some(secret) = self.secrets.get(&copy.credential_id()) {
+                payloads.push(Payload::Secret(operator.encrypt_for_orchestrators(copy.credential_id(), secret).await?));
             }
         }
-        let id = storage.secret();
+        let id = storage.credential_id();
         if let Some(secret) = self.secrets.get(&id) {
             storage.credential = secret.hash(&id);
-            payloads.push(Payload::Secret(operator.seal(id, secret).await?));
+            payloads.push(Payload::Secret(operator.encrypt_for_orchestrators(id, secret).await?));
         }
         payloads.push(Payload::Storage(storage));
         operator.submit(payloads).await?;
@@ -198,51 +200,51 @@ impl Remains {
     }
 
     /// Completes rotations that the backup shows as unfinished, since data may already be encrypted under their keys.
-    async fn finish(operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
-        for domain in operator.wrap_for_admins(root).await? {
-            operator.deliver(&domain).await?;
+    async fn finish_rotations(operator: &Operator, root: &Signer) -> Result<ClusterRoster, Failure> {
+        for domain in operator.reencrypt_for_admins(root).await? {
+            operator.deliver_secrets(&domain).await?;
         }
-        operator.settled().await
+        operator.await_roster_change().await
     }
 
     /// Waits until the new log has reached the lost one's cluster version.
     async fn await_cluster_version(&self, operator: &Operator) -> Result<(), Failure> {
         let deadline = operator.env.clock.monotonic() + VERSION_TIMEOUT;
-        while self.level >= cluster_version::KEYS_CHANGE
-            && operator.call(wire::GetVersions {}).await?.active < Some(self.level)
+        while self.cluster_version >= cluster_version::KEYS_CHANGE
+            && operator.call(wire::GetVersions {}).await?.active < Some(self.cluster_version)
         {
             if operator.env.clock.monotonic() >= deadline {
                 return Err(Failure::retry(format!(
                     "the new cluster has not reached cluster version {}: all of its orchestrators must be running, \
                      with a nuthatch at least as new as that of the lost ones",
-                    self.level
+                    self.cluster_version
                 )));
             }
-            operator.env.clock.sleep(PAUSE).await;
+            operator.env.clock.sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
 
     /// Whether the import is already complete, because an earlier attempt was interrupted only after it.
-    async fn is_done(operator: &Operator) -> Result<bool, Failure> {
+    async fn is_import_complete(operator: &Operator) -> Result<bool, Failure> {
         let inspection = operator.call(wire::Inspect {}).await?;
         Ok(inspection.readiness == wire::Readiness::Open && !inspection.importing)
     }
 
     /// Starts or resumes the import, and returns the number of items already imported. If an earlier attempt found
     /// different items, its import is discarded by starting another incarnation.
-    async fn begin(&self, operator: &Operator, root: &Signer) -> Result<u64, Failure> {
+    async fn begin_import(&self, operator: &Operator, root: &Signer) -> Result<u64, Failure> {
         let mut charter = Charter {
             cluster: operator.cluster,
             incarnation: self.incarnation,
             items: self.items.len() as u64,
-            digest: self.items.iter().fold(EMPTY_DIGEST, |before, item| digest(&before, item)),
+            digest: self.items.iter().fold(EMPTY_DIGEST, |before, item| extend_digest(&before, item)),
             more: Default::default(),
         };
-        for _ in 0..BEGINNINGS_MAX {
+        for _ in 0..NEW_INCARNATIONS_MAX {
             match operator.call(wire::BeginRebuild { charter: charter.sign(root) }).await {
                 Err(failure) if failure.code == Code::Invalid => {
-                    if Self::is_done(operator).await? {
+                    if Self::is_import_complete(operator).await? {
                         return Ok(charter.items);
                     }
                     probe::sometimes("a rebuild begins in one more incarnation");
@@ -257,13 +259,13 @@ impl Remains {
     }
 
     /// Sends the ledger's items in batches, from the position that the new cluster has reached.
-    async fn import(&self, operator: &Operator, root: &Signer) -> Result<(), Failure> {
-        let mut imported = self.begin(operator, root).await?;
+    async fn import_items(&self, operator: &Operator, root: &Signer) -> Result<(), Failure> {
+        let mut imported = self.begin_import(operator, root).await?;
         while let Some(rest) = self.items.get(usize::try_from(imported).unwrap_or(usize::MAX)..)
             && !rest.is_empty()
         {
             let items_max = if probe::buggify(Point::PieceByPiece) { 1 } else { limits::IMPORT_ITEMS_MAX };
-            let items = fitting(rest, items_max).to_vec();
+            let items = next_import_batch(rest, items_max).to_vec();
             let after = operator.call(wire::Import { from: imported, items }).await?;
             if after <= imported {
                 return Err(Failure::new(
@@ -281,7 +283,7 @@ impl Remains {
 }
 
 /// The longest prefix that fits in one command, with at least one item.
-fn fitting(rest: &[Item], items_max: usize) -> &[Item] {
+fn next_import_batch(rest: &[Item], items_max: usize) -> &[Item] {
     let mut bytes = 0;
     let fits = |item: &&Item| {
         bytes += codec::encode(*item).len();
@@ -292,19 +294,23 @@ fn fitting(rest: &[Item], items_max: usize) -> &[Item] {
 }
 
 /// Returns the address of an old orchestrator that is still running. While there is one, the ledger is not lost.
-pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<Option<String>, Failure> {
-    let identity = Identity::of_operator(admin_seed);
-    let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
+pub async fn find_surviving_orchestrator(
+    env: &Env,
+    admin_seed: [u8; 32],
+    trust: &TrustAnchors,
+) -> Result<Option<String>, Failure> {
+    let identity = NodeIdentity::of_operator(admin_seed);
+    let endpoint = QuicEndpoint::bind(env, &identity, wildcard_address_for(&trust.addresses), false)?.for_operator();
     let probes = trust.addresses.iter().map(|address| async {
-        let peer = endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
-        let is_running = match peer.call(wire::Inspect {}, TIMEOUT).await {
+        let peer = endpoint.dial(address, None, KeepAlivePace::Busy, CALL_TIMEOUT).await.ok()?;
+        let is_running = match peer.call(wire::Inspect {}, CALL_TIMEOUT).await {
             Ok(inspection) => inspection.readiness == wire::Readiness::Open && !inspection.importing,
             // A survivor refuses an operator who has only the root key and is not an admin.
             Err(refusal) if matches!(refusal.code, Code::Denied | Code::Retry) => {
-                let hello = peer.call(wire::Hello { agent: actors_net::AGENT.into() }, TIMEOUT).await;
-                let hello = hello.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
+                let hello = peer.call(wire::Hello { agent: actors_net::AGENT.into() }, CALL_TIMEOUT).await;
+                let hello = hello.ok().and_then(|welcome| Record::verify(welcome.keyset?, &trust.cluster()).ok());
                 let omits_caller = |keyset: &Keyset| keyset.admins.iter().all(|admin| admin.key != identity.key());
-                hello.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(omits_caller))
+                hello.is_some_and(|record| record.keyset_trusted_by(&trust.root).is_some_and(omits_caller))
             }
             Err(_) => false,
         };
@@ -335,7 +341,7 @@ mod tests {
         let item = Item::Suspect { repository, domain, suspect, epoch: 1, own: Some(ClientId([4; 16])) };
         let one = codec::encode(&item).len();
         let items = vec![item; 2 * IMPORT_BYTES / one];
-        assert_eq!(fitting(&items, usize::MAX).len(), IMPORT_BYTES / one);
-        assert_eq!([fitting(&items, 7).len(), fitting(&items[..3], usize::MAX).len()], [7, 3]);
+        assert_eq!(next_import_batch(&items, usize::MAX).len(), IMPORT_BYTES / one);
+        assert_eq!([next_import_batch(&items, 7).len(), next_import_batch(&items[..3], usize::MAX).len()], [7, 3]);
     }
 }

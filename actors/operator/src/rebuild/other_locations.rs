@@ -5,8 +5,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_net::Trust;
-use control::copies::{Holdings, Restorable};
+use actors_net::TrustAnchors;
+use control::copies::{CopyContents, Restorability};
 use env::{Env, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
@@ -18,14 +18,14 @@ use protocol::{
 };
 
 use super::{
-    INCARNATIONS_LATER_MAX, Remains, Without, lagging, later_commits,
-    objects::{named, unusable},
-    search::Search,
+    INCARNATIONS_LATER_MAX, RebuildExclusions, RecoveredCluster, lagging, later_commits,
+    objects::{object_name_of, storage_failure},
+    search::BackupSearch,
 };
-use crate::{PAUSE, storages_and_tokens::marked};
+use crate::{RETRY_DELAY, storages_and_tokens::read_marker_once};
 
 /// The time for which a location is waited for. After a fire, most of them never answer.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const LOCATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of attempts to read a location's marker.
 const ATTEMPTS: usize = 3;
 
@@ -37,56 +37,60 @@ pub struct OtherLocation {
     /// Whether it was the primary, which a rebuild from a copy drops.
     pub was_primary: bool,
     /// The least number of snapshots that it has and that the rebuilt cluster would lack.
-    pub newer: usize,
+    pub newer_snapshots: usize,
     /// The reason why it could not be read. `newer_snapshots` then comes from the ledger backup's record of its last
     /// round.
     pub unreachable: Option<String>,
 }
 
-type Opened = Result<Arc<dyn ObjectStore>, Failure>;
+type OpenedStore = Result<Arc<dyn ObjectStore>, Failure>;
 
 /// The comparison for one rebuild. It tries to reach each location only once.
-pub struct Survey<'a> {
+pub struct LocationComparison<'a> {
     env: &'a Env,
     repository: RepositoryId,
     /// The address and the credential that the operator gave.
     given: (&'a Storage, &'a StorageCredential),
-    without: &'a Without,
-    opened: Vec<(Location, Opened)>,
+    exclusions: &'a RebuildExclusions,
+    opened: Vec<(Location, OpenedStore)>,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> LocationComparison<'a> {
     pub fn new(
         env: &'a Env,
         repository: RepositoryId,
         given: (&'a Storage, &'a StorageCredential),
-        exclusions: &'a Without,
+        exclusions: &'a RebuildExclusions,
     ) -> Self {
-        Self { env, repository, given, without: exclusions, opened: Vec::new() }
+        Self { env, repository, given, exclusions, opened: Vec::new() }
     }
 
     /// The number of absent snapshots that a copy could restore according to the ledger backup.
-    fn count_recorded(&self, recovered: &Remains, slot: Slot) -> usize {
+    fn count_recorded(&self, recovered: &RecoveredCluster, slot: Slot) -> usize {
         let Some(state) = recovered.location_states.get(&(self.repository, slot)) else { return 0 };
-        let holdings = Holdings::of(state);
-        recovered.absent.iter().filter(|snapshot| holdings.restorable(snapshot, snapshot.at) == Restorable::Yes).count()
+        let holdings = CopyContents::of(state);
+        recovered
+            .absent_snapshots
+            .iter()
+            .filter(|snapshot| holdings.restorability(snapshot, snapshot.at) == Restorability::Yes)
+            .count()
     }
 
     /// Continues with the newest ledger backup in any copy. A disk's may lack the revocations since its last round.
     pub async fn take_newest_backup(
         &mut self,
-        recovered: &mut Remains,
+        recovered: &mut RecoveredCluster,
         root: &Signer,
-        trust: &Trust,
+        trust: &TrustAnchors,
     ) -> Result<(), Failure> {
-        let primary = self.primary(recovered);
+        let primary = self.primary_slot(recovered);
         let incarnation_max = recovered.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         for (location, opened) in self.open_others(recovered).await? {
             if Some(location.slot) == primary {
                 continue;
             }
             let Ok(store) = opened else { continue };
-            let search = match Search::of(self.env, &*store, root, self.without, trust).await {
+            let search = match BackupSearch::run(self.env, &*store, root, self.exclusions, trust).await {
                 Ok(search) => search,
                 Err(failure) => {
                     self.opened.retain(|(other, _)| *other != location);
@@ -96,11 +100,11 @@ impl<'a> Survey<'a> {
             };
             // The new cluster would not write to a copy that has a backup of a later incarnation.
             let incarnations =
-                search.heads.iter().filter_map(|(path, _)| named(path)).map(|name| name.lease.incarnation);
+                search.heads.iter().filter_map(|(path, _)| object_name_of(path)).map(|name| name.lease.incarnation);
             recovered.incarnation = incarnations
                 .filter(|incarnation| *incarnation <= incarnation_max)
                 .fold(recovered.incarnation, u32::max);
-            if let Some(newer) = search.found.filter(|found| found.continues(recovered)) {
+            if let Some(newer) = search.newest.filter(|found| found.is_later_state_of(recovered)) {
                 recovered.replace_backup(newer);
             }
         }
@@ -108,10 +112,10 @@ impl<'a> Survey<'a> {
     }
 
     /// The locations that the operator has left out by name.
-    pub fn left_out(&self, recovered: &Remains) -> Result<Vec<Location>, Failure> {
-        let source = self.source(recovered)?;
+    pub fn excluded_locations(&self, recovered: &RecoveredCluster) -> Result<Vec<Location>, Failure> {
+        let source = self.given_slot(recovered)?;
         let mut locations = self.locations(recovered);
-        locations.retain(|location| self.is_left_out(location));
+        locations.retain(|location| self.is_excluded(location));
         match locations.iter().find(|location| Some(location.slot) == source) {
             Some(location) => Err(Failure::invalid(format!(
                 "--without names {:?}, which is the location that this command reads: give the address of another one",
@@ -122,8 +126,8 @@ impl<'a> Survey<'a> {
     }
 
     /// Counts the snapshots that only the other locations have. The items must be complete by now.
-    pub async fn compare(&mut self, recovered: &Remains) -> Result<Vec<OtherLocation>, Failure> {
-        let primary = self.primary(recovered);
+    pub async fn compare(&mut self, recovered: &RecoveredCluster) -> Result<Vec<OtherLocation>, Failure> {
+        let primary = self.primary_slot(recovered);
         let mut others = Vec::new();
         for (location, opened) in self.open_others(recovered).await? {
             let counted = match opened {
@@ -136,29 +140,30 @@ impl<'a> Survey<'a> {
                 Err(failure) if was_primary => (0, Some(failure.message)),
                 Err(failure) => (self.count_recorded(recovered, location.slot), Some(failure.message)),
             };
-            others.push(OtherLocation { location, was_primary, newer, unreachable });
+            others.push(OtherLocation { location, was_primary, newer_snapshots: newer, unreachable });
         }
         Ok(others)
     }
 
     /// Counts the snapshots that `store` has and the rebuilt cluster would lack. Each client that only this location
     /// knows counts as one snapshot.
-    async fn count_newer(&self, recovered: &Remains, store: &dyn ObjectStore) -> Result<usize, Failure> {
+    async fn count_newer(&self, recovered: &RecoveredCluster, store: &dyn ObjectStore) -> Result<usize, Failure> {
         let incarnation_max = recovered.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         let later =
             later_commits::find(store, self.repository, &recovered.items, &*self.env.clock, incarnation_max).await?;
-        let new_clients = later.unknown.iter().filter(|client| !recovered.unknown.contains(&client.to_string()));
+        let new_clients =
+            later.unknown_clients.iter().filter(|client| !recovered.unknown_clients.contains(&client.to_string()));
 
-        let commits = lagging::names(store, "client").await?;
-        let absent = recovered.absent.iter().filter(|snapshot| commits.contains(&snapshot.commit.object));
-        Ok(later.snapshots + new_clients.count() + absent.count())
+        let commits = lagging::list_object_names(store, "client").await?;
+        let absent = recovered.absent_snapshots.iter().filter(|snapshot| commits.contains(&snapshot.commit.object));
+        Ok(later.snapshot_count + new_clients.count() + absent.count())
     }
 
     /// Opens the locations other than the given one, except those that are left out.
-    async fn open_others(&mut self, recovered: &Remains) -> Result<Vec<(Location, Opened)>, Failure> {
-        let source = self.source(recovered)?;
+    async fn open_others(&mut self, recovered: &RecoveredCluster) -> Result<Vec<(Location, OpenedStore)>, Failure> {
+        let source = self.given_slot(recovered)?;
         let mut others = self.locations(recovered);
-        others.retain(|location| Some(location.slot) != source && !self.is_left_out(location));
+        others.retain(|location| Some(location.slot) != source && !self.is_excluded(location));
 
         let mut unopened = others.clone();
         unopened.retain(|location| self.opened.iter().all(|(known, _)| known != location));
@@ -168,53 +173,53 @@ impl<'a> Survey<'a> {
     }
 
     /// Opens a location with the lost orchestrators' credential, and checks that it holds the repository.
-    async fn open(&self, recovered: &Remains, location: &Location) -> Opened {
-        let secret = recovered.secrets.get(&location.secret());
+    async fn open(&self, recovered: &RecoveredCluster, location: &Location) -> OpenedStore {
+        let secret = recovered.secrets.get(&location.credential_id());
         let secret = secret.ok_or_else(|| Failure::not_found("the ledger backup has no credential for it"))?;
         let credential: StorageCredential = codec::decode("storage credential", secret.secret())?;
-        let store = self.env.storages.store(&location.storage, &credential).map_err(unusable)?;
+        let store = self.env.storages.store(&location.storage, &credential).map_err(storage_failure)?;
 
-        let marker = tokio::time::timeout(TIMEOUT, self.read_marker(&*store)).await;
+        let marker = tokio::time::timeout(LOCATION_TIMEOUT, self.read_marker(&*store)).await;
         let repository = marker.map_err(|_| Failure::retry("it does not answer"))??;
         if repository == self.repository { Ok(store) } else { Err(Failure::invalid("it holds another repository")) }
     }
 
     async fn read_marker(&self, store: &dyn ObjectStore) -> Result<RepositoryId, Failure> {
         for _ in 1..ATTEMPTS {
-            match marked(store).await? {
-                Err(failure) if failure.code == Code::Retry => self.env.clock.sleep(PAUSE).await,
+            match read_marker_once(store).await? {
+                Err(failure) if failure.code == Code::Retry => self.env.clock.sleep(RETRY_DELAY).await,
                 read => return read,
             }
         }
-        marked(store).await?
+        read_marker_once(store).await?
     }
 
-    fn is_left_out(&self, location: &Location) -> bool {
-        self.without.storages.contains(&location.storage.name)
+    fn is_excluded(&self, location: &Location) -> bool {
+        self.exclusions.storages.contains(&location.storage.name)
     }
 
-    fn locations(&self, recovered: &Remains) -> Vec<Location> {
+    fn locations(&self, recovered: &RecoveredCluster) -> Vec<Location> {
         recovered.records.storage(&self.repository).map(Storage::locations).unwrap_or_default()
     }
 
-    fn primary(&self, recovered: &Remains) -> Option<Slot> {
+    fn primary_slot(&self, recovered: &RecoveredCluster) -> Option<Slot> {
         recovered.records.storage(&self.repository).map(|storage| storage.primary().slot)
     }
 
     /// The slot of the given location.
-    fn source(&self, recovered: &Remains) -> Result<Option<Slot>, Failure> {
+    fn given_slot(&self, recovered: &RecoveredCluster) -> Result<Option<Slot>, Failure> {
         let Some(storage) = recovered.records.storage(&self.repository) else { return Ok(None) };
-        let promoted = recovered.promote(storage, self.given, self.env.clock.now())?;
+        let promoted = recovered.promote_given_copy(storage, self.given, self.env.clock.now())?;
         Ok(Some(promoted.as_ref().unwrap_or(storage).primary().slot))
     }
 }
 
-impl Remains {
+impl RecoveredCluster {
     /// Whether this backup is a later state of the same ledger. That of another incarnation may be from a drill.
-    fn continues(&self, other: &Self) -> bool {
-        self.backup.lease.incarnation == other.backup.lease.incarnation
-            && self.backup.lease >= other.backup.lease
+    fn is_later_state_of(&self, other: &Self) -> bool {
+        self.backup_name.lease.incarnation == other.backup_name.lease.incarnation
+            && self.backup_name.lease >= other.backup_name.lease
             && self.keyset.0 >= other.keyset.0
-            && self.at > other.at
+            && self.backed_up_at > other.backed_up_at
     }
 }

@@ -7,12 +7,12 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{Remains, location};
+use super::{RecoveredCluster, location};
 
-impl Remains {
+impl RecoveredCluster {
     /// Returns the storage's record with the `given` location as its primary, if that is one of its copies. The old
     /// primary is dropped, because it may be in an attacker's hands.
-    pub(super) fn promote(
+    pub(super) fn promote_given_copy(
         &self,
         recorded: &Storage,
         (given, credential): (&Storage, &StorageCredential),
@@ -20,10 +20,11 @@ impl Remains {
     ) -> Result<Option<Storage>, Failure> {
         let locations = recorded.locations();
         let encoded = codec::encode(credential);
-        let is_at_address = |candidate: &&Location| location::is_same(&candidate.storage, given);
+        let is_at_address = |candidate: &&Location| location::has_same_address(&candidate.storage, given);
         let has_credential = |candidate: &&Location| {
-            let secret = self.secrets.get(&candidate.secret());
-            location::is_alike(&candidate.storage, given) && secret.is_some_and(|secret| secret.secret() == encoded)
+            let secret = self.secrets.get(&candidate.credential_id());
+            location::has_same_bucket(&candidate.storage, given)
+                && secret.is_some_and(|secret| secret.secret() == encoded)
         };
         // A disk carries its credential, and a new server may serve it at any address, even at the old primary's.
         let disk = locations.iter().filter(has_credential).find(|candidate| candidate.settings.is_removable);
@@ -38,6 +39,10 @@ impl Remains {
 
     /// The new record of the storage that was read, if it differs from the one in the ledger backup.
     pub(super) fn changed_storage(&self) -> Option<&Storage> {
-        self.relocated.as_ref().or(self.moved.as_ref()).or(self.new_ca.as_ref()).or(self.promoted.as_ref())
+        self.relocated_storage
+            .as_ref()
+            .or(self.moved_storage.as_ref())
+            .or(self.storage_with_new_ca.as_ref())
+            .or(self.promoted_storage.as_ref())
     }
 }

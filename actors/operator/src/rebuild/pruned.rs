@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_net::listings::purged;
+use actors_net::listings::purged_snapshots;
 use env::ObjectStore;
 use protocol::{
     failure::Failure,
@@ -15,32 +15,32 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::objects::{named, unusable};
+use super::objects::{object_name_of, storage_failure};
 
 /// Reads the prune records of these domains in one repository, and adjusts the items.
-pub async fn adjust(
+pub async fn apply_prune_records(
     store: &dyn ObjectStore,
     repository: RepositoryId,
     domains: &[DomainId],
     items: &mut Vec<Item>,
 ) -> Result<(), Failure> {
     for domain in domains.iter().copied() {
-        let recorded = purged(store, &domain).await.map_err(unusable)?;
+        let recorded = purged_snapshots(store, &domain).await.map_err(storage_failure)?;
         let is_pruned = |item: &Item| match item {
             Item::Pruned { repository: stored_in, domain: owner, .. } => *stored_in == repository && *owner == domain,
             _ => false,
         };
         if recorded.is_some() || items.iter().any(is_pruned) {
-            let listed = store.list(&format!("domain/{domain}/index")).await.map_err(unusable)?;
-            let segments = listed.iter().filter_map(|(path, _)| named(path)).collect();
-            apply((repository, domain), &recorded.unwrap_or_default(), &segments, items);
+            let listed = store.list(&format!("domain/{domain}/index")).await.map_err(storage_failure)?;
+            let segments = listed.iter().filter_map(|(path, _)| object_name_of(path)).collect();
+            apply_prune((repository, domain), &recorded.unwrap_or_default(), &segments, items);
         }
     }
     Ok(())
 }
 
 /// Drops the index segments that are not among `segments`, and forgets the `purged` snapshots.
-pub(super) fn apply(
+pub(super) fn apply_prune(
     (repository, domain): (RepositoryId, DomainId),
     purged: &BTreeSet<SnapshotId>,
     segments: &BTreeSet<ObjectName>,

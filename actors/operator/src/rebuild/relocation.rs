@@ -10,9 +10,9 @@ use protocol::{
     record::{Committed, Location, Payload, Person, Storage, StorageCredential},
 };
 
-use super::{Remains, location};
+use super::{RecoveredCluster, location};
 
-impl Remains {
+impl RecoveredCluster {
     /// The record of the storage that was read, as the lost orchestrators had it.
     pub fn lost_storage(&self) -> Result<&Storage, Failure> {
         self.records.storage(&self.repository).ok_or_else(|| Failure::corrupt("the ledger backup has no storage"))
@@ -30,7 +30,7 @@ impl Remains {
     pub fn relocate(&mut self, env: &Env, address: &Storage, credential: &StorageCredential) -> Result<(), Failure> {
         let mut storage = self.lost_storage()?.clone();
         let old = storage.primary();
-        let is_from_copy = self.promoted.is_some();
+        let is_from_copy = self.promoted_storage.is_some();
         if is_from_copy
             && let Some(read) = self.changed_storage().map(Storage::primary)
             && let Some(mut copy) = storage.location(read.slot)
@@ -40,8 +40,8 @@ impl Remains {
                 copy.storage = read.storage;
             }
             // The operator's credential has replaced the lost one, and the record must name it.
-            if let Some(secret) = self.secrets.get(&copy.secret()) {
-                copy.storage.credential = secret.hash(&copy.secret());
+            if let Some(secret) = self.secrets.get(&copy.credential_id()) {
+                copy.storage.credential = secret.hash(&copy.credential_id());
             }
             storage.set_location(copy)?;
         }
@@ -62,12 +62,12 @@ impl Remains {
             control::damage::refill::begin(&mut storage, env.clock.now())?;
         }
 
-        self.secrets.insert(storage.secret(), Committed::new(env.rng.array(), codec::encode(credential)));
-        self.relocated = Some(storage);
-        self.moved = None;
-        self.new_ca = None;
-        self.promoted = None;
-        self.same_credential = false;
+        self.secrets.insert(storage.credential_id(), Committed::new(env.rng.array(), codec::encode(credential)));
+        self.relocated_storage = Some(storage);
+        self.moved_storage = None;
+        self.storage_with_new_ca = None;
+        self.promoted_storage = None;
+        self.has_same_credential = false;
         Ok(())
     }
 }

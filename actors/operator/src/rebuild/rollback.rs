@@ -11,13 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_net::listings::purged;
+use actors_net::listings::purged_snapshots;
 use env::{Env, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
-    format::ledger::Head,
+    format::ledger::LedgerBackupHead,
     ids::{ClientId, ClusterId, LeaseId, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
@@ -26,8 +26,8 @@ use protocol::{
 };
 
 use super::{
-    INCARNATIONS_LATER_MAX, Remains, Without, backup, later_commits,
-    objects::{named, unusable},
+    INCARNATIONS_LATER_MAX, RebuildExclusions, RecoveredCluster, backup, later_commits,
+    objects::{object_name_of, storage_failure},
 };
 
 /// The most heads whose dates are read. They pile up in a storage that refuses deletions.
@@ -39,7 +39,7 @@ const BACKUPS_READ_MAX: usize = 4;
 const CLOCK_TOLERANCE_SECS: u64 = 86_400;
 
 /// The ledger backups of one location.
-pub struct Backups<'a> {
+pub struct LedgerBackups<'a> {
     pub store: &'a dyn ObjectStore,
     pub repository: RepositoryId,
     /// The listing of their heads.
@@ -48,30 +48,31 @@ pub struct Backups<'a> {
 
 /// Something that a rebuild recovers, and that leaves a ledger only by being dropped.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Recovered {
+enum RecoveredItem {
     Client(ClientId),
     Snapshot { id: SnapshotId, client: ClientId, repository: RepositoryId, lease: LeaseId },
 }
 
-impl Backups<'_> {
+impl LedgerBackups<'_> {
     /// Looks for the backup of a history that replaced the history of `last`, the backup whose name sorts last. Returns
     /// `None` if there is no evidence of a rollback.
-    pub async fn after_rollback(
+    pub async fn find_after_rollback(
         &self,
         env: &Env,
-        last: &Remains,
+        last: &RecoveredCluster,
         (cluster, root): (&ClusterId, &Signer),
-        exclusions: &Without,
-    ) -> Result<Option<Remains>, Failure> {
+        exclusions: &RebuildExclusions,
+    ) -> Result<Option<RecoveredCluster>, Failure> {
         let no_authors = BTreeSet::new();
         let mut unreadable = BTreeSet::new();
-        for path in self.dated_later(env, last, cluster, exclusions).await.into_iter().take(BACKUPS_READ_MAX) {
+        for path in self.heads_dated_later(env, last, cluster, exclusions).await.into_iter().take(BACKUPS_READ_MAX) {
             let floor = last.keyset.0;
             match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &no_authors, &mut unreadable)
                 .await
             {
                 Ok(Some((_, later))) => {
-                    let only_later = &self.recovered(env, &later).await? - &self.recovered(env, last).await?;
+                    let only_later =
+                        &self.recovered_items(env, &later).await? - &self.recovered_items(env, last).await?;
                     let is_fork = !self.has_dropped(last, &only_later).await?;
                     return Ok(is_fork.then_some(later));
                 }
@@ -84,12 +85,17 @@ impl Backups<'_> {
 
     /// Whether the ledger in `recovered` lacks all of `absent` only because it dropped their records. A rolled-back log
     /// grants leases below the floor again, so for snapshots in this storage a prune record must name them too.
-    async fn has_dropped(&self, recovered: &Remains, absent: &BTreeSet<Recovered>) -> Result<bool, Failure> {
+    async fn has_dropped(
+        &self,
+        recovered: &RecoveredCluster,
+        absent: &BTreeSet<RecoveredItem>,
+    ) -> Result<bool, Failure> {
         let Some(mut unconfirmed) = below_floors(&recovered.items, self.repository, absent) else { return Ok(false) };
         let domains: Vec<_> = recovered.records.domains().map(|domain| domain.id).collect();
         for domain in domains {
             if !unconfirmed.is_empty() {
-                let purged_ids = purged(self.store, &domain).await.map_err(unusable)?.unwrap_or_default();
+                let purged_ids =
+                    purged_snapshots(self.store, &domain).await.map_err(storage_failure)?.unwrap_or_default();
                 unconfirmed.retain(|id| !purged_ids.contains(id));
             }
         }
@@ -97,23 +103,29 @@ impl Backups<'_> {
     }
 
     /// The heads that have an earlier name than `last` and a later date, the latest first.
-    async fn dated_later(&self, env: &Env, last: &Remains, cluster: &ClusterId, exclusions: &Without) -> Vec<&str> {
+    async fn heads_dated_later(
+        &self,
+        env: &Env,
+        last: &RecoveredCluster,
+        cluster: &ClusterId,
+        exclusions: &RebuildExclusions,
+    ) -> Vec<&str> {
         let is_candidate = |name: ObjectName| {
-            name.lease.incarnation == last.backup.lease.incarnation
-                && name.lease < last.backup.lease
+            name.lease.incarnation == last.backup_name.lease.incarnation
+                && name.lease < last.backup_name.lease
                 && !exclusions.backups.contains(&name)
         };
         let paths = self.heads.iter().rev().map(|(path, _)| path.as_str());
         let paths: Vec<&str> =
-            paths.filter(|path| named(path).is_some_and(is_candidate)).take(HEADS_READ_MAX).collect();
+            paths.filter(|path| object_name_of(path).is_some_and(is_candidate)).take(HEADS_READ_MAX).collect();
         let horizon = env.clock.now().plus_secs(CLOCK_TOLERANCE_SECS);
 
         let mut later = Vec::new();
         for batch in paths.chunks(READS_AT_ONCE) {
-            let dates = join_all(batch.iter().map(|path| self.date(path, cluster))).await;
+            let dates = join_all(batch.iter().map(|path| self.read_head_date(path, cluster))).await;
             for (path, date) in batch.iter().zip(dates) {
                 if let Some(date) = date
-                    && last.at < date
+                    && last.backed_up_at < date
                     && date <= horizon
                 {
                     later.push((date, *path));
@@ -124,19 +136,19 @@ impl Backups<'_> {
         later.into_iter().rev().map(|(_, path)| path).collect()
     }
 
-    async fn date(&self, path: &str, cluster: &ClusterId) -> Option<UnixMillis> {
+    async fn read_head_date(&self, path: &str, cluster: &ClusterId) -> Option<UnixMillis> {
         let bytes = self.store.get(path, limits::OBJECT_BYTES_MAX).await.ok()?;
-        Head::open(&bytes, cluster).ok().map(|(_, head)| head.at)
+        LedgerBackupHead::verify(&bytes, cluster).ok().map(|(_, head)| head.at)
     }
 
     /// The clients and snapshots that a rebuild from this backup would have.
-    async fn recovered(&self, env: &Env, remains: &Remains) -> Result<BTreeSet<Recovered>, Failure> {
+    async fn recovered_items(&self, env: &Env, remains: &RecoveredCluster) -> Result<BTreeSet<RecoveredItem>, Failure> {
         let incarnation_max = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         let later_commits =
             later_commits::find(self.store, self.repository, &remains.items, &*env.clock, incarnation_max).await?;
         let recovered = remains.items.iter().chain(later_commits.items()).filter_map(|item| match item {
-            Item::Client { enrollment, .. } => Some(Recovered::Client(enrollment.client)),
-            Item::Snapshot(snapshot) => Some(Recovered::Snapshot {
+            Item::Client { enrollment, .. } => Some(RecoveredItem::Client(enrollment.client)),
+            Item::Snapshot(snapshot) => Some(RecoveredItem::Snapshot {
                 id: snapshot.id,
                 client: snapshot.client,
                 repository: snapshot.repository,
@@ -150,7 +162,7 @@ impl Backups<'_> {
 
 /// Returns the ids of the `absent` snapshots in the repository `wanted`. Returns `None` if `absent` has a client, or a
 /// snapshot that no floor in `items` covers.
-fn below_floors(items: &[Item], wanted: RepositoryId, absent: &BTreeSet<Recovered>) -> Option<Vec<SnapshotId>> {
+fn below_floors(items: &[Item], wanted: RepositoryId, absent: &BTreeSet<RecoveredItem>) -> Option<Vec<SnapshotId>> {
     let mut floors = BTreeMap::new();
     for item in items {
         if let Item::Floor { client, repository, floor } = item {
@@ -159,7 +171,7 @@ fn below_floors(items: &[Item], wanted: RepositoryId, absent: &BTreeSet<Recovere
     }
     let mut ids = Vec::new();
     for recovered in absent {
-        let Recovered::Snapshot { id, client, repository, lease } = *recovered else { return None };
+        let RecoveredItem::Snapshot { id, client, repository, lease } = *recovered else { return None };
         if !floors.get(&(client, repository))?.covers(lease) {
             return None;
         }
@@ -184,11 +196,11 @@ mod tests {
         let lease = |index| LeaseId { incarnation: 1, index };
         let floor = Floor { lease: lease(5), at: UnixMillis(1), dropped: 1 };
         let items = [Item::Floor { client, repository, floor }];
-        let below = |absent: Recovered| below_floors(&items, repository, &[absent].into());
+        let below = |absent: RecoveredItem| below_floors(&items, repository, &[absent].into());
 
-        assert_eq!(below(Recovered::Snapshot { id, client, repository, lease: lease(5) }), Some(vec![id]));
-        assert_eq!(below(Recovered::Snapshot { id, client, repository, lease: lease(6) }), None);
-        assert_eq!(below(Recovered::Snapshot { id, client: ClientId([9; 16]), repository, lease: lease(5) }), None);
-        assert_eq!(below(Recovered::Client(client)), None);
+        assert_eq!(below(RecoveredItem::Snapshot { id, client, repository, lease: lease(5) }), Some(vec![id]));
+        assert_eq!(below(RecoveredItem::Snapshot { id, client, repository, lease: lease(6) }), None);
+        assert_eq!(below(RecoveredItem::Snapshot { id, client: ClientId([9; 16]), repository, lease: lease(5) }), None);
+        assert_eq!(below(RecoveredItem::Client(client)), None);
     }
 }

@@ -2,46 +2,46 @@
 
 use std::collections::BTreeSet;
 
-use actors_net::Trust;
+use actors_net::TrustAnchors;
 use env::{Env, ObjectStore};
 use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
-    format::ledger::HEADS,
+    format::ledger::HEADS_PREFIX,
 };
 
 use super::{
-    Remains, Without, backup,
-    objects::{named, unusable},
+    RebuildExclusions, RecoveredCluster, backup,
+    objects::{object_name_of, storage_failure},
 };
 
 /// The most skipped backups to report.
 const SKIPPED_MAX: usize = 16;
 
 /// The result of searching one storage.
-pub struct Search {
+pub struct BackupSearch {
     /// All backups of ledgers that it has.
     pub heads: Vec<(String, u64)>,
     /// The newest that can be used.
-    pub found: Option<Remains>,
+    pub newest: Option<RecoveredCluster>,
     /// The reasons why newer backups were unusable.
-    pub skipped: Vec<String>,
+    pub skip_reasons: Vec<String>,
 }
 
-impl Search {
+impl BackupSearch {
     /// Looks for the newest backup in a storage.
     #[env::boxed]
-    pub async fn of(
+    pub async fn run(
         env: &Env,
         store: &dyn ObjectStore,
         root: &Signer,
-        exclusions: &Without,
-        trust: &Trust,
+        exclusions: &RebuildExclusions,
+        trust: &TrustAnchors,
     ) -> Result<Self, Failure> {
         let cluster = trust.cluster();
         let keyset_floor = trust.keyset_floor;
-        let heads = store.list(HEADS).await.map_err(unusable)?;
-        let is_left_out = |path: &str| named(path).is_some_and(|name| exclusions.backups.contains(&name));
+        let heads = store.list(HEADS_PREFIX).await.map_err(storage_failure)?;
+        let is_left_out = |path: &str| object_name_of(path).is_some_and(|name| exclusions.backups.contains(&name));
         let mut skipped = Vec::new();
         let mut newest = None;
         let mut outdated_authors = BTreeSet::new();
@@ -51,7 +51,7 @@ impl Search {
         for floor in [keyset_floor, 0] {
             let mut found_lease = None;
             for (path, _) in heads.iter().rev().filter(|(path, _)| !is_left_out(path)) {
-                let own_lease = named(path).map(|name| name.lease);
+                let own_lease = object_name_of(path).map(|name| name.lease);
                 let is_older_than_found = found_lease.is_some() && found_lease != own_lease;
                 if is_older_than_found {
                     break;
@@ -74,7 +74,7 @@ impl Search {
                             // An idle log can have several backups at the same position.
                             found_lease = own_lease;
                         }
-                        newest = newest.into_iter().chain([recovered]).max_by_key(Remains::age);
+                        newest = newest.into_iter().chain([recovered]).max_by_key(RecoveredCluster::recency);
                     }
                     Ok(None) => {}
                     // Do not fall back to an older backup if the storage does not answer now, or if this
@@ -92,6 +92,6 @@ impl Search {
                 break;
             }
         }
-        Ok(Self { heads, found: newest, skipped })
+        Ok(Self { heads, newest, skip_reasons: skipped })
     }
 }

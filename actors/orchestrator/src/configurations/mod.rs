@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use control::{Ledger, RecordSet, orders, policy::Selection};
+use control::{Ledger, RecordSet, orders, policy::SelectedPolicies};
 use protocol::{
     failure::Failure,
     ids::{DomainId, Hash},
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 /// The records that all clients of a domain receive.
 #[derive(Debug, Clone)]
-pub struct Configuration {
+pub struct DomainConfiguration {
     /// The hash of `records`.
     pub hash: Hash,
     /// The keyset, the domain, its storage, and the addresses of orchestrators that have moved.
@@ -29,20 +29,20 @@ pub struct Configuration {
 }
 
 /// The newest configuration of a domain. None while a record of it is missing here.
-type Newest = Option<Configuration>;
+type NewestConfiguration = Option<DomainConfiguration>;
 
 /// The watched configurations. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Configurations {
-    domains: Arc<Mutex<BTreeMap<DomainId, watch::Sender<Newest>>>>,
+pub struct WatchedConfigurations {
+    domains: Arc<Mutex<BTreeMap<DomainId, watch::Sender<NewestConfiguration>>>>,
     /// A hash of the inputs of `member_records` for all clients.
-    fleet: watch::Sender<Hash>,
+    fleet_digest: watch::Sender<Hash>,
 }
 
-impl Configurations {
+impl WatchedConfigurations {
     /// Subscribes to changes of the policies and orders.
-    pub fn follow_fleet(&self) -> watch::Receiver<Hash> {
-        self.fleet.subscribe()
+    pub fn subscribe_fleet(&self) -> watch::Receiver<Hash> {
+        self.fleet_digest.subscribe()
     }
 
     /// Wakes all watchers if the policies or orders have changed.
@@ -70,30 +70,31 @@ impl Configurations {
         }
 
         let digest = Hash(*hasher.finalize().as_bytes());
-        self.fleet.send_if_modified(|current| std::mem::replace(current, digest) != digest);
+        self.fleet_digest.send_if_modified(|current| std::mem::replace(current, digest) != digest);
     }
 
     /// Subscribes to a domain's configuration.
-    pub fn follow(&self, domain: DomainId, records: &RecordSet) -> watch::Receiver<Newest> {
+    pub fn subscribe_domain(&self, domain: DomainId, records: &RecordSet) -> watch::Receiver<NewestConfiguration> {
         let mut followed = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
-        let sender = followed.entry(domain).or_insert_with(|| watch::Sender::new(newest(&domain, records)));
+        let sender =
+            followed.entry(domain).or_insert_with(|| watch::Sender::new(build_configuration(&domain, records)));
         // The records may have changed since the last `update_domains`.
-        replace(sender, &domain, records);
+        publish_if_changed(sender, &domain, records);
         sender.subscribe()
     }
 
     /// Rebuilds the configurations after a change of the records, and wakes the affected watchers.
-    pub fn update(&self, records: &RecordSet) {
+    pub fn update_domains(&self, records: &RecordSet) {
         let mut followed = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
         followed.retain(|_, sender| sender.receiver_count() > 0);
         for (domain, sender) in followed.iter() {
-            replace(sender, domain, records);
+            publish_if_changed(sender, domain, records);
         }
     }
 }
 
 /// The records that all clients of a domain need. `None` if one is missing.
-pub fn configuration(domain: &DomainId, records: &RecordSet) -> Option<Vec<SignedRecord>> {
+pub fn domain_records(domain: &DomainId, records: &RecordSet) -> Option<Vec<SignedRecord>> {
     let repository = records.domain(domain)?.repository;
     let subjects = [Subject::Keyset, Subject::Domain(*domain), Subject::Storage(repository)];
     let needed = subjects.iter().map(|subject| records.winner(subject));
@@ -102,7 +103,11 @@ pub fn configuration(domain: &DomainId, records: &RecordSet) -> Option<Vec<Signe
 }
 
 /// The storages other than the domain's own that hold data of its members.
-pub fn storages<'a>(domain: &'a DomainId, records: &'a RecordSet, ledger: &'a Ledger) -> impl Iterator<Item = Subject> {
+pub fn other_storages<'a>(
+    domain: &'a DomainId,
+    records: &'a RecordSet,
+    ledger: &'a Ledger,
+) -> impl Iterator<Item = Subject> {
     let own = records.domain(domain).map(|domain| domain.repository);
     let others = records.storages().map(|storage| storage.repository).filter(move |other| Some(*other) != own);
     others.filter(|other| ledger.has_stored(other, domain)).map(Subject::Storage)
@@ -110,16 +115,16 @@ pub fn storages<'a>(domain: &'a DomainId, records: &'a RecordSet, ledger: &'a Le
 
 /// The additional records that one client needs: the policy index, the policies that select it, its storages, and its
 /// orders with the records that authorize their authors.
-pub fn of_member(
+pub fn member_records(
     enrollment: &Enrollment,
     records: &RecordSet,
     ledger: &Ledger,
     now: UnixMillis,
 ) -> Result<Vec<SignedRecord>, Failure> {
-    let selection = Selection::of(records, enrollment)?;
-    let orders = orders::to_send(ledger, enrollment, &selection.member, now);
+    let selection = SelectedPolicies::of(records, enrollment)?;
+    let orders = orders::to_send(ledger, enrollment, &selection.attributes, now);
 
-    let mut subjects: BTreeSet<Subject> = storages(&enrollment.domain, records, ledger).collect();
+    let mut subjects: BTreeSet<Subject> = other_storages(&enrollment.domain, records, ledger).collect();
     subjects.extend(selection.storage_candidates(records)?.iter().map(|storage| Subject::Storage(storage.repository)));
     if let Some(domain) = records.domain(&enrollment.domain) {
         subjects.remove(&Subject::Storage(domain.repository));
@@ -134,15 +139,15 @@ pub fn of_member(
     Ok(to_send)
 }
 
-fn newest(domain: &DomainId, records: &RecordSet) -> Newest {
-    let records = configuration(domain, records)?;
-    Some(Configuration { hash: Watch::edition(&records), records: Arc::new(records) })
+fn build_configuration(domain: &DomainId, records: &RecordSet) -> NewestConfiguration {
+    let records = domain_records(domain, records)?;
+    Some(DomainConfiguration { hash: Watch::edition(&records), records: Arc::new(records) })
 }
 
 /// Rebuilds a domain's configuration, and wakes its watchers only if the hash has changed.
-fn replace(sender: &watch::Sender<Newest>, domain: &DomainId, records: &RecordSet) {
-    let newest = newest(domain, records);
-    let hash = |edition: &Newest| edition.as_ref().map(|edition| edition.hash);
+fn publish_if_changed(sender: &watch::Sender<NewestConfiguration>, domain: &DomainId, records: &RecordSet) {
+    let newest = build_configuration(domain, records);
+    let hash = |edition: &NewestConfiguration| edition.as_ref().map(|edition| edition.hash);
     sender.send_if_modified(|current| {
         let has_changed = hash(current) != hash(&newest);
         if has_changed {

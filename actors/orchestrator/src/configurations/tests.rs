@@ -74,48 +74,48 @@ fn records() -> RecordSet {
 
 #[test]
 fn watcher_wakes_only_for_changes_to_its_domain() {
-    let configurations = Configurations::default();
+    let configurations = WatchedConfigurations::default();
     let mut set = records();
-    let mut waits = configurations.follow(OURS, &set);
+    let mut waits = configurations.subscribe_domain(OURS, &set);
     let first = waits.borrow_and_update().clone().unwrap();
-    assert_eq!(*first.records, configuration(&OURS, &set).unwrap());
+    assert_eq!(*first.records, domain_records(&OURS, &set).unwrap());
 
     add(&mut set, 1, domain(OTHER));
     add(&mut set, 1, Payload::ClientRevocation(Revocation::new(ClientId([9; 16]), "")));
-    configurations.update(&set);
+    configurations.update_domains(&set);
     assert!(!waits.has_changed().unwrap());
 
     add(&mut set, 2, domain(OURS));
-    configurations.update(&set);
+    configurations.update_domains(&set);
     assert!(waits.has_changed().unwrap());
     let second = waits.borrow_and_update().clone().unwrap();
     assert_ne!(first.hash, second.hash);
-    assert_eq!(second.hash, Watch::edition(&configuration(&OURS, &set).unwrap()));
+    assert_eq!(second.hash, Watch::edition(&domain_records(&OURS, &set).unwrap()));
 }
 
 #[test]
 fn new_watcher_sees_a_change_before_update_runs() {
-    let configurations = Configurations::default();
+    let configurations = WatchedConfigurations::default();
     let mut set = records();
-    let mut early = configurations.follow(OURS, &set);
+    let mut early = configurations.subscribe_domain(OURS, &set);
     early.mark_unchanged();
     add(&mut set, 2, domain(OURS));
-    let late = configurations.follow(OURS, &set);
-    let expected = Watch::edition(&configuration(&OURS, &set).unwrap());
+    let late = configurations.subscribe_domain(OURS, &set);
+    let expected = Watch::edition(&domain_records(&OURS, &set).unwrap());
     assert_eq!(late.borrow().as_ref().unwrap().hash, expected);
     assert!(early.has_changed().unwrap());
 }
 
 #[test]
 fn unknown_domain_can_be_watched_and_unwatched_domain_is_dropped() {
-    let configurations = Configurations::default();
+    let configurations = WatchedConfigurations::default();
     let mut set = records();
-    let waits = configurations.follow(OTHER, &set);
+    let waits = configurations.subscribe_domain(OTHER, &set);
     assert!(waits.borrow().is_none());
     add(&mut set, 1, domain(OTHER));
-    configurations.update(&set);
+    configurations.update_domains(&set);
     assert!(waits.borrow().is_some());
     drop(waits);
-    configurations.update(&set);
+    configurations.update_domains(&set);
     assert!(configurations.domains.lock().unwrap().is_empty());
 }

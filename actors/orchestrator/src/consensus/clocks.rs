@@ -5,27 +5,27 @@ use std::{
     time::Duration,
 };
 
-use actors_net::Peers;
-use control::clocks::{self, are_apart};
+use actors_net::PeerDialer;
+use control::clocks::{self, disagree};
 use env::Env;
 use protocol::{failure::Failure, ids::NodeId, time::UnixMillis};
 
 /// This node's clock, and what it knows of the others'. Clones share it.
 #[derive(Clone)]
-pub struct Clocks {
+pub struct VoterClocks {
     env: Env,
-    peers: Peers,
-    known: Arc<Mutex<clocks::Clocks>>,
+    peers: PeerDialer,
+    readings: Arc<Mutex<clocks::PeerClocks>>,
 }
 
-impl Clocks {
+impl VoterClocks {
     /// Knows of no other clock yet.
-    pub fn new(env: &Env, peers: &Peers) -> Self {
-        Self { env: env.clone(), peers: peers.clone(), known: Arc::default() }
+    pub fn new(env: &Env, peers: &PeerDialer) -> Self {
+        Self { env: env.clone(), peers: peers.clone(), readings: Arc::default() }
     }
 
     /// The local clock's time, which may be wrong.
-    pub fn own(&self) -> UnixMillis {
+    pub fn local_time(&self) -> UnixMillis {
         self.env.clock.now()
     }
 
@@ -34,35 +34,35 @@ impl Clocks {
     }
 
     /// Records a peer's clock reading.
-    pub fn note(&self, node: NodeId, time: UnixMillis) {
+    pub fn record_reading(&self, node: NodeId, time: UnixMillis) {
         let now = self.env.clock.monotonic();
-        self.known(|readings| readings.note(node, time, now));
+        self.with_readings(|readings| readings.record_reading(node, time, now));
     }
 
     /// Records the majority time that the leader reports.
     pub fn record_majority(&self, time: UnixMillis) {
         let now = self.env.clock.monotonic();
-        self.known(|readings| readings.record_majority(time, now));
+        self.with_readings(|readings| readings.record_majority(time, now));
     }
 
     /// The time that a majority agrees on, from the peers' own readings.
-    pub fn majority(&self) -> Option<UnixMillis> {
-        let peer_ids = self.others();
+    pub fn majority_time(&self) -> Option<UnixMillis> {
+        let peer_ids = self.peer_ids();
         let now = self.env.clock.monotonic();
-        self.known(|readings| readings.majority(&peer_ids, self.own(), now))
+        self.with_readings(|readings| readings.majority_time(&peer_ids, self.local_time(), now))
     }
 
     /// This node's best estimate of cluster time.
-    pub fn time(&self) -> Option<UnixMillis> {
-        let peer_ids = self.others();
+    pub fn agreed_time(&self) -> Option<UnixMillis> {
+        let peer_ids = self.peer_ids();
         let now = self.env.clock.monotonic();
-        self.known(|readings| readings.time(&peer_ids, self.own(), now))
+        self.with_readings(|readings| readings.agreed_time(&peer_ids, self.local_time(), now))
     }
 
     /// Fails if the local clock disagrees with cluster time.
-    pub fn check(&self) -> Result<(), Failure> {
-        let local_time = self.own();
-        match self.time().filter(|time| are_apart(local_time, *time)) {
+    pub fn check_local_clock(&self) -> Result<(), Failure> {
+        let local_time = self.local_time();
+        match self.agreed_time().filter(|time| disagree(local_time, *time)) {
             None => Ok(()),
             Some(time) => {
                 probe::sometimes("an orchestrator sends clients elsewhere, since its clock is wrong");
@@ -74,11 +74,11 @@ impl Clocks {
         }
     }
 
-    fn others(&self) -> Vec<NodeId> {
+    fn peer_ids(&self) -> Vec<NodeId> {
         self.peers.others().iter().map(|other| other.id()).collect()
     }
 
-    fn known<T>(&self, access: impl FnOnce(&mut clocks::Clocks) -> T) -> T {
-        access(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_readings<T>(&self, access: impl FnOnce(&mut clocks::PeerClocks) -> T) -> T {
+        access(&mut self.readings.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

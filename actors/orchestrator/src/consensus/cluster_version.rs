@@ -19,15 +19,15 @@ use super::types::RaftEntry;
 /// The high-water mark, and the versions that this program supports. Clones share it.
 #[derive(Debug, Clone)]
 pub struct VersionMarker {
-    versions: ClusterVersions,
-    marker: Arc<AtomicU8>,
+    supported: ClusterVersions,
+    highest: Arc<AtomicU8>,
 }
 
 impl VersionMarker {
     /// Fails unless this program supports the saved mark. `directory` names the directory in the error.
     pub fn new(versions: ClusterVersions, highest: u8, directory: &str) -> Result<Self, Failure> {
-        if versions.speaks(highest) {
-            return Ok(Self { versions, marker: Arc::new(AtomicU8::new(highest)) });
+        if versions.supports(highest) {
+            return Ok(Self { supported: versions, highest: Arc::new(AtomicU8::new(highest)) });
         }
         let remedy = if highest > versions.last {
             "run the newer version of nuthatch that wrote it"
@@ -41,45 +41,50 @@ impl VersionMarker {
     }
 
     /// The highest cluster version in the log, committed or not.
-    pub fn get(&self) -> u8 {
-        self.marker.load(Ordering::Acquire)
+    pub fn highest_version(&self) -> u8 {
+        self.highest.load(Ordering::Acquire)
     }
 
     /// The mark that these entries need, if it is a higher one.
     pub fn raised_by(&self, entries: &[RaftEntry]) -> Option<u8> {
-        entries.iter().flat_map(commands).filter_map(raises).max().filter(|version| *version > self.get())
+        entries
+            .iter()
+            .flat_map(commands_of)
+            .filter_map(raised_version)
+            .max()
+            .filter(|version| *version > self.highest_version())
     }
 
     /// Raises the mark. The new value must already be on disk.
     pub fn raise(&self, version: u8) {
-        self.marker.fetch_max(version, Ordering::AcqRel);
+        self.highest.fetch_max(version, Ordering::AcqRel);
     }
 
     /// Fails unless this program supports the cluster version.
-    pub fn check(&self, version: u8) -> Result<(), Failure> {
-        if self.versions.speaks(version) {
+    pub fn check_supported(&self, version: u8) -> Result<(), Failure> {
+        if self.supported.supports(version) {
             return Ok(());
         }
         Err(Failure::invalid(format!(
             "the cluster version is {version}, but this node's program supports {}: upgrade nuthatch on this node",
-            self.versions
+            self.supported
         )))
     }
 
     /// Refuses entries that this program does not know.
     pub fn check_entries(&self, entries: &[RaftEntry]) -> Result<(), Failure> {
-        entries.iter().flat_map(commands).try_for_each(|command| self.check(command.level()))
+        entries.iter().flat_map(commands_of).try_for_each(|command| self.check_supported(command.min_cluster_version()))
     }
 }
 
-fn commands(entry: &RaftEntry) -> &[Command] {
+fn commands_of(entry: &RaftEntry) -> &[Command] {
     match &entry.payload {
         EntryPayload::Normal(batch) => &batch.commands,
         _ => &[],
     }
 }
 
-fn raises(command: &Command) -> Option<u8> {
+fn raised_version(command: &Command) -> Option<u8> {
     match command {
         Command::RaiseVersion { level: version, .. } => Some(*version),
         _ => None,

@@ -12,27 +12,27 @@ use env::{Disk, Env, run_blocking};
 use protocol::failure::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::Log;
+use super::RaftLog;
 use crate::rounds;
 
 /// Has the gossip generation, which each start of the node raises.
 pub const GENERATION_FILE: &str = "generation";
 /// The file that is replaced.
-const FILE: &str = "disk-epoch";
+const EPOCH_FILE: &str = "disk-epoch";
 /// Holds an `EpochRecord` of it.
 const RECORD_FILE: &str = "disk-epoch-mark";
 /// A copy from the last interval before a crash passes as current, and only the peers can reveal that it is not.
-const INTERVAL: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct EpochRecord {
     inode: u64,
     born_ns: i128,
     generation: Vec<u8>,
 }
 
 /// The inode and birth time of a file. None if there is no birth time, because inode numbers alone are reused.
-fn identity(disk: &dyn Disk, name: &str) -> Option<(u64, i128)> {
+fn file_identity(disk: &dyn Disk, name: &str) -> Option<(u64, i128)> {
     let marker = disk.marker(name).ok()?;
     Some((marker.inode, marker.born_ns?))
 }
@@ -41,39 +41,39 @@ fn identity(disk: &dyn Disk, name: &str) -> Option<(u64, i128)> {
 ///
 /// A copy from a release up to 0.4.0 has neither of the two files, so restoring it leaves them as they are. It does
 /// bring back the generation of an earlier start.
-fn record(disk: &dyn Disk) -> Option<Record> {
-    let (inode, born_ns) = identity(disk, FILE)?;
-    Some(Record { inode, born_ns, generation: disk.read(GENERATION_FILE).ok()? })
+fn current_record(disk: &dyn Disk) -> Option<EpochRecord> {
+    let (inode, born_ns) = file_identity(disk, EPOCH_FILE)?;
+    Some(EpochRecord { inode, born_ns, generation: disk.read(GENERATION_FILE).ok()? })
 }
 
 /// Whether the directory is known to be the one that the node last wrote.
 pub(super) fn is_current(disk: &dyn Disk) -> bool {
-    let recorded = small_file::read::<Record>(disk, RECORD_FILE).ok().flatten();
-    recorded.is_some() && recorded == record(disk)
+    let recorded = small_file::read::<EpochRecord>(disk, RECORD_FILE).ok().flatten();
+    recorded.is_some() && recorded == current_record(disk)
 }
 
 /// Replaces `EPOCH_FILE`, and records its new inode and birth time. It does nothing on a file system without birth
 /// times.
-fn replace(disk: &dyn Disk) -> Result<(), Failure> {
-    if identity(disk, actors_net::identity::FILE).is_none() {
+fn replace_epoch_file(disk: &dyn Disk) -> Result<(), Failure> {
+    if file_identity(disk, actors_net::identity::FILE).is_none() {
         return Ok(());
     }
-    small_file::write(disk, FILE, &())?;
-    record(disk).map_or(Ok(()), |record| small_file::write(disk, RECORD_FILE, &record))
+    small_file::write(disk, EPOCH_FILE, &())?;
+    current_record(disk).map_or(Ok(()), |record| small_file::write(disk, RECORD_FILE, &record))
 }
 
 /// Makes every earlier copy of the directory recognizable. Returns whether it did.
-pub async fn renew(env: &Env, log: &Log) -> bool {
+pub async fn renew(env: &Env, log: &RaftLog) -> bool {
     if *log.rollback_suspected().borrow() {
         return false;
     }
     let disk = env.disk.clone();
-    let replaced = run_blocking(&*env.blocking, move || replace(&*disk)).await;
+    let replaced = run_blocking(&*env.blocking, move || replace_epoch_file(&*disk)).await;
     replaced.inspect_err(|failure| tracing::warn!(%failure, "cannot mark the data directory as current")).is_ok()
 }
 
 /// Renews at the start, and then whenever the vote or the log has changed.
-pub async fn run(env: Env, log: Log) {
+pub async fn run(env: Env, log: RaftLog) {
     let mut renewed_at = None;
     loop {
         let status = log.status();
@@ -81,6 +81,6 @@ pub async fn run(env: Env, log: Log) {
         if position != renewed_at && renew(&env, &log).await {
             renewed_at = position;
         }
-        rounds::wait(&*env.clock, INTERVAL).await;
+        rounds::wait(&*env.clock, RENEW_INTERVAL).await;
     }
 }

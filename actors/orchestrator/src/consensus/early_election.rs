@@ -9,17 +9,17 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 use openraft::Instant;
 use protocol::ids::NodeId;
 
-use super::{Core, ELECTION_MS};
+use super::{ELECTION_MS, RaftCore};
 use crate::rounds;
 
 /// Voters reject candidates during the leader's lease, which is the longest election timeout. The margin allows for
 /// another voter having received the last heartbeat a little later.
-pub(super) const AFTER_LEASE: Duration = Duration::from_millis(ELECTION_MS.end + 25);
+pub(super) const LEADER_LEASE_WAIT: Duration = Duration::from_millis(ELECTION_MS.end + 25);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-impl Core {
+impl RaftCore {
     /// Returns once this leader is silent and another one has been elected.
-    pub(super) async fn until_replaced(&self, voter: u64, node: NodeId) {
+    pub(super) async fn until_leader_replaced(&self, voter: u64, node: NodeId) {
         loop {
             self.env.clock.sleep(POLL_INTERVAL).await;
             let Some((current_leader, _)) = self.leader() else { continue };
@@ -69,7 +69,7 @@ impl Core {
         let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await;
         let Ok((vote, Some(heartbeat))) = state else { return };
         let term = vote.leader_id.term;
-        let has_lease_expired = vote.committed && Instant::elapsed(&heartbeat) >= AFTER_LEASE;
+        let has_lease_expired = vote.committed && Instant::elapsed(&heartbeat) >= LEADER_LEASE_WAIT;
         if has_lease_expired && self.contested_term.fetch_max(term, Ordering::Relaxed) < term {
             tracing::info!(term, "the leader does not respond; starting an election");
             // This fails only if Raft has stopped, which the waiting request reports.

@@ -13,31 +13,31 @@ use protocol::{
     wire,
 };
 
-use super::{Log, early_election::AFTER_LEASE, types::Raft};
+use super::{RaftLog, early_election::LEADER_LEASE_WAIT, types::Raft};
 
 /// The bound on a transfer, which spans all of its elections. Writes wait meanwhile.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for each election. The other voters reject every candidate during the leader's lease, which ends later if
 /// the leader has sent another heartbeat before it stepped down.
-const ELECTION_TIMEOUTS: [Duration; 3] = [AFTER_LEASE, Duration::from_millis(700), AFTER_LEASE];
+const ELECTION_TIMEOUTS: [Duration; 3] = [LEADER_LEASE_WAIT, Duration::from_millis(700), LEADER_LEASE_WAIT];
 
 /// Keeps a node from starting elections, in which the old leader could win its role back.
-struct Abstention<'a>(&'a Raft);
+struct ElectionAbstention<'a>(&'a Raft);
 
-impl<'a> Abstention<'a> {
+impl<'a> ElectionAbstention<'a> {
     fn begin(raft: &'a Raft) -> Self {
         raft.runtime_config().elect(false);
         Self(raft)
     }
 }
 
-impl Drop for Abstention<'_> {
+impl Drop for ElectionAbstention<'_> {
     fn drop(&mut self) {
         self.0.runtime_config().elect(true);
     }
 }
 
-impl Log {
+impl RaftLog {
     /// The voters that could take over from this node, with their ids. There are none unless it leads a quorum.
     pub fn successors(&self) -> Vec<(u64, NodeId)> {
         let quorum = self.quorum();
@@ -53,13 +53,13 @@ impl Log {
     pub async fn hand_over(&self, successors: &[(u64, NodeId)]) -> Result<NodeId, Failure> {
         let core = &self.core;
         let transfer = async {
-            let _no_writes = core.writing.write().await;
-            let _abstention = Abstention::begin(&core.raft);
+            let _no_writes = core.write_lock.write().await;
+            let _abstention = ElectionAbstention::begin(&core.raft);
             let mut remaining = successors.to_vec();
             loop {
                 let node = self.first_with_whole_log(&remaining).await?;
                 remaining.retain(|(_, other)| *other != node);
-                match core.peers.call(node, wire::TakeOver {}, TIMEOUT).await {
+                match core.peers.call(node, wire::TakeOver {}, HANDOVER_TIMEOUT).await {
                     // An older release does not know the call.
                     Err(failure) if failure.code == Code::Invalid && !remaining.is_empty() => {}
                     answer => return answer.map(|()| node),
@@ -67,7 +67,7 @@ impl Log {
             }
         };
         let timed_out = |_| Failure::retry("no other orchestrator took over in time");
-        tokio::time::timeout(TIMEOUT, transfer).await.map_err(timed_out)?
+        tokio::time::timeout(HANDOVER_TIMEOUT, transfer).await.map_err(timed_out)?
     }
 
     /// Waits until one of these voters has replicated the last entry, and returns its node. Fails if this node stops

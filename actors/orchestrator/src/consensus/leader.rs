@@ -8,9 +8,9 @@ use protocol::{
     wire,
 };
 
-use super::{ATTEMPT_TIMEOUT, Core, TIMEOUT, retries};
+use super::{ATTEMPT_TIMEOUT, PROPOSAL_TIMEOUT, RaftCore, retries};
 
-impl Core {
+impl RaftCore {
     pub(super) fn leader(&self) -> Option<(u64, NodeId)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -20,9 +20,9 @@ impl Core {
     }
 
     /// Waits until this node has applied `index`.
-    pub(super) async fn applied(&self, index: u64) -> Result<(), Failure> {
-        let mut progress = self.progress.clone();
-        let caught_up = tokio::time::timeout(TIMEOUT, progress.wait_for(|applied| *applied >= index)).await;
+    pub(super) async fn await_applied(&self, index: u64) -> Result<(), Failure> {
+        let mut progress = self.applied_index.clone();
+        let caught_up = tokio::time::timeout(PROPOSAL_TIMEOUT, progress.wait_for(|applied| *applied >= index)).await;
         match caught_up {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Failure::retry("this orchestrator lags behind the others: try another orchestrator")),
@@ -30,10 +30,10 @@ impl Core {
     }
 
     /// Writes one entry, if this node leads.
-    pub(super) async fn write(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
+    pub(super) async fn write_as_leader(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         self.check_versions(&commands)?;
-        let _writing = self.writing.read().await;
-        let entry = Entry { at: self.clocks.majority(), commands };
+        let _writing = self.write_lock.read().await;
+        let entry = Entry { at: self.clocks.majority_time(), commands };
         match self.raft.client_write(entry).await {
             Ok(written) => {
                 let outcomes = written.data.into_iter().map(without_view).collect();
@@ -53,25 +53,25 @@ impl Core {
     fn check_versions(&self, commands: &[Command]) -> Result<(), Failure> {
         let version = self.ledger.read().cluster_version();
         let is_unsupported = |command: &&Command| match command {
-            Command::RaiseVersion { level, .. } => !self.versions.speaks(*level),
-            command => command.level() > version,
+            Command::RaiseVersion { level, .. } => !self.supported_versions.supports(*level),
+            command => command.min_cluster_version() > version,
         };
         match commands.iter().find(is_unsupported) {
             None => Ok(()),
             Some(command) => Err(Failure::retry(format!(
                 "this needs cluster version {}, but this orchestrator is at {version}: try again after all \
                  orchestrators are upgraded",
-                command.level()
+                command.min_cluster_version()
             ))),
         }
     }
 
     /// Fills the view of a lease whose grant was applied here.
-    pub(super) fn with_view(&self, client: &ClientId, lease: Lease) -> Result<Lease, Failure> {
+    pub(super) fn fill_lease_view(&self, client: &ClientId, lease: Lease) -> Result<Lease, Failure> {
         let ledger = self.ledger.read();
-        match ledger.open_lease(&lease.id).and_then(|open| ledger.view(open)) {
+        match ledger.open_lease(&lease.id).and_then(|open| ledger.lease_view(open)) {
             Some(view) => Ok(Lease { view, ..lease }),
-            None => Err(ledger.ended(client, &lease.id)),
+            None => Err(ledger.lease_ended_failure(client, &lease.id)),
         }
     }
 
@@ -85,7 +85,7 @@ impl Core {
     }
 
     /// Runs `run_here` if this node is the leader and `call_leader` otherwise, retrying until the timeout or a cut-off.
-    async fn at_leader<T, Here, There, A, B>(&self, run_here: Here, call_leader: There) -> Result<T, Failure>
+    async fn run_at_leader<T, Here, There, A, B>(&self, run_here: Here, call_leader: There) -> Result<T, Failure>
     where
         Here: Fn() -> A,
         There: Fn(NodeId) -> B,
@@ -99,7 +99,7 @@ impl Core {
                     tokio::select! {
                         biased;
                         answer = call_leader(node) => Some(answer),
-                        () = Box::pin(self.until_replaced(voter, node)) => None,
+                        () = Box::pin(self.until_leader_replaced(voter, node)) => None,
                     }
                 }
                 None => None,
@@ -107,23 +107,23 @@ impl Core {
         };
         tokio::select! {
             biased;
-            answer = retries::until_answered(&*self.env.clock, TIMEOUT, attempt) => answer,
+            answer = retries::until_answered(&*self.env.clock, PROPOSAL_TIMEOUT, attempt) => answer,
             () = self.until_cut_off() => Err(retries::no_quorum()),
         }
     }
 
     /// Asks the leader for its read index, and waits until this node has applied it.
-    pub(super) async fn sync(&self) -> Result<(), Failure> {
+    pub(super) async fn catch_up(&self) -> Result<(), Failure> {
         let index = self
-            .at_leader(|| self.read_index(), |node| self.peers.call(node, wire::ReadIndex {}, ATTEMPT_TIMEOUT))
+            .run_at_leader(|| self.read_index(), |node| self.peers.call(node, wire::ReadIndex {}, ATTEMPT_TIMEOUT))
             .await?;
-        self.applied(index).await
+        self.await_applied(index).await
     }
 
     /// Has the leader commit these commands as one entry.
-    pub(super) async fn replicate(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
-        self.at_leader(
-            || self.write(commands.clone()),
+    pub(super) async fn commit_at_leader(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
+        self.run_at_leader(
+            || self.write_as_leader(commands.clone()),
             |node| self.peers.call(node, wire::Propose { commands: commands.clone() }, ATTEMPT_TIMEOUT),
         )
         .await

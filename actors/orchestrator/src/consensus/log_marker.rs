@@ -15,23 +15,23 @@ use actors_net::small_file;
 use env::Env;
 use protocol::failure::Failure;
 
-use crate::consensus::Log;
+use crate::consensus::RaftLog;
 
-pub(super) const FILE: &str = "log-began";
+pub(super) const MARKER_FILE: &str = "log-began";
 
 /// Remembers that the log has begun. Clones share it.
 #[derive(Clone)]
 pub struct LogMarker {
     env: Env,
-    noted: Arc<AtomicBool>,
+    is_written: Arc<AtomicBool>,
 }
 
 impl LogMarker {
     /// Reads the marker. Fails if the log was lost.
-    pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
+    pub async fn check(env: &Env, log: &RaftLog) -> Result<Self, Failure> {
         let disk = &*env.disk;
-        let is_written = is_noted(env)?;
-        let is_gone = log.is_lost() || (is_written && !log.has_begun().await);
+        let is_written = exists(env)?;
+        let is_gone = log.is_lost() || (is_written && !log.is_initialized().await);
         if is_gone {
             return Err(Failure::corrupt(format!(
                 "the Raft log in {} is lost, so this node can no longer vote: replace it with a node that has an \
@@ -39,26 +39,26 @@ impl LogMarker {
                 disk.location()
             )));
         }
-        Ok(Self { env: env.clone(), noted: Arc::new(AtomicBool::new(is_written)) })
+        Ok(Self { env: env.clone(), is_written: Arc::new(AtomicBool::new(is_written)) })
     }
 
     /// Writes the marker once the log is initialized. Called before each reply to another voter.
-    pub async fn note(&self, log: &Log) -> Result<(), Failure> {
-        if self.noted.load(Ordering::Acquire) || !log.has_begun().await {
+    pub async fn write_if_begun(&self, log: &RaftLog) -> Result<(), Failure> {
+        if self.is_written.load(Ordering::Acquire) || !log.is_initialized().await {
             return Ok(());
         }
         let disk = &*self.env.disk;
-        disk.replace(FILE, b"").map_err(|error| small_file::failure("write", disk, &error))?;
-        self.noted.store(true, Ordering::Release);
+        disk.replace(MARKER_FILE, b"").map_err(|error| small_file::disk_failure("write", disk, &error))?;
+        self.is_written.store(true, Ordering::Release);
         Ok(())
     }
 }
 
 /// Whether the marker exists.
-pub fn is_noted(env: &Env) -> Result<bool, Failure> {
-    match env.disk.read(FILE) {
+pub fn exists(env: &Env) -> Result<bool, Failure> {
+    match env.disk.read(MARKER_FILE) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(small_file::failure("read", &*env.disk, &error)),
+        Err(error) => Err(small_file::disk_failure("read", &*env.disk, &error)),
     }
 }

@@ -5,22 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_net::shared::Shared;
+use actors_net::shared::SingleWriter;
 use control::{
     RecordSet,
-    voting::voters::{Step, Voters, next_step},
+    voting::voters::{MembershipChange, RaftMembership, next_step},
 };
 use openraft::ChangeMembers;
 use protocol::{failure::Failure, ids::NodeId, replicated::Command};
 
-use super::{ATTEMPT_TIMEOUT, Core, Log, types::Member};
+use super::{ATTEMPT_TIMEOUT, RaftCore, RaftLog, types::RaftMember};
 
 /// A learner may become a voter when it lags by at most this many entries, which it quickly catches up on.
 const LAG_ENTRIES_MAX: u64 = 32;
 
-impl Log {
+impl RaftLog {
     /// Commits the newest keyset known here, unless the ledger already has it.
-    pub async fn admit_newest(&self, records: &Shared<RecordSet>) -> Result<(), Failure> {
+    pub async fn admit_newest_keyset(&self, records: &SingleWriter<RecordSet>) -> Result<(), Failure> {
         let keyset = {
             let admitted = self.ledger().read().keyset().map(|(number, _)| number);
             let records = records.read();
@@ -35,18 +35,20 @@ impl Log {
 
     /// Takes one step that brings the Raft membership closer to `roster`, which maps voter ids to nodes. `alive` are
     /// the nodes that answer. Returns the step, or `None` if this node does not lead or no step is possible.
-    pub async fn follow_roster(
+    pub async fn step_towards_roster(
         &self,
         roster: &BTreeMap<u64, NodeId>,
         alive: &BTreeSet<NodeId>,
-    ) -> Result<Option<Step>, Failure> {
-        let Some(step) = self.core.voters().and_then(|current| next_step(&current, roster, alive)) else {
+    ) -> Result<Option<MembershipChange>, Failure> {
+        let Some(step) = self.core.voter_progress().and_then(|current| next_step(&current, roster, alive)) else {
             return Ok(None);
         };
         let changes = match &step {
-            Step::Learn(voter, node) => ChangeMembers::AddNodes(BTreeMap::from([(*voter, Member { node: *node })])),
-            Step::Vote(voters) => ChangeMembers::ReplaceAllVoters(voters.clone()),
-            Step::Forget(voters) => ChangeMembers::RemoveNodes(voters.clone()),
+            MembershipChange::Learn(voter, node) => {
+                ChangeMembers::AddNodes(BTreeMap::from([(*voter, RaftMember { node: *node })]))
+            }
+            MembershipChange::Vote(voters) => ChangeMembers::ReplaceAllVoters(voters.clone()),
+            MembershipChange::Forget(voters) => ChangeMembers::RemoveNodes(voters.clone()),
         };
         let changed = tokio::time::timeout(ATTEMPT_TIMEOUT, self.core.raft.change_membership(changes, false)).await;
         match changed {
@@ -57,7 +59,7 @@ impl Log {
     }
 
     /// Whether, in this node's view, the voters match the roster and no change is in progress.
-    pub fn follows(&self, roster: &BTreeMap<u64, NodeId>) -> bool {
+    pub fn matches_roster(&self, roster: &BTreeMap<u64, NodeId>) -> bool {
         let metrics = self.core.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
@@ -68,16 +70,16 @@ impl Log {
     }
 
     /// Whether this node is a voter or learner, in its own view.
-    pub fn takes_part(&self) -> bool {
+    pub fn is_member(&self) -> bool {
         let metrics = self.core.raft.metrics();
         let metrics = metrics.borrow();
         metrics.membership_config.membership().get_node(&self.core.voter).is_some()
     }
 }
 
-impl Core {
+impl RaftCore {
     /// The membership and replication progress. `None` unless this node is the leader.
-    fn voters(&self) -> Option<Voters> {
+    fn voter_progress(&self) -> Option<RaftMembership> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         if metrics.current_leader != Some(self.voter) {
@@ -93,7 +95,7 @@ impl Core {
             .collect();
         caught_up.insert(self.voter);
         let membership = metrics.membership_config.membership();
-        Some(Voters {
+        Some(RaftMembership {
             configs: membership.get_joint_config().clone(),
             members: membership.nodes().map(|(voter, member)| (*voter, member.node)).collect(),
             caught_up,

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use actors_net::Peers;
-use control::voting::promises::{Promises, is_forgotten};
+use actors_net::PeerDialer;
+use control::voting::promises::{VoterPromises, has_forgotten_promise};
 use protocol::{
     failure::{Code, Failure},
     ids::NodeId,
@@ -21,37 +21,44 @@ use protocol::{
 use tokio::sync::watch;
 
 /// Short, because the peer answers from memory.
-const TIMEOUT: Duration = Duration::from_millis(1500);
+const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The peers' promises, and the state of this node's own rollback check. Clones share it.
 #[derive(Clone)]
-pub struct Memory(Arc<Inner>);
+pub struct PromiseTracker(Arc<TrackerState>);
 
-struct Inner {
+struct TrackerState {
     voter: u64,
     /// This node's latest promise on disk at startup.
-    kept: Promise,
-    others: Mutex<Others>,
+    own_promise: Promise,
+    others: Mutex<PeerPromises>,
     /// The peers consulted since startup.
-    met: Mutex<BTreeSet<NodeId>>,
+    consulted: Mutex<BTreeSet<NodeId>>,
     /// The explanation, once a peer has revealed a rollback.
-    verdict: watch::Sender<Option<String>>,
+    rollback_verdict: watch::Sender<Option<String>>,
     /// Whether a rollback is suspected, so that all peers must be consulted.
     rollback_suspected: watch::Sender<bool>,
 }
 
-struct Others {
-    promises: Promises,
-    unsaved: bool,
+struct PeerPromises {
+    promises: VoterPromises,
+    is_unsaved: bool,
 }
 
-impl Memory {
+impl PromiseTracker {
     /// Starts from this node's saved promise `own_promise` and the peers' saved `promises`.
-    pub fn new(voter: u64, own_promise: Promise, promises: Promises) -> Self {
-        let others = Mutex::new(Others { promises, unsaved: false });
+    pub fn new(voter: u64, own_promise: Promise, promises: VoterPromises) -> Self {
+        let others = Mutex::new(PeerPromises { promises, is_unsaved: false });
         let verdict = watch::Sender::new(None);
         let rollback_suspected = watch::Sender::new(false);
-        Self(Arc::new(Inner { voter, kept: own_promise, others, met: Mutex::default(), verdict, rollback_suspected }))
+        Self(Arc::new(TrackerState {
+            voter,
+            own_promise,
+            others,
+            consulted: Mutex::default(),
+            rollback_verdict: verdict,
+            rollback_suspected,
+        }))
     }
 
     /// Sets whether a rollback is suspected.
@@ -65,65 +72,65 @@ impl Memory {
     }
 
     /// Remembers another voter's promise.
-    pub fn note(&self, voter: u64, promise: Promise) {
+    pub fn record(&self, voter: u64, promise: Promise) {
         if voter != self.0.voter {
             let mut others = lock(&self.0.others);
-            others.unsaved |= others.promises.note(voter, promise);
+            others.is_unsaved |= others.promises.record(voter, promise);
         }
     }
 
     /// A voter's latest known promise.
-    pub fn of(&self, voter: u64) -> Option<Promise> {
-        lock(&self.0.others).promises.of(voter)
+    pub fn promise_of(&self, voter: u64) -> Option<Promise> {
+        lock(&self.0.others).promises.latest_of(voter)
     }
 
     /// The promises to save, if they have changed since the last call.
-    pub fn unsaved(&self) -> Option<Promises> {
+    pub fn take_unsaved(&self) -> Option<VoterPromises> {
         let mut others = lock(&self.0.others);
-        std::mem::take(&mut others.unsaved).then(|| others.promises.clone())
+        std::mem::take(&mut others.is_unsaved).then(|| others.promises.clone())
     }
 
     /// Watches for a detected rollback, which forbids voting.
-    pub fn verdict(&self) -> watch::Receiver<Option<String>> {
-        self.0.verdict.subscribe()
+    pub fn rollback_verdict(&self) -> watch::Receiver<Option<String>> {
+        self.0.rollback_verdict.subscribe()
     }
 
     /// Consults a peer once per run, or all peers if a rollback is suspected. Fails if one does not respond or reveals
     /// a rollback.
-    pub async fn consult(&self, peers: &Peers, node: NodeId) -> Result<(), Failure> {
+    pub async fn check_for_rollback(&self, peers: &PeerDialer, node: NodeId) -> Result<(), Failure> {
         if *self.0.rollback_suspected.borrow() {
             for other in peers.others() {
-                self.ask(peers, other.id()).await?;
+                self.compare_with_peer(peers, other.id()).await?;
             }
             self.0.rollback_suspected.send_replace(false);
         }
-        self.ask(peers, node).await
+        self.compare_with_peer(peers, node).await
     }
 
     /// Compares this disk with the promise that a peer remembers of it, once per run. Fails if the peer does not
     /// answer, or if any peer has revealed a rollback.
-    async fn ask(&self, peers: &Peers, node: NodeId) -> Result<(), Failure> {
-        if let Some(why) = &*self.0.verdict.borrow() {
+    async fn compare_with_peer(&self, peers: &PeerDialer, node: NodeId) -> Result<(), Failure> {
+        if let Some(why) = &*self.0.rollback_verdict.borrow() {
             return Err(Failure::retry(why));
         }
-        if lock(&self.0.met).contains(&node) {
+        if lock(&self.0.consulted).contains(&node) {
             return Ok(());
         }
-        let remembered = interpret_reply(peers.call(node, GetPromise { voter: self.0.voter }, TIMEOUT).await)?;
-        let kept = self.0.kept;
-        let mut consulted = lock(&self.0.met);
+        let remembered = interpret_reply(peers.call(node, GetPromise { voter: self.0.voter }, PEER_TIMEOUT).await)?;
+        let kept = self.0.own_promise;
+        let mut consulted = lock(&self.0.consulted);
         // A concurrent call may have finished first. This reply may then include promises made since startup.
         if consulted.contains(&node) {
             return Ok(());
         }
-        if is_forgotten(kept, remembered) {
+        if has_forgotten_promise(kept, remembered) {
             let Promise { term, index, .. } = remembered.unwrap_or_default();
             let why = format!(
                 "orchestrator {node} recorded that this node acknowledged log entry {index} in term {term}, but this \
                  node's disk holds only entry {} in term {}: the disk was rolled back to an earlier state",
                 kept.index, kept.term
             );
-            self.0.verdict.send_replace(Some(why.clone()));
+            self.0.rollback_verdict.send_replace(Some(why.clone()));
             return Err(Failure::retry(why));
         }
         consulted.insert(node);

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use actors_net::shared::Shared;
-use control::voting::quorum::Acknowledged;
+use actors_net::shared::SingleWriter;
+use control::voting::quorum::LeaderSupport;
 use env::Clock;
 use protocol::{
     failure::{Code, Failure},
@@ -17,122 +17,127 @@ use protocol::{
     wire,
 };
 
-use super::{Core, Log, retries};
+use super::{RaftCore, RaftLog, retries};
 
 type Vote = openraft::Vote<u64>;
 
 /// The time for which an acknowledgement counts. It spans five heartbeats, so that a lost one changes nothing.
-const RECENT: Duration = Duration::from_secs(2);
+const ACKNOWLEDGEMENT_LIFETIME: Duration = Duration::from_secs(2);
 /// The time for which the leader's report counts on a follower. It spans two requests.
 const REPORT_LIFETIME: Duration = Duration::from_millis(2500);
 /// The time without a quorum after which no election is expected to end soon.
-const CUT_OFF: Duration = Duration::from_secs(3);
+const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 /// The interval at which a waiting request checks for that, and thus the shortest wait.
 const CUT_OFF_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The acknowledgements that this node knows of. Clones share them.
 #[derive(Clone)]
-pub struct Acknowledgements {
+pub struct AcknowledgementTracker {
     clock: Arc<dyn Clock>,
-    state: Shared<State>,
+    state: SingleWriter<AcknowledgementState>,
 }
 
 /// Times are by the monotonic clock.
-struct State {
+struct AcknowledgementState {
     /// The last vote of this node that each voter has accepted, and when.
     received: BTreeMap<u64, (Vote, Duration)>,
-    report: Option<Report>,
+    leader_report: Option<LeaderReport>,
     /// The last time that there was a quorum, or else this node's start.
-    quorum_at: Duration,
+    last_quorum_at: Duration,
 }
 
 /// The leader's last answer to this follower.
-struct Report {
+struct LeaderReport {
     vote: Vote,
     acknowledging: BTreeSet<u64>,
     received_at: Duration,
 }
 
-impl Acknowledgements {
+impl AcknowledgementTracker {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let state = State { received: BTreeMap::new(), report: None, quorum_at: clock.monotonic() };
-        Self { clock, state: Shared::new(state) }
+        let state =
+            AcknowledgementState { received: BTreeMap::new(), leader_report: None, last_quorum_at: clock.monotonic() };
+        Self { clock, state: SingleWriter::new(state) }
     }
 
     /// Records that a voter has accepted a message of this leader.
     pub fn record(&self, voter: u64, vote: Vote) {
         let now = self.clock.monotonic();
         self.state.write(|state| {
-            state.received.retain(|_, (_, at)| now < *at + RECENT);
+            state.received.retain(|_, (_, at)| now < *at + ACKNOWLEDGEMENT_LIFETIME);
             state.received.insert(voter, (vote, now));
         });
     }
 
     fn is_recent(&self, voter: u64, vote: &Vote) -> bool {
         let now = self.clock.monotonic();
-        self.state.read().received.get(&voter).is_some_and(|(accepted, at)| accepted == vote && now < *at + RECENT)
+        self.state
+            .read()
+            .received
+            .get(&voter)
+            .is_some_and(|(accepted, at)| accepted == vote && now < *at + ACKNOWLEDGEMENT_LIFETIME)
     }
 
     /// The voters that the leader with this vote last reported as acknowledging it. `None` if there is no recent
     /// report.
-    fn reported(&self, vote: &Vote) -> Option<BTreeSet<u64>> {
+    fn reported_by_leader(&self, vote: &Vote) -> Option<BTreeSet<u64>> {
         let now = self.clock.monotonic();
         let state = self.state.read();
-        let report = state.report.as_ref()?;
+        let report = state.leader_report.as_ref()?;
         (report.vote == *vote && now < report.received_at + REPORT_LIFETIME).then(|| report.acknowledging.clone())
     }
 }
 
 /// Raft's view of the leader and the voters.
-struct Roles {
+struct RaftRoles {
     vote: Vote,
     leader: Option<(u64, NodeId)>,
     voters: BTreeMap<u64, NodeId>,
 }
 
-impl Core {
-    fn roles(&self) -> Roles {
+impl RaftCore {
+    fn roles(&self) -> RaftRoles {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         let with_node = |voter| Some((voter, membership.get_node(&voter)?.node));
-        Roles {
+        RaftRoles {
             vote: metrics.vote,
             leader: metrics.current_leader.and_then(with_node),
             voters: membership.voter_ids().filter_map(with_node).collect(),
         }
     }
 
-    pub(super) fn quorum(&self) -> Acknowledged {
-        let Roles { vote, leader, voters } = self.roles();
+    pub(super) fn quorum(&self) -> LeaderSupport {
+        let RaftRoles { vote, leader, voters } = self.roles();
         let acknowledging = match leader {
             Some((leader, _)) if leader == self.voter => {
                 let acknowledges =
-                    |voter, node| self.acknowledgements.is_recent(voter, &vote) && self.hears(voter, node);
+                    |voter, node| self.acknowledgements.is_recent(voter, &vote) && self.is_responsive(voter, node);
                 let recent = voters.iter().filter(|(voter, node)| **voter == leader || acknowledges(**voter, **node));
                 Some(recent.map(|(voter, _)| *voter).collect())
             }
-            Some((leader, node)) if self.hears(leader, node) => self.acknowledgements.reported(&vote),
+            Some((leader, node)) if self.is_responsive(leader, node) => self.acknowledgements.reported_by_leader(&vote),
             _ => None,
         };
-        let Some(acknowledging) = acknowledging else { return Acknowledged::none(voters.len()) };
+        let Some(acknowledging) = acknowledging else { return LeaderSupport::without_leader(voters.len()) };
 
-        let quorum = Acknowledged { leader: leader.map(|(voter, _)| voter), voters: voters.len(), acknowledging };
+        let quorum = LeaderSupport { leader: leader.map(|(voter, _)| voter), voter_count: voters.len(), acknowledging };
         if quorum.has_quorum() {
             let now = self.env.clock.monotonic();
-            self.acknowledgements.state.write(|state| state.quorum_at = now);
+            self.acknowledgements.state.write(|state| state.last_quorum_at = now);
         }
         quorum
     }
 
     /// Whether a voter is this node, or a peer that has not gone silent.
-    fn hears(&self, voter: u64, node: NodeId) -> bool {
+    fn is_responsive(&self, voter: u64, node: NodeId) -> bool {
         voter == self.voter || !self.peers.is_silent(node)
     }
 
     fn is_cut_off(&self) -> bool {
         !self.quorum().has_quorum()
-            && self.acknowledgements.state.read().quorum_at + CUT_OFF <= self.env.clock.monotonic()
+            && self.acknowledgements.state.read().last_quorum_at + CUT_OFF_AFTER <= self.env.clock.monotonic()
     }
 
     /// Returns when waiting for a leader has become pointless, so that the caller can try another orchestrator.
@@ -146,9 +151,9 @@ impl Core {
     }
 }
 
-impl Log {
+impl RaftLog {
     /// The voters that have recently acknowledged the leader. The caller must not hold the lock of the records.
-    pub fn quorum(&self) -> Acknowledged {
+    pub fn quorum(&self) -> LeaderSupport {
         self.core.quorum()
     }
 
@@ -175,23 +180,27 @@ impl Log {
     /// Asks the leader for its acknowledgements, if this node follows one.
     pub async fn refresh_quorum(&self) {
         let core = &self.core;
-        let Roles { vote, leader, voters } = core.roles();
+        let RaftRoles { vote, leader, voters } = core.roles();
         let Some((_, node)) = leader.filter(|(voter, _)| *voter != core.voter) else { return };
-        let acknowledging = match core.peers.call(node, wire::GetAcknowledgements {}, RECENT).await {
+        let acknowledging = match core.peers.call(node, wire::GetAcknowledgements {}, ACKNOWLEDGEMENT_LIFETIME).await {
             Ok(reported) => reported.into_iter().filter(|voter| voters.contains_key(voter)).collect(),
             // A leader of an older release does not know the call, so the voters that this node hears stand in.
-            Err(failure) if failure.code == Code::Invalid => {
-                voters.iter().filter(|(voter, node)| core.hears(**voter, **node)).map(|(voter, _)| *voter).collect()
-            }
+            Err(failure) if failure.code == Code::Invalid => voters
+                .iter()
+                .filter(|(voter, node)| core.is_responsive(**voter, **node))
+                .map(|(voter, _)| *voter)
+                .collect(),
             Err(_) => return,
         };
 
         let received_at = core.env.clock.monotonic();
-        core.acknowledgements.state.write(|state| state.report = Some(Report { vote, acknowledging, received_at }));
+        core.acknowledgements
+            .state
+            .write(|state| state.leader_report = Some(LeaderReport { vote, acknowledging, received_at }));
     }
 
     /// Returns at the next change of the vote, the leader or the membership after this call.
-    pub fn next_change(&self) -> impl Future<Output = ()> + use<> {
+    pub fn next_role_change(&self) -> impl Future<Output = ()> + use<> {
         let mut metrics = self.core.raft.server_metrics();
         metrics.mark_unchanged();
         async move {

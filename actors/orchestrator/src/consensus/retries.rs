@@ -7,7 +7,7 @@ use env::Clock;
 use protocol::failure::{Code, Failure};
 
 /// The delay between attempts, typically while there is no leader.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) fn no_quorum() -> Failure {
     Failure::retry(format!(
@@ -33,7 +33,7 @@ where
                 Some(answer) => return answer,
                 None => {}
             }
-            clock.sleep(PAUSE).await;
+            clock.sleep(RETRY_DELAY).await;
         }
     };
     match tokio::time::timeout(timeout, answered).await {

@@ -16,7 +16,7 @@ use std::{
 
 use actors_net::{
     db,
-    db::{Db, Io},
+    db::{Db, DbResult},
 };
 use control::Ledger;
 use env::Env;
@@ -36,16 +36,16 @@ use tokio::sync::watch;
 
 use super::{
     cluster_version::VersionMarker,
-    promises::Memory,
-    raft_snapshot::{Kept, META, RaftSnapshotStore, meta, undecodable},
-    types::{LogId, RaftEntry, StorageError, TypeConfig},
+    promises::PromiseTracker,
+    raft_snapshot::{META, RaftSnapshotStore, SavedRaftSnapshot, read_meta_value, undecodable},
+    types::{LogId, RaftEntry, RaftStorageError, TypeConfig},
 };
 
 /// Advice for a damaged log or Raft snapshot.
 pub const REMEDY: &str = "this node can no longer vote, because it may have lost votes or log entries that it \
                           acknowledged: remove it from the cluster and replace it with a node that has an empty data \
                           directory, which fetches the log from the others";
-const DATABASE: db::What = db::What { name: "log", remedy: REMEDY };
+const DATABASE: db::DbSpec = db::DbSpec { name: "log", remedy: REMEDY };
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
@@ -56,28 +56,28 @@ const LOST: &str = "lost";
 
 /// The log's storage. Clones share one database.
 #[derive(Clone)]
-pub struct Store {
+pub struct RaftLogStore {
     database: Db,
-    memory: Memory,
-    marker: VersionMarker,
+    promises: PromiseTracker,
+    version_marker: VersionMarker,
     snapshots: RaftSnapshotStore,
     /// The last commit index from openraft. The saved one may be an entry behind.
     committed: Arc<Mutex<Option<LogId>>>,
     /// Whether the log is lost while a Raft snapshot remains.
     is_lost: bool,
-    covered: watch::Sender<Covered>,
+    snapshot_coverage: watch::Sender<SnapshotCoverage>,
 }
 
 /// The part of the log that the current Raft snapshot covers.
 #[derive(Debug, Clone, Copy, Default)]
-struct Covered {
+struct SnapshotCoverage {
     /// The last covered entry.
     index: Option<u64>,
     /// Whether installing a received snapshot has failed.
-    is_broken: bool,
+    has_install_failed: bool,
 }
 
-impl Store {
+impl RaftLogStore {
     /// Opens the log in the data directory. `empty_ledger` is the ledger before the first entry. An unsupported cluster
     /// version is `Invalid`, and the log is left unchanged.
     pub async fn open(env: &Env, voter: u64, versions: ClusterVersions, empty_ledger: Ledger) -> Result<Self, Failure> {
@@ -91,7 +91,7 @@ impl Store {
         database.write(Durability::Immediate, create_tables).await.map_err(|error| database.failure(&error))?;
 
         let version = database
-            .read(|transaction| meta(transaction, CLUSTER_VERSION))
+            .read(|transaction| read_meta_value(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
         let version_marker =
             VersionMarker::new(versions, version.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
@@ -99,15 +99,15 @@ impl Store {
         if let Some(newest) = &newest {
             version_marker.raise(newest.snapshot.0.cluster_version());
         }
-        let snapshot_end = newest.and_then(|newest| newest.last());
+        let snapshot_end = newest.and_then(|newest| newest.last_log_id());
 
         let read_state = |transaction: &ReadTransaction| {
-            let lacks_vote = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && snapshot_end.is_some();
-            let is_lost = lacks_vote || meta(transaction, LOST)?.unwrap_or(false);
-            let own_promise = kept(transaction, snapshot_end)?;
-            let promises = meta(transaction, PROMISES)?;
-            let committed = meta::<Option<LogId>>(transaction, COMMITTED)?.flatten();
-            let purged = meta(transaction, PURGED)?;
+            let lacks_vote = read_meta_value::<Vote<u64>>(transaction, VOTE)?.is_none() && snapshot_end.is_some();
+            let is_lost = lacks_vote || read_meta_value(transaction, LOST)?.unwrap_or(false);
+            let own_promise = promise_on_disk(transaction, snapshot_end)?;
+            let promises = read_meta_value(transaction, PROMISES)?;
+            let committed = read_meta_value::<Option<LogId>>(transaction, COMMITTED)?.flatten();
+            let purged = read_meta_value(transaction, PURGED)?;
             Ok((own_promise, promises, committed, purged, is_lost))
         };
         let state = database.read(read_state).map_err(|error| database.failure(&error))?;
@@ -130,10 +130,13 @@ impl Store {
             )));
         }
         Ok(Self {
-            covered: watch::Sender::new(Covered { index: snapshot_end.map(|end| end.index), is_broken: false }),
+            snapshot_coverage: watch::Sender::new(SnapshotCoverage {
+                index: snapshot_end.map(|end| end.index),
+                has_install_failed: false,
+            }),
             database,
-            memory: Memory::new(voter, own_promise, promises.unwrap_or_default()),
-            marker: version_marker,
+            promises: PromiseTracker::new(voter, own_promise, promises.unwrap_or_default()),
+            version_marker,
             snapshots,
             committed: Arc::new(Mutex::new(committed)),
             is_lost,
@@ -141,8 +144,8 @@ impl Store {
     }
 
     /// The highest cluster version in the log.
-    pub fn marker(&self) -> &VersionMarker {
-        &self.marker
+    pub fn version_marker(&self) -> &VersionMarker {
+        &self.version_marker
     }
 
     /// Whether the log is lost while a Raft snapshot remains, which does not record this node's promises.
@@ -151,8 +154,8 @@ impl Store {
     }
 
     /// The voters' promises.
-    pub fn memory(&self) -> &Memory {
-        &self.memory
+    pub fn promises(&self) -> &PromiseTracker {
+        &self.promises
     }
 
     fn committed(&self) -> MutexGuard<'_, Option<LogId>> {
@@ -160,25 +163,25 @@ impl Store {
     }
 
     /// Runs one write transaction, which is durable when this returns.
-    async fn write<F>(&self, work: F) -> Result<(), StorageError>
+    async fn write<F>(&self, work: F) -> Result<(), RaftStorageError>
     where
-        F: FnOnce(&redb::WriteTransaction) -> Io<()> + Send + 'static,
+        F: FnOnce(&redb::WriteTransaction) -> DbResult<()> + Send + 'static,
     {
         self.database.write(Durability::Immediate, work).await.map_err(|error| self.write_error(error))
     }
 
     /// Logs the error with its remedy, which openraft's own message omits.
-    fn read_error(&self, error: redb::Error) -> StorageError {
+    fn read_error(&self, error: redb::Error) -> RaftStorageError {
         tracing::error!("{}", self.database.failure(&error));
         openraft::StorageIOError::read(&error).into()
     }
 
-    fn write_error(&self, error: redb::Error) -> StorageError {
+    fn write_error(&self, error: redb::Error) -> RaftStorageError {
         tracing::error!("{}", self.database.failure(&error));
         openraft::StorageIOError::write(&error).into()
     }
 
-    async fn write_meta<T: Serialize>(&self, key: &'static str, value: &T) -> Result<(), StorageError> {
+    async fn write_meta<T: Serialize>(&self, key: &'static str, value: &T) -> Result<(), RaftStorageError> {
         let bytes = codec::encode(value);
         self.write(move |transaction| {
             transaction.open_table(META)?.insert(key, bytes.as_slice())?;
@@ -187,12 +190,12 @@ impl Store {
         .await
     }
 
-    fn read_meta<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, StorageError> {
-        self.database.read(|transaction| meta(transaction, key)).map_err(|error| self.read_error(error))
+    fn read_meta<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, RaftStorageError> {
+        self.database.read(|transaction| read_meta_value(transaction, key)).map_err(|error| self.read_error(error))
     }
 
     /// Saves the commit index if it has risen since the last entry was written.
-    pub async fn save_commit_index(&self) -> Result<(), StorageError> {
+    pub async fn save_commit_index(&self) -> Result<(), RaftStorageError> {
         let Some(index) = *self.committed() else { return Ok(()) };
         if self.read_meta::<Option<LogId>>(COMMITTED)?.flatten() >= Some(index) {
             return Ok(());
@@ -206,25 +209,26 @@ impl Store {
     }
 
     /// Saves a Raft snapshot as the current one, unless that is newer.
-    pub async fn keep_raft_snapshot(&self, saved: Kept) -> Result<(), StorageError> {
-        let last = saved.last();
+    pub async fn save_raft_snapshot(&self, saved: SavedRaftSnapshot) -> Result<(), RaftStorageError> {
+        let last = saved.last_log_id();
         let version = saved.snapshot.0.cluster_version();
-        let is_saved = self.snapshots.keep(saved).await.map_err(|error| {
+        let is_saved = self.snapshots.save(saved).await.map_err(|error| {
             let failure = self.snapshots.failure(&error);
             tracing::error!("{failure}");
-            StorageError::from(openraft::StorageIOError::write_snapshot(None, &failure))
+            RaftStorageError::from(openraft::StorageIOError::write_snapshot(None, &failure))
         })?;
         if is_saved {
-            self.marker.raise(version);
+            self.version_marker.raise(version);
             // A newer snapshot may have been saved meanwhile.
-            self.covered.send_modify(|covered| covered.index = covered.index.max(last.map(|last| last.index)));
+            self.snapshot_coverage
+                .send_modify(|covered| covered.index = covered.index.max(last.map(|last| last.index)));
         }
         Ok(())
     }
 
     /// Signals that a received snapshot could not be installed, so that `purge` stops waiting.
-    pub fn give_up_raft_snapshot(&self) {
-        self.covered.send_modify(|covered| covered.is_broken = true);
+    pub fn report_failed_install(&self) {
+        self.snapshot_coverage.send_modify(|covered| covered.has_install_failed = true);
     }
 
     pub fn snapshots(&self) -> &RaftSnapshotStore {
@@ -232,7 +236,7 @@ impl Store {
     }
 }
 
-fn last_entry(transaction: &ReadTransaction) -> Io<Option<RaftEntry>> {
+fn last_entry(transaction: &ReadTransaction) -> DbResult<Option<RaftEntry>> {
     let table = transaction.open_table(ENTRIES)?;
     let Some((_, bytes)) = table.last()? else { return Ok(None) };
     codec::decode("log entry", bytes.value()).map(Some).map_err(|error| undecodable(&error))
@@ -240,9 +244,9 @@ fn last_entry(transaction: &ReadTransaction) -> Io<Option<RaftEntry>> {
 
 /// This node's latest promise according to its disk: the saved vote, and the highest index in the log or in the Raft
 /// snapshot, whose position is `snapshot_end`.
-fn kept(transaction: &ReadTransaction, snapshot_end: Option<LogId>) -> Io<Promise> {
-    let vote: Option<Vote<u64>> = meta(transaction, VOTE)?;
-    let purged: Option<LogId> = meta(transaction, PURGED)?;
+fn promise_on_disk(transaction: &ReadTransaction, snapshot_end: Option<LogId>) -> DbResult<Promise> {
+    let vote: Option<Vote<u64>> = read_meta_value(transaction, VOTE)?;
+    let purged: Option<LogId> = read_meta_value(transaction, PURGED)?;
     let last = last_entry(transaction)?.map(|entry| entry.log_id);
     let ends = [last, purged, snapshot_end];
     let leader = vote.map(|vote| *vote.leader_id()).unwrap_or_default();
@@ -253,11 +257,11 @@ fn kept(transaction: &ReadTransaction, snapshot_end: Option<LogId>) -> Io<Promis
     })
 }
 
-impl RaftLogReader<TypeConfig> for Store {
+impl RaftLogReader<TypeConfig> for RaftLogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, RaftStorageError> {
         let read = |transaction: &ReadTransaction| {
             let table = transaction.open_table(ENTRIES)?;
             let entries = table.range(range)?;
@@ -268,10 +272,10 @@ impl RaftLogReader<TypeConfig> for Store {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Store {
+impl RaftLogStorage<TypeConfig> for RaftLogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, RaftStorageError> {
         let last_purged_log_id: Option<LogId> = self.read_meta(PURGED)?;
         let last = self.database.read(last_entry).map_err(|error| self.read_error(error))?;
         let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
@@ -282,37 +286,37 @@ impl RaftLogStorage<TypeConfig> for Store {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), RaftStorageError> {
         self.write_meta(VOTE, vote).await
     }
 
     /// A restarted leader must stand for election again: in its old term it could
     /// answer "linearizable" reads from before acknowledged writes.
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, RaftStorageError> {
         let vote: Option<Vote<u64>> = self.read_meta(VOTE)?;
         Ok(vote.map(|vote| Vote { committed: false, ..vote }))
     }
 
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), RaftStorageError> {
         *self.committed() = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> Result<Option<LogId>, RaftStorageError> {
         Ok(*self.committed())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), RaftStorageError>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<RaftEntry> = entries.into_iter().collect();
-        let raised_version = self.marker.raised_by(&entries);
+        let raised_version = self.version_marker.raised_by(&entries);
         let entries: Vec<(u64, Vec<u8>)> =
             entries.iter().map(|entry| (entry.log_id.index, codec::encode(entry))).collect();
         let committed = codec::encode(&*self.committed());
-        let promises = self.memory.unsaved().map(|promises| codec::encode(&promises));
+        let promises = self.promises.take_unsaved().map(|promises| codec::encode(&promises));
         self.write(move |transaction| {
             let mut table = transaction.open_table(ENTRIES)?;
             for (index, bytes) in &entries {
@@ -330,13 +334,13 @@ impl RaftLogStorage<TypeConfig> for Store {
         })
         .await?;
         if let Some(raised_version) = raised_version {
-            self.marker.raise(raised_version);
+            self.version_marker.raise(raised_version);
         }
         callback.log_io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
+    async fn truncate(&mut self, from: LogId) -> Result<(), RaftStorageError> {
         probe::sometimes("entries that were never decided are cut off the log");
         self.write(move |transaction| {
             transaction.open_table(ENTRIES)?.retain_in(from.index.., |_, _| false)?;
@@ -347,11 +351,12 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     /// Waits until a saved snapshot covers `through`. A received snapshot is installed concurrently; until then these
     /// entries are the only copy, and new ones must not leave a gap after them.
-    async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
-        let mut covered = self.covered.subscribe();
-        let is_settled = |covered: &Covered| covered.is_broken || covered.index >= Some(through.index);
+    async fn purge(&mut self, through: LogId) -> Result<(), RaftStorageError> {
+        let mut covered = self.snapshot_coverage.subscribe();
+        let is_settled =
+            |covered: &SnapshotCoverage| covered.has_install_failed || covered.index >= Some(through.index);
         // `self` holds the sender.
-        let is_broken = covered.wait_for(is_settled).await.is_ok_and(|covered| covered.is_broken);
+        let is_broken = covered.wait_for(is_settled).await.is_ok_and(|covered| covered.has_install_failed);
         if is_broken {
             let failure = Failure::internal("cannot install a received Raft snapshot");
             return Err(openraft::StorageIOError::write(&failure).into());

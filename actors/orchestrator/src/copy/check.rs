@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use control::copies::{Holdings, Listing, Object, commit_key, record_damage};
+use control::copies::{CopiedObject, CopyContents, LocationListing, commit_key, record_damage};
 use protocol::{
     failure::{Code, Failure},
     ids::SnapshotId,
@@ -17,15 +17,15 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{Task, concurrent, mark::CopiedDomain, round::ATTESTATION_TIMEOUT, store::Content};
+use super::{LocationTask, concurrent, mark::CopiedDomain, round::ATTESTATION_TIMEOUT, store::ObjectContent};
 use crate::damage::inventory;
 
 /// The passes of one check. A mark may come across further rot, whose effect only the next pass finds.
-const PASSES_MAX: u32 = 3;
+const CHECK_PASSES_MAX: u32 = 3;
 
 /// The reasons for a check, besides the damage that the ledger knows.
 #[derive(Default)]
-pub(super) struct Leads {
+pub(super) struct DamageHints {
     /// The objects that a round could not read in the primary.
     pub skipped: Vec<ObjectKey>,
     /// Whether a sweep has found a snapshot incomplete.
@@ -43,42 +43,43 @@ fn count_harmful(damage: &CopyDamage, before: &CopyDamage, counted_before: u64) 
     if harmless < total { total - harmless } else { total.max(1) }
 }
 
-impl Task {
+impl LocationTask {
     /// Checks and records what the copy lacks from before `began`. Returns the value for `CopyRound::damaged`.
-    pub(super) async fn check_damage(&self, began: UnixMillis, hints: &Leads) -> Result<u64, Failure> {
-        let before = self.state()?;
+    pub(super) async fn check_damage(&self, began: UnixMillis, hints: &DamageHints) -> Result<u64, Failure> {
+        let before = self.location_state()?;
         let mut damage = CopyDamage::default();
-        for _ in 0..PASSES_MAX {
-            let recorded = Holdings::of(&self.state()?).damage().clone();
+        for _ in 0..CHECK_PASSES_MAX {
+            let recorded = CopyContents::of(&self.location_state()?).damage().clone();
             damage = Box::pin(self.find_damage(began, &recorded, hints)).await?;
-            if damage == recorded || !self.records_damage() {
+            if damage == recorded || !self.can_record_copy_damage() {
                 break;
             }
-            self.step(CopyStep::Checked { damage: Box::new(damage.clone()), examined: recorded.unchecked }).await?;
-            self.context.log.sync().await?;
+            self.commit_step(CopyStep::Checked { damage: Box::new(damage.clone()), examined: recorded.unchecked })
+                .await?;
+            self.context.log.catch_up().await?;
             if !self.has_unchecked_damage()? {
                 break;
             }
         }
 
-        let holdings = Holdings::after_round(began, damage);
+        let holdings = CopyContents::after_round(began, damage);
         let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
         if shortfall.is_some_and(|shortfall| shortfall.curable > 0) {
-            Box::pin(self.look_for_losses_in_primary()).await;
+            Box::pin(self.check_primary_for_losses()).await;
         }
         Ok(self.count_damaged(began, holdings.damage(), &before))
     }
 
     /// Whether an object was found corrupt in the copy since its last check.
     pub(super) fn has_unchecked_damage(&self) -> Result<bool, Failure> {
-        Ok(self.state()?.damage().is_some_and(|damage| !damage.unchecked.is_empty()))
+        Ok(self.location_state()?.damage().is_some_and(|damage| !damage.unchecked.is_empty()))
     }
 
     /// The number of missing and corrupt objects, if the copy is incomplete because of them. `before` is the copy's
     /// state before this damage was recorded.
     pub(super) fn count_damaged(&self, began: UnixMillis, damage: &CopyDamage, before: &LocationState) -> u64 {
-        let is_incomplete = if self.records_damage() {
-            let holdings = Holdings::after_round(began, damage.clone());
+        let is_incomplete = if self.can_record_copy_damage() {
+            let holdings = CopyContents::after_round(began, damage.clone());
             let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
             shortfall.is_some_and(|shortfall| shortfall.snapshots > 0)
         } else {
@@ -91,8 +92,8 @@ impl Task {
 
     /// Compares the primary's index with its listing, and waits for attestation. The primary would have sent what the
     /// copy lacks, so it has probably lost that data without knowing.
-    async fn look_for_losses_in_primary(&self) {
-        for domain in self.domains() {
+    async fn check_primary_for_losses(&self) {
+        for domain in self.stored_domains() {
             if let Err(failure) = Box::pin(inventory::check_all(&self.context, self.repository(), domain)).await {
                 tracing::warn!(%failure, "cannot check the primary for the objects that a copy lacks");
             }
@@ -107,9 +108,9 @@ impl Task {
         &self,
         began: UnixMillis,
         recorded: &CopyDamage,
-        hints: &Leads,
+        hints: &DamageHints,
     ) -> Result<CopyDamage, Failure> {
-        let primary_damage = self.known_damage();
+        let primary_damage = self.primary_damage();
         let lost_in_primary: BTreeSet<ObjectKey> =
             primary_damage.suspects.iter().chain(&hints.skipped).copied().collect();
         let candidates: BTreeSet<ObjectKey> = lost_in_primary.iter().copied().chain(recorded.keys()).collect();
@@ -124,7 +125,7 @@ impl Task {
         let is_old_commit = |key: ObjectKey| {
             matches!(key.prefix, ObjectPrefix::Snapshot(_)) && !required.contains(&key) && !candidates.contains(&key)
         };
-        let listing = self.own.list_all_unordered(|object| object.key().is_some_and(is_old_commit)).await?.objects;
+        let listing = self.target.list_all_unordered(|object| object.key().is_some_and(is_old_commit)).await?.objects;
         let is_listed = |key: ObjectKey| listing.contains(&key.into());
 
         let corrupt = self.corrupt_among(&candidates, &listing).await?;
@@ -143,7 +144,7 @@ impl Task {
         let ledger = self.context.log.ledger().read();
         let lacks_data = |snapshot: &SnapshotRecord| {
             // A snapshot from after the start of the round is not expected in the copy yet.
-            let is_absent = ledger.corrected(snapshot.at) < began && !is_listed(commit_key(snapshot));
+            let is_absent = ledger.corrected_time(snapshot.at) < began && !is_listed(commit_key(snapshot));
             is_absent || incomplete.contains(&snapshot.id)
         };
         Ok(record_damage(&ledger, &self.repository(), objects, lacks_data))
@@ -151,25 +152,30 @@ impl Task {
 
     /// Reads those of these objects that the copy lists, and returns the ones that are not intact. An archive is not
     /// read.
-    async fn corrupt_among(&self, keys: &BTreeSet<ObjectKey>, listing: &Listing) -> Result<Listing, Failure> {
+    async fn corrupt_among(
+        &self,
+        keys: &BTreeSet<ObjectKey>,
+        listing: &LocationListing,
+    ) -> Result<LocationListing, Failure> {
         if self.is_archive() {
-            return Ok(Listing::default());
+            return Ok(LocationListing::default());
         }
-        let objects = keys.iter().map(|key| Object::from(*key));
-        let listed: Listing = objects.filter_map(|object| Some((object, listing.get(&object)?))).collect();
-        let is_corrupt = |object, _| async move { Ok(!matches!(self.own.read(object).await?, Content::Intact(_))) };
-        concurrent::select(&listed, self.own.bytes_in_flight(), is_corrupt).await
+        let objects = keys.iter().map(|key| CopiedObject::from(*key));
+        let listed: LocationListing = objects.filter_map(|object| Some((object, listing.len_of(&object)?))).collect();
+        let is_corrupt =
+            |object, _| async move { Ok(!matches!(self.target.read(object).await?, ObjectContent::Intact(_))) };
+        concurrent::filter_objects(&listed, self.target.bytes_in_flight(), is_corrupt).await
     }
 
     /// The snapshots that have a commit in the copy, and lack data there. If the copy cannot be marked, the primary's
     /// attestation stands in, because a round has sent the copy all that is intact there.
     async fn incomplete_snapshots(
         &self,
-        listing: &Listing,
-        corrupt: &Listing,
+        listing: &LocationListing,
+        corrupt: &LocationListing,
     ) -> Result<BTreeSet<SnapshotId>, Failure> {
         let mut incomplete = BTreeSet::new();
-        for domain in self.domains() {
+        for domain in self.stored_domains() {
             if !self.is_archive() {
                 let copied = CopiedDomain::new(self, domain, listing)?.with_corrupt(corrupt);
                 match Box::pin(copied.mark_and_repair()).await {
@@ -178,16 +184,18 @@ impl Task {
                         continue;
                     }
                     Err(failure) if failure.code != Code::Invalid => return Err(failure),
-                    Err(failure) => tracing::warn!(%failure, copy = self.own.name(), "cannot check a copy's snapshots"),
+                    Err(failure) => {
+                        tracing::warn!(%failure, copy = self.target.name(), "cannot check a copy's snapshots")
+                    }
                 }
             }
-            incomplete.extend(self.known_damage().incomplete.remove(&domain).unwrap_or_default());
+            incomplete.extend(self.primary_damage().incomplete.remove(&domain).unwrap_or_default());
         }
         Ok(incomplete)
     }
 
     fn is_archive(&self) -> bool {
-        self.own.location.storage.has(StorageFlag::Archive)
+        self.target.location.storage.has_flag(StorageFlag::Archive)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Works on many objects at once, within bounds on requests and memory.
 
-use control::copies::{Listing, Object};
+use control::copies::{CopiedObject, LocationListing};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use protocol::{failure::Failure, limits};
 
@@ -10,7 +10,11 @@ const FAILURES_MAX: usize = 8;
 
 /// Runs `work` on each object, with at most `bytes_max` in flight unless a single object is longer. Returns the objects
 /// for which it returned true, or the first failure once the work in flight has ended.
-pub async fn select<A>(objects: &Listing, bytes_max: u64, work: impl Fn(Object, u64) -> A) -> Result<Listing, Failure>
+pub async fn filter_objects<A>(
+    objects: &LocationListing,
+    bytes_max: u64,
+    work: impl Fn(CopiedObject, u64) -> A,
+) -> Result<LocationListing, Failure>
 where
     A: Future<Output = Result<bool, Failure>>,
 {
@@ -18,7 +22,7 @@ where
     let mut running = FuturesUnordered::new();
     let mut next = waiting.next();
     let mut bytes_free = bytes_max;
-    let mut selected = Listing::default();
+    let mut selected = LocationListing::default();
     let mut failures = Vec::new();
     loop {
         while let Some((object, len)) = next
@@ -43,7 +47,7 @@ where
 }
 
 /// Runs a request without a body for each object.
-pub async fn for_each<A>(objects: &Listing, work: impl Fn(Object, u64) -> A) -> Result<(), Failure>
+pub async fn for_each<A>(objects: &LocationListing, work: impl Fn(CopiedObject, u64) -> A) -> Result<(), Failure>
 where
     A: Future<Output = Result<(), Failure>>,
 {
@@ -51,14 +55,14 @@ where
         let done = work(object, len);
         async move { done.await.map(|()| false) }
     };
-    select(objects, u64::MAX, work).await.map(drop)
+    filter_objects(objects, u64::MAX, work).await.map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
 
-    use control::copies::Directory;
+    use control::copies::ObjectDirectory;
     use protocol::{
         ids::{DomainId, LeaseId, Sha256},
         names::ObjectName,
@@ -66,10 +70,10 @@ mod tests {
 
     use super::*;
 
-    fn packs(count: u64, len: u64) -> Listing {
+    fn packs(count: u64, len: u64) -> LocationListing {
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
         (0..count)
-            .map(|index| (Object { directory: Directory::Pack(DomainId([0; 16])), name: name(index) }, len))
+            .map(|index| (CopiedObject { directory: ObjectDirectory::Pack(DomainId([0; 16])), name: name(index) }, len))
             .collect()
     }
 
@@ -78,14 +82,14 @@ mod tests {
         for (len, expected) in [(1, limits::COPY_OBJECTS_IN_FLIGHT), (300, 3), (5000, 1)] {
             let running = &Cell::new(0_usize);
             let most = &Cell::new(0_usize);
-            let work = |object: Object, _| async move {
+            let work = |object: CopiedObject, _| async move {
                 running.set(running.get() + 1);
                 most.set(most.get().max(running.get()));
                 tokio::task::yield_now().await;
                 running.set(running.get() - 1);
                 Ok(object.name.lease.index < 7)
             };
-            assert_eq!(select(&packs(100, len), 1000, work).await.unwrap().count(), 7);
+            assert_eq!(filter_objects(&packs(100, len), 1000, work).await.unwrap().count(), 7);
             assert_eq!(most.get(), expected);
         }
     }

@@ -27,9 +27,9 @@ mod waiver;
 
 use std::collections::BTreeSet;
 
-use actors_net::shared::Shared;
-use control::{copies::Due, ledger::KnownDamage};
-use env::{ObjectStore as _, store::Deletion};
+use actors_net::shared::SingleWriter;
+use control::{copies::DueCopyWork, ledger::KnownDamage};
+use env::{ObjectStore as _, store::DeleteEffect};
 use protocol::{
     failure::Failure,
     ids::{DomainId, LeaseId, RepositoryId},
@@ -40,52 +40,52 @@ use protocol::{
 };
 
 pub use self::round::LastRound;
-use self::{progress::Progress, store::LocationStore};
-use crate::{consensus::unexpected, context::Context};
+use self::{progress::PhaseProgress, store::LocationStore};
+use crate::{consensus::unexpected_result, context::Context};
 
 /// The work on one location, under one claim and one version of the storage's record.
-pub struct Task {
+pub struct LocationTask {
     pub context: Context,
     /// The location that is worked on.
-    pub own: LocationStore,
+    pub target: LocationStore,
     /// The primary, which may be the same location.
     primary: LocationStore,
     storage: Storage,
     claim: LeaseId,
-    progress: Progress,
+    progress: PhaseProgress,
     /// The suspect objects that a repair has found damaged in this primary. Retries do not download them again unless a
     /// copy can replace them.
-    confirmed_damage: Shared<BTreeSet<ObjectKey>>,
+    confirmed_damage: SingleWriter<BTreeSet<ObjectKey>>,
 }
 
 /// The state that a leader keeps between the runs in one location.
 #[derive(Default)]
-pub struct Memory {
+pub struct LocationMemory {
     /// Its last complete round.
-    pub round: Option<LastRound>,
+    pub last_round: Option<LastRound>,
     /// The damage that the copy's packs could not repair. Searching them again would be as expensive as a sweep.
-    pub unsalvaged: Option<KnownDamage>,
+    pub unsalvaged_damage: Option<KnownDamage>,
     /// The number of sweeps in a row that a failed request has stopped.
     failed_sweeps: u32,
     /// The objects and bytes that the current run has deleted. It sweeps a full copy both before and after its round.
     deleted: (u64, u64),
-    is_probed: bool,
+    is_protection_probed: bool,
 }
 
-impl Task {
+impl LocationTask {
     /// Claims a location.
-    pub async fn open(context: &Context, storage: &Storage, slot: Slot) -> Result<Self, Failure> {
+    pub async fn claim_location(context: &Context, storage: &Storage, slot: Slot) -> Result<Self, Failure> {
         let target = LocationStore::open(context, storage, slot)?;
         let primary = LocationStore::open(context, storage, storage.primary().slot)?;
         let claim = match context.log.propose(Command::ClaimLocation { repository: storage.repository, slot }).await? {
             Applied::Claimed(claim) => claim,
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_result(&other)),
         };
-        let progress = Progress::new(context.env.clock.clone());
+        let progress = PhaseProgress::new(context.env.clock.clone());
         let context = context.clone();
         let storage = storage.clone();
-        let confirmed_damage = Shared::new(BTreeSet::new());
-        let task = Self { context, own: target, primary, storage, claim, progress, confirmed_damage };
+        let confirmed_damage = SingleWriter::new(BTreeSet::new());
+        let task = Self { context, target, primary, storage, claim, progress, confirmed_damage };
         task.check_claim().await?;
         Ok(task)
     }
@@ -95,8 +95,8 @@ impl Task {
     }
 
     /// The location's state in the ledger. It fails if another leader has claimed the location.
-    pub fn state(&self) -> Result<LocationState, Failure> {
-        let state = self.context.log.ledger().read().location_state(&self.repository(), self.own.location.slot);
+    pub fn location_state(&self) -> Result<LocationState, Failure> {
+        let state = self.context.log.ledger().read().location_state(&self.repository(), self.target.location.slot);
         if state.claim == Some(self.claim) {
             Ok(state)
         } else {
@@ -112,59 +112,69 @@ impl Task {
     }
 
     /// The damage in the primary.
-    pub fn known_damage(&self) -> KnownDamage {
+    pub fn primary_damage(&self) -> KnownDamage {
         self.context.log.ledger().read().known_damage(&self.repository())
     }
 
     /// Whether the cluster is new enough to record what a copy lacks.
-    fn records_damage(&self) -> bool {
+    fn can_record_copy_damage(&self) -> bool {
         self.context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE
     }
 
     /// Commits one step to the log.
-    pub async fn step(&self, step: CopyStep) -> Result<(), Failure> {
+    pub async fn commit_step(&self, step: CopyStep) -> Result<(), Failure> {
         let repository = self.repository();
-        let slot = self.own.location.slot;
+        let slot = self.target.location.slot;
         let claim = self.claim;
         self.context.log.propose(Command::Copy { repository, slot, claim, step }).await.map(drop)
     }
 
     /// Fails unless this location and the primary are online.
     pub async fn check_online(&self) -> Result<(), Failure> {
-        let (target, primary) = tokio::join!(self.own.check_marker(), self.primary.check_marker());
+        let (target, primary) = tokio::join!(self.target.check_marker(), self.primary.check_marker());
         target.and(primary)
     }
 
     /// Does the work that is due, and reports its progress.
-    pub async fn run(&self, due: Due, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
+    pub async fn run(
+        &self,
+        due: DueCopyWork,
+        request: CopyRequest,
+        memory: &mut LocationMemory,
+    ) -> Result<(), Failure> {
         self.progress.begin_listing();
         memory.deleted = (0, 0);
         tokio::select! {
             biased;
-            done = Box::pin(self.work(due, request, memory)) => done,
+            done = Box::pin(self.run_due_work(due, request, memory)) => done,
             failure = Box::pin(self.report_progress()) => Err(failure),
         }
     }
 
     /// Runs the round, the scrub and the sweep, as far as they are due. A failed scrub is reported only after the
     /// sweep.
-    async fn work(&self, due: Due, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
+    async fn run_due_work(
+        &self,
+        due: DueCopyWork,
+        request: CopyRequest,
+        memory: &mut LocationMemory,
+    ) -> Result<(), Failure> {
         if due.round {
-            let mut round = Box::pin(self.round(memory)).await;
+            let mut round = Box::pin(self.run_round(memory)).await;
             if round.is_err() && due.sweep && request.prune {
                 // The copy may be full, and the sweep may free enough space.
                 Box::pin(self.sweep(request, memory)).await?;
-                round = Box::pin(self.round(memory)).await;
+                round = Box::pin(self.run_round(memory)).await;
             }
             round?;
         }
-        if due.sweep || (due.round && !memory.is_probed) {
-            memory.is_probed = self.probe_protection().await;
+        if due.sweep || (due.round && !memory.is_protection_probed) {
+            memory.is_protection_probed = self.probe_protection().await;
         }
-        let scrubbed = Box::pin(self.scrub(due.prefixes)).await;
+        let scrubbed = Box::pin(self.scrub(due.scrub_prefixes)).await;
         // A disk may be unplugged next, so the effect of the rot that the scrub could not repair is found now.
-        if scrubbed.is_ok() && !self.own.is_primary && self.has_unchecked_damage()? {
-            Box::pin(self.round(memory)).await?;
+        if scrubbed.is_ok() && !self.target.is_primary && self.has_unchecked_damage()? {
+            Box::pin(self.run_round(memory)).await?;
         }
         if due.sweep {
             Box::pin(self.sweep(request, memory)).await?;
@@ -174,19 +184,19 @@ impl Task {
 
     /// Records whether a delete in this location can be undone. Returns false if that could not be determined.
     async fn probe_protection(&self) -> bool {
-        let protection = match self.own.objects.deletion().await {
-            Ok(Deletion::Delayed) => DeleteProtection::Delayed,
-            Ok(Deletion::Immediate(why)) => DeleteProtection::Immediate(why),
-            Ok(Deletion::Refused(why)) => DeleteProtection::Refused(why),
+        let protection = match self.target.objects.deletion().await {
+            Ok(DeleteEffect::Delayed) => DeleteProtection::Delayed,
+            Ok(DeleteEffect::Immediate(why)) => DeleteProtection::Immediate(why),
+            Ok(DeleteEffect::Refused(why)) => DeleteProtection::Refused(why),
             Err(_) => return false,
         };
-        self.step(CopyStep::Protection(protection)).await.is_ok()
+        self.commit_step(CopyStep::Protection(protection)).await.is_ok()
     }
 
     /// Fails unless a quorum confirms the claim, and the storage's record is unchanged.
     async fn check_claim(&self) -> Result<(), Failure> {
-        self.context.log.sync().await?;
-        self.state()?;
+        self.context.log.catch_up().await?;
+        self.location_state()?;
         if self.context.records.set().read().storage(&self.repository()) == Some(&self.storage) {
             Ok(())
         } else {
@@ -195,15 +205,15 @@ impl Task {
     }
 
     /// Fails if `check_claim` does, or if a rebuilt cluster has taken over the copy.
-    async fn check_current(&self) -> Result<(), Failure> {
-        if !self.own.is_primary {
-            self.own.check_owner().await?;
+    async fn check_claim_and_owner(&self) -> Result<(), Failure> {
+        if !self.target.is_primary {
+            self.target.check_not_taken_over().await?;
         }
         self.check_claim().await
     }
 
     /// The domains that have stored something in this repository.
-    fn domains(&self) -> Vec<DomainId> {
+    fn stored_domains(&self) -> Vec<DomainId> {
         let stored = self.context.stored_domains().into_iter();
         stored.filter(|(repository, _)| *repository == self.repository()).map(|(_, domain)| domain).collect()
     }

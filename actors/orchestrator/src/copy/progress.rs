@@ -2,40 +2,40 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_net::shared::Shared;
+use actors_net::shared::SingleWriter;
 use env::Clock;
 use protocol::{
     failure::{Code, Failure},
     replicated::{CopyPhase, CopyProgress, CopyStep},
 };
 
-use super::Task;
+use super::LocationTask;
 
 /// The time between two reports. It grows with the run, because a first round can take weeks.
-const REPORT_PAUSE_MIN: Duration = Duration::from_secs(2);
-const REPORT_PAUSE_MAX: Duration = Duration::from_secs(15);
+const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// The time between two checks that a long run may go on.
-const CHECK_INTERVAL: Duration = Duration::from_secs(120);
+const CLAIM_CHECK_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The current phase of a run.
-pub struct Progress {
+pub struct PhaseProgress {
     clock: Arc<dyn Clock>,
     /// The monotonic start time of the phase, and its counters.
-    phase: Shared<(Duration, CopyProgress)>,
+    phase: SingleWriter<(Duration, CopyProgress)>,
 }
 
-fn start(phase: CopyPhase, objects_total: u64, bytes_total: u64) -> CopyProgress {
+fn new_phase(phase: CopyPhase, objects_total: u64, bytes_total: u64) -> CopyProgress {
     CopyProgress { phase, elapsed_ms: 0, objects: 0, objects_total, bytes: 0, bytes_total }
 }
 
-impl Progress {
+impl PhaseProgress {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { phase: Shared::new((clock.monotonic(), start(CopyPhase::Listing, 0, 0))), clock }
+        Self { phase: SingleWriter::new((clock.monotonic(), new_phase(CopyPhase::Listing, 0, 0))), clock }
     }
 
     /// Begins a phase with so many objects and bytes.
     pub fn begin(&self, phase: CopyPhase, objects: u64, bytes: u64) {
-        self.phase.write(|current| *current = (self.clock.monotonic(), start(phase, objects, bytes)));
+        self.phase.write(|current| *current = (self.clock.monotonic(), new_phase(phase, objects, bytes)));
     }
 
     pub fn begin_listing(&self) {
@@ -51,14 +51,14 @@ impl Progress {
     }
 
     /// The step that reports the progress so far.
-    pub fn report(&self) -> CopyStep {
+    pub fn report_step(&self) -> CopyStep {
         let (began, progress) = *self.phase.read();
         let elapsed_ms = self.clock.monotonic().saturating_sub(began).as_millis() as u64;
         CopyStep::Progress(CopyProgress { elapsed_ms, ..progress })
     }
 }
 
-impl Task {
+impl LocationTask {
     /// Reports the progress until another leader, a changed storage record or a rebuilt cluster ends the run, and
     /// returns that reason. Other failures are ignored.
     pub(super) async fn report_progress(&self) -> Failure {
@@ -67,11 +67,11 @@ impl Task {
         let mut checked_at = began;
         loop {
             let elapsed = clock.monotonic().saturating_sub(began);
-            clock.sleep((elapsed / 30).clamp(REPORT_PAUSE_MIN, REPORT_PAUSE_MAX)).await;
-            let mut reported = self.step(self.progress.report()).await;
-            if clock.monotonic() >= checked_at + CHECK_INTERVAL {
+            clock.sleep((elapsed / 30).clamp(REPORT_INTERVAL_MIN, REPORT_INTERVAL_MAX)).await;
+            let mut reported = self.commit_step(self.progress.report_step()).await;
+            if clock.monotonic() >= checked_at + CLAIM_CHECK_INTERVAL {
                 checked_at = clock.monotonic();
-                reported = self.check_current().await;
+                reported = self.check_claim_and_owner().await;
             }
             match reported {
                 Err(failure) if matches!(failure.code, Code::Fenced | Code::Superseded) => return failure,

@@ -7,22 +7,22 @@
 
 use std::collections::BTreeSet;
 
-use control::copies::{Directory, Listing, Object};
+use control::copies::{CopiedObject, LocationListing, ObjectDirectory};
 use protocol::{
     failure::Failure,
     ids::DomainId,
     names::{ObjectKey, ObjectName},
 };
 
-use super::{Task, concurrent};
+use super::{LocationTask, concurrent};
 use crate::index::{store::DomainStore, unindexed};
 
-impl Task {
+impl LocationTask {
     /// Takes the suspect packs that a deletion record names, and that the primary lacks, out of the index and the
     /// suspect set.
     pub async fn clear_pruned_suspects(&self) -> Result<(), Failure> {
         let repository = self.repository();
-        for domain in self.domains() {
+        for domain in self.stored_domains() {
             let unneeded = self.unneeded_suspects(domain);
             let packs = self.deleted_among(domain, &unneeded).await?;
             if packs.is_empty() {
@@ -40,26 +40,27 @@ impl Task {
 
     /// The suspect packs of a pruned domain. The result is empty unless it is certain that no snapshot or running
     /// backup needs them.
-    fn unneeded_suspects(&self, domain: DomainId) -> Listing {
-        let damage = self.known_damage();
+    fn unneeded_suspects(&self, domain: DomainId) -> LocationListing {
+        let damage = self.primary_damage();
         let repository = self.repository();
         let ledger = self.context.log.ledger().read();
-        let Some(reuse) = ledger.reuse(&repository, &domain) else { return Listing::default() };
-        let is_between_prunes = reuse.pruning().is_pruned() && reuse.pruning().batch().is_none();
-        let may_be_needed = damage.is_unchecked || damage.incomplete.contains_key(&domain);
-        let may_be_reused = ledger.domain_leases(&repository, &domain).any(|lease| lease.epoch < reuse.epoch());
+        let Some(reuse) = ledger.dedup_state(&repository, &domain) else { return LocationListing::default() };
+        let is_between_prunes = reuse.pruning().has_ever_run() && reuse.pruning().batch().is_none();
+        let may_be_needed = damage.awaits_attestation || damage.incomplete.contains_key(&domain);
+        let may_be_reused =
+            ledger.domain_leases(&repository, &domain).any(|lease| lease.suspect_epoch < reuse.suspect_epoch());
         if !is_between_prunes || may_be_needed || may_be_reused || reuse.needs_reindex() {
-            return Listing::default();
+            return LocationListing::default();
         }
-        let suspects = damage.suspects.into_iter().map(Object::from);
-        suspects.filter(|object| object.directory == Directory::Pack(domain)).map(|pack| (pack, 0)).collect()
+        let suspects = damage.suspects.into_iter().map(CopiedObject::from);
+        suspects.filter(|object| object.directory == ObjectDirectory::Pack(domain)).map(|pack| (pack, 0)).collect()
     }
 
     /// The packs among these that the primary lacks, and that a deletion record names.
-    async fn deleted_among(&self, domain: DomainId, packs: &Listing) -> Result<BTreeSet<ObjectName>, Failure> {
-        let is_missing = |pack, _| async move { Ok(self.primary.head(pack).await?.is_none()) };
-        let missing = concurrent::select(packs, u64::MAX, is_missing).await?;
-        let lost = self.deletions(domain, &mut missing.clone()).await?.unrecorded;
+    async fn deleted_among(&self, domain: DomainId, packs: &LocationListing) -> Result<BTreeSet<ObjectName>, Failure> {
+        let is_missing = |pack, _| async move { Ok(self.primary.object_len(pack).await?.is_none()) };
+        let missing = concurrent::filter_objects(packs, u64::MAX, is_missing).await?;
+        let lost = self.classify_deletions(domain, &mut missing.clone()).await?.unrecorded;
         Ok(missing.iter().filter(|(pack, _)| !lost.contains(pack)).map(|(pack, _)| pack.name).collect())
     }
 }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use control::copies::{Listing, Object, is_just_promoted};
+use control::copies::{CopiedObject, LocationListing, is_just_promoted};
 use futures_util::future::join_all;
 use protocol::{
     failure::{Code, Failure},
@@ -20,25 +20,25 @@ use protocol::{
 };
 
 use super::{
-    Task, concurrent,
-    store::{Content, LocationStore},
+    LocationTask, concurrent,
+    store::{LocationStore, ObjectContent},
 };
 use crate::{damage::inventory, index::store::DomainStore};
 
 /// The numbers of required objects that no listing has, by whether the primary has them nevertheless.
-pub struct Unlisted {
+pub struct UnlistedCounts {
     pub present: u64,
     pub missing: u64,
 }
 
-impl Task {
+impl LocationTask {
     /// The suspect objects of the repository, each with the epoch in which it became suspect.
-    pub fn suspects(&self) -> BTreeMap<ObjectKey, u64> {
+    pub fn suspect_epochs(&self) -> BTreeMap<ObjectKey, u64> {
         let ledger = self.context.log.ledger().read();
         let mut suspects = BTreeMap::new();
-        for (_, reuse) in ledger.reuses().filter(|((repository, _), _)| *repository == self.repository()) {
+        for (_, reuse) in ledger.dedup_states().filter(|((repository, _), _)| *repository == self.repository()) {
             suspects.extend(
-                reuse.suspects().filter_map(|suspect| Some((suspect.key, reuse.suspects_since(&suspect.key)?))),
+                reuse.suspects().filter_map(|suspect| Some((suspect.key, reuse.epoch_of_suspect(&suspect.key)?))),
             );
         }
         suspects
@@ -47,10 +47,11 @@ impl Task {
     /// The suspect segments of pruned domains. When one returns to use, the index is rebuilt from the packs for the last
     /// time, so a round must bring back the lost packs first.
     pub(super) fn segments_awaiting_round(&self) -> BTreeSet<ObjectKey> {
-        let suspects = self.suspects();
+        let suspects = self.suspect_epochs();
         let ledger = self.context.log.ledger().read();
-        let is_pruned =
-            |domain| ledger.reuse(&self.repository(), &domain).is_some_and(|reuse| reuse.pruning().is_pruned());
+        let is_pruned = |domain| {
+            ledger.dedup_state(&self.repository(), &domain).is_some_and(|reuse| reuse.pruning().has_ever_run())
+        };
         suspects
             .into_keys()
             .filter(|key| matches!(key.prefix, ObjectPrefix::Index(domain) if is_pruned(domain)))
@@ -62,7 +63,7 @@ impl Task {
         let awaiting_round = self.segments_awaiting_round();
         keys.retain(|key| !awaiting_round.contains(key));
         let repaired = self.repair_suspects_from(&self.online_copies().await, keys.clone()).await;
-        self.context.rescues.note_repair(self.repository(), &keys);
+        self.context.rescues.record_repair_attempt(self.repository(), &keys);
         repaired
     }
 
@@ -72,35 +73,38 @@ impl Task {
         keys: Vec<ObjectKey>,
     ) -> Result<(), Failure> {
         // The lengths are unknown, and only bound the memory.
-        let suspects: Listing = keys.into_iter().map(|key| (key.into(), limits::PACK_BYTES_TARGET as u64)).collect();
+        let suspects: LocationListing =
+            keys.into_iter().map(|key| (key.into(), limits::PACK_BYTES_TARGET as u64)).collect();
         let repair = |object, _| self.repair_suspect(copies, object);
-        concurrent::select(&suspects, self.primary.bytes_in_flight(), repair).await.map(drop)
+        concurrent::filter_objects(&suspects, self.primary.bytes_in_flight(), repair).await.map(drop)
     }
 
     /// Repairs one suspect object in the primary from the first copy that has it intact, and then scrubs it. Returns
     /// whether the object is no longer suspect.
-    async fn repair_suspect(&self, copies: &[LocationStore], object: Object) -> Result<bool, Failure> {
+    async fn repair_suspect(&self, copies: &[LocationStore], object: CopiedObject) -> Result<bool, Failure> {
         let Some((key, domain)) = object.key().zip(self.primary.domain_of(object)) else { return Ok(false) };
         let store = DomainStore::open(&self.context, self.repository(), domain)?;
         let is_new_primary = is_just_promoted(&self.primary.location, self.context.now());
-        match self.fetch(copies, object).await? {
+        match self.fetch_intact(copies, object).await? {
             Some(bytes) => match self.primary.read(object).await? {
-                Content::Intact(_) => {}
+                ObjectContent::Intact(_) => {}
                 // A prune may have deleted it meanwhile.
-                Content::Missing if store.suspects_since(&key).is_none() => return Ok(false),
-                Content::Missing => {
+                ObjectContent::Missing if store.suspect_since(&key).is_none() => return Ok(false),
+                ObjectContent::Missing => {
                     let is_written = self.primary.write(object, &bytes).await?;
                     let counts_as_repair = is_written && !is_new_primary;
                     self.record_repairs(&self.primary, u64::from(counts_as_repair)).await?;
                 }
-                Content::Corrupt | Content::Unreadable => self.replace(&self.primary, object, &bytes).await?,
+                ObjectContent::Corrupt | ObjectContent::Unreadable => {
+                    self.replace_damaged(&self.primary, object, &bytes).await?
+                }
             },
             // The object may have been damaged only in the former primary.
             None if is_new_primary && !self.confirmed_damage.read().contains(&key) => {}
             None => return Ok(false),
         }
         // A pack with the right hash stays suspect if its author wrote a false table of contents.
-        if store.judge(key).await?.is_some() {
+        if store.confirm_damage(key).await?.is_some() {
             self.confirmed_damage.write(|keys| keys.insert(key));
             return Ok(false);
         }
@@ -109,8 +113,12 @@ impl Task {
 
     /// Reads an object in `target`, and replaces it if it is damaged. Returns whether it was replaced. A missing object
     /// is left to the next round, which knows whether it was pruned.
-    pub(super) async fn verify(&self, target: &LocationStore, object: Object) -> Result<bool, Failure> {
-        if matches!(target.read(object).await?, Content::Intact(_) | Content::Missing) {
+    pub(super) async fn verify_and_repair(
+        &self,
+        target: &LocationStore,
+        object: CopiedObject,
+    ) -> Result<bool, Failure> {
+        if matches!(target.read(object).await?, ObjectContent::Intact(_) | ObjectContent::Missing) {
             return Ok(false);
         }
         if !target.is_primary {
@@ -131,8 +139,8 @@ impl Task {
     }
 
     /// Verifies an object in the primary and in this copy. Returns whether either was replaced.
-    pub(super) async fn repair_both(&self, object: Object) -> Result<bool, Failure> {
-        Ok(self.verify(&self.primary, object).await? || self.verify(&self.own, object).await?)
+    pub(super) async fn repair_both(&self, object: CopiedObject) -> Result<bool, Failure> {
+        Ok(self.verify_and_repair(&self.primary, object).await? || self.verify_and_repair(&self.target, object).await?)
     }
 
     /// Replaces an object in `target` from the first source that has it intact. If none has, it records the damage and
@@ -141,10 +149,10 @@ impl Task {
         &self,
         sources: &[LocationStore],
         target: &LocationStore,
-        object: Object,
+        object: CopiedObject,
     ) -> Result<bool, Failure> {
-        match self.fetch(sources, object).await? {
-            Some(bytes) => self.replace(target, object, &bytes).await.map(|()| true),
+        match self.fetch_intact(sources, object).await? {
+            Some(bytes) => self.replace_damaged(target, object, &bytes).await.map(|()| true),
             None => self.report_damage(target, object).await.map(|()| false),
         }
     }
@@ -159,13 +167,13 @@ impl Task {
     }
 
     /// The bytes from the first source that has them intact. Returns None only if every source has answered.
-    async fn fetch(&self, sources: &[LocationStore], object: Object) -> Result<Option<Bytes>, Failure> {
+    async fn fetch_intact(&self, sources: &[LocationStore], object: CopiedObject) -> Result<Option<Bytes>, Failure> {
         let mut outcome = Ok(None);
         for source in sources {
             match source.read(object).await {
-                Ok(Content::Intact(bytes)) => return Ok(Some(bytes)),
-                Ok(Content::Missing) => {}
-                Ok(Content::Corrupt | Content::Unreadable) => self.report_damage(source, object).await?,
+                Ok(ObjectContent::Intact(bytes)) => return Ok(Some(bytes)),
+                Ok(ObjectContent::Missing) => {}
+                Ok(ObjectContent::Corrupt | ObjectContent::Unreadable) => self.report_damage(source, object).await?,
                 Err(failure) => outcome = Err(failure),
             }
         }
@@ -173,24 +181,29 @@ impl Task {
     }
 
     /// Replaces a damaged object with verified bytes.
-    async fn replace(&self, target: &LocationStore, object: Object, bytes: &Bytes) -> Result<(), Failure> {
-        let _replacing = target.objects.replacing.lock().await;
+    async fn replace_damaged(
+        &self,
+        target: &LocationStore,
+        object: CopiedObject,
+        bytes: &Bytes,
+    ) -> Result<(), Failure> {
+        let _replacing = target.objects.replace_lock.lock().await;
         // A scrub, a round and the repair of suspect objects can all find the same damage.
-        if matches!(target.read(object).await?, Content::Intact(_)) {
+        if matches!(target.read(object).await?, ObjectContent::Intact(_)) {
             return Ok(());
         }
-        self.check_current().await?;
+        self.check_claim_and_owner().await?;
         // Most of a damaged pack is still readable, so it is not deleted from a location that refuses uploads.
         match target.write(object, bytes).await {
             Err(failure) if failure.code != Code::Retry => return Err(failure),
             // A server that never overwrites may close the connection instead of saying so.
             Err(_) | Ok(_) => {}
         }
-        if !matches!(target.read(object).await?, Content::Intact(_)) {
+        if !matches!(target.read(object).await?, ObjectContent::Intact(_)) {
             self.check_claim().await?;
             target.delete(object).await?;
             target.write(object, bytes).await?;
-            target.confirm(object, bytes.len() as u64).await?;
+            target.confirm_stored(object, bytes.len() as u64).await?;
         }
         tracing::info!(location = target.name(), %object, "replaced a damaged object");
         self.record_repairs(target, 1).await
@@ -205,11 +218,11 @@ impl Task {
             return Ok(());
         }
         tracing::warn!(location = target.name(), objects, "repaired missing or damaged objects from another location");
-        self.step(CopyStep::Repaired { slot: target.location.slot, objects }).await
+        self.commit_step(CopyStep::Repaired { slot: target.location.slot, objects }).await
     }
 
     /// Records damage that was not repaired. In the primary, the object becomes suspect. In a copy, it awaits a check.
-    pub(super) async fn report_damage(&self, location: &LocationStore, object: Object) -> Result<(), Failure> {
+    pub(super) async fn report_damage(&self, location: &LocationStore, object: CopiedObject) -> Result<(), Failure> {
         tracing::warn!(location = location.name(), %object, "an object is damaged");
         if location.is_primary {
             return self.mark_suspect(&[object], false).await;
@@ -222,15 +235,15 @@ impl Task {
         };
         let is_new = |key: &ObjectKey| recorded.is_none_or(|damage| !damage.has_object(key) && !is_full(&damage));
         let Some(key) = object.key().filter(is_new) else { return Ok(()) };
-        if !self.records_damage() {
+        if !self.can_record_copy_damage() {
             return Ok(());
         }
-        self.step(CopyStep::Corrupt { slot, objects: vec![key] }).await?;
-        self.context.log.sync().await.map(drop)
+        self.commit_step(CopyStep::Corrupt { slot, objects: vec![key] }).await?;
+        self.context.log.catch_up().await.map(drop)
     }
 
     /// Marks objects of the primary as suspect, each in its domain. Objects without a known domain are skipped.
-    pub(super) async fn mark_suspect(&self, objects: &[Object], is_missing: bool) -> Result<(), Failure> {
+    pub(super) async fn mark_suspect(&self, objects: &[CopiedObject], is_missing: bool) -> Result<(), Failure> {
         let mut domains: BTreeMap<DomainId, Vec<Suspect>> = BTreeMap::new();
         for (key, domain) in objects.iter().filter_map(|object| object.key().zip(self.primary.domain_of(*object))) {
             domains.entry(domain).or_default().push(Suspect { key, is_missing });
@@ -249,18 +262,18 @@ impl Task {
     pub(super) async fn check_required(
         &self,
         required: &BTreeSet<ObjectKey>,
-        listings: &[&Listing],
-    ) -> Result<Unlisted, Failure> {
-        let suspects = self.suspects();
-        let unlisted: Listing = (required.iter().filter(|key| !suspects.contains_key(key)))
-            .map(|key| (Object::from(*key), 0))
+        listings: &[&LocationListing],
+    ) -> Result<UnlistedCounts, Failure> {
+        let suspects = self.suspect_epochs();
+        let unlisted: LocationListing = (required.iter().filter(|key| !suspects.contains_key(key)))
+            .map(|key| (CopiedObject::from(*key), 0))
             .filter(|(object, _)| !listings.iter().any(|listing| listing.contains(object)))
             .collect();
-        let is_missing = |object, _| async move { Ok(self.primary.head(object).await?.is_none()) };
-        let missing = concurrent::select(&unlisted, u64::MAX, is_missing).await?;
-        let objects: Vec<Object> = missing.iter().map(|(object, _)| object).collect();
+        let is_missing = |object, _| async move { Ok(self.primary.object_len(object).await?.is_none()) };
+        let missing = concurrent::filter_objects(&unlisted, u64::MAX, is_missing).await?;
+        let objects: Vec<CopiedObject> = missing.iter().map(|(object, _)| object).collect();
         self.mark_suspect(&objects, true).await?;
-        Ok(Unlisted { present: unlisted.count() - missing.count(), missing: missing.count() })
+        Ok(UnlistedCounts { present: unlisted.count() - missing.count(), missing: missing.count() })
     }
 
     /// Marks the objects that a copy lacks after its promotion to primary as suspect: packs, index segments and
@@ -268,10 +281,10 @@ impl Task {
     pub async fn check_promoted(&self) -> Result<(), Failure> {
         let required = self.context.log.ledger().read().required_objects(&self.repository());
         // This checks the published segments and their packs. The listing below also covers the commits.
-        for domain in self.domains() {
+        for domain in self.stored_domains() {
             Box::pin(inventory::check_all(&self.context, self.repository(), domain)).await?;
         }
-        let is_omitted = |object: Object| object.key().is_none_or(|key| !required.contains(&key));
+        let is_omitted = |object: CopiedObject| object.key().is_none_or(|key| !required.contains(&key));
         let listed = self.primary.list_all(is_omitted).await?;
         self.check_required(&required, &[&listed.objects]).await.map(drop)
     }

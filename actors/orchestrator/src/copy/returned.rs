@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::copies::Listing;
+use control::copies::LocationListing;
 use protocol::{
     failure::Failure,
     ids::SnapshotId,
@@ -13,14 +13,14 @@ use protocol::{
     replicated::{CopyStep, ReturnedBackups},
 };
 
-use super::Task;
-use crate::{index::store::DomainStore, prune::records::unrecorded};
+use super::LocationTask;
+use crate::{index::store::DomainStore, prune::records::without_prune_record};
 
-impl Task {
+impl LocationTask {
     /// The commits among these objects that may belong to backups which the ledger does not list.
-    pub(super) fn unlisted_commits(&self, objects: &Listing) -> Vec<ObjectKey> {
+    pub(super) fn unlisted_commits(&self, objects: &LocationListing) -> Vec<ObjectKey> {
         let repository = self.repository();
-        let domains = self.domains();
+        let domains = self.stored_domains();
         let ledger = self.context.log.ledger().read();
         let is_unlisted = |key: &ObjectKey| {
             ledger.is_forgotten_by_rebuild(&repository, key)
@@ -31,19 +31,19 @@ impl Task {
 
     /// Records those of these commits that are neither of an interrupted backup nor of a purged snapshot.
     pub(super) async fn record_returned(&self, mut commits: Vec<ObjectKey>) -> Result<(), Failure> {
-        if commits.is_empty() || !self.records_damage() {
+        if commits.is_empty() || !self.can_record_copy_damage() {
             return Ok(());
         }
         let repository = self.repository();
         let id = |key: &ObjectKey| SnapshotId(key.name.hash.0);
         let mut ids = BTreeSet::new();
-        for domain in self.domains() {
+        for domain in self.stored_domains() {
             let ledger = self.context.log.ledger().read();
             ids.extend(ledger.stray_commits(&repository, &domain, &commits).unknown.iter().map(id));
             ids.extend(commits.iter().filter(|key| ledger.is_forgotten_by_rebuild(&repository, key)).map(id));
         }
-        for domain in self.domains() {
-            ids = unrecorded(&DomainStore::open(&self.context, repository, domain)?, ids).await?;
+        for domain in self.stored_domains() {
+            ids = without_prune_record(&DomainStore::open(&self.context, repository, domain)?, ids).await?;
         }
         commits.retain(|key| ids.contains(&id(key)));
         if commits.is_empty() {
@@ -54,7 +54,7 @@ impl Task {
         let newest = by_age.values().rev().take(limits::COPY_RETURNED_BACKUPS_MAX);
         let newest = newest.map(|key| (self.machine_of(key), id(key))).collect();
         let backups = ReturnedBackups { at: self.context.now(), count: by_age.len() as u64, newest };
-        self.step(CopyStep::Returned(backups)).await
+        self.commit_step(CopyStep::Returned(backups)).await
     }
 
     /// The name of a commit's machine, or its id if it was enrolled after the ledger backup.

@@ -4,51 +4,51 @@
 
 use std::ops::Range;
 
-use control::copies::{Object, PREFIXES};
+use control::copies::{CopiedObject, SCRUB_PREFIXES};
 use protocol::{
     failure::Failure,
     format::{deleted, pruned},
     replicated::{CopyPhase, CopyScrub, CopyStep},
 };
 
-use super::{Task, concurrent, round::ATTESTATION_TIMEOUT, store::COMMITS};
+use super::{LocationTask, concurrent, round::ATTESTATION_TIMEOUT, store::COMMITS_DIRECTORY};
 
 /// The number of prefixes that are read between two updates of the position in the ledger.
 const PREFIXES_PER_STEP: u16 = 16;
 
-impl Task {
+impl LocationTask {
     /// Verifies the objects of the next `count` prefixes, repairs the damaged ones, and records the new position.
     pub(super) async fn scrub(&self, count: u16) -> Result<(), Failure> {
         if count == 0 {
             return Ok(());
         }
-        let mut position = CopyScrub { at: Some(self.context.now()), ..self.state()?.scrub };
+        let mut position = CopyScrub { at: Some(self.context.now()), ..self.location_state()?.scrub };
         let first = position.next;
-        let is_within = |object: &Object, offsets: Range<u16>| {
+        let is_within = |object: &CopiedObject, offsets: Range<u16>| {
             offsets.contains(&u16::from(object.name.hash.0[0].wrapping_sub(first)))
         };
         self.progress.begin_listing();
-        let is_omitted = |object: Object| !is_within(&object, 0..count);
+        let is_omitted = |object: CopiedObject| !is_within(&object, 0..count);
         let mut objects = if count == 1 {
-            self.own.list_except(&self.directories_with(first), is_omitted).await?.objects
+            self.target.list_except(&self.directories_with(first), is_omitted).await?.objects
         } else {
-            self.own.list_all(is_omitted).await?.objects
+            self.target.list_all(is_omitted).await?.objects
         };
-        self.progress.begin(CopyPhase::Reading, objects.count(), objects.bytes());
+        self.progress.begin(CopyPhase::Reading, objects.count(), objects.total_bytes());
         for start in (0..count).step_by(PREFIXES_PER_STEP.into()) {
             let end = count.min(start + PREFIXES_PER_STEP);
             let batch = objects.extract(|object| is_within(object, start..end));
-            let scrub_object = |object, len| self.scrub_object(object, len, count == PREFIXES);
-            concurrent::select(&batch, self.own.bytes_in_flight(), scrub_object).await?;
+            let scrub_object = |object, len| self.scrub_object(object, len, count == SCRUB_PREFIXES);
+            concurrent::filter_objects(&batch, self.target.bytes_in_flight(), scrub_object).await?;
             let next = u16::from(position.next) + end - start;
             // A read of all objects can begin at any position, and must end after the repairs that it makes.
-            if next >= PREFIXES || end == PREFIXES {
+            if next >= SCRUB_PREFIXES || end == SCRUB_PREFIXES {
                 position.completed = Some(self.context.now());
             }
-            position.next = (next % PREFIXES) as u8;
-            self.step(CopyStep::Scrub(position)).await?;
+            position.next = (next % SCRUB_PREFIXES) as u8;
+            self.commit_step(CopyStep::Scrub(position)).await?;
         }
-        if self.own.is_primary {
+        if self.target.is_primary {
             // The command that has asked for the scrub reports whether snapshots are affected.
             let mut budget = ATTESTATION_TIMEOUT;
             self.await_attestation(&mut budget).await;
@@ -57,16 +57,16 @@ impl Task {
     }
 
     /// Verifies one object within the bandwidth limit. Returns whether it was replaced.
-    async fn scrub_object(&self, object: Object, len: u64, is_full_read: bool) -> Result<bool, Failure> {
-        self.own.admit(len).await;
-        let mut verified = self.verify(&self.own, object).await;
+    async fn scrub_object(&self, object: CopiedObject, len: u64, is_full_read: bool) -> Result<bool, Failure> {
+        self.target.await_bandwidth(len).await;
+        let mut verified = self.verify_and_repair(&self.target, object).await;
         // A failed scheduled scrub stays due, but nothing repeats a requested one, so it must reach a verdict itself.
         if is_full_read
             && verified.is_err()
-            && let Some(delay) = self.own.time_until_damaged(object)
+            && let Some(delay) = self.target.time_until_damaged(object)
         {
             self.context.env.clock.sleep(delay).await;
-            verified = Box::pin(self.verify(&self.own, object)).await;
+            verified = Box::pin(self.verify_and_repair(&self.target, object)).await;
         }
         let is_replaced = verified?;
         self.progress.advance(len);
@@ -75,8 +75,8 @@ impl Task {
 
     /// The directories of the packs with one prefix, and of all other objects, whose paths do not show their prefix.
     fn directories_with(&self, prefix: u8) -> Vec<String> {
-        let mut directories = vec![COMMITS.to_owned()];
-        for domain in self.domains() {
+        let mut directories = vec![COMMITS_DIRECTORY.to_owned()];
+        for domain in self.stored_domains() {
             directories.extend([format!("domain/{domain}/pack/{prefix:02x}"), format!("domain/{domain}/index")]);
             directories.extend([pruned::directory(&domain), deleted::directory(&domain)]);
         }

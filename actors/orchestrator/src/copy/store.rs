@@ -5,11 +5,11 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use actors_net::{shared::Shared, throttle::FixedRate};
+use actors_net::{shared::SingleWriter, throttle::FixedRate};
 use bytes::Bytes;
 use control::{
     advice::Cure,
-    copies::{Digests, Directory, Listing, Object},
+    copies::{CopiedObject, LocationListing, ObjectDirectory, OldCommitDigests},
 };
 use env::{
     ObjectStore as _, TicketedStore, run_blocking,
@@ -28,21 +28,21 @@ use super::backups;
 use crate::{
     context::Context,
     index::store::{DomainStore, with_retries},
-    marker_check::{Marker, VerifiedStore},
-    scrubber::Scrubber,
+    marker_check::{MarkerReading, VerifiedStore},
+    scrubber::ObjectScrubber,
 };
 
 /// The directory of all commits.
-pub const COMMITS: &str = "client";
+pub const COMMITS_DIRECTORY: &str = "client";
 /// The directory of all packs, segments and records.
-pub const DATA: &str = "domain";
+pub const DATA_DIRECTORY: &str = "domain";
 /// Uploads rely on a reading of the marker that is at most this old. `LocationTask::transfer` confirms them afterwards.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(1);
 /// The time for which the objects in flight may fill a limited line. More would only bring each closer to its timeout.
 const THROTTLED_SECS: u64 = 4;
 
 /// The result of reading a whole object.
-pub enum Content {
+pub enum ObjectContent {
     Intact(Bytes),
     Missing,
     /// Its bytes are wrong.
@@ -53,15 +53,15 @@ pub enum Content {
 
 /// A listing from which some objects were left out.
 #[derive(Default)]
-pub struct Listed {
-    pub objects: Listing,
-    pub omitted: Digests,
+pub struct FilteredListing {
+    pub objects: LocationListing,
+    pub omitted: OldCommitDigests,
 }
 
-impl Listed {
+impl FilteredListing {
     /// The length of all objects, including the omitted ones.
     pub fn bytes(&self) -> u64 {
-        self.objects.bytes().saturating_add(self.omitted.bytes())
+        self.objects.total_bytes().saturating_add(self.omitted.bytes())
     }
 }
 
@@ -71,7 +71,7 @@ pub struct LocationStore {
     pub is_primary: bool,
     pub objects: Arc<VerifiedStore>,
     /// For a primary, the advice on filling it from its copies.
-    refill: Option<String>,
+    refill_advice: Option<String>,
     /// The bandwidth limit, and the connection whose uploads obey it.
     throttled: Option<(Arc<dyn Throttle>, Arc<dyn TicketedStore>)>,
     /// For a copy it has a scrubber of its own, so that the copy's failures never count against the primary.
@@ -90,9 +90,16 @@ impl LocationStore {
             throttled = Some((throttle, uploads.map_err(|error| Failure::invalid(error.to_string()))?));
         }
         let is_primary = slot == storage.primary().slot;
-        let scrubber = if is_primary { context.scrubber.clone() } else { Scrubber::default() };
-        let refill = (is_primary && !storage.copies().is_empty()).then(|| control::advice::refill(storage));
-        Ok(Self { location, is_primary, objects, refill, throttled, context: Context { scrubber, ..context.clone() } })
+        let scrubber = if is_primary { context.scrubber.clone() } else { ObjectScrubber::default() };
+        let refill = (is_primary && !storage.copies().is_empty()).then(|| control::advice::refill_advice(storage));
+        Ok(Self {
+            location,
+            is_primary,
+            objects,
+            refill_advice: refill,
+            throttled,
+            context: Context { scrubber, ..context.clone() },
+        })
     }
 
     pub fn name(&self) -> &str {
@@ -106,13 +113,13 @@ impl LocationStore {
     }
 
     /// Waits until the bandwidth limit allows a download of this length.
-    pub async fn admit(&self, len: u64) {
+    pub async fn await_bandwidth(&self, len: u64) {
         if let Some((throttle, _)) = &self.throttled {
             throttle.admit(len.min(limits::OBJECT_BYTES_MAX as u64) as usize).await;
         }
     }
 
-    fn failure(&self, error: &StoreError) -> Failure {
+    fn named_failure(&self, error: &StoreError) -> Failure {
         let name = self.name();
         match error {
             StoreError::Unclear { .. } => Failure::retry(format!("{name}: {error}")),
@@ -122,24 +129,24 @@ impl LocationStore {
     }
 
     /// Repeats a request that gets no clear answer.
-    async fn request<T, A>(&self, request: impl Fn() -> A) -> Result<T, Failure>
+    async fn request_with_retries<T, A>(&self, request: impl Fn() -> A) -> Result<T, Failure>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        with_retries(&self.context.env, || async { request().await.map_err(|error| self.failure(&error)) }).await
+        with_retries(&self.context.env, || async { request().await.map_err(|error| self.named_failure(&error)) }).await
     }
 
     /// Fails unless the location holds the repository.
     pub async fn check_marker(&self) -> Result<(), Failure> {
-        let marker = match self.request(|| self.objects.marker()).await {
+        let marker = match self.request_with_retries(|| self.objects.refresh_marker()).await {
             // A built-in storage on a new disk has a new CA and credential, so its marker cannot even be asked for.
-            Err(failure) if failure.code == Code::Invalid => return Err(self.with_refill(failure)),
+            Err(failure) if failure.code == Code::Invalid => return Err(self.with_refill_advice(failure)),
             answer => answer?,
         };
         let problem = match marker {
-            Marker::Ours => return Ok(()),
-            Marker::Missing => "does not hold the repository's marker",
-            Marker::Foreign(_) => "holds another repository",
+            MarkerReading::Ours => return Ok(()),
+            MarkerReading::Missing => "does not hold the repository's marker",
+            MarkerReading::Foreign(_) => "holds another repository",
         };
         let advice = format!(
             "check that the right disk is mounted, and that the bucket has not been emptied. If it has, \
@@ -147,22 +154,23 @@ impl LocationStore {
             Cure::Status
         );
         let failure = Failure::new(Code::Unavailable, format!("{} {problem}: {advice}", self.name()));
-        Err(if marker == Marker::Missing { self.with_refill(failure) } else { failure })
+        Err(if marker == MarkerReading::Missing { self.with_refill_advice(failure) } else { failure })
     }
 
-    fn with_refill(&self, failure: Failure) -> Failure {
-        let Some(refill) = &self.refill else { return failure };
+    fn with_refill_advice(&self, failure: Failure) -> Failure {
+        let Some(refill) = &self.refill_advice else { return failure };
         Failure::new(failure.code, format!("{}. {refill}", failure.message.trim_end_matches('.')))
     }
 
     /// Fails if a rebuilt cluster has taken over the location. Returns the heads of its ledger backups.
-    pub async fn check_owner(&self) -> Result<Vec<ObjectName>, Failure> {
-        let heads = with_retries(&self.context.env, || backups::check_owner(&self.context, &self.objects)).await;
+    pub async fn check_not_taken_over(&self) -> Result<Vec<ObjectName>, Failure> {
+        let heads =
+            with_retries(&self.context.env, || backups::check_not_taken_over(&self.context, &self.objects)).await;
         heads.map_err(|failure| Failure::new(failure.code, format!("{}: {}", self.name(), failure.message)))
     }
 
     /// Lists these directories concurrently, between two readings of the marker.
-    pub async fn list(&self, directories: &[String]) -> Result<Listing, Failure> {
+    pub async fn list(&self, directories: &[String]) -> Result<LocationListing, Failure> {
         Ok(self.list_except(directories, |_| false).await?.objects)
     }
 
@@ -170,10 +178,10 @@ impl LocationStore {
     pub async fn list_except(
         &self,
         directories: &[String],
-        is_omitted: impl Fn(Object) -> bool + Sync,
-    ) -> Result<Listed, Failure> {
-        self.request(|| async {
-            let listed = Shared::new(Listed::default());
+        is_omitted: impl Fn(CopiedObject) -> bool + Sync,
+    ) -> Result<FilteredListing, Failure> {
+        self.request_with_retries(|| async {
+            let listed = SingleWriter::new(FilteredListing::default());
             self.try_list(directories, &is_omitted, &listed).await?;
             Ok(listed.write(std::mem::take))
         })
@@ -183,12 +191,12 @@ impl LocationStore {
     async fn try_list(
         &self,
         directories: &[String],
-        is_omitted: &(impl Fn(Object) -> bool + Sync),
-        listed: &Shared<Listed>,
+        is_omitted: &(impl Fn(CopiedObject) -> bool + Sync),
+        listed: &SingleWriter<FilteredListing>,
     ) -> Result<(), StoreError> {
         let list = |directory: String| async move {
             let mut insert = |path: &str, len: u64| {
-                let Some(object) = Object::parse(path) else { return };
+                let Some(object) = CopiedObject::parse(path) else { return };
                 if is_omitted(object) {
                     listed.write(|listed| listed.omitted.add(object, len));
                 } else {
@@ -205,63 +213,75 @@ impl LocationStore {
     }
 
     /// Lists every object. The commits come first, so the listing has all data that was stored before any of them.
-    pub async fn list_all(&self, is_omitted: impl Fn(Object) -> bool + Sync) -> Result<Listed, Failure> {
-        self.request(|| async {
-            let listed = Shared::new(Listed::default());
-            self.try_list(&[COMMITS.into()], &is_omitted, &listed).await?;
-            self.try_list(&[DATA.into()], &is_omitted, &listed).await?;
+    pub async fn list_all(&self, is_omitted: impl Fn(CopiedObject) -> bool + Sync) -> Result<FilteredListing, Failure> {
+        self.request_with_retries(|| async {
+            let listed = SingleWriter::new(FilteredListing::default());
+            self.try_list(&[COMMITS_DIRECTORY.into()], &is_omitted, &listed).await?;
+            self.try_list(&[DATA_DIRECTORY.into()], &is_omitted, &listed).await?;
             Ok(listed.write(std::mem::take))
         })
         .await
     }
 
     /// Lists every object of a location to which no client writes, so that the order does not matter.
-    pub async fn list_all_unordered(&self, is_omitted: impl Fn(Object) -> bool + Sync) -> Result<Listed, Failure> {
-        self.list_except(&[COMMITS.into(), DATA.into()], is_omitted).await
+    pub async fn list_all_unordered(
+        &self,
+        is_omitted: impl Fn(CopiedObject) -> bool + Sync,
+    ) -> Result<FilteredListing, Failure> {
+        self.list_except(&[COMMITS_DIRECTORY.into(), DATA_DIRECTORY.into()], is_omitted).await
     }
 
     /// The length of an object, if it exists.
-    pub async fn head(&self, object: Object) -> Result<Option<u64>, Failure> {
+    pub async fn object_len(&self, object: CopiedObject) -> Result<Option<u64>, Failure> {
         let path = object.to_string();
-        self.request(|| async { found(self.objects.head(&path).await) }).await
+        self.request_with_retries(|| async { none_if_missing(self.objects.head(&path).await) }).await
     }
 
     /// Reads and verifies a whole object.
     #[env::boxed]
-    pub async fn read(&self, object: Object) -> Result<Content, Failure> {
+    pub async fn read(&self, object: CopiedObject) -> Result<ObjectContent, Failure> {
         match self.read_once(object).await? {
             // The transfer may have damaged it.
-            Content::Corrupt => self.read_once(object).await,
+            ObjectContent::Corrupt => self.read_once(object).await,
             content => Ok(content),
         }
     }
 
-    async fn read_once(&self, object: Object) -> Result<Content, Failure> {
+    async fn read_once(&self, object: CopiedObject) -> Result<ObjectContent, Failure> {
         let path = object.to_string();
         let get = || async {
             match self.objects.get(&path, limits::OBJECT_BYTES_MAX).await {
                 // No intact object is so long, and empty bytes count as corrupt below.
                 Err(StoreError::TooLong { .. }) => Ok(Some(Bytes::new())),
-                read => found(read),
+                read => none_if_missing(read),
             }
         };
-        let bytes = match self.request(get).await {
+        let bytes = match self.request_with_retries(get).await {
             Ok(Some(bytes)) => bytes,
-            Ok(None) => return Ok(Content::Missing),
-            Err(failure) => return Box::pin(self.require_damage(object, failure)).await.map(|()| Content::Unreadable),
+            Ok(None) => return Ok(ObjectContent::Missing),
+            Err(failure) => {
+                return Box::pin(self.require_damage(object, failure)).await.map(|()| ObjectContent::Unreadable);
+            }
         };
         if let Some(key) = object.key() {
-            self.context.scrubber.was_read(&key);
+            self.context.scrubber.record_read(&key);
         }
         let hashed = bytes.clone();
         let hash = run_blocking(&*self.context.env.blocking, move || Sha256::of(&hashed)).await;
-        Ok(if hash == object.name.hash && !bytes.is_empty() { Content::Intact(bytes) } else { Content::Corrupt })
+        Ok(if hash == object.name.hash && !bytes.is_empty() {
+            ObjectContent::Intact(bytes)
+        } else {
+            ObjectContent::Corrupt
+        })
     }
 
     /// Reads a range. Returns None if the object is missing or unreadable.
-    pub async fn read_range(&self, object: Object, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+    pub async fn read_range(&self, object: CopiedObject, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         let path = object.to_string();
-        match self.request(|| async { found(self.objects.get_range(&path, range.clone()).await) }).await {
+        match self
+            .request_with_retries(|| async { none_if_missing(self.objects.get_range(&path, range.clone()).await) })
+            .await
+        {
             Err(failure) => Box::pin(self.require_damage(object, failure)).await.map(|()| None),
             read => read,
         }
@@ -270,35 +290,35 @@ impl LocationStore {
     /// Decides whether a failed read means that the object is damaged: it succeeds if so, and otherwise returns an
     /// error. No snapshot depends on a record or on the commit of an unknown client, so for those it is enough that the
     /// location works.
-    async fn require_damage(&self, object: Object, failure: Failure) -> Result<(), Failure> {
+    async fn require_damage(&self, object: CopiedObject, failure: Failure) -> Result<(), Failure> {
         self.check_marker().await?;
         let Some((key, domain)) = object.key().zip(self.domain_of(object)) else { return Ok(()) };
         let mut store = DomainStore::open(&self.context, self.location.storage.repository, domain)?;
         store.objects = self.objects.clone();
         // The suspect set describes only the primary.
         let is_known_damage = self.is_primary && store.is_damaged(&key);
-        let is_damaged = is_known_damage || matches!(store.judge(key).await, Ok(Some(_)));
+        let is_damaged = is_known_damage || matches!(store.confirm_damage(key).await, Ok(Some(_)));
         if is_damaged { Ok(()) } else { Err(failure) }
     }
 
     /// The time for which an object that alone is unreadable must stay so before it counts as damaged.
-    pub fn time_until_damaged(&self, object: Object) -> Option<Duration> {
+    pub fn time_until_damaged(&self, object: CopiedObject) -> Option<Duration> {
         self.context.scrubber.time_until_damaged(&object.key()?)
     }
 
     /// The domain of a pack, segment or commit, if the cluster knows it.
-    pub fn domain_of(&self, object: Object) -> Option<DomainId> {
+    pub fn domain_of(&self, object: CopiedObject) -> Option<DomainId> {
         let ledger = self.context.log.ledger().read();
         let domain = match object.directory {
-            Directory::Snapshot(client) => ledger.enrollment(&client)?.domain,
-            _ => object.prunable_in()?,
+            ObjectDirectory::Snapshot(client) => ledger.enrollment(&client)?.domain,
+            _ => object.prunable_domain()?,
         };
         ledger.has_stored(&self.location.storage.repository, &domain).then_some(domain)
     }
 
     /// Stores verified bytes. Returns false if the location keeps an object of that name instead.
     #[env::boxed]
-    pub async fn write(&self, object: Object, bytes: &Bytes) -> Result<bool, Failure> {
+    pub async fn write(&self, object: CopiedObject, bytes: &Bytes) -> Result<bool, Failure> {
         let path = object.to_string();
         let hash = object.name.hash;
         let put = || async {
@@ -316,29 +336,29 @@ impl LocationStore {
                 written => written.map(|()| true),
             }
         };
-        self.request(put).await
+        self.request_with_retries(put).await
     }
 
     /// Fails unless the location shows an object that was written, with this length.
-    pub async fn confirm(&self, object: Object, len: u64) -> Result<(), Failure> {
+    pub async fn confirm_stored(&self, object: CopiedObject, len: u64) -> Result<(), Failure> {
         let path = object.to_string();
         let head = || async {
-            if found(self.objects.head(&path).await)? == Some(len) {
+            if none_if_missing(self.objects.head(&path).await)? == Some(len) {
                 return Ok(());
             }
             let reason = "the storage accepted the object, but does not show it whole: check its disk";
             Err(StoreError::unclear(path.clone(), reason))
         };
-        self.request(head).await
+        self.request_with_retries(head).await
     }
 
-    pub async fn delete(&self, object: Object) -> Result<(), Failure> {
+    pub async fn delete(&self, object: CopiedObject) -> Result<(), Failure> {
         let path = object.to_string();
-        self.request(|| self.objects.delete(&path)).await
+        self.request_with_retries(|| self.objects.delete(&path)).await
     }
 }
 
-fn found<T>(answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+fn none_if_missing<T>(answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match answer {
         Err(StoreError::NotFound { .. }) => Ok(None),
         answer => answer.map(Some),

@@ -5,7 +5,7 @@
 
 use control::{
     advice::Cure,
-    copies::{Directory, Listing, Object},
+    copies::{CopiedObject, LocationListing, ObjectDirectory},
 };
 use protocol::{
     failure::{Code, Failure},
@@ -13,19 +13,19 @@ use protocol::{
     replicated::{CopyPhase, CopyRequest, CopyRound, CopyStep, CopySweep},
 };
 
-use super::{Memory, Task, check::Leads, concurrent, mark::CopiedDomain, store::DATA};
-use crate::prune::census::named;
+use super::{LocationMemory, LocationTask, check::DamageHints, concurrent, mark::CopiedDomain, store::DATA_DIRECTORY};
+use crate::prune::census::describe_snapshots;
 
 /// Objects that are deleted between two checks of the claim and the record.
 const DELETES_PER_CHECK: usize = 128;
 /// Attempts after which a failed request is reported as the sweep's problem, because each attempt reads every table.
-const ATTEMPTS_MAX: u32 = 4;
+const SWEEP_ATTEMPTS_MAX: u32 = 4;
 
-impl Task {
+impl LocationTask {
     /// Sweeps every domain, and records the result. A problem fails the run only if a person asked for the sweep.
-    pub(super) async fn sweep(&self, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
+    pub(super) async fn sweep(&self, request: CopyRequest, memory: &mut LocationMemory) -> Result<(), Failure> {
         self.progress.begin_listing();
-        self.check_current().await?;
+        self.check_claim_and_owner().await?;
         Box::pin(self.apply_waiver(request)).await?;
         let (objects_before, bytes_before) = memory.deleted;
         let mut sweep =
@@ -33,17 +33,17 @@ impl Task {
 
         // Records are dropped only after a round that began after their purge. If that round had to omit objects, it may
         // have held back the prune records too, and the copy's own records must decide.
-        let trusts_floors = memory.round.as_ref().is_some_and(|round| round.is_unhindered);
+        let trusts_floors = memory.last_round.as_ref().is_some_and(|round| round.has_sent_all);
         let dropped = self.context.log.ledger().read().dropped_commits(&self.repository());
-        let is_omitted = |object: Object| trusts_floors && object.key().is_some_and(|key| dropped.contains(&key));
-        let data = [DATA.to_owned()];
-        let (primary, copy) = tokio::try_join!(self.primary.list(&data), self.own.list_all(is_omitted))?;
-        let prunable = copy.objects.iter().filter(|(object, _)| object.prunable_in().is_some());
-        let mut only_copy: Listing = prunable.filter(|(object, _)| !primary.contains(object)).collect();
+        let is_omitted = |object: CopiedObject| trusts_floors && object.key().is_some_and(|key| dropped.contains(&key));
+        let data = [DATA_DIRECTORY.to_owned()];
+        let (primary, copy) = tokio::try_join!(self.primary.list(&data), self.target.list_all(is_omitted))?;
+        let prunable = copy.objects.iter().filter(|(object, _)| object.prunable_domain().is_some());
+        let mut only_copy: LocationListing = prunable.filter(|(object, _)| !primary.contains(object)).collect();
         drop(primary);
 
-        let mut hints = Leads::default();
-        for domain in self.domains() {
+        let mut hints = DamageHints::default();
+        for domain in self.stored_domains() {
             let swept =
                 Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, &mut sweep, &mut hints))
                     .await;
@@ -59,8 +59,8 @@ impl Task {
         drop(copy);
         Box::pin(self.update_round(stored, &hints)).await?;
         memory.deleted = (objects, bytes);
-        tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
-        self.step(CopyStep::Sweep(sweep)).await?;
+        tracing::info!(copy = self.target.name(), objects, bytes, kept, problem, "copy sweep finished");
+        self.commit_step(CopyStep::Sweep(sweep)).await?;
 
         match problem {
             Some(problem) if request.prune || request.read => Err(Failure::invalid(problem)),
@@ -69,8 +69,8 @@ impl Task {
     }
 
     /// Corrects the last round by the copy's new size, and by the damage that the sweep has found or deleted.
-    async fn update_round(&self, stored: Option<u64>, hints: &Leads) -> Result<(), Failure> {
-        let state = self.state()?;
+    async fn update_round(&self, stored: Option<u64>, hints: &DamageHints) -> Result<(), Failure> {
+        let state = self.location_state()?;
         let Some(round) = state.round else { return Ok(()) };
         let mut updated = CopyRound { stored: stored.unwrap_or(round.stored), ..round };
         let has_corrupt_objects =
@@ -79,7 +79,7 @@ impl Task {
             updated.damaged = self.check_damage(round.began, hints).await?;
         }
         if updated != round {
-            self.step(CopyStep::Round(updated)).await?;
+            self.commit_step(CopyStep::Round(updated)).await?;
         }
         Ok(())
     }
@@ -101,38 +101,42 @@ impl Task {
     async fn sweep_domain(
         &self,
         domain: DomainId,
-        copy: &Listing,
-        only_copy: &mut Listing,
+        copy: &LocationListing,
+        only_copy: &mut LocationListing,
         request: CopyRequest,
         sweep: &mut CopySweep,
-        hints: &mut Leads,
+        hints: &mut DamageHints,
     ) -> Result<(), Failure> {
         self.progress.begin(CopyPhase::Checking, 0, 0);
         let copied = CopiedDomain::new(self, domain, copy)?;
         let marked = copied.mark_and_repair().await?;
-        sweep.snapshots += marked.snapshots;
+        sweep.snapshots += marked.snapshots_walked;
         hints.lacks_data |= !marked.incomplete.is_empty();
         if !marked.broken.is_empty() {
             return Err(Failure::invalid(format!(
                 "the directories of {} cannot be read in the copy, and the primary could not repair them, so nothing \
                  of their domain is deleted. {}",
-                named(&marked.broken),
+                describe_snapshots(&marked.broken),
                 self.advice_on_lost_data()
             )));
         }
         if !self.may_delete(request) {
             return Ok(());
         }
-        let mut packs = self.deletions(domain, only_copy).await?.due;
+        let mut packs = self.classify_deletions(domain, only_copy).await?.due;
         self.spare_objects_in_use(domain, &mut packs);
-        let segments = packs.extract(|object| object.directory == Directory::Index(domain));
-        let needed = copied.needed(&marked, &packs).await?;
-        copied.repair().await?;
+        let segments = packs.extract(|object| object.directory == ObjectDirectory::Index(domain));
+        let needed = copied.needed_packs(&marked, &packs).await?;
+        copied.repair_failed_reads().await?;
         packs.remove(|pack| needed.contains(pack));
         sweep.kept += needed.count();
         // Only the pruned segments lead a restore to the packs that are kept.
-        let segments = if needed.is_empty() { segments } else { Listing::default() };
-        self.progress.begin(CopyPhase::Deleting, segments.count() + packs.count(), segments.bytes() + packs.bytes());
+        let segments = if needed.is_empty() { segments } else { LocationListing::default() };
+        self.progress.begin(
+            CopyPhase::Deleting,
+            segments.count() + packs.count(),
+            segments.total_bytes() + packs.total_bytes(),
+        );
         for objects in [segments, packs] {
             self.delete_all(&objects, request, sweep).await?;
         }
@@ -143,44 +147,50 @@ impl Task {
     fn may_delete(&self, request: CopyRequest) -> bool {
         let (_, schedule) = self.context.log.ledger().read().prune_schedule(&self.repository());
         let is_enabled = schedule.is_some();
-        (is_enabled || request.prune) && self.context.log.time().is_some()
+        (is_enabled || request.prune) && self.context.log.agreed_time().is_some()
     }
 
     /// Spares the segments in use and the suspect objects, which the primary needs back whatever a record says.
-    fn spare_objects_in_use(&self, domain: DomainId, due: &mut Listing) {
+    fn spare_objects_in_use(&self, domain: DomainId, due: &mut LocationListing) {
         let ledger = self.context.log.ledger().read();
-        let Some(reuse) = ledger.reuse(&self.repository(), &domain) else { return };
+        let Some(reuse) = ledger.dedup_state(&self.repository(), &domain) else { return };
         let in_use = reuse.segments_in_use();
         due.remove(|object| in_use.contains(&object.name) || object.key().is_some_and(|key| reuse.is_suspect(&key)));
     }
 
     /// Deletes objects in batches, and counts them in `sweep`. It stops without an error once deleting is no longer
     /// allowed.
-    async fn delete_all(&self, objects: &Listing, request: CopyRequest, sweep: &mut CopySweep) -> Result<(), Failure> {
+    async fn delete_all(
+        &self,
+        objects: &LocationListing,
+        request: CopyRequest,
+        sweep: &mut CopySweep,
+    ) -> Result<(), Failure> {
         let mut rest = objects.iter();
         loop {
-            let batch: Listing = rest.by_ref().take(DELETES_PER_CHECK).collect();
+            let batch: LocationListing = rest.by_ref().take(DELETES_PER_CHECK).collect();
             if batch.is_empty() {
                 return Ok(());
             }
             // A promotion is refused while the ledger shows this phase, so it is committed before the record is checked.
-            self.step(self.progress.report()).await?;
-            self.check_current().await?;
+            self.commit_step(self.progress.report_step()).await?;
+            self.check_claim_and_owner().await?;
             if !self.may_delete(request) {
                 return Ok(());
             }
-            let deleted = concurrent::select(&batch, u64::MAX, |object, len| self.delete_pruned(object, len)).await?;
+            let deleted =
+                concurrent::filter_objects(&batch, u64::MAX, |object, len| self.delete_pruned(object, len)).await?;
             sweep.objects += deleted.count();
-            sweep.bytes += deleted.bytes();
+            sweep.bytes += deleted.total_bytes();
         }
     }
 
     /// Deletes an object from the copy, and returns whether it did. The object stays if the primary has it after all,
     /// because the prune may have been undone during the mark.
-    async fn delete_pruned(&self, object: Object, len: u64) -> Result<bool, Failure> {
-        let is_pruned = self.primary.head(object).await?.is_none();
+    async fn delete_pruned(&self, object: CopiedObject, len: u64) -> Result<bool, Failure> {
+        let is_pruned = self.primary.object_len(object).await?.is_none();
         if is_pruned {
-            self.own.delete(object).await?;
+            self.target.delete(object).await?;
         }
         self.progress.advance(len);
         Ok(is_pruned)
@@ -188,12 +198,12 @@ impl Task {
 }
 
 /// Returns a domain's failure as an error if the sweep must be retried, and otherwise as the problem to report.
-fn retry_or_report(failure: Failure, memory: &mut Memory) -> Result<String, Failure> {
+fn retry_or_report(failure: Failure, memory: &mut LocationMemory) -> Result<String, Failure> {
     if failure.code == Code::Invalid {
         return Ok(failure.message);
     }
     memory.failed_sweeps += 1;
-    if failure.code == Code::Retry && memory.failed_sweeps >= ATTEMPTS_MAX {
+    if failure.code == Code::Retry && memory.failed_sweeps >= SWEEP_ATTEMPTS_MAX {
         return Ok(failure.message);
     }
     Err(failure)

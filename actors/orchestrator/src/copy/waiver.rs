@@ -6,22 +6,22 @@
 
 use protocol::{failure::Failure, format::pruned, replicated::CopyRequest};
 
-use super::{Task, store::Content};
+use super::{LocationTask, store::ObjectContent};
 
-impl Task {
+impl LocationTask {
     /// Sends the copy the prune records that it lacks, if an admin has asked for this sweep under a waiver.
     pub(super) async fn apply_waiver(&self, request: CopyRequest) -> Result<(), Failure> {
-        if !request.prune || !self.own.location.settings.has_waiver(self.context.now()) {
+        if !request.prune || !self.target.location.settings.has_waiver(self.context.now()) {
             return Ok(());
         }
-        let directories: Vec<String> = self.domains().iter().map(pruned::directory).collect();
+        let directories: Vec<String> = self.stored_domains().iter().map(pruned::directory).collect();
         let mut records = self.primary.list(&directories).await?;
-        let copied = self.own.list(&directories).await?;
+        let copied = self.target.list(&directories).await?;
         records.remove(|record| copied.contains(record));
         for (record, _) in records.iter() {
             // Without a damaged record, the sweep merely keeps more.
-            if let Content::Intact(bytes) = self.primary.read(record).await? {
-                self.own.write(record, &bytes).await?;
+            if let ObjectContent::Intact(bytes) = self.primary.read(record).await? {
+                self.target.write(record, &bytes).await?;
             }
         }
         Ok(())

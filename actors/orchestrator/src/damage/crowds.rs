@@ -8,23 +8,23 @@ use std::{
 use protocol::ids::{ClientId, DomainId, RepositoryId};
 
 /// A domain is crowded if this many different members have asked within `CROWD_PERIOD`. One client alone never waits.
-const MEMBERS: usize = 5;
-const PERIOD: Duration = Duration::from_secs(5);
+const CROWD_MEMBERS: usize = 5;
+const CROWD_PERIOD: Duration = Duration::from_secs(5);
 
 /// The members of each domain that have asked last, oldest first, with the times by the monotonic clock.
 #[derive(Default)]
-pub struct Crowds(BTreeMap<(RepositoryId, DomainId), VecDeque<(ClientId, Duration)>>);
+pub struct CrowdDetector(BTreeMap<(RepositoryId, DomainId), VecDeque<(ClientId, Duration)>>);
 
-impl Crowds {
+impl CrowdDetector {
     /// Records a request for a check, and returns whether the domain is crowded.
-    pub fn record(&mut self, domain: (RepositoryId, DomainId), client: ClientId, now: Duration) -> bool {
+    pub fn record_request(&mut self, domain: (RepositoryId, DomainId), client: ClientId, now: Duration) -> bool {
         let recent = self.0.entry(domain).or_default();
-        recent.retain(|(member, at)| *member != client && now < *at + PERIOD);
-        if recent.len() == MEMBERS {
+        recent.retain(|(member, at)| *member != client && now < *at + CROWD_PERIOD);
+        if recent.len() == CROWD_MEMBERS {
             recent.pop_front();
         }
         recent.push_back((client, now));
-        recent.len() == MEMBERS
+        recent.len() == CROWD_MEMBERS
     }
 }
 
@@ -34,10 +34,10 @@ mod tests {
 
     #[test]
     fn only_different_members_of_one_domain_within_the_period_are_a_crowd() {
-        let mut crowds = Crowds::default();
+        let mut crowds = CrowdDetector::default();
         let mut ask = |domain, client, secs| {
             let domain = (RepositoryId([1; 16]), DomainId([domain; 16]));
-            crowds.record(domain, ClientId([client; 16]), Duration::from_secs(secs))
+            crowds.record_request(domain, ClientId([client; 16]), Duration::from_secs(secs))
         };
         assert_eq!([1, 1, 1, 1, 1, 1, 2, 3, 4].map(|client| ask(1, client, 0)), [false; 9]);
         assert!(!ask(2, 5, 0));

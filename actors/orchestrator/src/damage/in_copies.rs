@@ -4,7 +4,7 @@
 //! Invariant: a report alone starts no work. The leader is asked for a run only after this orchestrator has seen the
 //! damage in the copy, so the requests end with the repair.
 
-use control::copies::{Holdings, Restorable};
+use control::copies::{CopyContents, Restorability};
 use protocol::{
     failure::Failure,
     ids::{ClientId, LeaseId},
@@ -17,13 +17,13 @@ use protocol::{
 use crate::{
     context::Context,
     index::store::DomainStore,
-    scrubber::{Scrubber, Verdict},
+    scrubber::{ObjectScrubber, ScrubVerdict},
 };
 
 /// Asks the leader to repair each copy in which one of these objects is missing or damaged.
 pub async fn request_repairs(context: &Context, primary: &DomainStore, client: &ClientId, objects: &[ObjectKey]) {
     let copies = context.records.set().read().storage(&primary.repository).map(Storage::copies).unwrap_or_default();
-    for copy in copies.iter().filter(|copy| !copy.storage.has(StorageFlag::Archive)) {
+    for copy in copies.iter().filter(|copy| !copy.storage.has_flag(StorageFlag::Archive)) {
         if let Err(failure) = request_repair(context, primary, copy, client, objects).await {
             tracing::warn!(%failure, copy = copy.storage.name, "cannot check a copy for reported damage");
         }
@@ -46,7 +46,7 @@ async fn request_repair(
         return Ok(());
     }
     let store = context.secrets.location_store(&repository, Some(slot))?;
-    let holdings = Holdings::of(&state);
+    let holdings = CopyContents::of(&state);
     let last_copied = last_copied_lease(context, copy, &holdings, client);
 
     let mut is_missing = false;
@@ -54,14 +54,16 @@ async fn request_repair(
     // The ledger already has a round repair the objects that it lists.
     for key in objects.iter().filter(|key| !holdings.damage().has_object(key)) {
         // The shared scrubber would take these failures for the primary's.
-        match Scrubber::default().scrub(&context.env, &*store, key, &primary.index, &[]).await {
+        match ObjectScrubber::default().scrub(&context.env, &*store, key, &primary.index_keys, &[]).await {
             // A newer object is only waiting for its round.
-            Verdict::Bad { suspect, .. } if suspect.is_missing => is_missing |= Some(key.name.lease) <= last_copied,
-            Verdict::Bad { .. } => corrupt.push(*key),
+            ScrubVerdict::Bad { suspect, .. } if suspect.is_missing => {
+                is_missing |= Some(key.name.lease) <= last_copied
+            }
+            ScrubVerdict::Bad { .. } => corrupt.push(*key),
             // On a disk this is a bad sector. A provider's passing errors must raise no alarm.
-            Verdict::Unknown { again: Some(_), .. } if copy.settings.is_disk() => corrupt.push(*key),
-            Verdict::Sound | Verdict::Unknown { again: Some(_), .. } => {}
-            Verdict::Unknown { again: None, .. } => break,
+            ScrubVerdict::Inconclusive { retry_after: Some(_), .. } if copy.settings.is_disk() => corrupt.push(*key),
+            ScrubVerdict::Sound | ScrubVerdict::Inconclusive { retry_after: Some(_), .. } => {}
+            ScrubVerdict::Inconclusive { retry_after: None, .. } => break,
         }
         if corrupt.len() >= limits::COPY_UNCHECKED_OBJECTS_MAX {
             break;
@@ -89,9 +91,14 @@ async fn request_repair(
 }
 
 /// The lease of the client's newest snapshot that the copy should be able to restore.
-fn last_copied_lease(context: &Context, copy: &Location, holdings: &Holdings, client: &ClientId) -> Option<LeaseId> {
+fn last_copied_lease(
+    context: &Context,
+    copy: &Location,
+    holdings: &CopyContents,
+    client: &ClientId,
+) -> Option<LeaseId> {
     let ledger = context.log.ledger().read();
     let mut history = ledger.history_in(client, &copy.storage.repository);
-    let newest = history.find(|snapshot| holdings.restorable_in(&ledger, snapshot) == Restorable::Yes);
+    let newest = history.find(|snapshot| holdings.restorability_in(&ledger, snapshot) == Restorability::Yes);
     newest.map(|snapshot| snapshot.commit.lease)
 }

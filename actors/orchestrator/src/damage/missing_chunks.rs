@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::ledger::Published;
+use control::ledger::PublishedSegment;
 use futures_util::{StreamExt as _, future::try_join, stream};
 use probe::Limit;
 use protocol::{
@@ -25,26 +25,26 @@ use protocol::{
         chunk,
         index::PackRow,
         keys::KeeperKey,
-        node::{self, Needs},
+        node::{self, NodeNeeds},
     },
     ids::{ChunkId, ClientId},
     names::ObjectName,
 };
 use repo::packs::{RangeCosts, RangeLimits, join_ranges};
 
-use super::node_batches::{self, NodeBatch, Reach};
+use super::node_batches::{self, NodeBatch, WalkReach};
 use crate::{
     index::{
-        heads::Heads,
+        heads::SegmentHeads,
         lookup,
-        store::{DomainStore, Location},
+        store::{DomainStore, IndexLocation},
     },
     mark::NODE_COST,
-    reads::{Part, Reads},
+    reads::{CachedPart, ClientReads},
 };
 
 /// The number of chunks per index lookup. It is large because each lookup may read much of the index.
-pub const CHUNKS_AT_ONCE: usize = 256 << 10;
+pub const CHUNKS_PER_LOOKUP: usize = 256 << 10;
 /// The limit on ids in memory: 200 MB.
 const IDS_MAX: usize = 4 << 20;
 /// Ranges that are read at the same time.
@@ -59,7 +59,7 @@ const ID_BYTES: usize = 128;
 
 /// The missing data of a snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingChunks {
     /// The number of missing chunks and nodes.
     pub chunks: u64,
     /// Whether some of them are in no index segment.
@@ -67,13 +67,13 @@ pub struct Missing {
 }
 
 /// The result of reading a tree node at one location.
-enum Read {
+enum NodeRead {
     /// The nodes and chunks that it references.
-    Needs(Needs),
+    References(NodeNeeds),
     /// It exists, but none of the client's keeper keys decrypts its references.
-    Closed,
+    Undecryptable,
     /// It is not there.
-    Other,
+    Absent,
 }
 
 /// The references of one level of the base.
@@ -84,27 +84,27 @@ struct BaseLevel {
 }
 
 /// Receives a tree node's references.
-pub type OnNode<'a> = &'a mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send);
+pub type NodeVisitor<'a> = &'a mut (dyn FnMut(ChunkId, NodeNeeds) -> Result<(), Failure> + Send);
 
 /// Finds the missing chunks of one client's snapshots.
 pub struct MissingChunkFinder<'a> {
     store: &'a DomainStore,
-    keepers: Vec<KeeperKey>,
-    published: Vec<(ObjectName, Published)>,
-    heads: Heads,
-    reads: Reads,
-    costs: Mutex<RangeCosts>,
+    keeper_keys: Vec<KeeperKey>,
+    segments: Vec<(ObjectName, PublishedSegment)>,
+    heads: SegmentHeads,
+    reads: ClientReads,
+    range_costs: Mutex<RangeCosts>,
     /// Whether every consulted segment was readable.
-    all_read: AtomicBool,
+    were_all_segments_read: AtomicBool,
     /// Whether `segments` includes segments that only the client vouches for. Then no pack is marked as suspect.
     has_own_segments: bool,
 }
 
 impl<'a> MissingChunkFinder<'a> {
-    pub fn new(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>, reads: &Reads) -> Self {
+    pub fn new(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>, reads: &ClientReads) -> Self {
         // A backup that began before a prune's fence may have reused a chunk that only a replaced segment still names.
-        let published = store.reuse(|reuse| {
-            let all = reuse.published().iter().chain(reuse.pruning().replaced());
+        let published = store.with_reuse(|reuse| {
+            let all = reuse.published().iter().chain(reuse.pruning().replaced_segments());
             all.filter(|(_, segment)| segment.scope.is_none_or(|scope| scope == client))
                 .map(|(name, segment)| (*name, *segment))
                 .collect()
@@ -112,37 +112,43 @@ impl<'a> MissingChunkFinder<'a> {
         let published = published.unwrap_or_default();
         Self {
             store,
-            keepers,
-            published,
-            heads: Heads::new(reads.clone()),
+            keeper_keys: keepers,
+            segments: published,
+            heads: SegmentHeads::new(reads.clone()),
             reads: reads.clone(),
-            costs: Mutex::default(),
-            all_read: AtomicBool::new(true),
+            range_costs: Mutex::default(),
+            were_all_segments_read: AtomicBool::new(true),
             has_own_segments: false,
         }
     }
 
     /// A finder that also searches the client's unpublished segments, so that it can read a snapshot at once.
-    pub fn with_own_segments(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>, reads: &Reads) -> Self {
+    pub fn with_own_segments(
+        store: &'a DomainStore,
+        client: ClientId,
+        keepers: Vec<KeeperKey>,
+        reads: &ClientReads,
+    ) -> Self {
         // These come first, so that a segment which is published meanwhile is not missed.
         let own = store.own_segments(&client);
         let mut finder = Self { has_own_segments: true, ..Self::new(store, client, keepers, reads) };
-        let any_id = |run| Published { scope: Some(client), run, rows: 0, first: 0, last: u32::MAX };
-        finder.published.extend(own.into_iter().map(|name| (name, any_id(name.lease))));
+        let any_id =
+            |run| PublishedSegment { scope: Some(client), run, rows: 0, first_prefix: 0, last_prefix: u32::MAX };
+        finder.segments.extend(own.into_iter().map(|name| (name, any_id(name.lease))));
         finder
     }
 
     /// The stored lengths of those of these sorted chunks that the index knows, in suspect packs too.
-    pub async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
-        let (locations, _) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
+    pub async fn stored_lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
+        let (locations, _) = lookup::find_chunks(self.store, self.segments.clone(), ids, &self.heads).await?;
         Ok(locations.into_iter().map(|location| (location.id, location.len)).collect())
     }
 
     /// Counts the missing chunks below `roots`. The trees below `base` are known to be complete, so only the
     /// differences are read.
-    pub async fn missing(&self, roots: &[ChunkId], base: &[ChunkId]) -> Result<Missing, Failure> {
-        let reach = Reach::beside(base);
-        let mut missing = Missing::default();
+    pub async fn find_missing(&self, roots: &[ChunkId], base: &[ChunkId]) -> Result<MissingChunks, Failure> {
+        let reach = WalkReach::for_base(base);
+        let mut missing = MissingChunks::default();
         let mut seen = BTreeSet::new();
         let mut chunks = BTreeSet::new();
         let mut level_nodes: BTreeSet<ChunkId> = roots.iter().copied().collect();
@@ -157,38 +163,38 @@ impl<'a> MissingChunkFinder<'a> {
             let level: Vec<ChunkId> = level_nodes.into_iter().collect();
             let (first, rest) = level.split_at(level.len().min(probe::limit(Limit::AttestBatchIds, NODES_WITH_BASE)));
             let (base_level, first_references) =
-                try_join(self.base_level(base_nodes), self.references(first, &mut missing)).await?;
+                try_join(self.read_base_level(base_nodes), self.collect_references(first, &mut missing)).await?;
 
             let mut next_level = BTreeSet::new();
             next_level.extend(first_references.nodes);
             chunks.extend(first_references.chunks.into_iter().filter(|id| !base_level.chunks.contains(id)));
             let ids_held = seen.len() + base_level.chunks.len();
-            check(ids_held + next_level.len() + chunks.len())?;
-            self.count_if_many(&mut chunks, &mut missing).await?;
-            for lookup_ids in node_batches::lookups(rest) {
-                for batch in self.locate(lookup_ids, reach, &mut missing).await? {
-                    self.needs(batch, &mut missing, &mut |_, needs| {
+            check_id_count(ids_held + next_level.len() + chunks.len())?;
+            self.count_missing_if_many(&mut chunks, &mut missing).await?;
+            for lookup_ids in node_batches::split_into_lookups(rest) {
+                for batch in self.locate_nodes(lookup_ids, reach, &mut missing).await? {
+                    self.visit_references(batch, &mut missing, &mut |_, needs| {
                         next_level.extend(needs.nodes);
                         chunks.extend(needs.chunks.into_iter().filter(|id| !base_level.chunks.contains(id)));
-                        check(ids_held + next_level.len() + chunks.len())
+                        check_id_count(ids_held + next_level.len() + chunks.len())
                     })
                     .await?;
-                    self.count_if_many(&mut chunks, &mut missing).await?;
+                    self.count_missing_if_many(&mut chunks, &mut missing).await?;
                 }
             }
             level_nodes = next_level;
             base_nodes = base_level.nodes;
         }
-        self.count(chunks, &mut missing).await?;
+        self.count_missing(chunks, &mut missing).await?;
         // An unreadable segment may name the chunks that were not found.
-        missing.never_stored &= self.all_read.load(Relaxed);
+        missing.never_stored &= self.were_all_segments_read.load(Relaxed);
         Ok(missing)
     }
 
     /// Reads nodes of the base. Unreadable ones are ignored, because the base only serves to save work.
-    async fn base_level(&self, nodes: BTreeSet<ChunkId>) -> Result<BaseLevel, Failure> {
+    async fn read_base_level(&self, nodes: BTreeSet<ChunkId>) -> Result<BaseLevel, Failure> {
         let mut level = BaseLevel::default();
-        let mut add = |_: ChunkId, needs: Needs| {
+        let mut add = |_: ChunkId, needs: NodeNeeds| {
             // Use only as much of a large base as fits in half the memory budget.
             if level.nodes.len() + level.chunks.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
                 level.nodes.extend(needs.nodes);
@@ -198,74 +204,89 @@ impl<'a> MissingChunkFinder<'a> {
         };
         let mut unread = Vec::new();
         for id in nodes {
-            match self.kept_needs(&id).await? {
+            match self.cached_references(&id).await? {
                 Some(needs) => add(id, needs)?,
                 None => unread.push(id),
             }
         }
-        self.read_nodes(&unread, &mut Missing::default(), &mut add).await?;
+        self.read_nodes(&unread, &mut MissingChunks::default(), &mut add).await?;
         Ok(level)
     }
 
     /// The references of a node of the base, if the leader has kept it. The storage may have lost it since.
-    pub async fn kept_needs(&self, id: &ChunkId) -> Result<Option<Needs>, Failure> {
-        let cached = self.reads.kept_node(id).await.filter(|encrypted| chunk::id_of(encrypted) == *id);
+    pub async fn cached_references(&self, id: &ChunkId) -> Result<Option<NodeNeeds>, Failure> {
+        let cached = self.reads.cached_node(id).await.filter(|encrypted| chunk::id_of(encrypted) == *id);
         let Some(encrypted) = cached else { return Ok(None) };
-        let Some(needs) = self.keepers.iter().find_map(|keeper| node::needs(keeper, &encrypted).ok()) else {
+        let Some(needs) = self.keeper_keys.iter().find_map(|keeper| node::decrypt_needs(keeper, &encrypted).ok())
+        else {
             return Ok(None);
         };
-        self.reads.spend((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
+        self.reads.charge_memory((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
         Ok(Some(needs))
     }
 
     /// Returns the references of a few nodes, and adds nodes without an intact copy to `missing`.
-    async fn references(&self, nodes: &[ChunkId], missing: &mut Missing) -> Result<Needs, Failure> {
-        let mut all = Needs::default();
+    async fn collect_references(&self, nodes: &[ChunkId], missing: &mut MissingChunks) -> Result<NodeNeeds, Failure> {
+        let mut all = NodeNeeds::default();
         self.read_nodes(nodes, missing, &mut |_, needs| {
             all.nodes.extend(needs.nodes);
             all.chunks.extend(needs.chunks);
-            check(all.nodes.len() + all.chunks.len())
+            check_id_count(all.nodes.len() + all.chunks.len())
         })
         .await?;
         Ok(all)
     }
 
     /// Locates and reads sorted nodes that are only a part of their tree.
-    async fn read_nodes(&self, nodes: &[ChunkId], missing: &mut Missing, on_node: OnNode<'_>) -> Result<(), Failure> {
-        for lookup_ids in node_batches::lookups(nodes) {
-            for batch in self.locate(lookup_ids, Reach::Difference, missing).await? {
-                self.needs(batch, missing, on_node).await?;
+    async fn read_nodes(
+        &self,
+        nodes: &[ChunkId],
+        missing: &mut MissingChunks,
+        on_node: NodeVisitor<'_>,
+    ) -> Result<(), Failure> {
+        for lookup_ids in node_batches::split_into_lookups(nodes) {
+            for batch in self.locate_nodes(lookup_ids, WalkReach::Difference, missing).await? {
+                self.visit_references(batch, missing, on_node).await?;
             }
         }
         Ok(())
     }
 
     /// Counts and empties `chunks` once they are enough for a lookup.
-    async fn count_if_many(&self, chunks: &mut BTreeSet<ChunkId>, missing: &mut Missing) -> Result<(), Failure> {
-        if chunks.len() < probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE) {
+    async fn count_missing_if_many(
+        &self,
+        chunks: &mut BTreeSet<ChunkId>,
+        missing: &mut MissingChunks,
+    ) -> Result<(), Failure> {
+        if chunks.len() < probe::limit(Limit::AttestBatchIds, CHUNKS_PER_LOOKUP) {
             return Ok(());
         }
-        self.count(std::mem::take(chunks), missing).await
+        self.count_missing(std::mem::take(chunks), missing).await
     }
 
     /// Adds the chunks without a usable location to `missing`.
-    async fn count(&self, chunks: BTreeSet<ChunkId>, missing: &mut Missing) -> Result<(), Failure> {
-        for lookup_ids in chunks.into_iter().collect::<Vec<_>>().chunks(CHUNKS_AT_ONCE) {
-            self.homes(lookup_ids, missing).await?;
+    async fn count_missing(&self, chunks: BTreeSet<ChunkId>, missing: &mut MissingChunks) -> Result<(), Failure> {
+        for lookup_ids in chunks.into_iter().collect::<Vec<_>>().chunks(CHUNKS_PER_LOOKUP) {
+            self.usable_locations(lookup_ids, missing).await?;
         }
         Ok(())
     }
 
     /// Locates chunks in packs that are not suspect, and adds the others to `missing`.
-    async fn homes(&self, ids: &[ChunkId], missing: &mut Missing) -> Result<Vec<Location>, Failure> {
+    async fn usable_locations(
+        &self,
+        ids: &[ChunkId],
+        missing: &mut MissingChunks,
+    ) -> Result<Vec<IndexLocation>, Failure> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
         let suspect_keys = self.store.suspect_keys();
-        let (mut locations, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
-        self.all_read.fetch_and(all_read, Relaxed);
+        let (mut locations, all_read) =
+            lookup::find_chunks(self.store, self.segments.clone(), ids, &self.heads).await?;
+        self.were_all_segments_read.fetch_and(all_read, Relaxed);
         let indexed: BTreeSet<ChunkId> = locations.iter().map(|home| home.id).collect();
-        locations.retain(|home| !suspect_keys.contains(&self.store.pack(home.pack.name)));
+        locations.retain(|home| !suspect_keys.contains(&self.store.pack_key(home.pack.name)));
         let usable: BTreeSet<ChunkId> = locations.iter().map(|home| home.id).collect();
         for id in ids.iter().filter(|id| !usable.contains(id)) {
             missing.chunks += 1;
@@ -276,45 +297,52 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// Looks up sorted nodes, and adds those without a usable location to `missing`.
     #[env::boxed]
-    pub async fn locate(
+    pub async fn locate_nodes(
         &self,
         nodes: &[ChunkId],
-        reach: Reach,
-        missing: &mut Missing,
+        reach: WalkReach,
+        missing: &mut MissingChunks,
     ) -> Result<Vec<NodeBatch>, Failure> {
-        Ok(node_batches::batches(self.homes(nodes, missing).await?, reach))
+        Ok(node_batches::split_into_batches(self.usable_locations(nodes, missing).await?, reach))
     }
 
     /// Passes each node's references to the callback, and adds nodes without an intact copy to `missing`.
     #[env::boxed]
-    pub async fn needs(&self, batch: NodeBatch, missing: &mut Missing, on_node: OnNode<'_>) -> Result<(), Failure> {
+    pub async fn visit_references(
+        &self,
+        batch: NodeBatch,
+        missing: &mut MissingChunks,
+        on_node: NodeVisitor<'_>,
+    ) -> Result<(), Failure> {
         let NodeBatch { homes: mut locations, node_cost } = batch;
         while !locations.is_empty() {
             // Try one location per node in each pass.
-            let mut this_pass: Vec<Location> = locations.values_mut().filter_map(Vec::pop).collect();
+            let mut this_pass: Vec<IndexLocation> = locations.values_mut().filter_map(Vec::pop).collect();
             this_pass.sort_unstable_by_key(|location| (location.pack.name, location.offset));
             let ranges = self.plan_ranges(&this_pass, node_cost).await?;
-            let are_short = ranges.iter().all(|range| extent(range).len() <= SHORT_RANGE_BYTES_MAX);
+            let are_short = ranges.iter().all(|range| covering_range(range).len() <= SHORT_RANGE_BYTES_MAX);
             let in_flight = if are_short { SHORT_RANGES_IN_FLIGHT } else { RANGES_IN_FLIGHT };
-            let mut read = stream::iter(ranges).map(|range| self.read(range)).buffered(in_flight);
+            let mut read = stream::iter(ranges).map(|range| self.read_adjacent_nodes(range)).buffered(in_flight);
 
             let mut mismatched_packs = BTreeSet::new();
             while let Some(nodes_read) = read.next().await {
                 for (location, needs) in nodes_read? {
                     match needs {
-                        Read::Needs(needs) => {
+                        NodeRead::References(needs) => {
                             locations.remove(&location.id);
-                            self.reads.spend((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
+                            self.reads.charge_memory((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
                             on_node(location.id, needs)?;
                         }
                         // Any other copy has the same bytes, so do not try it.
-                        Read::Closed => missing.chunks += u64::from(locations.remove(&location.id).is_some()),
+                        NodeRead::Undecryptable => {
+                            missing.chunks += u64::from(locations.remove(&location.id).is_some())
+                        }
                         // The location may rest on the client's word alone, which must not make a pack suspect.
-                        Read::Other if self.has_own_segments => {}
-                        Read::Other => {
+                        NodeRead::Absent if self.has_own_segments => {}
+                        NodeRead::Absent => {
                             // Its scrub holds the whole pack in memory.
                             if mismatched_packs.insert(location.pack.name) {
-                                self.reads.spend(location.pack.len as usize)?;
+                                self.reads.charge_memory(location.pack.len as usize)?;
                             }
                         }
                     }
@@ -322,7 +350,7 @@ impl<'a> MissingChunkFinder<'a> {
             }
             drop(read);
 
-            self.judge(mismatched_packs).await?;
+            self.scrub_packs(mismatched_packs).await?;
             let unread_count = locations.len();
             locations.retain(|_, untried| !untried.is_empty());
             missing.chunks += (unread_count - locations.len()) as u64;
@@ -331,18 +359,18 @@ impl<'a> MissingChunkFinder<'a> {
     }
 
     /// Groups nodes, sorted by pack and offset, into reads. A pack from which many are read is first spooled whole.
-    async fn plan_ranges(&self, nodes: &[Location], node_cost: u64) -> Result<Vec<Vec<Location>>, Failure> {
-        let whole = node_batches::whole_packs(&mut self.costs(), nodes, node_cost);
+    async fn plan_ranges(&self, nodes: &[IndexLocation], node_cost: u64) -> Result<Vec<Vec<IndexLocation>>, Failure> {
+        let whole = node_batches::packs_to_read_whole(&mut self.range_costs(), nodes, node_cost);
         // They leave memory as they arrive.
-        self.reads.spend(whole.iter().take(RANGES_IN_FLIGHT).map(|pack| pack.len as usize).sum())?;
+        self.reads.charge_memory(whole.iter().take(RANGES_IN_FLIGHT).map(|pack| pack.len as usize).sum())?;
         let spool =
-            |pack: PackRow| self.store.read_spooled(&self.reads, self.store.pack(pack.name), 0..pack.len.into());
+            |pack: PackRow| self.store.read_spooled(&self.reads, self.store.pack_key(pack.name), 0..pack.len.into());
         stream::iter(whole).map(spool).buffer_unordered(RANGES_IN_FLIGHT).count().await;
 
         let mut ranges = Vec::new();
         for nodes in nodes.chunk_by(|one, next| one.pack == next.pack) {
             let pack = nodes[0].pack;
-            let cache_key = self.store.cache_key(self.store.pack(pack.name), Part::Bytes);
+            let cache_key = self.store.cache_key(self.store.pack_key(pack.name), CachedPart::Bytes);
             let is_spooled = self.reads.is_spooled(cache_key, 0..pack.len.into());
             let limits =
                 RangeLimits { gap: if is_spooled { 0 } else { NODE_COST as u32 }, ..RangeLimits::ORCHESTRATOR };
@@ -351,14 +379,14 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(ranges)
     }
 
-    fn costs(&self) -> MutexGuard<'_, RangeCosts> {
-        self.costs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn range_costs(&self) -> MutexGuard<'_, RangeCosts> {
+        self.range_costs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Scrubs these packs and marks the damaged ones as suspect, so that the next backup avoids them.
-    async fn judge(&self, packs: BTreeSet<ObjectName>) -> Result<(), Failure> {
+    async fn scrub_packs(&self, packs: BTreeSet<ObjectName>) -> Result<(), Failure> {
         for pack in packs {
-            if let Some((suspect, reason)) = self.store.judge(self.store.pack(pack)).await? {
+            if let Some((suspect, reason)) = self.store.confirm_damage(self.store.pack_key(pack)).await? {
                 tracing::warn!(key = %suspect.key, reason, "a tree pack is suspect");
                 self.store.mark_suspect(&[suspect]).await?;
             }
@@ -367,53 +395,59 @@ impl<'a> MissingChunkFinder<'a> {
     }
 
     /// Reads nodes that lie close together.
-    async fn read(&self, homes: Vec<Location>) -> Result<Vec<(Location, Read)>, Failure> {
+    async fn read_adjacent_nodes(&self, homes: Vec<IndexLocation>) -> Result<Vec<(IndexLocation, NodeRead)>, Failure> {
         let Some(first) = homes.first() else { return Ok(Vec::new()) };
-        let Range { start, end } = extent(&homes);
+        let Range { start, end } = covering_range(&homes);
         let range = u64::from(start)..u64::from(end);
-        self.reads.spend((end - start) as usize)?;
-        if let Some(bytes) = self.store.read_spooled(&self.reads, self.store.pack(first.pack.name), range.clone()).await
-            && let Ok(nodes) = self.open(&homes, start, Some(&bytes))
-            && nodes.iter().all(|(_, read)| !matches!(read, Read::Other))
+        self.reads.charge_memory((end - start) as usize)?;
+        if let Some(bytes) =
+            self.store.read_spooled(&self.reads, self.store.pack_key(first.pack.name), range.clone()).await
+            && let Ok(nodes) = self.decrypt_nodes(&homes, start, Some(&bytes))
+            && nodes.iter().all(|(_, read)| !matches!(read, NodeRead::Absent))
         {
             return Ok(nodes);
         }
-        let bytes = self.store.part(self.store.pack(first.pack.name), range).await?;
-        self.open(&homes, start, bytes.as_ref())
+        let bytes = self.store.read_range_or_scrub(self.store.pack_key(first.pack.name), range).await?;
+        self.decrypt_nodes(&homes, start, bytes.as_ref())
     }
 
     /// Verifies and decrypts nodes, given the bytes of their pack from `start` on.
-    fn open(&self, homes: &[Location], start: u32, bytes: Option<&Bytes>) -> Result<Vec<(Location, Read)>, Failure> {
-        let open = |home: &Location| {
+    fn decrypt_nodes(
+        &self,
+        homes: &[IndexLocation],
+        start: u32,
+        bytes: Option<&Bytes>,
+    ) -> Result<Vec<(IndexLocation, NodeRead)>, Failure> {
+        let open = |home: &IndexLocation| {
             let at = (home.offset - start) as usize;
             let encrypted = bytes.and_then(|bytes| bytes.get(at..at + home.len as usize));
             let Some(encrypted) = encrypted.filter(|encrypted| chunk::id_of(encrypted) == home.id) else {
-                return Ok(Read::Other);
+                return Ok(NodeRead::Absent);
             };
             let mut unsupported = None;
-            for keeper in &self.keepers {
-                match node::needs(keeper, encrypted) {
+            for keeper in &self.keeper_keys {
+                match node::decrypt_needs(keeper, encrypted) {
                     Ok(needs) => {
-                        self.reads.keep_node(&home.id, encrypted);
-                        return Ok(Read::Needs(needs));
+                        self.reads.cache_node(&home.id, encrypted);
+                        return Ok(NodeRead::References(needs));
                     }
-                    Err(error) => unsupported = unsupported.or(error.is_ours().then_some(error)),
+                    Err(error) => unsupported = unsupported.or(error.is_reader_limitation().then_some(error)),
                 }
             }
             // A node that a newer program wrote causes an error, so that it does not count as missing.
-            unsupported.map_or(Ok(Read::Closed), |error| Err(Failure::invalid(error.to_string())))
+            unsupported.map_or(Ok(NodeRead::Undecryptable), |error| Err(Failure::invalid(error.to_string())))
         };
         homes.iter().map(|home| Ok((*home, open(home)?))).collect()
     }
 }
 
 /// The range that covers a group from `join_ranges`.
-fn extent(homes: &[Location]) -> Range<u32> {
+fn covering_range(homes: &[IndexLocation]) -> Range<u32> {
     homes.first().zip(homes.last()).map_or(0..0, |(first, last)| first.offset..last.offset.saturating_add(last.len))
 }
 
 /// Fails if a walk holds more ids in memory than `IDS_MAX`.
-pub fn check(ids: usize) -> Result<(), Failure> {
+pub fn check_id_count(ids: usize) -> Result<(), Failure> {
     if ids <= IDS_MAX {
         Ok(())
     } else {

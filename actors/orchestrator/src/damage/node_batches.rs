@@ -9,7 +9,7 @@ use probe::Limit;
 use protocol::{format::index::PackRow, ids::ChunkId};
 use repo::packs::RangeCosts;
 
-use crate::{index::store::Location, mark::NODE_COST};
+use crate::{index::store::IndexLocation, mark::NODE_COST};
 
 /// The nodes of one index lookup. Their locations take about 20 MB.
 const NODES_PER_LOOKUP: usize = 64 << 10;
@@ -22,15 +22,15 @@ const NODE_COST_IN_WIDE_TREE: u64 = 256 << 10;
 
 /// The part of a tree that a walk reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum WalkReach {
     Whole,
     /// The nodes in which it differs from another tree.
     Difference,
 }
 
-impl Reach {
+impl WalkReach {
     /// The reach of a walk that skips what the tree with these roots has too.
-    pub fn beside(base: &[ChunkId]) -> Self {
+    pub fn for_base(base: &[ChunkId]) -> Self {
         if base.is_empty() { Self::Whole } else { Self::Difference }
     }
 }
@@ -38,24 +38,24 @@ impl Reach {
 /// Nodes that are read together.
 pub struct NodeBatch {
     /// The locations of each node. The last one is tried first.
-    pub homes: BTreeMap<ChunkId, Vec<Location>>,
+    pub homes: BTreeMap<ChunkId, Vec<IndexLocation>>,
     /// The cost of reading one of them by its range.
     pub node_cost: u64,
 }
 
 /// Divides the sorted nodes of a level into lookups.
-pub fn lookups(nodes: &[ChunkId]) -> std::slice::Chunks<'_, ChunkId> {
+pub fn split_into_lookups(nodes: &[ChunkId]) -> std::slice::Chunks<'_, ChunkId> {
     nodes.chunks(probe::limit(Limit::AttestBatchIds, NODES_PER_LOOKUP))
 }
 
 /// Divides the locations that one lookup has found into batches.
-pub fn batches(locations: Vec<Location>, reach: Reach) -> Vec<NodeBatch> {
-    let mut homes: BTreeMap<ChunkId, Vec<Location>> = BTreeMap::new();
+pub fn split_into_batches(locations: Vec<IndexLocation>, reach: WalkReach) -> Vec<NodeBatch> {
+    let mut homes: BTreeMap<ChunkId, Vec<IndexLocation>> = BTreeMap::new();
     for location in locations {
         // Nearly every node has one location, and a vector would otherwise reserve four.
         homes.entry(location.id).or_insert_with(|| Vec::with_capacity(1)).push(location);
     }
-    let is_wide_tree = reach == Reach::Whole && homes.len() >= NODES_PER_BATCH;
+    let is_wide_tree = reach == WalkReach::Whole && homes.len() >= NODES_PER_BATCH;
     let node_cost = if is_wide_tree { NODE_COST_IN_WIDE_TREE } else { NODE_COST };
 
     let mut nodes: Vec<_> = homes.into_iter().collect();
@@ -67,11 +67,11 @@ pub fn batches(locations: Vec<Location>, reach: Reach) -> Vec<NodeBatch> {
 }
 
 /// Counts the cost of reading these nodes, sorted by pack, and returns the packs that are better read whole.
-pub fn whole_packs(costs: &mut RangeCosts, nodes: &[Location], node_cost: u64) -> Vec<PackRow> {
+pub fn packs_to_read_whole(costs: &mut RangeCosts, nodes: &[IndexLocation], node_cost: u64) -> Vec<PackRow> {
     let justified = nodes.chunk_by(|one, next| one.pack == next.pack).filter(|nodes| {
         let pack = nodes[0].pack;
         let cost = if pack.len <= SMALL_PACK_BYTES { u64::MAX } else { nodes.len() as u64 * node_cost };
-        costs.justifies_whole(&pack, cost)
+        costs.add_and_prefer_whole_pack(&pack, cost)
     });
     justified.map(|nodes| nodes[0].pack).collect()
 }
@@ -79,7 +79,7 @@ pub fn whole_packs(costs: &mut RangeCosts, nodes: &[Location], node_cost: u64) -
 #[cfg(test)]
 mod tests {
     use protocol::{
-        format::{chunk, pack::Tail},
+        format::{chunk, pack::PackTail},
         ids::{Hash, LeaseId, Sha256},
         names::ObjectName,
     };
@@ -90,25 +90,25 @@ mod tests {
     const NODES_PER_PACK: u32 = 4000;
     const NODE_BYTES: u32 = 1000;
 
-    fn location(number: u32) -> Location {
+    fn location(number: u32) -> IndexLocation {
         let lease = LeaseId { incarnation: 1, index: (number / NODES_PER_PACK).into() };
         let name = ObjectName { lease, hash: Sha256([0; 32]) };
-        let pack = PackRow { name, len: NODES_PER_PACK * NODE_BYTES, tail: Tail { len: 0, hash: Hash::default() } };
+        let pack = PackRow { name, len: NODES_PER_PACK * NODE_BYTES, tail: PackTail { len: 0, hash: Hash::default() } };
         let offset = number % NODES_PER_PACK * NODE_BYTES;
-        Location { id: chunk::id_of(&number.to_le_bytes()), pack, offset, len: NODE_BYTES }
+        IndexLocation { id: chunk::id_of(&number.to_le_bytes()), pack, offset, len: NODE_BYTES }
     }
 
     /// Plans a level that has one node in 50 of every pack. Returns the visits to packs, and the packs read whole.
-    fn plan_scattered_level(reach: Reach) -> (usize, usize) {
+    fn plan_scattered_level(reach: WalkReach) -> (usize, usize) {
         let level = (0..PACKS * NODES_PER_PACK).step_by(50).map(location).collect();
         let mut costs = RangeCosts::default();
         let mut visits = 0;
         let mut whole = 0;
-        for NodeBatch { homes, node_cost } in batches(level, reach) {
-            let mut nodes: Vec<Location> = homes.into_values().flatten().collect();
+        for NodeBatch { homes, node_cost } in split_into_batches(level, reach) {
+            let mut nodes: Vec<IndexLocation> = homes.into_values().flatten().collect();
             nodes.sort_by_key(|node| node.pack);
             visits += nodes.chunk_by(|one, next| one.pack == next.pack).count();
-            whole += whole_packs(&mut costs, &nodes, node_cost).len();
+            whole += packs_to_read_whole(&mut costs, &nodes, node_cost).len();
         }
         (visits, whole)
     }
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn a_scattered_change_does_not_download_the_whole_tree() {
         // Three packs span two batches.
-        assert_eq!(plan_scattered_level(Reach::Difference), (43, 0));
-        assert_eq!(plan_scattered_level(Reach::Whole), (43, 40));
+        assert_eq!(plan_scattered_level(WalkReach::Difference), (43, 0));
+        assert_eq!(plan_scattered_level(WalkReach::Whole), (43, 40));
     }
 }

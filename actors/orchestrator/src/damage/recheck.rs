@@ -12,7 +12,7 @@ use protocol::{
 use super::inventory::CHECKS_IN_FLIGHT;
 use crate::index::{
     repair,
-    store::{DomainStore, unanswered},
+    store::{DomainStore, retryable_failure},
 };
 
 /// The time limit for reading damaged objects again.
@@ -45,7 +45,7 @@ pub async fn clear_reappeared(store: &DomainStore, turn: Option<usize>) -> Resul
 
 /// The damaged objects that are read again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reread {
+pub enum RereadScope {
     /// A random one, and the others only if that one is intact.
     Sample,
     /// All, because somebody has probably put some of them back.
@@ -53,7 +53,7 @@ pub enum Reread {
 }
 
 /// Clears the damaged or unreadable objects that are intact again.
-pub async fn clear_intact(store: &DomainStore, reread: Reread) -> Result<(), Failure> {
+pub async fn clear_intact(store: &DomainStore, reread: RereadScope) -> Result<(), Failure> {
     let mut damaged: Vec<ObjectKey> =
         store.suspects().into_iter().filter(|suspect| !suspect.is_missing).map(|suspect| suspect.key).collect();
     let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
@@ -64,10 +64,10 @@ pub async fn clear_intact(store: &DomainStore, reread: Reread) -> Result<(), Fai
     let deadline = clock.monotonic() + REREAD_TIMEOUT;
     // Publishing waits for this, so leave the rest to the next hourly run.
     for key in damaged.into_iter().take_while(|_| clock.monotonic() < deadline) {
-        match store.judge(key).await {
+        match store.confirm_damage(key).await {
             Ok(None) => intact.push(key),
             // Only a failure of the first object ends the loop, so that one bad object cannot keep the rest suspect.
-            Ok(Some(_)) | Err(_) if intact.is_empty() && reread == Reread::Sample => break,
+            Ok(Some(_)) | Err(_) if intact.is_empty() && reread == RereadScope::Sample => break,
             Ok(Some(_)) | Err(_) => {}
         }
     }
@@ -89,7 +89,7 @@ async fn is_present(store: &DomainStore, key: ObjectKey) -> Result<bool, Failure
         Err(StoreError::NotFound { .. }) => return Ok(false),
         Err(error) => {
             // The failure concerns only this object if the storage otherwise responds.
-            store.objects.head(MARKER).await.map_err(|_| unanswered(&error))?;
+            store.objects.head(MARKER).await.map_err(|_| retryable_failure(&error))?;
             return Ok(false);
         }
     };
@@ -102,7 +102,7 @@ async fn is_present(store: &DomainStore, key: ObjectKey) -> Result<bool, Failure
 
 /// Whether a pack's table can be read. A pack that has come back damaged is marked as suspect for that reason.
 async fn has_intact_table(store: &DomainStore, key: ObjectKey, len: u32) -> Result<bool, Failure> {
-    match repair::locations(store, key, len).await {
+    match repair::table_locations(store, key, len).await {
         // Reading it may have shown that it came back damaged.
         Ok(Ok(rows)) => Ok(!rows.is_empty() && !store.is_damaged(&key)),
         Ok(Err(damaged)) => {

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use probe::Limit;
 use protocol::{
     failure::Failure,
-    format::node::Needs,
+    format::node::NodeNeeds,
     ids::ChunkId,
     replicated::{Excluded, FileCounts, TreeSize},
 };
 
 use crate::damage::{
-    missing_chunks::{CHUNKS_AT_ONCE, OnNode, check},
-    node_batches::{self, NodeBatch, Reach},
+    missing_chunks::{CHUNKS_PER_LOOKUP, NodeVisitor, check_id_count},
+    node_batches::{self, NodeBatch, WalkReach},
 };
 
 /// The chunks that a balance tracks before it turns to a sample of them: about 30 MB.
@@ -29,7 +29,7 @@ const SAMPLE_CHUNKS: usize = 4;
 
 /// The facts of a commit from which a comparison starts.
 #[derive(Debug, Clone)]
-pub struct Tree {
+pub struct MeasuredTree {
     pub roots: Vec<ChunkId>,
     pub files: Option<FileCounts>,
     /// Whether those counts hold after a rotation too.
@@ -37,12 +37,12 @@ pub struct Tree {
     /// The part of its predecessor that the policy has excluded, by the client's word.
     pub excluded: Option<Excluded>,
     /// The effect of a rewrite, if the roots are those of a replacement and the original was measured.
-    pub erasure: Option<Erasure>,
+    pub erasure: Option<ErasureSizes>,
 }
 
 /// The difference between a measured snapshot and its replacement.
 #[derive(Debug, Clone, Copy)]
-pub struct Erasure {
+pub struct ErasureSizes {
     /// The size of the replacement.
     pub remaining: TreeSize,
     /// The part of the original that it lacks.
@@ -51,24 +51,24 @@ pub struct Erasure {
 
 /// The trees of one client's snapshots in one repository.
 #[env::boxed]
-pub trait Trees: Sync {
+pub trait TreeSource: Sync {
     /// The tree of the snapshot with this sequence number. None if it is purged or forgotten, or its commit is lost.
-    async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure>;
+    async fn tree(&self, sequence: u64) -> Result<Option<MeasuredTree>, Failure>;
     /// Looks up these sorted nodes. None if one is missing.
-    async fn locate(&self, nodes: &[ChunkId], reach: Reach) -> Result<Option<Vec<NodeBatch>>, Failure>;
+    async fn locate_nodes(&self, nodes: &[ChunkId], reach: WalkReach) -> Result<Option<Vec<NodeBatch>>, Failure>;
     /// Passes the references of these nodes to the callback. Returns false if a node is missing.
-    async fn needs(&self, batch: NodeBatch, on_node: OnNode<'_>) -> Result<bool, Failure>;
+    async fn visit_references(&self, batch: NodeBatch, on_node: NodeVisitor<'_>) -> Result<bool, Failure>;
     /// The references of a node, if they are known without a request.
-    async fn kept_needs(&self, _node: &ChunkId) -> Result<Option<Needs>, Failure> {
+    async fn cached_references(&self, _node: &ChunkId) -> Result<Option<NodeNeeds>, Failure> {
         Ok(None)
     }
     /// The stored lengths of those of these sorted chunks that are known.
-    async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure>;
+    async fn stored_lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure>;
 }
 
 /// The property by which a chunk of the base is recognized in the other tree.
 #[derive(Debug, Clone, Copy)]
-pub enum Identity {
+pub enum ChunkIdentity {
     /// Its id.
     Id,
     /// Its stored length. A rotation gives the same data another id, but it keeps chunk boundaries and lengths.
@@ -77,7 +77,7 @@ pub enum Identity {
 
 /// The result of a comparison.
 #[derive(Debug, Clone, Copy)]
-pub struct Compared {
+pub struct TreeComparison {
     /// The size of the tree.
     pub size: TreeSize,
     /// The file data of the base that it lacks.
@@ -113,9 +113,9 @@ fn hash_of(id: &ChunkId) -> u64 {
 
 /// For each chunk, the number of references to it in one tree minus that in another, unless they are equal.
 #[derive(Default)]
-struct Difference(BTreeMap<ChunkId, i32>);
+struct ReferenceDeltas(BTreeMap<ChunkId, i32>);
 
-impl Difference {
+impl ReferenceDeltas {
     fn add(&mut self, ids: &[ChunkId], references: i32) {
         for id in ids {
             let sum = self.0.remove(id).unwrap_or(0).saturating_add(references);
@@ -132,8 +132,8 @@ impl Difference {
 
 /// The references that file chunks gain or lose over a whole comparison. Data that has moved is lost in one batch and
 /// gained in another, so this outlasts the batches. If it grows too large, it keeps a uniform sample of the chunks.
-struct Balance {
-    identity: Identity,
+struct ChunkBalance {
+    identity: ChunkIdentity,
     capacity: usize,
     /// The references and the length of each chunk, by a hash of its identity.
     chunks: BTreeMap<u64, (i32, u32)>,
@@ -141,17 +141,17 @@ struct Balance {
     sample_bits: u32,
 }
 
-impl Balance {
-    fn new(identity: Identity, capacity: usize) -> Self {
+impl ChunkBalance {
+    fn new(identity: ChunkIdentity, capacity: usize) -> Self {
         Self { identity, capacity, chunks: BTreeMap::new(), sample_bits: 0 }
     }
 
     /// Adds gained (positive) or lost (negative) references to a chunk. It halves the sample while that is too large.
     fn add(&mut self, id: &ChunkId, length: u32, references: i32) {
         let hash = match self.identity {
-            Identity::Id => hash_of(id),
+            ChunkIdentity::Id => hash_of(id),
             // Multiplying by an odd number spreads the lengths, and keeps different ones apart.
-            Identity::Length => u64::from(length).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            ChunkIdentity::Length => u64::from(length).wrapping_mul(0x9e37_79b9_7f4a_7c15),
         };
         if hash.leading_zeros() < self.sample_bits {
             return;
@@ -193,26 +193,26 @@ impl Balance {
 }
 
 /// The sums of a comparison, and the references that wait for a lookup of their lengths.
-struct Totals {
-    nodes: Difference,
-    chunks: Difference,
+struct ComparisonTotals {
+    nodes: ReferenceDeltas,
+    chunks: ReferenceDeltas,
     size: TreeSize,
-    balance: Balance,
+    balance: ChunkBalance,
     lost_nodes: TreeSize,
     lost_ids: u64,
 }
 
-impl Totals {
-    fn waiting(&self) -> usize {
+impl ComparisonTotals {
+    fn pending_count(&self) -> usize {
         self.nodes.0.len() + self.chunks.0.len()
     }
 
     /// Moves the waiting references into the sums. Returns false if the length of a chunk is unknown.
-    async fn drain(&mut self, trees: &dyn Trees) -> Result<bool, Failure> {
+    async fn resolve_pending(&mut self, trees: &dyn TreeSource) -> Result<bool, Failure> {
         let mut ids = [self.nodes.ids(), self.chunks.ids()].concat();
         ids.sort_unstable();
         ids.dedup();
-        let lengths = trees.lengths(&ids).await?;
+        let lengths = trees.stored_lengths(&ids).await?;
 
         for (id, references) in self.nodes.0.iter().chain(&self.chunks.0) {
             let Some(length) = lengths.get(id) else { return Ok(false) };
@@ -234,33 +234,33 @@ impl Totals {
 
 /// Compares the tree below `roots` with the one below `base`, which has `base_size`. None if data of either is missing.
 #[env::boxed]
-pub async fn compare(
-    trees: &dyn Trees,
+pub async fn compare_trees(
+    trees: &dyn TreeSource,
     roots: &[ChunkId],
     base: &[ChunkId],
     base_size: TreeSize,
-    identity: Identity,
-) -> Result<Option<Compared>, Failure> {
-    let balance = Balance::new(identity, BALANCE_MAX);
-    let mut totals = Totals {
-        nodes: Difference::default(),
-        chunks: Difference::default(),
+    identity: ChunkIdentity,
+) -> Result<Option<TreeComparison>, Failure> {
+    let balance = ChunkBalance::new(identity, BALANCE_MAX);
+    let mut totals = ComparisonTotals {
+        nodes: ReferenceDeltas::default(),
+        chunks: ReferenceDeltas::default(),
         size: base_size,
         balance,
         lost_nodes: TreeSize::default(),
         lost_ids: 0,
     };
     let mut replaced = Vec::new();
-    let mut level = Difference::default();
+    let mut level = ReferenceDeltas::default();
     // The new tree's references count as positive and the base's as negative, so shared subtrees cancel out.
     level.add(roots, 1);
     level.add(base, -1);
     while !level.0.is_empty() {
-        let mut next_level = Difference::default();
-        for nodes in node_batches::lookups(&level.ids()) {
-            let Some(batches) = trees.locate(nodes, Reach::beside(base)).await? else { return Ok(None) };
+        let mut next_level = ReferenceDeltas::default();
+        for nodes in node_batches::split_into_lookups(&level.ids()) {
+            let Some(batches) = trees.locate_nodes(nodes, WalkReach::for_base(base)).await? else { return Ok(None) };
             for mut batch in batches {
-                let mut add_node = |node: ChunkId, needs: Needs| {
+                let mut add_node = |node: ChunkId, needs: NodeNeeds| {
                     let references = level.0.get(&node).copied().unwrap_or(0);
                     next_level.add(&needs.nodes, references);
                     totals.chunks.add(&needs.chunks, references);
@@ -268,33 +268,40 @@ pub async fn compare(
                     if references < 0 && !needs.chunks.is_empty() && replaced.len() < REPLACED_NODES_MAX {
                         replaced.push(ReplacedNode::of(&needs.chunks));
                     }
-                    check(level.0.len() + next_level.0.len() + totals.waiting())
+                    check_id_count(level.0.len() + next_level.0.len() + totals.pending_count())
                 };
                 let is_of_base = |node: &ChunkId| level.0.get(node).is_some_and(|references| *references < 0);
                 let base_nodes: Vec<ChunkId> = batch.homes.keys().copied().filter(is_of_base).collect();
                 for node in base_nodes {
-                    if let Some(needs) = trees.kept_needs(&node).await? {
+                    if let Some(needs) = trees.cached_references(&node).await? {
                         batch.homes.remove(&node);
                         add_node(node, needs)?;
                     }
                 }
-                let is_complete = trees.needs(batch, &mut add_node).await?;
-                let is_full = totals.waiting() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE);
-                if !is_complete || (is_full && !totals.drain(trees).await?) {
+                let is_complete = trees.visit_references(batch, &mut add_node).await?;
+                let is_full = totals.pending_count() >= probe::limit(Limit::AttestBatchIds, CHUNKS_PER_LOOKUP);
+                if !is_complete || (is_full && !totals.resolve_pending(trees).await?) {
                     return Ok(None);
                 }
             }
         }
         level = next_level;
     }
-    if !totals.drain(trees).await? {
+    if !totals.resolve_pending(trees).await? {
         return Ok(None);
     }
 
-    let Totals { size, balance, lost_nodes, lost_ids, .. } = totals;
+    let ComparisonTotals { size, balance, lost_nodes, lost_ids, .. } = totals;
     let lost = balance.lost();
     let wiped: u64 = replaced.iter().filter(|node| balance.is_wiped(node)).map(|node| node.chunks).sum();
-    Ok(Some(Compared { size, lost, lost_nodes, lost_ids, wiped: wiped.min(lost.chunks), gained: balance.gained() }))
+    Ok(Some(TreeComparison {
+        size,
+        lost,
+        lost_nodes,
+        lost_ids,
+        wiped: wiped.min(lost.chunks),
+        gained: balance.gained(),
+    }))
 }
 
 #[cfg(test)]
@@ -304,7 +311,7 @@ mod tests {
     #[test]
     fn a_full_balance_estimates_the_loss_and_still_cancels_moved_data() {
         let id = |number: u32| ChunkId(*blake3::hash(&number.to_le_bytes()).as_bytes());
-        let mut balance = Balance::new(Identity::Id, 2000);
+        let mut balance = ChunkBalance::new(ChunkIdentity::Id, 2000);
         for number in 0..20_000 {
             balance.add(&id(number), 10, -1);
         }

@@ -9,10 +9,10 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use control::retention::{Changes, PartialChange, Step, confirm_exclusion, is_judged};
+use control::retention::{MeasuredBackup, PartialChange, SeriesChanges, confirm_exclusion, is_judged};
 use protocol::{
     failure::{Code, Failure},
-    format::{commit::CommitBody, node::Needs},
+    format::{commit::CommitBody, node::NodeNeeds},
     ids::{ChunkId, ClientId},
     limits,
     replicated::{
@@ -22,27 +22,27 @@ use protocol::{
     time::UnixMillis,
 };
 
-use self::difference::{Compared, Erasure, Identity, Tree, Trees, compare};
+use self::difference::{ChunkIdentity, ErasureSizes, MeasuredTree, TreeComparison, TreeSource, compare_trees};
 use crate::{
     commits::read_commit,
     context::Context,
     damage::{
-        missing_chunks::{Missing, MissingChunkFinder, OnNode},
-        node_batches::{NodeBatch, Reach},
+        missing_chunks::{MissingChunkFinder, MissingChunks, NodeVisitor},
+        node_batches::{NodeBatch, WalkReach},
     },
     index::store::DomainStore,
-    reads::Reads,
+    reads::ClientReads,
 };
 
 /// The last measured snapshot of a series.
 #[derive(Debug, Clone, Copy)]
-struct Predecessor {
+struct MeasuredPredecessor {
     sequence: u64,
     size: TreeSize,
 }
 
 /// The result of measuring a snapshot.
-struct Measurement {
+struct SnapshotMeasurement {
     size: TreeSize,
     comparison: Comparison,
     excluded: Option<Excluded>,
@@ -51,7 +51,7 @@ struct Measurement {
 /// The trees of one chain in the storage.
 struct StoredTrees<'a> {
     context: &'a Context,
-    reads: &'a Reads,
+    reads: &'a ClientReads,
     finder: MissingChunkFinder<'a>,
     /// The snapshots that retention judges.
     chain: &'a [JudgedSnapshot],
@@ -66,8 +66,8 @@ struct JudgedSnapshot {
     size: Option<TreeSize>,
 }
 
-fn tree_of(commit: &CommitBody) -> Tree {
-    Tree {
+fn tree_of(commit: &CommitBody) -> MeasuredTree {
+    MeasuredTree {
         roots: commit.nodes.clone(),
         files: commit.file_counts(),
         counts_across_rotations: commit.counts_across_rotations(),
@@ -78,7 +78,7 @@ fn tree_of(commit: &CommitBody) -> Tree {
 
 impl StoredTrees<'_> {
     /// Reads a snapshot's tree and coverage. A replacement gives only the roots, because its commit has no counts.
-    async fn read(&self, snapshot: &JudgedSnapshot) -> Result<Option<(Tree, Coverage)>, Failure> {
+    async fn read_tree(&self, snapshot: &JudgedSnapshot) -> Result<Option<(MeasuredTree, Coverage)>, Failure> {
         let mut commit = read_commit(self.context, &snapshot.original, self.reads).await?;
         let mut replaced_roots = None;
         if let Some(replacement) = &snapshot.replacement {
@@ -93,12 +93,18 @@ impl StoredTrees<'_> {
     }
 
     /// The size of a replacement with these roots. That reads its whole tree, so the ledger keeps the result.
-    async fn size_of(&self, replacement: &SnapshotRecord, roots: &[ChunkId]) -> Result<Option<TreeSize>, Failure> {
+    async fn replacement_size(
+        &self,
+        replacement: &SnapshotRecord,
+        roots: &[ChunkId],
+    ) -> Result<Option<TreeSize>, Failure> {
         let recorded = self.context.log.ledger().read().extent(replacement).map(|extent| extent.size);
         if recorded.is_some() {
             return Ok(recorded);
         }
-        let Some(whole) = compare(self, roots, &[], TreeSize::default(), Identity::Id).await? else { return Ok(None) };
+        let Some(whole) = compare_trees(self, roots, &[], TreeSize::default(), ChunkIdentity::Id).await? else {
+            return Ok(None);
+        };
         let SnapshotRecord { client, repository, .. } = *replacement;
         let sequence = replacement.commit.sequence;
         let extent = Extent { size: whole.size, ..Extent::default() };
@@ -108,48 +114,48 @@ impl StoredTrees<'_> {
 }
 
 #[env::boxed]
-impl Trees for StoredTrees<'_> {
-    async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
+impl TreeSource for StoredTrees<'_> {
+    async fn tree(&self, sequence: u64) -> Result<Option<MeasuredTree>, Failure> {
         let position = self.chain.binary_search_by_key(&sequence, |snapshot| snapshot.original.commit.sequence);
         let Ok(index) = position else { return Ok(None) };
         let snapshot = &self.chain[index];
-        let Some((mut tree, _)) = self.read(snapshot).await? else { return Ok(None) };
+        let Some((mut tree, _)) = self.read_tree(snapshot).await? else { return Ok(None) };
         if let (Some(replacement), Some(size)) = (&snapshot.replacement, snapshot.size) {
-            let Some(remaining) = self.size_of(replacement, &tree.roots).await? else { return Ok(None) };
-            tree.erasure = Some(Erasure { remaining, erased: size.minus(remaining) });
+            let Some(remaining) = self.replacement_size(replacement, &tree.roots).await? else { return Ok(None) };
+            tree.erasure = Some(ErasureSizes { remaining, erased: size.minus(remaining) });
         }
         Ok(Some(tree))
     }
 
-    async fn locate(&self, nodes: &[ChunkId], reach: Reach) -> Result<Option<Vec<NodeBatch>>, Failure> {
-        let mut missing = Missing::default();
-        let batches = self.finder.locate(nodes, reach, &mut missing).await?;
+    async fn locate_nodes(&self, nodes: &[ChunkId], reach: WalkReach) -> Result<Option<Vec<NodeBatch>>, Failure> {
+        let mut missing = MissingChunks::default();
+        let batches = self.finder.locate_nodes(nodes, reach, &mut missing).await?;
         Ok((missing.chunks == 0).then_some(batches))
     }
 
-    async fn needs(&self, batch: NodeBatch, on_node: OnNode<'_>) -> Result<bool, Failure> {
-        let mut missing = Missing::default();
-        self.finder.needs(batch, &mut missing, on_node).await?;
+    async fn visit_references(&self, batch: NodeBatch, on_node: NodeVisitor<'_>) -> Result<bool, Failure> {
+        let mut missing = MissingChunks::default();
+        self.finder.visit_references(batch, &mut missing, on_node).await?;
         Ok(missing.chunks == 0)
     }
 
-    async fn kept_needs(&self, node: &ChunkId) -> Result<Option<Needs>, Failure> {
-        self.finder.kept_needs(node).await
+    async fn cached_references(&self, node: &ChunkId) -> Result<Option<NodeNeeds>, Failure> {
+        self.finder.cached_references(node).await
     }
 
-    async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
-        self.finder.lengths(ids).await
+    async fn stored_lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
+        self.finder.stored_lengths(ids).await
     }
 }
 
 /// Measures and records the snapshots of a client that have no extent. It skips those that have lost data.
-pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) -> Result<(), Failure> {
+pub async fn measure_new(context: &Context, client: &ClientId, reads: &ClientReads) -> Result<(), Failure> {
     let (domain, keepers, snapshots) = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
         let Some(enrollment) = ledger.enrollment(client) else { return Ok(()) };
         let mut snapshots = Vec::new();
-        for (entry, extent) in ledger.extents(client) {
+        for (entry, extent) in ledger.backups_with_extents(client) {
             if is_judged(entry.disposition) && !records.is_storage_removed(&entry.original.repository) {
                 snapshots.push(JudgedSnapshot {
                     original: entry.original.clone(),
@@ -158,7 +164,7 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
                 });
             }
         }
-        (enrollment.domain, ledger.keepers(client).to_vec(), snapshots)
+        (enrollment.domain, ledger.keeper_keys(client).to_vec(), snapshots)
     };
     let generation = context.records.set().read().domain(&domain).map_or(0, |domain| domain.generation);
 
@@ -173,10 +179,11 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
             let mut size = judged.size;
             if size.is_none() {
                 let predecessor = predecessors.get(&snapshot.commit.series).copied();
-                size = record(&trees, judged, predecessor, generation).await?;
+                size = measure_and_record(&trees, judged, predecessor, generation).await?;
             }
             if let Some(size) = size {
-                predecessors.insert(snapshot.commit.series, Predecessor { sequence: snapshot.commit.sequence, size });
+                predecessors
+                    .insert(snapshot.commit.series, MeasuredPredecessor { sequence: snapshot.commit.sequence, size });
             }
         }
     }
@@ -184,16 +191,16 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
 }
 
 /// Measures one snapshot, records the result and returns its size. None if it has lost data.
-async fn record(
+async fn measure_and_record(
     trees: &StoredTrees<'_>,
     judged: &JudgedSnapshot,
-    predecessor: Option<Predecessor>,
+    predecessor: Option<MeasuredPredecessor>,
     generation: u32,
 ) -> Result<Option<TreeSize>, Failure> {
     let context = trees.context;
     let snapshot = &judged.original;
-    trees.reads.begin_snapshot();
-    let Some((mut tree, coverage)) = trees.read(judged).await.or_else(skip_if_permanent)? else { return Ok(None) };
+    trees.reads.renew_share();
+    let Some((mut tree, coverage)) = trees.read_tree(judged).await.or_else(skip_if_permanent)? else { return Ok(None) };
     let version = context.log.ledger().read().cluster_version();
     // The ledger has the comparison of the predecessor, because a proposal returns only after this node has applied it.
     let (changes, released) = {
@@ -205,24 +212,24 @@ async fn record(
             stated.base = ledger.original_sequence(&snapshot.client, &snapshot.repository, stated.base);
         }
         tree.excluded = stated.and_then(|stated| confirm_exclusion((&records, &ledger), snapshot, stated));
-        (Changes::before((&records, &ledger), snapshot), records.released_holds(&snapshot.client))
+        (SeriesChanges::before((&records, &ledger), snapshot), records.released_holds(&snapshot.client))
     };
-    let measured = measure(trees, &tree, snapshot.at, predecessor, &changes, generation).await;
-    let Some(Measurement { size, comparison, excluded }) = measured.or_else(skip_if_permanent)? else {
+    let measured = measure_tree(trees, &tree, snapshot.at, predecessor, &changes, generation).await;
+    let Some(SnapshotMeasurement { size, comparison, excluded }) = measured.or_else(skip_if_permanent)? else {
         return Ok(None);
     };
 
     let SnapshotRecord { client, repository, at, .. } = *snapshot;
     let sequence = snapshot.commit.sequence;
     let extent = Extent { size, coverage };
-    let step = Step {
+    let step = MeasuredBackup {
         sequence,
         at,
         size,
         comparison: Some(&comparison),
-        is_released: Some(snapshot.commit.lease) <= released.of(&snapshot.commit.series),
+        is_released: Some(snapshot.commit.lease) <= released.released_through(&snapshot.commit.series),
         excluded: excluded.as_ref(),
-        is_correction: changes.is_corrected_by(&extent.coverage),
+        adopts_new_defaults: changes.is_first_with_new_defaults(&extent.coverage),
     };
     let findings = Findings { looks_attacked: changes.looks_attacked(&step), excluded };
     if let Some(Excluded { revision, data, .. }) = &findings.excluded {
@@ -253,32 +260,33 @@ fn skip_if_permanent<T>(failure: Failure) -> Result<Option<T>, Failure> {
 /// Compares a tree with a base that was recorded with `base_size`. Erased data counts as lost, as it would without the
 /// erasure. Otherwise it would seem to have come back, which could excuse a real loss.
 async fn compare_with_base(
-    trees: &dyn Trees,
+    trees: &dyn TreeSource,
     roots: &[ChunkId],
-    base: &Tree,
+    base: &MeasuredTree,
     base_size: TreeSize,
-    identity: Identity,
-) -> Result<Option<Compared>, Failure> {
-    let Erasure { remaining, erased } =
-        base.erasure.unwrap_or(Erasure { remaining: base_size, erased: TreeSize::default() });
-    let compared = compare(trees, roots, &base.roots, remaining, identity).await?;
-    Ok(compared.map(|compared| Compared { lost: compared.lost.plus(erased), ..compared }))
+    identity: ChunkIdentity,
+) -> Result<Option<TreeComparison>, Failure> {
+    let ErasureSizes { remaining, erased } =
+        base.erasure.unwrap_or(ErasureSizes { remaining: base_size, erased: TreeSize::default() });
+    let compared = compare_trees(trees, roots, &base.roots, remaining, identity).await?;
+    Ok(compared.map(|compared| TreeComparison { lost: compared.lost.plus(erased), ..compared }))
 }
 
 /// Measures a tree. None if it has lost data. If only its predecessor has, the whole tree is read.
-async fn measure(
-    trees: &dyn Trees,
-    tree: &Tree,
+async fn measure_tree(
+    trees: &dyn TreeSource,
+    tree: &MeasuredTree,
     committed_at: UnixMillis,
-    predecessor: Option<Predecessor>,
-    changes: &Changes,
+    predecessor: Option<MeasuredPredecessor>,
+    changes: &SeriesChanges,
     generation: u32,
-) -> Result<Option<Measurement>, Failure> {
-    let identity = |base| if changes.is_rotated_since(base, generation) { Identity::Length } else { Identity::Id };
+) -> Result<Option<SnapshotMeasurement>, Failure> {
+    let identity =
+        |base| if changes.is_rotated_since(base, generation) { ChunkIdentity::Length } else { ChunkIdentity::Id };
     let roots = &tree.roots;
     let mut against_predecessor = None;
     let mut excluded = None;
-    if let Some(Predecessor { sequence, size }) = predecessor
+    if let Some(MeasuredPredecessor { sequence, size }) = predecessor
         && let Some(base) = trees.tree(sequence).await?
         && let Some(compared) = compare_with_base(trees, roots, &base, size, identity(sequence)).await?
     {
@@ -293,21 +301,21 @@ async fn measure(
         let change = PartialChange {
             files: tree.files.unwrap_or_default(),
             is_count_comparable: base.files.is_some(),
-            lost: if has_own_check { compared.lost_ids } else { compared.lost.chunks },
-            wiped: compared.wiped,
-            gained: compared.gained,
+            lost_chunks: if has_own_check { compared.lost_ids } else { compared.lost.chunks },
+            wiped_chunks: compared.wiped,
+            gained_chunks: compared.gained,
         };
         against_predecessor = Some((compared.size, Loss { base: sequence, size: compared.lost }, change));
     }
     let Some((size, loss, change)) = against_predecessor else {
-        let whole = compare(trees, roots, &[], TreeSize::default(), Identity::Id).await?;
+        let whole = compare_trees(trees, roots, &[], TreeSize::default(), ChunkIdentity::Id).await?;
         let comparison = Comparison { generation, losses: Vec::new() };
-        return Ok(whole.map(|whole| Measurement { size: whole.size, comparison, excluded: None }));
+        return Ok(whole.map(|whole| SnapshotMeasurement { size: whole.size, comparison, excluded: None }));
     };
 
     let mut losses = vec![loss];
     for sequence in changes.further_bases(size, &loss, excluded.is_some()) {
-        if losses.len() + Measure::ALL.len() == limits::LOSSES_MAX {
+        if losses.len() + Measure::ALL.len() == limits::COMPARED_SNAPSHOTS_MAX {
             break;
         }
         let Some(base) = trees.tree(sequence).await? else { continue };
@@ -320,8 +328,8 @@ async fn measure(
     }
 
     let mut comparison = Comparison { generation, losses };
-    for (measure, amount) in changes.judge_parts(&change, committed_at) {
+    for (measure, amount) in changes.judge_partial_change(&change, committed_at) {
         comparison.add_amount(measure, amount);
     }
-    Ok(Some(Measurement { size, comparison, excluded }))
+    Ok(Some(SnapshotMeasurement { size, comparison, excluded }))
 }

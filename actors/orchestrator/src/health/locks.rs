@@ -12,7 +12,7 @@ use protocol::{
 use crate::{context::Context, marker_check::VerifiedStore};
 
 /// The locations that renew their locks, each with whether it is the primary, and with its store.
-fn locked(context: &Context) -> Vec<(Location, bool, Arc<VerifiedStore>)> {
+fn locked_locations(context: &Context) -> Vec<(Location, bool, Arc<VerifiedStore>)> {
     let mut locations = Vec::new();
     let storages: Vec<_> =
         context.records.set().read().storages().filter(|storage| storage.has_locations()).cloned().collect();
@@ -30,7 +30,7 @@ fn locked(context: &Context) -> Vec<(Location, bool, Arc<VerifiedStore>)> {
 
 /// The stores of those locations.
 pub fn stores(context: &Context) -> Vec<Arc<VerifiedStore>> {
-    locked(context).into_iter().map(|(.., store)| store).collect()
+    locked_locations(context).into_iter().map(|(.., store)| store).collect()
 }
 
 /// Whether the locks of some location have not been read since this node started, or a new record voided the reading.
@@ -40,7 +40,7 @@ pub fn are_some_unread(context: &Context) -> bool {
 
 /// Adds the last readings of locks to the answer to `GetCopies`. The caller must hold no lock.
 pub fn add_status(context: &Context, storages: &mut [StorageCopies]) {
-    for (location, _, store) in locked(context) {
+    for (location, _, store) in locked_locations(context) {
         let Some(status) = store.lock_findings.read().status else { continue };
         let Some(storage) = storages.iter_mut().find(|storage| storage.repository == location.storage.repository)
         else {
@@ -55,7 +55,7 @@ pub fn add_status(context: &Context, storages: &mut [StorageCopies]) {
 
 /// Adds those readings, and their issues, to the health of the storages.
 pub(super) fn add_health(context: &Context, storages: &mut [StorageHealth], now: UnixMillis) {
-    for (location, is_primary, store) in locked(context) {
+    for (location, is_primary, store) in locked_locations(context) {
         let Some(storage) = storages.iter_mut().find(|storage| storage.repository == location.storage.repository)
         else {
             continue;

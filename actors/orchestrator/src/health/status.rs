@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use control::{Ledger, Standing, advice, health::issues};
+use control::{CallerRole, Ledger, advice, health::issues};
 use env::{run_blocking, store::StoreError};
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -12,8 +12,8 @@ use protocol::{
     wire,
 };
 
-use super::storages::{self, Scope};
-use crate::{context::Context, marker_check::Marker};
+use super::storages::{self, RefreshScope};
+use crate::{context::Context, marker_check::MarkerReading};
 
 /// The timeout for a request to a storage. It is shorter than the caller's.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,16 +24,16 @@ const UNREACHED_MAX: usize = 16;
 
 /// This node's readiness and, on the leader, the ledger backup and the storages that were full when last asked.
 pub fn inspect(context: &Context) -> wire::Inspection {
-    let full = storages::full(context);
+    let full = storages::full_names(context);
     let ledger = context.log.ledger().read();
     wire::Inspection {
         agent: actors_net::AGENT.into(),
-        voter: context.identity.voter(),
+        voter: context.identity.voter_id(),
         readiness: wire::Readiness::Open,
         why: String::new(),
         incarnation: ledger.incarnation(),
-        importing: ledger.is_importing() || context.is_rebuilt_later(&ledger),
-        backup: backup_status(context, &ledger).map(|backup| with_full_storages(backup, full)),
+        importing: ledger.is_importing() || context.awaits_rebuild(&ledger),
+        backup: ledger_backup_status(context, &ledger).map(|backup| with_full_storages(backup, full)),
     }
 }
 
@@ -46,8 +46,8 @@ fn with_full_storages(mut backup: wire::BackupStatus, full: Vec<String>) -> wire
 }
 
 /// Answers `Inspect`. The storages are asked again for a person, but not for the regular checks of a peer.
-pub async fn inspect_for(context: &Context, caller: &Standing) -> wire::Inspection {
-    if context.log.leads() && !matches!(caller, Standing::Orchestrator(_)) {
+pub async fn inspect_for(context: &Context, caller: &CallerRole) -> wire::Inspection {
+    if context.log.is_leader() && !matches!(caller, CallerRole::Orchestrator(_)) {
         refresh_space(context).await;
     }
     inspect(context)
@@ -55,12 +55,12 @@ pub async fn inspect_for(context: &Context, caller: &Standing) -> wire::Inspecti
 
 /// Answers `GetDiagnostics`. For a person, it reads every storage's marker and requests a ledger backup, which tests
 /// writing.
-pub async fn diagnostics_for(context: &Context, caller: &Standing) -> wire::NodeDiagnostics {
+pub async fn diagnostics_for(context: &Context, caller: &CallerRole) -> wire::NodeDiagnostics {
     let last = last_diagnostics(context).await;
-    if matches!(caller, Standing::Orchestrator(_)) {
+    if matches!(caller, CallerRole::Orchestrator(_)) {
         return last;
     }
-    context.backups_asked.store(true, Ordering::Relaxed);
+    context.is_backup_requested.store(true, Ordering::Relaxed);
     for store in storages::stores(context).iter() {
         store.request_expiry_check();
     }
@@ -79,15 +79,16 @@ pub async fn last_diagnostics(context: &Context) -> wire::NodeDiagnostics {
             free: space.free,
             total: space.total,
         }),
-        unreachable: storages::unreachable(context),
+        unreachable: storages::unreachable_primaries(context),
     }
 }
 
 /// Whether a request to a storage or a ledger backup has failed, so that `probe_storages` is worth its requests.
 pub fn take_storage_trouble(context: &Context) -> bool {
     let has_status_failed = context.health.has_status_missed_storage.write(std::mem::take);
-    let has_backup_failed = context.backups.borrow().as_ref().is_some_and(|backup| backup.trouble.is_some());
-    has_status_failed || has_backup_failed || !storages::unreachable(context).is_empty()
+    let has_backup_failed =
+        context.ledger_backup_status.borrow().as_ref().is_some_and(|backup| backup.trouble.is_some());
+    has_status_failed || has_backup_failed || !storages::unreachable_primaries(context).is_empty()
 }
 
 /// Answers `ProbeStorages`.
@@ -99,27 +100,27 @@ pub async fn probe_storages(context: &Context) -> Vec<String> {
 async fn find_unreachable(context: &Context, timeout: Duration) -> Vec<wire::Unreachable> {
     let all_storages: Vec<Storage> = context.records.set().read().storages().cloned().collect();
     let checks = all_storages.into_iter().map(|storage| async move {
-        let why = reach(context, &storage, timeout).await.err()?;
+        let why = check_reachable(context, &storage, timeout).await.err()?;
         Some(wire::Unreachable { storage: storage.name, why })
     });
-    let results = stream::iter(checks).buffered(storages::AT_ONCE).collect::<Vec<_>>().await;
+    let results = stream::iter(checks).buffered(storages::PROBES_IN_FLIGHT).collect::<Vec<_>>().await;
     results.into_iter().flatten().collect()
 }
 
 /// Asks the online locations for their free space. The previous reading stays for one that does not answer in time.
 async fn refresh_space(context: &Context) {
-    let _ = tokio::time::timeout(STORAGE_TIMEOUT, storages::refresh(context, Scope::Online)).await;
+    let _ = tokio::time::timeout(STORAGE_TIMEOUT, storages::refresh(context, RefreshScope::Online)).await;
 }
 
 /// Reads a storage's marker. The error is a message for the user.
-async fn reach(context: &Context, storage: &Storage, timeout: Duration) -> Result<(), String> {
+async fn check_reachable(context: &Context, storage: &Storage, timeout: Duration) -> Result<(), String> {
     let store = context.secrets.verified_store(&storage.repository).map_err(|failure| failure.message)?;
-    match tokio::time::timeout(timeout, store.marker()).await {
-        Ok(Ok(Marker::Missing)) => Err(marker_missing(storage)),
+    match tokio::time::timeout(timeout, store.refresh_marker()).await {
+        Ok(Ok(MarkerReading::Missing)) => Err(missing_marker_advice(storage)),
         Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
         // A built-in storage on a new disk has a new CA and credential, so its marker cannot even be asked for.
         Ok(Err(error @ (StoreError::Invalid { .. } | StoreError::Refused { .. }))) if !storage.copies().is_empty() => {
-            Err(format!("{}. {}", error.to_string().trim_end_matches('.'), advice::refill(storage)))
+            Err(format!("{}. {}", error.to_string().trim_end_matches('.'), advice::refill_advice(storage)))
         }
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the request timed out".into()),
@@ -127,25 +128,25 @@ async fn reach(context: &Context, storage: &Storage, timeout: Duration) -> Resul
 }
 
 /// Explains a primary without its marker, and names the ways back with the least destructive first.
-fn marker_missing(storage: &Storage) -> String {
+fn missing_marker_advice(storage: &Storage) -> String {
     let last_resort = if storage.copies().is_empty() {
         format!("If its data is permanently lost, run {}", advice::Cure::StartOver(storage))
     } else {
-        advice::refill(storage)
+        advice::refill_advice(storage)
     };
     format!(
         "its marker is missing: check that its disk is mounted and that the bucket is right. {}{} {} {last_resort}",
         control::damage::Rescue::without_primary(storage),
-        advice::undelete(&storage.name),
-        advice::restore_trash()
+        advice::undelete_advice(&storage.name),
+        advice::restore_trash_advice()
     )
 }
 
 /// The ledger backup's status, if this node leads. Until it has written a backup, the log's record is used.
-fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatus> {
-    let reported = context.backups.borrow().clone();
-    let Some(recorded) = ledger.backup() else { return reported };
-    if !context.log.leads() {
+fn ledger_backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatus> {
+    let reported = context.ledger_backup_status.borrow().clone();
+    let Some(recorded) = ledger.last_ledger_backup() else { return reported };
+    if !context.log.is_leader() {
         return reported;
     }
     let reported = reported.unwrap_or_default();
@@ -162,7 +163,7 @@ fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatu
 }
 
 /// The issue of a node that does not vote, because the peers that must rule out a rollback do not answer.
-fn unconfirmed_disk(context: &Context) -> Option<HealthIssue> {
+fn unconfirmed_disk_issue(context: &Context) -> Option<HealthIssue> {
     let is_suspected = *context.log.rollback_suspected().borrow();
     let silent = context.peers.others().into_iter().filter(|other| is_suspected && context.peers.is_silent(other.id()));
     let names: Vec<String> = silent.map(|other| other.name).collect();
@@ -172,14 +173,14 @@ fn unconfirmed_disk(context: &Context) -> Option<HealthIssue> {
 /// The health issues that only this node can report.
 fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_time: bool) -> Vec<HealthIssue> {
     let mut all_issues = Vec::new();
-    all_issues.extend(context.forgery());
-    for (node, address) in context.peers.copies().iter() {
+    all_issues.extend(context.forgery_issue());
+    for (node, address) in context.peers.duplicate_processes().iter() {
         all_issues.push(issues::cloned_orchestrator(&node.name, address));
     }
     if *context.health.clocks_disagree.read() && !has_cluster_time {
         all_issues.push(issues::clocks_disagree());
     }
-    all_issues.extend(unconfirmed_disk(context));
+    all_issues.extend(unconfirmed_disk_issue(context));
     all_issues.extend(super::limit_issues(context));
     all_issues.extend(context.integrity_issue.read().clone());
 
@@ -189,10 +190,10 @@ fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_t
             all_issues.push(issue.clone());
         }
     }
-    if let Some(key) = context.scrubber.archived(context.env.clock.monotonic()) {
-        all_issues.push(issues::archived(&key.to_string()));
+    if let Some(key) = context.scrubber.recently_archived(context.env.clock.monotonic()) {
+        all_issues.push(issues::archived_objects(&key.to_string()));
     }
-    for store in context.secrets.stores().iter() {
+    for store in context.secrets.primary_stores().iter() {
         if let Some((_, issue)) = store.expiry_issue() {
             all_issues.push(issue);
         }
@@ -205,16 +206,16 @@ fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_t
 /// The issues of the targets that this node's alerts or reports have not reached.
 fn delivery_issues(context: &Context) -> Vec<HealthIssue> {
     let mut all_issues = Vec::new();
-    let unreached = context.unreached.read().clone();
+    let unreached = context.unreached_alert_targets.read().clone();
     for target in unreached.iter().take(UNREACHED_MAX) {
-        all_issues.push(issues::unreached(target));
+        all_issues.push(issues::alerts_undelivered(target));
     }
     all_issues.extend(crate::delivery::rejection_issues(context));
 
-    let unreported = context.unreported.read().clone();
+    let unreported = context.unreached_report_targets.read().clone();
     let only_unreported = unreported.iter().filter(|target| !unreached.contains(target));
     for target in only_unreported.take(UNREACHED_MAX) {
-        all_issues.push(issues::unreported(target));
+        all_issues.push(issues::report_undelivered(target));
     }
     all_issues
 }
@@ -224,9 +225,9 @@ fn connected_clients(context: &Context) -> (u64, u64) {
     // A machine has several connections while it backs up or restores.
     let mut machines = BTreeSet::<ClientId>::new();
     let mut bytes_received = 0;
-    for (key, bytes) in context.connections.open().iter() {
+    for (key, bytes) in context.connections.bytes_by_connection().iter() {
         let standing = context.standing(key);
-        if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) {
+        if matches!(standing, CallerRole::Client(_) | CallerRole::Unauthenticated) {
             bytes_received += *bytes;
         }
         machines.extend(standing.client());
@@ -235,11 +236,11 @@ fn connected_clients(context: &Context) -> (u64, u64) {
 }
 
 /// This node's view of the cluster.
-pub fn status(context: &Context) -> wire::NodeStatus {
+pub fn node_status(context: &Context) -> wire::NodeStatus {
     let log = context.log.status();
     let quorum = context.log.quorum();
-    let now = context.log.time();
-    let mut alive = context.gossip.alive();
+    let now = context.log.agreed_time();
+    let mut alive = context.gossip.live_nodes();
     alive.retain(|node| *node == context.me || !context.peers.is_silent(*node));
     let (clients_connected, open_bytes) = connected_clients(context);
     let storages = storages::with_redundancy(context, storages::describe(context));
@@ -256,9 +257,10 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         alive: other.id() == context.me || alive.contains(&other.id()),
         voter: log.voters.contains(&other.id()),
     };
-    let stored_domains = || ledger.reuses().filter(|((repository, _), _)| !records.is_storage_removed(repository));
+    let stored_domains =
+        || ledger.dedup_states().filter(|((repository, _), _)| !records.is_storage_removed(repository));
     let target_ids: Vec<_> =
-        records.targets().map(|(target, _)| protocol::record::Target::id_of(&target.name)).collect();
+        records.alert_targets().map(|(target, _)| protocol::record::Target::id_of(&target.name)).collect();
 
     wire::NodeStatus {
         node: context.me,
@@ -272,19 +274,20 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         records_count: records.count() as u64,
         peers: roster.iter().map(peer).collect(),
         clients_connected,
-        client_bytes_received: context.client_bytes.closed() + open_bytes,
+        client_bytes_received: context.client_bytes.total() + open_bytes,
         leases_overdue: now.map_or(0, |now| ledger.overdue_leases(now).count() as u64),
-        clients_shared: ledger.cloned_clients().filter(|client| !records.client_revoked(client)).count() as u64,
-        time_ahead: now.and_then(|now| ledger.misdated(now)),
-        tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
-        segments_waiting: stored_domains().map(|(_, reuse)| reuse.own().len() as u64).sum(),
+        clients_shared: ledger.cloned_clients().filter(|client| !records.is_client_revoked(client)).count() as u64,
+        time_ahead: now.and_then(|now| ledger.count_misdated(now)),
+        tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.is_token_revoked(token)).count()
+            as u64,
+        segments_waiting: stored_domains().map(|(_, reuse)| reuse.unpublished().len() as u64).sum(),
         suspect_objects: stored_domains()
             .map(|((repository, domain), _)| ledger.unresolved_suspects(repository, domain))
             .sum(),
         voters: log.voters,
         more: Default::default(),
     }
-    .with_acknowledging(&quorum.acknowledging)
+    .with_acknowledging_voters(&quorum.acknowledging)
     .with_storages(storages)
     .with_alert_target(records.has_alert_target())
     .with_target_ids(&target_ids)

@@ -4,14 +4,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
-    cluster_health::{Findings, describe_storages, space::Reading},
-    health::{StorageState, storage_access::StorageAccess},
+    cluster_health::{LocationFindings, describe_storages, space::SpaceReading},
+    health::{StorageAvailability, storage_access::LocationAccess},
 };
 use env::ObjectStore as _;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     failure::Failure,
-    format::ledger::HEADS,
+    format::ledger::HEADS_PREFIX,
     ids::RepositoryId,
     record::Slot,
     replicated::{HealthIssue, IssueKind},
@@ -21,8 +21,8 @@ use protocol::{
 
 use crate::{
     context::Context,
-    marker_check::{Marker, VerifiedStore},
-    state::health::Probe,
+    marker_check::{MarkerReading, VerifiedStore},
+    state::health::LocationProbe,
 };
 
 /// The time between two requests to a bucket that answers, because providers charge for them.
@@ -30,15 +30,15 @@ const BUCKET_INTERVAL: Duration = Duration::from_secs(300);
 /// The shortest time between two requests to a copy, which may be unplugged for weeks.
 const COPY_INTERVAL: Duration = Duration::from_secs(60);
 /// A busy disk must not look like an outage.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Machines count as unprotected once their storage has been unreachable for longer than a restart takes.
-const OUTAGE: Duration = Duration::from_secs(30);
+const OUTAGE_GRACE: Duration = Duration::from_secs(30);
 /// The number of locations that are asked concurrently.
-pub(super) const AT_ONCE: usize = 16;
+pub(super) const PROBES_IN_FLIGHT: usize = 16;
 
 /// The locations that `refresh` asks.
 #[derive(Clone, Copy)]
-pub enum Scope {
+pub enum RefreshScope {
     /// The primaries that are due.
     Primaries,
     /// The copies that are due.
@@ -50,34 +50,34 @@ pub enum Scope {
 }
 
 /// A location, with its state.
-struct Watched {
+struct WatchedLocation {
     repository: RepositoryId,
     slot: Slot,
     /// The name of its storage.
-    storage: String,
+    storage_name: String,
     is_primary: bool,
     is_removable: bool,
-    probe: Probe,
+    probe: LocationProbe,
 }
 
-impl Watched {
+impl WatchedLocation {
     fn store(&self, context: &Context) -> Result<Arc<VerifiedStore>, Failure> {
         context.secrets.location_store(&self.repository, (!self.is_primary).then_some(self.slot))
     }
 
-    fn is_in(&self, scope: Scope, now: Duration) -> bool {
+    fn is_in(&self, scope: RefreshScope, now: Duration) -> bool {
         match scope {
-            Scope::Primaries => self.is_primary && self.is_due(now),
-            Scope::Copies => !self.is_primary && self.is_due(now),
-            Scope::Online => self.is_primary || self.probe.outage.is_none(),
-            Scope::Location(repository, slot) => self.repository == repository && self.slot == slot,
+            RefreshScope::Primaries => self.is_primary && self.is_due(now),
+            RefreshScope::Copies => !self.is_primary && self.is_due(now),
+            RefreshScope::Online => self.is_primary || self.probe.outage.is_none(),
+            RefreshScope::Location(repository, slot) => self.repository == repository && self.slot == slot,
         }
     }
 
     /// Whether to ask this location again. A bucket that answers is asked rarely. A built-in or unreachable location is
     /// asked every time if it is the primary, and after `COPY_INTERVAL` if it is a copy.
     fn is_due(&self, now: Duration) -> bool {
-        let reading = self.probe.findings.reading;
+        let reading = self.probe.findings.space;
         let is_built_in = reading.disk.is_some() || reading.is_full;
         let interval = if !is_built_in && self.probe.outage.is_none() {
             BUCKET_INTERVAL
@@ -91,15 +91,15 @@ impl Watched {
 }
 
 /// Every location of every storage.
-fn locations(context: &Context) -> Vec<Watched> {
-    let mut probes = context.health.probes.read().clone();
+fn watched_locations(context: &Context) -> Vec<WatchedLocation> {
+    let mut probes = context.health.location_probes.read().clone();
     let mut watched = Vec::new();
     for storage in context.records.set().read().storages() {
         let primary = storage.primary().slot;
-        watched.extend(storage.locations().into_iter().map(|location| Watched {
+        watched.extend(storage.locations().into_iter().map(|location| WatchedLocation {
             repository: storage.repository,
             slot: location.slot,
-            storage: storage.name.clone(),
+            storage_name: storage.name.clone(),
             is_primary: location.slot == primary,
             is_removable: location.settings.is_removable,
             probe: probes.remove(&(storage.repository, location.slot)).unwrap_or_default(),
@@ -108,42 +108,42 @@ fn locations(context: &Context) -> Vec<Watched> {
     watched
 }
 
-fn primaries(context: &Context) -> impl Iterator<Item = Watched> + use<> {
-    locations(context).into_iter().filter(|location| location.is_primary)
+fn primaries(context: &Context) -> impl Iterator<Item = WatchedLocation> + use<> {
+    watched_locations(context).into_iter().filter(|location| location.is_primary)
 }
 
 /// The stores of all locations whose credential this orchestrator has.
 pub fn stores(context: &Context) -> Vec<Arc<VerifiedStore>> {
-    locations(context).iter().filter_map(|location| location.store(context).ok()).collect()
+    watched_locations(context).iter().filter_map(|location| location.store(context).ok()).collect()
 }
 
 /// Asks these locations. The caller must hold no lock.
-pub async fn refresh(context: &Context, scope: Scope) {
+pub async fn refresh(context: &Context, scope: RefreshScope) {
     let now = context.env.clock.monotonic();
-    let mut due = locations(context);
+    let mut due = watched_locations(context);
     due.retain(|location| location.is_in(scope, now));
-    stream::iter(due).for_each_concurrent(AT_ONCE, |location| update(context, location)).await;
+    stream::iter(due).for_each_concurrent(PROBES_IN_FLIGHT, |location| probe_location(context, location)).await;
 }
 
 /// Asks one location for its space, and records the reading or the outage. For a copy that has been emptied, it also
 /// records that its last round no longer counts.
-async fn update(context: &Context, location: Watched) {
+async fn probe_location(context: &Context, location: WatchedLocation) {
     // The state is read first, so that a round that ends during the request is not taken for lost.
     let state = context.log.ledger().read().location_state(&location.repository, location.slot);
-    let answer = ask(context, &location).await;
+    let answer = read_space(context, &location).await;
     let is_emptied = answer.is_err() && !location.is_primary && is_emptied(context, &location).await;
     let now = context.env.clock.monotonic();
-    context.health.probes.write(|probes| {
+    context.health.location_probes.write(|probes| {
         let probe = probes.entry((location.repository, location.slot)).or_default();
         probe.asked_at = Some(now);
         match answer {
             Ok(reading) => {
                 probe.outage = None;
-                probe.findings.reading = reading;
+                probe.findings.space = reading;
                 probe.findings.is_emptied = false;
                 // The marker is the first object of a copy that is filled again, and shows nothing about the others.
                 if state.error.is_none() && state.progress.is_none() {
-                    probe.findings.lost_round = None;
+                    probe.findings.lost_round_end = None;
                 }
             }
             Err(why) => {
@@ -153,60 +153,65 @@ async fn update(context: &Context, location: Watched) {
         }
         if is_emptied {
             probe.findings.is_emptied = true;
-            probe.findings.lost_round = state.round.map(|round| round.ended);
+            probe.findings.lost_round_end = state.round.map(|round| round.ended);
         }
     });
 }
 
-async fn ask(context: &Context, location: &Watched) -> Result<Reading, String> {
+async fn read_space(context: &Context, location: &WatchedLocation) -> Result<SpaceReading, String> {
     let store = location.store(context).map_err(|failure| failure.message)?;
-    let answer = tokio::time::timeout(TIMEOUT, store.space()).await.map_err(|_| "the request timed out")?;
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, store.space()).await.map_err(|_| "the request timed out")?;
     let space = answer.map_err(|error| error.to_string())?;
-    Ok(Reading { disk: space.disk.map(|disk| (disk.total, disk.free)), is_full: space.is_full })
+    Ok(SpaceReading { disk: space.disk.map(|disk| (disk.total, disk.free)), is_full: space.is_full })
 }
 
 /// Whether a copy whose request has failed is known to lack the repository.
-async fn is_emptied(context: &Context, copy: &Watched) -> bool {
+async fn is_emptied(context: &Context, copy: &WatchedLocation) -> bool {
     let Ok(store) = copy.store(context) else { return false };
     match store.last_marker() {
-        Marker::Ours => false,
+        MarkerReading::Ours => false,
         _ if !copy.is_removable => true,
         // Another disk is plugged in.
-        Marker::Foreign(_) => false,
+        MarkerReading::Foreign(_) => false,
         // A disk that was unmounted while it was served lacks its bucket too, so it cannot be listed.
-        Marker::Missing => matches!(tokio::time::timeout(TIMEOUT, store.unchecked().list(HEADS)).await, Ok(Ok(_))),
+        MarkerReading::Missing => {
+            matches!(tokio::time::timeout(PROBE_TIMEOUT, store.unchecked().list(HEADS_PREFIX)).await, Ok(Ok(_)))
+        }
     }
 }
 
 /// The names of the storages whose primary says that it is full.
-pub(super) fn full(context: &Context) -> Vec<String> {
-    primaries(context).filter(|primary| primary.probe.findings.reading.is_full).map(|primary| primary.storage).collect()
+pub(super) fn full_names(context: &Context) -> Vec<String> {
+    primaries(context)
+        .filter(|primary| primary.probe.findings.space.is_full)
+        .map(|primary| primary.storage_name)
+        .collect()
 }
 
 /// The storages whose primary did not answer the last request.
-pub(super) fn unreachable(context: &Context) -> Vec<Unreachable> {
+pub(super) fn unreachable_primaries(context: &Context) -> Vec<Unreachable> {
     primaries(context)
-        .filter_map(|primary| Some(Unreachable { storage: primary.storage, why: primary.probe.outage?.1 }))
+        .filter_map(|primary| Some(Unreachable { storage: primary.storage_name, why: primary.probe.outage?.1 }))
         .collect()
 }
 
 /// Whether each storage accepts backups, as far as that is known.
-pub(super) fn states(context: &Context) -> BTreeMap<RepositoryId, StorageState> {
+pub(super) fn storage_states(context: &Context) -> BTreeMap<RepositoryId, StorageAvailability> {
     let all = primaries(context);
     let now = context.env.clock.monotonic();
     let issues = context.health.issues.read();
-    let state = |primary: Watched| {
-        let reading = primary.probe.findings.reading;
-        let is_down = primary.probe.outage.is_some_and(|(since, _)| since + OUTAGE <= now);
-        let state = if is_down && issues.has(&IssueKind::StorageUnreachable, &primary.storage) {
-            StorageState::Unreachable
+    let state = |primary: WatchedLocation| {
+        let reading = primary.probe.findings.space;
+        let is_down = primary.probe.outage.is_some_and(|(since, _)| since + OUTAGE_GRACE <= now);
+        let state = if is_down && issues.has_issue(&IssueKind::StorageUnreachable, &primary.storage_name) {
+            StorageAvailability::Unreachable
         } else if reading.is_full {
-            StorageState::Full
+            StorageAvailability::Full
         } else if reading.disk.is_some() {
-            StorageState::HasSpace
-        } else if issues.has(&IssueKind::StorageFull, &primary.storage) {
+            StorageAvailability::HasSpace
+        } else if issues.has_issue(&IssueKind::StorageFull, &primary.storage_name) {
             // A bucket does not say that it is full, so only a health issue shows it.
-            StorageState::Full
+            StorageAvailability::Full
         } else {
             return None;
         };
@@ -217,7 +222,7 @@ pub(super) fn states(context: &Context) -> BTreeMap<RepositoryId, StorageState> 
 
 /// Removes the last round of each emptied copy, so that no snapshot counts as copied because of it.
 pub(super) fn withdraw_lost_rounds(context: &Context, storages: &mut [StorageCopies]) {
-    let probes = context.health.probes.read();
+    let probes = context.health.location_probes.read();
     for storage in storages {
         for copy in &mut storage.copies {
             let probe = probes.get(&(storage.repository, copy.slot));
@@ -233,15 +238,17 @@ pub fn describe(context: &Context) -> Vec<StorageHealth> {
     let now = context.now();
     let mut findings = BTreeMap::new();
     let mut access: BTreeMap<RepositoryId, Vec<_>> = BTreeMap::new();
-    for location in locations(context) {
+    for location in watched_locations(context) {
         let store = location.store(context).ok();
         let issues = store.as_ref().and_then(|store| access_issues(context, &location, store, now));
         access.entry(location.repository).or_default().extend(issues.unwrap_or_default());
         let expiry = store.and_then(|store| store.expiry_rule());
         // A copy that was promoted is judged as a primary.
         let is_emptied = location.probe.findings.is_emptied && !location.is_primary;
-        findings
-            .insert((location.repository, location.slot), Findings { expiry, is_emptied, ..location.probe.findings });
+        findings.insert(
+            (location.repository, location.slot),
+            LocationFindings { lifecycle_rule: expiry, is_emptied, ..location.probe.findings },
+        );
     }
     let mut storages =
         describe_storages((&*context.records.set().read(), &*context.log.ledger().read()), &findings, now);
@@ -255,13 +262,13 @@ pub fn describe(context: &Context) -> Vec<StorageHealth> {
 /// The issues of a location's certificate and credential. None if the location has just been removed.
 fn access_issues(
     context: &Context,
-    watched: &Watched,
+    watched: &WatchedLocation,
     store: &VerifiedStore,
     now: UnixMillis,
 ) -> Option<Vec<(String, HealthIssue)>> {
     let location = context.records.set().read().storage(&watched.repository)?.location(watched.slot)?;
-    let access = StorageAccess {
-        storage: &watched.storage,
+    let access = LocationAccess {
+        storage: &watched.storage_name,
         location: &location.storage,
         is_primary: watched.is_primary,
         certificate: store.certificate(),
@@ -272,18 +279,18 @@ fn access_issues(
 
 /// Adds to each storage whether one machine serves it, and which of its copies could replace the primary.
 pub(super) fn with_redundancy(context: &Context, storages: Vec<StorageHealth>) -> Vec<StorageHealth> {
-    let watched = locations(context);
+    let watched = watched_locations(context);
     let records = context.records.set().read();
-    let is_ready = |location: &Watched| {
+    let is_ready = |location: &WatchedLocation| {
         !location.is_removable && location.probe.asked_at.is_some() && location.probe.outage.is_none()
     };
 
     let mut described = Vec::new();
     for health in storages {
-        let its_locations: Vec<&Watched> =
+        let its_locations: Vec<&WatchedLocation> =
             watched.iter().filter(|location| location.repository == health.repository).collect();
         let is_built_in =
-            its_locations.iter().any(|location| location.is_primary && location.probe.findings.reading.disk.is_some());
+            its_locations.iter().any(|location| location.is_primary && location.probe.findings.space.disk.is_some());
 
         let copies = records.storage(&health.repository).map(|storage| storage.copies()).unwrap_or_default();
         let mut standbys = Vec::new();

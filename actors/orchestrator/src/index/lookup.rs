@@ -5,20 +5,20 @@ use std::{
     ops::Range,
 };
 
-use control::ledger::Published;
+use control::ledger::PublishedSegment;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     failure::Failure,
-    format::index::{self, ChunkRow, IndexObject, PackRow, Row},
+    format::index::{self, ChunkRow, IndexObject, IndexRow, PackRow},
     ids::ChunkId,
     names::ObjectName,
 };
 
 use super::{
-    heads::{self, HEAD_GUESS, Heads, Opened, open, part_of},
-    store::{DomainStore, Location, READS_IN_FLIGHT},
+    heads::{self, HEAD_LEN_GUESS, OpenedSegment, SegmentHeads, open_segment, slice_of},
+    store::{DomainStore, IndexLocation, READS_IN_FLIGHT},
 };
-use crate::reads::Reads;
+use crate::reads::ClientReads;
 
 /// Blocks of a table that are read at once: some megabytes.
 const BLOCKS_AT_ONCE: usize = 64;
@@ -27,19 +27,19 @@ const BLOCKS_WITH_SHARE: usize = 4;
 
 /// Finds the locations of the sorted `ids`, and returns whether all segments were readable. Unreadable parts are
 /// skipped; a later merge detects them.
-pub async fn seek(
+pub async fn find_chunks(
     store: &DomainStore,
-    segments: Vec<(ObjectName, Published)>,
+    segments: Vec<(ObjectName, PublishedSegment)>,
     ids: &[ChunkId],
-    heads: &Heads,
-) -> Result<(Vec<Location>, bool), Failure> {
-    let may_have = |segment: &Published| {
-        let first = ids.partition_point(|id| id.leading() < segment.first);
-        ids.get(first).is_some_and(|id| id.leading() <= segment.last)
+    heads: &SegmentHeads,
+) -> Result<(Vec<IndexLocation>, bool), Failure> {
+    let may_have = |segment: &PublishedSegment| {
+        let first = ids.partition_point(|id| id.leading_bits() < segment.first_prefix);
+        ids.get(first).is_some_and(|id| id.leading_bits() <= segment.last_prefix)
     };
     let segments = segments.into_iter().filter(|(_, segment)| may_have(segment));
     let mut lookups =
-        stream::iter(segments).map(|(name, _)| seek_in(store, name, ids, heads)).buffered(READS_IN_FLIGHT);
+        stream::iter(segments).map(|(name, _)| find_in_segment(store, name, ids, heads)).buffered(READS_IN_FLIGHT);
     let mut locations = Vec::new();
     let mut all_read = true;
     while let Some((segment_locations, is_read)) = lookups.next().await.transpose()? {
@@ -50,27 +50,27 @@ pub async fn seek(
 }
 
 /// The locations of these chunks that every member finds, in packs that are neither suspect nor about to be deleted.
-pub async fn usable_by_all(store: &DomainStore, ids: BTreeSet<ChunkId>) -> Result<Vec<Location>, Failure> {
+pub async fn usable_by_all(store: &DomainStore, ids: BTreeSet<ChunkId>) -> Result<Vec<IndexLocation>, Failure> {
     let ids: Vec<ChunkId> = ids.into_iter().collect();
     let suspect_keys = store.suspect_keys();
-    let withdrawn = store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
-    let mut segments = store.published(Option::is_none);
-    segments.retain(|(name, _)| !suspect_keys.contains(&store.segment(*name)));
+    let withdrawn = store.with_reuse(|reuse| reuse.pruning().withdrawn_packs()).unwrap_or_default();
+    let mut segments = store.published_segments(Option::is_none);
+    segments.retain(|(name, _)| !suspect_keys.contains(&store.segment_key(*name)));
 
-    let (mut locations, _) = seek(store, segments, &ids, &Heads::default()).await?;
+    let (mut locations, _) = find_chunks(store, segments, &ids, &SegmentHeads::default()).await?;
     locations
-        .retain(|home| !suspect_keys.contains(&store.pack(home.pack.name)) && !withdrawn.contains(&home.pack.name));
+        .retain(|home| !suspect_keys.contains(&store.pack_key(home.pack.name)) && !withdrawn.contains(&home.pack.name));
     Ok(locations)
 }
 
 /// Finds the locations of the sorted `ids` in one segment, and returns whether its head and all needed blocks were
 /// readable.
-async fn seek_in(
+async fn find_in_segment(
     store: &DomainStore,
     name: ObjectName,
     ids: &[ChunkId],
-    heads: &Heads,
-) -> Result<(Vec<Location>, bool), Failure> {
+    heads: &SegmentHeads,
+) -> Result<(Vec<IndexLocation>, bool), Failure> {
     let mut locations = Vec::new();
     let Some(segment) = heads.get(store, name).await? else { return Ok((Vec::new(), false)) };
     let mut blocks: Vec<usize> = ids.iter().flat_map(|id| segment.head.blocks_of_chunk(id)).collect();
@@ -79,7 +79,7 @@ async fn seek_in(
 
     // Adjacent blocks are read with one request.
     let reads = &heads.reads;
-    let at_once = if reads.has_share() { BLOCKS_WITH_SHARE } else { BLOCKS_AT_ONCE };
+    let at_once = if reads.has_memory_share() { BLOCKS_WITH_SHARE } else { BLOCKS_AT_ONCE };
     let adjacent = blocks.chunk_by(|one, next| one + 1 == *next);
     let batches: Vec<&[usize]> = adjacent.flat_map(|run| run.chunks(at_once)).collect();
 
@@ -100,7 +100,7 @@ async fn seek_in(
                 entry.insert(rows.unwrap_or_default());
             }
             if let Some(pack) = packs[&pack_block].get(row_number) {
-                locations.push(Location { id: row.id, pack: *pack, offset: row.offset, len: row.len });
+                locations.push(IndexLocation { id: row.id, pack: *pack, offset: row.offset, len: row.len });
             }
         }
     }
@@ -108,12 +108,12 @@ async fn seek_in(
 }
 
 /// The packs that a segment names; None if it cannot be read.
-pub async fn packs(store: &DomainStore, name: ObjectName) -> Result<Option<Vec<PackRow>>, Failure> {
-    let Some(segment) = open(store, name).await? else { return Ok(None) };
-    let blocks = segment.head.blocks::<PackRow>();
+pub async fn packs_in_segment(store: &DomainStore, name: ObjectName) -> Result<Option<Vec<PackRow>>, Failure> {
+    let Some(segment) = open_segment(store, name).await? else { return Ok(None) };
+    let blocks = segment.head.block_count::<PackRow>();
     let mut packs = Vec::new();
     for start in (0..blocks).step_by(BLOCKS_AT_ONCE) {
-        match rows::<PackRow>(store, name, &segment, start..blocks.min(start + BLOCKS_AT_ONCE)).await? {
+        match read_rows::<PackRow>(store, name, &segment, start..blocks.min(start + BLOCKS_AT_ONCE)).await? {
             Some(more) => packs.extend(more),
             None => return Ok(None),
         }
@@ -124,9 +124,9 @@ pub async fn packs(store: &DomainStore, name: ObjectName) -> Result<Option<Vec<P
 /// The packs in the last block of a segment's pack table, which have the newest leases. The list is empty if the
 /// segment cannot be read.
 pub async fn newest_packs(store: &DomainStore, name: ObjectName) -> Result<Vec<PackRow>, Failure> {
-    let Some(segment) = open(store, name).await? else { return Ok(Vec::new()) };
-    let blocks = segment.head.blocks::<PackRow>();
-    Ok(rows(store, name, &segment, blocks.saturating_sub(1)..blocks).await?.unwrap_or_default())
+    let Some(segment) = open_segment(store, name).await? else { return Ok(Vec::new()) };
+    let blocks = segment.head.block_count::<PackRow>();
+    Ok(read_rows(store, name, &segment, blocks.saturating_sub(1)..blocks).await?.unwrap_or_default())
 }
 
 /// The last block of a segment's pack table, and the reads that yielded it.
@@ -135,25 +135,25 @@ pub struct NewestPacks {
     /// The rows of the block.
     pub packs: Vec<PackRow>,
     /// Each range that was requested, with the hash of the answer.
-    pub reads: Vec<(Range<u64>, blake3::Hash)>,
+    pub read_hashes: Vec<(Range<u64>, blake3::Hash)>,
 }
 
 /// Reads the same rows as [`newest_packs`], but has no side effects: any failure gives None, and marks nothing as
 /// suspect.
 pub async fn peek_newest_packs(store: &DomainStore, name: ObjectName) -> Option<NewestPacks> {
-    let path = store.segment(name).to_string();
-    let mut head = 0..HEAD_GUESS;
+    let path = store.segment_key(name).to_string();
+    let mut head = 0..HEAD_LEN_GUESS;
     let mut bytes = store.objects.get_range(&path, head.clone()).await.ok()?;
     let end = index::head_end(&bytes).ok()?;
     if (bytes.len() as u64) < end {
         head = 0..end;
         bytes = store.objects.get_range(&path, head.clone()).await.ok()?;
     }
-    let segment = IndexObject::open(&bytes, &store.index).ok()?;
-    let block = segment.blocks::<PackRow>().checked_sub(1)?;
+    let segment = IndexObject::open(&bytes, &store.index_keys).ok()?;
+    let block = segment.block_count::<PackRow>().checked_sub(1)?;
     let range = segment.block_range::<PackRow>(block)?;
     let mut reads = vec![(head, blake3::hash(&bytes))];
-    let encrypted = match part_of(&bytes, &range) {
+    let encrypted = match slice_of(&bytes, &range) {
         Some(encrypted) => encrypted,
         None => {
             let encrypted = store.objects.get_range(&path, range.clone()).await.ok()?;
@@ -161,19 +161,20 @@ pub async fn peek_newest_packs(store: &DomainStore, name: ObjectName) -> Option<
             encrypted
         }
     };
-    Some(NewestPacks { packs: segment.open_block::<PackRow>(block, &encrypted).ok()?, reads })
+    Some(NewestPacks { packs: segment.decrypt_block::<PackRow>(block, &encrypted).ok()?, read_hashes: reads })
 }
 
 /// The subset of these packs that a segment names; None if it is unreadable.
-pub async fn named(
+pub async fn named_among(
     store: &DomainStore,
     name: ObjectName,
     packs: &[ObjectName],
 ) -> Result<Option<Vec<ObjectName>>, Failure> {
-    let Some(segment) = open(store, name).await? else { return Ok(None) };
+    let Some(segment) = open_segment(store, name).await? else { return Ok(None) };
     let mut named = Vec::new();
     for pack in packs {
-        let pack_rows: Option<Vec<PackRow>> = rows(store, name, &segment, segment.head.blocks_of_pack(pack)).await?;
+        let pack_rows: Option<Vec<PackRow>> =
+            read_rows(store, name, &segment, segment.head.blocks_of_pack(pack)).await?;
         let Some(pack_rows) = pack_rows else { return Ok(None) };
         if pack_rows.iter().any(|row| row.name == *pack) {
             named.push(*pack);
@@ -182,53 +183,55 @@ pub async fn named(
     Ok(Some(named))
 }
 
-/// The same as [`rows`], through the spool if that succeeds.
-async fn spooled_rows<R: Row>(
+/// The same as [`read_rows`], through the spool if that succeeds.
+async fn spooled_rows<R: IndexRow>(
     store: &DomainStore,
     name: ObjectName,
-    segment: &Opened,
+    segment: &OpenedSegment,
     blocks: Range<usize>,
-    reads: &Reads,
+    reads: &ClientReads,
 ) -> Result<Option<Vec<R>>, Failure> {
-    if let Some(range) = byte_range::<R>(&segment.head, &blocks).filter(|range| segment.part(range).is_none())
-        && let Some(bytes) = store.read_spooled(reads, store.segment(name), range).await
-        && let Some(rows) = decrypt(&segment.head, &blocks, &bytes)
+    if let Some(range) =
+        byte_range::<R>(&segment.head, &blocks).filter(|range| segment.range_in_memory(range).is_none())
+        && let Some(bytes) = store.read_spooled(reads, store.segment_key(name), range).await
+        && let Some(rows) = decrypt_blocks(&segment.head, &blocks, &bytes)
     {
         return Ok(Some(rows));
     }
-    rows(store, name, segment, blocks).await
+    read_rows(store, name, segment, blocks).await
 }
 
 /// The rows in neighbouring blocks of a table; None if they cannot be read.
-async fn rows<R: Row>(
+async fn read_rows<R: IndexRow>(
     store: &DomainStore,
     name: ObjectName,
-    segment: &Opened,
+    segment: &OpenedSegment,
     blocks: Range<usize>,
 ) -> Result<Option<Vec<R>>, Failure> {
     let Some(range) = byte_range::<R>(&segment.head, &blocks) else { return Ok(Some(Vec::new())) };
     // The bytes that came with the head may have been damaged in transit, so only a new read can fail.
-    if let Some(rows) = segment.part(&range).and_then(|bytes| decrypt(&segment.head, &blocks, &bytes)) {
+    if let Some(rows) = segment.range_in_memory(&range).and_then(|bytes| decrypt_blocks(&segment.head, &blocks, &bytes))
+    {
         return Ok(Some(rows));
     }
-    let bytes = heads::read(store, name, range).await?;
-    Ok(bytes.and_then(|bytes| decrypt(&segment.head, &blocks, &bytes)))
+    let bytes = heads::read_segment_range(store, name, range).await?;
+    Ok(bytes.and_then(|bytes| decrypt_blocks(&segment.head, &blocks, &bytes)))
 }
 
 /// The position of neighbouring blocks in their segment. None if there are no such blocks.
-fn byte_range<R: Row>(head: &IndexObject, blocks: &Range<usize>) -> Option<Range<u64>> {
+fn byte_range<R: IndexRow>(head: &IndexObject, blocks: &Range<usize>) -> Option<Range<u64>> {
     let first = head.block_range::<R>(blocks.clone().next()?)?;
     let last = head.block_range::<R>(blocks.end - 1)?;
     Some(first.start..last.end)
 }
 
 /// Decrypts neighbouring blocks, given the bytes of their [`byte_range`].
-fn decrypt<R: Row>(head: &IndexObject, blocks: &Range<usize>, mut bytes: &[u8]) -> Option<Vec<R>> {
+fn decrypt_blocks<R: IndexRow>(head: &IndexObject, blocks: &Range<usize>, mut bytes: &[u8]) -> Option<Vec<R>> {
     let mut rows = Vec::new();
     for block in blocks.clone() {
         let range = head.block_range::<R>(block)?;
         let (encrypted, rest) = bytes.split_at_checked((range.end - range.start) as usize)?;
-        rows.extend(head.open_block::<R>(block, encrypted).ok()?);
+        rows.extend(head.decrypt_block::<R>(block, encrypted).ok()?);
         bytes = rest;
     }
     Some(rows)

@@ -9,32 +9,36 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{failure::Failure, ids::ClientId, names::ObjectName, replicated::Suspect};
 
 use super::{
-    run_writer::RunWriter,
-    store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
+    run_writer::IndexRunWriter,
+    store::{DomainStore, IndexLocation, IndexPublisher, ObjectRead, READS_IN_FLIGHT, WholeSegment},
 };
 
 /// The number of rows to merge before yielding.
-const ROWS_PER_TURN: usize = 4096;
+const ROWS_PER_YIELD: usize = 4096;
 
 /// Merges these runs into one, and publishes it as their replacement.
-pub async fn merge(publisher: &Publisher, scope: Option<ClientId>, runs: Vec<Vec<ObjectName>>) -> Result<(), Failure> {
+pub async fn merge_runs(
+    publisher: &IndexPublisher,
+    scope: Option<ClientId>,
+    runs: Vec<Vec<ObjectName>>,
+) -> Result<(), Failure> {
     merge_without(publisher, scope, runs, &BTreeSet::new()).await
 }
 
 /// Merges these runs into one without the rows of `packs`, and publishes it as their replacement. If a segment is
 /// missing or damaged, it marks that as suspect and publishes nothing.
 pub async fn merge_without(
-    publisher: &Publisher,
+    publisher: &IndexPublisher,
     scope: Option<ClientId>,
     runs: Vec<Vec<ObjectName>>,
     packs: &BTreeSet<ObjectName>,
 ) -> Result<(), Failure> {
     probe::sometimes("index segments are merged");
     let covers = runs.concat();
-    let opening = stream::iter(runs).map(|run| Cursor::begin(publisher, run)).buffered(READS_IN_FLIGHT);
-    let (mut cursors, lost): (Vec<Cursor>, Vec<Vec<Suspect>>) = opening.try_collect().await?;
+    let opening = stream::iter(runs).map(|run| RunCursor::begin(publisher, run)).buffered(READS_IN_FLIGHT);
+    let (mut cursors, lost): (Vec<RunCursor>, Vec<Vec<Suspect>>) = opening.try_collect().await?;
     let mut lost = lost.concat();
-    let mut writer = RunWriter::new(publisher);
+    let mut writer = IndexRunWriter::new(publisher);
     let mut rows_merged = 0;
     while lost.is_empty()
         && let Some(smallest) =
@@ -45,7 +49,7 @@ pub async fn merge_without(
         }
         smallest.advance(publisher, &mut lost).await?;
         rows_merged += 1;
-        if rows_merged % ROWS_PER_TURN == 0 {
+        if rows_merged % ROWS_PER_YIELD == 0 {
             tokio::task::yield_now().await;
         }
     }
@@ -53,24 +57,29 @@ pub async fn merge_without(
         // The segments written so far stay unpublished. The rows of a suspect segment are indexed again.
         return publisher.mark_suspect(&lost).await;
     }
-    let mut publication = publisher.publication(scope);
+    let mut publication = publisher.new_publication(scope);
     publication.segments = writer.finish().await?;
     publication.covers = covers;
     publisher.publish(publication).await
 }
 
 /// A position in a run.
-struct Cursor {
-    names: vec::IntoIter<ObjectName>,
-    whole: Option<(Whole, usize)>,
-    rows: vec::IntoIter<Location>,
-    location: Option<Location>,
+struct RunCursor {
+    unread_segments: vec::IntoIter<ObjectName>,
+    current_segment: Option<(WholeSegment, usize)>,
+    rows: vec::IntoIter<IndexLocation>,
+    location: Option<IndexLocation>,
 }
 
-impl Cursor {
+impl RunCursor {
     /// Returns a cursor at the first row, and the segments before it that cannot be read.
     async fn begin(store: &DomainStore, run: Vec<ObjectName>) -> Result<(Self, Vec<Suspect>), Failure> {
-        let mut cursor = Self { names: run.into_iter(), whole: None, rows: Vec::new().into_iter(), location: None };
+        let mut cursor = Self {
+            unread_segments: run.into_iter(),
+            current_segment: None,
+            rows: Vec::new().into_iter(),
+            location: None,
+        };
         let mut lost = Vec::new();
         cursor.advance(store, &mut lost).await?;
         Ok((cursor, lost))
@@ -86,20 +95,22 @@ impl Cursor {
                 self.location = Some(location);
                 return Ok(());
             }
-            match self.whole.take() {
-                Some((whole, block)) if block < whole.blocks() => {
+            match self.current_segment.take() {
+                Some((whole, block)) if block < whole.block_count() => {
                     // The segment's hash was verified, and this program wrote it.
-                    self.rows = whole.locations(block)?.into_iter();
-                    self.whole = Some((whole, block + 1));
+                    self.rows = whole.block_locations(block)?.into_iter();
+                    self.current_segment = Some((whole, block + 1));
                 }
                 _ => {
-                    let Some(name) = self.names.next() else {
+                    let Some(name) = self.unread_segments.next() else {
                         self.location = None;
                         return Ok(());
                     };
-                    match store.read(store.segment(name)).await? {
-                        Read::Sound(bytes) => self.whole = Some((Whole::open(bytes, &store.index)?, 0)),
-                        Read::Bad { suspect, reason } => {
+                    match store.read_verified(store.segment_key(name)).await? {
+                        ObjectRead::Sound(bytes) => {
+                            self.current_segment = Some((WholeSegment::open(bytes, &store.index_keys)?, 0))
+                        }
+                        ObjectRead::Bad { suspect, reason } => {
                             tracing::warn!(segment = %name, reason, "a published index segment is suspect");
                             lost.push(suspect);
                         }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use control::index::deferred::Piece;
+use control::index::deferred::IndexWorkItem;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     codec::DecodeError,
@@ -17,41 +17,41 @@ use protocol::{
 };
 
 use super::{
-    heads::Heads,
-    publications::{self, Validated},
-    read_ahead::{OwnSegment, Tables, read_ahead},
-    read_retries::{Attempts, Round},
-    store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
-    tables::{Table, table},
+    heads::SegmentHeads,
+    publications::{self, ValidatedRows},
+    read_ahead::{OwnSegment, PrefetchedTables, read_ahead},
+    read_retries::{ChoreRound, FailureBudget},
+    store::{DomainStore, IndexLocation, IndexPublisher, ObjectRead, READS_IN_FLIGHT, WholeSegment},
+    tables::{TableRead, read_pack_table},
 };
-use crate::index::suspect_quota::Charged;
+use crate::index::suspect_quota::SuspectQuotas;
 
 /// The number of misdescribed packs tolerated before a whole segment is rejected. An honest client has none.
-const FALSE_PACKS_MAX: usize = 2;
+const MISDESCRIBED_PACKS_MAX: usize = 2;
 
 /// The result of validating a client's segment.
-enum Own {
+enum SegmentValidation {
     /// These of its rows are true, or name packs that are lost.
-    Rows(Vec<Location>),
+    Valid(Vec<IndexLocation>),
     /// It is missing or damaged.
-    Bad(Suspect),
+    Damaged(Suspect),
     /// It is permanently invalid.
-    False,
+    Invalid,
     /// It was written by a newer program.
-    Unknown,
+    TooNew,
 }
 
 /// Replaces these segments with their valid rows. Defers those that are unreadable, too new for this program, or name
 /// too many missing packs. If `is_private`, only a segment's owner may use its rows.
 pub async fn publish(
-    publisher: &Publisher,
+    publisher: &IndexPublisher,
     is_private: bool,
     own_segments: Vec<(ClientId, ObjectName)>,
-    suspect_quotas: &mut Charged,
-    round: &mut Round<'_>,
-    heads: &Heads,
+    suspect_quotas: &mut SuspectQuotas,
+    round: &mut ChoreRound<'_>,
+    heads: &SegmentHeads,
 ) -> Result<(), Failure> {
-    let mut by_scope: BTreeMap<Option<ClientId>, Validated> = BTreeMap::new();
+    let mut by_scope: BTreeMap<Option<ClientId>, ValidatedRows> = BTreeMap::new();
     let mut rows_total = 0;
     let mut lost = BTreeMap::new();
     let mut pieces_with_losses = Vec::new();
@@ -59,23 +59,23 @@ pub async fn publish(
         own_segments.into_iter().map(|(client, name)| async move { (client, name, read_ahead(publisher, name).await) });
     let mut reads = stream::iter(reads).buffered(READS_IN_FLIGHT);
     while let Some((client, name, prefetched)) = reads.next().await {
-        round.begin();
-        let piece = Piece::Own(client, name);
+        round.begin_piece();
+        let piece = IndexWorkItem::Own(client, name);
         let mut newly_lost = BTreeMap::new();
-        let read = read(publisher, &client, name, prefetched, &mut newly_lost).await;
-        if let Ok(Own::Bad(suspect)) = read {
+        let read = validate_segment(publisher, &client, name, prefetched, &mut newly_lost).await;
+        if let Ok(SegmentValidation::Damaged(suspect)) = read {
             newly_lost.insert(name, suspect);
         }
         let lost_names: Vec<ObjectName> = newly_lost.keys().copied().collect();
-        let is_within_quota = suspect_quotas.charge(&publisher.original_client(&client), &lost_names);
+        let is_within_quota = suspect_quotas.try_charge(&publisher.original_client(&client), &lost_names);
         if !is_within_quota {
-            let key = publisher.segment(name);
+            let key = publisher.segment_key(name);
             tracing::error!(
                 %key,
                 %client,
                 "a client has committed too many objects that are not in the storage; skipping its index segment"
             );
-            round.aside.never(piece);
+            round.deferred.defer_forever(piece);
             continue;
         }
         if !newly_lost.is_empty() {
@@ -83,16 +83,16 @@ pub async fn publish(
         }
         lost.extend(newly_lost);
         let rows = match read {
-            Ok(Own::Rows(rows)) => rows,
-            Ok(Own::Bad(_)) => continue,
+            Ok(SegmentValidation::Valid(rows)) => rows,
+            Ok(SegmentValidation::Damaged(_)) => continue,
             // Publishing it without rows takes it off the list of waiting segments.
-            Ok(Own::False) => Vec::new(),
-            Ok(Own::Unknown) => {
-                round.aside.never(piece);
+            Ok(SegmentValidation::Invalid) => Vec::new(),
+            Ok(SegmentValidation::TooNew) => {
+                round.deferred.defer_forever(piece);
                 continue;
             }
             Err(failure) => {
-                let has_time_left = round.failed(piece, failure).await?;
+                let has_time_left = round.defer_failed(piece, failure).await?;
                 if has_time_left {
                     continue;
                 }
@@ -113,7 +113,7 @@ pub async fn publish(
         // The suspect set is full. Segments without lost packs are published in the next round.
         Err(failure) if failure.code == Code::Invalid && !pieces_with_losses.is_empty() => {
             for piece in pieces_with_losses {
-                round.failed(piece, failure.clone()).await?;
+                round.defer_failed(piece, failure.clone()).await?;
             }
             return Ok(());
         }
@@ -124,24 +124,24 @@ pub async fn publish(
 
 /// Reads one segment unless it was read `prefetched`, and compares it with its packs' tables. Packs that turn out to be
 /// lost are added to `lost`.
-async fn read(
+async fn validate_segment(
     store: &DomainStore,
     client: &ClientId,
     name: ObjectName,
     prefetched: Option<OwnSegment>,
     lost: &mut BTreeMap<ObjectName, Suspect>,
-) -> Result<Own, Failure> {
-    let key = store.segment(name);
+) -> Result<SegmentValidation, Failure> {
+    let key = store.segment_key(name);
     let opened = match prefetched {
         Some(prefetched) => Ok(prefetched),
-        None => match store.read(key).await? {
-            Read::Sound(bytes) => {
-                let index = store.index.clone();
-                store.run(move || open(bytes, &index)).await
+        None => match store.read_verified(key).await? {
+            ObjectRead::Sound(bytes) => {
+                let index = store.index_keys.clone();
+                store.run_blocking(move || decode_segment(bytes, &index)).await
             }
-            Read::Bad { suspect, reason } => {
+            ObjectRead::Bad { suspect, reason } => {
                 tracing::warn!(%key, reason, "an index segment is suspect; rebuilding it from its packs");
-                return Ok(Own::Bad(suspect));
+                return Ok(SegmentValidation::Damaged(suspect));
             }
         },
     };
@@ -149,18 +149,18 @@ async fn read(
         Ok(opened) => opened,
         // This orchestrator may not have heard of a rotation yet.
         Err(error @ DecodeError::MissingKey { .. }) => return Err(Failure::invalid(format!("{key}: {error}"))),
-        Err(error) if error.is_ours() => {
+        Err(error) if error.is_reader_limitation() => {
             tracing::warn!(%key, %error, "this version of nuthatch cannot read an index segment");
-            return Ok(Own::Unknown);
+            return Ok(SegmentValidation::TooNew);
         }
-        Err(error) => return Ok(denied(&key, client, &error.to_string())),
+        Err(error) => return Ok(reject_segment(&key, client, &error.to_string())),
     };
     let scope = whole.segment.scope();
     if !store.commit_keys(client).contains(whole.segment.author()) {
-        return Ok(denied(&key, client, "it is not signed by this client's key"));
+        return Ok(reject_segment(&key, client, "it is not signed by this client's key"));
     }
     if scope.repository != store.repository || scope.domain != store.domain {
-        return Ok(denied(&key, client, "it was written for another repository or domain"));
+        return Ok(reject_segment(&key, client, "it was written for another repository or domain"));
     }
     let sources = store.pack_sources(client, &name);
     let before = rows.len();
@@ -174,48 +174,48 @@ async fn read(
             "a client's index segment names packs of other leases; ignoring those rows"
         );
     }
-    match compare(store, client, rows, tables, lost).await? {
-        Some(rows) => Ok(Own::Rows(rows)),
-        None => Ok(denied(&key, client, "it describes too many packs incorrectly")),
+    match retain_matching_rows(store, client, rows, tables, lost).await? {
+        Some(rows) => Ok(SegmentValidation::Valid(rows)),
+        None => Ok(reject_segment(&key, client, "it describes too many packs incorrectly")),
     }
 }
 
-fn open(bytes: bytes::Bytes, index: &IndexKeys) -> Result<OwnSegment, DecodeError> {
-    let whole = Whole::open(bytes, index)?;
+fn decode_segment(bytes: bytes::Bytes, index: &IndexKeys) -> Result<OwnSegment, DecodeError> {
+    let whole = WholeSegment::open(bytes, index)?;
     let rows = whole.all_locations()?;
-    Ok(OwnSegment { whole, rows, tables: Tables::new() })
+    Ok(OwnSegment { whole, rows, tables: PrefetchedTables::new() })
 }
 
 /// Logs an invalid segment and its author.
-fn denied(key: &protocol::names::ObjectKey, client: &ClientId, reason: &str) -> Own {
+fn reject_segment(key: &protocol::names::ObjectKey, client: &ClientId, reason: &str) -> SegmentValidation {
     tracing::error!(%key, %client, reason, "a client committed an invalid index segment; ignoring it");
-    Own::False
+    SegmentValidation::Invalid
 }
 
 /// Returns the rows that match their packs' tables, and those of lost packs. Returns None after too many mismatches,
 /// since each costs a read of the whole pack.
-async fn compare(
+async fn retain_matching_rows(
     store: &DomainStore,
     client: &ClientId,
-    rows: Vec<Location>,
-    mut prefetched: Tables,
+    rows: Vec<IndexLocation>,
+    mut prefetched: PrefetchedTables,
     lost: &mut BTreeMap<ObjectName, Suspect>,
-) -> Result<Option<Vec<Location>>, Failure> {
-    let mut by_pack: BTreeMap<PackRow, Vec<Location>> = BTreeMap::new();
+) -> Result<Option<Vec<IndexLocation>>, Failure> {
+    let mut by_pack: BTreeMap<PackRow, Vec<IndexLocation>> = BTreeMap::new();
     for row in rows {
         by_pack.entry(row.pack).or_default().push(row);
     }
     let suspect_keys = store.suspect_keys();
     let mut tables = stream::iter(by_pack)
         .map(|(pack, rows)| {
-            let is_suspect = suspect_keys.contains(&store.pack(pack.name));
+            let is_suspect = suspect_keys.contains(&store.pack_key(pack.name));
             let prefetched = prefetched.remove(&pack);
             async move {
                 // Keep a suspect pack's rows: readers still try it, and it may return.
                 let table = match prefetched {
-                    _ if is_suspect => Table::Suspect,
-                    Some(table) => Table::Rows(table),
-                    None => table(store, &pack).await?,
+                    _ if is_suspect => TableRead::AlreadySuspect,
+                    Some(table) => TableRead::Rows(table),
+                    None => read_pack_table(store, &pack).await?,
                 };
                 Ok::<_, Failure>((pack, rows, table))
             }
@@ -223,14 +223,14 @@ async fn compare(
         .buffered(READS_IN_FLIGHT);
     let mut matching_rows = Vec::new();
     let mut misdescribed_packs = 0;
-    let mut failure_budget = Attempts::new(&store.env);
+    let mut failure_budget = FailureBudget::new(&store.env);
     while let Some(read) = tables.next().await {
-        let Some((pack, mut rows, table)) = failure_budget.take(read)? else { continue };
-        let key = store.pack(pack.name);
+        let Some((pack, mut rows, table)) = failure_budget.tolerate(read)? else { continue };
+        let key = store.pack_key(pack.name);
         match table {
-            Table::Rows(table) => {
+            TableRead::Rows(table) => {
                 let before = rows.len();
-                rows.retain(|row| agrees(row, &table));
+                rows.retain(|row| is_in_table(row, &table));
                 if rows.len() < before {
                     let count = before - rows.len();
                     tracing::error!(
@@ -241,16 +241,16 @@ async fn compare(
                     );
                 }
             }
-            Table::Suspect => {}
-            Table::Bad { suspect, reason } => {
+            TableRead::AlreadySuspect => {}
+            TableRead::Bad { suspect, reason } => {
                 tracing::warn!(%key, %client, reason, "a pack is suspect");
                 lost.insert(pack.name, suspect);
                 // The client's limit of suspect objects is exceeded, so skip the rest.
-                if lost.len() > limits::SUSPECTS_OWN_MAX {
+                if lost.len() > limits::UNVERIFIED_SUSPECTS_MAX {
                     return Ok(Some(Vec::new()));
                 }
             }
-            Table::Other => {
+            TableRead::Misdescribed => {
                 tracing::error!(
                     %key,
                     %client,
@@ -258,18 +258,18 @@ async fn compare(
                 );
                 rows.clear();
                 misdescribed_packs += 1;
-                if misdescribed_packs > FALSE_PACKS_MAX {
+                if misdescribed_packs > MISDESCRIBED_PACKS_MAX {
                     return Ok(None);
                 }
             }
         }
         matching_rows.extend(rows);
     }
-    failure_budget.end().map(|()| Some(matching_rows))
+    failure_budget.into_result().map(|()| Some(matching_rows))
 }
 
 /// Whether a pack's table, sorted by offset, has this chunk at the row's offset and with its length.
-fn agrees(row: &Location, table: &[pack::Row]) -> bool {
-    let wanted = pack::Row { id: row.id, offset: row.offset, len: row.len };
+fn is_in_table(row: &IndexLocation, table: &[pack::PackedChunk]) -> bool {
+    let wanted = pack::PackedChunk { id: row.id, offset: row.offset, len: row.len };
     table.binary_search_by_key(&row.offset, |row| row.offset).is_ok_and(|at| table[at] == wanted)
 }

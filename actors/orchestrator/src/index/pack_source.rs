@@ -11,16 +11,16 @@ use crate::mark::PackSource;
 #[env::boxed]
 impl PackSource for DomainStore {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
-        with_retries(&self.env, || self.part(self.pack(pack), range.clone())).await
+        with_retries(&self.env, || self.read_range_or_scrub(self.pack_key(pack), range.clone())).await
     }
 
     async fn report_corrupt(&self, pack: ObjectName) {
-        let key = self.pack(pack);
-        if self.suspects_since(&key).is_some() {
+        let key = self.pack_key(pack);
+        if self.suspect_since(&key).is_some() {
             return;
         }
         // A pack that has vanished may have been pruned. The comparison with the index decides about those.
-        if let Ok(Some((suspect, _))) = self.judge(key).await
+        if let Ok(Some((suspect, _))) = self.confirm_damage(key).await
             && !suspect.is_missing
         {
             self.try_mark_suspect(suspect).await;

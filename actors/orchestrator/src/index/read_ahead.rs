@@ -16,7 +16,7 @@ use protocol::{
     names::ObjectName,
 };
 
-use super::store::{DomainStore, Location, Whole};
+use super::store::{DomainStore, IndexLocation, WholeSegment};
 
 /// The length up to which a segment or a table is read ahead. Such a segment has about 3,000 rows.
 const BYTES_MAX: u64 = 128 << 10;
@@ -26,28 +26,28 @@ const TABLES_MAX: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The tables of contents of packs.
-pub type Tables = BTreeMap<PackRow, Vec<pack::Row>>;
+pub type PrefetchedTables = BTreeMap<PackRow, Vec<pack::PackedChunk>>;
 
 /// A segment that matches the hash in its name. Its author, scope and rows are not checked yet.
 pub struct OwnSegment {
-    pub whole: Whole,
-    pub rows: Vec<Location>,
+    pub whole: WholeSegment,
+    pub rows: Vec<IndexLocation>,
     /// The verified tables of some of its packs.
-    pub tables: Tables,
+    pub tables: PrefetchedTables,
 }
 
 /// Reads a small segment and some of its packs' tables. `None` means that the caller must read it itself, and does not
 /// imply damage.
 pub async fn read_ahead(store: &DomainStore, name: ObjectName) -> Option<OwnSegment> {
-    tokio::time::timeout(TIMEOUT, read(store, name)).await.ok()?
+    tokio::time::timeout(TIMEOUT, read_small_segment(store, name)).await.ok()?
 }
 
-async fn read(store: &DomainStore, name: ObjectName) -> Option<OwnSegment> {
-    let bytes = store.peek(store.segment(name), 0..BYTES_MAX).await?;
+async fn read_small_segment(store: &DomainStore, name: ObjectName) -> Option<OwnSegment> {
+    let bytes = store.peek_range(store.segment_key(name), 0..BYTES_MAX).await?;
     if Sha256::of(&bytes) != name.hash {
         return None;
     }
-    let whole = Whole::open(bytes, &store.index).ok()?;
+    let whole = WholeSegment::open(bytes, &store.index_keys).ok()?;
     let rows = whole.all_locations().ok()?;
 
     let packs: BTreeSet<PackRow> = rows.iter().map(|row| row.pack).collect();
@@ -55,12 +55,12 @@ async fn read(store: &DomainStore, name: ObjectName) -> Option<OwnSegment> {
     Some(OwnSegment { whole, rows, tables: tables.into_iter().flatten().collect() })
 }
 
-async fn read_table(store: &DomainStore, pack: PackRow) -> Option<(PackRow, Vec<pack::Row>)> {
+async fn read_table(store: &DomainStore, pack: PackRow) -> Option<(PackRow, Vec<pack::PackedChunk>)> {
     let range = pack.tail_range();
     if range.is_empty() || range.end - range.start > BYTES_MAX {
         return None;
     }
-    let tail = store.peek(store.pack(pack.name), range).await?;
-    let rows = pack::open_tail(&store.index, &tail, u64::from(pack.len), &pack.tail).ok()?;
+    let tail = store.peek_range(store.pack_key(pack.name), range).await?;
+    let rows = pack::decrypt_tail(&store.index_keys, &tail, u64::from(pack.len), &pack.tail).ok()?;
     Some((pack, rows))
 }

@@ -5,30 +5,30 @@ use protocol::{
     failure::Failure,
     format::{
         index::PackRow,
-        pack::{self, Row},
+        pack::{self, PackedChunk},
     },
     replicated::Suspect,
 };
 
-use super::store::{DomainStore, unanswered};
+use super::store::{DomainStore, retryable_failure};
 
 /// The result of reading a pack's table.
-pub enum Table {
+pub enum TableRead {
     /// These are its chunks, by their offset.
-    Rows(Vec<Row>),
+    Rows(Vec<PackedChunk>),
     /// The pack is missing, damaged or false: this node has seen it.
     Bad { suspect: Suspect, reason: String },
     /// The pack was already suspect.
-    Suspect,
+    AlreadySuspect,
     /// The pack is sound, but it is not what the segment says of it.
-    Other,
+    Misdescribed,
 }
 
 /// Reads a pack's table at the position that a segment gives. If that fails, the pack is scrubbed, to distinguish a
 /// damaged pack from a segment that describes it incorrectly.
-pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure> {
+pub async fn read_pack_table(store: &DomainStore, pack: &PackRow) -> Result<TableRead, Failure> {
     let len = u64::from(pack.len);
-    let tail = match store.objects.get_range(&store.pack(pack.name).to_string(), pack.tail_range()).await {
+    let tail = match store.objects.get_range(&store.pack_key(pack.name).to_string(), pack.tail_range()).await {
         Ok(tail) => tail,
         // Some storages refuse a range that begins behind the end.
         Err(StoreError::NotFound { .. } | StoreError::Refused { .. } | StoreError::Invalid { .. }) => {
@@ -36,29 +36,29 @@ pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure
         }
         // Report a permanently unreadable pack as bad.
         Err(error) => {
-            return match store.judge(store.pack(pack.name)).await? {
-                Some((suspect, reason)) => Ok(Table::Bad { suspect, reason }),
-                None => Err(unanswered(&error)),
+            return match store.confirm_damage(store.pack_key(pack.name)).await? {
+                Some((suspect, reason)) => Ok(TableRead::Bad { suspect, reason }),
+                None => Err(retryable_failure(&error)),
             };
         }
     };
-    if let Ok(rows) = pack::open_tail(&store.index, &tail, len, &pack.tail) {
-        return Ok(Table::Rows(rows));
+    if let Ok(rows) = pack::decrypt_tail(&store.index_keys, &tail, len, &pack.tail) {
+        return Ok(TableRead::Rows(rows));
     }
-    if let Some((suspect, reason)) = store.judge(store.pack(pack.name)).await? {
-        return Ok(Table::Bad { suspect, reason });
+    if let Some((suspect, reason)) = store.confirm_damage(store.pack_key(pack.name)).await? {
+        return Ok(TableRead::Bad { suspect, reason });
     }
     // The first read may have been corrupted in transit.
-    let tail = store.objects.get_range(&store.pack(pack.name).to_string(), pack.tail_range()).await;
+    let tail = store.objects.get_range(&store.pack_key(pack.name).to_string(), pack.tail_range()).await;
     let tail = match tail {
         // If it has no such range, it is shorter than the segment says.
         Err(error @ (StoreError::Refused { .. } | StoreError::Invalid { .. })) => {
-            match store.objects.head(&store.pack(pack.name).to_string()).await {
+            match store.objects.head(&store.pack_key(pack.name).to_string()).await {
                 Ok(stored_len) if stored_len != len => bytes::Bytes::new(),
-                _ => return Err(unanswered(&error)),
+                _ => return Err(retryable_failure(&error)),
             }
         }
-        tail => tail.map_err(|error| unanswered(&error))?,
+        tail => tail.map_err(|error| retryable_failure(&error))?,
     };
-    Ok(pack::open_tail(&store.index, &tail, len, &pack.tail).map_or(Table::Other, Table::Rows))
+    Ok(pack::decrypt_tail(&store.index_keys, &tail, len, &pack.tail).map_or(TableRead::Misdescribed, TableRead::Rows))
 }

@@ -1,19 +1,19 @@
 //! The progress of a run, shared between the work and the task that reports it.
 
-use actors_net::shared::Shared;
+use actors_net::shared::SingleWriter;
 use protocol::replicated::PruneProgress;
 
 /// The current activity of a run.
 #[derive(Debug)]
-pub struct Activity(Shared<PruneProgress>);
+pub struct PruneActivity(SingleWriter<PruneProgress>);
 
-impl Default for Activity {
+impl Default for PruneActivity {
     fn default() -> Self {
-        Self(Shared::new(PruneProgress::default()))
+        Self(SingleWriter::new(PruneProgress::default()))
     }
 }
 
-impl Activity {
+impl PruneActivity {
     /// Begins an activity of `total` items.
     pub fn begin(&self, activity: &str, total: usize) {
         self.0.write(|progress| {
@@ -27,7 +27,7 @@ impl Activity {
     }
 
     /// The progress so far.
-    pub fn get(&self) -> PruneProgress {
+    pub fn progress(&self) -> PruneProgress {
         self.0.read().clone()
     }
 }

@@ -2,21 +2,21 @@
 //!
 //! Invariant: a cached table counts only if this mark's listing has its pack, with the same length.
 
-use actors_net::shared::Shared;
+use actors_net::shared::SingleWriter;
 use bytes::Bytes;
 use env::{Env, run_blocking};
 use futures_util::{StreamExt as _, stream};
 use probe::Limit;
 use protocol::{failure::Failure, format::keys::IndexKeys, names::ObjectName};
-use repo::packs::Table;
+use repo::packs::PackTable;
 
 use super::{
-    Activity, Mark, PackSource, TABLES_IN_FLIGHT,
+    ChunkMark, PackSource, PruneActivity, TABLES_IN_FLIGHT,
     cache::TableCache,
-    packs::Packs,
-    partitions::Partitions,
+    packs::NumberedPacks,
+    partitions::MarkPartitions,
     read::{download_table, open_table},
-    scratch::{Scratch, has_spare_space},
+    scratch::{ScratchSpace, has_spare_space},
 };
 
 /// The memory of a mark's working space. It is enough for a million chunks; more go to the disk.
@@ -25,23 +25,23 @@ const MEMORY_BYTES: usize = 64 << 20;
 const TABLE_BYTES_AT_ONCE: usize = 1 << 20;
 
 /// The packs of a domain, while the storage lists them.
-pub struct PackListing {
+pub struct MarkListing {
     env: Env,
     memory_bytes: usize,
-    scratch: Scratch,
-    packs: Packs,
+    scratch: ScratchSpace,
+    packs: NumberedPacks,
     failure: Option<Failure>,
 }
 
-impl PackListing {
+impl MarkListing {
     /// An empty listing.
     pub fn new(env: &Env) -> Self {
         Self::with_memory(env, probe::limit(Limit::MarkMemoryBytes, MEMORY_BYTES))
     }
 
     pub(super) fn with_memory(env: &Env, memory_bytes: usize) -> Self {
-        let scratch = Scratch::new(env, memory_bytes);
-        Self { env: env.clone(), memory_bytes, scratch, packs: Packs::default(), failure: None }
+        let scratch = ScratchSpace::new(env, memory_bytes);
+        Self { env: env.clone(), memory_bytes, scratch, packs: NumberedPacks::default(), failure: None }
     }
 
     /// Adds a pack. Names may come in any order, and more than once.
@@ -52,41 +52,42 @@ impl PackListing {
     }
 
     /// Begins a mark of these packs. `ChunkMark::load_tables` must follow.
-    pub async fn into_mark(self) -> Result<Mark, Failure> {
+    pub async fn into_mark(self) -> Result<ChunkMark, Failure> {
         let Self { env, memory_bytes, scratch, packs, failure } = self;
         failure.map_or(Ok(()), Err)?;
-        let partitions = run_blocking(&*env.blocking, move || Partitions::new(scratch, packs)).await?;
-        Ok(Mark { env, memory_bytes, data: Shared::new(partitions) })
+        let partitions = run_blocking(&*env.blocking, move || MarkPartitions::new(scratch, packs)).await?;
+        Ok(ChunkMark { env, memory_bytes, partitions: SingleWriter::new(partitions) })
     }
 }
 
-impl Mark {
+impl ChunkMark {
     /// Adds a table that is known from elsewhere, before `load_tables`.
-    pub async fn add(&self, table: Table) -> Result<(), Failure> {
-        self.run(move |partitions| partitions.add(&table).map(drop)).await
+    pub async fn add_table(&self, table: PackTable) -> Result<(), Failure> {
+        self.run_blocking(move |partitions| partitions.add_table(&table).map(drop)).await
     }
 
     /// Loads all tables, through the cache of this name if there is one. Returns the bytes of the unreadable packs.
     #[env::boxed]
-    pub async fn load(
+    pub async fn load_tables(
         &self,
         source: &dyn PackSource,
         index: &IndexKeys,
         cache_name: Option<String>,
-        activity: &Activity,
+        activity: &PruneActivity,
     ) -> Result<u64, Failure> {
         activity.begin("reading the cached tables of packs", 0);
         let disk = self.env.disk.clone();
-        let cache = self.run(move |_| TableCache::open(&*disk, &cache_name?).map(Shared::new)).await;
+        let cache = self.run_blocking(move |_| TableCache::open(&*disk, &cache_name?).map(SingleWriter::new)).await;
         if let Some(cache) = &cache {
             while self.add_cached(cache.clone(), index.clone()).await? {}
         }
 
-        let count = |packs: &Packs| (packs.listing.blocks(), packs.states.len() - packs.rows.count());
-        let (blocks, absent) = count(&self.data.read().packs);
+        let count = |packs: &NumberedPacks| (packs.listing.block_count(), packs.states.len() - packs.rows.count());
+        let (blocks, absent) = count(&self.partitions.read().packs);
         activity.begin("reading the tables of packs", absent);
         for block in 0..blocks {
-            let packs = self.run(move |partitions| partitions.packs.absent(&partitions.scratch, block)).await?;
+            let packs =
+                self.run_blocking(move |partitions| partitions.packs.without_table(&partitions.scratch, block)).await?;
             let downloads = stream::iter(packs).map(|pack| download_table(source, index, pack));
             let mut downloads = downloads.buffered(TABLES_IN_FLIGHT);
             let mut tables = Vec::new();
@@ -104,8 +105,8 @@ impl Mark {
         }
         drop(cache);
 
-        self.pass((), |partitions, number, _| partitions.sort(number)).await?;
-        self.run(|partitions| {
+        self.for_each_partition((), |partitions, number, _| partitions.sort_partition(number)).await?;
+        self.run_blocking(|partitions| {
             partitions.packs.rows.flush(&mut partitions.scratch)?;
             Ok(partitions.packs.states.iter().filter(|pack| pack.is_absent).map(|pack| u64::from(pack.len)).sum())
         })
@@ -113,10 +114,11 @@ impl Mark {
     }
 
     /// Adds some of the cached tables. Returns whether there may be more.
-    async fn add_cached(&self, cache: Shared<TableCache>, index: IndexKeys) -> Result<bool, Failure> {
-        self.run(move |partitions| {
-            let keep =
-                |pack, tail: &[u8]| open_table(&index, pack, tail).map_or(Ok(false), |table| partitions.add(&table));
+    async fn add_cached(&self, cache: SingleWriter<TableCache>, index: IndexKeys) -> Result<bool, Failure> {
+        self.run_blocking(move |partitions| {
+            let keep = |pack, tail: &[u8]| {
+                open_table(&index, pack, tail).map_or(Ok(false), |table| partitions.add_table(&table))
+            };
             cache.write(|cache| cache.retain_some(keep))
         })
         .await
@@ -124,14 +126,14 @@ impl Mark {
 
     async fn add_downloaded(
         &self,
-        tables: Vec<(Table, Bytes)>,
-        cache: Option<Shared<TableCache>>,
+        tables: Vec<(PackTable, Bytes)>,
+        cache: Option<SingleWriter<TableCache>>,
     ) -> Result<(), Failure> {
         let disk = self.env.disk.clone();
-        self.run(move |partitions| {
+        self.run_blocking(move |partitions| {
             let cache = if cache.is_some() && has_spare_space(&*disk) { cache } else { None };
             for (table, tail) in tables {
-                if partitions.add(&table)?
+                if partitions.add_table(&table)?
                     && let Some(cache) = &cache
                 {
                     cache.write(|cache| cache.append((table.pack.name, table.pack.len.into()), &tail));

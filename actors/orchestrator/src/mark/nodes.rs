@@ -18,10 +18,10 @@ use protocol::{
 };
 use repo::{
     packs::RangeCosts,
-    spool::{DiskLimits, Spool},
+    spool::{Spool, SpoolDiskLimits},
 };
 
-use super::{Home, PackSource, Visitor, read_chunks_across};
+use super::{ChunkHome, ChunkVisitor, PackSource, read_chunks_across};
 
 /// The cost of reading one node by its range, as the bytes that could have been downloaded instead.
 pub const NODE_COST: u64 = 16 << 10;
@@ -30,7 +30,7 @@ const PACKS_IN_FLIGHT: usize = 4;
 /// A pack is read whole once its ranges have wasted a quarter of its length.
 const WASTE_WEIGHT: u64 = 4;
 
-pub struct NodeReader<'a> {
+pub struct MarkNodeReader<'a> {
     source: &'a dyn PackSource,
     spool: Spool<ObjectName>,
     costs: RangeCosts,
@@ -49,15 +49,19 @@ pub enum NodeSource {
     Cache,
 }
 
-impl<'a> NodeReader<'a> {
+impl<'a> MarkNodeReader<'a> {
     pub fn new(env: &Env, source: &'a dyn PackSource, node_source: NodeSource) -> Self {
-        let spool = Spool::new(env.cache.clone(), env.blocking.clone(), DiskLimits::METADATA);
+        let spool = Spool::new(env.cache.clone(), env.blocking.clone(), SpoolDiskLimits::METADATA);
         Self { source, spool, costs: RangeCosts::default(), cache: env.cache.clone(), node_source }
     }
 
     /// Calls `visit` for each wanted node that can be read intact from the cache or from one of its locations. The
     /// others are skipped without an error.
-    pub async fn read(&mut self, wanted: BTreeMap<ChunkId, Vec<Home>>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
+    pub async fn read(
+        &mut self,
+        wanted: BTreeMap<ChunkId, Vec<ChunkHome>>,
+        visit: &mut ChunkVisitor<'_>,
+    ) -> Result<(), Failure> {
         let wanted = self.read_cached(wanted, visit).await?;
         let cache = (self.node_source == NodeSource::StorageIntoCache).then(|| self.cache.clone());
         let visit = &mut |id: &ChunkId, encrypted: &[u8]| {
@@ -66,7 +70,8 @@ impl<'a> NodeReader<'a> {
             }
             visit(id, encrypted)
         };
-        let downloads: Vec<_> = self.whole_packs(&wanted).into_iter().map(|pack| self.download(pack)).collect();
+        let downloads: Vec<_> =
+            self.packs_to_read_whole(&wanted).into_iter().map(|pack| self.spool_pack(pack)).collect();
         stream::iter(downloads).buffer_unordered(PACKS_IN_FLIGHT).count().await;
 
         let mut unread = BTreeMap::new();
@@ -87,9 +92,9 @@ impl<'a> NodeReader<'a> {
     /// Visits the nodes that the cache has, and returns the others. A node without a home stays unread.
     async fn read_cached(
         &self,
-        wanted: BTreeMap<ChunkId, Vec<Home>>,
-        visit: &mut Visitor<'_>,
-    ) -> Result<BTreeMap<ChunkId, Vec<Home>>, Failure> {
+        wanted: BTreeMap<ChunkId, Vec<ChunkHome>>,
+        visit: &mut ChunkVisitor<'_>,
+    ) -> Result<BTreeMap<ChunkId, Vec<ChunkHome>>, Failure> {
         if self.node_source != NodeSource::Cache {
             return Ok(wanted);
         }
@@ -105,17 +110,18 @@ impl<'a> NodeReader<'a> {
     }
 
     /// Counts the waste of reading these nodes by ranges, and returns the packs that are better read whole.
-    fn whole_packs(&mut self, wanted: &BTreeMap<ChunkId, Vec<Home>>) -> Vec<PackRow> {
-        let mut homes: Vec<Home> = wanted.values().filter_map(|homes| homes.first().copied()).collect();
+    fn packs_to_read_whole(&mut self, wanted: &BTreeMap<ChunkId, Vec<ChunkHome>>) -> Vec<PackRow> {
+        let mut homes: Vec<ChunkHome> = wanted.values().filter_map(|homes| homes.first().copied()).collect();
         homes.sort_unstable();
         let by_pack = homes.chunk_by(|one, next| one.pack == next.pack);
-        let justified = by_pack.filter(|homes| self.costs.justifies_whole(&homes[0].pack, WASTE_WEIGHT * waste(homes)));
+        let justified = by_pack
+            .filter(|homes| self.costs.add_and_prefer_whole_pack(&homes[0].pack, WASTE_WEIGHT * wasted_bytes(homes)));
         justified.map(|homes| homes[0].pack).collect()
     }
 
     /// Downloads a whole pack into the spool. A failure is ignored, because the damage may lie outside the needed
     /// nodes.
-    async fn download(&self, pack: PackRow) {
+    async fn spool_pack(&self, pack: PackRow) {
         if let Ok(Some(bytes)) = self.source.read_range(pack.name, 0..pack.len.into()).await {
             self.spool.insert(pack.name, vec![(0, bytes)]).await;
         }
@@ -123,7 +129,7 @@ impl<'a> NodeReader<'a> {
 }
 
 /// The cost of the requests for these sorted nodes of one pack, and of the gaps that the requests span.
-fn waste(homes: &[Home]) -> u64 {
+fn wasted_bytes(homes: &[ChunkHome]) -> u64 {
     let gaps = homes.windows(2).map(|pair| pair[1].offset.saturating_sub(pair[0].offset.saturating_add(pair[0].len)));
     NODE_COST + gaps.map(|gap| u64::from(gap).min(NODE_COST)).sum::<u64>()
 }

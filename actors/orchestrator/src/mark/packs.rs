@@ -3,18 +3,18 @@
 //! Invariant: packs are numbered in the order of their names, so no decision depends on the order of the listing or on
 //! the cache.
 
-use control::prune::Pack;
+use control::prune::PackState;
 use protocol::{failure::Failure, format::index::PackRow, names::ObjectName};
 
 use super::{
-    scratch::Scratch,
-    spool::{Listed, Spool},
+    scratch::ScratchSpace,
+    spool::{PackEntry, RecordSpool},
 };
 
 /// A lease and eight bytes of a hash. If a member makes two of its packs agree in these, the mark treats one as missing.
-type ShortName = [u32; 5];
+type ShortPackName = [u32; 5];
 
-fn short_name(name: &ObjectName) -> ShortName {
+fn short_name(name: &ObjectName) -> ShortPackName {
     let lease = name.lease;
     let [a, b, c, d, e, f, g, h, ..] = name.hash.0;
     let high = u32::from_be_bytes([a, b, c, d]);
@@ -24,28 +24,28 @@ fn short_name(name: &ObjectName) -> ShortName {
 
 /// The packs of a mark.
 #[derive(Default)]
-pub struct Packs {
+pub struct NumberedPacks {
     /// The listing as it arrived, which may repeat a name.
-    pub listing: Spool<Listed>,
+    pub listing: RecordSpool<PackEntry>,
     /// The packs whose tables were read, in the order of reading.
-    pub rows: Spool<PackRow>,
+    pub rows: RecordSpool<PackRow>,
     /// The state of each pack, by its number.
-    pub states: Vec<Pack>,
-    names: Vec<ShortName>,
+    pub states: Vec<PackState>,
+    names: Vec<ShortPackName>,
     /// The position of each pack in `rows`.
     positions: Vec<u32>,
 }
 
-impl Packs {
+impl NumberedPacks {
     /// Numbers the packs of the complete listing. Each is absent until it is added.
-    pub fn assign_numbers(&mut self, scratch: &mut Scratch) -> Result<(), Failure> {
+    pub fn assign_numbers(&mut self, scratch: &mut ScratchSpace) -> Result<(), Failure> {
         self.listing.flush(scratch)?;
         let mut names = Vec::with_capacity(self.listing.count());
         self.listing.for_each(scratch, |(name, _)| names.push(short_name(&name)))?;
         names.sort_unstable();
         names.dedup();
         self.positions = vec![0; names.len()];
-        self.states = vec![Pack { is_absent: true, ..Pack::default() }; names.len()];
+        self.states = vec![PackState { is_absent: true, ..PackState::default() }; names.len()];
         self.listing.for_each(scratch, |(name, len)| {
             if let Ok(number) = names.binary_search(&short_name(&name)) {
                 self.states[number].len = u32::try_from(len).unwrap_or(u32::MAX);
@@ -56,35 +56,44 @@ impl Packs {
     }
 
     /// The number of a listed pack.
-    pub fn number(&self, name: &ObjectName) -> Option<usize> {
+    pub fn number_of(&self, name: &ObjectName) -> Option<usize> {
         self.names.binary_search(&short_name(name)).ok()
     }
 
     /// The listed packs without a table, in one block of the listing.
-    pub fn absent(&self, scratch: &Scratch, block: usize) -> Result<Vec<Listed>, Failure> {
-        let mut listed = self.listing.block(scratch, block)?;
-        listed.retain(|(name, _)| self.number(name).is_some_and(|number| self.states[number].is_absent));
+    pub fn without_table(&self, scratch: &ScratchSpace, block: usize) -> Result<Vec<PackEntry>, Failure> {
+        let mut listed = self.listing.read_block(scratch, block)?;
+        listed.retain(|(name, _)| self.number_of(name).is_some_and(|number| self.states[number].is_absent));
         Ok(listed)
     }
 
     /// Notes that a pack's table was read. Returns None if it was read before, or is not listed with this length.
-    pub fn add(&mut self, scratch: &mut Scratch, row: &PackRow, key: u32) -> Result<Option<u32>, Failure> {
+    pub fn record_table(
+        &mut self,
+        scratch: &mut ScratchSpace,
+        row: &PackRow,
+        key: u32,
+    ) -> Result<Option<u32>, Failure> {
         let is_awaited = |number: &usize| self.states[*number].is_absent && self.states[*number].len == row.len;
-        let Some(number) = self.number(&row.name).filter(is_awaited) else { return Ok(None) };
-        self.states[number] = Pack { len: row.len, key, ..Pack::default() };
+        let Some(number) = self.number_of(&row.name).filter(is_awaited) else { return Ok(None) };
+        self.states[number] = PackState { len: row.len, key_number: key, ..PackState::default() };
         self.positions[number] = self.rows.count() as u32;
         self.rows.push(scratch, row).map(|()| Some(number as u32))
     }
 
     /// The full name and the state of a pack whose table was read. The name is not verified.
-    pub fn get(&self, scratch: &Scratch, number: usize) -> Result<Option<(PackRow, Pack)>, Failure> {
+    pub fn get(&self, scratch: &ScratchSpace, number: usize) -> Result<Option<(PackRow, PackState)>, Failure> {
         let Some(state) = self.states.get(number).filter(|state| !state.is_absent) else { return Ok(None) };
         let position = self.positions[number] as usize;
         Ok(self.rows.get_unverified(scratch, position..position + 1)?.pop().map(|row| (row, *state)))
     }
 
     /// Calls `change` for each pack whose table was read.
-    pub fn update_all(&mut self, scratch: &Scratch, change: impl Fn(ObjectName, &mut Pack)) -> Result<(), Failure> {
+    pub fn update_all(
+        &mut self,
+        scratch: &ScratchSpace,
+        change: impl Fn(ObjectName, &mut PackState),
+    ) -> Result<(), Failure> {
         self.rows.for_each(scratch, |row| {
             if let Ok(number) = self.names.binary_search(&short_name(&row.name)) {
                 change(row.name, &mut self.states[number]);

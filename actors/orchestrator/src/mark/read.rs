@@ -13,15 +13,15 @@ use protocol::{
         chunk,
         index::PackRow,
         keys::IndexKeys,
-        pack::{self, End, TRAILER_LEN},
+        pack::{self, DecodedPackEnd, TRAILER_LEN},
     },
     ids::ChunkId,
     limits,
     names::ObjectName,
 };
-use repo::packs::{RangeLimits, Table, join_ranges};
+use repo::packs::{PackTable, RangeLimits, join_ranges};
 
-use super::spool::Listed;
+use super::spool::PackEntry;
 
 /// Tables that are read at the same time.
 pub const TABLES_IN_FLIGHT: usize = 16;
@@ -43,7 +43,7 @@ pub trait PackSource: Sync {
 
 /// One copy of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Home {
+pub struct ChunkHome {
     /// Its pack.
     pub pack: PackRow,
     /// Its offset there.
@@ -52,31 +52,31 @@ pub struct Home {
     pub len: u32,
 }
 
-fn table_of((name, len): Listed, end: &[u8], opened: End) -> Option<Table> {
-    let (rows, tail) = opened.table().ok()?;
+fn table_of((name, len): PackEntry, end: &[u8], opened: DecodedPackEnd) -> Option<PackTable> {
+    let (rows, tail) = opened.into_table().ok()?;
     // The length of a pack whose table decodes fits into 32 bits.
-    Some(Table { pack: PackRow { name, len: len as u32, tail }, key: pack::key_number(end)?, rows })
+    Some(PackTable { pack: PackRow { name, len: len as u32, tail }, key_number: pack::key_number(end)?, rows })
 }
 
 /// Decrypts a table from the last bytes of its pack.
-pub fn open_table(index: &IndexKeys, listed: Listed, end: &[u8]) -> Option<Table> {
-    table_of(listed, end, pack::open_end(index, end, listed.1).ok()?)
+pub fn open_table(index: &IndexKeys, listed: PackEntry, end: &[u8]) -> Option<PackTable> {
+    table_of(listed, end, pack::decrypt_end(index, end, listed.1).ok()?)
 }
 
 /// Reads a pack's table, and returns it with its stored bytes. None if it cannot be read.
 pub async fn download_table(
     source: &dyn PackSource,
     index: &IndexKeys,
-    (name, len): Listed,
-) -> Result<Option<(Table, Bytes)>, Failure> {
+    (name, len): PackEntry,
+) -> Result<Option<(PackTable, Bytes)>, Failure> {
     if !(TRAILER_LEN as u64..=limits::OBJECT_BYTES_MAX as u64).contains(&len) {
         return Ok(None);
     }
     let mut end = source.read_range(name, len.saturating_sub(TAIL_LEN_GUESS)..len).await?.unwrap_or_default();
-    let mut opened = pack::open_end(index, &end, len);
-    if let Ok(End::Longer(tail_len)) = opened {
+    let mut opened = pack::decrypt_end(index, &end, len);
+    if let Ok(DecodedPackEnd::NeedsBytes(tail_len)) = opened {
         end = source.read_range(name, len.saturating_sub(tail_len.into())..len).await?.unwrap_or_default();
-        opened = pack::open_end(index, &end, len);
+        opened = pack::decrypt_end(index, &end, len);
     }
     let Some(table) = opened.ok().and_then(|opened| table_of((name, len), &end, opened)) else {
         if !end.is_empty() {
@@ -93,19 +93,19 @@ pub async fn reread_table(
     source: &dyn PackSource,
     index: &IndexKeys,
     row: PackRow,
-) -> Result<Option<Vec<pack::Row>>, Failure> {
+) -> Result<Option<Vec<pack::PackedChunk>>, Failure> {
     let tail = source.read_range(row.name, row.tail_range()).await?.unwrap_or_default();
-    Ok(pack::open_tail(index, &tail, row.len.into(), &row.tail).ok())
+    Ok(pack::decrypt_tail(index, &tail, row.len.into(), &row.tail).ok())
 }
 
 /// Receives a chunk whose bytes hash to its id.
-pub type Visitor<'a> = dyn FnMut(&ChunkId, &[u8]) -> Result<(), Failure> + Send + 'a;
+pub type ChunkVisitor<'a> = dyn FnMut(&ChunkId, &[u8]) -> Result<(), Failure> + Send + 'a;
 
 /// Reads each chunk from the first of its homes that has it. Returns the chunks that none has.
 pub async fn read_chunks(
     source: &dyn PackSource,
-    wanted: BTreeMap<ChunkId, Vec<Home>>,
-    visit: &mut Visitor<'_>,
+    wanted: BTreeMap<ChunkId, Vec<ChunkHome>>,
+    visit: &mut ChunkVisitor<'_>,
 ) -> Result<Vec<ChunkId>, Failure> {
     read_chunks_across(RangeLimits::ORCHESTRATOR.gap, source, wanted, visit).await
 }
@@ -114,8 +114,8 @@ pub async fn read_chunks(
 pub async fn read_chunks_across(
     gap: u32,
     source: &dyn PackSource,
-    mut wanted: BTreeMap<ChunkId, Vec<Home>>,
-    visit: &mut Visitor<'_>,
+    mut wanted: BTreeMap<ChunkId, Vec<ChunkHome>>,
+    visit: &mut ChunkVisitor<'_>,
 ) -> Result<Vec<ChunkId>, Failure> {
     let mut corrupt = BTreeSet::new();
     // Each attempt tries the next home of every chunk that is still wanted.
@@ -125,11 +125,11 @@ pub async fn read_chunks_across(
         homes.sort_unstable();
         let limits = RangeLimits { gap, ..RangeLimits::ORCHESTRATOR };
         let ranges = join_ranges(homes, limits, |(home, _)| (home.pack.name, home.offset, home.len, 0));
-        let Some(longest) = ranges.iter().map(|chunks| extent(chunks).len() as u32).max() else { break };
+        let Some(longest) = ranges.iter().map(|chunks| covering_range(chunks).len() as u32).max() else { break };
 
         let in_flight = (RANGE_BYTES_IN_FLIGHT / longest.max(1)).clamp(1, RANGES_IN_FLIGHT);
         let reads = stream::iter(ranges).map(|chunks| async move {
-            let Range { start, end } = extent(&chunks);
+            let Range { start, end } = covering_range(&chunks);
             (source.read_range(chunks[0].0.pack.name, start.into()..end.into()).await, start, chunks)
         });
         let mut reads = reads.buffered(in_flight as usize);
@@ -157,7 +157,7 @@ pub async fn read_chunks_across(
 }
 
 /// The range that covers a group from `join_ranges`.
-fn extent(chunks: &[(Home, ChunkId)]) -> Range<u32> {
+fn covering_range(chunks: &[(ChunkHome, ChunkId)]) -> Range<u32> {
     let start = chunks[0].0.offset;
     start..chunks.iter().fold(start, |end, (home, _)| end.max(home.offset.saturating_add(home.len)))
 }

@@ -26,25 +26,25 @@ pub fn has_spare_space(disk: &dyn Disk) -> bool {
 }
 
 /// At most `ScratchSpace::block_bytes` bytes.
-pub enum Block {
+pub enum ScratchBlock {
     Memory(Box<[u8]>),
     Disk { offset: u64, len: usize, hash: blake3::Hash },
 }
 
 /// The owner of all blocks of one mark.
-pub struct Scratch {
+pub struct ScratchSpace {
     env: Env,
     budget_bytes: usize,
     memory_bytes: usize,
     pub(super) file: Option<Box<dyn StorageBackend>>,
     file_len: u64,
     /// The offsets of released blocks.
-    free: Vec<u64>,
+    free_offsets: Vec<u64>,
 }
 
-impl Scratch {
+impl ScratchSpace {
     pub fn new(env: &Env, budget_bytes: usize) -> Self {
-        Self { env: env.clone(), budget_bytes, memory_bytes: 0, file: None, file_len: 0, free: Vec::new() }
+        Self { env: env.clone(), budget_bytes, memory_bytes: 0, file: None, file_len: 0, free_offsets: Vec::new() }
     }
 
     pub fn block_bytes(&self) -> usize {
@@ -53,10 +53,10 @@ impl Scratch {
 
     /// Stores a block in memory, or on disk once the budget is used up. If the disk fails, memory is used up to
     /// `FALLBACK_BYTES_MAX`.
-    pub fn store(&mut self, bytes: &[u8]) -> Result<Block, Failure> {
+    pub fn store(&mut self, bytes: &[u8]) -> Result<ScratchBlock, Failure> {
         if self.memory_bytes + bytes.len() > self.budget_bytes {
-            match self.write(bytes) {
-                Ok(offset) => return Ok(Block::Disk { offset, len: bytes.len(), hash: blake3::hash(bytes) }),
+            match self.write_to_file(bytes) {
+                Ok(offset) => return Ok(ScratchBlock::Disk { offset, len: bytes.len(), hash: blake3::hash(bytes) }),
                 Err(_) if self.memory_bytes < FALLBACK_BYTES_MAX => {}
                 Err(error) => {
                     return Err(Failure::invalid(format!(
@@ -68,26 +68,26 @@ impl Scratch {
             }
         }
         self.memory_bytes += bytes.len();
-        Ok(Block::Memory(bytes.into()))
+        Ok(ScratchBlock::Memory(bytes.into()))
     }
 
     /// Writes a block into a released slot of the temporary file, or at its end, and returns the offset.
-    fn write(&mut self, bytes: &[u8]) -> io::Result<u64> {
-        if self.free.is_empty() && !has_spare_space(&*self.env.disk) {
+    fn write_to_file(&mut self, bytes: &[u8]) -> io::Result<u64> {
+        if self.free_offsets.is_empty() && !has_spare_space(&*self.env.disk) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = self.file.take().map_or_else(|| open_file(&*self.env.disk), Ok)?;
-        let offset = self.free.pop().unwrap_or(self.file_len);
+        let offset = self.free_offsets.pop().unwrap_or(self.file_len);
         self.file.insert(file).write(offset, bytes)?;
         self.file_len = self.file_len.max(offset + self.block_bytes() as u64);
         Ok(offset)
     }
 
     /// Reads and verifies a block.
-    pub fn read<'a>(&self, block: &'a Block) -> Result<Cow<'a, [u8]>, Failure> {
+    pub fn read<'a>(&self, block: &'a ScratchBlock) -> Result<Cow<'a, [u8]>, Failure> {
         match block {
-            Block::Memory(bytes) => Ok(Cow::Borrowed(&bytes[..])),
-            Block::Disk { len, hash, .. } => {
+            ScratchBlock::Memory(bytes) => Ok(Cow::Borrowed(&bytes[..])),
+            ScratchBlock::Disk { len, hash, .. } => {
                 let bytes = self.read_unverified(block, 0..*len)?;
                 if blake3::hash(&bytes) == *hash { Ok(bytes) } else { Err(self.unreadable("its content has changed")) }
             }
@@ -95,10 +95,10 @@ impl Scratch {
     }
 
     /// Reads a part of a block. The caller must check the result against the storage before it relies on it.
-    pub fn read_unverified<'a>(&self, block: &'a Block, range: Range<usize>) -> Result<Cow<'a, [u8]>, Failure> {
+    pub fn read_unverified<'a>(&self, block: &'a ScratchBlock, range: Range<usize>) -> Result<Cow<'a, [u8]>, Failure> {
         match block {
-            Block::Memory(bytes) => Ok(Cow::Borrowed(&bytes[range])),
-            Block::Disk { offset, .. } => {
+            ScratchBlock::Memory(bytes) => Ok(Cow::Borrowed(&bytes[range])),
+            ScratchBlock::Disk { offset, .. } => {
                 let file = self.file.as_ref().ok_or_else(|| self.unreadable("it is not open"))?;
                 let mut bytes = vec![0; range.len()];
                 file.read(offset + range.start as u64, &mut bytes).map_err(|error| self.unreadable(error))?;
@@ -108,10 +108,10 @@ impl Scratch {
     }
 
     /// Makes a block's space available again.
-    pub fn release(&mut self, block: Block) {
+    pub fn release(&mut self, block: ScratchBlock) {
         match block {
-            Block::Memory(bytes) => self.memory_bytes -= bytes.len(),
-            Block::Disk { offset, .. } => self.free.push(offset),
+            ScratchBlock::Memory(bytes) => self.memory_bytes -= bytes.len(),
+            ScratchBlock::Disk { offset, .. } => self.free_offsets.push(offset),
         }
     }
 
@@ -134,7 +134,7 @@ fn open_file(disk: &dyn Disk) -> io::Result<Box<dyn StorageBackend>> {
     Err(io::ErrorKind::WouldBlock.into())
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchSpace {
     fn drop(&mut self) {
         // Truncating gigabytes takes seconds. If it fails, the file's next user does it.
         if let Some(file) = self.file.take() {

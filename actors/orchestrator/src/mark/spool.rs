@@ -3,47 +3,47 @@
 use std::{marker::PhantomData, ops::Range};
 
 use bytes::{Buf as _, BufMut as _};
-use control::prune::Row;
+use control::prune::ChunkCopy;
 use protocol::{
     failure::Failure,
-    format::{index::PackRow, pack::Tail},
+    format::{index::PackRow, pack::PackTail},
     ids::{Hash, LeaseId, Sha256},
     names::ObjectName,
 };
 
-use super::scratch::{Block, Scratch};
+use super::scratch::{ScratchBlock, ScratchSpace};
 
 /// A value with an encoding of `LEN` bytes. Any `LEN` bytes decode.
-pub trait Record: Sized {
+pub trait FixedRecord: Sized {
     const LEN: usize;
     fn encode(&self, bytes: &mut Vec<u8>);
     fn decode(bytes: &[u8]) -> Self;
 }
 
 /// A list of records. It must be flushed after the last `push`, and before it is read.
-pub struct Spool<T> {
-    blocks: Vec<Block>,
+pub struct RecordSpool<T> {
+    blocks: Vec<ScratchBlock>,
     buffer: Vec<u8>,
     len: usize,
     records: PhantomData<T>,
 }
 
-impl<T> Default for Spool<T> {
+impl<T> Default for RecordSpool<T> {
     fn default() -> Self {
         Self { blocks: Vec::new(), buffer: Vec::new(), len: 0, records: PhantomData }
     }
 }
 
-impl<T: Record> Spool<T> {
+impl<T: FixedRecord> RecordSpool<T> {
     pub fn count(&self) -> usize {
         self.len
     }
 
-    pub fn blocks(&self) -> usize {
+    pub fn block_count(&self) -> usize {
         self.blocks.len()
     }
 
-    pub fn push(&mut self, scratch: &mut Scratch, record: &T) -> Result<(), Failure> {
+    pub fn push(&mut self, scratch: &mut ScratchSpace, record: &T) -> Result<(), Failure> {
         if self.buffer.len() + T::LEN > scratch.block_bytes() {
             self.blocks.push(scratch.store(&self.buffer)?);
             self.buffer.clear();
@@ -53,7 +53,7 @@ impl<T: Record> Spool<T> {
         Ok(())
     }
 
-    pub fn flush(&mut self, scratch: &mut Scratch) -> Result<(), Failure> {
+    pub fn flush(&mut self, scratch: &mut ScratchSpace) -> Result<(), Failure> {
         if !self.buffer.is_empty() {
             self.blocks.push(scratch.store(&std::mem::take(&mut self.buffer))?);
         }
@@ -61,7 +61,7 @@ impl<T: Record> Spool<T> {
     }
 
     /// Replaces all records, and flushes them.
-    pub fn replace(&mut self, scratch: &mut Scratch, records: &[T]) -> Result<(), Failure> {
+    pub fn replace(&mut self, scratch: &mut ScratchSpace, records: &[T]) -> Result<(), Failure> {
         for block in std::mem::take(self).blocks {
             scratch.release(block);
         }
@@ -70,12 +70,12 @@ impl<T: Record> Spool<T> {
     }
 
     /// The records of one block.
-    pub fn block(&self, scratch: &Scratch, number: usize) -> Result<Vec<T>, Failure> {
+    pub fn read_block(&self, scratch: &ScratchSpace, number: usize) -> Result<Vec<T>, Failure> {
         Ok(scratch.read(&self.blocks[number])?.chunks_exact(T::LEN).map(T::decode).collect())
     }
 
     /// Visits all records in order.
-    pub fn for_each(&self, scratch: &Scratch, mut visit: impl FnMut(T)) -> Result<(), Failure> {
+    pub fn for_each(&self, scratch: &ScratchSpace, mut visit: impl FnMut(T)) -> Result<(), Failure> {
         for block in &self.blocks {
             for bytes in scratch.read(block)?.chunks_exact(T::LEN) {
                 visit(T::decode(bytes));
@@ -85,7 +85,7 @@ impl<T: Record> Spool<T> {
     }
 
     /// The records at these positions, as far as they exist. See `ScratchSpace::read_unverified`.
-    pub fn get_unverified(&self, scratch: &Scratch, positions: Range<usize>) -> Result<Vec<T>, Failure> {
+    pub fn get_unverified(&self, scratch: &ScratchSpace, positions: Range<usize>) -> Result<Vec<T>, Failure> {
         let per_block = scratch.block_bytes() / T::LEN;
         let mut position = positions.start;
         let end = positions.end.min(self.len);
@@ -103,9 +103,9 @@ impl<T: Record> Spool<T> {
 }
 
 /// The name and length of a pack in a listing.
-pub type Listed = (ObjectName, u64);
+pub type PackEntry = (ObjectName, u64);
 
-impl Record for Listed {
+impl FixedRecord for PackEntry {
     const LEN: usize = 52;
 
     fn encode(&self, bytes: &mut Vec<u8>) {
@@ -124,8 +124,8 @@ impl Record for Listed {
     }
 }
 
-impl Record for PackRow {
-    const LEN: usize = Listed::LEN + 36;
+impl FixedRecord for PackRow {
+    const LEN: usize = PackEntry::LEN + 36;
 
     fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.put_u32_le(self.tail.len);
@@ -134,28 +134,28 @@ impl Record for PackRow {
     }
 
     fn decode(mut bytes: &[u8]) -> Self {
-        let mut tail = Tail { len: bytes.get_u32_le(), hash: Hash([0; 32]) };
+        let mut tail = PackTail { len: bytes.get_u32_le(), hash: Hash([0; 32]) };
         bytes.copy_to_slice(&mut tail.hash.0);
-        let (name, len) = Listed::decode(bytes);
+        let (name, len) = PackEntry::decode(bytes);
         Self { name, len: len as u32, tail }
     }
 }
 
-impl Record for Row {
+impl FixedRecord for ChunkCopy {
     const LEN: usize = 24;
 
     fn encode(&self, bytes: &mut Vec<u8>) {
-        bytes.put_u64_le(self.prefix);
-        bytes.put_slice([self.pack, self.offset, self.len, self.state].map(u32::to_le_bytes).as_flattened());
+        bytes.put_u64_le(self.id_prefix);
+        bytes.put_slice([self.pack, self.offset, self.len, self.need_bits].map(u32::to_le_bytes).as_flattened());
     }
 
     fn decode(mut bytes: &[u8]) -> Self {
         Self {
-            prefix: bytes.get_u64_le(),
+            id_prefix: bytes.get_u64_le(),
             pack: bytes.get_u32_le(),
             offset: bytes.get_u32_le(),
             len: bytes.get_u32_le(),
-            state: bytes.get_u32_le(),
+            need_bits: bytes.get_u32_le(),
         }
     }
 }

@@ -7,13 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::prune::Indexed;
+use control::prune::IndexedFor;
 use env::Disk as _;
 use protocol::{
     format::{
         chunk::{self, PayloadCodec},
         keys::IndexKeys,
-        node::{Kind, Needs, Node, NodeKeys},
+        node::{Node, NodeKeys, NodeKind, NodeNeeds},
         pack::PackWriter,
     },
     ids::{LeaseId, Sha256},
@@ -21,7 +21,7 @@ use protocol::{
 use redb::StorageBackend as _;
 use testkit::{Memory, MemoryDisk};
 
-use super::{scratch::Scratch, spool::Spool, *};
+use super::{scratch::ScratchSpace, spool::RecordSpool, *};
 
 const AMPLE: usize = 64 << 20;
 const CACHE: &str = "tables";
@@ -31,9 +31,9 @@ fn chunk_id(number: u32) -> ChunkId {
     chunk::id_of(&number.to_le_bytes())
 }
 
-fn push_node(keys: &NodeKeys, writer: &mut PackWriter, needs: Needs) -> ChunkId {
-    let node = Node { needs, body: vec![Kind::Entries as u8] };
-    let sealed = keys.seal(&keys.key(&node), &node.needs, (PayloadCodec::Raw, &node.body));
+fn push_node(keys: &NodeKeys, writer: &mut PackWriter, needs: NodeNeeds) -> ChunkId {
+    let node = Node { needs, body: vec![NodeKind::Entries as u8] };
+    let sealed = keys.encrypt(&keys.message_key(&node), &node.needs, (PayloadCodec::Raw, &node.body));
     writer.push(chunk::id_of(&sealed), &sealed);
     chunk::id_of(&sealed)
 }
@@ -43,7 +43,7 @@ struct Domain {
     index: IndexKeys,
     keys: NodeKeys,
     packs: BTreeMap<ObjectName, Bytes>,
-    trees: Vec<Vec<Option<Tree>>>,
+    trees: Vec<Vec<Option<SnapshotRoots>>>,
     requests: AtomicUsize,
     downloaded: AtomicUsize,
 }
@@ -60,8 +60,8 @@ impl PackSource for Domain {
 
 #[derive(Debug, PartialEq)]
 struct Outcome {
-    found: Vec<Vec<Found>>,
-    plan: Plan,
+    found: Vec<Vec<WalkResult>>,
+    plan: PrunePlan,
     sources: Vec<(PackRow, Vec<u32>)>,
 }
 
@@ -73,10 +73,10 @@ impl Domain {
             writers[number as usize / 10].push(chunk_id(number), &number.to_le_bytes());
         }
         let mut node = |nodes: Vec<ChunkId>, chunks: Range<u32>| {
-            let needs = Needs { nodes, chunks: chunks.map(chunk_id).collect() };
+            let needs = NodeNeeds { nodes, chunks: chunks.map(chunk_id).collect() };
             push_node(&keys, &mut writers[PACKS as usize], needs)
         };
-        let tree = |root, is_kept| Some(Tree { nodes: vec![root], is_kept });
+        let tree = |root, is_kept| Some(SnapshotRoots { nodes: vec![root], is_kept });
         let shared = node(vec![], 0..300);
         let incomplete = node(vec![], 390..401);
         let trees = vec![
@@ -95,7 +95,7 @@ impl Domain {
         let mut trees = Vec::new();
         for snapshot in 0..snapshots {
             let mut writer = PackWriter::new(0);
-            let mut node = |nodes, chunks| push_node(&keys, &mut writer, Needs { nodes, chunks });
+            let mut node = |nodes, chunks| push_node(&keys, &mut writer, NodeNeeds { nodes, chunks });
             let mut groups = Vec::new();
             for (group, members) in (0..).zip(directories.chunks_mut(8)) {
                 for (member, id) in (0..).zip(&mut *members) {
@@ -105,13 +105,13 @@ impl Domain {
                 }
                 groups.push(node(members.to_vec(), Vec::new()));
             }
-            trees.push(Some(Tree { nodes: vec![node(groups, Vec::new())], is_kept: true }));
+            trees.push(Some(SnapshotRoots { nodes: vec![node(groups, Vec::new())], is_kept: true }));
             writers.push(writer);
         }
         Self::of(keys, writers, vec![trees])
     }
 
-    fn of(keys: NodeKeys, writers: Vec<PackWriter>, trees: Vec<Vec<Option<Tree>>>) -> Self {
+    fn of(keys: NodeKeys, writers: Vec<PackWriter>, trees: Vec<Vec<Option<SnapshotRoots>>>) -> Self {
         let index = IndexKeys::new([6; 32]);
         let packs = (0..).zip(writers).map(|(number, writer)| {
             let bytes = writer.finish(&index).bytes;
@@ -124,23 +124,23 @@ impl Domain {
 
     /// Returns the outcome, and the number of requests for tables. The counters then have only the walk's traffic.
     async fn mark(&self, disk: &Arc<MemoryDisk>, memory_bytes: usize, cache: Option<&str>) -> (Outcome, usize) {
-        let mut listing = PackListing::with_memory(&testkit::env(disk.clone()), memory_bytes);
+        let mut listing = MarkListing::with_memory(&testkit::env(disk.clone()), memory_bytes);
         for (name, bytes) in self.packs.iter().rev() {
             listing.push(*name, bytes.len() as u64);
         }
         let mark = listing.into_mark().await.unwrap();
         self.requests.store(0, Ordering::Relaxed);
-        mark.load(self, &self.index, cache.map(String::from), &Activity::default()).await.unwrap();
+        mark.load_tables(self, &self.index, cache.map(String::from), &PruneActivity::default()).await.unwrap();
         let table_reads = self.requests.swap(0, Ordering::Relaxed);
         self.downloaded.store(0, Ordering::Relaxed);
-        mark.update_all(|_, pack| pack.indexed = Indexed::ForAll).await.unwrap();
-        let mut walk = Walk::new(&mark);
+        mark.update_all_packs(|_, pack| pack.indexed_for = IndexedFor::AllMembers).await.unwrap();
+        let mut walk = MarkWalk::new(&mark);
         for trees in &self.trees {
-            walk.client(self, std::slice::from_ref(self.keys.keeper()), trees).await.unwrap();
+            walk.walk_client(self, std::slice::from_ref(self.keys.keeper()), trees).await.unwrap();
         }
         let found = walk.finish().await.unwrap();
-        let plan = mark.plan(Repacking { max_unused: 0, spares_mostly_needed: false }, usize::MAX).await.unwrap();
-        let sources = mark.select(plan.sources.clone(), Selection::Useful).await.unwrap();
+        let plan = mark.plan(RepackRules { max_unused: 0, spares_mostly_needed: false }, usize::MAX).await.unwrap();
+        let sources = mark.select_packs(plan.packs_to_repack.clone(), ChunkSelection::Useful).await.unwrap();
         let sources = sources.into_iter().map(|pack| (pack.row, pack.offsets)).collect();
         (Outcome { found, plan, sources }, table_reads)
     }
@@ -152,8 +152,8 @@ async fn the_result_does_not_depend_on_memory_or_on_a_usable_disk() {
     let disk = Arc::new(MemoryDisk::default());
     let (expected, _) = domain.mark(&disk, AMPLE, None).await;
     assert!(disk.names().is_empty());
-    assert_eq!(expected.plan.dead, (32..39).collect::<Vec<u32>>());
-    assert_eq!((&expected.plan.sources[..], expected.sources[0].1.len()), (&[30][..], 3));
+    assert_eq!(expected.plan.dead_packs, (32..39).collect::<Vec<u32>>());
+    assert_eq!((&expected.plan.packs_to_repack[..], expected.sources[0].1.len()), (&[30][..], 3));
     let flaws: Vec<_> = expected.found.concat().iter().map(|it| (it.is_broken, it.is_missing_data)).collect();
     assert_eq!(flaws, [(false, false), (false, false), (true, true), (false, true), (true, true), (false, false)]);
     for memory_bytes in [1, 50, 5000] {
@@ -178,12 +178,12 @@ async fn a_walk_downloads_each_tree_pack_of_a_history_once() {
 #[test]
 fn a_damaged_temporary_file_stops_the_mark() {
     let file = Memory::default();
-    let mut scratch = Scratch::new(&testkit::env(Arc::default()), 0);
+    let mut scratch = ScratchSpace::new(&testkit::env(Arc::default()), 0);
     scratch.file = Some(Box::new(file.clone()));
-    let mut spool = Spool::default();
-    let row = Row { prefix: 1, pack: 2, offset: 3, len: 4, state: 1 };
+    let mut spool = RecordSpool::default();
+    let row = ChunkCopy { id_prefix: 1, pack: 2, offset: 3, len: 4, need_bits: 1 };
     spool.replace(&mut scratch, &[row]).unwrap();
-    assert_eq!(spool.block(&scratch, 0).unwrap(), [row]);
+    assert_eq!(spool.read_block(&scratch, 0).unwrap(), [row]);
     file.write(20, &[0]).unwrap();
     assert!(spool.for_each(&scratch, drop).unwrap_err().message.contains("Check that disk"));
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use control::prune::{Need, prefix};
+use control::prune::{ChunkNeed, id_prefix};
 use protocol::{
     failure::Failure,
     format::{keys::KeeperKey, node},
@@ -16,9 +16,9 @@ use protocol::{
 };
 
 use super::{
-    Mark, PackSource,
-    nodes::{NodeReader, NodeSource},
-    partitions::Reference,
+    ChunkMark, PackSource,
+    nodes::{MarkNodeReader, NodeSource},
+    partitions::ChunkReference,
 };
 
 /// Nodes that are read together, and their bytes. The latter bounds the references that wait in memory.
@@ -31,7 +31,7 @@ const WAITING_BUDGETS_MAX: usize = 2;
 
 /// A snapshot to walk.
 #[derive(Debug, Clone)]
-pub struct Tree {
+pub struct SnapshotRoots {
     /// The root and held nodes of its commit.
     pub nodes: Vec<ChunkId>,
     /// Whether it is not forgotten.
@@ -40,7 +40,7 @@ pub struct Tree {
 
 /// The result for a snapshot, or for one node with everything below it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct WalkResult {
     /// The bytes that it would take without deduplication.
     pub bytes: u64,
     /// Whether a node cannot be read, so that its needs are unknown.
@@ -49,7 +49,7 @@ pub struct Found {
     pub is_missing_data: bool,
 }
 
-impl Found {
+impl WalkResult {
     /// The result for something that cannot be read.
     pub const BROKEN: Self = Self { bytes: 0, is_broken: true, is_missing_data: true };
 
@@ -62,8 +62,8 @@ impl Found {
 
 /// The shape of one client's snapshots. Its nodes are numbered from 0.
 #[derive(Default)]
-struct Graph {
-    nodes: usize,
+struct NodeGraph {
+    node_count: usize,
     /// Parent and child.
     edges: Vec<(u32, u32)>,
     is_truncated: bool,
@@ -71,15 +71,15 @@ struct Graph {
     roots: Vec<Option<Vec<u32>>>,
 }
 
-impl Graph {
+impl NodeGraph {
     /// Adds each node's descendants to its own result, and returns the results of the snapshots. Ids are hashes, so the
     /// graph has no cycle.
-    fn sum_up(mut self, node_results: &mut [Found]) -> Vec<Found> {
+    fn sum_up(mut self, node_results: &mut [WalkResult]) -> Vec<WalkResult> {
         if self.is_truncated {
             // Some edges were dropped, so damage in any node must count for all of them.
-            let mut worst = Found::default();
+            let mut worst = WalkResult::default();
             for node in node_results.iter() {
-                worst.add(Found { bytes: 0, ..*node });
+                worst.add(WalkResult { bytes: 0, ..*node });
             }
             for node in node_results.iter_mut() {
                 node.add(worst);
@@ -109,47 +109,47 @@ impl Graph {
         }
 
         let sum = |nodes: &[u32]| {
-            let mut sum = Found::default();
+            let mut sum = WalkResult::default();
             for node in nodes {
                 sum.add(node_results[*node as usize]);
             }
             sum
         };
-        self.roots.iter().map(|nodes| nodes.as_deref().map_or(Found::BROKEN, sum)).collect()
+        self.roots.iter().map(|nodes| nodes.as_deref().map_or(WalkResult::BROKEN, sum)).collect()
     }
 }
 
 /// The nodes of one client that a walk has met. Each client has its own, so that no member can hide another's subtree
 /// by naming it first.
 #[derive(Default)]
-struct Nodes {
+struct ClientNodes {
     numbers: BTreeMap<ChunkId, u32>,
     unread: Vec<ChunkId>,
-    graph: Graph,
+    graph: NodeGraph,
 }
 
-impl Nodes {
+impl ClientNodes {
     /// The number of a node. One that is new will be read.
-    fn meet(&mut self, id: ChunkId) -> Result<u32, Failure> {
+    fn number_or_queue(&mut self, id: ChunkId) -> Result<u32, Failure> {
         if let Some(number) = self.numbers.get(&id) {
             return Ok(*number);
         }
-        if self.graph.nodes >= limits::MARK_NODES_MAX {
+        if self.graph.node_count >= limits::MARK_NODES_MAX {
             return Err(Failure::invalid(format!(
                 "its snapshots have more than {} different directory nodes, which is more than a prune run can hold",
                 limits::MARK_NODES_MAX
             )));
         }
-        let number = self.graph.nodes as u32;
+        let number = self.graph.node_count as u32;
         self.numbers.insert(id, number);
-        self.graph.nodes += 1;
+        self.graph.node_count += 1;
         self.unread.push(id);
         Ok(number)
     }
 
     /// Queues a child for reading, and records the edge to it unless the graph has reached `EDGES_MAX`.
     fn link(&mut self, parent: u32, child: ChunkId) -> Result<(), Failure> {
-        let child = self.meet(child)?;
+        let child = self.number_or_queue(child)?;
         self.graph.is_truncated |= self.graph.edges.len() >= EDGES_MAX;
         if !self.graph.is_truncated {
             self.graph.edges.push((parent, child));
@@ -159,77 +159,84 @@ impl Nodes {
 }
 
 /// A walk in progress. The mark is incomplete until `finish` has returned.
-pub struct Walk<'a> {
-    mark: &'a Mark,
+pub struct MarkWalk<'a> {
+    mark: &'a ChunkMark,
     /// The results of the first clients.
-    results: Vec<Vec<Found>>,
+    client_results: Vec<Vec<WalkResult>>,
     /// The further clients, whose references may still be queued, and the memory that they take.
-    waiting: Vec<Graph>,
+    waiting_graphs: Vec<NodeGraph>,
     waiting_bytes: usize,
     /// The nodes of the waiting clients and of the current one, each without its descendants.
-    found: Vec<Found>,
+    node_results: Vec<WalkResult>,
     node_source: NodeSource,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> MarkWalk<'a> {
     /// Begins the walk of a mark whose tables are loaded.
-    pub fn new(mark: &'a Mark) -> Self {
-        Self::reading(mark, NodeSource::Storage)
+    pub fn new(mark: &'a ChunkMark) -> Self {
+        Self::with_node_source(mark, NodeSource::Storage)
     }
 
     /// Begins a walk that takes its tree nodes from `node_source`.
-    pub fn reading(mark: &'a Mark, node_source: NodeSource) -> Self {
-        Self { mark, results: Vec::new(), waiting: Vec::new(), waiting_bytes: 0, found: Vec::new(), node_source }
+    pub fn with_node_source(mark: &'a ChunkMark, node_source: NodeSource) -> Self {
+        Self {
+            mark,
+            client_results: Vec::new(),
+            waiting_graphs: Vec::new(),
+            waiting_bytes: 0,
+            node_results: Vec::new(),
+            node_source,
+        }
     }
 
     /// Walks the snapshots of the next client; None stands for an unreadable commit. Returns whether all nodes were read.
-    pub async fn client(
+    pub async fn walk_client(
         &mut self,
         source: &dyn PackSource,
         keepers: &[KeeperKey],
-        trees: &[Option<Tree>],
+        trees: &[Option<SnapshotRoots>],
     ) -> Result<bool, Failure> {
         if self.waiting_bytes > WAITING_BUDGETS_MAX * self.mark.memory_bytes {
-            self.settle().await?;
+            self.finish_waiting_clients().await?;
         }
 
-        let client = (self.results.len() + self.waiting.len()) as u32;
-        let first = self.found.len();
-        let mut reader = NodeReader::new(&self.mark.env, source, self.node_source);
-        let mut nodes = Nodes::default();
+        let client = (self.client_results.len() + self.waiting_graphs.len()) as u32;
+        let first = self.node_results.len();
+        let mut reader = MarkNodeReader::new(&self.mark.env, source, self.node_source);
+        let mut nodes = ClientNodes::default();
         nodes.graph.roots = vec![None; trees.len()];
 
         // Kept snapshots come first, because a node is read only once.
         for is_kept in [true, false] {
             for (number, tree) in trees.iter().enumerate() {
                 if let Some(tree) = tree.as_ref().filter(|tree| tree.is_kept == is_kept) {
-                    let roots = tree.nodes.iter().map(|id| nodes.meet(*id)).collect::<Result<_, _>>()?;
+                    let roots = tree.nodes.iter().map(|id| nodes.number_or_queue(*id)).collect::<Result<_, _>>()?;
                     nodes.graph.roots[number] = Some(roots);
                 }
             }
             while !nodes.unread.is_empty() {
-                let need = Need { client, is_kept, is_node: false };
-                self.read_some(&mut reader, keepers, &mut nodes, first, need).await?;
+                let need = ChunkNeed { client, is_kept, is_node: false };
+                self.read_node_batch(&mut reader, keepers, &mut nodes, first, need).await?;
             }
         }
 
-        self.waiting_bytes += size_of_val(&self.found[first..]) + size_of_val(&nodes.graph.edges[..]);
-        self.waiting.push(nodes.graph);
-        Ok(self.found[first..].iter().all(|node| !node.is_broken))
+        self.waiting_bytes += size_of_val(&self.node_results[first..]) + size_of_val(&nodes.graph.edges[..]);
+        self.waiting_graphs.push(nodes.graph);
+        Ok(self.node_results[first..].iter().all(|node| !node.is_broken))
     }
 
     /// Reads some unread nodes, and queues their references. The client's results begin at `first` in
     /// `self.node_results`.
-    async fn read_some(
+    async fn read_node_batch(
         &mut self,
-        reader: &mut NodeReader<'_>,
+        reader: &mut MarkNodeReader<'_>,
         keepers: &[KeeperKey],
-        nodes: &mut Nodes,
+        nodes: &mut ClientNodes,
         first: usize,
-        need: Need,
+        need: ChunkNeed,
     ) -> Result<(), Failure> {
         // A node counts as broken until it has been read.
-        self.found.resize(first + nodes.graph.nodes, Found::BROKEN);
+        self.node_results.resize(first + nodes.graph.node_count, WalkResult::BROKEN);
         let batch = nodes.unread.split_off(nodes.unread.len().saturating_sub(NODES_AT_ONCE));
         let mut wanted = self.mark.homes(batch).await?;
         let mut bytes = 0;
@@ -242,60 +249,62 @@ impl<'a> Walk<'a> {
             fits
         });
 
-        let node_results = &mut self.found;
+        let node_results = &mut self.node_results;
         let mut references = Vec::new();
         let mut add_node = |id: &ChunkId, encrypted: &[u8]| {
             // A node that no keeper key opens stays broken.
-            let needs = keepers.iter().find_map(|keeper| node::needs(keeper, encrypted).ok());
+            let needs = keepers.iter().find_map(|keeper| node::decrypt_needs(keeper, encrypted).ok());
             let Some((needs, number)) = needs.zip(nodes.numbers.get(id).copied()) else { return Ok(()) };
             let node = first as u32 + number;
-            node_results[node as usize] = Found::default();
-            references.push(Reference { prefix: prefix(id), node, need: Need { is_node: true, ..need } });
-            references.extend(needs.chunks.iter().map(|chunk| Reference { prefix: prefix(chunk), node, need }));
+            node_results[node as usize] = WalkResult::default();
+            references.push(ChunkReference { prefix: id_prefix(id), node, need: ChunkNeed { is_node: true, ..need } });
+            references.extend(needs.chunks.iter().map(|chunk| ChunkReference { prefix: id_prefix(chunk), node, need }));
             needs.nodes.into_iter().try_for_each(|child| nodes.link(number, child))
         };
         reader.read(wanted, &mut add_node).await?;
 
-        let is_join_due = self.mark.run(move |partitions| partitions.queue(&references)).await?;
+        let is_join_due = self.mark.run_blocking(move |partitions| partitions.queue_references(&references)).await?;
         if is_join_due {
-            self.join().await?;
+            self.join_references().await?;
         }
         Ok(())
     }
 
     /// Records all queued references in the mark.
-    async fn join(&mut self) -> Result<(), Failure> {
-        let node_results = std::mem::take(&mut self.found);
-        self.found = self
+    async fn join_references(&mut self) -> Result<(), Failure> {
+        let node_results = std::mem::take(&mut self.node_results);
+        self.node_results = self
             .mark
-            .pass(node_results, |partitions, number, node_results| partitions.join(number, node_results))
+            .for_each_partition(node_results, |partitions, number, node_results| {
+                partitions.join_references(number, node_results)
+            })
             .await?;
         Ok(())
     }
 
     /// Completes the results of the waiting clients.
-    async fn settle(&mut self) -> Result<(), Failure> {
-        self.join().await?;
-        let waiting = std::mem::take(&mut self.waiting);
-        let mut node_results = std::mem::take(&mut self.found);
-        let results = self.mark.run(move |_| {
+    async fn finish_waiting_clients(&mut self) -> Result<(), Failure> {
+        self.join_references().await?;
+        let waiting = std::mem::take(&mut self.waiting_graphs);
+        let mut node_results = std::mem::take(&mut self.node_results);
+        let results = self.mark.run_blocking(move |_| {
             let mut results = Vec::new();
             let mut first = 0;
             for graph in waiting {
-                let end = first + graph.nodes;
+                let end = first + graph.node_count;
                 results.push(graph.sum_up(&mut node_results[first..end]));
                 first = end;
             }
             results
         });
-        self.results.extend(results.await);
+        self.client_results.extend(results.await);
         self.waiting_bytes = 0;
         Ok(())
     }
 
     /// Completes the mark, and returns the result for each snapshot of each client.
-    pub async fn finish(mut self) -> Result<Vec<Vec<Found>>, Failure> {
-        self.settle().await?;
-        Ok(self.results)
+    pub async fn finish(mut self) -> Result<Vec<Vec<WalkResult>>, Failure> {
+        self.finish_waiting_clients().await?;
+        Ok(self.client_results)
     }
 }

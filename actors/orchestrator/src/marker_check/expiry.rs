@@ -12,17 +12,17 @@ use protocol::{replicated::HealthIssue, time::UnixMillis};
 use super::VerifiedStore;
 
 /// The time between two checks. Rules count in days, and providers charge for requests.
-const INTERVAL: Duration = Duration::from_secs(3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The same after a check that failed or found a rule.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// The longest time for which one storage delays the checks of the others.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(super) struct Expiry {
+pub(super) struct ExpiryChecks {
     /// The time of the next check, by the monotonic clock.
-    due: Duration,
-    is_known: bool,
+    next_check_at: Duration,
+    is_rule_known: bool,
     rule: Option<String>,
     certificate: Option<Range<UnixMillis>>,
     was_certificate_checked: bool,
@@ -32,26 +32,26 @@ impl VerifiedStore {
     /// Asks the storage, if that is due. Without an answer, the last one stands.
     pub async fn check_expiry(&self) {
         let now = self.clock.monotonic();
-        if now < self.expiry_state().due {
+        if now < self.expiry_state().next_check_at {
             return;
         }
-        self.expiry_state().due = now + RECHECK_INTERVAL;
-        tokio::join!(self.check_rule(now), self.check_certificate());
+        self.expiry_state().next_check_at = now + RECHECK_INTERVAL;
+        tokio::join!(self.check_lifecycle_rule(now), self.check_certificate());
     }
 
     /// Asks for a lifecycle rule that deletes live objects. After an answer, it schedules the next check, which comes
     /// sooner if there is such a rule.
-    async fn check_rule(&self, now: Duration) {
-        if let Ok(Ok(rule)) = tokio::time::timeout(TIMEOUT, self.store.expiry()).await {
+    async fn check_lifecycle_rule(&self, now: Duration) {
+        if let Ok(Ok(rule)) = tokio::time::timeout(CHECK_TIMEOUT, self.store.expiry()).await {
             let mut state = self.expiry_state();
-            state.due = now + if rule.is_some() { RECHECK_INTERVAL } else { INTERVAL };
-            state.is_known = true;
+            state.next_check_at = now + if rule.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
+            state.is_rule_known = true;
             state.rule = rule;
         }
     }
 
     async fn check_certificate(&self) {
-        let answer = tokio::time::timeout(TIMEOUT, self.store.certificate_validity()).await;
+        let answer = tokio::time::timeout(CHECK_TIMEOUT, self.store.certificate_validity()).await;
         let mut state = self.expiry_state();
         state.was_certificate_checked = true;
         if let Ok(Ok(validity)) = answer {
@@ -71,12 +71,12 @@ impl VerifiedStore {
 
     /// Makes the next check due now, because an admin is looking at the cluster.
     pub fn request_expiry_check(&self) {
-        self.expiry_state().due = Duration::ZERO;
+        self.expiry_state().next_check_at = Duration::ZERO;
     }
 
     /// Whether any check has had an answer.
     pub fn is_expiry_known(&self) -> bool {
-        self.expiry_state().is_known
+        self.expiry_state().is_rule_known
     }
 
     /// The description of the rule that the last check found.
@@ -86,10 +86,10 @@ impl VerifiedStore {
 
     /// The storage's name and the health issue, if the last check found a rule.
     pub fn expiry_issue(&self) -> Option<(String, HealthIssue)> {
-        self.expiry_state().rule.as_ref().map(|rule| (self.name.clone(), issues::expiring(&self.name, rule)))
+        self.expiry_state().rule.as_ref().map(|rule| (self.name.clone(), issues::expiring_objects(&self.name, rule)))
     }
 
-    fn expiry_state(&self) -> MutexGuard<'_, Expiry> {
+    fn expiry_state(&self) -> MutexGuard<'_, ExpiryChecks> {
         self.expiry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

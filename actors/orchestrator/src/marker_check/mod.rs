@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::shared::Shared;
+use actors_net::shared::SingleWriter;
 use bytes::Bytes;
 use control::locks::LockFindings;
 use env::{
@@ -44,14 +44,14 @@ const TICKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TICKET_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The explanation for a storage that lacks the marker.
-const OUT_OF_ORDER: &str = "it contains nothing of this repository, not even its marker. Check that its disk is \
+const MISSING_MARKER_ADVICE: &str = "it contains nothing of this repository, not even its marker. Check that its disk is \
                             mounted and that the bucket is right. Backups resume when the repository is back. If \
                             its objects were deleted, they can be brought back only for a limited time, and the \
                             cluster's status says how";
 
 /// The result of reading a storage's marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Marker {
+pub enum MarkerReading {
     /// It names this repository, or it is there and too damaged to name any.
     Ours,
     /// There is none.
@@ -60,12 +60,12 @@ pub enum Marker {
     Foreign(RepositoryId),
 }
 
-impl Marker {
+impl MarkerReading {
     /// Explains why the storage cannot be used, if it cannot.
     pub fn objection(self) -> Option<String> {
         match self {
             Self::Ours => None,
-            Self::Missing => Some(OUT_OF_ORDER.into()),
+            Self::Missing => Some(MISSING_MARKER_ADVICE.into()),
             Self::Foreign(repository) => Some(format!(
                 "its marker names another repository, {repository}, so it is not used. Check that the right disk is \
                  mounted, and that the endpoint leads to the right bucket. Backups resume when this cluster's \
@@ -82,16 +82,16 @@ pub struct VerifiedStore {
     repository: RepositoryId,
     name: String,
     /// The result of the last reading that had one.
-    last: Mutex<Marker>,
+    last_reading: Mutex<MarkerReading>,
     /// The time of that reading, by the monotonic clock.
     read_at: Mutex<Option<Duration>>,
     /// The time of the last check for upload tickets. It is locked during the check, so callers share it.
     ticket_check: tokio::sync::Mutex<Option<Duration>>,
-    expiry: Mutex<expiry::Expiry>,
+    expiry: Mutex<expiry::ExpiryChecks>,
     /// The state of its Object Lock, if that is renewed.
-    pub lock_findings: Shared<LockFindings>,
+    pub lock_findings: SingleWriter<LockFindings>,
     /// Held while a damaged object is replaced, so that one repair does not delete the result of another.
-    pub replacing: tokio::sync::Mutex<()>,
+    pub replace_lock: tokio::sync::Mutex<()>,
     /// Whether its credential has a session token, and so will expire.
     pub is_credential_temporary: bool,
 }
@@ -101,19 +101,19 @@ impl VerifiedStore {
     pub fn new(store: Arc<dyn ObjectStore>, storage: &Storage, clock: Arc<dyn Clock>) -> Self {
         let repository = storage.repository;
         let name = storage.name.clone();
-        let last = Mutex::new(Marker::Ours);
+        let last = Mutex::new(MarkerReading::Ours);
         let read_at = Mutex::default();
         Self {
             store,
             clock,
             repository,
             name,
-            last,
+            last_reading: last,
             read_at,
             ticket_check: Default::default(),
             expiry: Mutex::default(),
-            lock_findings: Shared::new(LockFindings::default()),
-            replacing: Default::default(),
+            lock_findings: SingleWriter::new(LockFindings::default()),
+            replace_lock: Default::default(),
             is_credential_temporary: false,
         }
     }
@@ -124,24 +124,24 @@ impl VerifiedStore {
     }
 
     /// Reads the marker.
-    pub async fn marker(&self) -> Result<Marker, StoreError> {
-        let reading = match self.read_marker().await? {
+    pub async fn refresh_marker(&self) -> Result<MarkerReading, StoreError> {
+        let reading = match self.read_marker_once().await? {
             // The marker has no checksum, so one damaged transfer could name another repository.
-            Marker::Foreign(_) => self.read_marker().await?,
+            MarkerReading::Foreign(_) => self.read_marker_once().await?,
             reading => reading,
         };
-        *self.last() = reading;
+        *self.last_reading() = reading;
         *self.read_at() = Some(self.clock.monotonic());
         Ok(reading)
     }
 
     /// The result of the last reading of the marker that had one.
-    pub fn last_marker(&self) -> Marker {
-        *self.last()
+    pub fn last_marker(&self) -> MarkerReading {
+        *self.last_reading()
     }
 
     /// Fails with `Unavailable`, which makes clients wait, unless the marker is ours.
-    pub fn require(&self, marker: Marker) -> Result<(), Failure> {
+    pub fn require_ours(&self, marker: MarkerReading) -> Result<(), Failure> {
         let Some(why) = marker.objection() else { return Ok(()) };
         Err(Failure::new(Code::Unavailable, format!("the storage {:?} is unavailable: {why}", self.name)))
     }
@@ -153,18 +153,18 @@ impl VerifiedStore {
         let newest = (*checked_at).max(*self.read_at());
         if newest.is_none_or(|at| self.clock.monotonic() >= at + TICKET_CHECK_INTERVAL) {
             // Without an answer, the last one stands.
-            let _ = tokio::time::timeout(TICKET_CHECK_TIMEOUT, self.marker()).await;
+            let _ = tokio::time::timeout(TICKET_CHECK_TIMEOUT, self.refresh_marker()).await;
             *checked_at = Some(self.clock.monotonic());
         }
-        let last = *self.last();
-        if matches!(last, Marker::Foreign(_)) { self.require(last) } else { Ok(()) }
+        let last = *self.last_reading();
+        if matches!(last, MarkerReading::Foreign(_)) { self.require_ours(last) } else { Ok(()) }
     }
 
     /// Fails unless a reading of the marker that is younger than `age_max` names this repository.
     pub async fn check_marker(&self, age_max: Duration) -> Result<(), StoreError> {
         let is_recent = self.read_at().is_some_and(|at| self.clock.monotonic() < at + age_max);
-        let is_ours = *self.last() == Marker::Ours;
-        if is_recent && is_ours { Ok(()) } else { self.marked().await }
+        let is_ours = *self.last_reading() == MarkerReading::Ours;
+        if is_recent && is_ours { Ok(()) } else { self.check_marker_now().await }
     }
 
     /// The store without any check, for bulk work that calls `check_marker` before and after many requests.
@@ -172,8 +172,8 @@ impl VerifiedStore {
         &*self.store
     }
 
-    fn last(&self) -> MutexGuard<'_, Marker> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_reading(&self) -> MutexGuard<'_, MarkerReading> {
+        self.last_reading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn read_at(&self) -> MutexGuard<'_, Option<Duration>> {
@@ -182,7 +182,7 @@ impl VerifiedStore {
 
     /// Reads the marker once. One that exists but cannot be read or decoded counts as ours, unless the last reading
     /// named another repository.
-    async fn read_marker(&self) -> Result<Marker, StoreError> {
+    async fn read_marker_once(&self) -> Result<MarkerReading, StoreError> {
         let read = match self.store.get(MARKER, limits::MARKER_BYTES_MAX).await {
             Ok(bytes) => Ok(marker::decode(&bytes).ok()),
             // The marker is the oldest object, and so the first that a lifecycle rule moves to an archive.
@@ -192,33 +192,33 @@ impl VerifiedStore {
             Err(error) => Err(error),
         };
         match read {
-            Ok(Some(repository)) if repository == self.repository => Ok(Marker::Ours),
-            Ok(Some(repository)) => Ok(Marker::Foreign(repository)),
+            Ok(Some(repository)) if repository == self.repository => Ok(MarkerReading::Ours),
+            Ok(Some(repository)) => Ok(MarkerReading::Foreign(repository)),
             // An unreadable marker stops no backup, but neither does it end the refusal of another repository.
-            Ok(None) => Ok(match *self.last() {
-                Marker::Missing => Marker::Ours,
+            Ok(None) => Ok(match *self.last_reading() {
+                MarkerReading::Missing => MarkerReading::Ours,
                 last => last,
             }),
-            Err(StoreError::NotFound { .. }) => Ok(Marker::Missing),
+            Err(StoreError::NotFound { .. }) => Ok(MarkerReading::Missing),
             Err(error) => Err(error),
         }
     }
 
     /// Fails if the storage does not hold the repository.
-    async fn marked(&self) -> Result<(), StoreError> {
-        let objection = self.marker().await?.objection();
+    async fn check_marker_now(&self) -> Result<(), StoreError> {
+        let objection = self.refresh_marker().await?.objection();
         objection.map_or(Ok(()), |reason| Err(StoreError::unclear(MARKER, reason)))
     }
 
     /// Runs a request. After `NotFound`, it checks the marker and asks once more, because the disk may have been
     /// unmounted during the first attempt.
-    async fn sure<T, A>(&self, request: impl Fn() -> A) -> Result<T, StoreError>
+    async fn confirming_not_found<T, A>(&self, request: impl Fn() -> A) -> Result<T, StoreError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
         match request().await {
             Err(StoreError::NotFound { .. }) => {
-                self.marked().await?;
+                self.check_marker_now().await?;
                 request().await
             }
             answer => answer,
@@ -230,7 +230,7 @@ impl VerifiedStore {
     where
         A: Future<Output = Result<(), StoreError>>,
     {
-        self.marked().await?;
+        self.check_marker_now().await?;
         match put().await {
             // Verify the storage's claim that the object exists.
             Err(StoreError::Exists { what }) => match self.store.head(path).await {
@@ -254,7 +254,7 @@ impl VerifiedStore {
             Err(error) => return Err(error),
         }
         // The disk may have gone while it was written.
-        self.marked().await
+        self.check_marker_now().await
     }
 }
 
@@ -271,17 +271,17 @@ impl ObjectStore for VerifiedStore {
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
         // Callers ask for the marker to learn whether the storage is in order.
         if path == MARKER {
-            self.marked().await?;
+            self.check_marker_now().await?;
         }
-        self.sure(|| self.store.head(path)).await
+        self.confirming_not_found(|| self.store.head(path)).await
     }
 
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {
-        self.sure(|| self.store.get(path, len_max)).await
+        self.confirming_not_found(|| self.store.get(path, len_max)).await
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        self.sure(|| self.store.get_range(path, range.clone())).await
+        self.confirming_not_found(|| self.store.get_range(path, range.clone())).await
     }
 
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError> {
@@ -293,33 +293,33 @@ impl ObjectStore for VerifiedStore {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        self.marked().await?;
+        self.check_marker_now().await?;
         let listed = self.store.list(path).await?;
-        self.marked().await?;
+        self.check_marker_now().await?;
         Ok(listed)
     }
 
     async fn list_each(&self, path: &str, visit: &mut env::store::ListVisitor<'_>) -> Result<(), StoreError> {
-        self.marked().await?;
+        self.check_marker_now().await?;
         self.store.list_each(path, visit).await?;
-        self.marked().await
+        self.check_marker_now().await
     }
 
     async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        self.marked().await?;
+        self.check_marker_now().await?;
         let listed = self.store.list_readable(path).await?;
-        self.marked().await?;
+        self.check_marker_now().await?;
         Ok(listed)
     }
 
     async fn delete(&self, path: &str) -> Result<(), StoreError> {
-        self.marked().await?;
+        self.check_marker_now().await?;
         self.store.delete(path).await
     }
 
-    async fn deletion(&self) -> Result<env::store::Deletion, StoreError> {
+    async fn deletion(&self) -> Result<env::store::DeleteEffect, StoreError> {
         // The probe writes an object.
-        self.marked().await?;
+        self.check_marker_now().await?;
         self.store.deletion().await
     }
 
@@ -330,7 +330,7 @@ impl ObjectStore for VerifiedStore {
     async fn locks(&self, task: LockTask) -> Result<LockReport, LockError> {
         // A lock on the objects of another repository could not be undone.
         if matches!(task, LockTask::Test | LockTask::Renew) {
-            self.marked().await?;
+            self.check_marker_now().await?;
         }
         self.store.locks(task).await
     }
@@ -341,13 +341,13 @@ impl ObjectStore for VerifiedStore {
 
     async fn space(&self) -> Result<env::store::StoreSpace, StoreError> {
         let space = self.store.space().await;
-        let last = *self.last();
+        let last = *self.last_reading();
         // The space of a disk with another repository, or with none, says nothing about this storage.
-        let is_in_question = last != Marker::Ours || matches!(space, Err(StoreError::NotFound { .. }));
+        let is_in_question = last != MarkerReading::Ours || matches!(space, Err(StoreError::NotFound { .. }));
         // A file system whose disk has failed still answers `stat` from memory. Only a read shows the failure.
         let is_disk = space.as_ref().is_ok_and(|space| space.disk.is_some());
         if is_in_question || is_disk {
-            self.marked().await?;
+            self.check_marker_now().await?;
         }
         space
     }

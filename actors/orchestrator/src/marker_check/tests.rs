@@ -163,7 +163,7 @@ async fn uploads_stop_while_another_repository_is_there() {
 #[tokio::test]
 async fn uploads_reuse_a_recent_reading_of_the_marker() {
     let (bucket, storage) = guarded(Bucket::default());
-    assert_eq!(storage.marker().await, Ok(Marker::Ours));
+    assert_eq!(storage.refresh_marker().await, Ok(MarkerReading::Ours));
     assert_eq!(storage.check_uploads().await, Ok(()));
     assert_eq!(bucket.marker_reads.load(Relaxed), 1);
     storage.clock.sleep(TICKET_CHECK_INTERVAL).await;
@@ -174,12 +174,12 @@ async fn uploads_reuse_a_recent_reading_of_the_marker() {
 #[tokio::test]
 async fn an_unreadable_marker_changes_nothing() {
     let (_, archived) = guarded(Bucket { is_archived: true, ..Bucket::default() });
-    assert_eq!(archived.marker().await, Ok(Marker::Ours));
-    for (repository, expected) in [(OURS, Marker::Ours), (OTHER, Marker::Foreign(OTHER))] {
+    assert_eq!(archived.refresh_marker().await, Ok(MarkerReading::Ours));
+    for (repository, expected) in [(OURS, MarkerReading::Ours), (OTHER, MarkerReading::Foreign(OTHER))] {
         let (bucket, storage) = guarded(Bucket::default());
         bucket.set(MARKER, marker::encode(&repository));
-        assert_eq!(storage.marker().await, Ok(expected));
+        assert_eq!(storage.refresh_marker().await, Ok(expected));
         bucket.set(MARKER, "damaged");
-        assert_eq!(storage.marker().await, Ok(expected));
+        assert_eq!(storage.refresh_marker().await, Ok(expected));
     }
 }

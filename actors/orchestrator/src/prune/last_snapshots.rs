@@ -9,7 +9,7 @@ use protocol::{
 use super::records;
 use crate::{
     context::Context,
-    index::store::{DomainStore, Read, with_retries},
+    index::store::{DomainStore, ObjectRead, with_retries},
 };
 
 /// Fails if the storage has none of a member's listed snapshots, and still has one that was given up before the takeover.
@@ -31,7 +31,7 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
     }
 
     let given_up = at_risk.iter().flat_map(|(_, snapshots)| &snapshots.given_up);
-    let unrecorded = records::unrecorded(store, given_up.map(|(snapshot, _)| snapshot.id).collect()).await?;
+    let unrecorded = records::without_prune_record(store, given_up.map(|(snapshot, _)| snapshot.id).collect()).await?;
     for (name, InheritedSnapshots { listed, mut given_up }) in at_risk {
         // A prune record says that the data is gone. One that only a rebuild has seen may be false.
         given_up.retain(|(snapshot, by)| unrecorded.contains(&snapshot.id) || *by == ForgottenBy::Rebuild);
@@ -56,7 +56,7 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
 async fn first_stored(store: &DomainStore, snapshots: Vec<SnapshotRecord>) -> Result<Option<SnapshotRecord>, Failure> {
     for snapshot in snapshots {
         let key = commit_key(&snapshot);
-        if let Read::Sound(_) = with_retries(&store.env, || store.read(key)).await? {
+        if let ObjectRead::Sound(_) = with_retries(&store.env, || store.read_verified(key)).await? {
             return Ok(Some(snapshot));
         }
     }

@@ -5,23 +5,29 @@
 
 use std::collections::BTreeMap;
 
-use control::prune::Indexed;
+use control::prune::IndexedFor;
 use protocol::{failure::Failure, ids::ChunkId};
 
-use super::Run;
+use super::PruneRun;
 use crate::{
-    index::store::Location,
-    mark::{self, Home, Mark},
+    index::store::IndexLocation,
+    mark::{self, ChunkHome, ChunkMark},
 };
 
-impl Run<'_> {
+impl PruneRun<'_> {
     /// Publishes an intact copy of each chunk, from a pack that stays and has at most the given index key.
-    pub(super) async fn publish_lost_rows(&self, keys: BTreeMap<ChunkId, u32>, mark: &Mark) -> Result<(), Failure> {
+    pub(super) async fn publish_lost_rows(
+        &self,
+        keys: BTreeMap<ChunkId, u32>,
+        mark: &ChunkMark,
+    ) -> Result<(), Failure> {
         let mut copies = mark.homes(keys.keys().copied().collect()).await?;
         for (id, homes) in &mut copies {
             homes.retain(|home| {
-                let pack = mark.state(&home.pack.name);
-                pack.is_some_and(|pack| pack.indexed == Indexed::ForAll && !pack.is_suspect && pack.key <= keys[id])
+                let pack = mark.pack_state(&home.pack.name);
+                pack.is_some_and(|pack| {
+                    pack.indexed_for == IndexedFor::AllMembers && !pack.is_suspect && pack.key_number <= keys[id]
+                })
             });
             homes.truncate(1);
         }
@@ -31,7 +37,12 @@ impl Run<'_> {
         }
         let mut rows = Vec::new();
         for (id, homes) in copies {
-            rows.extend(homes.into_iter().map(|Home { pack, offset, len }| Location { id, pack, offset, len }));
+            rows.extend(homes.into_iter().map(|ChunkHome { pack, offset, len }| IndexLocation {
+                id,
+                pack,
+                offset,
+                len,
+            }));
         }
         self.publish_for_all(rows).await
     }

@@ -1,13 +1,13 @@
 //! Merges small prune records, so that a reader without a ledger fetches a few instead of one for every prune.
 
-use control::prune::{RecordMerge, RecordReading};
+use control::prune::{PruneRecordMerge, PruneRecordPass};
 use futures_util::future::join_all;
 use protocol::{failure::Failure, format::pruned};
 
-use super::Run;
-use crate::index::store::unanswered;
+use super::PruneRun;
+use crate::index::store::retryable_failure;
 
-impl Run<'_> {
+impl PruneRun<'_> {
     /// Writes a merged record if one is due. It only saves requests, so a failure is left to the next run.
     pub(super) async fn merge_records(&self) {
         if let Err(failure) = self.write_merged_record().await {
@@ -18,9 +18,9 @@ impl Run<'_> {
     async fn write_merged_record(&self) -> Result<(), Failure> {
         let objects = &self.store.objects;
         let directory = pruned::directory(&self.store.domain);
-        let listed = objects.list(&directory).await.map_err(|error| unanswered(&error))?;
-        let mut reading = RecordReading::for_merge(listed);
-        let mut merge = RecordMerge::default();
+        let listed = objects.list(&directory).await.map_err(|error| retryable_failure(&error))?;
+        let mut reading = PruneRecordPass::for_merge(listed);
+        let mut merge = PruneRecordMerge::default();
         while let Some(paths) = reading.next_batch() {
             let reads = join_all(paths.iter().map(|path| objects.get(path, pruned::BYTES_MAX))).await;
             for (path, read) in paths.iter().zip(reads) {

@@ -21,16 +21,20 @@ use protocol::{
     replicated::cluster_version,
 };
 
-use super::Run;
-use crate::index::store::{DomainStore, READS_IN_FLIGHT, unanswered, with_retries};
+use super::PruneRun;
+use crate::index::store::{DomainStore, READS_IN_FLIGHT, retryable_failure, with_retries};
 
 /// Those of these commits that the domain's records do not name. A record that cannot be read names none, so they are
 /// recorded again. The records name every backup that was ever purged, so only a few are in memory at once.
-pub async fn unrecorded(store: &DomainStore, mut ids: BTreeSet<SnapshotId>) -> Result<BTreeSet<SnapshotId>, Failure> {
+pub async fn without_prune_record(
+    store: &DomainStore,
+    mut ids: BTreeSet<SnapshotId>,
+) -> Result<BTreeSet<SnapshotId>, Failure> {
     let directory = pruned::directory(&store.domain);
-    let list = || async { store.objects.list(&directory).await.map_err(|error| unanswered(&error)) };
+    let list = || async { store.objects.list(&directory).await.map_err(|error| retryable_failure(&error)) };
     let reads = stream::iter(with_retries(&store.env, list).await?).map(|(path, _)| async move {
-        let get = || async { store.objects.get(&path, pruned::BYTES_MAX).await.map_err(|error| unanswered(&error)) };
+        let get =
+            || async { store.objects.get(&path, pruned::BYTES_MAX).await.map_err(|error| retryable_failure(&error)) };
         with_retries(&store.env, get).await.ok().and_then(|bytes| pruned::decode(&bytes).ok())
     });
     let mut reads = reads.buffered(READS_IN_FLIGHT);
@@ -44,15 +48,15 @@ pub async fn unrecorded(store: &DomainStore, mut ids: BTreeSet<SnapshotId>) -> R
     Ok(ids)
 }
 
-impl Run<'_> {
+impl PruneRun<'_> {
     /// Records the purged snapshots and the stray commits that no record names. With `always`, it writes a record even
     /// if there are none: a rebuild learns from it that something was deleted.
-    pub(super) async fn write_records(&self, strays: &StrayCommits, always: bool) -> Result<(), Failure> {
+    pub(super) async fn write_prune_records(&self, strays: &StrayCommits, always: bool) -> Result<(), Failure> {
         let DomainStore { repository, domain, .. } = &self.store;
         let mut purged = self.context.log.ledger().read().purged_snapshots(repository, domain);
         purged.extend(strays.names().map(|name| SnapshotId(name.hash.0)));
         purged.extend(strays.abandoned.iter().map(|key| SnapshotId(key.name.hash.0)));
-        let purged = Vec::from_iter(unrecorded(&self.store, purged.into_iter().collect()).await?);
+        let purged = Vec::from_iter(without_prune_record(&self.store, purged.into_iter().collect()).await?);
         let mut records: Vec<Vec<u8>> = purged.chunks(limits::PRUNE_BATCH_MAX).map(pruned::encode).collect();
         if always && purged.is_empty() {
             records.push(pruned::encode(&[]));
@@ -73,8 +77,8 @@ impl Run<'_> {
         }
         // Without a majority of clocks, the local one may be behind, which would shorten the delay of the copies.
         let latest = context.log.ledger().read().cluster_time().max(context.env.clock.now());
-        let at = context.log.time().unwrap_or(latest);
-        let records = DeletionRecord::naming(at, segments, packs).iter().map(DeletionRecord::encode).collect();
+        let at = context.log.agreed_time().unwrap_or(latest);
+        let records = DeletionRecord::for_objects(at, segments, packs).iter().map(DeletionRecord::encode).collect();
         let stored = self.store_records(&deleted::directory(domain), records).await;
         // Without copies the records only serve one that is being seeded, so a full storage is pruned without them.
         let has_copies =
@@ -89,7 +93,7 @@ impl Run<'_> {
             let put = || async {
                 match objects.put_new(&path, record.clone()).await {
                     Ok(()) | Err(StoreError::Exists { .. }) => Ok(()),
-                    Err(error) => Err(unanswered(&error)),
+                    Err(error) => Err(retryable_failure(&error)),
                 }
             };
             with_retries(env, put).await?;

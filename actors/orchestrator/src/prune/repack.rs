@@ -24,14 +24,14 @@ use protocol::{
 };
 use repo::packs::RangeLimits;
 
-use super::{Run, census::is_bucket};
+use super::{PruneRun, census::is_bucket};
 use crate::{
     index::{
         lookup, new_pack,
         reindex::publish_rows,
-        store::{Location, Publisher, Read, with_retries},
+        store::{IndexLocation, IndexPublisher, ObjectRead, with_retries},
     },
-    mark::{self, Home, MarkedPack},
+    mark::{self, ChunkHome, MarkedPack},
 };
 
 /// New packs that are filled, hashed or uploaded at the same time.
@@ -43,28 +43,28 @@ const BUCKET_GAP_BYTES: u32 = 4 << 10;
 type ReadChunks = Vec<(ChunkId, Bytes)>;
 
 /// The sources that have not been read yet.
-struct Unread {
+struct UnreadSources {
     sources: std::iter::Peekable<std::vec::IntoIter<MarkedPack>>,
     /// The chunks that earlier sources have supplied. Two sources may hold the same one.
     copied: BTreeSet<ChunkId>,
     /// The unneeded bytes that one read may span.
-    gap: u32,
+    gap_bytes: u32,
 }
 
 /// A new pack in memory.
-struct Filled {
+struct FilledPack {
     writer: PackWriter,
     /// The number of its sources' index key.
-    key: u32,
+    key_number: u32,
     /// The sources whose needed chunks are all in this pack or in earlier ones.
     sources: Vec<ObjectName>,
 }
 
 /// The result of storing new packs.
 #[derive(Default)]
-pub(super) struct Copies {
+pub(super) struct RepackTotals {
     /// Rows that await publication.
-    rows: Vec<Location>,
+    rows: Vec<IndexLocation>,
     /// Sources whose needed chunks are all stored again.
     pub sources: Vec<ObjectName>,
     /// The bytes that were written.
@@ -73,10 +73,10 @@ pub(super) struct Copies {
     pub is_full: bool,
 }
 
-impl Run<'_> {
+impl PruneRun<'_> {
     /// Copies what is needed out of these packs. It stops early when the storage is full, so that the run can still free
     /// the packs that need no further copying.
-    pub(super) async fn repack(&self, mut sources: Vec<MarkedPack>) -> Result<Copies, Failure> {
+    pub(super) async fn repack(&self, mut sources: Vec<MarkedPack>) -> Result<RepackTotals, Failure> {
         self.activity.begin("repacking", sources.len());
         // Concurrent uploads would compete for the last free space, and could all fail where one would have fitted.
         let is_full = !sources.is_empty() && self.store.objects.is_full().await.unwrap_or(false);
@@ -86,14 +86,14 @@ impl Run<'_> {
         let gap = if self.may_pay_for_downloads().await { BUCKET_GAP_BYTES } else { RangeLimits::ORCHESTRATOR.gap };
 
         sources.sort_by_key(group_of);
-        let unread = Unread { sources: sources.into_iter().peekable(), copied: BTreeSet::new(), gap };
+        let unread = UnreadSources { sources: sources.into_iter().peekable(), copied: BTreeSet::new(), gap_bytes: gap };
         let filled = stream::try_unfold(unread, |unread| self.fill_pack(unread)).boxed();
         // The results must arrive in order, because a source may rely on chunks in an earlier pack.
         let mut stored = filled.map_ok(|pack| self.store_pack(pack).boxed()).try_buffered(in_flight).boxed();
 
-        let mut totals = Copies::default();
+        let mut totals = RepackTotals::default();
         while let Some(stored) = stored.try_next().await? {
-            let Some(Copies { rows, sources, bytes, .. }) = stored else {
+            let Some(RepackTotals { rows, sources, bytes, .. }) = stored else {
                 tracing::warn!("the storage is full, so this run repacks nothing more");
                 totals.is_full = true;
                 break;
@@ -102,13 +102,13 @@ impl Run<'_> {
             totals.sources.extend(sources);
             totals.bytes += bytes;
             if totals.rows.len() >= limits::SEGMENT_ROWS_MAX {
-                self.publish_copies(&mut totals).await?;
+                self.publish_repacked(&mut totals).await?;
             }
         }
 
         // This cancels the remaining uploads to a full storage.
         drop(stored);
-        self.publish_copies(&mut totals).await?;
+        self.publish_repacked(&mut totals).await?;
         Ok(totals)
     }
 
@@ -121,15 +121,15 @@ impl Run<'_> {
     }
 
     /// Fills one pack from the next sources that share an index key and a kind of content. None if no source is left.
-    async fn fill_pack(&self, mut unread: Unread) -> Result<Option<(Filled, Unread)>, Failure> {
+    async fn fill_pack(&self, mut unread: UnreadSources) -> Result<Option<(FilledPack, UnreadSources)>, Failure> {
         let Some((key, has_nodes)) = unread.sources.peek().map(group_of) else { return Ok(None) };
         let target = if has_nodes { limits::TREE_PACK_BYTES_TARGET } else { limits::PACK_BYTES_TARGET };
-        let mut filled = Filled { writer: PackWriter::new(target), key, sources: Vec::new() };
+        let mut filled = FilledPack { writer: PackWriter::new(target), key_number: key, sources: Vec::new() };
         while filled.writer.len() < target * 3 / 4
             && let Some(source) = unread.sources.next_if(|next| group_of(next) == (key, has_nodes))
         {
             let name = source.row.name;
-            if let Some(chunks) = self.read_needed(source, unread.gap).await? {
+            if let Some(chunks) = self.read_needed(source, unread.gap_bytes).await? {
                 let new = chunks.iter().filter(|(id, _)| unread.copied.insert(*id));
                 for (id, encrypted) in new {
                     filled.writer.push(*id, encrypted);
@@ -156,16 +156,16 @@ impl Run<'_> {
         if source.state.is_suspect {
             return Ok(None);
         }
-        match with_retries(&store.env, || store.read(store.pack(name))).await? {
-            Read::Sound(bytes) => {
-                let index = store.index.clone();
-                let chunks = store.run(move || needed_chunks(&index, &source, &bytes)).await;
+        match with_retries(&store.env, || store.read_verified(store.pack_key(name))).await? {
+            ObjectRead::Sound(bytes) => {
+                let index = store.index_keys.clone();
+                let chunks = store.run_blocking(move || needed_chunks(&index, &source, &bytes)).await;
                 if chunks.is_none() {
                     tracing::error!(pack = %name, "a pack does not hold the chunks in its table; it is not repacked");
                 }
                 Ok(chunks)
             }
-            Read::Bad { suspect, reason } => {
+            ObjectRead::Bad { suspect, reason } => {
                 tracing::warn!(key = %suspect.key, reason, "cannot repack a pack; marking it as suspect");
                 store.mark_suspect(&[suspect]).await.map(|()| None)
             }
@@ -177,16 +177,16 @@ impl Run<'_> {
     async fn read_ranges(&self, source: &MarkedPack, gap: u32) -> Result<Option<ReadChunks>, Failure> {
         let store = &self.store;
         let pack = source.row;
-        let Some(mut rows) = self.stored_table(pack).await? else { return Ok(None) };
-        rows.retain(|row| source.has(row.offset));
-        let locations: Vec<Location> = if source.state.is_suspect {
+        let Some(mut rows) = self.reread_table(pack).await? else { return Ok(None) };
+        rows.retain(|row| source.has_chunk_at(row.offset));
+        let locations: Vec<IndexLocation> = if source.state.is_suspect {
             lookup::usable_by_all(store, rows.iter().map(|row| row.id).collect()).await?
         } else {
-            rows.iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len }).collect()
+            rows.iter().map(|row| IndexLocation { id: row.id, pack, offset: row.offset, len: row.len }).collect()
         };
-        let mut wanted: BTreeMap<ChunkId, Vec<Home>> = rows.iter().map(|row| (row.id, Vec::new())).collect();
-        for Location { id, pack, offset, len } in locations {
-            wanted.entry(id).or_default().push(Home { pack, offset, len });
+        let mut wanted: BTreeMap<ChunkId, Vec<ChunkHome>> = rows.iter().map(|row| (row.id, Vec::new())).collect();
+        for IndexLocation { id, pack, offset, len } in locations {
+            wanted.entry(id).or_default().push(ChunkHome { pack, offset, len });
         }
         let mut chunks = Vec::new();
         let unread = mark::read_chunks_across(gap, store, wanted, &mut |id, encrypted| {
@@ -198,27 +198,30 @@ impl Run<'_> {
     }
 
     /// Stores a new pack. None if the storage is full.
-    async fn store_pack(&self, Filled { writer, key, sources }: Filled) -> Result<Option<Copies>, Failure> {
+    async fn store_pack(
+        &self,
+        FilledPack { writer, key_number: key, sources }: FilledPack,
+    ) -> Result<Option<RepackTotals>, Failure> {
         if writer.is_empty() {
-            return Ok(Some(Copies { sources, ..Copies::default() }));
+            return Ok(Some(RepackTotals { sources, ..RepackTotals::default() }));
         }
 
         let stored = new_pack::store_pack(&self.store, self.claim, writer, key).await?;
-        Ok(stored.map(|(pack, rows)| Copies { rows, sources, bytes: pack.len.into(), is_full: false }))
+        Ok(stored.map(|(pack, rows)| RepackTotals { rows, sources, bytes: pack.len.into(), is_full: false }))
     }
 
-    async fn publish_copies(&self, totals: &mut Copies) -> Result<(), Failure> {
+    async fn publish_repacked(&self, totals: &mut RepackTotals) -> Result<(), Failure> {
         self.publish_for_all(std::mem::take(&mut totals.rows)).await
     }
 
     /// Publishes rows for the whole domain, unless another run has begun.
-    pub(super) async fn publish_for_all(&self, rows: Vec<Location>) -> Result<(), Failure> {
+    pub(super) async fn publish_for_all(&self, rows: Vec<IndexLocation>) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
         }
-        let _publishing = self.context.publishing.lock().await;
+        let _publishing = self.context.publish_lock.lock().await;
         // The claim is taken first. A run that begins after the check ends it, and with it this publication.
-        let publisher = Publisher::open(self.context, self.store.repository, self.store.domain).await?;
+        let publisher = IndexPublisher::open(self.context, self.store.repository, self.store.domain).await?;
         self.check_current().await?;
         publish_rows(&publisher, None, rows).await
     }
@@ -243,18 +246,18 @@ fn is_on_site(endpoint: &str) -> bool {
 /// A source's index key, and whether it holds tree nodes. Sources share a new pack only if they agree in both, so that
 /// the same recovery kits open the copy, and tree nodes stay apart from file data.
 fn group_of(source: &MarkedPack) -> (u32, bool) {
-    (source.state.key, source.has_nodes)
+    (source.state.key_number, source.has_nodes)
 }
 
 /// The chunks to copy out of a source's bytes. None if the table is not the one that the mark read, or if a needed chunk
 /// does not match its id.
 fn needed_chunks(index: &IndexKeys, source: &MarkedPack, bytes: &Bytes) -> Option<ReadChunks> {
-    let (rows, _) = pack::open(index, bytes).ok().filter(|(_, tail)| *tail == source.row.tail)?;
-    let checked = |row: pack::Row| {
+    let (rows, _) = pack::decrypt_table(index, bytes).ok().filter(|(_, tail)| *tail == source.row.tail)?;
+    let checked = |row: pack::PackedChunk| {
         let encrypted = bytes.slice(row.offset as usize..row.offset as usize + row.len as usize);
         (chunk::id_of(&encrypted) == row.id).then_some((row.id, encrypted))
     };
-    rows.into_iter().filter(|row| source.has(row.offset)).map(checked).collect()
+    rows.into_iter().filter(|row| source.has_chunk_at(row.offset)).map(checked).collect()
 }
 
 #[cfg(test)]
@@ -299,7 +302,7 @@ mod tests {
     #[test]
     fn only_intact_chunks_of_the_marked_pack_are_copied() {
         let key = IndexKey { number: 1, secret: [6; 32] };
-        let index: IndexKeys = IndexKeys::of(vec![key]).unwrap();
+        let index: IndexKeys = IndexKeys::from_keys(vec![key]).unwrap();
         let chunks: [&[u8]; 2] = [&[1; 100], &[2; 100]];
         let (source, built) = source_of(&index, chunks);
         let expected = Some(vec![(chunk::id_of(chunks[0]), Bytes::copy_from_slice(chunks[0]))]);

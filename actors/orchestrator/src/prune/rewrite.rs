@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::ledger::Published;
+use control::ledger::PublishedSegment;
 use protocol::{
     failure::Failure,
     ids::{ClientId, LeaseId},
@@ -14,37 +14,37 @@ use protocol::{
     replicated::PruneStep,
 };
 
-use super::Run;
+use super::PruneRun;
 use crate::index::{
     lookup,
-    merge::merge,
+    merge::merge_runs,
     reindex::{index_packs, publish_rows},
-    store::{Publisher, Read, Whole, with_retries},
+    store::{IndexPublisher, ObjectRead, WholeSegment, with_retries},
 };
 
-impl Run<'_> {
+impl PruneRun<'_> {
     /// Rewrites every published run that names a retired pack, and then sets the fence.
     pub async fn fence(&self) -> Result<(), Failure> {
-        let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
+        let retired = self.with_reuse(|reuse| reuse.pruning().retired_packs().clone());
         let mut clean = BTreeSet::new();
         loop {
             let runs = self.runs_before_batch(&clean);
             if runs.is_empty() || retired.is_empty() {
-                return self.step(PruneStep::Fence).await;
+                return self.commit_step(PruneStep::Fence).await;
             }
 
             self.activity.begin("removing unneeded packs from the index", runs.len());
             for (scope, names) in runs {
-                if self.named_by(&names).await?.is_disjoint(&retired) {
+                if self.packs_named_by(&names).await?.is_disjoint(&retired) {
                     clean.extend(names);
                 } else {
-                    let _publishing = self.context.publishing.lock().await;
+                    let _publishing = self.context.publish_lock.lock().await;
                     // The publisher may have merged the run meanwhile, which leaves retired packs out as well.
-                    if self.reuse(|reuse| names.iter().all(|name| reuse.published().contains_key(name))) {
-                        merge(&self.publisher().await?, scope, vec![names]).await?;
+                    if self.with_reuse(|reuse| names.iter().all(|name| reuse.published().contains_key(name))) {
+                        merge_runs(&self.open_publisher().await?, scope, vec![names]).await?;
                     }
                 }
-                if self.reuse(|reuse| reuse.needs_reindex()) {
+                if self.with_reuse(|reuse| reuse.needs_reindex()) {
                     return Err(Failure::retry("an index segment is damaged, and the index is being rebuilt"));
                 }
                 self.activity.advance(1);
@@ -55,10 +55,10 @@ impl Run<'_> {
 
     /// The published runs that are older than the batch and not known to be clean, each in the order of its chunk ids.
     fn runs_before_batch(&self, clean: &BTreeSet<ObjectName>) -> Vec<(Option<ClientId>, Vec<ObjectName>)> {
-        let batch = self.reuse(|reuse| reuse.pruning().batch().map(|batch| batch.id));
-        let mut segments = self.store.published(|_| true);
+        let batch = self.with_reuse(|reuse| reuse.pruning().batch().map(|batch| batch.id));
+        let mut segments = self.store.published_segments(|_| true);
         segments.retain(|(name, _)| Some(name.lease) < batch && !clean.contains(name));
-        segments.sort_by_key(|(name, segment)| (segment.first, segment.last, *name));
+        segments.sort_by_key(|(name, segment)| (segment.first_prefix, segment.last_prefix, *name));
         let mut runs: BTreeMap<(Option<ClientId>, LeaseId), Vec<ObjectName>> = BTreeMap::new();
         for (name, segment) in segments {
             runs.entry((segment.scope, segment.run)).or_default().push(name);
@@ -67,13 +67,13 @@ impl Run<'_> {
     }
 
     /// The packs that these published segments name.
-    async fn named_by(&self, segments: &[ObjectName]) -> Result<BTreeSet<ObjectName>, Failure> {
+    async fn packs_named_by(&self, segments: &[ObjectName]) -> Result<BTreeSet<ObjectName>, Failure> {
         let store = &self.store;
         let mut named = BTreeSet::new();
         for name in segments.iter().copied() {
-            match with_retries(&store.env, || lookup::packs(store, name)).await? {
+            match with_retries(&store.env, || lookup::packs_in_segment(store, name)).await? {
                 Some(packs) => named.extend(packs.into_iter().map(|pack| pack.name)),
-                None => return Err(store.unreadable_segment(name).await),
+                None => return Err(store.unreadable_segment_failure(name).await),
             }
         }
         Ok(named)
@@ -81,14 +81,14 @@ impl Run<'_> {
 
     /// Takes packs out of the batch, and returns all spared packs to the index. Their rows come from the segments that
     /// the fence replaced, or else from the packs' own tables.
-    pub(super) async fn spare(&self, packs: &[ObjectName]) -> Result<(), Failure> {
+    pub(super) async fn spare_packs(&self, packs: &[ObjectName]) -> Result<(), Failure> {
         for batch in packs.chunks(limits::MARKS_AT_ONCE) {
-            let _publishing = self.context.publishing.lock().await;
-            self.step(PruneStep::Spare { packs: batch.to_vec() }).await?;
+            let _publishing = self.context.publish_lock.lock().await;
+            self.commit_step(PruneStep::Spare { packs: batch.to_vec() }).await?;
         }
 
-        let (spared, replaced): (BTreeSet<ObjectName>, BTreeMap<ObjectName, Published>) =
-            self.reuse(|reuse| (reuse.pruning().spared().clone(), reuse.pruning().replaced().clone()));
+        let (spared, replaced): (BTreeSet<ObjectName>, BTreeMap<ObjectName, PublishedSegment>) = self
+            .with_reuse(|reuse| (reuse.pruning().spared_packs().clone(), reuse.pruning().replaced_segments().clone()));
         if spared.is_empty() {
             return Ok(());
         }
@@ -99,21 +99,23 @@ impl Run<'_> {
         let mut is_any_lost = false;
         for (name, segment) in replaced {
             self.activity.advance(1);
-            let Read::Sound(bytes) = with_retries(&store.env, || store.read(store.segment(name))).await? else {
+            let ObjectRead::Sound(bytes) =
+                with_retries(&store.env, || store.read_verified(store.segment_key(name))).await?
+            else {
                 is_any_lost = true;
                 continue;
             };
-            let whole = Whole::open(bytes, &store.index)?;
+            let whole = WholeSegment::open(bytes, &store.index_keys)?;
             let mut rows = Vec::new();
-            for block in 0..whole.blocks() {
-                rows.extend(whole.locations(block)?.into_iter().filter(|row| spared.contains(&row.pack.name)));
+            for block in 0..whole.block_count() {
+                rows.extend(whole.block_locations(block)?.into_iter().filter(|row| spared.contains(&row.pack.name)));
             }
             for row in &rows {
                 unindexed.remove(&row.pack.name);
             }
             if !rows.is_empty() {
-                let _publishing = self.context.publishing.lock().await;
-                publish_rows(&self.publisher().await?, segment.scope, rows).await?;
+                let _publishing = self.context.publish_lock.lock().await;
+                publish_rows(&self.open_publisher().await?, segment.scope, rows).await?;
             }
         }
 
@@ -124,7 +126,7 @@ impl Run<'_> {
             // Before the fence, some runs were never rewritten.
             let older: Vec<ObjectName> =
                 self.runs_before_batch(&BTreeSet::new()).into_iter().flat_map(|(_, names)| names).collect();
-            let named = self.named_by(&older).await?;
+            let named = self.packs_named_by(&older).await?;
             unindexed.retain(|pack| !named.contains(pack));
         }
         if unindexed.is_empty() {
@@ -133,11 +135,11 @@ impl Run<'_> {
 
         let mut packs = store.list("pack").await?;
         packs.retain(|(name, _)| unindexed.contains(name));
-        let _publishing = self.context.publishing.lock().await;
-        index_packs(&self.publisher().await?, packs).await
+        let _publishing = self.context.publish_lock.lock().await;
+        index_packs(&self.open_publisher().await?, packs).await
     }
 
-    async fn publisher(&self) -> Result<Publisher, Failure> {
-        Publisher::open(self.context, self.store.repository, self.store.domain).await
+    async fn open_publisher(&self) -> Result<IndexPublisher, Failure> {
+        IndexPublisher::open(self.context, self.store.repository, self.store.domain).await
     }
 }

@@ -9,11 +9,11 @@ use protocol::{
     replicated::{ForgottenBy, PruneOptions, PruneStep},
 };
 
-use super::{Ending, Run, census, check_deletion, last_snapshots, repack::Copies, strays};
+use super::{PruneEnding, PruneRun, census, check_may_delete, last_snapshots, repack::RepackTotals, strays};
 use crate::{
     damage::{inventory, rescue},
-    mark::Selection,
-    reads::Reads,
+    mark::ChunkSelection,
+    reads::ClientReads,
     retention,
 };
 
@@ -22,30 +22,30 @@ const NO_SPACE: &str = "the storage is too full to repack, and no pack can be de
     on its disk or raise its quota, and prune again. Objects that earlier runs deleted take space for as long as the \
     storage keeps them";
 
-impl Run<'_> {
+impl PruneRun<'_> {
     /// Opens a batch of everything that can go, or ends the run if there is nothing.
     pub async fn start(&self, options: PruneOptions) -> Result<(), Failure> {
         let context = self.context;
         let store = &self.store;
         self.activity.begin("checking the storage", 0);
-        check_deletion(context, &store.repository, options).await?;
+        check_may_delete(context, &store.repository, options).await?;
         let drop_times = self.drop_times();
         let strays = strays::find(context, store).await?;
         strays::check_known(context, &strays, options)?;
         last_snapshots::check_kept(context, store).await?;
 
-        self.purge().await?;
-        self.write_records(&strays, false).await?;
+        self.purge_due_snapshots().await?;
+        self.write_prune_records(&strays, false).await?;
         Box::pin(self.merge_records()).await;
         let commits = strays.names().map(|name| name.lease);
-        self.abandon(commits.collect(), census::abandonable(context, store, options)).await?;
+        self.abandon_backups(commits.collect(), census::abandonable_clients(context, store, options)).await?;
         if let Some(times) = drop_times {
             self.drop_records(times).await?;
         }
 
         // A damaged pack can go only after its intact chunks have another location.
         rescue::wait_while_pending(context, (store.repository, store.domain)).await;
-        let census = census::first(context, store, self.activity).await?;
+        let census = census::take_first(context, store, self.activity).await?;
         if !census.missing_data.is_empty()
             && let Err(failure) = Box::pin(inventory::check_all(context, store.repository, store.domain)).await
         {
@@ -56,32 +56,32 @@ impl Run<'_> {
         let has_stale_segments = census.stale_segment_bytes > 0;
         let plan = census.plan(store, options).await?;
         // Record the usage before failing, so that people see current figures while a run is blocked.
-        census.record(context, store, 0, &plan).await?;
+        census.record_usage(context, store, 0, &plan).await?;
         completeness?;
 
-        let dead = census.mark.select(plan.dead, Selection::Nothing).await?;
-        let sources = census.mark.select(plan.sources, Selection::Useful).await?;
+        let dead = census.mark.select_packs(plan.dead_packs, ChunkSelection::Nothing).await?;
+        let sources = census.mark.select_packs(plan.packs_to_repack, ChunkSelection::Useful).await?;
         let free_slots = store.prune_batch_max().saturating_sub(dead.len() + sources.len());
-        let vanished: Vec<ObjectName> = census.vanished.iter().copied().take(free_slots).collect();
+        let vanished: Vec<ObjectName> = census.vanished_packs.iter().copied().take(free_slots).collect();
         drop(census);
-        let Copies { sources, bytes: copied, is_full, .. } = self.repack(sources).await?;
+        let RepackTotals { sources, bytes: copied, is_full, .. } = self.repack(sources).await?;
         let packs: Vec<ObjectName> = dead.iter().map(|pack| pack.row.name).chain(sources).chain(vanished).collect();
         if packs.is_empty() && !has_stale_segments {
             let problem = is_full.then(|| NO_SPACE.into());
-            return self.finish(Ending { is_recorded: true, problem, ..Ending::default() }).await;
+            return self.finish(PruneEnding { is_recorded: true, problem, ..PruneEnding::default() }).await;
         }
 
-        let _publishing = context.publishing.lock().await;
+        let _publishing = context.publish_lock.lock().await;
         let (first, rest) = packs.split_at(packs.len().min(limits::MARKS_AT_ONCE));
-        self.step(PruneStep::Retire { packs: first.to_vec(), copied, more: plan.more }).await?;
+        self.commit_step(PruneStep::Retire { packs: first.to_vec(), copied, more: plan.has_more_work }).await?;
         for batch in rest.chunks(limits::MARKS_AT_ONCE) {
-            self.step(PruneStep::Retire { packs: batch.to_vec(), copied: 0, more: plan.more }).await?;
+            self.commit_step(PruneStep::Retire { packs: batch.to_vec(), copied: 0, more: plan.has_more_work }).await?;
         }
         Ok(())
     }
 
     /// Purges the forgotten snapshots that are due. Expired ones are evaluated again first.
-    async fn purge(&self) -> Result<(), Failure> {
+    async fn purge_due_snapshots(&self) -> Result<(), Failure> {
         let context = self.context;
         let repository = &self.store.repository;
         let now = context.now();
@@ -89,13 +89,13 @@ impl Run<'_> {
             let ledger = context.log.ledger().read();
             let members =
                 ledger.enrollments().filter(|member| member.domain == self.store.domain).map(|member| member.client);
-            members.filter(|client| !ledger.purgeable(client, repository, now).is_empty()).collect()
+            members.filter(|client| !ledger.purgeable_snapshots(client, repository, now).is_empty()).collect()
         };
 
         self.activity.begin("purging forgotten snapshots", clients.len());
         for client in clients {
             let evaluated =
-                retention::apply(context, &client, &Reads::unshared(&context.env)).await.inspect_err(|failure| {
+                retention::apply(context, &client, &ClientReads::unshared(&context.env)).await.inspect_err(|failure| {
                     tracing::warn!(
                         client = client.short(),
                         %failure,
@@ -122,7 +122,7 @@ impl Run<'_> {
             };
 
             for batch in due.chunks(limits::MARKS_AT_ONCE) {
-                self.step(PruneStep::Purge { client, policy, snapshots: batch.to_vec() }).await?;
+                self.commit_step(PruneStep::Purge { client, policy, snapshots: batch.to_vec() }).await?;
             }
             self.activity.advance(1);
         }
@@ -131,7 +131,7 @@ impl Run<'_> {
 
     /// The problem of a run that has left a snapshot which an admin wants purged at once. Other purges wait silently,
     /// because a disk in a drawer is no fault.
-    pub(super) fn awaited_copy(&self) -> Option<String> {
+    pub(super) fn awaited_copy_problem(&self) -> Option<String> {
         let repository = &self.store.repository;
         let now = self.context.now();
         let records = self.context.records.set().read();
@@ -159,12 +159,12 @@ impl Run<'_> {
     }
 
     /// Gives up interrupted backups. Their commit objects are noted first, or they would count as unknown afterwards.
-    async fn abandon(&self, commits: Vec<LeaseId>, clients: Vec<ClientId>) -> Result<(), Failure> {
+    async fn abandon_backups(&self, commits: Vec<LeaseId>, clients: Vec<ClientId>) -> Result<(), Failure> {
         for batch in commits.chunks(limits::MARKS_AT_ONCE) {
-            self.step(PruneStep::Abandon { clients: Vec::new(), commits: batch.to_vec() }).await?;
+            self.commit_step(PruneStep::Abandon { clients: Vec::new(), commits: batch.to_vec() }).await?;
         }
         for batch in clients.chunks(limits::MARKS_AT_ONCE) {
-            self.step(PruneStep::Abandon { clients: batch.to_vec(), commits: Vec::new() }).await?;
+            self.commit_step(PruneStep::Abandon { clients: batch.to_vec(), commits: Vec::new() }).await?;
         }
         Ok(())
     }

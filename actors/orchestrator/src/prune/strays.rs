@@ -17,13 +17,13 @@ use protocol::{
 use super::records;
 use crate::{
     context::Context,
-    index::store::{DomainStore, Read, unanswered, with_retries},
+    index::store::{DomainStore, ObjectRead, retryable_failure, with_retries},
 };
 
 /// Finds the stray commits. A run may give up all but the unknown ones.
 pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
     let listed = with_retries(&store.env, || list_unmatched(context, store)).await?;
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     let mut strays = context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed);
     for key in std::mem::take(&mut strays.interrupted) {
         if may_be_lost_snapshot(context, store, key).await? {
@@ -35,7 +35,7 @@ pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits
     if !strays.unknown.is_empty() {
         // A rebuilt ledger does not remember the commits that earlier runs gave up.
         let id = |key: &ObjectKey| SnapshotId(key.name.hash.0);
-        let unrecorded = records::unrecorded(store, strays.unknown.iter().map(id).collect()).await?;
+        let unrecorded = records::without_prune_record(store, strays.unknown.iter().map(id).collect()).await?;
         strays.abandoned.extend(strays.unknown.extract_if(.., |key| !unrecorded.contains(&id(key))));
     }
     Ok(strays)
@@ -50,18 +50,18 @@ async fn list_unmatched(context: &Context, store: &DomainStore) -> Result<Vec<Ob
             unmatched.insert(key);
         }
     };
-    store.objects.list_each("client", &mut visit).await.map_err(|error| unanswered(&error))?;
+    store.objects.list_each("client", &mut visit).await.map_err(|error| retryable_failure(&error))?;
     Ok(unmatched.into_iter().collect())
 }
 
 /// Whether a commit whose lease ended without it may be a snapshot that the ledger has lost, and not just an
 /// interrupted backup. A commit that is missing or damaged at present counts as one.
 async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: ObjectKey) -> Result<bool, Failure> {
-    let read = with_retries(&store.env, || store.read(key)).await?;
-    let Read::Sound(bytes) = read else { return Ok(true) };
+    let read = with_retries(&store.env, || store.read_verified(key)).await?;
+    let ObjectRead::Sound(bytes) = read else { return Ok(true) };
     let ObjectPrefix::Snapshot(client) = key.prefix else { return Ok(true) };
     // The bytes match their hash, so a failure here is not damage: the client has uploaded an invalid commit.
-    let Ok(body) = CommitObject::open(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
+    let Ok(body) = CommitObject::verify(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
     let now = context.now();
     let created_at = body.at;
     let commit = body.facts(key.name);
@@ -88,6 +88,6 @@ pub fn check_known(context: &Context, strays: &StrayCommits, options: PruneOptio
          restore what matters with --from-storage first. Only then run `nuthatch storage prune --ignore-unknown`, \
          which deletes their data, also from the copies",
         strays.unknown.len(),
-        limits::ABANDON_SECS / 86_400
+        limits::ABANDON_UPLOADS_SECS / 86_400
     )))
 }

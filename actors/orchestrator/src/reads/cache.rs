@@ -23,12 +23,12 @@ use protocol::{
     limits,
     names::ObjectKey,
 };
-use repo::spool::{DiskLimits, Spool};
+use repo::spool::{Spool, SpoolDiskLimits};
 use tokio::sync::{OnceCell, Semaphore};
 
 const LIFETIME: Duration = Duration::from_secs(limits::READ_CACHE_SECS_MAX);
 /// After this time a reader stops waiting and asks the storage itself, which also judges an object that hangs.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The rate at which a longer range is given more time.
 const BYTES_PER_SEC_MIN: u64 = 64 << 10;
 /// Reads of one storage at the same time. The built-in storage refuses a burst of more than 64 new connections, and
@@ -39,7 +39,7 @@ const ENTRY_BYTES: usize = 512;
 
 /// The part of an object that an entry holds. Each kind has one type of value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum CachedPart {
     /// The verified body of a commit.
     Commit,
     /// The verified head of an index segment.
@@ -50,63 +50,63 @@ pub enum Part {
 
 /// The name of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
+pub struct ReadCacheKey {
     repository: RepositoryId,
     epoch: u64,
     object: ObjectKey,
-    part: Part,
+    part: CachedPart,
 }
 
-impl Key {
+impl ReadCacheKey {
     /// None if the object is suspect, because only the storage can show that it is back.
     pub fn of(
         ledger: &Ledger,
         (repository, domain): (RepositoryId, DomainId),
         object: ObjectKey,
-        part: Part,
+        part: CachedPart,
     ) -> Option<Self> {
-        let reuse = ledger.reuse(&repository, &domain)?;
-        (!reuse.is_suspect(&object)).then_some(Self { repository, epoch: reuse.epoch(), object, part })
+        let reuse = ledger.dedup_state(&repository, &domain)?;
+        (!reuse.is_suspect(&object)).then_some(Self { repository, epoch: reuse.suspect_epoch(), object, part })
     }
 }
 
 /// The result of a read, and the memory that it takes.
-pub struct Loaded<T> {
+pub struct LoadedValue<T> {
     pub value: T,
     pub bytes: usize,
 }
 
-type Cell = Arc<OnceCell<Option<Arc<dyn Any + Send + Sync>>>>;
+type ValueCell = Arc<OnceCell<Option<Arc<dyn Any + Send + Sync>>>>;
 
-struct Entry {
-    key: Key,
-    cell: Cell,
+struct ReadCacheEntry {
+    key: ReadCacheKey,
+    cell: ValueCell,
     /// The time before its read began, by the monotonic clock.
     created: Duration,
     bytes: usize,
 }
 
 #[derive(Default)]
-struct Entries {
+struct ReadCacheEntries {
     /// The entries by their serial numbers, and so the oldest first.
-    by_age: BTreeMap<u64, Entry>,
-    serials: BTreeMap<Key, u64>,
+    by_age: BTreeMap<u64, ReadCacheEntry>,
+    serials: BTreeMap<ReadCacheKey, u64>,
     last_serial: u64,
     /// The spool that new turns use, and the time of its creation.
-    spool: Option<(Arc<Spool<Key>>, Duration)>,
+    spool: Option<(Arc<Spool<ReadCacheKey>>, Duration)>,
     bytes: usize,
 }
 
-impl Entries {
+impl ReadCacheEntries {
     /// The serial number and the cell of a key's entry. A new entry has an empty cell, which its first reader fills.
-    fn find_or_insert(&mut self, key: Key, now: Duration) -> (u64, Cell) {
+    fn find_or_insert(&mut self, key: ReadCacheKey, now: Duration) -> (u64, ValueCell) {
         let serial = *self.serials.entry(key).or_insert_with(|| {
             self.last_serial += 1;
             self.last_serial
         });
         let entry = self.by_age.entry(serial).or_insert_with(|| {
             self.bytes += ENTRY_BYTES;
-            Entry { key, cell: Cell::default(), created: now, bytes: ENTRY_BYTES }
+            ReadCacheEntry { key, cell: ValueCell::default(), created: now, bytes: ENTRY_BYTES }
         });
         (serial, entry.cell.clone())
     }
@@ -139,14 +139,14 @@ impl Entries {
 #[derive(Clone)]
 pub struct ReadCache {
     env: Env,
-    entries: Arc<Mutex<Entries>>,
+    entries: Arc<Mutex<ReadCacheEntries>>,
     /// The limit on each storage's reads.
-    loads: Arc<Mutex<BTreeMap<RepositoryId, Arc<Semaphore>>>>,
+    load_permits: Arc<Mutex<BTreeMap<RepositoryId, Arc<Semaphore>>>>,
 }
 
 impl ReadCache {
     pub fn new(env: &Env) -> Self {
-        Self { env: env.clone(), entries: Arc::default(), loads: Arc::default() }
+        Self { env: env.clone(), entries: Arc::default(), load_permits: Arc::default() }
     }
 
     /// Drops the entries that have expired, and the oldest ones while there are too many.
@@ -155,16 +155,20 @@ impl ReadCache {
     }
 
     /// Returns the value of an entry, and runs `load` if no other reader has. None if that fails or is slow.
-    pub(super) async fn get<T>(&self, key: Key, load: impl Future<Output = Option<Loaded<T>>>) -> Option<Arc<T>>
+    pub(super) async fn get_or_load<T>(
+        &self,
+        key: ReadCacheKey,
+        load: impl Future<Output = Option<LoadedValue<T>>>,
+    ) -> Option<Arc<T>>
     where
         T: Any + Send + Sync,
     {
         self.evict();
         let (serial, cell) = self.entries().find_or_insert(key, self.env.clock.monotonic());
         let load_and_count = move || async move {
-            let loads = self.loads(key.repository);
+            let loads = self.load_permits(key.repository);
             let _permit = loads.acquire().await;
-            let Some(Loaded { value, bytes }) = load.await else {
+            let Some(LoadedValue { value, bytes }) = load.await else {
                 self.entries().remove(serial);
                 return None;
             };
@@ -173,34 +177,34 @@ impl ReadCache {
             let value: Arc<dyn Any + Send + Sync> = Arc::new(value);
             Some(value)
         };
-        let value = tokio::time::timeout(TIMEOUT, cell.get_or_init(load_and_count)).await.ok()?;
+        let value = tokio::time::timeout(LOAD_TIMEOUT, cell.get_or_init(load_and_count)).await.ok()?;
         value.clone()?.downcast().ok()
     }
 
     /// The tree nodes, which outlast a restart.
-    pub(super) fn nodes(&self) -> &dyn Cache {
+    pub(super) fn node_cache(&self) -> &dyn Cache {
         &*self.env.cache
     }
 
     /// The spool for a turn that begins now.
-    pub(super) fn spool(&self) -> Arc<Spool<Key>> {
+    pub(super) fn spool(&self) -> Arc<Spool<ReadCacheKey>> {
         self.evict();
         let Env { cache, blocking, clock, .. } = &self.env;
         let create =
-            || (Arc::new(Spool::new(cache.clone(), blocking.clone(), DiskLimits::METADATA)), clock.monotonic());
+            || (Arc::new(Spool::new(cache.clone(), blocking.clone(), SpoolDiskLimits::METADATA)), clock.monotonic());
         self.entries().spool.get_or_insert_with(create).0.clone()
     }
 
     /// Reads a range through a spool. None if `fetch` fails or is slow.
-    pub(super) async fn read<F: Future<Output = Option<Bytes>>>(
+    pub(super) async fn read_through_spool<F: Future<Output = Option<Bytes>>>(
         &self,
-        spool: &Spool<Key>,
-        key: Key,
+        spool: &Spool<ReadCacheKey>,
+        key: ReadCacheKey,
         range: Range<u64>,
         fetch: impl Fn(Range<u64>) -> F,
     ) -> Option<Bytes> {
-        let timeout = TIMEOUT + Duration::from_secs((range.end - range.start) / BYTES_PER_SEC_MIN);
-        let loads = &*self.loads(key.repository);
+        let timeout = LOAD_TIMEOUT + Duration::from_secs((range.end - range.start) / BYTES_PER_SEC_MIN);
+        let loads = &*self.load_permits(key.repository);
         let fetch_in_turn = |range| {
             let response = fetch(range);
             async move {
@@ -211,12 +215,12 @@ impl ReadCache {
         tokio::time::timeout(timeout, spool.read(key, range, fetch_in_turn)).await.ok()?.ok()
     }
 
-    fn loads(&self, repository: RepositoryId) -> Arc<Semaphore> {
-        let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
+    fn load_permits(&self, repository: RepositoryId) -> Arc<Semaphore> {
+        let mut loads = self.load_permits.lock().unwrap_or_else(PoisonError::into_inner);
         loads.entry(repository).or_insert_with(|| Arc::new(Semaphore::new(LOADS_MAX))).clone()
     }
 
-    fn entries(&self) -> MutexGuard<'_, Entries> {
+    fn entries(&self) -> MutexGuard<'_, ReadCacheEntries> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -235,19 +239,19 @@ mod tests {
 
     use super::*;
 
-    fn key(index: u64) -> Key {
+    fn key(index: u64) -> ReadCacheKey {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
         let object = ObjectPrefix::Index(DomainId([1; 16])).object(name);
-        Key { repository: RepositoryId([1; 16]), epoch: 0, object, part: Part::Head }
+        ReadCacheKey { repository: RepositoryId([1; 16]), epoch: 0, object, part: CachedPart::Head }
     }
 
     /// Reads an entry while the storage would answer with `stored`, which takes a third of the cache.
-    async fn read(cache: &ReadCache, key: Key, stored: Option<u8>) -> Option<u8> {
+    async fn read(cache: &ReadCache, key: ReadCacheKey, stored: Option<u8>) -> Option<u8> {
         let load = async {
             tokio::task::yield_now().await;
-            stored.map(|value| Loaded { value, bytes: limits::READ_CACHE_BYTES_MAX / 3 })
+            stored.map(|value| LoadedValue { value, bytes: limits::READ_CACHE_BYTES_MAX / 3 })
         };
-        cache.get(key, load).await.map(|value| *value)
+        cache.get_or_load(key, load).await.map(|value| *value)
     }
 
     #[tokio::test]
@@ -255,7 +259,7 @@ mod tests {
         let clock = Arc::new(FakeClock::default());
         let cache = ReadCache::new(&Env { clock: clock.clone(), ..testkit::env(Arc::default()) });
         assert_eq!(join(read(&cache, key(1), Some(1)), read(&cache, key(1), Some(2))).await, (Some(1), Some(1)));
-        assert_eq!(read(&cache, Key { epoch: 1, ..key(1) }, None).await, None);
+        assert_eq!(read(&cache, ReadCacheKey { epoch: 1, ..key(1) }, None).await, None);
 
         clock.advance_ms(limits::READ_CACHE_SECS_MAX * 1000 - 1);
         assert_eq!(read(&cache, key(1), None).await, Some(1));
@@ -276,16 +280,16 @@ mod tests {
         let cache = ReadCache::new(&testkit::env(Arc::default()));
         let mut hanging = Vec::new();
         for index in 1..=LOADS_MAX as u64 {
-            let mut read = Box::pin(cache.get::<u8>(key(index), pending()));
+            let mut read = Box::pin(cache.get_or_load::<u8>(key(index), pending()));
             assert_eq!(read.as_mut().now_or_never(), None);
             hanging.push(read);
         }
-        let stored = || ready(Some(Loaded { value: 7_u8, bytes: 1 }));
-        let mut waiting = Box::pin(cache.get(key(0), stored()));
+        let stored = || ready(Some(LoadedValue { value: 7_u8, bytes: 1 }));
+        let mut waiting = Box::pin(cache.get_or_load(key(0), stored()));
         assert_eq!(waiting.as_mut().now_or_never(), None);
 
-        let elsewhere = Key { repository: RepositoryId([2; 16]), ..key(0) };
-        assert_eq!(cache.get(elsewhere, stored()).await, Some(Arc::new(7)));
+        let elsewhere = ReadCacheKey { repository: RepositoryId([2; 16]), ..key(0) };
+        assert_eq!(cache.get_or_load(elsewhere, stored()).await, Some(Arc::new(7)));
         hanging.clear();
         assert_eq!(waiting.await, Some(Arc::new(7)));
     }

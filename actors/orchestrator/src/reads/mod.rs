@@ -31,78 +31,82 @@ use protocol::{
 };
 use repo::spool::Spool;
 
-pub use self::cache::{Key, Loaded, Part, ReadCache};
+pub use self::cache::{CachedPart, LoadedValue, ReadCache, ReadCacheKey};
 use crate::context::Context;
 
 /// The way in which the work for one client reads. Clones have the same share.
 #[derive(Clone)]
-pub struct Reads {
+pub struct ClientReads {
     cache: Option<ReadCache>,
     /// It is chosen at the first read, because most turns read nothing.
-    spool: Arc<OnceLock<Arc<Spool<Key>>>>,
+    spool: Arc<OnceLock<Arc<Spool<ReadCacheKey>>>>,
     /// The bytes that were read of the current snapshot. None if the work has no share to keep within.
-    spent: Option<Arc<AtomicUsize>>,
+    spent_bytes: Option<Arc<AtomicUsize>>,
 }
 
-impl Reads {
+impl ClientReads {
     /// Sends every read to the storage.
     pub fn direct() -> Self {
-        Self { cache: None, spool: Arc::default(), spent: None }
+        Self { cache: None, spool: Arc::default(), spent_bytes: None }
     }
 
     /// For a request, which reuses only what it has read itself.
     pub fn unshared(env: &env::Env) -> Self {
-        Self::alone(ReadCache::new(env))
+        Self::without_share(ReadCache::new(env))
     }
 
     /// For work that runs beside that of other clients.
     pub fn with_share(cache: ReadCache) -> Self {
-        Self { cache: Some(cache), spool: Arc::default(), spent: Some(Arc::default()) }
+        Self { cache: Some(cache), spool: Arc::default(), spent_bytes: Some(Arc::default()) }
     }
 
     /// For work that may use all of its task's memory.
-    pub fn alone(cache: ReadCache) -> Self {
-        Self { cache: Some(cache), spool: Arc::default(), spent: None }
+    pub fn without_share(cache: ReadCache) -> Self {
+        Self { cache: Some(cache), spool: Arc::default(), spent_bytes: None }
     }
 
-    pub fn has_share(&self) -> bool {
-        self.spent.is_some()
+    pub fn has_memory_share(&self) -> bool {
+        self.spent_bytes.is_some()
     }
 
     /// Counts memory against the share, and fails if that is exceeded.
-    pub fn spend(&self, bytes: usize) -> Result<(), Failure> {
-        if let Some(spent) = &self.spent {
+    pub fn charge_memory(&self, bytes: usize) -> Result<(), Failure> {
+        if let Some(spent) = &self.spent_bytes {
             spent.fetch_add(bytes, Relaxed);
         }
-        if self.is_exceeded() { Err(Failure::retry("a large snapshot waits for its turn")) } else { Ok(()) }
+        if self.is_share_exceeded() { Err(Failure::retry("a large snapshot waits for its turn")) } else { Ok(()) }
     }
 
     /// Whether the work has to be repeated alone.
-    pub fn is_exceeded(&self) -> bool {
-        let share = || probe::limit(Limit::JobShareBytes, limits::JOB_SHARE_BYTES_MAX);
-        self.spent.as_ref().is_some_and(|spent| spent.load(Relaxed) > share())
+    pub fn is_share_exceeded(&self) -> bool {
+        let share = || probe::limit(Limit::JobShareBytes, limits::TASK_SHARE_BYTES_MAX);
+        self.spent_bytes.as_ref().is_some_and(|spent| spent.load(Relaxed) > share())
     }
 
     /// Renews the share, because the memory of the previous snapshot is free again.
-    pub fn begin_snapshot(&self) {
-        if let Some(spent) = &self.spent {
+    pub fn renew_share(&self) {
+        if let Some(spent) = &self.spent_bytes {
             spent.store(0, Relaxed);
         }
     }
 
     /// Reads through the cache, if there is one. `load` must have no side effects. None says nothing about the object.
-    pub async fn cached<T>(&self, key: Option<Key>, load: impl Future<Output = Option<Loaded<T>>>) -> Option<Arc<T>>
+    pub async fn cached<T>(
+        &self,
+        key: Option<ReadCacheKey>,
+        load: impl Future<Output = Option<LoadedValue<T>>>,
+    ) -> Option<Arc<T>>
     where
         T: Any + Send + Sync,
     {
-        self.cache.as_ref()?.get(key?, load).await
+        self.cache.as_ref()?.get_or_load(key?, load).await
     }
 
     /// Reads a range through the spool, if there is one. The bytes are not verified, and None says nothing about the
     /// object.
     pub async fn spooled<F: Future<Output = Option<Bytes>>>(
         &self,
-        key: Option<Key>,
+        key: Option<ReadCacheKey>,
         range: Range<u64>,
         fetch: impl Fn(Range<u64>) -> F,
     ) -> Option<Bytes> {
@@ -111,24 +115,24 @@ impl Reads {
         let key = key?;
         match spool.get(key, range.clone()) {
             Some(bytes) => Some(bytes),
-            None => Box::pin(cache.read(spool, key, range, fetch)).await,
+            None => Box::pin(cache.read_through_spool(spool, key, range, fetch)).await,
         }
     }
 
     /// Whether `spooled` needs no request for this range.
-    pub fn is_spooled(&self, key: Option<Key>, range: Range<u64>) -> bool {
-        self.spool.get().zip(key).is_some_and(|(spool, key)| spool.has(key, range))
+    pub fn is_spooled(&self, key: Option<ReadCacheKey>, range: Range<u64>) -> bool {
+        self.spool.get().zip(key).is_some_and(|(spool, key)| spool.contains(key, range))
     }
 
     /// A tree node that an earlier turn has read. The bytes are not verified, and say nothing about the storage.
-    pub async fn kept_node(&self, id: &ChunkId) -> Option<Bytes> {
-        self.cache.as_ref()?.nodes().node(&id.0).await
+    pub async fn cached_node(&self, id: &ChunkId) -> Option<Bytes> {
+        self.cache.as_ref()?.node_cache().node(&id.0).await
     }
 
     /// Keeps a verified tree node for later turns.
-    pub fn keep_node(&self, id: &ChunkId, encrypted: &[u8]) {
+    pub fn cache_node(&self, id: &ChunkId, encrypted: &[u8]) {
         if let Some(cache) = &self.cache {
-            cache.nodes().insert_node(id.0, encrypted);
+            cache.node_cache().insert_node(id.0, encrypted);
         }
     }
 
@@ -138,16 +142,16 @@ impl Reads {
         let key = {
             let ledger = context.log.ledger().read();
             let domain = ledger.enrollment(&snapshot.client)?.domain;
-            Key::of(&ledger, (snapshot.repository, domain), object, Part::Commit)
+            ReadCacheKey::of(&ledger, (snapshot.repository, domain), object, CachedPart::Commit)
         };
         let load = async {
-            let store = context.secrets.store(&snapshot.repository).ok()?;
+            let store = context.secrets.primary_store(&snapshot.repository).ok()?;
             let bytes = store.get(&object.to_string(), limits::COMMIT_BYTES_MAX).await.ok()?;
             if Sha256::of(&bytes) != object.name.hash {
                 return None;
             }
             let keys = context.log.ledger().read().commit_keys(&snapshot.client);
-            Some(Loaded { value: CommitObject::open(&bytes, &keys).ok()?, bytes: bytes.len() })
+            Some(LoadedValue { value: CommitObject::verify(&bytes, &keys).ok()?, bytes: bytes.len() })
         };
         self.cached(key, load).await
     }

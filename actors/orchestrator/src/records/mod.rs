@@ -7,8 +7,8 @@ mod exchange;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_net::{Peers, db, db::Db, shared::Shared, tasks::Tasks};
-use control::records::{RecordSet, Sifted, reconcile::Direction};
+use actors_net::{PeerDialer, db, db::Db, shared::SingleWriter, tasks::TaskGroup};
+use control::records::{DiskChanges, RecordSet, reconcile::ScanDirection};
 use env::{Blocking, Env, run_blocking};
 use protocol::{
     codec,
@@ -25,9 +25,9 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort};
 use redb::{Durability, ReadableTable, TableDefinition};
 use tokio::sync::watch;
 
-use self::exchange::Exchange;
+use self::exchange::RecordExchange;
 
-const DATABASE: db::What = db::What {
+const DATABASE: db::DbSpec = db::DbSpec {
     name: "records",
     remedy: "stop this node, move the file away and start the node again; it then fetches the records from the other \
              orchestrators. If this is the only orchestrator, restore the data directory from a copy",
@@ -37,29 +37,36 @@ const RECORDS: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("rec
 
 /// A handle to the records. Clones are cheap.
 #[derive(Clone)]
-pub struct Records {
-    set: Shared<RecordSet>,
+pub struct RecordStore {
+    set: SingleWriter<RecordSet>,
     cluster: ClusterId,
     blocking: Arc<dyn Blocking>,
-    actor: ActorRef<Message>,
+    actor: ActorRef<RecordStoreMessage>,
     changed: watch::Receiver<u64>,
 }
 
-impl Records {
+impl RecordStore {
     /// Starts the actor with the loaded records.
     pub async fn start(
         env: &Env,
-        loaded: Loaded,
+        loaded: LoadedRecords,
         me: NodeId,
-        peers: Peers,
+        peers: PeerDialer,
         supervisor: &ActorCell,
     ) -> Result<Self, Failure> {
         let (change, changed) = watch::channel(0);
-        let Loaded { set, database, cluster } = loaded;
-        let state =
-            State { set: set.clone(), database, me, peers, exchanging: BTreeSet::new(), change, tasks: Tasks::new() };
+        let LoadedRecords { set, database, cluster } = loaded;
+        let state = RecordStoreState {
+            set: set.clone(),
+            database,
+            me,
+            peers,
+            exchanging: BTreeSet::new(),
+            change_count: change,
+            tasks: TaskGroup::new(),
+        };
         let blocking = env.blocking.clone();
-        let keeper = Keeper { cluster, blocking: blocking.clone(), changed: changed.clone() };
+        let keeper = RecordStoreActor { cluster, blocking: blocking.clone(), changed: changed.clone() };
         let (actor, _) = Actor::spawn_linked(None, keeper, state, supervisor.clone())
             .await
             .map_err(|error| Failure::internal(format!("cannot start the record store: {error}")))?;
@@ -67,7 +74,7 @@ impl Records {
     }
 
     /// The set, for readers.
-    pub fn set(&self) -> &Shared<RecordSet> {
+    pub fn set(&self) -> &SingleWriter<RecordSet> {
         &self.set
     }
 
@@ -77,35 +84,35 @@ impl Records {
     }
 
     /// Verifies untrusted records. Fails if any is invalid.
-    pub fn open(&self, records: Vec<SignedRecord>) -> Result<Vec<Record>, Failure> {
-        open(records, &self.cluster)
+    pub fn verify(&self, records: Vec<SignedRecord>) -> Result<Vec<Record>, Failure> {
+        verify_records(records, &self.cluster)
     }
 
     /// Adds records. They are on disk when this returns.
     pub async fn insert(&self, records: Vec<Record>) -> Result<(), Failure> {
-        ractor::call!(self.actor, |reply| Message::Insert(records, reply))
+        ractor::call!(self.actor, |reply| RecordStoreMessage::Insert(records, reply))
             .map_err(|_| Failure::retry("the record store is restarting on this orchestrator: try again"))?
     }
 
     /// Verifies and adds a peer's records, all or none. Only new records are verified, on a blocking thread.
     #[env::boxed]
-    pub async fn take(&self, mut records: Vec<SignedRecord>) -> Result<(), Failure> {
+    pub async fn verify_and_insert(&self, mut records: Vec<SignedRecord>) -> Result<(), Failure> {
         {
             let set = self.set.read();
             records.retain(|signed| set.get(&signed.hash()).is_none());
         }
         let cluster = self.cluster;
-        let records = run_blocking(&*self.blocking, move || open(records, &cluster)).await?;
+        let records = run_blocking(&*self.blocking, move || verify_records(records, &cluster)).await?;
         if records.is_empty() { Ok(()) } else { self.insert(records).await }
     }
 
     /// Answers a peer that compares its records with those here.
-    pub fn answer(&self, call: &wire::Reconcile) -> Result<Vec<Part>, Failure> {
+    pub fn answer_reconcile(&self, call: &wire::Reconcile) -> Result<Vec<Part>, Failure> {
         self.set.read().by_hash().answer(&call.probes)
     }
 
     /// Gives a peer the records that it asks for.
-    pub fn give(&self, call: &wire::Fetch) -> Result<Vec<SignedRecord>, Failure> {
+    pub fn answer_fetch(&self, call: &wire::Fetch) -> Result<Vec<SignedRecord>, Failure> {
         if call.hashes.len() > limits::RECORDS_PER_FRAME_MAX {
             return Err(Failure::invalid(format!("a request for {} records exceeds the limit", call.hashes.len())));
         }
@@ -114,26 +121,26 @@ impl Records {
 
     /// Starts reconciling these ranges with a peer, unless an exchange with it is in progress.
     pub fn reconcile(&self, peer: NodeId, ranges: Vec<Prefix>) {
-        let _ = self.actor.cast(Message::Reconcile(peer, ranges));
+        let _ = self.actor.cast(RecordStoreMessage::Reconcile(peer, ranges));
     }
 }
 
-fn open(records: Vec<SignedRecord>, cluster: &ClusterId) -> Result<Vec<Record>, Failure> {
+fn verify_records(records: Vec<SignedRecord>, cluster: &ClusterId) -> Result<Vec<Record>, Failure> {
     if records.len() > limits::RECORDS_PER_FRAME_MAX {
         return Err(Failure::invalid(format!("a batch of {} records exceeds the limit", records.len())));
     }
-    records.into_iter().map(|signed| Ok(Record::open(signed, cluster)?)).collect()
+    records.into_iter().map(|signed| Ok(Record::verify(signed, cluster)?)).collect()
 }
 
 /// The records as read from disk, before the actor runs.
-pub struct Loaded {
+pub struct LoadedRecords {
     /// The set.
-    pub set: Shared<RecordSet>,
+    pub set: SingleWriter<RecordSet>,
     database: Db,
     cluster: ClusterId,
 }
 
-impl Loaded {
+impl LoadedRecords {
     /// Reads the records of the cluster with this root key.
     pub async fn load(env: &Env, root: PublicKey) -> Result<Self, Failure> {
         let cluster = ClusterId::of_root(&root);
@@ -143,7 +150,7 @@ impl Loaded {
             for entry in transaction.open_table(RECORDS)?.iter()? {
                 let (hash, bytes) = entry?;
                 let record = codec::decode::<SignedRecord>("record", bytes.value())
-                    .and_then(|signed| Record::reopen(signed, &cluster))
+                    .and_then(|signed| Record::decode_trusted(signed, &cluster))
                     .map_err(|error| redb::Error::Corrupted(error.to_string()))?;
                 if record.hash().0 != *hash.value() {
                     return Err(redb::Error::Corrupted("a record does not match its hash".into()));
@@ -154,56 +161,60 @@ impl Loaded {
         };
         // A write transaction, since the first one makes the table.
         let set = database.write(Durability::Immediate, read).await.map_err(|error| database.failure(&error))?;
-        Ok(Self { set: Shared::new(set), database, cluster })
+        Ok(Self { set: SingleWriter::new(set), database, cluster })
     }
 }
 
-pub enum Message {
+pub enum RecordStoreMessage {
     Insert(Vec<Record>, RpcReplyPort<Result<(), Failure>>),
     Reconcile(NodeId, Vec<Prefix>),
     Reconciled(NodeId),
 }
 
-struct Keeper {
+struct RecordStoreActor {
     cluster: ClusterId,
     blocking: Arc<dyn Blocking>,
     changed: watch::Receiver<u64>,
 }
 
-struct State {
-    set: Shared<RecordSet>,
+struct RecordStoreState {
+    set: SingleWriter<RecordSet>,
     database: Db,
     me: NodeId,
-    peers: Peers,
+    peers: PeerDialer,
     /// The peers with which an exchange is under way.
     exchanging: BTreeSet<NodeId>,
-    change: watch::Sender<u64>,
-    tasks: Tasks,
+    change_count: watch::Sender<u64>,
+    tasks: TaskGroup,
 }
 
-impl Actor for Keeper {
-    type Msg = Message;
-    type State = State;
-    type Arguments = State;
+impl Actor for RecordStoreActor {
+    type Msg = RecordStoreMessage;
+    type State = RecordStoreState;
+    type Arguments = RecordStoreState;
 
-    async fn pre_start(&self, _: ActorRef<Message>, state: State) -> Result<State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        _: ActorRef<RecordStoreMessage>,
+        state: RecordStoreState,
+    ) -> Result<RecordStoreState, ActorProcessingErr> {
         Ok(state)
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<Message>,
-        message: Message,
-        state: &mut State,
+        myself: ActorRef<RecordStoreMessage>,
+        message: RecordStoreMessage,
+        state: &mut RecordStoreState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            Message::Insert(records, reply) => {
-                state.keep(records).await?;
+            RecordStoreMessage::Insert(records, reply) => {
+                state.persist(records).await?;
                 let _ = reply.send(Ok(()));
             }
-            Message::Reconcile(peer, ranges) => {
+            RecordStoreMessage::Reconcile(peer, ranges) => {
                 if state.exchanging.insert(peer) {
-                    let records = Records {
+                    let records = RecordStore {
                         set: state.set.clone(),
                         cluster: self.cluster,
                         blocking: self.blocking.clone(),
@@ -211,25 +222,25 @@ impl Actor for Keeper {
                         changed: self.changed.clone(),
                     };
                     // Both peers may start at once. Opposite directions keep them from duplicating work.
-                    let direction = if state.me < peer { Direction::Up } else { Direction::Down };
-                    let exchange = Exchange { records, peers: state.peers.clone(), peer };
+                    let direction = if state.me < peer { ScanDirection::Up } else { ScanDirection::Down };
+                    let exchange = RecordExchange { records, peers: state.peers.clone(), peer };
                     state.tasks.spawn(async move {
                         exchange.run(ranges, direction).await;
-                        let _ = myself.cast(Message::Reconciled(peer));
+                        let _ = myself.cast(RecordStoreMessage::Reconciled(peer));
                     });
                 }
             }
-            Message::Reconciled(peer) => _ = state.exchanging.remove(&peer),
+            RecordStoreMessage::Reconciled(peer) => _ = state.exchanging.remove(&peer),
         }
         Ok(())
     }
 }
 
-impl State {
+impl RecordStoreState {
     /// Writes records that are new to disk, then adds them to the set. A failed write
     /// ends the actor.
-    async fn keep(&mut self, records: Vec<Record>) -> Result<(), ActorProcessingErr> {
-        let Sifted { fresh, replaced } = self.set.read().sift(records);
+    async fn persist(&mut self, records: Vec<Record>) -> Result<(), ActorProcessingErr> {
+        let DiskChanges { to_write: fresh, to_delete: replaced } = self.set.read().plan_insert(records);
         if fresh.is_empty() {
             return Ok(());
         }
@@ -248,7 +259,7 @@ impl State {
         let written = self.database.write(Durability::Immediate, write).await;
         written.map_err(|error| self.database.failure(&error).message)?;
         self.set.write(|set| set.insert_all(fresh));
-        self.change.send_modify(|count| *count += 1);
+        self.change_count.send_modify(|count| *count += 1);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::{Standing, access::authorization::may_see, health::verdict::without_texts};
+use control::{CallerRole, access::authorization::may_see_records, health::verdict::without_texts};
 use protocol::{
     failure::Failure,
     ids::{NodeId, PublicKey, TokenId},
@@ -13,20 +13,20 @@ use protocol::{
 };
 
 use crate::{
-    consensus::unexpected,
+    consensus::unexpected_result,
     context::Context,
     health,
-    requests::{Caller, client_status, not_here_yet},
+    requests::{AuthorizedCaller, client_status, not_caught_up},
 };
 
 /// Stores an admin's records, pushes them to the other orchestrators, and queues them for the audit trail. If they
 /// include a keyset, it fails with `Retry` unless a majority has stored them.
-pub async fn submit(
+pub async fn submit_records(
     context: &Context,
     naming_lock: &tokio::sync::Mutex<()>,
     call: wire::Submit,
 ) -> Result<(), Failure> {
-    let records = context.records.open(call.records)?;
+    let records = context.records.verify(call.records)?;
     let is_audited = |record: &&Record| {
         !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_) | Payload::Policy(_))
     };
@@ -36,13 +36,13 @@ pub async fn submit(
     let has_keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
     let naming_guard = naming_lock.lock().await;
     check_names(context, &records)?;
-    super::copies::check_records(context, &records).await?;
+    super::copies::check_location_changes(context, &records).await?;
     context.records.insert(records).await?;
     drop(naming_guard);
-    context.acts.note(to_audit);
+    context.audit_queue.enqueue(to_audit);
     // The next request may go to any orchestrator, so push to all reachable ones first. The others pull later.
     let (response, ()) =
-        tokio::join!(context.peers.broadcast(push), context.acts.try_flush(&context.log, context.records.set()));
+        tokio::join!(context.peers.broadcast(push), context.audit_queue.try_flush(&context.log, context.records.set()));
     // The count includes this orchestrator.
     let stored_count = response.len() + 1;
     // The next keyset is made from this one, so it must not be lost with one disk.
@@ -61,7 +61,7 @@ pub async fn submit(
 fn check_names(context: &Context, records: &[Record]) -> Result<(), Failure> {
     let set = context.records.set().read();
     let ledger = context.log.ledger().read();
-    if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+    if ledger.is_importing() || context.awaits_rebuild(&ledger) {
         return Ok(());
     }
     records.iter().try_for_each(|record| set.check_name_is_free(record))
@@ -70,12 +70,12 @@ fn check_names(context: &Context, records: &[Record]) -> Result<(), Failure> {
 /// Rejects records that would be dropped because of their author, so that the sender gets an error.
 fn check_authors(context: &Context, records: &[Record]) -> Result<(), Failure> {
     let set = context.records.set().read();
-    let (number, keyset) = set.keyset().ok_or_else(not_here_yet)?;
+    let (number, keyset) = set.keyset().ok_or_else(not_caught_up)?;
     // Admins relay the address records that orchestrators sign themselves. The author may have been removed since.
     let is_own =
         |record: &Record| matches!(record.subject(), Subject::Address(node) if NodeId::of_key(record.author()) == node);
     let acts: Vec<Record> = records.iter().filter(|record| !is_own(record)).cloned().collect();
-    let Some(refused) = set.refused(&acts) else { return Ok(()) };
+    let Some(refused) = set.first_refused(&acts) else { return Ok(()) };
     let is_admin = keyset.admins.iter().any(|admin| admin.key == *refused.author());
     Err(match refused.payload() {
         Payload::Unknown(..) => {
@@ -94,14 +94,15 @@ fn check_authors(context: &Context, records: &[Record]) -> Result<(), Failure> {
 /// machine. A machine gets its health without the texts, which may be about other machines.
 pub async fn list_clients(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: &wire::ListClients,
 ) -> Result<wire::Page<wire::ClientStatus>, Failure> {
-    context.log.sync().await?;
-    let calling_machine = if let Standing::Client(client) = caller.standing { Some(client) } else { None };
-    let mut judge = health::judge(context);
+    context.log.catch_up().await?;
+    let calling_machine = if let CallerRole::Client(client) = caller.standing { Some(client) } else { None };
+    let mut judge = health::judge_with_copies(context);
     let now = context.now();
-    let connected_keys: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
+    let connected_keys: BTreeSet<PublicKey> =
+        context.connections.bytes_by_connection().into_iter().map(|(key, _)| key).collect();
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let status = |enrollment: &Enrollment| {
@@ -111,7 +112,7 @@ pub async fn list_clients(
         let health = judge.health(&records, &ledger, enrollment, now).map(|(health, _)| health);
         let activity = summaries.activity(&ledger, &enrollment.client, health.as_ref(), now);
         if let Some(health) = health {
-            let health = health::progress::add_to(health, context, &enrollment.client);
+            let health = health::progress::add_to_health(health, context, &enrollment.client);
             let health = if calling_machine.is_some() { without_texts(health) } else { health };
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
@@ -123,7 +124,7 @@ pub async fn list_clients(
         status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
         status
     };
-    let only_visible_client = calling_machine.or(caller.owns());
+    let only_visible_client = calling_machine.or(caller.owned_client());
     Ok(match only_visible_client {
         Some(own) => {
             let enrollment = if call.after < Some(own) { ledger.enrollment(&own) } else { None };
@@ -134,7 +135,7 @@ pub async fn list_clients(
 }
 
 pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let refused: BTreeMap<_, _> = ledger.refused_redemptions().collect();
@@ -143,9 +144,9 @@ pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<w
         name: terms.name.clone(),
         domain: terms.domain,
         uses: terms.uses,
-        redeemed: ledger.uses_of(terms),
+        redeemed: ledger.token_use_count(terms),
         expires: terms.expires,
-        revoked: records.token_revoked(&terms.token),
+        revoked: records.is_token_revoked(&terms.token),
         refused: refused.get(&terms.token).map(|refusals| wire::TokenRefusals {
             count: refusals.count,
             last_at: refusals.last_at,
@@ -158,7 +159,11 @@ pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<w
 
 /// Returns one page of the records that the caller may see. With `call.all`, it includes those that lost against
 /// another record of their subject. Storage credentials are returned only if the call names their subjects.
-pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecords) -> wire::Page<SignedRecord> {
+pub fn get_records(
+    context: &Context,
+    caller: &AuthorizedCaller<'_>,
+    call: &wire::GetRecords,
+) -> wire::Page<SignedRecord> {
     let records = context.records.set().read();
     let is_after_cursor = |record: &&Record| match call.after {
         Some(after) if call.all => record.subject_and_author() > after,
@@ -167,7 +172,8 @@ pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecor
         None => true,
     };
     let page = |candidates: &mut dyn Iterator<Item = &Record>| {
-        let visible = candidates.filter(is_after_cursor).filter(|record| may_see(&caller.standing, &record.subject()));
+        let visible =
+            candidates.filter(is_after_cursor).filter(|record| may_see_records(&caller.standing, &record.subject()));
         wire::Page::of(visible.map(|record| record.signed().clone()))
     };
 
@@ -185,7 +191,7 @@ pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecor
 
     let subjects: BTreeSet<Subject> = call.subjects.iter().copied().collect();
     if call.all {
-        page(&mut subjects.into_iter().flat_map(|subject| records.about(subject)))
+        page(&mut subjects.into_iter().flat_map(|subject| records.all_about(subject)))
     } else {
         page(&mut subjects.iter().filter_map(|subject| records.winner(subject)))
     }
@@ -194,7 +200,7 @@ pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecor
 pub async fn set_time(context: &Context, call: wire::SetTime) -> Result<UnixMillis, Failure> {
     match context.log.propose(Command::SetTime { check: call.check }).await? {
         Applied::TimeSet(decided) => Ok(decided),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
@@ -202,11 +208,11 @@ pub async fn set_time(context: &Context, call: wire::SetTime) -> Result<UnixMill
 pub async fn commit_rebuild_step(context: &Context, command: Command) -> Result<u64, Failure> {
     match context.log.propose(command).await? {
         Applied::Imported(count) => Ok(count),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
 pub async fn list_audit(context: &Context, call: &wire::ListAudit) -> Result<wire::Page<AuditEntry>, Failure> {
-    context.log.sync().await?;
-    Ok(wire::Page::of(context.log.ledger().read().audit(call.after).cloned()))
+    context.log.catch_up().await?;
+    Ok(wire::Page::of(context.log.ledger().read().audit_entries_after(call.after).cloned()))
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control::commits::check::{self, ReadCommit};
+use control::commits::check::{self, VerifiedCommit};
 use env::store::StoreError;
 use protocol::{
     failure::{Code, Failure},
@@ -14,9 +14,9 @@ use protocol::{
 use tokio::sync::Semaphore;
 
 use crate::{
-    consensus::unexpected,
+    consensus::unexpected_result,
     context::Context,
-    requests::{Busy, Caller, await_cluster_version, checked, not_here_yet},
+    requests::{AuthorizedCaller, BusyClients, await_cluster_version, check_or_catch_up, not_caught_up},
 };
 
 /// The timeout for a storage request, well below the caller's timeout for the commit.
@@ -27,53 +27,53 @@ const READS_IN_FLIGHT: usize = 8;
 
 /// Limits concurrent reads of commit objects, which can be large.
 #[derive(Clone)]
-pub struct Reading {
+pub struct CommitReadLimits {
     permits: Arc<Semaphore>,
     /// The clients with a read in progress.
-    clients: Busy,
+    busy_clients: BusyClients,
 }
 
-impl Default for Reading {
+impl Default for CommitReadLimits {
     fn default() -> Self {
-        Self { permits: Arc::new(Semaphore::new(READS_IN_FLIGHT)), clients: Busy::default() }
+        Self { permits: Arc::new(Semaphore::new(READS_IN_FLIGHT)), busy_clients: BusyClients::default() }
     }
 }
 
 /// Reads a commit object, and commits its snapshot to the ledger.
 pub async fn commit(
     context: &Context,
-    read_limits: &Reading,
-    caller: &Caller<'_>,
+    read_limits: &CommitReadLimits,
+    caller: &AuthorizedCaller<'_>,
     call: wire::Commit,
 ) -> Result<SnapshotId, Failure> {
     let client = caller.client()?;
     let commit_key = {
         let ledger = context.log.ledger().read();
-        ledger.enrollment(&client).map(|enrollment| enrollment.keys.commit).ok_or_else(not_here_yet)?
+        ledger.enrollment(&client).map(|enrollment| enrollment.keys.commit).ok_or_else(not_caught_up)?
     };
     context.log.check_clock()?;
-    checked(context, || check_lease(context, &client, &call)).await?;
+    check_or_catch_up(context, || check_lease(context, &client, &call)).await?;
 
     let path = protocol::names::ObjectPrefix::Snapshot(client).object(call.commit.object).to_string();
     if !is_lease_open(context, &call) {
         // This replica may not have applied the grant yet.
-        context.log.sync().await?;
+        context.log.catch_up().await?;
         if !is_lease_open(context, &call) {
             return late_commit(context, &client, &call, &path).await;
         }
     }
 
-    let store = context.secrets.store(&call.repository)?;
+    let store = context.secrets.primary_store(&call.repository)?;
     let read = {
         // Read one commit at a time for each client, so that a single client cannot take all permits.
-        let _client_guard = read_limits.clients.begin(client)?;
+        let _client_guard = read_limits.busy_clients.try_begin(client)?;
         let shutting_down = |_| Failure::retry("this orchestrator is shutting down");
         let _permit = read_limits.permits.acquire().await.map_err(shutting_down)?;
         let bytes = with_retries(|| store.get(&path, limits::COMMIT_BYTES_MAX)).await?;
-        ReadCommit::of(&bytes, &[commit_key])?
+        VerifiedCommit::of(&bytes, &[commit_key])?
     };
-    let expected = check::Expected { client: &client, repository: &call.repository, claimed: &call.commit };
-    check::agree(expected, &read)?;
+    let expected = check::ExpectedCommit { client: &client, repository: &call.repository, claimed: &call.commit };
+    check::check_matches(expected, &read)?;
 
     let command = match read.imported {
         None => Command::Commit { client, commit: call.commit },
@@ -84,7 +84,7 @@ pub async fn commit(
     };
     match caller.propose(context, command).await? {
         Applied::Committed(snapshot) => Ok(snapshot),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
@@ -98,7 +98,7 @@ async fn late_commit(
     let snapshot = context.log.ledger().read().late_commit_outcome(client, &call.commit)?;
 
     // A retried commit must not succeed if its object has been lost since.
-    let store = context.secrets.store(&call.repository)?;
+    let store = context.secrets.primary_store(&call.repository)?;
     let len = with_retries(|| store.head(path)).await?;
     // A power loss may have left an empty object.
     if len > 0 { Ok(snapshot) } else { Err(commit_missing()) }

@@ -14,21 +14,22 @@ use protocol::{
 use crate::{
     configurations,
     context::Context,
-    requests::{Caller, domain_of, not_here_yet},
+    requests::{AuthorizedCaller, domain_of, not_caught_up},
 };
 
 /// The part of the caller's timeout that is reserved for delivering the reply.
-const MARGIN: Duration = Duration::from_secs(5);
+const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
 /// The records that a client needs. A caller that is not a member, or whose own records cannot be assembled, gets only
 /// those for restores.
-pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRecord>, Failure> {
+pub fn configure(context: &Context, caller: &AuthorizedCaller<'_>) -> Result<Vec<SignedRecord>, Failure> {
     let client = caller.reads_as()?;
     let domain = domain_of(context, &client)?;
-    let mut to_send = configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)?;
+    let mut to_send =
+        configurations::domain_records(&domain, &context.records.set().read()).ok_or_else(not_caught_up)?;
     let is_member = caller.standing.client().is_some();
     if is_member {
-        match of_member(context, &client) {
+        match member_records(context, &client) {
             Ok(own) => return Ok([to_send, own].concat()),
             Err(failure) => {
                 tracing::debug!(%failure, "sending a client only the configuration for restores, without a policy")
@@ -38,7 +39,8 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     // The index lets a member detect a missing policy.
-    let subjects = configurations::storages(&domain, &records, &ledger).chain(is_member.then_some(Subject::Policies));
+    let subjects =
+        configurations::other_storages(&domain, &records, &ledger).chain(is_member.then_some(Subject::Policies));
     to_send.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
     Ok(to_send)
 }
@@ -47,21 +49,22 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
 /// nothing changes before the wait ends.
 pub async fn watch(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: &wire::Watch,
 ) -> Result<Option<Vec<SignedRecord>>, Failure> {
     let client = caller.client()?;
     let domain = domain_of(context, &client)?;
-    let mut common = context.configurations.follow(domain, &context.records.set().read());
-    let mut fleet = context.configurations.follow_fleet();
+    let mut common = context.configurations.subscribe_domain(domain, &context.records.set().read());
+    let mut fleet = context.configurations.subscribe_fleet();
     // Wait for 50 to 100% of the timeout, so that clients notified together do not poll again together.
-    let half = caller.incoming.timeout.saturating_sub(MARGIN) / 2;
+    let half = caller.incoming.timeout.saturating_sub(REPLY_MARGIN) / 2;
     let wait = half + context.env.rng.jitter(half);
     let next_change = async {
         loop {
             let newest = common.borrow_and_update().clone();
-            let to_send =
-                newest.zip(of_member(context, &client).ok()).map(|(common, own)| [&common.records[..], &own].concat());
+            let to_send = newest
+                .zip(member_records(context, &client).ok())
+                .map(|(common, own)| [&common.records[..], &own].concat());
             if let Some(to_send) = to_send.filter(|to_send| wire::Watch::edition(to_send) != call.seen) {
                 return Ok(to_send);
             }
@@ -75,9 +78,9 @@ pub async fn watch(
     tokio::time::timeout(wait, next_change).await.ok().transpose()
 }
 
-fn of_member(context: &Context, client: &ClientId) -> Result<Vec<SignedRecord>, Failure> {
+fn member_records(context: &Context, client: &ClientId) -> Result<Vec<SignedRecord>, Failure> {
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let enrollment = ledger.enrollment(client).ok_or_else(not_here_yet)?;
-    configurations::of_member(enrollment, &records, &ledger, context.env.clock.now())
+    let enrollment = ledger.enrollment(client).ok_or_else(not_caught_up)?;
+    configurations::member_records(enrollment, &records, &ledger, context.env.clock.now())
 }

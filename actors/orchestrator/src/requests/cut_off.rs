@@ -9,7 +9,7 @@ use protocol::{failure::Failure, ids::RepositoryId};
 use crate::{context::Context, health::status::PROBE_TIMEOUT};
 
 /// The time after which a request is slow enough to justify another one to the storage.
-const SLOW: Duration = Duration::from_secs(2);
+const SLOW_REQUEST: Duration = Duration::from_secs(2);
 
 /// Runs idempotent work that reads a storage and needs a quorum.
 pub async fn unless_cut_off<T>(
@@ -20,17 +20,17 @@ pub async fn unless_cut_off<T>(
     tokio::select! {
         biased;
         done = context.log.unless_cut_off(work) => done,
-        failure = Box::pin(silent_storage(context, repository)) => Err(failure),
+        failure = Box::pin(until_storage_silent(context, repository)) => Err(failure),
     }
 }
 
 /// Returns a failure if, after `SLOW_REQUEST`, a request for the storage's marker times out too. Otherwise it never
 /// returns, and neither does it on an only orchestrator, since the client has no other to try.
-async fn silent_storage(context: &Context, repository: RepositoryId) -> Failure {
-    context.env.clock.sleep(SLOW).await;
+async fn until_storage_silent(context: &Context, repository: RepositoryId) -> Failure {
+    context.env.clock.sleep(SLOW_REQUEST).await;
     if !context.peers.others().is_empty()
         && let Ok(store) = context.secrets.verified_store(&repository)
-        && tokio::time::timeout(PROBE_TIMEOUT, store.marker()).await.is_err()
+        && tokio::time::timeout(PROBE_TIMEOUT, store.refresh_marker()).await.is_err()
     {
         return Failure::retry("the storage does not answer this orchestrator: try again, or try another orchestrator");
     }

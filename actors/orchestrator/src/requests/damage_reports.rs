@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use control::access::tickets;
 use futures_util::future::try_join;
 use protocol::{
@@ -23,16 +23,16 @@ use protocol::{
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
-    consensus::unexpected,
+    consensus::unexpected_result,
     context::Context,
     damage::{
         in_copies,
-        inventory::{self, CheckHistory},
-        prefetch::Prefetcher,
+        inventory::{self, InventoryHistory},
+        prefetch::InventoryPrefetcher,
     },
-    index::{store::DomainStore, suspect_quota::Charged},
-    requests::{Busy, Caller, check_repository, checked, not_here_yet},
-    scrubber::Verdict,
+    index::{store::DomainStore, suspect_quota::SuspectQuotas},
+    requests::{AuthorizedCaller, BusyClients, check_or_catch_up, check_repository, not_caught_up},
+    scrubber::ScrubVerdict,
 };
 
 /// The limit on concurrent scrubs.
@@ -43,33 +43,33 @@ const SCRUBS_IN_FLIGHT: usize = 2;
 pub struct ReportScrubs {
     permits: Arc<Semaphore>,
     /// The clients with a report in progress.
-    clients: Busy,
+    busy_clients: BusyClients,
     /// The clients for whose report the copies are being checked.
-    checking_copies: Busy,
+    checking_copies: BusyClients,
     /// The suspect objects for whose existence there is only one client's claim.
-    charged: Arc<Mutex<Charged>>,
+    suspect_quotas: Arc<Mutex<SuspectQuotas>>,
     /// Objects with a scheduled recheck.
-    unsettled: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    awaiting_recheck: Arc<Mutex<BTreeSet<ObjectKey>>>,
     /// Storage inventory checks.
-    checks: Checks,
+    inventory_checks: InventoryChecks,
     /// Sends the requests of those checks ahead of time.
-    prefetcher: Prefetcher,
+    prefetcher: InventoryPrefetcher,
     /// Tasks that outlive their callers and end when the gate closes. They must not hold a `ReportScrubs` or
     /// `RequestHandlers`, which would be a reference cycle.
-    tasks: Tasks,
+    tasks: TaskGroup,
 }
 
 impl Default for ReportScrubs {
     fn default() -> Self {
         Self {
             permits: Arc::new(Semaphore::new(SCRUBS_IN_FLIGHT)),
-            clients: Busy::default(),
-            checking_copies: Busy::default(),
-            charged: Arc::default(),
-            unsettled: Arc::default(),
-            checks: Checks::default(),
-            prefetcher: Prefetcher::default(),
-            tasks: Tasks::default(),
+            busy_clients: BusyClients::default(),
+            checking_copies: BusyClients::default(),
+            suspect_quotas: Arc::default(),
+            awaiting_recheck: Arc::default(),
+            inventory_checks: InventoryChecks::default(),
+            prefetcher: InventoryPrefetcher::default(),
+            tasks: TaskGroup::default(),
         }
     }
 }
@@ -78,23 +78,23 @@ impl Default for ReportScrubs {
 pub async fn check_storage(
     context: &Context,
     scrubs: &ReportScrubs,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     repository: RepositoryId,
 ) -> Result<wire::SuspectSummary, Failure> {
     let client = caller.client()?;
     check_repository(context, &client, &repository)?;
 
-    let prefetch = Box::pin(async { Ok(scrubs.prefetcher.run(context, repository, client).await) });
+    let prefetch = Box::pin(async { Ok(scrubs.prefetcher.prefetch(context, repository, client).await) });
     let ((), prefetched) = try_join(inventory::require_marker(context, &repository), prefetch).await?;
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
-    let domain = domain.ok_or_else(not_here_yet)?;
+    let domain = domain.ok_or_else(not_caught_up)?;
 
     let domain_key = (repository, domain);
-    let shared = scrubs.checks.history(domain_key, None);
-    let own_history = scrubs.checks.history(domain_key, Some(client));
+    let shared = scrubs.inventory_checks.history(domain_key, None);
+    let own_history = scrubs.inventory_checks.history(domain_key, Some(client));
     let task_context = context.clone();
-    let suspect_quotas = scrubs.charged.clone();
+    let suspect_quotas = scrubs.suspect_quotas.clone();
     let (answer, result_receiver) = oneshot::channel();
     let requested_at = context.env.clock.monotonic();
     scrubs.tasks.spawn(async move {
@@ -109,7 +109,7 @@ pub async fn check_storage(
         if checked.is_ok() {
             // Checking one client's own segments must not block other clients.
             let original_client = task_context.log.ledger().read().original_client(&client);
-            let charge = |objects: &[ObjectName]| lock(&suspect_quotas).charge(&original_client, objects);
+            let charge = |objects: &[ObjectName]| lock(&suspect_quotas).try_charge(&original_client, objects);
             let mut own_history = own_history.lock().await;
             if answer.is_closed() {
                 return;
@@ -122,16 +122,16 @@ pub async fn check_storage(
 
     result_receiver.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))??;
     let view = context.log.ledger().read().current_view(&client, &repository);
-    view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_here_yet)
+    view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_caught_up)
 }
 
 /// Returns the index view that a client reads with.
-pub async fn get_view(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
+pub async fn get_view(context: &Context, caller: &AuthorizedCaller<'_>, call: &wire::GetView) -> Result<View, Failure> {
     let client = caller.reads_as()?;
     check_repository(context, &client, &call.repository)?;
     refuse_lost_repository(context, &call.repository).await?;
-    context.log.sync().await?;
-    context.log.ledger().read().read_view(&client, &call.repository).ok_or_else(not_here_yet)
+    context.log.catch_up().await?;
+    context.log.ledger().read().read_view(&client, &call.repository).ok_or_else(not_caught_up)
 }
 
 /// Fails if the storage answers, and does not hold the repository.
@@ -144,39 +144,40 @@ pub async fn refuse_lost_repository(context: &Context, repository: &RepositoryId
 }
 
 /// Scrubs the objects that a client reports, and returns those confirmed as bad.
-pub async fn report(
+pub async fn handle_report(
     context: &Context,
     scrubs: &ReportScrubs,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: wire::Report,
 ) -> Result<Vec<ObjectKey>, Failure> {
     let client = caller.client()?;
     check_repository(context, &client, &call.repository)?;
     context.log.check_clock()?;
-    checked(context, || tickets::may_report(&context.log.ledger().read(), &client, &call)).await?;
+    check_or_catch_up(context, || tickets::authorize_damage_report(&context.log.ledger().read(), &client, &call))
+        .await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
-    let domain_key = (call.repository, domain.ok_or_else(not_here_yet)?);
+    let domain_key = (call.repository, domain.ok_or_else(not_caught_up)?);
 
     // Scrub one report at a time for each client, so that a single client cannot take all permits.
-    let client_guard = scrubs.clients.begin(client)?;
+    let client_guard = scrubs.busy_clients.try_begin(client)?;
     let permits = scrubs.permits.clone();
-    let suspect_quotas = scrubs.charged.clone();
-    let checks = scrubs.checks.clone();
+    let suspect_quotas = scrubs.suspect_quotas.clone();
+    let checks = scrubs.inventory_checks.clone();
     let checking_copies = scrubs.checking_copies.clone();
     let scrub = ReportScrub {
         context: context.clone(),
         client,
         domain_key,
         permits,
-        charged: suspect_quotas,
-        waiting: scrubs.unsettled.clone(),
+        suspect_quotas,
+        awaiting_recheck: scrubs.awaiting_recheck.clone(),
     };
 
     let (answer, result_receiver) = oneshot::channel();
     scrubs.tasks.spawn(async move {
         let mut findings = scrub.scrub_objects(&call.objects).await;
         drop(client_guard);
-        let unsettled = findings.as_mut().map(|findings| std::mem::take(&mut findings.unsettled)).unwrap_or_default();
+        let unsettled = findings.as_mut().map(|findings| std::mem::take(&mut findings.to_recheck)).unwrap_or_default();
         let intact = findings.as_mut().map(|findings| std::mem::take(&mut findings.intact)).unwrap_or_default();
         let marked = scrub.mark_suspect(findings).await;
         let more_missing = marked.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
@@ -184,13 +185,13 @@ pub async fn report(
 
         // The client has its answer, and does not wait for the remaining work.
         if more_missing {
-            checks.compare(&scrub.context, domain_key).await;
+            checks.compare_with_listing(&scrub.context, domain_key).await;
         }
         if scrub.recheck(unsettled).await {
-            checks.compare(&scrub.context, domain_key).await;
+            checks.compare_with_listing(&scrub.context, domain_key).await;
         }
         if !intact.is_empty()
-            && let Ok(_permit) = checking_copies.begin(client)
+            && let Ok(_permit) = checking_copies.try_begin(client)
             && let Ok(primary) = DomainStore::open(&scrub.context, domain_key.0, domain_key.1)
         {
             Box::pin(in_copies::request_repairs(&scrub.context, &primary, &client, &intact)).await;
@@ -205,13 +206,13 @@ struct ReportScrub {
     client: ClientId,
     domain_key: (RepositoryId, DomainId),
     permits: Arc<Semaphore>,
-    charged: Arc<Mutex<Charged>>,
+    suspect_quotas: Arc<Mutex<SuspectQuotas>>,
     /// Objects with a scheduled recheck.
-    waiting: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    awaiting_recheck: Arc<Mutex<BTreeSet<ObjectKey>>>,
 }
 
 #[derive(Default)]
-struct Findings {
+struct ScrubFindings {
     /// Newly found bad objects.
     suspects: Vec<Suspect>,
     /// Objects that were already suspect.
@@ -219,15 +220,15 @@ struct Findings {
     /// Objects that the primary has intact.
     intact: Vec<ObjectKey>,
     /// Objects to recheck, with their delays.
-    unsettled: BTreeMap<ObjectKey, Duration>,
+    to_recheck: BTreeMap<ObjectKey, Duration>,
 }
 
 impl ReportScrub {
     /// Scrubs these objects.
-    async fn scrub_objects(&self, objects: &[ObjectKey]) -> Result<Findings, Failure> {
+    async fn scrub_objects(&self, objects: &[ObjectKey]) -> Result<ScrubFindings, Failure> {
         let Self { context, client, domain_key: (repository, domain), .. } = self;
         let store = DomainStore::open(context, *repository, *domain)?;
-        let mut findings = Findings::default();
+        let mut findings = ScrubFindings::default();
         for key in objects {
             // An earlier scrub may have finished after its caller left. Repeating it could take minutes.
             if store.is_damaged(key) {
@@ -237,31 +238,31 @@ impl ReportScrub {
             let _permit =
                 self.permits.acquire().await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
             match store.scrub(*key).await {
-                Verdict::Sound => {
+                ScrubVerdict::Sound => {
                     tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact");
                     findings.intact.push(*key);
                 }
-                Verdict::Bad { suspect, reason } => {
+                ScrubVerdict::Bad { suspect, reason } => {
                     tracing::warn!(%key, reason, client = client.short(), "an object is suspect");
                     findings.suspects.push(suspect);
                 }
-                Verdict::Unknown { reason, again: retry_after } => {
+                ScrubVerdict::Inconclusive { reason, retry_after } => {
                     tracing::warn!(%key, reason, "cannot check an object");
-                    findings.unsettled.extend(retry_after.map(|retry_after| (*key, retry_after)));
+                    findings.to_recheck.extend(retry_after.map(|retry_after| (*key, retry_after)));
                 }
             }
         }
 
         let original_client = store.original_client(client);
-        let charge = |object| lock(&self.charged).charge(&original_client, &[object]);
+        let charge = |object| lock(&self.suspect_quotas).try_charge(&original_client, &[object]);
         findings.suspects =
             inventory::retain_reusable(context, self.domain_key, client, findings.suspects, charge).await?;
         Ok(findings)
     }
 
     /// Marks the findings as suspect. Returns the bad objects, and whether packs or segments are newly missing.
-    async fn mark_suspect(&self, findings: Result<Findings, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
-        let Findings { suspects, already_suspect, .. } = findings?;
+    async fn mark_suspect(&self, findings: Result<ScrubFindings, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
+        let ScrubFindings { suspects, already_suspect, .. } = findings?;
         let bad = suspects.iter().map(|suspect| suspect.key).chain(already_suspect).collect();
         if suspects.is_empty() {
             return Ok((bad, false));
@@ -271,29 +272,29 @@ impl ReportScrub {
         let is_missing = suspects.iter().any(|suspect| suspect.is_missing && is_shared(&suspect.key));
         let log = &self.context.log;
         let (repository, domain) = self.domain_key;
-        let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
+        let epoch = log.ledger().read().dedup_state(&repository, &domain).map_or(0, |reuse| reuse.suspect_epoch());
         match log.propose(Command::MarkSuspect { repository, domain, objects: suspects }).await? {
             Applied::SuspectMarked(new_epoch) => Ok((bad, is_missing && new_epoch > epoch)),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_result(&other)),
         }
     }
 
     /// Rechecks possibly transient failures until they are settled. Returns whether more objects are missing.
     async fn recheck(&self, mut unsettled: BTreeMap<ObjectKey, Duration>) -> bool {
-        unsettled.retain(|key, _| lock(&self.waiting).insert(*key));
+        unsettled.retain(|key, _| lock(&self.awaiting_recheck).insert(*key));
         let waiting: Vec<ObjectKey> = unsettled.keys().copied().collect();
         let mut more_missing = false;
         while let Some(wait) = unsettled.values().max() {
             self.context.env.clock.sleep(*wait).await;
             let objects: Vec<ObjectKey> = unsettled.into_keys().collect();
             let mut findings = self.scrub_objects(&objects).await;
-            unsettled = findings.as_mut().map(|findings| std::mem::take(&mut findings.unsettled)).unwrap_or_default();
+            unsettled = findings.as_mut().map(|findings| std::mem::take(&mut findings.to_recheck)).unwrap_or_default();
             match self.mark_suspect(findings).await {
                 Ok((_, more)) => more_missing |= more,
                 Err(failure) => tracing::warn!(%failure, "cannot recheck unreadable objects"),
             }
         }
-        lock(&self.waiting).retain(|key| !waiting.contains(key));
+        lock(&self.awaiting_recheck).retain(|key| !waiting.contains(key));
         more_missing
     }
 }
@@ -304,31 +305,32 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Serializes inventory checks: one at a time for a domain's shared objects, and one for each member's own.
 #[derive(Clone, Default)]
-struct Checks {
-    histories: Arc<Mutex<Histories>>,
+struct InventoryChecks {
+    histories: Arc<Mutex<InventoryHistories>>,
     /// Domains with a queued full comparison.
-    waiting: Arc<Mutex<BTreeSet<(RepositoryId, DomainId)>>>,
+    queued_comparisons: Arc<Mutex<BTreeSet<(RepositoryId, DomainId)>>>,
 }
 
-type Histories = BTreeMap<(RepositoryId, DomainId, Option<ClientId>), Arc<tokio::sync::Mutex<CheckHistory>>>;
+type InventoryHistories =
+    BTreeMap<(RepositoryId, DomainId, Option<ClientId>), Arc<tokio::sync::Mutex<InventoryHistory>>>;
 
-impl Checks {
+impl InventoryChecks {
     fn history(
         &self,
         (repository, domain): (RepositoryId, DomainId),
         client: Option<ClientId>,
-    ) -> Arc<tokio::sync::Mutex<CheckHistory>> {
+    ) -> Arc<tokio::sync::Mutex<InventoryHistory>> {
         lock(&self.histories).entry((repository, domain, client)).or_default().clone()
     }
 
     /// Runs a full comparison, since one missing object suggests more. The next backup waits for it.
-    async fn compare(&self, context: &Context, domain_key: (RepositoryId, DomainId)) {
-        if !lock(&self.waiting).insert(domain_key) {
+    async fn compare_with_listing(&self, context: &Context, domain_key: (RepositoryId, DomainId)) {
+        if !lock(&self.queued_comparisons).insert(domain_key) {
             return;
         }
         let _guard = self.history(domain_key, None).lock_owned().await;
         // This comparison may miss later losses, so allow another to be queued.
-        lock(&self.waiting).remove(&domain_key);
+        lock(&self.queued_comparisons).remove(&domain_key);
         let (repository, domain) = domain_key;
         if let Err(failure) = inventory::check_all(context, repository, domain).await {
             tracing::warn!(%failure, domain = domain.short(), "cannot check the storage for missing objects");

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use control::{
     Ledger, RecordSet,
-    ledger::{KeptOrder, check_report},
-    orders::{self, Participation},
+    ledger::{StoredOrder, check_report},
+    orders::{self, OrderParticipation},
 };
 use env::notifier::Notice;
 use protocol::{
@@ -18,7 +18,7 @@ use protocol::{
 
 use crate::{
     context::Context,
-    requests::{Caller, await_cluster_version, propose_when_supported},
+    requests::{AuthorizedCaller, await_cluster_version, propose_when_supported},
 };
 
 /// Short, so that the caller can try another orchestrator if this one has no quorum.
@@ -26,25 +26,25 @@ const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shorter than the caller's timeout.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 /// The age after which an unchanged report is committed again.
-const REPORT_SECS: u64 = 5 * 3600;
+const REPORT_REFRESH_SECS: u64 = 5 * 3600;
 /// Clients that are named for one order.
-const NAMED_MAX: usize = 50;
+const NAMED_CLIENTS_MAX: usize = 50;
 
 /// The base for the next policy change.
-pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
-    let synced = tokio::time::timeout(MAJORITY_TIMEOUT, context.log.sync()).await;
+pub async fn policy_base(context: &Context) -> Result<wire::PolicyBase, Failure> {
+    let synced = tokio::time::timeout(MAJORITY_TIMEOUT, context.log.catch_up()).await;
     synced.map_err(|_| Failure::retry("this orchestrator cannot reach a quorum"))??;
-    let decided = context.serve_committed().await?.map(|index| index.hash());
+    let decided = context.adopt_committed_policies().await?.map(|index| index.hash());
     let index = context.records.set().read().winner(&Subject::Policies).map(|record| record.signed().clone());
     Ok(wire::PolicyBase { decided, index })
 }
 
 /// Commits a policy index, and distributes it.
-pub async fn amend(context: &Context, call: wire::AmendPolicies) -> Result<(), Failure> {
+pub async fn amend_policies(context: &Context, call: wire::AmendPolicies) -> Result<(), Failure> {
     // Its author may have become an admin just now.
-    context.log.admit_newest(context.records.set()).await?;
+    context.log.admit_newest_keyset(context.records.set()).await?;
     propose_when_supported(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
-    let records = context.serve_committed().await?.into_iter().collect();
+    let records = context.adopt_committed_policies().await?.into_iter().collect();
     context.peers.broadcast(wire::Push { records }).await;
     Ok(())
 }
@@ -53,18 +53,27 @@ pub async fn list_amendments(
     context: &Context,
     call: &wire::ListAmendments,
 ) -> Result<wire::Page<wire::Amendment>, Failure> {
-    context.log.sync().await?;
-    Ok(wire::Page::of(context.log.ledger().read().amendments(call.after).cloned()))
+    context.log.catch_up().await?;
+    Ok(wire::Page::of(context.log.ledger().read().amendments_after(call.after).cloned()))
 }
 
 /// Commits a client's run report, unless it repeats a recent one.
-pub async fn record_runs(context: &Context, caller: &Caller<'_>, call: wire::RecordRuns) -> Result<(), Failure> {
+pub async fn record_runs(
+    context: &Context,
+    caller: &AuthorizedCaller<'_>,
+    call: wire::RecordRuns,
+) -> Result<(), Failure> {
     let client = caller.client()?;
     check_report(&call.report)?;
     await_cluster_version(context, cluster_version::FLEET).await?;
-    let same_report_at =
-        context.log.ledger().read().reported(&client).filter(|last| last.report == *call.report).map(|last| last.at);
-    if same_report_at.is_some_and(|at| context.now() < at.plus_secs(REPORT_SECS)) {
+    let same_report_at = context
+        .log
+        .ledger()
+        .read()
+        .last_report(&client)
+        .filter(|last| last.report == *call.report)
+        .map(|last| last.received_at);
+    if same_report_at.is_some_and(|at| context.now() < at.plus_secs(REPORT_REFRESH_SECS)) {
         return Ok(());
     }
     caller.propose(context, Command::RecordRuns { client, report: call.report }).await.map(drop)
@@ -73,7 +82,7 @@ pub async fn record_runs(context: &Context, caller: &Caller<'_>, call: wire::Rec
 /// A client's recent backups. Below cluster version 10 it fails as an older orchestrator does, so that the caller does
 /// not take a list without failures for the whole history.
 pub async fn list_runs(context: &Context, call: &wire::ListRuns) -> Result<wire::RunHistory, Failure> {
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     let ledger = context.log.ledger().read();
     if ledger.cluster_version() < cluster_version::RUNS {
         return Err(Failure::invalid("the cluster keeps no history of runs until all orchestrators are upgraded"));
@@ -82,16 +91,16 @@ pub async fn list_runs(context: &Context, call: &wire::ListRuns) -> Result<wire:
 }
 
 /// Commits the caller's order.
-pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOrder) -> Result<(), Failure> {
+pub async fn put_order(context: &Context, caller: &AuthorizedCaller<'_>, call: wire::PutOrder) -> Result<(), Failure> {
     if call.order.head.author != caller.incoming.caller {
         return Err(Failure::denied("an order must be sent by the person who signed it"));
     }
     check_restore_order(context, &call.order).await?;
     let subject = Subject::Person(caller.incoming.caller);
     let person = context.records.set().read().winner(&subject).map(|record| record.signed().clone());
-    context.log.admit_newest(context.records.set()).await?;
+    context.log.admit_newest_keyset(context.records.set()).await?;
     propose_when_supported(context, Command::AddOrder { order: call.order, person }).await?;
-    context.notify_fleet();
+    context.wake_fleet_watchers();
     Ok(())
 }
 
@@ -115,16 +124,16 @@ async fn check_restore_order(context: &Context, signed: &SignedRecord) -> Result
 
 pub async fn list_orders(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: &wire::ListOrders,
 ) -> Result<wire::Page<wire::OrderStatus>, Failure> {
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let is_requested = |stored_order: &&KeptOrder| {
+    let is_requested = |stored_order: &&StoredOrder| {
         call.only.is_none_or(|id| id == stored_order.order.id) && call.after < Some(stored_order.order.id)
     };
-    let status = |stored_order: &KeptOrder| order_status(&records, &ledger, stored_order, caller.owns());
+    let status = |stored_order: &StoredOrder| order_status(&records, &ledger, stored_order, caller.owned_client());
     Ok(wire::Page::of(ledger.orders().filter(is_requested).filter_map(status)))
 }
 
@@ -133,7 +142,7 @@ pub async fn list_orders(
 fn order_status(
     records: &RecordSet,
     ledger: &Ledger,
-    stored_order: &KeptOrder,
+    stored_order: &StoredOrder,
     owned: Option<ClientId>,
 ) -> Option<wire::OrderStatus> {
     let addressed = if let Selector::Client(client) = stored_order.order.to { Some(client) } else { None };
@@ -147,15 +156,17 @@ fn order_status(
     let mut done = Vec::new();
     for enrollment in enrollments {
         match orders::participation(records, ledger, stored_order, enrollment) {
-            Participation::None => {}
-            Participation::Answered(answer) if answer.run.failed.is_some() => failed.push((enrollment, Some(answer))),
-            Participation::Answered(answer) => done.push((enrollment, Some(answer))),
-            Participation::Waiting => waiting.push((enrollment, None)),
+            OrderParticipation::NotAddressed => {}
+            OrderParticipation::Answered(answer) if answer.run.failed.is_some() => {
+                failed.push((enrollment, Some(answer)))
+            }
+            OrderParticipation::Answered(answer) => done.push((enrollment, Some(answer))),
+            OrderParticipation::Waiting => waiting.push((enrollment, None)),
         }
     }
 
     let mut clients = Vec::new();
-    for (enrollment, answer) in failed.iter().chain(&waiting).chain(&done).take(NAMED_MAX) {
+    for (enrollment, answer) in failed.iter().chain(&waiting).chain(&done).take(NAMED_CLIENTS_MAX) {
         clients.push((enrollment.client, records.client_name(enrollment).to_owned(), answer.clone()));
     }
     if owned.is_some() && clients.is_empty() {
@@ -172,15 +183,15 @@ fn order_status(
 }
 
 pub async fn list_alerts(context: &Context, call: &wire::ListAlerts) -> Result<wire::Page<Alert>, Failure> {
-    context.log.sync().await?;
-    Ok(wire::Page::of(context.log.ledger().read().alerts(call.after).map(|(_, alert)| alert.clone())))
+    context.log.catch_up().await?;
+    Ok(wire::Page::of(context.log.ledger().read().alerts_after(call.after).map(|(_, alert)| alert.clone())))
 }
 
 /// Sends a test alert from this node.
 pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(), Failure> {
     let (target, cluster, own_name) = {
         let records = context.records.set().read();
-        let Some((target, _)) = records.targets().find(|(target, _)| target.name == call.target) else {
+        let Some((target, _)) = records.alert_targets().find(|(target, _)| target.name == call.target) else {
             return Err(Failure::not_found(format!("there is no alert target {:?}", call.target)));
         };
         let cluster = records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Handlers for enrollment: redeeming tokens, and storing and releasing their enrollment secrets.
 
-use control::{Standing, access::tokens, ledger};
+use control::{CallerRole, access::tokens, ledger};
 use protocol::{
     failure::{Code, Failure},
     ids::TokenId,
@@ -10,10 +10,14 @@ use protocol::{
     wire,
 };
 
-use crate::{consensus::unexpected, context::Context, requests::Caller};
+use crate::{consensus::unexpected_result, context::Context, requests::AuthorizedCaller};
 
 /// Enrolls the caller by redeeming its token.
-pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) -> Result<Enrollment, Failure> {
+pub async fn redeem(
+    context: &Context,
+    caller: &AuthorizedCaller<'_>,
+    call: wire::Redeem,
+) -> Result<Enrollment, Failure> {
     // The caller is unauthenticated, so validate the request before it burdens the log.
     if call.redemption.body.len() > limits::REDEMPTION_BYTES_MAX {
         return Err(Failure::invalid("the enrollment request is too large"));
@@ -26,7 +30,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
         return Err(Failure::denied("the enrollment request names a different TLS key than the connection uses"));
     }
     let terms = token_terms(context, redemption.token).await?;
-    if context.records.set().read().token_revoked(&redemption.token) {
+    if context.records.set().read().is_token_revoked(&redemption.token) {
         return Err(Failure::denied("the token was revoked: ask an admin for a new one"));
     }
     admit_authors(context).await?;
@@ -37,7 +41,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
             }
             Ok(enrollment)
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
@@ -48,7 +52,7 @@ pub async fn token_terms(context: &Context, token: TokenId) -> Result<SignedReco
     if let Some(terms) = local_terms() {
         return Ok(terms);
     }
-    let all_answered = fetch(context, &subject).await;
+    let all_answered = fetch_from_peers(context, &subject).await;
     local_terms().ok_or_else(|| {
         if all_answered {
             Failure::not_found("this cluster does not know the token")
@@ -64,7 +68,7 @@ pub async fn token_terms(context: &Context, token: TokenId) -> Result<SignedReco
 
 /// Admits the newest keyset to the log, because the author of a token's terms must be an admin there.
 pub async fn admit_authors(context: &Context) -> Result<(), Failure> {
-    match context.log.admit_newest(context.records.set()).await {
+    match context.log.admit_newest_keyset(context.records.set()).await {
         Err(failure) if failure.code == Code::Retry => Err(failure),
         // After a partition, the local keyset may differ from the log's. The log's wins.
         _ => Ok(()),
@@ -73,7 +77,11 @@ pub async fn admit_authors(context: &Context) -> Result<(), Failure> {
 
 /// Returns a token's enrollment secret and terms to a client that has redeemed the token. If this node lacks the
 /// secret, the error is retryable until the token expires.
-pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<wire::EnrollmentSecret, Failure> {
+pub fn get_enrollment_secret(
+    context: &Context,
+    caller: &AuthorizedCaller<'_>,
+    token: TokenId,
+) -> Result<wire::EnrollmentSecret, Failure> {
     let client = caller.client()?;
     if !context.log.ledger().read().has_redeemed(&client, &token) {
         return Err(Failure::denied("this client did not redeem that token"));
@@ -82,7 +90,7 @@ pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result
     let terms = terms.ok_or_else(|| Failure::retry("the token's record has not reached this orchestrator yet"))?;
     match context.enrollment_secrets.get(&token)? {
         Some(value) => Ok(wire::EnrollmentSecret { value, terms }),
-        None if context.log.time().is_some_and(|now| terms.expires < now) => Err(Failure::denied(
+        None if context.log.agreed_time().is_some_and(|now| terms.expires < now) => Err(Failure::denied(
             "the token expired before this machine finished enrolling: ask an admin for a new token and enroll \
              with that",
         )),
@@ -92,23 +100,23 @@ pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result
     }
 }
 
-pub async fn acknowledge(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<(), Failure> {
+pub async fn acknowledge(context: &Context, caller: &AuthorizedCaller<'_>, token: TokenId) -> Result<(), Failure> {
     let client = caller.client()?;
     match context.log.propose(Command::AcknowledgeToken { client, token }).await? {
         Applied::Acknowledged => Ok(()),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
 /// Stores an enrollment secret. One from an admin is copied to a majority, so that every quorum can release it.
 pub async fn put_enrollment_secret(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: wire::PutEnrollmentSecret,
 ) -> Result<(), Failure> {
-    if !matches!(caller.standing, Standing::Admin(_)) {
+    if !matches!(caller.standing, CallerRole::Admin(_)) {
         // The sending orchestrator may not know yet that the secret is no longer needed.
-        return if tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &call.token) {
+        return if tokens::is_secret_unneeded(&context.records.set().read(), &context.log.ledger().read(), &call.token) {
             Ok(())
         } else {
             context.enrollment_secrets.put(call).await
@@ -128,12 +136,12 @@ pub async fn put_enrollment_secret(
 }
 
 /// Fetches a subject's record from the other orchestrators and saves it. Returns whether all of them answered.
-async fn fetch(context: &Context, subject: &Subject) -> bool {
+async fn fetch_from_peers(context: &Context, subject: &Subject) -> bool {
     let pages = context.peers.broadcast(wire::GetRecords::about(vec![*subject])).await;
     let all_answered = pages.len() == context.peers.others().len();
     for page in pages {
         // Records that do not verify are left out: their sender is of no use to us.
-        if let Ok(records) = context.records.open(page.items)
+        if let Ok(records) = context.records.verify(page.items)
             && let Err(failure) = context.records.insert(records).await
         {
             tracing::warn!(%failure, "cannot save a record fetched from another orchestrator");

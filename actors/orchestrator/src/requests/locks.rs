@@ -15,7 +15,7 @@ pub async fn test(context: &Context, call: wire::TestLocks) -> Result<wire::Lock
     let location =
         context.records.set().read().storage(&call.repository).and_then(|storage| storage.location(call.slot));
     let location = location.ok_or_else(|| Failure::not_found("that copy was removed"))?;
-    let report = store.locks(LockTask::Test).await.map_err(|error| refusal(&location.storage, &error))?;
+    let report = store.locks(LockTask::Test).await.map_err(|error| refusal_with_remedy(&location.storage, &error))?;
     let mut trial = wire::LockTrial {
         is_compliance: report.is_compliance,
         period_days: report.period_days,
@@ -34,7 +34,7 @@ pub async fn test(context: &Context, call: wire::TestLocks) -> Result<wire::Lock
 }
 
 /// The error with its remedy.
-fn refusal(location: &Storage, error: &LockError) -> Failure {
+fn refusal_with_remedy(location: &Storage, error: &LockError) -> Failure {
     let Storage { name, bucket, prefix, .. } = location;
     let remedy = match error {
         LockError::NoObjectLock => format!(

@@ -28,8 +28,8 @@ use std::{
     time::Duration,
 };
 
-use actors_net::Incoming;
-use control::{Ledger, RecordSet, Standing, access::rate_limit::Budgets, may, policy::Selection};
+use actors_net::IncomingCall;
+use control::{CallerRole, Ledger, RecordSet, access::rate_limit::CommandBudgets, authorize, policy::SelectedPolicies};
 use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},
@@ -49,47 +49,47 @@ const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Answers calls. Clones share what is under way.
 #[derive(Clone)]
-pub struct Requests {
+pub struct RequestHandlers {
     pub context: Context,
-    commits: commits::Reading,
-    damage: damage_reports::ReportScrubs,
+    commit_reads: commits::CommitReadLimits,
+    report_scrubs: damage_reports::ReportScrubs,
     /// Per-client rate limits on log proposals.
-    budgets: Arc<Mutex<Budgets>>,
+    budgets: Arc<Mutex<CommandBudgets>>,
     /// Held from the check of a new record's name until the record is inserted.
-    naming: Arc<tokio::sync::Mutex<()>>,
+    naming_lock: Arc<tokio::sync::Mutex<()>>,
     /// The clients for which a copy is being listed.
-    listing: Busy,
+    listing_clients: BusyClients,
 }
 
-impl Requests {
+impl RequestHandlers {
     pub fn new(context: Context) -> Self {
         Self {
             context,
-            commits: commits::Reading::default(),
-            damage: damage_reports::ReportScrubs::default(),
+            commit_reads: commits::CommitReadLimits::default(),
+            report_scrubs: damage_reports::ReportScrubs::default(),
             budgets: Arc::default(),
-            naming: Default::default(),
-            listing: Busy::default(),
+            naming_lock: Default::default(),
+            listing_clients: BusyClients::default(),
         }
     }
 
     /// Answers one call.
     #[env::boxed]
-    pub async fn answer(&self, incoming: Incoming) -> Answer {
+    pub async fn answer(&self, incoming: IncomingCall) -> Answer {
         let context = &self.context;
-        let standing = permit(context, &incoming).await?;
-        if let Standing::Orchestrator(node) = standing {
-            context.peers.admit(node, incoming.process()).await?;
+        let standing = authorize(context, &incoming).await?;
+        if let CallerRole::Orchestrator(node) = standing {
+            context.peers.refuse_duplicate_process(node, incoming.process()).await?;
         }
         self.check_budget(&standing, &incoming.request)?;
-        let caller = Caller { standing, incoming: &incoming };
+        let caller = AuthorizedCaller { standing, incoming: &incoming };
         match incoming.request.clone() {
             Request::Hello(_) | Request::Adopt(_) | Request::GetVersions(_) | Request::GetReferral(_) => {
                 Err(Failure::internal("a handshake request reached the wrong handler"))
             }
             Request::Redeem(call) => joining::redeem(context, &caller, call).await.map(Reply::Redeemed),
             Request::GetEnrollmentSecret(call) => {
-                joining::release(context, &caller, call.token).map(Reply::EnrollmentSecret)
+                joining::get_enrollment_secret(context, &caller, call.token).map(Reply::EnrollmentSecret)
             }
             Request::Acknowledge(call) => {
                 joining::acknowledge(context, &caller, call.token).await.map(Reply::Acknowledged)
@@ -107,34 +107,35 @@ impl Requests {
                 tickets::mint_gets(context, &caller, &call.gets, Some(call.slot)).await.map(Reply::MintedCopyGets)
             }
             Request::ListCopySegments(call) => {
-                copies::list_segments(context, &self.listing, &caller, &call).await.map(Reply::CopySegments)
+                copies::list_segments(context, &self.listing_clients, &caller, &call).await.map(Reply::CopySegments)
             }
             Request::GetCopies(_) => copies::status(context).await.map(Reply::Copies),
             Request::TestLocks(call) => locks::test(context, call).await.map(Reply::LocksTested),
-            Request::RunCopy(call) => copies::run(context, call).await.map(Reply::CopyRequested),
+            Request::RunCopy(call) => copies::request_run(context, call).await.map(Reply::CopyRequested),
             Request::Commit(call) => {
                 let repository = call.repository;
-                let commit = Box::pin(commits::commit(context, &self.commits, &caller, call));
+                let commit = Box::pin(commits::commit(context, &self.commit_reads, &caller, call));
                 cut_off::unless_cut_off(context, repository, commit).await.map(Reply::Committed)
             }
             Request::Close(call) => leases::close(context, &caller, call).await.map(Reply::Closed),
             Request::CheckStorage(call) => {
-                let check = Box::pin(damage_reports::check_storage(context, &self.damage, &caller, call.repository));
+                let check =
+                    Box::pin(damage_reports::check_storage(context, &self.report_scrubs, &caller, call.repository));
                 cut_off::unless_cut_off(context, call.repository, check).await.map(Reply::CheckedStorage)
             }
             Request::GetView(call) => damage_reports::get_view(context, &caller, &call).await.map(Reply::Surveyed),
             Request::Report(call) => {
-                damage_reports::report(context, &self.damage, &caller, call).await.map(Reply::Reported)
+                damage_reports::handle_report(context, &self.report_scrubs, &caller, call).await.map(Reply::Reported)
             }
             Request::RecordPresence(call) => {
                 leases::record_presence(context, &caller, call).await.map(Reply::PresenceRecorded)
             }
-            Request::Separate(call) => leases::separate(context, &caller, call).await.map(Reply::Separated),
+            Request::Separate(call) => leases::separate_clone(context, &caller, call).await.map(Reply::Separated),
             Request::StoreKeeperKey(call) => {
                 snapshots::store_keeper_key(context, &caller, call).await.map(Reply::KeeperKeyStored)
             }
             Request::ListAttests(call) => snapshots::list_attests(context, &caller, call).await.map(Reply::Attests),
-            Request::DepositKeyRing(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
+            Request::DepositKeyRing(call) => keys::deposit_key_ring(context, &caller, call).await.map(Reply::Deposited),
             Request::FindClient(call) => {
                 keys::find_client(context, &caller, &call).await.map(Box::new).map(Reply::FoundClient)
             }
@@ -144,7 +145,7 @@ impl Requests {
             Request::ReplaceKeys(call) => keys::replace_keys(context, &caller, call).await.map(Reply::KeysReplaced),
             Request::AdmitReader(call) => readers::admit(context, &caller, call).await.map(Reply::ReaderAdmitted),
             Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),
-            Request::GetSecrets(_) => keys::secrets(context, &caller).map(Reply::Secrets),
+            Request::GetSecrets(_) => keys::later_secrets(context, &caller).map(Reply::Secrets),
             Request::Rotate(call) => keys::rotate(context, call).await.map(Reply::Rotated),
             Request::PutShare(call) => keys::put_share(context, call).await.map(Reply::ShareUpdated),
             Request::ListShares(_) => keys::list_shares(context, &caller).await.map(Reply::Shares),
@@ -152,14 +153,18 @@ impl Requests {
                 snapshots::list_snapshots(context, &caller, &call).await.map(Reply::Snapshots)
             }
             Request::ReadReplica(call) => replica::read(context, &caller, call).await.map(Reply::ReplicaRead),
-            Request::Submit(call) => admin::submit(context, &self.naming, call).await.map(Reply::Submitted),
+            Request::Submit(call) => {
+                admin::submit_records(context, &self.naming_lock, call).await.map(Reply::Submitted)
+            }
             Request::PutEnrollmentSecret(call) => {
                 joining::put_enrollment_secret(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
             }
-            Request::Status(_) => Ok(Reply::StatusIs(status::status(context))),
+            Request::Status(_) => Ok(Reply::StatusIs(status::node_status(context))),
             Request::Inspect(_) => Ok(Reply::Inspected(status::inspect_for(context, &standing).await)),
             Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(status::diagnostics_for(context, &standing).await)),
-            Request::ReportProgress(call) => progress::record(context, &standing, call).map(Reply::ProgressReported),
+            Request::ReportProgress(call) => {
+                progress::record_backups(context, &standing, call).map(Reply::ProgressReported)
+            }
             Request::ReportRestores(call) => {
                 progress::record_restores(context, &standing, call).map(Reply::RestoresReported)
             }
@@ -178,8 +183,8 @@ impl Requests {
             Request::ListClients(call) => admin::list_clients(context, &caller, &call).await.map(Reply::Clients),
             Request::ListTokens(call) => admin::list_tokens(context, &call).await.map(Reply::Tokens),
             Request::GetRecords(call) => Ok(Reply::Records(admin::get_records(context, &caller, &call))),
-            Request::GetPolicies(_) => fleet::policies(context).await.map(Reply::Policies),
-            Request::AmendPolicies(call) => fleet::amend(context, call).await.map(Reply::Amended),
+            Request::GetPolicies(_) => fleet::policy_base(context).await.map(Reply::Policies),
+            Request::AmendPolicies(call) => fleet::amend_policies(context, call).await.map(Reply::Amended),
             Request::ListAmendments(call) => fleet::list_amendments(context, &call).await.map(Reply::Amendments),
             Request::RecordRuns(call) => fleet::record_runs(context, &caller, call).await.map(Reply::RunsRecorded),
             Request::PutOrder(call) => fleet::put_order(context, &caller, call).await.map(Reply::OrderAdded),
@@ -198,24 +203,24 @@ impl Requests {
             Request::GetReport(call) => {
                 crate::report::page(context, &call).await.map(Box::new).map(Reply::FleetReported)
             }
-            Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::RaftResponse),
+            Request::Raft(call) => peers::handle_raft(context, &caller, &call).await.map(Reply::RaftResponse),
             Request::GetPromise(call) => Ok(Reply::Recalled(context.log.promise_of(call.voter))),
-            Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),
+            Request::Propose(call) => context.log.handle_proposals(call.commands).await.map(Reply::Proposed),
             Request::ReadIndex(_) => context.log.read_index().await.map(Reply::ReadIndexIs),
             Request::GetAcknowledgements(_) => Ok(Reply::Acknowledgements(context.log.own_acknowledgements())),
             Request::ProbeStorages(_) => Ok(Reply::UnreachableStorages(status::probe_storages(context).await)),
             Request::TakeOver(_) => peers::take_over(context, &caller).await.map(Reply::TookOver),
-            Request::Push(call) => context.records.take(call.records).await.map(Reply::Pushed),
-            Request::Reconcile(call) => context.records.answer(&call).map(Reply::Reconciled),
-            Request::Fetch(call) => context.records.give(&call).map(Reply::Fetched),
-            Request::Moved(call) => peers::moved(context, &caller, call).await.map(Reply::Noted),
+            Request::Push(call) => context.records.verify_and_insert(call.records).await.map(Reply::Pushed),
+            Request::Reconcile(call) => context.records.answer_reconcile(&call).map(Reply::Reconciled),
+            Request::Fetch(call) => context.records.answer_fetch(&call).map(Reply::Fetched),
+            Request::Moved(call) => peers::handle_moved(context, &caller, call).await.map(Reply::Noted),
         }
     }
 }
 
-impl Requests {
+impl RequestHandlers {
     /// Refuses a client that exceeds its rate limit on proposals.
-    fn check_budget(&self, standing: &Standing, request: &Request) -> Result<(), Failure> {
+    fn check_budget(&self, standing: &CallerRole, request: &Request) -> Result<(), Failure> {
         let Some(client) = standing.client() else { return Ok(()) };
         if !is_replicated(request) {
             return Ok(());
@@ -225,7 +230,7 @@ impl Requests {
             return Ok(());
         }
         let now = self.context.env.clock.monotonic();
-        let taken = self.budgets.lock().unwrap_or_else(PoisonError::into_inner).take(&client, now);
+        let taken = self.budgets.lock().unwrap_or_else(PoisonError::into_inner).spend(&client, now);
         taken.map_err(|wait| {
             tracing::warn!(client = client.short(), call = request.name(), "rate-limiting a client");
             Failure::retry(format!("this client has sent too many requests: try again in {} s", wait.as_secs() + 1))
@@ -254,28 +259,28 @@ fn is_replicated(request: &Request) -> bool {
 
 /// Authorizes a call, and returns the caller's role. An unknown caller may be a client whose enrollment is not applied
 /// here yet, which a linearizable read settles.
-async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Failure> {
+async fn authorize(context: &Context, incoming: &IncomingCall) -> Result<CallerRole, Failure> {
     let standing = context.standing(&incoming.caller);
-    if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) {
+    if matches!(standing, CallerRole::Client(_) | CallerRole::Unauthenticated) {
         check_clients_are_known(context)?;
     }
 
-    let permitted = match may(&standing, &incoming.request) {
-        Err(_) if standing == Standing::Unauthenticated => {
-            context.log.sync().await?;
+    let permitted = match authorize(&standing, &incoming.request) {
+        Err(_) if standing == CallerRole::Unauthenticated => {
+            context.log.catch_up().await?;
             let standing = context.standing(&incoming.caller);
-            if standing != Standing::Unauthenticated {
+            if standing != CallerRole::Unauthenticated {
                 probe::sometimes("a stranger turns out to be known, after a look at the leader");
             }
-            may(&standing, &incoming.request).map(|()| standing)
+            authorize(&standing, &incoming.request).map(|()| standing)
         }
         permitted => permitted.map(|()| standing),
     }?;
 
     match permitted {
-        Standing::Guest(_) => check_share_is_valid(context, incoming)?,
-        Standing::Person(_) => check_role_is_valid(context, incoming)?,
-        Standing::Reader(client) if !matches!(incoming.request, Request::AdmitReader(_)) => {
+        CallerRole::Guest(_) => check_share_is_valid(context, incoming)?,
+        CallerRole::Person(_) => check_role_is_valid(context, incoming)?,
+        CallerRole::Reader(client) if !matches!(incoming.request, Request::AdmitReader(_)) => {
             readers::check(context, &client, &incoming.caller).await?;
         }
         _ => {}
@@ -286,27 +291,27 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
 /// Fails while this node's ledger lacks the enrollments.
 fn check_clients_are_known(context: &Context) -> Result<(), Failure> {
     // A new node without the log knows no clients. Fail at once, so that the caller tries another.
-    if !context.log.takes_part() {
-        return Err(not_here_yet());
+    if !context.log.is_member() {
+        return Err(not_caught_up());
     }
     let ledger = context.log.ledger().read();
-    if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+    if ledger.is_importing() || context.awaits_rebuild(&ledger) {
         return Err(Failure::retry("the cluster's ledger is being rebuilt from its backup: try again soon"));
     }
     Ok(())
 }
 
-fn check_share_is_valid(context: &Context, incoming: &Incoming) -> Result<(), Failure> {
+fn check_share_is_valid(context: &Context, incoming: &IncomingCall) -> Result<(), Failure> {
     context.log.check_clock()?;
     let now = context.env.clock.now();
     let ledger = context.log.ledger().read();
-    if ledger.share(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
+    if ledger.share_of_guest(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
         return Err(Failure::denied("the share has expired"));
     }
     Ok(())
 }
 
-fn check_role_is_valid(context: &Context, incoming: &Incoming) -> Result<(), Failure> {
+fn check_role_is_valid(context: &Context, incoming: &IncomingCall) -> Result<(), Failure> {
     context.log.check_clock()?;
     let expires = context.records.set().read().person(&incoming.caller).map(|person| person.expires);
     if expires.is_none_or(|expires| expires <= context.env.clock.now()) {
@@ -317,11 +322,11 @@ fn check_role_is_valid(context: &Context, incoming: &Incoming) -> Result<(), Fai
 
 /// Runs `check` against the local replica. A failure may be due to lag, so the check is then repeated after a
 /// linearizable read.
-pub async fn checked(context: &Context, check: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
+pub async fn check_or_catch_up(context: &Context, check: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
     if check().is_ok() {
         return Ok(());
     }
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     check()
 }
 
@@ -333,16 +338,16 @@ pub fn check_repository(context: &Context, client: &ClientId, repository: &Repos
         let ledger = context.log.ledger().read();
         ledger.has_stored(repository, &domain) || ledger.lease(client, repository).is_some()
     };
-    if is_used { Ok(()) } else { check_storage_of(context, client, repository) }
+    if is_used { Ok(()) } else { check_policy_storage(context, client, repository) }
 }
 
 /// Checks that a client's policy names the storage of this repository, which is the only one that it may write to.
-pub fn check_storage_of(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
+pub fn check_policy_storage(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let selection = Selection::of(&records, ledger.enrollment(client).ok_or_else(not_here_yet)?)?;
+    let selection = SelectedPolicies::of(&records, ledger.enrollment(client).ok_or_else(not_caught_up)?)?;
     let storage = selection.storage(&records)?;
-    match selection.number {
+    match selection.revision {
         _ if storage.repository == *repository => Ok(()),
         0 if records.storage(repository).is_none() => {
             Err(Failure::denied(format!("repository {repository} does not belong to this client's domain")))
@@ -357,19 +362,19 @@ pub fn check_storage_of(context: &Context, client: &ClientId, repository: &Repos
 
 /// Proposes a command that needs a later cluster version. Waits briefly for a new cluster to reach it.
 pub async fn propose_when_supported(context: &Context, command: Command) -> Result<Applied, Failure> {
-    await_cluster_version(context, command.level()).await?;
+    await_cluster_version(context, command.min_cluster_version()).await?;
     context.log.propose(command).await
 }
 
 /// Catches up, and fails unless the cluster has reached this version.
 pub async fn await_cluster_version(context: &Context, version: u8) -> Result<(), Failure> {
     for _ in 0..VERSION_POLLS {
-        if context.log.ledger().read().cluster_version() >= version || !context.cluster_versions.speaks(version) {
+        if context.log.ledger().read().cluster_version() >= version || !context.cluster_versions.supports(version) {
             break;
         }
         context.env.clock.sleep(VERSION_POLL_INTERVAL).await;
     }
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     if context.log.ledger().read().cluster_version() >= version {
         Ok(())
     } else {
@@ -383,11 +388,11 @@ pub async fn await_cluster_version(context: &Context, version: u8) -> Result<(),
 /// The domain of a client.
 pub fn domain_of(context: &Context, client: &ClientId) -> Result<DomainId, Failure> {
     let ledger = context.log.ledger().read();
-    ledger.enrollment(client).map(|enrollment| enrollment.domain).ok_or_else(not_here_yet)
+    ledger.enrollment(client).map(|enrollment| enrollment.domain).ok_or_else(not_caught_up)
 }
 
 pub fn client_status(
-    summaries: &control::health::Summaries,
+    summaries: &control::health::ClientSummaries,
     records: &RecordSet,
     ledger: &Ledger,
     enrollment: &Enrollment,
@@ -396,30 +401,30 @@ pub fn client_status(
     let client = &enrollment.client;
     let mut status = wire::ClientStatus {
         enrollment: Enrollment { name: records.client_name(enrollment).into(), ..enrollment.clone() },
-        revoked: records.keys_revoked(client, enrollment.certificate_number),
+        revoked: records.are_keys_revoked(client, enrollment.certificate_number),
         connected,
         snapshots: summaries.totals(ledger, client).snapshots,
-        newest: ledger.last_taken(client),
-        lease: ledger.leases(client).next().map(|lease| lease.id),
-        machines: ledger.machines(client),
+        newest: ledger.last_taken_at(client),
+        lease: ledger.open_leases_of(client).next().map(|lease| lease.id),
+        machines: ledger.active_clones(client),
         more: Default::default(),
     };
     if let Some(custody) = ledger.custody(client) {
         status.more.set(wire::ClientStatus::CUSTODY, &custody);
     }
-    if status.revoked && !records.client_revoked(client) {
+    if status.revoked && !records.is_client_revoked(client) {
         status.more.set(wire::ClientStatus::RECOVERABLE, &());
     }
     status
 }
 
 /// An authorized call and its caller's role.
-pub struct Caller<'a> {
-    pub standing: Standing,
-    pub incoming: &'a Incoming,
+pub struct AuthorizedCaller<'a> {
+    pub standing: CallerRole,
+    pub incoming: &'a IncomingCall,
 }
 
-impl Caller<'_> {
+impl AuthorizedCaller<'_> {
     /// The client that calls, if it is one.
     pub fn client(&self) -> Result<ClientId, Failure> {
         self.standing.client().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
@@ -431,47 +436,47 @@ impl Caller<'_> {
     }
 
     /// The client to which the caller's access is limited, if the caller is a person with the owner role.
-    pub fn owns(&self) -> Option<ClientId> {
+    pub fn owned_client(&self) -> Option<ClientId> {
         match self.standing {
-            Standing::Person(Role::Owner(client)) => Some(client),
+            CallerRole::Person(Role::Owner(client)) => Some(client),
             _ => None,
         }
     }
 
     /// The calling client, or the client whose snapshots a guest or a reader reads.
     pub fn reads_as(&self) -> Result<ClientId, Failure> {
-        self.standing.reads_as().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
+        self.standing.readable_client().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
     }
 }
 
 /// The retryable error for state that this node's replica has not received yet.
-pub fn not_here_yet() -> Failure {
+pub fn not_caught_up() -> Failure {
     Failure::retry("this orchestrator has not caught up with the cluster yet: try again, or try another orchestrator")
 }
 
 /// Limits each client to one request of a kind at a time.
 #[derive(Clone, Default)]
-pub struct Busy(Arc<Mutex<BTreeSet<ClientId>>>);
+pub struct BusyClients(Arc<Mutex<BTreeSet<ClientId>>>);
 
 /// A client's turn; it ends when this is dropped.
-pub struct Turn(Busy, ClientId);
+pub struct BusyGuard(BusyClients, ClientId);
 
-impl Busy {
+impl BusyClients {
     fn clients(&self) -> MutexGuard<'_, BTreeSet<ClientId>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks a client as busy until the result is dropped. Fails with a retryable error if it is busy already.
-    pub fn begin(&self, client: ClientId) -> Result<Turn, Failure> {
+    pub fn try_begin(&self, client: ClientId) -> Result<BusyGuard, Failure> {
         if self.clients().insert(client) {
-            Ok(Turn(self.clone(), client))
+            Ok(BusyGuard(self.clone(), client))
         } else {
             Err(Failure::retry("an earlier request of the same kind from this client is still in progress"))
         }
     }
 }
 
-impl Drop for Turn {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.clients().remove(&self.1);
     }

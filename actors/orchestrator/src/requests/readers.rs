@@ -9,20 +9,20 @@ use protocol::{
 };
 
 use crate::{
-    consensus::unexpected,
+    consensus::unexpected_result,
     context::Context,
-    requests::{Caller, await_cluster_version, checked, recovery_tokens},
+    requests::{AuthorizedCaller, await_cluster_version, check_or_catch_up, recovery_tokens},
 };
 
 /// Admits the caller as a reader, or renews its admission if that is a day old.
-pub async fn admit(context: &Context, caller: &Caller<'_>, call: wire::AdmitReader) -> Result<(), Failure> {
+pub async fn admit(context: &Context, caller: &AuthorizedCaller<'_>, call: wire::AdmitReader) -> Result<(), Failure> {
     // The caller is unauthenticated, so validate the request before proposing it.
     await_cluster_version(context, cluster_version::RECOVERY).await?;
     context.log.check_clock()?;
     let author = call.admission.author;
     let (admission, kit) = {
         let ledger = context.log.ledger().read();
-        let (admission, enrollment) = ledger.read_admission(&call.admission)?;
+        let (admission, enrollment) = ledger.decode_admission(&call.admission)?;
         (admission, enrollment.kit)
     };
     if admission.reader != caller.incoming.caller {
@@ -31,7 +31,7 @@ pub async fn admit(context: &Context, caller: &Caller<'_>, call: wire::AdmitRead
         ));
     }
     let terms = if author == kit.signing {
-        readers::kit_may_read(&context.records.set().read(), &admission.client)?;
+        readers::check_kit_access(&context.records.set().read(), &admission.client)?;
         None
     } else {
         let token = recovery_tokens::check(context, &author).await?;
@@ -48,7 +48,7 @@ pub async fn admit(context: &Context, caller: &Caller<'_>, call: wire::AdmitRead
     }
     match context.log.propose(Command::AdmitReader { admission: call.admission, terms }).await? {
         Applied::Noted => Ok(()),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
@@ -58,7 +58,7 @@ pub async fn check(context: &Context, client: &ClientId, key: &PublicKey) -> Res
     let may_read = || {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
-        readers::may_read(&records, &ledger, client, key, context.env.clock.now())
+        readers::check_reader_access(&records, &ledger, client, key, context.env.clock.now())
     };
-    checked(context, may_read).await
+    check_or_catch_up(context, may_read).await
 }

@@ -12,7 +12,9 @@ use protocol::{
     wire::{ReadReplica, ReplicaAnswer, ReplicaData, ReplicaQuery},
 };
 
-use super::{Caller, check_repository, damage_reports::refuse_lost_repository, not_here_yet, retention, snapshots};
+use super::{
+    AuthorizedCaller, check_repository, damage_reports::refuse_lost_repository, not_caught_up, retention, snapshots,
+};
 use crate::context::Context;
 
 /// The time to wait for a quorum. It outlasts an election, so that the loss of a leader causes no stale answer.
@@ -22,17 +24,23 @@ const ISOLATED_STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers one query of a restore. Without a quorum, the answer carries the log position that this node has applied,
 /// and the call fails if this node lacks the snapshot that it needs.
-pub async fn read(context: &Context, caller: &Caller<'_>, call: ReadReplica) -> Result<ReplicaAnswer, Failure> {
+pub async fn read(
+    context: &Context,
+    caller: &AuthorizedCaller<'_>,
+    call: ReadReplica,
+) -> Result<ReplicaAnswer, Failure> {
     let client = caller.client()?;
     let is_isolated = !catch_up(context).await;
     let isolated_at = is_isolated.then(|| context.log.status().applied);
     if is_isolated && call.needs.is_some_and(|snapshot| !has_snapshot(context, &client, &snapshot)) {
-        return Err(not_here_yet());
+        return Err(not_caught_up());
     }
 
     let data = match call.query {
         ReplicaQuery::Snapshots(call) => ReplicaData::Snapshots(snapshots::replica_snapshots(context, caller, &call)?),
-        ReplicaQuery::View(call) => ReplicaData::View(view(context, &client, &call.repository, is_isolated).await?),
+        ReplicaQuery::View(call) => {
+            ReplicaData::View(read_view(context, &client, &call.repository, is_isolated).await?)
+        }
         ReplicaQuery::Attests(call) => ReplicaData::Attests(snapshots::replica_attests(context, caller, call)),
         ReplicaQuery::Review(call) => ReplicaData::Review(Box::pin(retention::replica_review(context, call)).await?),
     };
@@ -44,7 +52,7 @@ async fn catch_up(context: &Context) -> bool {
     if context.log.is_cut_off() {
         return false;
     }
-    matches!(tokio::time::timeout(ELECTION_TIMEOUT, context.log.sync()).await, Ok(Ok(())))
+    matches!(tokio::time::timeout(ELECTION_TIMEOUT, context.log.catch_up()).await, Ok(Ok(())))
 }
 
 fn has_snapshot(context: &Context, client: &ClientId, id: &SnapshotId) -> bool {
@@ -53,7 +61,7 @@ fn has_snapshot(context: &Context, client: &ClientId, id: &SnapshotId) -> bool {
 
 /// Returns a client's view of a repository for reading, unless the repository is lost. An isolated node skips that
 /// check if it times out.
-async fn view(
+async fn read_view(
     context: &Context,
     client: &ClientId,
     repository: &RepositoryId,
@@ -66,5 +74,5 @@ async fn view(
     } else {
         check.await?;
     }
-    context.log.ledger().read().read_view(client, repository).ok_or_else(not_here_yet)
+    context.log.ledger().read().read_view(client, repository).ok_or_else(not_caught_up)
 }

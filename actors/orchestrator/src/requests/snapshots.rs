@@ -10,14 +10,14 @@ use protocol::{
     wire,
 };
 
-use crate::{consensus::unexpected, context::Context, requests::Caller};
+use crate::{consensus::unexpected_result, context::Context, requests::AuthorizedCaller};
 
 pub async fn list_snapshots(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: &wire::ListSnapshots,
 ) -> Result<wire::Page<SnapshotRecord>, Failure> {
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     replica_snapshots(context, caller, call)
 }
 
@@ -25,10 +25,10 @@ pub async fn list_snapshots(
 /// that client's readable snapshots. Any other caller must name a client.
 pub fn replica_snapshots(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: &wire::ListSnapshots,
 ) -> Result<wire::Page<SnapshotRecord>, Failure> {
-    let own = caller.standing.reads_as();
+    let own = caller.standing.readable_client();
     let client = match (own, call.client) {
         (Some(own), None) => own,
         (Some(own), Some(requested)) if own == requested => own,
@@ -52,12 +52,12 @@ pub fn replica_snapshots(
     };
     // The last snapshot of the previous page may have been forgotten since, so they are left out only now.
     let visible = snapshots.into_iter().skip(start).filter(|snapshot| !ledger.is_forgotten(snapshot));
-    let replaced = ledger.entries(&client).into_iter().filter(HistoryEntry::is_replaced);
+    let replaced = ledger.history_entries(&client).into_iter().filter(HistoryEntry::is_replaced);
     let replaced: BTreeMap<SnapshotId, HistoryEntry<'_>> = replaced.map(|entry| (entry.current.id, entry)).collect();
     Ok(wire::Page::of(visible.map(|snapshot| {
-        let mut listed = holds.flag(as_listed(&ledger, snapshot));
+        let mut listed = holds.add_flags(as_listed(&ledger, snapshot));
         if let Some(entry) = replaced.get(&snapshot.id) {
-            listed.inherit_verdicts(&holds.flag(entry.record().into_owned()));
+            listed.inherit_verdicts(&holds.add_flags(entry.judged_record().into_owned()));
         }
         listed
     })))
@@ -71,9 +71,9 @@ fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
     }
     let reuse = ledger
         .enrollment(&snapshot.client)
-        .and_then(|enrollment| ledger.reuse(&snapshot.repository, &enrollment.domain));
-    if let Some(reuse) = reuse.filter(|reuse| reuse.pruning().is_pruned()) {
-        listed.commit.segments.retain(|name| reuse.own().contains(&(snapshot.client, *name)));
+        .and_then(|enrollment| ledger.dedup_state(&snapshot.repository, &enrollment.domain));
+    if let Some(reuse) = reuse.filter(|reuse| reuse.pruning().has_ever_run()) {
+        listed.commit.segments.retain(|name| reuse.unpublished().contains(&(snapshot.client, *name)));
     }
     listed
 }
@@ -81,33 +81,37 @@ fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
 /// Stores the caller's keeper key, which reveals the chunks that its snapshots need.
 pub async fn store_keeper_key(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: wire::StoreKeeperKey,
 ) -> Result<(), Failure> {
     let client = caller.client()?;
-    if context.log.ledger().read().keepers(&client).contains(&call.keeper) {
+    if context.log.ledger().read().keeper_keys(&client).contains(&call.keeper) {
         return Ok(());
     }
     match caller.propose(context, Command::StoreKeeperKey { client, keeper: call.keeper }).await? {
         Applied::KeeperKeyStored => Ok(()),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
 /// Lists the caller's attestation results, or all clients' for an admin.
 pub async fn list_attests(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: wire::ListAttests,
 ) -> Result<wire::Page<ClientAttest>, Failure> {
-    context.log.sync().await?;
+    context.log.catch_up().await?;
     Ok(replica_attests(context, caller, call))
 }
 
 /// A page of the attestation results that this replica has applied.
-pub fn replica_attests(context: &Context, caller: &Caller<'_>, call: wire::ListAttests) -> wire::Page<ClientAttest> {
+pub fn replica_attests(
+    context: &Context,
+    caller: &AuthorizedCaller<'_>,
+    call: wire::ListAttests,
+) -> wire::Page<ClientAttest> {
     let ledger = context.log.ledger().read();
-    let own = caller.standing.reads_as();
-    let attests = ledger.attests(own, call.after);
+    let own = caller.standing.readable_client();
+    let attests = ledger.attestation_results(own, call.after);
     wire::Page::of(attests.filter(|one| !call.lacking || !one.attest.lacking.is_empty()))
 }

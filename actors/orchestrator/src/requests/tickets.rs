@@ -1,27 +1,27 @@
 //! Handlers that issue tickets, each of which authorizes one storage request.
 
-use control::{Standing, access::tickets};
+use control::{CallerRole, access::tickets};
 use env::ObjectStore as _;
 use protocol::{failure::Failure, record::Slot, wire};
 
 use crate::{
     context::Context,
-    requests::{Caller, checked},
+    requests::{AuthorizedCaller, check_or_catch_up},
 };
 
 /// Issues an upload ticket for each object that the caller wants to write under its lease.
 pub async fn mint_puts(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: &wire::MintPuts,
 ) -> Result<Vec<wire::PutTicket>, Failure> {
     let client = caller.client()?;
-    checked(context, || tickets::may_put(&context.log.ledger().read(), &client, call)).await?;
+    check_or_catch_up(context, || tickets::authorize_uploads(&context.log.ledger().read(), &client, call)).await?;
     // A call without objects only asks whether the lease is open.
     if !call.objects.is_empty() {
         context.secrets.verified_store(&call.repository)?.check_uploads().await?;
     }
-    let store = context.secrets.store(&call.repository)?;
+    let store = context.secrets.primary_store(&call.repository)?;
     let now = context.env.clock.now();
     context.log.check_clock()?;
     let mint = |object: &wire::PutRequest| {
@@ -35,15 +35,15 @@ pub async fn mint_puts(
 /// Issues read tickets for the location in `slot`, or with `None` for the primary.
 pub async fn mint_gets(
     context: &Context,
-    caller: &Caller<'_>,
+    caller: &AuthorizedCaller<'_>,
     call: &wire::MintGets,
     slot: Option<Slot>,
 ) -> Result<Vec<wire::ReadTicket>, Failure> {
     let client = caller.reads_as()?;
-    let gets_commits = matches!(caller.standing, Standing::Client(_) | Standing::Reader(_));
-    let may_get = if gets_commits { tickets::may_get } else { tickets::guest_may_get };
+    let gets_commits = matches!(caller.standing, CallerRole::Client(_) | CallerRole::Reader(_));
+    let may_get = if gets_commits { tickets::authorize_downloads } else { tickets::authorize_guest_downloads };
     context.log.check_clock()?;
-    checked(context, || may_get(&context.log.ledger().read(), &client, call)).await?;
+    check_or_catch_up(context, || may_get(&context.log.ledger().read(), &client, call)).await?;
     let store = context.secrets.location_store(&call.repository, slot)?;
     let now = context.env.clock.now();
     let mint = |key: &protocol::names::ObjectKey| {

@@ -9,22 +9,22 @@ use protocol::ids::NodeId;
 
 /// This node's configured and observed addresses. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Address {
+pub struct AddressSightings {
     /// The configured address.
-    pub named: Option<String>,
+    pub configured: Option<String>,
     /// The address at which each peer reports reaching this node.
-    sightings: Arc<Mutex<BTreeMap<NodeId, String>>>,
+    by_peer: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
 
-impl Address {
+impl AddressSightings {
     /// Starts with only the configured address.
     pub fn new(configured: Option<String>) -> Self {
-        Self { named: configured, sightings: Arc::default() }
+        Self { configured, by_peer: Arc::default() }
     }
 
     /// Records where a peer reaches this node, and returns the reports of all peers.
-    pub fn note(&self, reporter: NodeId, address: &str) -> BTreeMap<NodeId, String> {
-        let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn record_sighting(&self, reporter: NodeId, address: &str) -> BTreeMap<NodeId, String> {
+        let mut sightings = self.by_peer.lock().unwrap_or_else(PoisonError::into_inner);
         sightings.insert(reporter, address.to_owned());
         sightings.clone()
     }

@@ -8,8 +8,8 @@ pub mod rescues;
 
 use std::collections::BTreeMap;
 
-use actors_net::shared::Shared;
-use control::ledger::backup::Fingerprint;
+use actors_net::shared::SingleWriter;
+use control::ledger::backup::LedgerFingerprint;
 use protocol::{
     ids::RepositoryId,
     names::ObjectName,
@@ -18,25 +18,25 @@ use protocol::{
 };
 
 /// The last ledger backup in each copy. A copy has no entry while the backup that it wanted is being written.
-pub type CopyBackups = BTreeMap<(RepositoryId, Slot), CopyBackup>;
+pub type CopyBackupStates = BTreeMap<(RepositoryId, Slot), CopyBackupState>;
 
 /// The state of a copy's ledger backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CopyBackup {
+pub enum CopyBackupState {
     /// A round waits for a new backup.
     Wanted,
     /// The backup with this head holds this state.
-    Written(ObjectName, Fingerprint),
+    Written(ObjectName, LedgerFingerprint),
     Failed(String),
 }
 
 /// The targets whose last message from this node reached only some recipients, by name, each with the reason.
 #[derive(Clone)]
-pub struct Rejections(pub Shared<BTreeMap<String, (Target, String)>>);
+pub struct RejectedRecipients(pub SingleWriter<BTreeMap<String, (Target, String)>>);
 
-impl Default for Rejections {
+impl Default for RejectedRecipients {
     fn default() -> Self {
-        Self(Shared::new(BTreeMap::new()))
+        Self(SingleWriter::new(BTreeMap::new()))
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use control::{Ledger, ledger::Reuse};
+use control::{Ledger, ledger::DedupState};
 use protocol::{
     backoff::Backoff,
     ids::{DomainId, RepositoryId},
@@ -22,30 +22,30 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time for which other work waits for a rescue. A copy's round waits longer for attestation.
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delays after a pass that has failed.
-const AFTER_FAILURE: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
+const FAILED_PASS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 /// The delays while parts of a pack stay unreadable.
-const AFTER_PARTIAL: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(24 * 3600));
+const PARTIAL_PASS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(24 * 3600));
 
 type DomainKey = (RepositoryId, DomainId);
 
 /// The suspect packs and segments of a domain. Each change needs a pass, because it may have hit rescued chunks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Damage(Vec<Suspect>);
+pub struct DomainDamage(Vec<Suspect>);
 
-impl Damage {
+impl DomainDamage {
     /// The current damage, without the packs that a prune is about to delete.
     pub fn of(ledger: &Ledger, (repository, domain): DomainKey) -> Self {
-        let relevant = |reuse: &Reuse| {
-            let withdrawn = reuse.pruning().withdrawn();
+        let relevant = |reuse: &DedupState| {
+            let withdrawn = reuse.pruning().withdrawn_packs();
             let is_shared = |suspect: &&Suspect| !matches!(suspect.key.prefix, ObjectPrefix::Snapshot(_));
             let shared = reuse.suspects().filter(is_shared);
             Self(shared.filter(|suspect| !withdrawn.contains(&suspect.key.name)).copied().collect())
         };
-        ledger.reuse(&repository, &domain).map(relevant).unwrap_or_default()
+        ledger.dedup_state(&repository, &domain).map(relevant).unwrap_or_default()
     }
 
     /// The packs that are damaged, and not missing.
-    pub fn packs(&self) -> impl Iterator<Item = ObjectKey> {
+    pub fn damaged_packs(&self) -> impl Iterator<Item = ObjectKey> {
         let damaged = self.0.iter().filter(|suspect| !suspect.is_missing).map(|suspect| suspect.key);
         damaged.filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_)))
     }
@@ -53,7 +53,7 @@ impl Damage {
 
 /// The outcome of one pass over a domain's damaged packs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pass {
+pub enum RescueOutcome {
     /// Everything that is intact has been rescued.
     Complete,
     /// Some parts could not be read, and may be readable later.
@@ -64,9 +64,9 @@ pub enum Pass {
 
 /// The state of one domain. Its times are monotonic.
 #[derive(Debug, Default)]
-struct Schedule {
+struct RescueSchedule {
     /// The damage with which the last pass began.
-    handled: Damage,
+    handled_damage: DomainDamage,
     /// The time since which the damage has differed from that.
     changed_at: Option<Duration>,
     /// The packs that the leader has tried to repair from the copies.
@@ -75,82 +75,82 @@ struct Schedule {
     retry: Option<(Duration, Duration)>,
 }
 
-impl Schedule {
+impl RescueSchedule {
     /// The time for which new damage has awaited a pass; the first call that sees it starts the timer. Returns `None`
     /// if the last pass began with this damage, or if no pack is damaged, which also resets the schedule.
-    fn waited(&mut self, damage: &Damage, now: Duration) -> Option<Duration> {
-        if damage.packs().next().is_none() {
+    fn time_waited(&mut self, damage: &DomainDamage, now: Duration) -> Option<Duration> {
+        if damage.damaged_packs().next().is_none() {
             *self = Self::default();
             return None;
         }
-        if *damage == self.handled {
+        if *damage == self.handled_damage {
             self.changed_at = None;
             return None;
         }
         Some(now.saturating_sub(*self.changed_at.get_or_insert(now)))
     }
 
-    fn is_awaited(&mut self, damage: &Damage, now: Duration) -> bool {
-        self.waited(damage, now).is_some_and(|waited| waited < RESCUE_TIMEOUT)
+    fn is_awaited(&mut self, damage: &DomainDamage, now: Duration) -> bool {
+        self.time_waited(damage, now).is_some_and(|waited| waited < RESCUE_TIMEOUT)
     }
 
     /// Whether a pass should start. New damage first waits for a repair from the copies, for at most `REPAIR_TIMEOUT`.
     /// Unchanged damage is due only for the retry of an incomplete pass.
-    fn is_due(&mut self, damage: &Damage, has_copies: bool, now: Duration) -> bool {
-        let Some(waited) = self.waited(damage, now) else {
+    fn is_due(&mut self, damage: &DomainDamage, has_copies: bool, now: Duration) -> bool {
+        let Some(waited) = self.time_waited(damage, now) else {
             return self.retry.is_some_and(|(_, until)| until <= now);
         };
-        !has_copies || waited >= REPAIR_TIMEOUT || damage.packs().all(|pack| self.repair_tried.contains(&pack))
+        !has_copies || waited >= REPAIR_TIMEOUT || damage.damaged_packs().all(|pack| self.repair_tried.contains(&pack))
     }
 
     /// Records a pass, and schedules a retry unless it was complete. The delay grows only while the damage is the same.
-    fn finish(&mut self, damage: Damage, outcome: Pass, now: Duration) {
+    fn record_pass(&mut self, damage: DomainDamage, outcome: RescueOutcome, now: Duration) {
         let previous_delay = match self.retry {
-            Some((delay, _)) if damage == self.handled => delay,
+            Some((delay, _)) if damage == self.handled_damage => delay,
             _ => Duration::ZERO,
         };
         let delay = match outcome {
-            Pass::Complete => None,
-            Pass::Partial => Some(AFTER_PARTIAL.after(previous_delay)),
-            Pass::Failed => Some(AFTER_FAILURE.after(previous_delay)),
+            RescueOutcome::Complete => None,
+            RescueOutcome::Partial => Some(PARTIAL_PASS_BACKOFF.after(previous_delay)),
+            RescueOutcome::Failed => Some(FAILED_PASS_BACKOFF.after(previous_delay)),
         };
         self.retry = delay.map(|delay| (delay, now + delay));
-        self.repair_tried = damage.packs().collect();
-        self.handled = damage;
+        self.repair_tried = damage.damaged_packs().collect();
+        self.handled_damage = damage;
     }
 }
 
 /// The leader's schedules. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Rescues(Arc<Mutex<BTreeMap<DomainKey, Schedule>>>);
+pub struct RescueSchedules(Arc<Mutex<BTreeMap<DomainKey, RescueSchedule>>>);
 
-impl Rescues {
-    fn with<R>(&self, key: DomainKey, access: impl FnOnce(&mut Schedule) -> R) -> R {
+impl RescueSchedules {
+    fn with_schedule<R>(&self, key: DomainKey, access: impl FnOnce(&mut RescueSchedule) -> R) -> R {
         access(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default())
     }
 
     /// Whether a pass over this damage should start.
-    pub fn is_due(&self, key: DomainKey, damage: &Damage, has_copies: bool, now: Duration) -> bool {
-        self.with(key, |schedule| schedule.is_due(damage, has_copies, now))
+    pub fn is_due(&self, key: DomainKey, damage: &DomainDamage, has_copies: bool, now: Duration) -> bool {
+        self.with_schedule(key, |schedule| schedule.is_due(damage, has_copies, now))
     }
 
     /// Records the end of a pass that began with this damage.
-    pub fn finish(&self, key: DomainKey, damage: Damage, outcome: Pass, now: Duration) {
-        self.with(key, |schedule| schedule.finish(damage, outcome, now));
+    pub fn record_pass(&self, key: DomainKey, damage: DomainDamage, outcome: RescueOutcome, now: Duration) {
+        self.with_schedule(key, |schedule| schedule.record_pass(damage, outcome, now));
     }
 
     /// Records that the leader has tried to repair these objects from the copies.
-    pub fn note_repair(&self, repository: RepositoryId, objects: &[ObjectKey]) {
+    pub fn record_repair_attempt(&self, repository: RepositoryId, objects: &[ObjectKey]) {
         for object in objects {
             if let ObjectPrefix::Pack(domain) = object.prefix {
-                self.with((repository, domain), |schedule| schedule.repair_tried.insert(*object));
+                self.with_schedule((repository, domain), |schedule| schedule.repair_tried.insert(*object));
             }
         }
     }
 
     /// Whether this damage is new, and has waited for its pass for less than `RESCUE_TIMEOUT`.
-    pub fn is_awaited(&self, key: DomainKey, damage: &Damage, now: Duration) -> bool {
-        self.with(key, |schedule| schedule.is_awaited(damage, now))
+    pub fn is_awaited(&self, key: DomainKey, damage: &DomainDamage, now: Duration) -> bool {
+        self.with_schedule(key, |schedule| schedule.is_awaited(damage, now))
     }
 
     /// Forgets everything, because another leader may change the storage.
@@ -170,19 +170,19 @@ mod tests {
 
     const START: Duration = Duration::ZERO;
 
-    fn packs(count: u8, is_missing: bool) -> Damage {
+    fn packs(count: u8, is_missing: bool) -> DomainDamage {
         let name = |number| ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) };
         let key = |number| ObjectPrefix::Pack(DomainId([0; 16])).object(name(number));
-        Damage((0..count).map(|number| Suspect { key: key(number), is_missing }).collect())
+        DomainDamage((0..count).map(|number| Suspect { key: key(number), is_missing }).collect())
     }
 
     #[test]
     fn each_change_of_the_damage_gets_one_pass() {
-        let mut schedule = Schedule::default();
+        let mut schedule = RescueSchedule::default();
         assert!(!schedule.is_due(&packs(1, true), false, START) && !schedule.is_awaited(&packs(1, true), START));
         for damage in [packs(1, false), packs(2, false)] {
             assert!(schedule.is_due(&damage, false, START) && schedule.is_awaited(&damage, START));
-            schedule.finish(damage.clone(), Pass::Complete, START);
+            schedule.record_pass(damage.clone(), RescueOutcome::Complete, START);
             assert!(!schedule.is_due(&damage, false, Duration::MAX) && !schedule.is_awaited(&damage, START));
         }
     }
@@ -190,21 +190,22 @@ mod tests {
     #[test]
     fn copies_come_first_and_no_wait_is_endless() {
         let damage = packs(1, false);
-        let mut schedule = Schedule::default();
+        let mut schedule = RescueSchedule::default();
         assert!(!schedule.is_due(&damage, true, START));
         assert!(schedule.is_due(&damage, true, REPAIR_TIMEOUT) && schedule.is_awaited(&damage, REPAIR_TIMEOUT));
         assert!(!schedule.is_awaited(&packs(2, false), RESCUE_TIMEOUT), "more damage does not prolong the wait");
 
-        let mut schedule = Schedule { repair_tried: damage.packs().collect(), ..Schedule::default() };
+        let mut schedule =
+            RescueSchedule { repair_tried: damage.damaged_packs().collect(), ..RescueSchedule::default() };
         assert!(schedule.is_due(&damage, true, START));
     }
 
     #[test]
     fn incomplete_pass_is_repeated_after_growing_pauses_and_delays_nothing() {
         let damage = packs(1, false);
-        let mut schedule = Schedule::default();
-        for (pass, seconds) in [(Pass::Failed, 5), (Pass::Partial, 10), (Pass::Failed, 20)] {
-            schedule.finish(damage.clone(), pass, START);
+        let mut schedule = RescueSchedule::default();
+        for (pass, seconds) in [(RescueOutcome::Failed, 5), (RescueOutcome::Partial, 10), (RescueOutcome::Failed, 20)] {
+            schedule.record_pass(damage.clone(), pass, START);
             assert!(!schedule.is_awaited(&damage, START));
             assert!(!schedule.is_due(&damage, true, Duration::from_secs(seconds - 1)));
             assert!(schedule.is_due(&damage, true, Duration::from_secs(seconds)));

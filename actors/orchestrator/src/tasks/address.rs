@@ -26,15 +26,15 @@ const ROUNDS_ALONE: u32 = 3;
 /// After this many rounds without a peer, lookups slow down to one per this many rounds.
 const ROUNDS_BETWEEN_LOOKUPS: u32 = 20;
 /// Rounds before a failed write is retried.
-const ROUNDS_AFTER_TROUBLE: u32 = 20;
+const ROUNDS_AFTER_FAILURE: u32 = 20;
 /// The number of address records read per peer.
 const RECORDS_PER_PEER: usize = 8;
 /// The timeout of storage requests and name resolution.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the task.
 pub async fn run(context: Context) {
-    let mut task = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
+    let mut task = AddressTask { context, rounds_alone: 0, written: BTreeSet::new(), backoff_rounds: 0 };
     loop {
         rounds::wait(&*task.context.env.clock, INTERVAL).await;
         if let Err(failure) = task.round().await {
@@ -43,23 +43,23 @@ pub async fn run(context: Context) {
     }
 }
 
-struct Work {
+struct AddressTask {
     context: Context,
     /// Rounds in a row without any other orchestrator.
-    alone: u32,
+    rounds_alone: u32,
     /// The address records already written, by storage and hash.
-    left: BTreeSet<(RepositoryId, Hash)>,
+    written: BTreeSet<(RepositoryId, Hash)>,
     /// Rounds to wait before a storage is tried again.
-    pause: u32,
+    backoff_rounds: u32,
 }
 
-impl Work {
+impl AddressTask {
     /// Announces and stores this node's address. While no peer is reachable, it also looks for the peers' new
     /// addresses.
     async fn round(&mut self) -> Result<(), Failure> {
-        self.alone = if self.context.peers.is_alone() { self.alone.saturating_add(1) } else { 0 };
-        let should_search = self.alone >= ROUNDS_ALONE
-            && (self.alone < ROUNDS_BETWEEN_LOOKUPS || self.alone.is_multiple_of(ROUNDS_BETWEEN_LOOKUPS));
+        self.rounds_alone = if self.context.peers.is_alone() { self.rounds_alone.saturating_add(1) } else { 0 };
+        let should_search = self.rounds_alone >= ROUNDS_ALONE
+            && (self.rounds_alone < ROUNDS_BETWEEN_LOOKUPS || self.rounds_alone.is_multiple_of(ROUNDS_BETWEEN_LOOKUPS));
         let own = if should_search { self.own_address().await } else { None };
         announce_address(&self.context, own.as_deref().map(OwnAddress::Unconfirmed)).await?;
         self.store_address().await;
@@ -77,7 +77,7 @@ impl Work {
             let (_, keyset) = records.keyset()?;
             keyset.orchestrators.iter().find(|node| node.id() == self.context.me)?.address.clone()
         };
-        for address in addresses::each(&keyset_address) {
+        for address in addresses::split_list(&keyset_address) {
             if self.resolve(address).await.contains(&local) {
                 return Some(address.to_owned());
             }
@@ -89,7 +89,7 @@ impl Work {
     /// The last finds it on a network that has no default route and has changed its prefix.
     async fn local_address(&self) -> Option<SocketAddr> {
         let others = self.context.peers.others();
-        let peers: Vec<&str> = others.iter().flat_map(|other| addresses::each(&other.address)).collect();
+        let peers: Vec<&str> = others.iter().flat_map(|other| addresses::split_list(&other.address)).collect();
         let towards_peer = self.address_towards(&peers).await;
         if let Some(own) = towards_peer.or_else(|| self.context.peers.own_address(None)) {
             return Some(own);
@@ -112,39 +112,39 @@ impl Work {
     }
 
     async fn resolve(&self, address: &str) -> Vec<SocketAddr> {
-        let resolved = tokio::time::timeout(TIMEOUT, self.context.env.net.resolve(address)).await;
+        let resolved = tokio::time::timeout(REQUEST_TIMEOUT, self.context.env.net.resolve(address)).await;
         resolved.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     fn stores(&self) -> Vec<(RepositoryId, Arc<dyn ObjectStore>)> {
         let storages: Vec<RepositoryId> =
             self.context.records.set().read().storages().map(|storage| storage.repository).collect();
-        let store = |id: RepositoryId| Some((id, self.context.secrets.store(&id).ok()?));
+        let store = |id: RepositoryId| Some((id, self.context.secrets.primary_store(&id).ok()?));
         storages.into_iter().filter_map(store).collect()
     }
 
     /// Writes this node's address record, if it has one, to each storage that lacks it.
     async fn store_address(&mut self) {
-        self.pause = self.pause.saturating_sub(1);
+        self.backoff_rounds = self.backoff_rounds.saturating_sub(1);
         let record = {
             let records = self.context.records.set().read();
             records.winner(&Subject::Address(self.context.me)).cloned()
         };
         let Some(record) = record else { return };
-        if self.pause > 0 {
+        if self.backoff_rounds > 0 {
             return;
         }
         let bytes = Bytes::from(address::encode(record.signed()));
         let name = address::name(record.version(), Sha256::of(&bytes));
         let path = format!("{}/{name}", address::prefix(&self.context.me));
         for (storage, store) in self.stores() {
-            if self.left.contains(&(storage, *record.hash())) {
+            if self.written.contains(&(storage, *record.hash())) {
                 continue;
             }
-            match tokio::time::timeout(TIMEOUT, store.put_new(&path, bytes.clone())).await {
+            match tokio::time::timeout(REQUEST_TIMEOUT, store.put_new(&path, bytes.clone())).await {
                 // The name contains the hash, so an existing object is identical.
-                Ok(Ok(()) | Err(StoreError::Exists { .. })) => _ = self.left.insert((storage, *record.hash())),
-                _ => self.pause = ROUNDS_AFTER_TROUBLE,
+                Ok(Ok(()) | Err(StoreError::Exists { .. })) => _ = self.written.insert((storage, *record.hash())),
+                _ => self.backoff_rounds = ROUNDS_AFTER_FAILURE,
             }
         }
     }
@@ -155,14 +155,14 @@ impl Work {
         let mut signed_records: Vec<SignedRecord> = Vec::new();
         for (_, store) in self.stores() {
             for other in &others {
-                let newest = tokio::time::timeout(TIMEOUT, newest(&*store, other)).await;
+                let newest = tokio::time::timeout(REQUEST_TIMEOUT, newest_address_records(&*store, other)).await;
                 signed_records.extend(newest.ok().and_then(Result::ok).unwrap_or_default());
             }
         }
         let before = self.context.peers.others();
         // Insert them one by one, so that an invalid record does not reject the rest.
         for signed in signed_records {
-            if let Err(failure) = self.context.records.take(vec![signed]).await {
+            if let Err(failure) = self.context.records.verify_and_insert(vec![signed]).await {
                 tracing::debug!(%failure, "ignoring an address record in the storage that cannot be verified");
             }
         }
@@ -175,7 +175,7 @@ impl Work {
 }
 
 /// An orchestrator's newest address records in a storage. They are unverified: any writer could have put them there.
-async fn newest(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedRecord>, StoreError> {
+async fn newest_address_records(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedRecord>, StoreError> {
     let mut signed_records = Vec::new();
     for (path, _) in store.list(&address::prefix(node)).await?.iter().rev().take(RECORDS_PER_PEER) {
         match store.get(path, address::LEN_MAX).await {

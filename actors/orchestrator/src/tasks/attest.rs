@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use control::ledger::Unattested;
+use control::ledger::AttestationWork;
 use env::store::StoreError;
 use protocol::{
     failure::Failure,
@@ -19,16 +19,16 @@ use protocol::{
     replicated::{Applied, Attest, Command, IncompleteSnapshot, SnapshotRecord},
 };
 
-use super::turns::Turns;
+use super::turns::ClientTurns;
 use crate::{
-    consensus::unexpected,
+    consensus::unexpected_result,
     context::Context,
     damage::{
-        missing_chunks::{Missing, MissingChunkFinder},
+        missing_chunks::{MissingChunkFinder, MissingChunks},
         rescue,
     },
-    index::store::{DomainStore, unanswered},
-    reads::{ReadCache, Reads},
+    index::store::{DomainStore, retryable_failure},
+    reads::{ClientReads, ReadCache},
     rounds,
 };
 
@@ -36,13 +36,13 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum delay before a client's failed attestation is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The timeout for one client's attestation.
-const TIMEOUT: Duration = Duration::from_secs(3600);
+const ATTEST_TIMEOUT: Duration = Duration::from_secs(3600);
 /// After this time, results are committed and the remaining snapshots wait for another turn.
 const TURN_MAX: Duration = Duration::from_secs(600);
 /// Rechecking stops after this many snapshots that still have missing chunks, unless one has become complete.
 const FAILED_RECHECKS_MAX: u32 = 2;
 /// The age up to which a reading of the storage's marker serves. The absence of an object is confirmed by a new one.
-const MARKER_AGE: Duration = Duration::from_secs(2);
+const MARKER_AGE_MAX: Duration = Duration::from_secs(2);
 
 type ClientStorage = (ClientId, RepositoryId);
 
@@ -50,8 +50,8 @@ type ClientStorage = (ClientId, RepositoryId);
 pub async fn run(context: Context, cache: ReadCache) {
     let clock = context.env.clock.clone();
     let for_turns = context.clone();
-    let mut turns = Turns::new(cache, move |key: ClientStorage, reads| {
-        Box::pin(AttestTurn { context: for_turns.clone(), reads }.turn(key))
+    let mut turns = ClientTurns::new(cache, move |key: ClientStorage, reads| {
+        Box::pin(AttestTurn { context: for_turns.clone(), reads }.run(key))
     });
     // The earliest time of each client's next attestation.
     let mut next_turn_at: BTreeMap<ClientStorage, Duration> = BTreeMap::new();
@@ -60,9 +60,9 @@ pub async fn run(context: Context, cache: ReadCache) {
     loop {
         let now = clock.monotonic();
         next_turn_at.retain(|_, until| *until > now);
-        let applied = context.log.ledger().read().applied();
-        if context.log.leads() && idle_at != Some(applied) {
-            let due = due(&context);
+        let applied = context.log.ledger().read().applied_index();
+        if context.log.is_leader() && idle_at != Some(applied) {
+            let due = due_clients(&context);
             idle_at = due.is_empty().then_some(applied);
             for key in due.into_iter().filter(|key| !next_turn_at.contains_key(key)) {
                 turns.push(key, Some(key.1));
@@ -74,23 +74,23 @@ pub async fn run(context: Context, cache: ReadCache) {
 
 /// The clients with snapshots to attest. A revoked one causes work only after a loss, which must be noticed because
 /// its snapshots may be all that is left of a machine.
-fn due(context: &Context) -> Vec<ClientStorage> {
+fn due_clients(context: &Context) -> Vec<ClientStorage> {
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let is_served = |(client, repository): &ClientStorage| {
-        !records.client_revoked(client) || ledger.may_have_lost_data(client, repository)
+        !records.is_client_revoked(client) || ledger.may_have_lost_data(client, repository)
     };
-    ledger.unattested(None).filter(is_served).collect()
+    ledger.due_for_attestation(None).filter(is_served).collect()
 }
 
 /// One turn of one client.
 struct AttestTurn {
     context: Context,
-    reads: Reads,
+    reads: ClientReads,
 }
 
 /// The state of one client's attestation.
-struct Check<'a> {
+struct AttestCheck<'a> {
     store: &'a DomainStore,
     finder: MissingChunkFinder<'a>,
     /// Whether the index was settled when the check began.
@@ -102,17 +102,17 @@ struct Check<'a> {
 
 impl AttestTurn {
     /// Attests a client, and returns the earliest time of its next turn.
-    async fn turn(self, (client, repository): ClientStorage) -> Duration {
+    async fn run(self, (client, repository): ClientStorage) -> Duration {
         let clock = &self.context.env.clock;
         let began = clock.monotonic();
-        if !self.context.log.leads() {
+        if !self.context.log.is_leader() {
             return began;
         }
-        let done = tokio::time::timeout(TIMEOUT, Box::pin(self.attest(&client, &repository))).await;
+        let done = tokio::time::timeout(ATTEST_TIMEOUT, Box::pin(self.attest(&client, &repository))).await;
         // Leave at least half of the time to other clients.
         let mut delay = clock.monotonic().saturating_sub(began);
         if let Err(failure) = done.unwrap_or_else(|_| Err(Failure::retry("the check timed out")))
-            && !self.reads.is_exceeded()
+            && !self.reads.is_share_exceeded()
         {
             tracing::warn!(client = client.short(), %failure, "cannot check snapshots for missing data; will retry");
             delay = delay.max(RETRY_DELAY);
@@ -122,8 +122,17 @@ impl AttestTurn {
 
     /// Attests a client's pending snapshots, and commits the result.
     async fn attest(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
-        let due = self.context.log.ledger().read().to_attest(client, repository);
-        let Some(Unattested { domain, keepers, found: earlier_result, base, fresh, again, mut forgotten }) = due else {
+        let due = self.context.log.ledger().read().attestation_work(client, repository);
+        let Some(AttestationWork {
+            domain,
+            keeper_keys: keepers,
+            result_so_far: earlier_result,
+            last_intact: base,
+            unattested: fresh,
+            rechecks: again,
+            mut forgotten,
+        }) = due
+        else {
             return Ok(());
         };
         // Until a damaged pack is rescued, its intact chunks would count as missing.
@@ -133,14 +142,14 @@ impl AttestTurn {
         }
         let began = self.context.env.clock.monotonic();
         let storage = self.context.secrets.verified_store(repository)?;
-        storage.check_marker(MARKER_AGE).await.map_err(|error| unanswered(&error))?;
+        storage.check_marker(MARKER_AGE_MAX).await.map_err(|error| retryable_failure(&error))?;
 
         let store = DomainStore::open(&self.context, *repository, domain)?;
         // Read in this order, so that a publication in between is detected and causes a recheck.
         let index_before = index_state(&store);
-        let is_settled = store.is_settled();
+        let is_settled = store.is_fully_published();
         let prune_state = || {
-            store.reuse(|reuse| {
+            store.with_reuse(|reuse| {
                 let pruning = reuse.pruning();
                 (pruning.batch().map(|batch| (batch.id, batch.phase)), pruning.totals())
             })
@@ -152,7 +161,7 @@ impl AttestTurn {
             Some(base) => self.root_nodes(&store, base).await?.unwrap_or_default(),
             None => Vec::new(),
         };
-        let mut check = Check { store: &store, finder, is_settled, complete_nodes, result: earlier_result };
+        let mut check = AttestCheck { store: &store, finder, is_settled, complete_nodes, result: earlier_result };
         self.check_new(&mut check, &fresh, began).await?;
         if !again.is_empty() {
             check.result.again = self.recheck(&mut check, repository, &again).await?;
@@ -160,7 +169,7 @@ impl AttestTurn {
 
         // A concurrent publication may have the missing chunks, and only a settled index shows that a chunk was never
         // stored.
-        let has_index_changed = || index_state(&store) != index_before || (!is_settled && store.is_settled());
+        let has_index_changed = || index_state(&store) != index_before || (!is_settled && store.is_fully_published());
         self.check_returned(&mut check, (client, repository), &mut forgotten).await?;
         loop {
             // A prune may have deleted the segments that this began with, or a pack may have just been found damaged.
@@ -168,7 +177,7 @@ impl AttestTurn {
             if !check.result.lacking.is_empty() && (prune_state() != prune_before || awaits_rescue()) {
                 return Ok(());
             }
-            self.commit(client, repository, &mut check.result, &has_index_changed).await?;
+            self.commit_result(client, repository, &mut check.result, &has_index_changed).await?;
             // A snapshot can also come back while the result is on its way into the log.
             if !self.check_returned(&mut check, (client, repository), &mut forgotten).await? {
                 return Ok(());
@@ -179,11 +188,11 @@ impl AttestTurn {
     /// Checks the `forgotten` snapshots that have come back, and removes them from that set. Returns whether any has.
     async fn check_returned(
         &self,
-        check: &mut Check<'_>,
+        check: &mut AttestCheck<'_>,
         chain: (&ClientId, &RepositoryId),
         forgotten: &mut BTreeSet<u64>,
     ) -> Result<bool, Failure> {
-        let returned = self.context.log.ledger().read().returned_snapshots(chain, forgotten, check.result.through);
+        let returned = self.context.log.ledger().read().undeleted_snapshots(chain, forgotten, check.result.through);
         for snapshot in &returned {
             forgotten.remove(&snapshot.commit.sequence);
             // The other orchestrators cannot decode a longer list.
@@ -198,7 +207,7 @@ impl AttestTurn {
     /// Checks the snapshots that have no result yet, oldest first, until the turn that `began` is over.
     async fn check_new(
         &self,
-        check: &mut Check<'_>,
+        check: &mut AttestCheck<'_>,
         snapshots: &[SnapshotRecord],
         began: Duration,
     ) -> Result<(), Failure> {
@@ -220,7 +229,7 @@ impl AttestTurn {
     /// Checks incomplete snapshots again, and returns whether any has become complete.
     async fn recheck(
         &self,
-        check: &mut Check<'_>,
+        check: &mut AttestCheck<'_>,
         repository: &RepositoryId,
         snapshots: &[SnapshotRecord],
     ) -> Result<bool, Failure> {
@@ -251,7 +260,7 @@ impl AttestTurn {
     }
 
     /// Commits a result. It asks for a recheck of incomplete snapshots if the index has changed meanwhile.
-    async fn commit(
+    async fn commit_result(
         &self,
         client: &ClientId,
         repository: &RepositoryId,
@@ -264,7 +273,7 @@ impl AttestTurn {
             let command = Command::RecordAttest { client: *client, repository: *repository, attest: result.clone() };
             match self.context.log.propose(command).await? {
                 Applied::Attested => {}
-                other => return Err(unexpected(&other)),
+                other => return Err(unexpected_result(&other)),
             }
             // The ledger schedules no recheck for publications that preceded this commit, so test again.
             if result.again || !has_incomplete || !has_index_changed() {
@@ -276,14 +285,14 @@ impl AttestTurn {
     /// Returns a snapshot's missing chunks, if any, and its root nodes.
     async fn find_missing(
         &self,
-        check: &Check<'_>,
+        check: &AttestCheck<'_>,
         snapshot: &SnapshotRecord,
-    ) -> Result<(Option<Missing>, Vec<ChunkId>), Failure> {
-        self.reads.begin_snapshot();
+    ) -> Result<(Option<MissingChunks>, Vec<ChunkId>), Failure> {
+        self.reads.renew_share();
         let Some(nodes) = self.root_nodes(check.store, snapshot).await? else {
-            return Ok((Some(Missing { chunks: 1, never_stored: false }), Vec::new()));
+            return Ok((Some(MissingChunks { chunks: 1, never_stored: false }), Vec::new()));
         };
-        let missing = check.finder.missing(&nodes, &check.complete_nodes).await?;
+        let missing = check.finder.find_missing(&nodes, &check.complete_nodes).await?;
         Ok(((missing.chunks > 0).then_some(missing), nodes))
     }
 
@@ -305,12 +314,12 @@ impl AttestTurn {
             Ok(bytes) => bytes,
             Err(StoreError::NotFound { .. }) => return mark_missing(store, key).await.map(|()| None),
             Err(StoreError::TooLong { .. }) => return Ok(None),
-            Err(error) => return Err(unanswered(&error)),
+            Err(error) => return Err(retryable_failure(&error)),
         };
-        match CommitObject::open(&bytes, &store.commit_keys(&snapshot.client)) {
+        match CommitObject::verify(&bytes, &store.commit_keys(&snapshot.client)) {
             Ok(body) => Ok(Some([body.nodes, body.held].concat())),
             // A newer program wrote it: nothing is lost.
-            Err(error) if error.is_ours() => Err(Failure::invalid(error.to_string())),
+            Err(error) if error.is_reader_limitation() => Err(Failure::invalid(error.to_string())),
             Err(_) => Ok(None),
         }
     }
@@ -319,22 +328,22 @@ impl AttestTurn {
 /// The suspect objects and the published segments, which together determine the chunks that can be found.
 fn index_state(store: &DomainStore) -> (BTreeSet<ObjectKey>, Vec<ObjectName>) {
     let suspects = store.suspect_keys();
-    let segments = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
+    let segments = store.published_segments(|_| true).into_iter().map(|(name, _)| name).collect();
     (suspects, segments)
 }
 
 /// Marks a commit that was not found as suspect. Only the return of a suspect object has its snapshot attested again.
 async fn mark_missing(store: &DomainStore, commit: ObjectKey) -> Result<(), Failure> {
-    if store.suspects_since(&commit).is_some() {
+    if store.suspect_since(&commit).is_some() {
         return Ok(());
     }
-    match store.judge(commit).await? {
+    match store.confirm_damage(commit).await? {
         Some((suspect, _)) => store.mark_suspect(&[suspect]).await,
         None => Err(Failure::retry("a commit was missing, and is back")),
     }
 }
 
-fn report_incomplete(snapshot: &SnapshotRecord, missing: Missing, is_settled: bool) -> IncompleteSnapshot {
+fn report_incomplete(snapshot: &SnapshotRecord, missing: MissingChunks, is_settled: bool) -> IncompleteSnapshot {
     let never_stored = missing.never_stored && is_settled;
     tracing::warn!(
         client = snapshot.client.short(),

@@ -2,17 +2,17 @@
 //!
 //! Invariant: if the loop ends or panics, its actor fails, so that the orchestrator reopens all of its components.
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use futures_util::future::BoxFuture;
 use protocol::failure::Failure;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 /// Starts `work`, which is called `name` in errors.
 pub async fn start(name: &'static str, supervisor: &ActorCell, work: BoxFuture<'static, ()>) -> Result<(), Failure> {
-    let tasks = Tasks::new();
-    let started = Actor::spawn_linked(None, Job(name), tasks.clone(), supervisor.clone()).await;
+    let tasks = TaskGroup::new();
+    let started = Actor::spawn_linked(None, TaskActor(name), tasks.clone(), supervisor.clone()).await;
     let (actor, _) = started.map_err(|error| Failure::internal(format!("cannot start {name}: {error}")))?;
-    let ended = Ended(actor);
+    let ended = EndNotifier(actor);
     tasks.spawn(async move {
         let _ended = ended;
         work.await;
@@ -20,31 +20,31 @@ pub async fn start(name: &'static str, supervisor: &ActorCell, work: BoxFuture<'
     Ok(())
 }
 
-struct Job(&'static str);
+struct TaskActor(&'static str);
 
-impl Actor for Job {
+impl Actor for TaskActor {
     type Msg = ();
-    type State = Tasks;
-    type Arguments = Tasks;
+    type State = TaskGroup;
+    type Arguments = TaskGroup;
 
-    async fn pre_start(&self, _: ActorRef<()>, tasks: Tasks) -> Result<Tasks, ActorProcessingErr> {
+    async fn pre_start(&self, _: ActorRef<()>, tasks: TaskGroup) -> Result<TaskGroup, ActorProcessingErr> {
         Ok(tasks)
     }
 
-    async fn handle(&self, _: ActorRef<()>, (): (), _: &mut Tasks) -> Result<(), ActorProcessingErr> {
+    async fn handle(&self, _: ActorRef<()>, (): (), _: &mut TaskGroup) -> Result<(), ActorProcessingErr> {
         Err(format!("{} has stopped", self.0).into())
     }
 
-    async fn post_stop(&self, _: ActorRef<()>, tasks: &mut Tasks) -> Result<(), ActorProcessingErr> {
+    async fn post_stop(&self, _: ActorRef<()>, tasks: &mut TaskGroup) -> Result<(), ActorProcessingErr> {
         tasks.abort_all();
         Ok(())
     }
 }
 
 /// Notifies the actor when the loop is dropped.
-struct Ended(ActorRef<()>);
+struct EndNotifier(ActorRef<()>);
 
-impl Drop for Ended {
+impl Drop for EndNotifier {
     fn drop(&mut self) {
         let _ = self.0.cast(());
     }

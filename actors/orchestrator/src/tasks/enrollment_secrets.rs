@@ -7,15 +7,17 @@ use protocol::{failure::Failure, ids::NodeId};
 use crate::context::Context;
 
 /// Erases enrollment secrets that are no longer needed.
-pub async fn sweep(context: &Context) -> Result<(), Failure> {
-    let is_over = |token: &_| tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), token);
-    context.enrollment_secrets.sweep(context.log.time(), is_over).await
+pub async fn erase_unneeded(context: &Context) -> Result<(), Failure> {
+    let is_over =
+        |token: &_| tokens::is_secret_unneeded(&context.records.set().read(), &context.log.ledger().read(), token);
+    context.enrollment_secrets.erase_unneeded(context.log.agreed_time(), is_over).await
 }
 
 /// Sends the enrollment secrets to an orchestrator that may have missed them, being new or offline.
-pub async fn hand_over(context: &Context, to: NodeId) -> Result<(), Failure> {
+pub async fn send_to_peer(context: &Context, to: NodeId) -> Result<(), Failure> {
     for secret in context.enrollment_secrets.all()? {
-        let is_over = tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &secret.token);
+        let is_over =
+            tokens::is_secret_unneeded(&context.records.set().read(), &context.log.ledger().read(), &secret.token);
         if !is_over {
             context.peers.call(to, secret, PASS_ON_TIMEOUT).await?;
         }

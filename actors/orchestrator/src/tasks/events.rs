@@ -16,66 +16,66 @@ use protocol::{
 use crate::{context::Context, rounds};
 
 /// The delay between two attempts to catch up with the cluster.
-const SYNC_PAUSE: Duration = Duration::from_secs(2);
+const CATCH_UP_DELAY: Duration = Duration::from_secs(2);
 /// The delay after a pass over the ledger. A pass visits every client, so the delay grows with their number.
-const PAUSE: Duration = Duration::from_millis(200);
-const PAUSE_PER_CLIENT: Duration = Duration::from_micros(200);
+const PASS_DELAY: Duration = Duration::from_millis(200);
+const DELAY_PER_CLIENT: Duration = Duration::from_micros(200);
 
 /// Runs the task.
 pub async fn run(context: Context) {
     let clock = &*context.env.clock;
     let log = &context.log;
     let started = clock.now();
-    while log.sync().await.is_err() {
-        rounds::wait(clock, SYNC_PAUSE).await;
+    while log.catch_up().await.is_err() {
+        rounds::wait(clock, CATCH_UP_DELAY).await;
     }
-    log.wait_until(|ledger| !ledger.is_importing() && !context.is_rebuilt_later(ledger)).await;
+    log.wait_until(|ledger| !ledger.is_importing() && !context.awaits_rebuild(ledger)).await;
 
-    let mut logged = Logged::before(&log.ledger().read(), started);
+    let mut logged = LoggedEvents::before(&log.ledger().read(), started);
     loop {
         let applied = {
             let records = context.records.set().read();
             let ledger = log.ledger().read();
-            logged.log_acts(&records, &ledger, context.cluster_versions.last);
+            logged.log_admin_actions(&records, &ledger, context.cluster_versions.last);
             for enrollment in ledger.enrollments() {
                 logged.log_client(&records, &ledger, enrollment);
                 logged.log_reports(&records, &ledger, enrollment);
             }
-            ledger.applied()
+            ledger.applied_index()
         };
-        clock.sleep(PAUSE + PAUSE_PER_CLIENT * logged.clients.len() as u32).await;
-        log.wait_until(|ledger| ledger.applied() != applied).await;
+        clock.sleep(PASS_DELAY + DELAY_PER_CLIENT * logged.clients.len() as u32).await;
+        log.wait_until(|ledger| ledger.applied_index() != applied).await;
     }
 }
 
 /// The events that need no line any more.
-struct Logged {
+struct LoggedEvents {
     /// The number of the last entry of the audit trail.
-    audit: u64,
+    last_audit_entry: u64,
     /// The enrolled clients, each with the lease of its last backup.
     clients: BTreeMap<ClientId, Option<LeaseId>>,
     /// The state of each client's reports.
-    reports: BTreeMap<ClientId, Reports>,
+    reports: BTreeMap<ClientId, LoggedReports>,
 }
 
 #[derive(Default)]
-struct Reports {
+struct LoggedReports {
     /// The last change of the client's history of runs.
-    change: u64,
+    last_change: u64,
     /// The end of its pause.
-    paused: Option<UnixMillis>,
+    paused_until: Option<UnixMillis>,
 }
 
-impl Logged {
+impl LoggedEvents {
     /// The events that are dated before `time`.
     fn before(ledger: &Ledger, time: UnixMillis) -> Self {
-        let is_old = |at: UnixMillis| ledger.corrected(at) < time;
+        let is_old = |at: UnixMillis| ledger.corrected_time(at) < time;
         let last_old_backup = |client: &ClientId| {
-            let newest = ledger.snapshot_newest(client)?;
+            let newest = ledger.newest_complete_backup(client)?;
             if is_old(newest.at) {
                 return Some(newest.commit.lease);
             }
-            let old_backups = backups(ledger, client).filter(|backup| is_old(backup.at));
+            let old_backups = complete_backups(ledger, client).filter(|backup| is_old(backup.at));
             old_backups.map(|backup| backup.commit.lease).max()
         };
 
@@ -86,17 +86,21 @@ impl Logged {
             if is_old(enrollment.at) {
                 clients.insert(client, last_old_backup(&client));
             }
-            let change = ledger.kept_runs(&client).iter().rfind(|run| is_old(run.at)).map_or(0, |run| run.change);
-            reports.insert(client, Reports { change, paused: paused_until(ledger, &client) });
+            let change = ledger
+                .stored_runs(&client)
+                .iter()
+                .rfind(|run| is_old(run.changed_at))
+                .map_or(0, |run| run.change_number);
+            reports.insert(client, LoggedReports { last_change: change, paused_until: paused_until(ledger, &client) });
         }
 
-        let last_old_entry = ledger.audit(0).filter(|entry| is_old(entry.at)).last();
-        Self { audit: last_old_entry.map_or(0, |entry| entry.number), clients, reports }
+        let last_old_entry = ledger.audit_entries_after(0).filter(|entry| is_old(entry.at)).last();
+        Self { last_audit_entry: last_old_entry.map_or(0, |entry| entry.number), clients, reports }
     }
 
-    fn log_acts(&mut self, records: &RecordSet, ledger: &Ledger, highest_version: u8) {
-        for entry in ledger.audit(self.audit) {
-            self.audit = entry.number;
+    fn log_admin_actions(&mut self, records: &RecordSet, ledger: &Ledger, highest_version: u8) {
+        for entry in ledger.audit_entries_after(self.last_audit_entry) {
+            self.last_audit_entry = entry.number;
             // The consensus module logs the changes of membership.
             if matches!(entry.act, Act::Voters(_)) {
                 continue;
@@ -106,7 +110,7 @@ impl Logged {
                 continue;
             }
             let (by, action) = author_and_action(ledger.cluster(), &entry.act);
-            let about = about(records, ledger, &entry.act);
+            let about = act_subject_name(records, ledger, &entry.act);
             tracing::info!(target: "events", by, action, about, audit_entry = entry.number, "admin action");
         }
     }
@@ -122,10 +126,10 @@ impl Logged {
         });
         let previous = *last;
         let is_new = |backup: &&SnapshotRecord| Some(backup.commit.lease) > previous;
-        if ledger.snapshot_newest(client).filter(is_new).is_none() {
+        if ledger.newest_complete_backup(client).filter(is_new).is_none() {
             return;
         }
-        for backup in backups(ledger, client).filter(is_new) {
+        for backup in complete_backups(ledger, client).filter(is_new) {
             *last = Some(backup.commit.lease).max(*last);
             tracing::info!(
                 target: "events",
@@ -142,9 +146,9 @@ impl Logged {
     fn log_reports(&mut self, records: &RecordSet, ledger: &Ledger, enrollment: &Enrollment) {
         let client = &enrollment.client;
         let logged = self.reports.entry(*client).or_default();
-        let runs = ledger.kept_runs(client);
-        for kept_run in &runs[runs.partition_point(|kept_run| kept_run.change <= logged.change)..] {
-            logged.change = kept_run.change;
+        let runs = ledger.stored_runs(client);
+        for kept_run in &runs[runs.partition_point(|kept_run| kept_run.change_number <= logged.last_change)..] {
+            logged.last_change = kept_run.change_number;
             if let Some(cause) = kept_run.record.run.failed
                 && is_failure(&kept_run.record)
             {
@@ -153,7 +157,7 @@ impl Logged {
                     name = records.client_name(enrollment),
                     client = client.short(),
                     run = kept_run.number,
-                    cause = health::words(cause).0,
+                    cause = health::describe_cause(cause).0,
                     "backup failed"
                 );
             }
@@ -161,30 +165,30 @@ impl Logged {
 
         let paused = paused_until(ledger, client);
         if let Some(until) = paused
-            && paused > logged.paused
+            && paused > logged.paused_until
         {
             let name = records.client_name(enrollment);
             tracing::info!(target: "events", name, client = client.short(), %until, "client paused");
         }
-        logged.paused = paused;
+        logged.paused_until = paused;
     }
 }
 
 /// The end of the pause that was in force at a client's last report.
 fn paused_until(ledger: &Ledger, client: &ClientId) -> Option<UnixMillis> {
-    let reported = ledger.reported(client)?;
-    reported.report.paused.filter(|until| *until > ledger.corrected(reported.at))
+    let reported = ledger.last_report(client)?;
+    reported.report.paused.filter(|until| *until > ledger.corrected_time(reported.received_at))
 }
 
 /// A client's snapshots without checkpoints and imports, oldest first.
-fn backups<'a>(ledger: &'a Ledger, client: &ClientId) -> impl Iterator<Item = &'a SnapshotRecord> + use<'a> {
-    ledger.history(client).into_iter().filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none())
+fn complete_backups<'a>(ledger: &'a Ledger, client: &ClientId) -> impl Iterator<Item = &'a SnapshotRecord> + use<'a> {
+    ledger.history(client).into_iter().filter(|snapshot| snapshot.commit.complete && snapshot.original_time().is_none())
 }
 
 /// The name of the thing that an act concerns, if it has one.
-fn about<'a>(records: &'a RecordSet, ledger: &'a Ledger, act: &'a Act) -> Option<&'a str> {
+fn act_subject_name<'a>(records: &'a RecordSet, ledger: &'a Ledger, act: &'a Act) -> Option<&'a str> {
     match act {
-        Act::Signed { subject: Subject::Order(_), .. } => match orders::of_act(ledger.cluster(), act)?.to {
+        Act::Signed { subject: Subject::Order(_), .. } => match orders::from_audit_entry(ledger.cluster(), act)?.to {
             Selector::Client(client) => Some(records.client_name(ledger.enrollment(&client)?)),
             _ => None,
         },

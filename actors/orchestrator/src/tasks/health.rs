@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control::cluster_health::{self, Answers, ClusterView, Wording, time};
+use control::cluster_health::{self, ClusterView, IssueFormatters, OrchestratorAnswers, time};
 use futures_util::future::join_all;
 use protocol::{
     failure::{Code, Failure},
@@ -14,7 +14,7 @@ use crate::{
     context::Context,
     health::{
         self, progress, status,
-        storages::{self, Scope},
+        storages::{self, RefreshScope},
     },
     rounds,
 };
@@ -33,7 +33,7 @@ pub async fn run(context: Context) {
 /// Copies have a loop of their own, so that one that does not answer delays no check of a primary.
 async fn watch_copies(context: &Context) {
     loop {
-        storages::refresh(context, Scope::Copies).await;
+        storages::refresh(context, RefreshScope::Copies).await;
         rounds::wait(&*context.env.clock, INTERVAL).await;
     }
 }
@@ -41,27 +41,30 @@ async fn watch_copies(context: &Context) {
 async fn share_progress(context: &Context) {
     loop {
         rounds::wait(&*context.env.clock, PROGRESS_INTERVAL).await;
-        progress::pass_on(context).await;
+        progress::forward_to_peers(context).await;
     }
 }
 
 async fn check_regularly(context: &Context) {
-    storages::refresh(context, Scope::Primaries).await;
+    storages::refresh(context, RefreshScope::Primaries).await;
     loop {
         rounds::wait(&*context.env.clock, INTERVAL).await;
-        storages::refresh(context, Scope::Primaries).await;
+        storages::refresh(context, RefreshScope::Primaries).await;
         let log = &context.log;
         // A leader has no cluster time without a quorum either, so the quorum is confirmed before the clocks are
         // blamed.
-        let clocks_disagree = log.leads() && log.time().is_none() && log.sync().await.is_ok() && log.time().is_none();
+        let clocks_disagree = log.is_leader()
+            && log.agreed_time().is_none()
+            && log.catch_up().await.is_ok()
+            && log.agreed_time().is_none();
         context.health.clocks_disagree.write(|shared| *shared = clocks_disagree);
         health::update_backlog(context);
-        check(context).await;
+        check_cluster(context).await;
     }
 }
 
 /// Asks all orchestrators for their state, runs the cluster's health checks, and updates this node's list of issues.
-async fn check(context: &Context) {
+async fn check_cluster(context: &Context) {
     let (record, roster) = {
         let records = context.records.set().read();
         (records.keyset_record().cloned(), records.roster())
@@ -69,7 +72,7 @@ async fn check(context: &Context) {
     let Some(record) = record else { return };
     let Payload::Keyset(keyset) = record.payload() else { return };
     let diagnostics = status::last_diagnostics(context).await;
-    let own = status::status(context);
+    let own = status::node_status(context);
     let inspection = status::inspect(context);
     let active = Some(context.log.ledger().read().cluster_version());
     let versions = wire::SupportedVersions { levels: context.cluster_versions, active, statement: None };
@@ -87,10 +90,10 @@ async fn check(context: &Context) {
         }
     }
     let view = ClusterView::new(&record, keyset, &nodes, own.voters.iter().copied().collect());
-    let answers = Answers { inspections, supported_versions, examinations };
-    let wording = Wording::ALERT;
+    let answers = OrchestratorAnswers { inspections, supported_versions, diagnostics: examinations };
+    let wording = IssueFormatters::ALERT;
     // This node's clock is among those in the view, so it needs no check as the caller's.
-    let mut issues = cluster_health::check(&view, &answers, time::reference_clock(&view, own.clock), &wording);
+    let mut issues = cluster_health::check_cluster(&view, &answers, time::reference_clock(&view, own.clock), &wording);
     {
         let records = context.records.set().read();
         let storages: Vec<_> = records.storages().cloned().collect();

@@ -18,51 +18,51 @@ use protocol::{
 use crate::{
     context::Context,
     index::store::DomainStore,
-    mark::Activity,
+    mark::PruneActivity,
     prune::{census, is_archive},
-    reads::Reads,
-    retention::{history, signed_dates},
+    reads::ClientReads,
+    retention::{current_history, signed_dates},
 };
 
 /// The delay after the start, and between a finding and its confirmation, in seconds.
-const PAUSE_SECS: usize = 3600;
+const DELAY_SECS: usize = 3600;
 /// The time between two checks of the expired snapshots.
 const EXPIRIES_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The time between two checks of a domain's data.
 const DATA_INTERVAL: Duration = Duration::from_secs(limits::PRUNE_INTERVAL_SECS);
 
-fn pause() -> Duration {
-    Duration::from_secs(probe::limit(Limit::IntegrityPauseSecs, PAUSE_SECS) as u64)
+fn check_delay() -> Duration {
+    Duration::from_secs(probe::limit(Limit::IntegrityPauseSecs, DELAY_SECS) as u64)
 }
 
 /// The schedule and result of one check.
 #[derive(Default)]
-struct Check {
-    next: Duration,
+struct IntegrityCheck {
+    due_at: Duration,
     /// The delay after the last attempt, if that failed. It doubles, because a provider may charge for every read.
     backoff: Duration,
     is_suspected: bool,
-    problem: Option<String>,
+    confirmed_problem: Option<String>,
 }
 
-impl Check {
+impl IntegrityCheck {
     /// Records the result of one check, and schedules the next. `Ok(None)` means that all is well, `Ok(Some(_))`
     /// describes a problem, and an error means that the check could not run.
-    fn note(&mut self, outcome: Result<Option<String>, Failure>, now: Duration, interval: Duration) {
+    fn record_outcome(&mut self, outcome: Result<Option<String>, Failure>, now: Duration, interval: Duration) {
         let previous_backoff = std::mem::take(&mut self.backoff);
         match outcome {
-            Ok(None) => *self = Self { next: now + interval, ..Self::default() },
+            Ok(None) => *self = Self { due_at: now + interval, ..Self::default() },
             Ok(Some(problem)) if self.is_suspected => {
                 tracing::error!(finding = problem, "the audit of retention and pruning found a problem");
-                self.problem = Some(problem);
+                self.confirmed_problem = Some(problem);
                 // A confirmed problem is checked again daily, whatever the usual interval is.
-                self.next = now + EXPIRIES_INTERVAL;
+                self.due_at = now + EXPIRIES_INTERVAL;
             }
             // A first finding leaves `due_at` in the past, so that the check is repeated after one delay to confirm it.
             Ok(Some(_)) => self.is_suspected = true,
             Err(failure) => {
-                self.backoff = Backoff::new(2 * pause(), interval / 2).after(previous_backoff);
-                self.next = now + self.backoff;
+                self.backoff = Backoff::new(2 * check_delay(), interval / 2).after(previous_backoff);
+                self.due_at = now + self.backoff;
                 tracing::warn!(%failure, retry_in = ?self.backoff, "cannot run the audit of retention and pruning");
             }
         }
@@ -72,26 +72,26 @@ impl Check {
 /// Runs for as long as the orchestrator does.
 pub async fn run(context: Context) {
     let clock = context.env.clock.clone();
-    let mut expiries = Check::default();
-    let mut data = BTreeMap::<_, Check>::new();
+    let mut expiries = IntegrityCheck::default();
+    let mut data = BTreeMap::<_, IntegrityCheck>::new();
     loop {
-        clock.sleep(pause()).await;
+        clock.sleep(check_delay()).await;
         if context.log.ledger().read().cluster_version() < cluster_version::RETENTION {
             continue;
         }
-        if expiries.next <= clock.monotonic() {
-            expiries.note(check_expiries(&context).await, clock.monotonic(), EXPIRIES_INTERVAL);
+        if expiries.due_at <= clock.monotonic() {
+            expiries.record_outcome(check_expiries(&context).await, clock.monotonic(), EXPIRIES_INTERVAL);
         }
         // Each domain has its own schedule, so that a failure in one does not have the others read again.
         let domains = pruned_domains(&context);
         data.retain(|key, _| domains.contains(key));
         for key in domains {
             let check = data.entry(key).or_default();
-            if check.next <= clock.monotonic() {
-                check.note(check_data(&context, key).await, clock.monotonic(), DATA_INTERVAL);
+            if check.due_at <= clock.monotonic() {
+                check.record_outcome(check_data(&context, key).await, clock.monotonic(), DATA_INTERVAL);
             }
         }
-        let problem = data.values().chain([&expiries]).find_map(|check| check.problem.as_deref());
+        let problem = data.values().chain([&expiries]).find_map(|check| check.confirmed_problem.as_deref());
         context.integrity_issue.write(|issue| *issue = problem.map(issues::integrity_check_failed));
     }
 }
@@ -106,7 +106,7 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
         let mut clients = Vec::new();
         for enrollment in ledger.enrollments() {
             // An expiry can be checked while it can be undone, or while the policy that caused it is in force.
-            let mut marks = ledger.forgotten(&enrollment.client);
+            let mut marks = ledger.forgotten_snapshots(&enrollment.client);
             if marks.any(|mark| retention::is_expired(mark) || mark.by == current) {
                 clients.push((enrollment.client, records.client_name(enrollment).into()));
             }
@@ -116,11 +116,11 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
     let mut failed = None;
     for (client, name) in clients {
         let unjustified = async {
-            let history = history(context, &client, &[])?;
+            let history = current_history(context, &client, &[])?;
             let now = context.env.clock.now();
-            let checkable: Vec<_> = history.checkable(now).map(|(snapshot, _)| snapshot.clone()).collect();
-            let dates = signed_dates(context, &client, checkable, &Reads::direct()).await?;
-            Ok::<_, Failure>(history.unjustified(&dates, now))
+            let checkable: Vec<_> = history.checkable_snapshots(now).map(|(snapshot, _)| snapshot.clone()).collect();
+            let dates = signed_dates(context, &client, checkable, &ClientReads::direct()).await?;
+            Ok::<_, Failure>(history.unjustified_expiries(&dates, now))
         };
         match unjustified.await.as_deref() {
             Ok([]) => {}
@@ -142,7 +142,7 @@ fn pruned_domains(context: &Context) -> Vec<(RepositoryId, DomainId)> {
     domains.retain(|(repository, _)| !is_archive(context, repository));
     let ledger = context.log.ledger().read();
     domains.retain(|(repository, domain)| {
-        let is_pruned = ledger.reuse(repository, domain).is_some_and(|reuse| reuse.pruning().is_pruned());
+        let is_pruned = ledger.dedup_state(repository, domain).is_some_and(|reuse| reuse.pruning().has_ever_run());
         is_pruned || ledger.prune_schedule(repository).1.is_some()
     });
     domains
@@ -154,8 +154,9 @@ async fn check_data(
     (repository, domain): (RepositoryId, DomainId),
 ) -> Result<Option<String>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
-    let incomplete = census::take(context, &store, None, &Activity::default()).await?.missing_data;
-    Ok((!incomplete.is_empty()).then(|| format!("the storage is missing data of {}", census::named(&incomplete))))
+    let incomplete = census::take(context, &store, None, &PruneActivity::default()).await?.missing_data;
+    Ok((!incomplete.is_empty())
+        .then(|| format!("the storage is missing data of {}", census::describe_snapshots(&incomplete))))
 }
 
 #[cfg(test)]
@@ -164,11 +165,11 @@ mod tests {
 
     #[test]
     fn integrity_check_backs_off_until_it_succeeds() {
-        let mut check = Check::default();
+        let mut check = IntegrityCheck::default();
         let mut hours_after = |found| {
-            let now = check.next;
-            check.note(found, now, DATA_INTERVAL);
-            check.next.saturating_sub(now).as_secs() / 3600
+            let now = check.due_at;
+            check.record_outcome(found, now, DATA_INTERVAL);
+            check.due_at.saturating_sub(now).as_secs() / 3600
         };
         let failed = || Err(Failure::retry("the storage does not answer"));
         assert_eq!([(); 8].map(|()| hours_after(failed())), [2, 4, 8, 16, 32, 64, 84, 84]);

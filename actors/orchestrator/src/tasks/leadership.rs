@@ -13,7 +13,7 @@ const QUORUM_INTERVAL: Duration = Duration::from_secs(1);
 const UNSETTLED_INTERVAL: Duration = Duration::from_millis(200);
 const STORAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay after the orchestrators have compared their storages, because providers charge for each request.
-const COMPARISON_PAUSE: Duration = Duration::from_secs(30);
+const COMPARISON_DELAY: Duration = Duration::from_secs(30);
 /// Longer than the timeout of a request to a storage.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -47,11 +47,11 @@ fn name_of(context: &Context, node: NodeId) -> String {
 
 async fn follow_quorum(context: &Context) {
     let log = &context.log;
-    let mut logged = Logged::default();
+    let mut logged = LoggedLeadership::default();
     loop {
-        let change = log.next_change();
+        let change = log.next_role_change();
         log.refresh_quorum().await;
-        logged.update(context);
+        logged.log_changes(context);
 
         let quorum = log.quorum();
         let is_unsettled = quorum.leader.is_some() && !quorum.has_quorum() && !log.is_cut_off();
@@ -66,15 +66,15 @@ async fn follow_quorum(context: &Context) {
 
 /// The state that the log lines have last described.
 #[derive(Default)]
-struct Logged {
+struct LoggedLeadership {
     /// The term and the voter id of the leader.
     election: Option<(u64, u64)>,
     voters: Vec<NodeId>,
     is_cut_off: bool,
 }
 
-impl Logged {
-    fn update(&mut self, context: &Context) {
+impl LoggedLeadership {
+    fn log_changes(&mut self, context: &Context) {
         let status = context.log.status();
         if status.voters != self.voters {
             let names: Vec<String> = status.voters.iter().map(|node| name_of(context, *node)).collect();
@@ -94,7 +94,7 @@ impl Logged {
             self.election = Some((term, voter));
         }
 
-        let is_cut_off = context.log.is_cut_off() && context.log.takes_part();
+        let is_cut_off = context.log.is_cut_off() && context.log.is_member();
         if is_cut_off && !self.is_cut_off {
             tracing::warn!(target: "events", "this orchestrator has no quorum; it serves restores, but no backups");
         } else if self.is_cut_off && !is_cut_off {
@@ -113,15 +113,15 @@ async fn follow_storages(context: &Context) {
         if successors.is_empty() || !status::take_storage_trouble(context) {
             continue;
         }
-        if let Some(successor) = better_connected(context, &successors).await {
+        if let Some(successor) = better_connected_voter(context, &successors).await {
             hand_over(context, &[successor], "it cannot reach a storage").await;
         }
-        rounds::wait(&*context.env.clock, COMPARISON_PAUSE).await;
+        rounds::wait(&*context.env.clock, COMPARISON_DELAY).await;
     }
 }
 
 /// A voter that reaches a storage which this node does not.
-async fn better_connected(context: &Context, successors: &[(u64, NodeId)]) -> Option<(u64, NodeId)> {
+async fn better_connected_voter(context: &Context, successors: &[(u64, NodeId)]) -> Option<(u64, NodeId)> {
     let before = status::probe_storages(context).await;
     if before.is_empty() {
         return None;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors_net::PASS_ON_TIMEOUT;
-use control::{RecordSet, voting::voters::Step};
+use control::{RecordSet, voting::voters::MembershipChange};
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
@@ -25,16 +25,16 @@ const OTHERS_CHANCE: u8 = 16;
 /// Brings the voters in line with the keyset that the log has admitted. For the
 /// leader.
 pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
-    let Some(roster) = context.log.ledger().read().keyset().map(|(_, keyset)| members(keyset)) else {
+    let Some(roster) = context.log.ledger().read().keyset().map(|(_, keyset)| nodes_by_voter(keyset)) else {
         return Ok(());
     };
     for _ in 0..STEPS_MAX {
-        if context.log.follows(&roster) {
+        if context.log.matches_roster(&roster) {
             return Ok(());
         }
         // Ask directly, because gossip may not know a new node yet.
-        let alive = answering(context).await;
-        match context.log.follow_roster(&roster, &alive).await? {
+        let alive = responding_nodes(context).await;
+        match context.log.step_towards_roster(&roster, &alive).await? {
             Some(step) => tracing::info!(step = describe_step(&step), "updating the Raft voters to match the keyset"),
             None => return Ok(()),
         }
@@ -43,10 +43,10 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
 }
 
 /// The nodes of the roster that respond and support the cluster version, including this one.
-async fn answering(context: &Context) -> BTreeSet<NodeId> {
+async fn responding_nodes(context: &Context) -> BTreeSet<NodeId> {
     let version = context.log.ledger().read().cluster_version();
     let supported_versions = peer_versions(context).await;
-    let compatible = supported_versions.iter().filter(|(_, supported)| supported.levels.speaks(version));
+    let compatible = supported_versions.iter().filter(|(_, supported)| supported.levels.supports(version));
     compatible.map(|(node, _)| *node).chain([context.me]).collect()
 }
 
@@ -86,17 +86,17 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
     let (next_version, roster) = {
         let ledger = context.log.ledger().read();
         let Some((_, keyset)) = ledger.keyset() else { return Ok(()) };
-        (ledger.cluster_version().saturating_add(1), members(keyset))
+        (ledger.cluster_version().saturating_add(1), nodes_by_voter(keyset))
     };
     // A voter that is not in the roster has not been asked, and may still be needed.
-    if !context.cluster_versions.speaks(next_version) || !context.log.follows(&roster) {
+    if !context.cluster_versions.supports(next_version) || !context.log.matches_roster(&roster) {
         return Ok(());
     }
     let supported_versions = peer_versions(context).await;
-    let supporting = supported_versions.into_iter().filter(|(_, supported)| supported.levels.speaks(next_version));
+    let supporting = supported_versions.into_iter().filter(|(_, supported)| supported.levels.supports(next_version));
     let mut statements: BTreeMap<NodeId, Signed> =
         supporting.filter_map(|(node, supported)| Some((node, supported.statement?))).collect();
-    statements.insert(context.me, context.statement.clone());
+    statements.insert(context.me, context.version_statement.clone());
     let is_missing = |node: &NodeId| !statements.contains_key(node);
     if roster.values().any(is_missing) {
         return Ok(());
@@ -108,7 +108,7 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
 
 /// Exchanges keysets with the peers. This is the only way for a node that was offline to learn that it was removed, or
 /// that all the peers it knew were replaced.
-pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
+pub async fn exchange_keysets(context: &Context) -> Result<(), Failure> {
     let Some(own) = context.records.set().read().keyset_record().cloned() else { return Ok(()) };
     let Some(root) = own.first_root() else { return Ok(()) };
     let adopt = || wire::Adopt { keyset: own.signed().clone(), root, proof: Hash::default() };
@@ -129,11 +129,11 @@ pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
 
 /// Re-encrypts each shared secret that lacks a valid record for the whole roster. The first live holder in the roster
 /// does so at once, the others after a random delay.
-pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
+pub async fn reencrypt_for_newcomers(context: &Context) -> Result<(), Failure> {
     let encrypted: Vec<Record> = {
         let records = context.records.set().read();
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };
-        records.secrets().filter_map(|id| rewrap(context, &records, keyset, id)).collect()
+        records.secret_ids().filter_map(|id| reencrypt(context, &records, keyset, id)).collect()
     };
     if encrypted.is_empty() {
         return Ok(());
@@ -145,28 +145,29 @@ pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
 }
 
 /// Encrypts one secret to the whole roster, if that is needed and it is this node's turn.
-fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
-    let commitment = records.commitment(&id)?;
+fn reencrypt(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
+    let commitment = records.secret_commitment(&id)?;
     let is_for_all = |record: &Record| keyset.orchestrators.iter().all(|member| is_encrypted_to(record, member));
-    let is_current = |record: &Record| is_for_all(record) && context.secrets.is_good(record, &id, &commitment);
-    if records.about(Subject::Secret(id)).any(is_current) {
+    let is_current = |record: &Record| is_for_all(record) && context.secrets.is_valid_for_all(record, &id, &commitment);
+    if records.all_about(Subject::Secret(id)).any(is_current) {
         return None;
     }
     // The record's author may have been removed. Only the content is verified.
-    let committed = context.secrets.find(records, &id).ok()?;
-    if !has_turn_to_rewrap(context, records, keyset, id) {
+    let committed = context.secrets.decrypt_from(records, &id).ok()?;
+    if !has_turn_to_reencrypt(context, records, keyset, id) {
         return None;
     }
 
-    let encrypted = match SharedSecret::seal(id, &committed, keyset.orchestrators.iter().map(|member| member.sealing)) {
-        Ok(encrypted) => encrypted,
-        Err(error) => {
-            tracing::warn!(?id, %error, "cannot encrypt a shared secret, because an orchestrator's key is invalid");
-            return None;
-        }
-    };
+    let encrypted =
+        match SharedSecret::encrypt(id, &committed, keyset.orchestrators.iter().map(|member| member.sealing)) {
+            Ok(encrypted) => encrypted,
+            Err(error) => {
+                tracing::warn!(?id, %error, "cannot encrypt a shared secret, because an orchestrator's key is invalid");
+                return None;
+            }
+        };
 
-    let own_record = records.about(Subject::Secret(id)).find(|record| *record.author() == context.identity.key());
+    let own_record = records.all_about(Subject::Secret(id)).find(|record| *record.author() == context.identity.key());
     let before = own_record.map(Record::version).unwrap_or_default();
     tracing::info!(?id, "re-encrypted a shared secret for the new list of orchestrators");
     let cluster = *context.log.ledger().read().cluster();
@@ -175,11 +176,11 @@ fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId)
 
 /// Whether this node should re-encrypt a secret now. The first live orchestrator that holds it acts at once. In case it
 /// cannot, the others act after a random number of rounds.
-fn has_turn_to_rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> bool {
-    let alive = context.gossip.alive();
+fn has_turn_to_reencrypt(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> bool {
+    let alive = context.gossip.live_nodes();
     let is_alive = |member: &Orchestrator| member.id() == context.me || alive.contains(&member.id());
     let holds_secret =
-        |member: &Orchestrator| records.sealed(id).into_iter().any(|record| is_encrypted_to(record, member));
+        |member: &Orchestrator| records.secret_records(id).into_iter().any(|record| is_encrypted_to(record, member));
     let first_holder = keyset.orchestrators.iter().find(|member| is_alive(member) && holds_secret(member));
 
     let [chance] = context.env.rng.array();
@@ -190,15 +191,14 @@ fn is_encrypted_to(record: &Record, member: &Orchestrator) -> bool {
     box_for(record, member.sealing).is_some()
 }
 
-/// Maps the roster's voter ids to node ids.
-fn members(keyset: &Keyset) -> BTreeMap<u64, NodeId> {
+fn nodes_by_voter(keyset: &Keyset) -> BTreeMap<u64, NodeId> {
     keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect()
 }
 
-fn describe_step(step: &Step) -> String {
+fn describe_step(step: &MembershipChange) -> String {
     match step {
-        Step::Learn(_, node) => format!("added {node} as a learner"),
-        Step::Vote(voters) => format!("set {} voter(s)", voters.len()),
-        Step::Forget(gone) => format!("removed {} node(s)", gone.len()),
+        MembershipChange::Learn(_, node) => format!("added {node} as a learner"),
+        MembershipChange::Vote(voters) => format!("set {} voter(s)", voters.len()),
+        MembershipChange::Forget(gone) => format!("removed {} node(s)", gone.len()),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use actors_net::{Service, shared::Shared, tasks::Tasks};
+use actors_net::{CallService, shared::SingleWriter, tasks::TaskGroup};
 use protocol::{ids::NodeId, replicated::Command};
 
 use super::{enrollment_secrets, roster};
@@ -24,33 +24,34 @@ const ROUNDS_EARLY: u64 = 16;
 const ROUNDS_PER_REVIEW: u64 = 60;
 
 /// Runs the rounds. Returns if the enrollment secrets cannot be erased, so that the orchestrator restarts from disk.
-pub async fn run(context: Context, service: Arc<dyn Service>) {
-    let mut task = State { context, rounds: 0, handed: Shared::new(BTreeSet::new()), tasks: Tasks::new() };
+pub async fn run(context: Context, service: Arc<dyn CallService>) {
+    let mut task =
+        UpkeepTask { context, rounds: 0, supplied_peers: SingleWriter::new(BTreeSet::new()), tasks: TaskGroup::new() };
     loop {
         rounds::wait(&*task.context.env.clock, INTERVAL).await;
-        if task.context.log.leads() {
-            task.lead().await;
+        if task.context.log.is_leader() {
+            task.run_leader_round().await;
         }
-        if let Err(failure) = enrollment_secrets::sweep(&task.context).await {
+        if let Err(failure) = enrollment_secrets::erase_unneeded(&task.context).await {
             tracing::error!(%failure, "cannot erase enrollment secrets");
             return;
         }
-        task.share().await;
+        task.share_with_peers().await;
         if task.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
-            task.context.connections.review(&*service);
+            task.context.connections.rank_again(&*service);
         }
     }
 }
 
 /// Applies record changes. It is a separate task, because a revocation must not wait for a quorum as the rounds do.
-pub fn follow_records(context: Context, service: Arc<dyn Service>) -> impl Future<Output = ()> {
+pub fn follow_records(context: Context, service: Arc<dyn CallService>) -> impl Future<Output = ()> {
     // Subscribe before the task first runs, so that no change is missed.
     let mut changes = context.records.changes();
     async move {
         while changes.changed().await.is_ok() {
-            context.connections.review(&*service);
-            context.configurations.update(&context.records.set().read());
-            context.notify_fleet();
+            context.connections.rank_again(&*service);
+            context.configurations.update_domains(&context.records.set().read());
+            context.wake_fleet_watchers();
         }
         // The records close during shutdown, which must not count as a failure of this task.
         std::future::pending().await
@@ -58,10 +59,10 @@ pub fn follow_records(context: Context, service: Arc<dyn Service>) -> impl Futur
 }
 
 /// Delivers committed changes to clients, whichever node proposed them. The next round retries failures.
-pub async fn serve_committed(context: Context) {
+pub async fn deliver_committed(context: Context) {
     loop {
-        let _ = context.serve_committed().await;
-        context.notify_fleet();
+        let _ = context.adopt_committed_policies().await;
+        context.wake_fleet_watchers();
         rounds::wait(&*context.env.clock, INTERVAL).await;
     }
 }
@@ -69,39 +70,39 @@ pub async fn serve_committed(context: Context) {
 /// Commits audit entries, which may wait long for a quorum. The next round retries failures.
 pub async fn commit_audit_entries(context: Context) {
     loop {
-        let _ = context.acts.enter(&context.log, context.records.set()).await;
+        let _ = context.audit_queue.flush(&context.log, context.records.set()).await;
         rounds::wait(&*context.env.clock, INTERVAL).await;
     }
 }
 
-struct State {
+struct UpkeepTask {
     context: Context,
     rounds: u64,
     /// The peers that were sent the enrollment secrets since they came online.
-    handed: Shared<BTreeSet<NodeId>>,
-    tasks: Tasks,
+    supplied_peers: SingleWriter<BTreeSet<NodeId>>,
+    tasks: TaskGroup,
 }
 
-impl State {
+impl UpkeepTask {
     /// Shares keysets and secrets with new or returning peers. Runs on every orchestrator.
-    async fn share(&mut self) {
+    async fn share_with_peers(&mut self) {
         self.rounds += 1;
         if self.rounds.is_multiple_of(ROUNDS_PER_KEYSET)
-            && let Err(failure) = roster::ask_for_keyset(&self.context).await
+            && let Err(failure) = roster::exchange_keysets(&self.context).await
         {
             tracing::warn!(%failure, "cannot save a keyset");
         }
-        if let Err(failure) = roster::wrap_for_newcomers(&self.context).await {
+        if let Err(failure) = roster::reencrypt_for_newcomers(&self.context).await {
             tracing::warn!(%failure, "cannot encrypt the shared secrets for a new orchestrator");
         }
-        let alive = self.context.gossip.alive();
-        self.handed.write(|supplied_peers| supplied_peers.retain(|node| alive.contains(node)));
+        let alive = self.context.gossip.live_nodes();
+        self.supplied_peers.write(|supplied_peers| supplied_peers.retain(|node| alive.contains(node)));
         for node in self.context.peers.others().iter().map(|other| other.id()).filter(|node| alive.contains(node)) {
-            if self.handed.write(|supplied_peers| supplied_peers.insert(node)) {
+            if self.supplied_peers.write(|supplied_peers| supplied_peers.insert(node)) {
                 let context = self.context.clone();
-                let supplied_peers = self.handed.clone();
+                let supplied_peers = self.supplied_peers.clone();
                 self.tasks.spawn(async move {
-                    if enrollment_secrets::hand_over(&context, node).await.is_err() {
+                    if enrollment_secrets::send_to_peer(&context, node).await.is_err() {
                         supplied_peers.write(|supplied_peers| supplied_peers.remove(&node));
                     }
                 });
@@ -110,14 +111,14 @@ impl State {
     }
 
     /// One round of the leader's work. The next round retries failures.
-    async fn lead(&self) {
+    async fn run_leader_round(&self) {
         let commands: Vec<Command> = {
-            let now = self.context.log.time();
+            let now = self.context.log.agreed_time();
             let ledger = self.context.log.ledger().read();
             let overdue = now.into_iter().flat_map(|now| ledger.overdue_leases(now)).take(CLOSES_MAX);
             overdue.map(|lease| Command::CloseLease { client: lease.client, lease: lease.id }).collect()
         };
-        if let Err(failure) = self.context.log.admit_newest(self.context.records.set()).await {
+        if let Err(failure) = self.context.log.admit_newest_keyset(self.context.records.set()).await {
             tracing::warn!(%failure, "cannot commit the newest keyset");
         }
         if let Err(failure) = roster::follow_roster(&self.context).await {

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::report::weekly::{self, Message};
-use env::notifier::{Notice, Report};
+use control::report::weekly::{self, WeeklyMessage};
+use env::notifier::{Notice, RenderedReport};
 use futures_util::future::join_all;
 use protocol::{
     backoff::Backoff,
@@ -17,53 +17,53 @@ use protocol::{
 use crate::{context::Context, delivery, report, rounds};
 
 const INTERVAL: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(30);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first and the longest delay before a failed delivery is repeated.
-const PAUSE_FIRST: Duration = Duration::from_secs(30);
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+const BACKOFF_FIRST: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
 /// Runs the task.
 pub async fn run(context: Context) {
-    let mut task = Job { context, attempts: BTreeMap::new() };
+    let mut task = WeeklyReportTask { context, attempts: BTreeMap::new() };
     loop {
         rounds::wait(&*task.context.env.clock, INTERVAL).await;
         if let Err(failure) = task.round().await {
             tracing::warn!(%failure, "cannot complete the weekly report; will retry");
         }
-        let failing = task.failing();
-        task.context.unreported.write(|unreported| *unreported = failing);
+        let failing = task.failing_targets();
+        task.context.unreached_report_targets.write(|unreported| *unreported = failing);
     }
 }
 
-struct Job {
+struct WeeklyReportTask {
     context: Context,
     /// The last attempt for each target that is still owed a report, by name.
-    attempts: BTreeMap<String, Attempt>,
+    attempts: BTreeMap<String, ReportAttempt>,
 }
 
 #[derive(Clone, Copy)]
-enum Attempt {
+enum ReportAttempt {
     /// The target has the report of this week, and the log must still record that.
     Delivered(ReportPeriod),
     /// The next attempt is due at `retry_at`, by the monotonic clock.
-    Failed { retry: Duration, pause: Duration },
+    Failed { retry_at: Duration, delay: Duration },
 }
 
-impl Job {
+impl WeeklyReportTask {
     /// Sends last week's report to each target that is owed one and is not backing off, and commits the deliveries.
     async fn round(&mut self) -> Result<(), Failure> {
         let context = self.context.clone();
         let Some(week) = self.week_to_report() else { return Ok(()) };
         // A new leader may not have applied its predecessor's last entries yet.
-        if self.owed(week).is_empty() || context.log.sync().await.is_err() || !context.log.leads() {
+        if self.owed_targets(week).is_empty() || context.log.catch_up().await.is_err() || !context.log.is_leader() {
             return Ok(());
         }
-        let owed = self.owed(week);
+        let owed = self.owed_targets(week);
         self.attempts.retain(|name, _| owed.iter().any(|target| target.name == *name));
 
         let due: Vec<&Target> = owed.iter().filter(|target| self.is_due(target, week)).collect();
         if !due.is_empty() {
-            let notice = self.notice(week).await?;
+            let notice = self.build_notice(week).await?;
             let results = join_all(due.iter().map(|target| self.send(target, &notice))).await;
             for (target, result) in due.into_iter().zip(results) {
                 self.record_attempt(target, week, result);
@@ -80,62 +80,66 @@ impl Job {
 
     /// The last week by cluster time. `None` unless this node leads and knows that time.
     fn week_to_report(&self) -> Option<ReportPeriod> {
-        let now = self.context.log.time()?;
-        self.context.log.leads().then(|| weekly::last_week(now))
+        let now = self.context.log.agreed_time()?;
+        self.context.log.is_leader().then(|| weekly::last_week(now))
     }
 
-    fn owed(&self, week: ReportPeriod) -> Vec<Target> {
+    fn owed_targets(&self, week: ReportPeriod) -> Vec<Target> {
         let records = self.context.records.set().read();
         let ledger = self.context.log.ledger().read();
-        if self.context.is_rebuilt_later(&ledger) { Vec::new() } else { weekly::owed(&records, &ledger, week) }
+        if self.context.awaits_rebuild(&ledger) {
+            Vec::new()
+        } else {
+            weekly::targets_awaiting_report(&records, &ledger, week)
+        }
     }
 
     /// The names of the targets that are still owed a report, and whose last delivery has failed.
-    fn failing(&self) -> Vec<String> {
+    fn failing_targets(&self) -> Vec<String> {
         let Some(week) = self.week_to_report() else { return Vec::new() };
-        let owed = self.owed(week).into_iter().map(|target| target.name);
-        owed.filter(|name| matches!(self.attempts.get(name), Some(Attempt::Failed { .. }))).collect()
+        let owed = self.owed_targets(week).into_iter().map(|target| target.name);
+        owed.filter(|name| matches!(self.attempts.get(name), Some(ReportAttempt::Failed { .. }))).collect()
     }
 
     fn is_delivered(&self, target: &Target, week: ReportPeriod) -> bool {
-        matches!(self.attempts.get(&target.name), Some(Attempt::Delivered(delivered)) if *delivered == week)
+        matches!(self.attempts.get(&target.name), Some(ReportAttempt::Delivered(delivered)) if *delivered == week)
     }
 
     fn is_due(&self, target: &Target, week: ReportPeriod) -> bool {
         match self.attempts.get(&target.name) {
-            Some(Attempt::Failed { retry: retry_at, .. }) => *retry_at <= self.context.env.clock.monotonic(),
+            Some(ReportAttempt::Failed { retry_at, .. }) => *retry_at <= self.context.env.clock.monotonic(),
             _ => !self.is_delivered(target, week),
         }
     }
 
     fn record_attempt(&mut self, target: &Target, week: ReportPeriod, result: Result<(), String>) {
         let attempt = match result {
-            Ok(()) => Attempt::Delivered(week),
+            Ok(()) => ReportAttempt::Delivered(week),
             Err(why) => {
                 tracing::warn!(to = target.name, why, "cannot deliver the weekly report; will retry");
                 let delay = match self.attempts.get(&target.name) {
-                    Some(Attempt::Failed { pause: delay, .. }) => Backoff::new(PAUSE_FIRST, PAUSE_MAX).after(*delay),
-                    _ => PAUSE_FIRST,
+                    Some(ReportAttempt::Failed { delay, .. }) => Backoff::new(BACKOFF_FIRST, BACKOFF_MAX).after(*delay),
+                    _ => BACKOFF_FIRST,
                 };
-                Attempt::Failed { retry: self.context.env.clock.monotonic() + delay, pause: delay }
+                ReportAttempt::Failed { retry: self.context.env.clock.monotonic() + delay, pause: delay }
             }
         };
         self.attempts.insert(target.name.clone(), attempt);
     }
 
-    async fn notice(&self, week: ReportPeriod) -> Result<Notice, Failure> {
+    async fn build_notice(&self, week: ReportPeriod) -> Result<Notice, Failure> {
         let context = &self.context;
         let mut report = report::page(context, &GetReport { period: week, after: None }).await?;
         while let Some(call) = report.next_call() {
             report.append(report::page(context, &call).await?);
         }
-        let changes = weekly::changes(&context.log.ledger().read(), week);
+        let changes = weekly::admin_changes(&context.log.ledger().read(), week);
         let id = weekly::message_id(context.log.ledger().read().cluster(), week);
-        let Message { title, summary, text, html } = Message::new(&report, &changes);
-        Ok(Notice::of_report(id, report.cluster, Report { title, summary, text, html }))
+        let WeeklyMessage { title, summary, text, html } = WeeklyMessage::new(&report, &changes);
+        Ok(Notice::of_report(id, report.cluster, RenderedReport { title, summary, text, html }))
     }
 
     async fn send(&self, target: &Target, notice: &Notice) -> Result<(), String> {
-        delivery::send_to_any(&self.context, target, notice, TIMEOUT).await.map_err(|error| error.to_string())
+        delivery::send_to_any(&self.context, target, notice, DELIVERY_TIMEOUT).await.map_err(|error| error.to_string())
     }
 }

@@ -5,11 +5,11 @@
 
 use protocol::path::{Path, PathBuf};
 
-use super::{DeadExceptions, Review, Usage};
+use super::{DeadExceptions, PatternReview, PatternUsage};
 use crate::{ANY_NAME, Pattern};
 
 /// One name of an exception.
-struct Step {
+struct ExceptionStep {
     /// The part of the exception that ends with this name.
     pattern: String,
     /// A path that it matches. `None` from the first name on that has a class, a `?` or alternatives.
@@ -18,14 +18,14 @@ struct Step {
     is_any_depth: bool,
 }
 
-impl Review<'_> {
+impl PatternReview<'_> {
     /// The dead exceptions, grouped by their cause. One correction must cover a group, because a second would undo it.
     pub(super) fn dead_exceptions(&self) -> Vec<DeadExceptions> {
         let mut groups: Vec<DeadExceptions> = Vec::new();
         for (index, exception) in self.patterns.list().iter().enumerate().filter(|(_, pattern)| pattern.is_negated) {
-            let Some(dead) = self.examine(exception) else { continue };
+            let Some(dead) = self.find_defeating_exclusion(exception) else { continue };
             self.patterns.count_as_used(index);
-            match groups.iter_mut().find(|group| group.has_cause_of(&dead)) {
+            match groups.iter_mut().find(|group| group.has_same_cause(&dead)) {
                 Some(group) => group.merge(dead),
                 None => groups.push(dead),
             }
@@ -35,9 +35,9 @@ impl Review<'_> {
 
     /// Finds the exclusion that defeats an exception: one of a directory above it, or a later one of the same path.
     /// Returns `None` if the exception works, or if no example path can be made for it.
-    fn examine(&self, exception: &Pattern) -> Option<DeadExceptions> {
+    fn find_defeating_exclusion(&self, exception: &Pattern) -> Option<DeadExceptions> {
         let steps = self.steps(exception)?;
-        let is_source = |step: &Step| step.example.as_deref().is_some_and(|path| self.is_entered(path));
+        let is_source = |step: &ExceptionStep| step.example.as_deref().is_some_and(|path| self.is_entered(path));
         let below_sources = &steps[steps.iter().rposition(is_source).map_or(0, |at| at + 1)..];
         let (last, above) = below_sources.split_last()?;
 
@@ -48,7 +48,7 @@ impl Review<'_> {
         }
 
         let example = last.example.as_deref()?;
-        let excluding = |is_dir| self.decide(example, is_dir).filter(|pattern| !pattern.is_negated);
+        let excluding = |is_dir| self.deciding_pattern(example, is_dir).filter(|pattern| !pattern.is_negated);
         let exclusion = excluding(true).and(excluding(exception.is_directory_only))?;
         Some(DeadExceptions {
             exceptions: vec![exception.text.clone()],
@@ -60,27 +60,29 @@ impl Review<'_> {
     }
 
     /// The names of an exception. `None` if it names a place outside the sources.
-    fn steps(&self, exception: &Pattern) -> Option<Vec<Step>> {
-        let is_in_source = |step: &Step| {
+    fn steps(&self, exception: &Pattern) -> Option<Vec<ExceptionStep>> {
+        let is_in_source = |step: &ExceptionStep| {
             step.example.iter().flat_map(|path| path.ancestors()).any(|directory| self.is_entered(directory))
         };
         let absolute = steps_from(Path::new("/"), exception);
         match self.usage {
-            Usage::Policy => (!exception.is_path() || absolute.iter().any(is_in_source)).then_some(absolute),
-            Usage::Backup | Usage::Restore if exception.is_rooted && absolute.iter().any(is_in_source) => {
+            PatternUsage::Policy => (!exception.is_path() || absolute.iter().any(is_in_source)).then_some(absolute),
+            PatternUsage::Backup | PatternUsage::Restore
+                if exception.is_rooted && absolute.iter().any(is_in_source) =>
+            {
                 Some(absolute)
             }
             _ => Some(steps_from(self.base, exception)),
         }
     }
 
-    fn decide(&self, path: &Path, is_dir: bool) -> Option<&Pattern> {
+    fn deciding_pattern(&self, path: &Path, is_dir: bool) -> Option<&Pattern> {
         self.matches(path, is_dir).last().map(|index| &self.patterns.list()[*index])
     }
 
     /// The pattern of this list or a weaker one that keeps a walk out of a directory.
     fn exclusion_of(&self, directory: &Path) -> Option<String> {
-        match self.decide(directory, true) {
+        match self.deciding_pattern(directory, true) {
             Some(pattern) => (!pattern.is_negated).then(|| pattern.text.clone()),
             None => (self.inherited)(directory),
         }
@@ -88,7 +90,13 @@ impl Review<'_> {
 
     /// Describes an exception below the directory `excluded`. The correction includes each directory on the `way` to
     /// the exception again, and keeps their other entries excluded.
-    fn below_excluded(&self, exception: &Pattern, exclusion: String, excluded: &Step, way: &[Step]) -> DeadExceptions {
+    fn below_excluded(
+        &self,
+        exception: &Pattern,
+        exclusion: String,
+        excluded: &ExceptionStep,
+        way: &[ExceptionStep],
+    ) -> DeadExceptions {
         let is_replaced = self.has_only_its_own_pattern(excluded);
         let mut openings = Vec::new();
         if !is_replaced {
@@ -98,7 +106,12 @@ impl Review<'_> {
 
         for step in way {
             // Another exception asks for all of this directory.
-            if step.example.as_deref().and_then(|path| self.decide(path, true)).is_some_and(|it| it.is_negated) {
+            if step
+                .example
+                .as_deref()
+                .and_then(|path| self.deciding_pattern(path, true))
+                .is_some_and(|it| it.is_negated)
+            {
                 break;
             }
             if step.is_any_depth {
@@ -111,15 +124,15 @@ impl Review<'_> {
     }
 
     /// Whether one pattern excludes a directory, and names it as the exception does. It can then simply be replaced.
-    fn has_only_its_own_pattern(&self, step: &Step) -> bool {
+    fn has_only_its_own_pattern(&self, step: &ExceptionStep) -> bool {
         let Some(directory) = step.example.as_deref() else { return false };
         let [index] = self.matches(directory, true)[..] else { return false };
-        anchored(&self.patterns.list()[index]) == step.pattern && (self.inherited)(directory).is_none()
+        anchored_body(&self.patterns.list()[index]) == step.pattern && (self.inherited)(directory).is_none()
     }
 }
 
 /// The body of a pattern, in a form whose leading parts are anchored as the whole is.
-fn anchored(pattern: &Pattern) -> String {
+fn anchored_body(pattern: &Pattern) -> String {
     let body = &pattern.body;
     if !body.contains('/') {
         format!("**/{body}")
@@ -131,8 +144,8 @@ fn anchored(pattern: &Pattern) -> String {
 }
 
 /// Splits an exception into one step for each of its names, with example paths below `start`.
-fn steps_from(start: &Path, exception: &Pattern) -> Vec<Step> {
-    let body = anchored(exception);
+fn steps_from(start: &Path, exception: &Pattern) -> Vec<ExceptionStep> {
+    let body = anchored_body(exception);
     let mut example = Some(start.to_path_buf());
     let mut steps = Vec::new();
     let mut offset = 0;
@@ -143,7 +156,7 @@ fn steps_from(start: &Path, exception: &Pattern) -> Vec<Step> {
             continue;
         }
         example = example.zip(example_name(name)).map(|(above, name)| above.join(name));
-        steps.push(Step { pattern: body[..end].into(), example: example.clone(), is_any_depth: name == "**" });
+        steps.push(ExceptionStep { pattern: body[..end].into(), example: example.clone(), is_any_depth: name == "**" });
     }
     steps
 }

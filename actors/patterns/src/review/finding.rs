@@ -4,14 +4,14 @@ use std::fmt;
 
 use protocol::path::PathBuf;
 
-use super::{Misspelling, Usage};
+use super::{Misspelling, PatternUsage};
 
 /// The number of patterns that a sentence names, unless they are a correction. The rest are counted.
 const NAMED_MAX: usize = 10;
 
 /// A pattern that does not do what its author probably meant. It is displayed as complete sentences.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Finding {
+pub enum PatternFinding {
     /// It is written in the syntax of a shell or of another program.
     Misspelled {
         /// The pattern.
@@ -33,7 +33,7 @@ pub enum Finding {
         /// The patterns.
         patterns: Vec<String>,
         /// The command that was given them.
-        usage: Usage,
+        usage: PatternUsage,
     },
     /// It names a directory of the system, and has excluded one of the same name in a source.
     HitsSource {
@@ -101,10 +101,10 @@ impl DeadExceptions {
         } else {
             format!("the later pattern '{exclusion}' overrides {them}")
         };
-        format!("The {noun} {} {verb} no effect, because {cause}.", quoted(exceptions))
+        format!("The {noun} {} {verb} no effect, because {cause}.", quoted_list(exceptions))
     }
 
-    pub(super) fn has_cause_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_cause(&self, other: &Self) -> bool {
         self.exclusion == other.exclusion && self.is_below == other.is_below
     }
 
@@ -127,7 +127,7 @@ impl fmt::Display for DeadExceptions {
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for PatternFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Misspelled { pattern, misspelling } => {
@@ -140,11 +140,11 @@ impl fmt::Display for Finding {
                  exclude {}, write '**/{pattern}'.",
                 example.display()
             ),
-            Self::Unmatched { patterns, usage: Usage::Restore } => {
-                write!(f, "Nothing in the restored part of the snapshot matches --exclude {}.", quoted(patterns))
+            Self::Unmatched { patterns, usage: PatternUsage::Restore } => {
+                write!(f, "Nothing in the restored part of the snapshot matches --exclude {}.", quoted_list(patterns))
             }
             Self::Unmatched { patterns, .. } => {
-                write!(f, "Nothing in the sources matches the exclude pattern {}.", quoted(patterns))
+                write!(f, "Nothing in the sources matches the exclude pattern {}.", quoted_list(patterns))
             }
             Self::HitsSource { pattern, directory, exception } => write!(
                 f,
@@ -162,7 +162,7 @@ impl fmt::Display for Finding {
                 f,
                 "exclude=PATTERN replaces the inherited list, which drops {}. To keep that list, unset exclude, and \
                  then write exclude+=PATTERN.",
-                quoted(patterns)
+                quoted_list(patterns)
             ),
             Self::LeavesNothing { pattern, directory } => {
                 write!(f, "The pattern '{pattern}' leaves nothing of {directory}.")
@@ -172,7 +172,7 @@ impl fmt::Display for Finding {
 }
 
 /// The first of some patterns in quotes, and the number of the rest.
-pub fn quoted(patterns: &[String]) -> String {
+pub fn quoted_list(patterns: &[String]) -> String {
     let named: Vec<String> = patterns.iter().take(NAMED_MAX).map(|pattern| format!("'{pattern}'")).collect();
     match patterns.len() - named.len() {
         0 => named.join(", "),

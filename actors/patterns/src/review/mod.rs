@@ -1,7 +1,7 @@
 //! The review of a list of patterns. It names those that cannot work, that were dropped, or that leave nothing.
 //!
 //! Commands, policies, ignore files and restores all use it, so a mistake gets the same words wherever it is made.
-//! [`Review`] needs only the list, and [`WalkReview`] adds what a walk has seen.
+//! [`PatternReview`] needs only the list, and [`WalkReview`] adds what a walk has seen.
 //!
 //! Invariant: a review changes the meaning of no pattern, because clients of all releases read the same policies.
 
@@ -15,7 +15,7 @@ mod walk;
 use protocol::path::Path;
 
 pub use self::{
-    finding::{DeadExceptions, Finding, quoted},
+    finding::{DeadExceptions, PatternFinding, quoted_list},
     spelling::{Misspelling, unexpanded_variable},
     walk::{WalkReview, system_pattern_in_source},
 };
@@ -23,7 +23,7 @@ use crate::{ANY_NAME, Pattern, Patterns, below_root};
 
 /// The place in which a list of exclusions was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Usage {
+pub enum PatternUsage {
     /// The options of a backup. Patterns are relative to each source, and `/name` is an absolute path too.
     Backup,
     /// The options of a restore. Patterns are read as for a backup, with the restored directory as the source.
@@ -35,11 +35,11 @@ pub enum Usage {
 }
 
 /// A list of exclusions, with the facts that its effect depends on.
-pub struct Review<'a> {
+pub struct PatternReview<'a> {
     /// The list.
     pub patterns: &'a Patterns,
     /// The place in which it was written.
-    pub usage: Usage,
+    pub usage: PatternUsage,
     /// The directory that its patterns are relative to. If there are several, any of them will do.
     pub base: &'a Path,
     /// Whether a path is a source, which is entered whatever excludes it.
@@ -48,9 +48,9 @@ pub struct Review<'a> {
     pub inherited: &'a dyn Fn(&Path) -> Option<String>,
 }
 
-impl<'a> Review<'a> {
+impl<'a> PatternReview<'a> {
     /// The review of a list whose base is the only source, and which inherits nothing.
-    pub fn new(patterns: &'a Patterns, usage: Usage, base: &'a Path) -> Self {
+    pub fn new(patterns: &'a Patterns, usage: PatternUsage, base: &'a Path) -> Self {
         Self { patterns, usage, base, is_source: &|_| false, inherited: &|_| None }
     }
 
@@ -58,22 +58,24 @@ impl<'a> Review<'a> {
     ///
     /// A misspelling in a command's options may match a real name, so it is left to [`WalkReview`]. A policy names the
     /// [`Misspelling`] of each pattern as it is added.
-    pub fn findings(&self) -> Vec<Finding> {
-        let comments = self.patterns.dropped().iter().filter(|text| text.starts_with('#'));
-        let mut findings: Vec<Finding> = comments.map(|text| Finding::Comment { pattern: text.clone() }).collect();
-        if self.usage == Usage::IgnoreFile {
+    pub fn findings(&self) -> Vec<PatternFinding> {
+        let comments = self.patterns.skipped_lines().iter().filter(|text| text.starts_with('#'));
+        let mut findings: Vec<PatternFinding> =
+            comments.map(|text| PatternFinding::Comment { pattern: text.clone() }).collect();
+        if self.usage == PatternUsage::IgnoreFile {
             for Pattern { text, .. } in self.patterns.list() {
                 let misspelling = Misspelling::of(text).filter(|misspelling| misspelling.is_certain());
-                findings
-                    .extend(misspelling.map(|misspelling| Finding::Misspelled { pattern: text.clone(), misspelling }));
+                findings.extend(
+                    misspelling.map(|misspelling| PatternFinding::Misspelled { pattern: text.clone(), misspelling }),
+                );
             }
         }
-        findings.extend(self.dead_exceptions().into_iter().map(Finding::DeadExceptions));
+        findings.extend(self.dead_exceptions().into_iter().map(PatternFinding::DeadExceptions));
         findings
     }
 
     /// The pattern that excludes every name in a directory, unless an exception follows it.
-    pub fn emptying(&self, directory: &Path) -> Option<&'a Pattern> {
+    pub fn pattern_that_empties(&self, directory: &Path) -> Option<&'a Pattern> {
         let list = self.patterns.list();
         let entry = directory.join(ANY_NAME);
         let for_file = self.matches(&entry, false).into_iter().max()?;
@@ -81,9 +83,9 @@ impl<'a> Review<'a> {
     }
 
     /// The finding for a directory of which nothing is left.
-    pub fn emptied(&self, directory: &Path) -> Option<Finding> {
-        let pattern = self.emptying(directory)?.text.clone();
-        Some(Finding::LeavesNothing { pattern, directory: directory.display().to_string() })
+    pub fn leaves_nothing_finding(&self, directory: &Path) -> Option<PatternFinding> {
+        let pattern = self.pattern_that_empties(directory)?.text.clone();
+        Some(PatternFinding::LeavesNothing { pattern, directory: directory.display().to_string() })
     }
 
     /// The sorted indexes of the patterns that match an absolute path.
@@ -91,7 +93,7 @@ impl<'a> Review<'a> {
         let is_dir = || is_dir;
         let relative_to =
             |base: &Path| self.patterns.matches(path.strip_prefix(base).unwrap_or(below_root(path)), &is_dir);
-        if matches!(self.usage, Usage::Policy | Usage::IgnoreFile) {
+        if matches!(self.usage, PatternUsage::Policy | PatternUsage::IgnoreFile) {
             return relative_to(self.base);
         }
 
@@ -108,6 +110,6 @@ impl<'a> Review<'a> {
 
     /// Whether a walk starts at a directory.
     fn is_entered(&self, directory: &Path) -> bool {
-        (self.is_source)(directory) || self.usage != Usage::Policy && directory == self.base
+        (self.is_source)(directory) || self.usage != PatternUsage::Policy && directory == self.base
     }
 }

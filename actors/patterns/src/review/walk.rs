@@ -2,7 +2,7 @@
 
 use protocol::path::{Path, PathBuf};
 
-use super::{Finding, Misspelling, Usage};
+use super::{Misspelling, PatternFinding, PatternUsage};
 use crate::{IsDirectory, Pattern, Patterns, escape_pattern};
 
 /// The directories at the root of Linux and macOS. A list may come from a machine that has more of them than this one.
@@ -19,7 +19,7 @@ pub struct WalkReview {
 }
 
 impl WalkReview {
-    /// Prepares for a walk that calls [`Self::passed`]. The default does without that.
+    /// Prepares for a walk that calls [`Self::record_included`]. The default does without that.
     pub fn new(patterns: &Patterns) -> Self {
         let numbered = patterns.list().iter().enumerate();
         let (examples, list): (Vec<_>, Vec<Pattern>) =
@@ -29,29 +29,29 @@ impl WalkReview {
     }
 
     /// Records a path that no pattern has excluded. `relative` is its part below the source.
-    pub fn passed(&mut self, path: &Path, relative: &Path, is_dir: IsDirectory<'_>) {
+    pub fn record_included(&mut self, path: &Path, relative: &Path, is_dir: IsDirectory<'_>) {
         for index in self.unanchored.iter().flat_map(|patterns| patterns.matches(relative, is_dir)) {
             self.examples[index].1.get_or_insert_with(|| path.into());
         }
     }
 
     /// The findings at the end of the walk. A pattern such as `*.tmp` needs no match.
-    pub fn findings(&self, patterns: &Patterns, usage: Usage) -> Vec<Finding> {
+    pub fn findings(&self, patterns: &Patterns, usage: PatternUsage) -> Vec<PatternFinding> {
         let mut findings = Vec::new();
         let mut unmatched = Vec::new();
         for (index, unused) in patterns.unused() {
             let pattern = unused.text.clone();
             let example = self.examples.iter().find(|(of, _)| *of == index).and_then(|(_, path)| path.clone());
             if let Some(example) = example {
-                findings.push(Finding::OnlyDeeper { pattern, example });
+                findings.push(PatternFinding::OnlyDeeper { pattern, example });
             } else if let Some(misspelling) = Misspelling::of(&pattern) {
-                findings.push(Finding::Misspelled { pattern, misspelling });
+                findings.push(PatternFinding::Misspelled { pattern, misspelling });
             } else if unused.is_path() {
                 unmatched.push(pattern);
             }
         }
         if !unmatched.is_empty() {
-            findings.push(Finding::Unmatched { patterns: unmatched, usage });
+            findings.push(PatternFinding::Unmatched { patterns: unmatched, usage });
         }
         findings
     }
@@ -66,7 +66,7 @@ pub fn system_pattern_in_source(
     path: &Path,
     is_dir: IsDirectory<'_>,
     is_at_root: impl Fn(&str) -> bool,
-) -> Option<Finding> {
+) -> Option<PatternFinding> {
     let names: Vec<&str> = pattern.body.strip_prefix('/')?.split('/').collect();
     let wildcards = names.iter().rev().take_while(|name| matches!(**name, "*" | "**")).count();
     let (leading, contents) = names.split_at(names.len() - wildcards);
@@ -79,5 +79,5 @@ pub fn system_pattern_in_source(
     let directory = path.ancestors().nth(wildcards)?;
     let escaped = escape_pattern(&directory.to_string_lossy());
     let exception = format!("!{}", [&[escaped.as_str()][..], contents].concat().join("/"));
-    Some(Finding::HitsSource { pattern: pattern.text.clone(), directory: directory.into(), exception })
+    Some(PatternFinding::HitsSource { pattern: pattern.text.clone(), directory: directory.into(), exception })
 }

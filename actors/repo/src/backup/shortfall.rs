@@ -3,30 +3,30 @@
 
 use protocol::replicated::Run;
 
-use super::Outcome;
+use super::BackupOutcome;
 
 /// The counts that the problems of a backup do not give.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Shortfall {
+pub struct UnreadDataCounts {
     /// The problems about a path that an earlier backup has read, and that was not deleted.
-    pub lapsed: u64,
+    pub lapsed_paths: u64,
     /// The files that could not be read, and that the snapshot has in their previous version.
     pub kept_files: u64,
     /// The unread files that are no problem of their own, because that of their directory or database covers them.
     pub unnamed_files: u64,
 }
 
-impl Shortfall {
+impl UnreadDataCounts {
     pub(super) fn add(&mut self, other: Self) {
-        self.lapsed += other.lapsed;
+        self.lapsed_paths += other.lapsed_paths;
         self.kept_files += other.kept_files;
         self.unnamed_files += other.unnamed_files;
     }
 }
 
-impl Outcome {
+impl BackupOutcome {
     /// The counts by which the backup is judged. A kept file counts as a problem, and not as a file.
-    pub fn run(&self) -> Run {
+    pub fn run_counts(&self) -> Run {
         Run {
             files: self.stats.files.saturating_sub(self.shortfall.kept_files),
             problems: self.problems.count + self.shortfall.unnamed_files,

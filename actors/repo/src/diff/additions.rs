@@ -8,32 +8,32 @@ use std::cmp::Reverse;
 use patterns::escape_pattern;
 use protocol::path::{Path, PathBuf};
 
-use super::{Change, compare};
+use super::{PathChange, compare_snapshots};
 use crate::{
     error::RepoError,
     paths,
-    sizes::Largest,
-    view::{View, snapshot::Snapshot},
+    sizes::LargestItems,
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// An addition is named if it has at least one part in this many of the new data.
-const PARTS: u64 = 20;
+const NAMED_SHARE_DIVISOR: u64 = 20;
 /// The largest additions with their parent directories: enough for `NAMED_SHARE_DIVISOR` paths that are 200 directories
 /// deep.
 const CANDIDATES_MAX: usize = 4096;
 
 /// The new data of a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Additions {
+pub struct AddedData {
     /// The bytes that the earlier snapshot does not have at the same path.
     pub bytes: u64,
     /// The paths with the most of them, largest first.
-    pub largest: Vec<Addition>,
+    pub largest: Vec<AddedPath>,
 }
 
 /// A path with new data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Addition {
+pub struct AddedPath {
     /// The absolute path.
     pub path: PathBuf,
     /// The new data at and below it, without that of the other additions.
@@ -44,9 +44,9 @@ pub struct Addition {
     pub is_new: bool,
 }
 
-impl Addition {
+impl AddedPath {
     /// The pattern that excludes exactly this path, unless a pattern cannot spell it.
-    pub fn exclusion(&self) -> Option<String> {
+    pub fn exclude_pattern(&self) -> Option<String> {
         let path = self.path.to_str().filter(|path| !path.contains(char::is_control))?;
         Some(escape_pattern(path) + if self.is_directory { "/" } else { "" })
     }
@@ -54,33 +54,40 @@ impl Addition {
 
 /// Compares two snapshots that `view` reads, and returns what the second one adds.
 #[env::boxed]
-pub async fn additions(view: &View, before: &Snapshot, after: &Snapshot) -> Result<Additions, RepoError> {
-    let mut collector = Collector::new(after.manifest.paths.iter().map(|path| paths::os(path).into()).collect());
-    let mut visit = |change: &Change<'_>| {
-        collector.visit(change);
+pub async fn find_added_data(view: &SnapshotView, before: &Snapshot, after: &Snapshot) -> Result<AddedData, RepoError> {
+    let mut collector =
+        AddedDataCollector::new(after.manifest.paths.iter().map(|path| paths::to_os_string(path).into()).collect());
+    let mut visit = |change: &PathChange<'_>| {
+        collector.record_change(change);
         true
     };
-    Box::pin(compare(view, before, after, Path::new("/"), &mut visit)).await?;
+    Box::pin(compare_snapshots(view, before, after, Path::new("/"), &mut visit)).await?;
     Ok(collector.finish())
 }
 
-struct Collector {
+struct AddedDataCollector {
     sources: Vec<PathBuf>,
     /// The directories above the last addition, from the root down, with the bytes so far.
-    parents: Vec<Addition>,
+    open_parents: Vec<AddedPath>,
     /// The last new directory, whose contents have been counted with it.
-    counted: Option<PathBuf>,
-    candidates: Largest<Addition>,
+    counted_directory: Option<PathBuf>,
+    candidates: LargestItems<AddedPath>,
     bytes: u64,
 }
 
-impl Collector {
+impl AddedDataCollector {
     fn new(sources: Vec<PathBuf>) -> Self {
-        Self { sources, parents: Vec::new(), counted: None, candidates: Largest::new(CANDIDATES_MAX), bytes: 0 }
+        Self {
+            sources,
+            open_parents: Vec::new(),
+            counted_directory: None,
+            candidates: LargestItems::new(CANDIDATES_MAX),
+            bytes: 0,
+        }
     }
 
-    fn visit(&mut self, change: &Change<'_>) {
-        if self.counted.as_ref().is_some_and(|directory| change.path.starts_with(directory)) {
+    fn record_change(&mut self, change: &PathChange<'_>) {
+        if self.counted_directory.as_ref().is_some_and(|directory| change.path.starts_with(directory)) {
             return;
         }
         let path = change.path.to_path_buf();
@@ -88,10 +95,10 @@ impl Collector {
             && self.can_exclude(&path)
         {
             // A new directory counts as one addition, so the changes below it are skipped.
-            self.counted = Some(path.clone());
-            self.add(Addition { path, bytes: size.bytes, is_directory: true, is_new: true });
+            self.counted_directory = Some(path.clone());
+            self.add(AddedPath { path, bytes: size.bytes, is_directory: true, is_new: true });
         } else if change.bytes_added > 0 {
-            self.add(Addition {
+            self.add(AddedPath {
                 path,
                 bytes: change.bytes_added,
                 is_directory: false,
@@ -106,15 +113,15 @@ impl Collector {
     }
 
     /// Additions must come in the order of a walk.
-    fn add(&mut self, addition: Addition) {
-        while let Some(finished) = self.parents.pop_if(|parent| !addition.path.starts_with(&parent.path)) {
+    fn add(&mut self, addition: AddedPath) {
+        while let Some(finished) = self.open_parents.pop_if(|parent| !addition.path.starts_with(&parent.path)) {
             self.candidates.offer(finished.bytes, finished);
         }
         let ancestors: Vec<&Path> = addition.path.ancestors().skip(1).collect();
-        for path in ancestors.into_iter().rev().skip(self.parents.len()) {
-            self.parents.push(Addition { path: path.into(), bytes: 0, is_directory: true, is_new: false });
+        for path in ancestors.into_iter().rev().skip(self.open_parents.len()) {
+            self.open_parents.push(AddedPath { path: path.into(), bytes: 0, is_directory: true, is_new: false });
         }
-        for parent in &mut self.parents {
+        for parent in &mut self.open_parents {
             parent.bytes = parent.bytes.saturating_add(addition.bytes);
         }
         self.bytes = self.bytes.saturating_add(addition.bytes);
@@ -123,16 +130,16 @@ impl Collector {
 
     /// Selects the paths with a large enough share of the new data. The deepest are chosen first, and their bytes do
     /// not count again for the directories above them.
-    fn finish(mut self) -> Additions {
-        while let Some(parent) = self.parents.pop() {
+    fn finish(mut self) -> AddedData {
+        while let Some(parent) = self.open_parents.pop() {
             self.candidates.offer(parent.bytes, parent);
         }
-        let bytes_min = self.bytes.div_ceil(PARTS).max(1);
-        let mut candidates = std::mem::replace(&mut self.candidates, Largest::new(0)).into_sorted();
+        let bytes_min = self.bytes.div_ceil(NAMED_SHARE_DIVISOR).max(1);
+        let mut candidates = std::mem::replace(&mut self.candidates, LargestItems::new(0)).into_sorted();
         candidates.retain(|candidate| candidate.bytes >= bytes_min && self.can_exclude(&candidate.path));
         candidates.sort_by_key(|candidate| Reverse(candidate.path.components().count()));
 
-        let mut largest: Vec<Addition> = Vec::new();
+        let mut largest: Vec<AddedPath> = Vec::new();
         for mut candidate in candidates {
             let named_below = largest.iter().filter(|named| named.path.starts_with(&candidate.path));
             candidate.bytes = named_below.fold(candidate.bytes, |rest, named| rest.saturating_sub(named.bytes));
@@ -141,6 +148,6 @@ impl Collector {
             }
         }
         largest.sort_by_key(|addition| Reverse(addition.bytes));
-        Additions { bytes: self.bytes, largest }
+        AddedData { bytes: self.bytes, largest }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::format::{
     content::{Content, Piece},
-    list::Cursor,
+    list::ListCursor,
 };
 
 use crate::{error::RepoError, view::trees::TreeReader};
@@ -14,8 +14,8 @@ const PIECES_MAX: usize = 256 << 10;
 
 /// Bytes of pieces that only the first has, and bytes that only the second has. Lists that both have at the same
 /// place are not read.
-pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> Result<[u64; 2], RepoError> {
-    let mut cursors = [Cursor::new(before), Cursor::new(after)];
+pub async fn count_differing_bytes(trees: &TreeReader, before: Content, after: Content) -> Result<[u64; 2], RepoError> {
+    let mut cursors = [ListCursor::new(before), ListCursor::new(after)];
     let mut unique_bytes = [0, 0];
     // Each piece's occurrences in the first file minus those in the second.
     let mut unmatched: BTreeMap<Piece, i64> = BTreeMap::new();
@@ -30,7 +30,7 @@ pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> R
             let sign = if side == 0 { 1 } else { -1 };
             match next {
                 None => {}
-                Some(Piece::List(list)) => cursors[side].enter(trees.pieces(&list).await?),
+                Some(Piece::List(list)) => cursors[side].enter(trees.read_piece_list(&list).await?),
                 Some(piece) => {
                     let len = piece.len();
                     let balance = unmatched.get(&piece).copied().unwrap_or(0) + sign;

@@ -12,39 +12,39 @@ mod read_ahead;
 pub(crate) mod sides;
 
 use protocol::{
-    format::tree::{Directory, Entry, What},
+    format::tree::{Directory, Entry, EntryContent},
     limits,
     names::ObjectName,
     path::{Path, PathBuf},
 };
 
-pub use self::additions::{Addition, Additions, additions};
-use self::sides::{Pair, Sides};
+pub use self::additions::{AddedData, AddedPath, find_added_data};
+use self::sides::{DirectoryPair, EntryPair};
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
-    index::Segments,
+    index::IndexSegments,
     paths,
-    sizes::{Size, Sizes},
-    view::{View, snapshot::Snapshot},
+    sizes::{DirectorySize, DirectorySizer},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// The snapshots and path to compare.
 #[derive(Debug, Clone)]
-pub struct DiffJob {
+pub struct DiffRun {
     /// The commit object of the first snapshot.
     pub before: ObjectName,
     /// The commit object of the second.
     pub after: ObjectName,
     /// The segments in which the chunks of both are.
-    pub segments: Segments,
+    pub segments: IndexSegments,
     /// An absolute path in at least one of them.
     pub path: PathBuf,
 }
 
 /// The kind of change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Difference {
+pub enum ChangeKind {
     /// Only the second snapshot has it.
     Added,
     /// Only the first has it.
@@ -59,11 +59,11 @@ pub enum Difference {
 
 /// A path that differs.
 #[derive(Debug)]
-pub struct Change<'a> {
+pub struct PathChange<'a> {
     /// The absolute path.
     pub path: &'a Path,
     /// The kind of change.
-    pub difference: Difference,
+    pub kind: ChangeKind,
     /// The entry in the first snapshot.
     pub before: Option<&'a Entry>,
     /// The entry in the second snapshot.
@@ -73,9 +73,9 @@ pub struct Change<'a> {
     /// The bytes that only the first has in it.
     pub bytes_removed: u64,
     /// The size of a directory that only the second snapshot has. Its contents follow as changes of their own.
-    pub directory_added: Option<Size>,
+    pub directory_added: Option<DirectorySize>,
     /// The size of a directory that only the first has.
-    pub directory_removed: Option<Size>,
+    pub directory_removed: Option<DirectorySize>,
 }
 
 /// The totals of a comparison.
@@ -88,9 +88,9 @@ pub struct DiffSummary {
     /// Entries whose content changed.
     pub modified: u64,
     /// Entries of which only the attributes changed.
-    pub metadata: u64,
+    pub metadata_changed: u64,
     /// Entries whose type changed.
-    pub types: u64,
+    pub type_changed: u64,
     /// File bytes that only the second snapshot has, compared path by path.
     pub bytes_added: u64,
     /// File bytes that only the first snapshot has, compared path by path.
@@ -100,71 +100,80 @@ pub struct DiffSummary {
 /// Compares, and calls `visit` with each change until it returns false.
 #[env::boxed]
 pub async fn diff(
-    context: &Context,
-    run: DiffJob,
-    visit: &mut (dyn FnMut(&Change<'_>) -> bool + Send),
+    context: &RepoContext,
+    run: DiffRun,
+    visit: &mut (dyn FnMut(&PathChange<'_>) -> bool + Send),
 ) -> Result<DiffSummary, RepoError> {
-    let view = View::new(context.clone(), run.segments);
-    let before = view.snapshot(run.before).await?;
-    let after = view.snapshot(run.after).await?;
-    compare(&view, &before, &after, &run.path, visit).await
+    let view = SnapshotView::new(context.clone(), run.segments);
+    let before = view.open_snapshot(run.before).await?;
+    let after = view.open_snapshot(run.after).await?;
+    compare_snapshots(&view, &before, &after, &run.path, visit).await
 }
 
 /// Compares `path` in two snapshots that `view` reads, and calls `visit` with each change until it returns false.
 #[env::boxed]
-pub async fn compare(
-    view: &View,
+pub async fn compare_snapshots(
+    view: &SnapshotView,
     before: &Snapshot,
     after: &Snapshot,
     path: &Path,
-    visit: &mut (dyn FnMut(&Change<'_>) -> bool + Send),
+    visit: &mut (dyn FnMut(&PathChange<'_>) -> bool + Send),
 ) -> Result<DiffSummary, RepoError> {
-    let mut differ =
-        Differ { view, visit, summary: DiffSummary::default(), stack: Vec::new(), sizes: Sizes::default() };
+    let mut differ = TreeDiffer {
+        view,
+        visit,
+        summary: DiffSummary::default(),
+        stack: Vec::new(),
+        sizes: DirectorySizer::default(),
+    };
     differ.start(before, after, path).await?;
-    while differ.step().await? {}
+    while differ.compare_next_pair().await? {}
     Ok(differ.summary)
 }
 
-struct Differ<'a> {
-    view: &'a View,
-    visit: &'a mut (dyn FnMut(&Change<'_>) -> bool + Send),
+struct TreeDiffer<'a> {
+    view: &'a SnapshotView,
+    visit: &'a mut (dyn FnMut(&PathChange<'_>) -> bool + Send),
     summary: DiffSummary,
-    stack: Vec<(PathBuf, Sides)>,
-    sizes: Sizes,
+    stack: Vec<(PathBuf, DirectoryPair)>,
+    sizes: DirectorySizer,
 }
 
-impl Differ<'_> {
+impl TreeDiffer<'_> {
     async fn start(&mut self, before: &Snapshot, after: &Snapshot, path: &Path) -> Result<(), RepoError> {
         let names = paths::components(path)?;
-        let roots = [before.manifest.directory(), after.manifest.directory()];
+        let roots = [before.manifest.root_directory(), after.manifest.root_directory()];
         if names.is_empty() {
-            read_ahead::differences(&self.view.trees, [&roots[0], &roots[1]]).await?;
-            return self.enter(path.into(), roots);
+            read_ahead::prefetch_differing_nodes(&self.view.trees, [&roots[0], &roots[1]]).await?;
+            return self.queue_directories(path.into(), roots);
         }
         let [first, second] = roots;
-        let pair = Pair {
-            before: self.view.trees.find(first, &names).await?,
-            after: self.view.trees.find(second, &names).await?,
+        let pair = EntryPair {
+            before: self.view.trees.find_path(first, &names).await?,
+            after: self.view.trees.find_path(second, &names).await?,
         };
         if pair.before.is_none() && pair.after.is_none() {
             return Err(after.path_not_found(path));
         }
-        read_ahead::differences(&self.view.trees, [&pair.before, &pair.after].map(read_ahead::branches)).await?;
-        self.pair(path.into(), pair).await.map(drop)
+        read_ahead::prefetch_differing_nodes(
+            &self.view.trees,
+            [&pair.before, &pair.after].map(read_ahead::directory_branches),
+        )
+        .await?;
+        self.report_and_descend(path.into(), pair).await.map(drop)
     }
 
     /// Compares the next pair of entries. Returns false at the end.
-    async fn step(&mut self) -> Result<bool, RepoError> {
+    async fn compare_next_pair(&mut self) -> Result<bool, RepoError> {
         let Some((path, sides)) = self.stack.last_mut() else { return Ok(false) };
         let unreadable_error = |error: RepoError| {
             RepoError::new(error.kind, format!("the tree of {} cannot be read", path.display())).because(error)
         };
-        match sides.next(&self.view.trees).await.map_err(unreadable_error)? {
+        match sides.next_pair(&self.view.trees).await.map_err(unreadable_error)? {
             Some(pair) => {
                 let Some(name) = pair.name() else { return Ok(true) };
                 let path = paths::join(path, name);
-                let should_continue = self.pair(path, pair).await?;
+                let should_continue = self.report_and_descend(path, pair).await?;
                 if !should_continue {
                     self.stack.clear();
                 }
@@ -175,7 +184,7 @@ impl Differ<'_> {
     }
 
     /// Queues the two versions of a directory for comparison, unless they consist of the same nodes.
-    fn enter(&mut self, path: PathBuf, contents: [Directory; 2]) -> Result<(), RepoError> {
+    fn queue_directories(&mut self, path: PathBuf, contents: [Directory; 2]) -> Result<(), RepoError> {
         let [before, after] = contents;
         if before == after {
             return Ok(());
@@ -183,22 +192,22 @@ impl Differ<'_> {
         if self.stack.len() >= limits::TREE_DEPTH_MAX {
             return Err(RepoError::corrupt("directories are nested deeper than the format allows"));
         }
-        self.stack.push((path, Sides::new(before, after)));
+        self.stack.push((path, DirectoryPair::new(before, after)));
         Ok(())
     }
 
     /// Reports a pair's difference and descends into its directories. Returns false if the visitor asks to stop.
-    async fn pair(&mut self, path: PathBuf, pair: Pair) -> Result<bool, RepoError> {
-        let should_continue = match pair.difference() {
+    async fn report_and_descend(&mut self, path: PathBuf, pair: EntryPair) -> Result<bool, RepoError> {
+        let should_continue = match pair.change_kind() {
             Some(change_kind) => {
-                let [bytes_removed, bytes_added] = self.count(change_kind, &pair).await?;
+                let [bytes_removed, bytes_added] = self.add_to_summary(change_kind, &pair).await?;
                 let before = pair.before.as_ref();
                 let after = pair.after.as_ref();
-                let directory_added = self.measure(after, change_kind).await?;
-                let directory_removed = self.measure(before, change_kind).await?;
-                (self.visit)(&Change {
+                let directory_added = self.size_if_one_sided(after, change_kind).await?;
+                let directory_removed = self.size_if_one_sided(before, change_kind).await?;
+                (self.visit)(&PathChange {
                     path: &path,
-                    difference: change_kind,
+                    kind: change_kind,
                     before,
                     after,
                     bytes_added,
@@ -211,37 +220,41 @@ impl Differ<'_> {
         };
         if should_continue {
             let directory_content = |entry: Option<Entry>| match entry.map(|entry| entry.what) {
-                Some(What::Directory { content: directory_content }) => directory_content,
+                Some(EntryContent::Directory { content: directory_content }) => directory_content,
                 _ => Directory::new(),
             };
-            self.enter(path, [directory_content(pair.before), directory_content(pair.after)])?;
+            self.queue_directories(path, [directory_content(pair.before), directory_content(pair.after)])?;
         }
         Ok(should_continue)
     }
 
     /// The size of a directory that the other side lacks.
-    async fn measure(&mut self, entry: Option<&Entry>, change_kind: Difference) -> Result<Option<Size>, RepoError> {
+    async fn size_if_one_sided(
+        &mut self,
+        entry: Option<&Entry>,
+        change_kind: ChangeKind,
+    ) -> Result<Option<DirectorySize>, RepoError> {
         match entry {
-            Some(entry) if change_kind != Difference::Metadata => self.sizes.of(self.view, entry).await,
+            Some(entry) if change_kind != ChangeKind::Metadata => self.sizes.size_of_directory(self.view, entry).await,
             _ => Ok(None),
         }
     }
 
     /// Adds a difference to the summary, and returns the bytes that only the first and only the second file has.
-    async fn count(&mut self, change_kind: Difference, pair: &Pair) -> Result<[u64; 2], RepoError> {
+    async fn add_to_summary(&mut self, change_kind: ChangeKind, pair: &EntryPair) -> Result<[u64; 2], RepoError> {
         match change_kind {
-            Difference::Added => self.summary.added += 1,
-            Difference::Removed => self.summary.removed += 1,
-            Difference::Modified => self.summary.modified += 1,
-            Difference::Metadata => self.summary.metadata += 1,
-            Difference::Type => self.summary.types += 1,
+            ChangeKind::Added => self.summary.added += 1,
+            ChangeKind::Removed => self.summary.removed += 1,
+            ChangeKind::Modified => self.summary.modified += 1,
+            ChangeKind::Metadata => self.summary.metadata_changed += 1,
+            ChangeKind::Type => self.summary.type_changed += 1,
         }
         let kind_of = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.what.clone());
         let [removed, added] = match (kind_of(&pair.before), kind_of(&pair.after)) {
-            (Some(What::File { content: before, .. }), Some(What::File { content: after, .. })) => {
-                content::differing(&self.view.trees, before, after).await?
+            (Some(EntryContent::File { content: before, .. }), Some(EntryContent::File { content: after, .. })) => {
+                content::count_differing_bytes(&self.view.trees, before, after).await?
             }
-            (before, after) => [len(before.as_ref()), len(after.as_ref())],
+            (before, after) => [len_if_file(before.as_ref()), len_if_file(after.as_ref())],
         };
         self.summary.bytes_added += added;
         self.summary.bytes_removed += removed;
@@ -249,6 +262,6 @@ impl Differ<'_> {
     }
 }
 
-fn len(what: Option<&What>) -> u64 {
-    if let Some(What::File { len, .. }) = what { *len } else { 0 }
+fn len_if_file(what: Option<&EntryContent>) -> u64 {
+    if let Some(EntryContent::File { len, .. }) = what { *len } else { 0 }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use protocol::{
-    format::tree::{Branch, Entry, What},
+    format::tree::{Branch, Entry, EntryContent},
     ids::ChunkId,
 };
 
@@ -16,15 +16,15 @@ use crate::{
 const LEVEL_NODES_MAX: usize = 256 << 10;
 
 /// The content of an entry if it is a directory.
-pub fn branches(entry: &Option<Entry>) -> &[Branch] {
+pub fn directory_branches(entry: &Option<Entry>) -> &[Branch] {
     match entry {
-        Some(Entry { what: What::Directory { content }, .. }) => content,
+        Some(Entry { what: EntryContent::Directory { content }, .. }) => content,
         _ => &[],
     }
 }
 
 /// Downloads the nodes below two directories that only one of them has.
-pub async fn differences(trees: &TreeReader, directories: [&[Branch]; 2]) -> Result<(), RepoError> {
+pub async fn prefetch_differing_nodes(trees: &TreeReader, directories: [&[Branch]; 2]) -> Result<(), RepoError> {
     let mut levels: [BTreeSet<ChunkId>; 2] =
         directories.map(|branches| branches.iter().map(|branch| branch.node.id).collect());
     while levels[0] != levels[1] {
@@ -32,7 +32,7 @@ pub async fn differences(trees: &TreeReader, directories: [&[Branch]; 2]) -> Res
         let mut next_levels = [BTreeSet::new(), BTreeSet::new()];
         for ids in differing.chunks(READ_AHEAD_NODES) {
             for (id, node) in ids.iter().zip(trees.fetch_all(ids).await?) {
-                let Some(needs) = node.and_then(|node| trees.open_needs(id, &node).ok()) else { continue };
+                let Some(needs) = node.and_then(|node| trees.decrypt_needs(id, &node).ok()) else { continue };
                 let side = usize::from(levels[1].contains(id));
                 next_levels[side].extend(needs.nodes);
             }

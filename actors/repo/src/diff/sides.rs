@@ -5,119 +5,123 @@ use std::{cmp::Ordering, iter::Peekable, vec::IntoIter};
 use protocol::{
     codec::blob::Blob,
     format::{
-        list::Cursor,
-        tree::{Attributes, Branch, Directory, Entry, Names, What},
+        list::ListCursor,
+        tree::{Branch, Directory, Entry, EntryAttributes, EntryContent, Names},
     },
 };
 
-use super::Difference;
+use super::ChangeKind;
 use crate::{error::RepoError, view::trees::TreeReader};
 
 /// One name, on both sides.
 #[derive(Debug, Default)]
-pub struct Pair {
+pub struct EntryPair {
     pub before: Option<Entry>,
     pub after: Option<Entry>,
 }
 
-impl Pair {
+impl EntryPair {
     pub fn name(&self) -> Option<&Blob> {
         self.before.as_ref().or(self.after.as_ref()).map(|entry| &entry.name)
     }
 
     /// The difference between the entries, ignoring the contents of directories.
-    pub fn difference(&self) -> Option<Difference> {
+    pub fn change_kind(&self) -> Option<ChangeKind> {
         let (before, after) = match (&self.before, &self.after) {
             (Some(before), Some(after)) => (before, after),
-            (Some(_), None) => return Some(Difference::Removed),
-            (None, Some(_)) => return Some(Difference::Added),
+            (Some(_), None) => return Some(ChangeKind::Removed),
+            (None, Some(_)) => return Some(ChangeKind::Added),
             (None, None) => return None,
         };
         let is_directory = match (&before.what, &after.what) {
-            (What::Directory { .. }, What::Directory { .. }) => true,
+            (EntryContent::Directory { .. }, EntryContent::Directory { .. }) => true,
             (one, other) if std::mem::discriminant(one) != std::mem::discriminant(other) => {
-                return Some(Difference::Type);
+                return Some(ChangeKind::Type);
             }
-            (one, other) if one != other => return Some(Difference::Modified),
+            (one, other) if one != other => return Some(ChangeKind::Modified),
             _ => false,
         };
-        let compared_attributes = |attributes: &Attributes| {
-            let Attributes { mode, uid, gid, mtime, .. } = *attributes;
+        let compared_attributes = |attributes: &EntryAttributes| {
+            let EntryAttributes { mode, uid, gid, mtime, .. } = *attributes;
             // A directory's time of modification says no more than that something in it differs.
             (mode, uid, gid, (!is_directory).then_some(mtime))
         };
         let has_same_metadata = compared_attributes(&before.attributes) == compared_attributes(&after.attributes)
             && before.xattrs == after.xattrs;
-        (!has_same_metadata).then_some(Difference::Metadata)
+        (!has_same_metadata).then_some(ChangeKind::Metadata)
     }
 }
 
 /// A directory of both snapshots.
-pub struct Sides {
-    before: Side,
-    after: Side,
+pub struct DirectoryPair {
+    before: DirectoryCursor,
+    after: DirectoryCursor,
 }
 
-struct Side {
-    cursor: Cursor<Branch>,
-    ahead: Option<Branch>,
+struct DirectoryCursor {
+    cursor: ListCursor<Branch>,
+    peeked_branch: Option<Branch>,
     entries: Peekable<IntoIter<Entry>>,
-    last: Option<Blob>,
+    last_name: Option<Blob>,
 }
 
-impl Sides {
+impl DirectoryPair {
     pub fn new(before: Directory, after: Directory) -> Self {
-        Self { before: Side::new(before), after: Side::new(after) }
+        Self { before: DirectoryCursor::new(before), after: DirectoryCursor::new(after) }
     }
 
     /// The next name that is not known to be the same on both sides.
-    pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Pair>, RepoError> {
+    pub async fn next_pair(&mut self, trees: &TreeReader) -> Result<Option<EntryPair>, RepoError> {
         let before = &mut self.before;
         let after = &mut self.after;
-        while before.is_between() && after.is_between() && before.ahead().is_some() && before.ahead() == after.ahead() {
+        while before.is_between_nodes()
+            && after.is_between_nodes()
+            && before.peek_branch().is_some()
+            && before.peek_branch() == after.peek_branch()
+        {
             // The same node: nothing in it differs.
-            before.ahead = None;
-            after.ahead = None;
+            before.peeked_branch = None;
+            after.peeked_branch = None;
         }
-        before.fill(trees).await?;
-        after.fill(trees).await?;
+        before.load_entries(trees).await?;
+        after.load_entries(trees).await?;
         Ok(match (before.entries.peek(), after.entries.peek()) {
             (Some(first), Some(second)) => Some(match first.name.cmp(&second.name) {
-                Ordering::Less => Pair { before: before.take()?, after: None },
-                Ordering::Equal => Pair { before: before.take()?, after: after.take()? },
-                Ordering::Greater => Pair { before: None, after: after.take()? },
+                Ordering::Less => EntryPair { before: before.take_entry()?, after: None },
+                Ordering::Equal => EntryPair { before: before.take_entry()?, after: after.take_entry()? },
+                Ordering::Greater => EntryPair { before: None, after: after.take_entry()? },
             }),
-            (Some(_), None) => Some(Pair { before: before.take()?, after: None }),
-            (None, Some(_)) => Some(Pair { before: None, after: after.take()? }),
+            (Some(_), None) => Some(EntryPair { before: before.take_entry()?, after: None }),
+            (None, Some(_)) => Some(EntryPair { before: None, after: after.take_entry()? }),
             (None, None) => None,
         })
     }
 }
 
-impl Side {
+impl DirectoryCursor {
     fn new(directory: Directory) -> Self {
         let entries = Vec::new().into_iter().peekable();
-        Self { cursor: Cursor::new(directory), ahead: None, entries, last: None }
+        Self { cursor: ListCursor::new(directory), peeked_branch: None, entries, last_name: None }
     }
 
     /// Whether no decoded entry is left, so that the next one must come from another node.
-    fn is_between(&mut self) -> bool {
+    fn is_between_nodes(&mut self) -> bool {
         self.entries.peek().is_none()
     }
 
     /// The node that comes next.
-    fn ahead(&mut self) -> Option<&Branch> {
-        if self.ahead.is_none() {
-            self.ahead = self.cursor.next();
+    fn peek_branch(&mut self) -> Option<&Branch> {
+        if self.peeked_branch.is_none() {
+            self.peeked_branch = self.cursor.next();
         }
-        self.ahead.as_ref()
+        self.peeked_branch.as_ref()
     }
 
     /// Reads the next node if there is no entry at hand.
-    async fn fill(&mut self, trees: &TreeReader) -> Result<(), RepoError> {
-        while self.is_between() {
-            let Some(branch) = self.ahead.take().or_else(|| self.cursor.next()) else { return Ok(()) };
-            match trees.names_alone(&branch).await? {
+    async fn load_entries(&mut self, trees: &TreeReader) -> Result<(), RepoError> {
+        while self.is_between_nodes() {
+            let Some(branch) = self.peeked_branch.take().or_else(|| self.cursor.next()) else { return Ok(()) };
+            match trees.node_names_no_read_ahead(&branch).await? {
                 Names::Entries(entries) => self.entries = entries.into_iter().peekable(),
                 Names::Branches(branches) => self.cursor.enter(branches),
             }
@@ -125,13 +129,13 @@ impl Side {
         Ok(())
     }
 
-    fn take(&mut self) -> Result<Option<Entry>, RepoError> {
+    fn take_entry(&mut self) -> Result<Option<Entry>, RepoError> {
         let entry = self.entries.next();
         if let Some(entry) = &entry {
-            if self.last.as_ref().is_some_and(|last| *last >= entry.name) {
+            if self.last_name.as_ref().is_some_and(|last| *last >= entry.name) {
                 return Err(RepoError::corrupt("a directory's entries are out of order"));
             }
-            self.last = Some(entry.name.clone());
+            self.last_name = Some(entry.name.clone());
         }
         Ok(entry)
     }

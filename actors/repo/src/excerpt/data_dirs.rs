@@ -4,24 +4,29 @@
 //! machine that kept it elsewhere, or contain that of another user.
 
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::Path,
 };
 
 use crate::{
-    data_dirs::{COMPANIONS_MIN, ROLES, Role, is_of_expected_type},
+    data_dirs::{COMPANIONS_MIN, ROLE_LAYOUTS, RoleLayout, is_of_expected_type},
     error::RepoError,
     paths,
     view::{
-        View,
+        SnapshotView,
         snapshot::Snapshot,
-        walk::{Event, Walk},
+        walk::{SnapshotWalk, WalkEvent},
     },
 };
 
 /// Fails if `shared_path` is a data directory of the snapshot, contains one or lies inside one.
-pub async fn check(view: &View, snapshot: &Snapshot, shared_path: &Path, own_data_dir: &Path) -> Result<(), RepoError> {
-    let refusal = |directory: &Path, role: &Role| {
+pub async fn refuse_data_dirs(
+    view: &SnapshotView,
+    snapshot: &Snapshot,
+    shared_path: &Path,
+    own_data_dir: &Path,
+) -> Result<(), RepoError> {
+    let refusal = |directory: &Path, role: &RoleLayout| {
         RepoError::invalid(format!(
             "cannot share {} of snapshot {}: that would expose {}, {} with its keys. Share \
              another path, or a snapshot without that directory",
@@ -33,28 +38,30 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared_path: &Path, own_dat
     };
     // First look for a data directory above the shared path.
     for (inner, parent) in shared_path.ancestors().zip(shared_path.ancestors().skip(1)) {
-        if let Some(role) = role_of(view, snapshot, parent, own_data_dir).await?
-            && (role.is_whole || role.keys.iter().any(|key| inner.ends_with(key)))
+        if let Some(role) = role_of_directory(view, snapshot, parent, own_data_dir).await?
+            && (role.owns_all_entries || role.key_files.iter().any(|key| inner.ends_with(key)))
         {
             return Err(refusal(parent, role));
         }
     }
     // Then look for one at or below it.
-    let content = match view.entry(snapshot, shared_path).await? {
-        None => snapshot.manifest.directory(),
-        Some(Entry { what: What::Directory { content }, .. }) => content,
+    let content = match view.entry_unless_root(snapshot, shared_path).await? {
+        None => snapshot.manifest.root_directory(),
+        Some(Entry { what: EntryContent::Directory { content }, .. }) => content,
         Some(_) => return Ok(()),
     };
-    let mut walk = Walk::new(shared_path.into(), content);
+    let mut walk = SnapshotWalk::new(shared_path.into(), content);
     while let Some(event) = walk.next(&view.trees).await? {
         match event {
-            Event::Other(mut path, entry) if ROLES.iter().any(|role| entry.name.0 == role.anchor.as_bytes()) => {
+            WalkEvent::NonDirectory(mut path, entry)
+                if ROLE_LAYOUTS.iter().any(|role| entry.name.0 == role.anchor_file.as_bytes()) =>
+            {
                 path.pop();
-                if let Some(role) = role_of(view, snapshot, &path, own_data_dir).await? {
+                if let Some(role) = role_of_directory(view, snapshot, &path, own_data_dir).await? {
                     return Err(refusal(&path, role));
                 }
             }
-            Event::Damaged(path, error) => {
+            WalkEvent::Damaged(path, error) => {
                 let message = format!("a part of {} cannot be read, so it cannot be shared", path.display());
                 return Err(RepoError::corrupt(message).because(error));
             }
@@ -65,16 +72,17 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared_path: &Path, own_dat
 }
 
 /// The role whose keys a directory of the snapshot has. A false match only refuses a share, so names are enough.
-async fn role_of(
-    view: &View,
+async fn role_of_directory(
+    view: &SnapshotView,
     snapshot: &Snapshot,
     directory: &Path,
     own_data_dir: &Path,
-) -> Result<Option<&'static Role>, RepoError> {
-    for role in ROLES {
-        if count(view, snapshot, directory, &[role.anchor]).await? > 0
-            && count(view, snapshot, directory, role.keys).await? > 0
-            && (directory == own_data_dir || count(view, snapshot, directory, role.companions).await? >= COMPANIONS_MIN)
+) -> Result<Option<&'static RoleLayout>, RepoError> {
+    for role in ROLE_LAYOUTS {
+        if count_present_names(view, snapshot, directory, &[role.anchor_file]).await? > 0
+            && count_present_names(view, snapshot, directory, role.key_files).await? > 0
+            && (directory == own_data_dir
+                || count_present_names(view, snapshot, directory, role.companions).await? >= COMPANIONS_MIN)
         {
             return Ok(Some(role));
         }
@@ -83,12 +91,20 @@ async fn role_of(
 }
 
 /// The number of `names` that a directory has.
-async fn count(view: &View, snapshot: &Snapshot, directory: &Path, names: &[&str]) -> Result<usize, RepoError> {
+async fn count_present_names(
+    view: &SnapshotView,
+    snapshot: &Snapshot,
+    directory: &Path,
+    names: &[&str],
+) -> Result<usize, RepoError> {
     let mut count = 0;
     for name in names {
-        let stored = view.trees.find(snapshot.manifest.directory(), &paths::components(&directory.join(name))?).await?;
+        let stored = view
+            .trees
+            .find_path(snapshot.manifest.root_directory(), &paths::components(&directory.join(name))?)
+            .await?;
         if let Some(entry) = stored
-            && is_of_expected_type(name, matches!(entry.what, What::File { .. }))
+            && is_of_expected_type(name, matches!(entry.what, EntryContent::File { .. }))
         {
             count += 1;
         }

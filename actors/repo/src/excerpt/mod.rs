@@ -10,8 +10,8 @@ use protocol::{
     codec::blob::Blob,
     format::{
         commit::CommitBody,
-        manifest::{Manifest, Stats},
-        tree::{Branch, Entry, NodeBuilder, What},
+        manifest::{BackupStats, Manifest},
+        tree::{Branch, Entry, EntryContent, NodeBuilder},
     },
     names::ObjectName,
     path::{Path, PathBuf},
@@ -19,49 +19,56 @@ use protocol::{
 };
 
 use crate::{
-    context::Context,
+    context::RepoContext,
     encrypt::ChunkEncryptor,
-    error::{Kind, RepoError},
-    index::Segments,
-    keys::Keys,
+    error::{RepoError, RepoErrorKind},
+    index::IndexSegments,
+    keys::RepoKeys,
     paths,
-    view::{View, snapshot::Snapshot, spelling::stored_spelling},
+    view::{SnapshotView, snapshot::Snapshot, spelling::stored_spelling},
 };
 
 /// The snapshot and path to share.
-pub struct ExcerptJob {
+pub struct ExcerptRun {
     /// The snapshot's commit object.
     pub snapshot: ObjectName,
     /// The index segments that locate its chunks.
-    pub segments: Segments,
+    pub segments: IndexSegments,
     /// An absolute path in it.
     pub path: PathBuf,
     /// Whether the share follows later snapshots.
-    pub follows: bool,
+    pub follows_later_snapshots: bool,
     /// The client's data directory, which is never shared.
     pub data_dir: PathBuf,
 }
 
 /// Builds a snapshot that contains only the run's path and its ancestors.
 #[env::boxed]
-pub async fn excerpt(context: &Context, mut run: ExcerptJob) -> Result<Excerpt, RepoError> {
+pub async fn excerpt(context: &RepoContext, mut run: ExcerptRun) -> Result<Excerpt, RepoError> {
     let keys = &context.keys;
-    let view = View::new(context.clone(), run.segments);
-    let snapshot = view.snapshot(run.snapshot).await?;
+    let view = SnapshotView::new(context.clone(), run.segments);
+    let snapshot = view.open_snapshot(run.snapshot).await?;
     run.path = Box::pin(stored_spelling(&view, &snapshot, &run.path)).await?;
-    let chain = way(&view, &snapshot, &run.path).await?;
-    data_dirs::check(&view, &snapshot, &run.path, &run.data_dir).await?;
-    let (root, nodes) = nest(keys, &[chain])?;
-    let manifest = manifest(&snapshot, &run.path, root);
-    Ok(Excerpt { follows: run.follows, ..assemble(keys, &snapshot, &run.path, &manifest, nodes) })
+    let chain = entries_from_root(&view, &snapshot, &run.path).await?;
+    data_dirs::refuse_data_dirs(&view, &snapshot, &run.path, &run.data_dir).await?;
+    let (root, nodes) = build_pruned_tree(keys, &[chain])?;
+    let manifest = reduced_manifest(&snapshot, &run.path, root);
+    Ok(Excerpt {
+        follows: run.follows_later_snapshots,
+        ..assemble_excerpt(keys, &snapshot, &run.path, &manifest, nodes)
+    })
 }
 
 /// The entries from the root to `path`, including both.
-pub(crate) async fn way(view: &View, snapshot: &Snapshot, path: &Path) -> Result<Vec<Entry>, RepoError> {
+pub(crate) async fn entries_from_root(
+    view: &SnapshotView,
+    snapshot: &Snapshot,
+    path: &Path,
+) -> Result<Vec<Entry>, RepoError> {
     let mut chain = vec![snapshot.manifest.root.clone()];
     for ancestor in path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
-        chain.extend(view.entry(snapshot, ancestor).await.map_err(|error| match error.kind {
-            Kind::NotFound => snapshot.path_not_found(path),
+        chain.extend(view.entry_unless_root(snapshot, ancestor).await.map_err(|error| match error.kind {
+            RepoErrorKind::NotFound => snapshot.path_not_found(path),
             _ => error,
         })?);
     }
@@ -70,16 +77,16 @@ pub(crate) async fn way(view: &View, snapshot: &Snapshot, path: &Path) -> Result
 
 /// Builds a tree that has only the entries in these chains, each of which leads from the root to a path. Returns the
 /// root and the new, encrypted nodes.
-pub(crate) fn nest(keys: &Keys, chains: &[Vec<Entry>]) -> Result<(Entry, Vec<Blob>), RepoError> {
+pub(crate) fn build_pruned_tree(keys: &RepoKeys, chains: &[Vec<Entry>]) -> Result<(Entry, Vec<Blob>), RepoError> {
     let chains: Vec<&[Entry]> = chains.iter().map(Vec::as_slice).collect();
     let mut nodes = Vec::new();
-    let root = merge_ways(keys, &mut ChunkEncryptor::new(keys.domain.codec)?, &chains, &mut nodes)?;
+    let root = merge_entry_chains(keys, &mut ChunkEncryptor::new(keys.domain.codec)?, &chains, &mut nodes)?;
     Ok((root, nodes))
 }
 
 /// Rebuilds the entry with which all `chains` begin. A chain that ends there keeps its whole content.
-fn merge_ways(
-    keys: &Keys,
+fn merge_entry_chains(
+    keys: &RepoKeys,
     encryptor: &mut ChunkEncryptor,
     chains: &[&[Entry]],
     nodes: &mut Vec<Blob>,
@@ -96,21 +103,21 @@ fn merge_ways(
     let mut builder = NodeBuilder::default();
     let mut plain_nodes = Vec::new();
     for chains in chains_by_child.values() {
-        plain_nodes.extend(builder.push(merge_ways(keys, encryptor, chains, nodes)?));
+        plain_nodes.extend(builder.push(merge_entry_chains(keys, encryptor, chains, nodes)?));
     }
     plain_nodes.extend(builder.finish());
     let mut content = Vec::new();
     for (first_name, node) in plain_nodes {
-        let (node, encrypted) = encryptor.encrypt_node(keys, keys.secrets.own.nodes.key(&node), &node);
+        let (node, encrypted) = encryptor.encrypt_node(keys, keys.secrets.own.nodes.message_key(&node), &node);
         nodes.push(Blob(encrypted));
         content.push(Branch { first: first_name, node });
     }
-    Ok(Entry::new(directory.name, directory.attributes, What::Directory { content }))
+    Ok(Entry::new(directory.name, directory.attributes, EntryContent::Directory { content }))
 }
 
 /// An excerpt of `path` that does not follow later snapshots.
-pub(crate) fn assemble(
-    keys: &Keys,
+pub(crate) fn assemble_excerpt(
+    keys: &RepoKeys,
     snapshot: &Snapshot,
     path: &Path,
     manifest: &Manifest,
@@ -118,7 +125,7 @@ pub(crate) fn assemble(
 ) -> Excerpt {
     let (manifest, root_nodes) = manifest.encode();
     Excerpt {
-        path: paths::blob(path.as_os_str()),
+        path: paths::to_blob(path.as_os_str()),
         follows: false,
         object: snapshot.object,
         commit: CommitBody {
@@ -137,19 +144,19 @@ pub(crate) fn assemble(
 }
 
 /// A manifest reduced to the host, system, times, program, shared path and number of problems below that path.
-pub(crate) fn manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
+pub(crate) fn reduced_manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
     let Manifest { host, paths: sources, started, finished, program, problems, .. } = snapshot.manifest.clone();
     let problems = problems.iter().filter(|problem| Path::new(&problem.path).starts_with(path)).count() as u64;
     let mut manifest = Manifest {
         host,
-        paths: if path == Path::new("/") { sources } else { vec![paths::blob(path.as_os_str())] },
+        paths: if path == Path::new("/") { sources } else { vec![paths::to_blob(path.as_os_str())] },
         started,
         finished,
         description: Default::default(),
         tags: Default::default(),
         excludes: Default::default(),
         program,
-        stats: Stats { problems, ..Stats::default() },
+        stats: BackupStats { problems, ..BackupStats::default() },
         volumes: Default::default(),
         users: Default::default(),
         groups: Default::default(),

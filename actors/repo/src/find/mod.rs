@@ -12,17 +12,17 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     limits,
     path::{OsString, OsStringExt as _, Path, PathBuf},
 };
 
-use self::scan::{Pending, Predicate, Query, Scanned};
+use self::scan::{EntryPredicate, NameQuery, PendingSearchNode, ScannedNode};
 pub use self::{pattern::NamePattern, snapshot_set::SnapshotSet};
 use crate::{
-    error::{Kind, RepoError},
+    error::{RepoError, RepoErrorKind},
     paths,
-    view::{View, snapshot::Snapshot},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// The number of tree nodes whose result is remembered, in about 150 MB. Further nodes are read for each snapshot.
@@ -42,77 +42,77 @@ pub struct FoundPath {
     /// The absolute path.
     pub path: PathBuf,
     /// Its versions, in the order in which the search met them.
-    pub versions: Vec<Version>,
+    pub versions: Vec<PathVersion>,
 }
 
 /// One content of a path. A change of only the owner, mode or times does not make a new version.
 #[derive(Debug, Clone)]
-pub struct Version {
+pub struct PathVersion {
     /// The entry in the first searched snapshot that has this version.
     pub entry: Entry,
-    /// The snapshots that have it, by the positions that were passed to [`Search::add`].
+    /// The snapshots that have it, by the positions that were passed to [`SnapshotSearch::search_snapshot`].
     pub snapshots: SnapshotSet,
 }
 
 /// A search in progress.
-pub struct Search {
-    query: Arc<Query>,
-    limit: usize,
+pub struct SnapshotSearch {
+    query: Arc<NameQuery>,
+    paths_max: usize,
     is_truncated: bool,
     /// The position in `versions_by_path` of each matching path.
-    paths: BTreeMap<Vec<u8>, usize>,
-    found: Vec<Vec<Version>>,
+    path_positions: BTreeMap<Vec<u8>, usize>,
+    versions_by_path: Vec<Vec<PathVersion>>,
     /// The nodes that lead to a match. Each comes after all nodes below it.
-    hits: Vec<Hit>,
-    /// The position in `matching_nodes`, if any, of each node that was read, by [`Pending::key`].
-    visited: BTreeMap<[u8; 32], Option<usize>>,
+    matching_nodes: Vec<NodeMatches>,
+    /// The position in `matching_nodes`, if any, of each node that was read, by [`PendingSearchNode::memo_key`].
+    visited_nodes: BTreeMap<[u8; 32], Option<usize>>,
     nodes_read: u64,
-    unreadable: usize,
+    unreadable_count: usize,
 }
 
 /// The matches in and below one tree node.
 #[derive(Default)]
-struct Hit {
+struct NodeMatches {
     /// Each is a position in `versions_by_path`, and a position among the versions there.
     versions: Vec<(usize, usize)>,
-    below: Vec<usize>,
+    matching_children: Vec<usize>,
     snapshots: SnapshotSet,
 }
 
 /// The unfinished part of one snapshot.
 #[derive(Default)]
-struct Walk {
+struct SearchWalk {
     /// The nodes to search, the next one last, each with the number of its parent's frame.
-    pending: Vec<(u64, Pending)>,
-    frames: BTreeMap<u64, Frame>,
+    pending: Vec<(u64, PendingSearchNode)>,
+    frames: BTreeMap<u64, SearchFrame>,
     /// The matches of the whole snapshot.
-    root: Hit,
+    root_matches: NodeMatches,
 }
 
 /// The parent of a snapshot's top nodes. The frames are numbered from 1.
-const ROOT: u64 = 0;
+const ROOT_FRAME: u64 = 0;
 
 /// A node whose descendants are being searched.
-struct Frame {
+struct SearchFrame {
     key: [u8; 32],
-    parent: u64,
+    parent_frame: u64,
     /// The number of its children that are not finished.
-    unfinished: usize,
-    hit: Hit,
+    unfinished_children: usize,
+    matches: NodeMatches,
 }
 
-impl Search {
+impl SnapshotSearch {
     /// A search for up to `limit` paths that match `pattern`, at or below the absolute path `under`.
     pub fn by_pattern(pattern: NamePattern, under: &Path, limit: usize) -> Result<Self, RepoError> {
         let under = paths::components(under)?;
-        let fixed_prefix = pattern.fixed_names();
+        let fixed_prefix = pattern.literal_prefix_names();
         let route = if fixed_prefix.starts_with(&under) { fixed_prefix } else { under };
         let is_match = move |path: &[u8], entry: &Entry| pattern.matches(path, entry);
         Ok(Self::new(Some(Box::new(is_match)), route, limit))
     }
 
     /// A search of whole snapshots for up to `limit` paths whose entries pass a test.
-    pub(crate) fn by_predicate(predicate: Predicate, limit: usize) -> Self {
+    pub(crate) fn by_predicate(predicate: EntryPredicate, limit: usize) -> Self {
         Self::new(Some(predicate), Vec::new(), limit)
     }
 
@@ -124,34 +124,34 @@ impl Search {
         }
     }
 
-    fn new(predicate: Option<Predicate>, route: Vec<Blob>, limit: usize) -> Self {
+    fn new(predicate: Option<EntryPredicate>, route: Vec<Blob>, limit: usize) -> Self {
         Self {
-            query: Arc::new(Query { predicate, route }),
-            limit,
+            query: Arc::new(NameQuery { predicate, start_path: route }),
+            paths_max: limit,
             is_truncated: false,
-            paths: BTreeMap::new(),
-            found: Vec::new(),
-            hits: Vec::new(),
-            visited: BTreeMap::new(),
+            path_positions: BTreeMap::new(),
+            versions_by_path: Vec::new(),
+            matching_nodes: Vec::new(),
+            visited_nodes: BTreeMap::new(),
             nodes_read: 0,
-            unreadable: 0,
+            unreadable_count: 0,
         }
     }
 
     /// Searches one more snapshot, which the results call `position`. Returns the directories that are damaged, unless
     /// an earlier snapshot had the same damage. Fails if the storage does not answer.
     #[env::boxed]
-    pub async fn add(
+    pub async fn search_snapshot(
         &mut self,
-        view: &View,
+        view: &SnapshotView,
         snapshot: &Snapshot,
         position: usize,
         on_match: &mut OnMatch<'_>,
     ) -> Result<Vec<(PathBuf, RepoError)>, RepoError> {
-        let mut walk = Walk::default();
+        let mut walk = SearchWalk::default();
         let mut damaged_directories = Vec::new();
-        let top_nodes = self.query.needed(b"/", 0, &snapshot.manifest.directory());
-        walk.pending.extend(top_nodes.into_iter().rev().map(|node| (ROOT, node)));
+        let top_nodes = self.query.branches_to_search(b"/", 0, &snapshot.manifest.root_directory());
+        walk.pending.extend(top_nodes.into_iter().rev().map(|node| (ROOT_FRAME, node)));
         while !walk.pending.is_empty() {
             let batch = self.next_batch(&mut walk);
             let ids: Vec<_> = batch.iter().map(|(_, node)| node.branch.node.id).collect();
@@ -166,26 +166,28 @@ impl Search {
                     }
                     Some(scanned) => Ok(scanned),
                     // The batch did not bring this node intact. A single read tries its other copies.
-                    None => view.trees.names(&node.branch).await.map(|names| self.query.scan(&node, names)),
+                    None => view.trees.node_names(&node.branch).await.map(|names| self.query.scan_node(&node, names)),
                 };
                 let scanned = match scanned {
-                    Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                        self.unreadable += 1;
-                        if self.unreadable <= UNREADABLE_REPORTED_MAX {
-                            damaged_directories
-                                .push((path_of(node.directory.clone()).components().collect::<PathBuf>(), error));
+                    Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                        self.unreadable_count += 1;
+                        if self.unreadable_count <= UNREADABLE_REPORTED_MAX {
+                            damaged_directories.push((
+                                path_from_bytes(node.directory.clone()).components().collect::<PathBuf>(),
+                                error,
+                            ));
                         }
-                        Scanned::default()
+                        ScannedNode::default()
                     }
                     scanned => scanned?,
                 };
-                self.enter(&mut walk, parent, &node, scanned, on_match);
+                self.record_scanned_node(&mut walk, parent, &node, scanned, on_match);
             }
             // The order of names is the order in which a backup writes the nodes.
             walk.pending[pending_before..].reverse();
         }
-        walk.root.snapshots.insert(position);
-        self.hits.push(walk.root);
+        walk.root_matches.snapshots.insert(position);
+        self.matching_nodes.push(walk.root_matches);
         Ok(damaged_directories)
     }
 
@@ -202,33 +204,33 @@ impl Search {
     /// The matches, sorted by path.
     pub fn finish(mut self) -> Vec<FoundPath> {
         // Parents come after their children, so popping passes each set of snapshots down to the versions.
-        while let Some(node_matches) = self.hits.pop() {
-            for child in node_matches.below {
-                self.hits[child].snapshots.add_all(&node_matches.snapshots);
+        while let Some(node_matches) = self.matching_nodes.pop() {
+            for child in node_matches.matching_children {
+                self.matching_nodes[child].snapshots.add_all(&node_matches.snapshots);
             }
             for (path, version) in node_matches.versions {
-                self.found[path][version].snapshots.add_all(&node_matches.snapshots);
+                self.versions_by_path[path][version].snapshots.add_all(&node_matches.snapshots);
             }
         }
-        let mut versions_by_path = self.found;
-        let paths = self.paths.into_iter();
+        let mut versions_by_path = self.versions_by_path;
+        let paths = self.path_positions.into_iter();
         paths
             .map(|(path, position)| FoundPath {
-                path: path_of(path),
+                path: path_from_bytes(path),
                 versions: std::mem::take(&mut versions_by_path[position]),
             })
             .collect()
     }
 
     /// Takes the next nodes that have to be read, and finishes those whose result is known.
-    fn next_batch(&mut self, walk: &mut Walk) -> Vec<(u64, Pending)> {
+    fn next_batch(&mut self, walk: &mut SearchWalk) -> Vec<(u64, PendingSearchNode)> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while batch.len() < BATCH_NODES_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some((parent, node)) = walk.pending.pop()
         {
-            match self.visited.get(&node.key()).copied() {
+            match self.visited_nodes.get(&node.memo_key()).copied() {
                 None if self.may_match_in(&node.directory) => {
                     bytes += node.branch.node.len as usize;
                     batch.push((parent, node));
@@ -240,90 +242,106 @@ impl Search {
     }
 
     /// Records the matches in one node, and queues the nodes below it.
-    fn enter(&mut self, walk: &mut Walk, parent: u64, node: &Pending, scanned: Scanned, on_match: &mut OnMatch<'_>) {
+    fn record_scanned_node(
+        &mut self,
+        walk: &mut SearchWalk,
+        parent: u64,
+        node: &PendingSearchNode,
+        scanned: ScannedNode,
+        on_match: &mut OnMatch<'_>,
+    ) {
         self.nodes_read += 1;
         let frame_number = self.nodes_read;
-        let mut node_matches = Hit::default();
+        let mut node_matches = NodeMatches::default();
         for entry in scanned.matches {
             let path = [&node.directory[..], &entry.name.0[..]].concat();
-            node_matches.versions.extend(self.record(&path, entry, on_match));
+            node_matches.versions.extend(self.record_match(&path, entry, on_match));
         }
-        let frame = Frame { key: node.key(), parent, unfinished: scanned.below.len(), hit: node_matches };
-        if frame.unfinished == 0 {
-            let node_matches = self.remember(frame);
+        let frame = SearchFrame {
+            key: node.memo_key(),
+            parent_frame: parent,
+            unfinished_children: scanned.children.len(),
+            matches: node_matches,
+        };
+        if frame.unfinished_children == 0 {
+            let node_matches = self.remember_result(frame);
             return self.finish_child(walk, parent, node_matches);
         }
         walk.frames.insert(frame_number, frame);
-        walk.pending.extend(scanned.below.into_iter().map(|child| (frame_number, child)));
+        walk.pending.extend(scanned.children.into_iter().map(|child| (frame_number, child)));
     }
 
     /// Passes a node's result to its parent, and finishes each ancestor that waited only for this node.
-    fn finish_child(&mut self, walk: &mut Walk, mut parent: u64, mut matching_node: Option<usize>) {
+    fn finish_child(&mut self, walk: &mut SearchWalk, mut parent: u64, mut matching_node: Option<usize>) {
         while let Some(mut frame) = walk.frames.remove(&parent) {
-            frame.hit.below.extend(matching_node);
-            frame.unfinished -= 1;
-            if frame.unfinished > 0 {
+            frame.matches.matching_children.extend(matching_node);
+            frame.unfinished_children -= 1;
+            if frame.unfinished_children > 0 {
                 walk.frames.insert(parent, frame);
                 return;
             }
-            parent = frame.parent;
-            matching_node = self.remember(frame);
+            parent = frame.parent_frame;
+            matching_node = self.remember_result(frame);
         }
-        walk.root.below.extend(matching_node);
+        walk.root_matches.matching_children.extend(matching_node);
     }
 
     /// Whether a directory is worth reading. Once the limit is exceeded, it must contain a path that was already found,
     /// because only further versions of those are recorded.
     fn may_match_in(&self, directory: &[u8]) -> bool {
         !self.is_truncated
-            || self.paths.range(directory.to_vec()..).next().is_some_and(|(path, _)| path.starts_with(directory))
+            || self
+                .path_positions
+                .range(directory.to_vec()..)
+                .next()
+                .is_some_and(|(path, _)| path.starts_with(directory))
     }
 
     /// Returns the positions of the path and of its version, or `None` if the path is beyond the limit.
-    fn record(&mut self, path: &[u8], entry: Entry, on_match: &mut OnMatch<'_>) -> Option<(usize, usize)> {
-        let path_position = match self.paths.get(path) {
+    fn record_match(&mut self, path: &[u8], entry: Entry, on_match: &mut OnMatch<'_>) -> Option<(usize, usize)> {
+        let path_position = match self.path_positions.get(path) {
             Some(path_position) => *path_position,
             // Snapshots may spell one Windows path in different cases.
-            None if self.query.predicate.is_none() && !self.found.is_empty() => 0,
-            None if self.found.len() >= self.limit => {
+            None if self.query.predicate.is_none() && !self.versions_by_path.is_empty() => 0,
+            None if self.versions_by_path.len() >= self.paths_max => {
                 self.is_truncated = true;
                 return None;
             }
             None => {
-                on_match(&path_of(path.to_vec()), &entry);
-                self.paths.insert(path.to_vec(), self.found.len());
-                self.found.push(Vec::with_capacity(1));
-                self.found.len() - 1
+                on_match(&path_from_bytes(path.to_vec()), &entry);
+                self.path_positions.insert(path.to_vec(), self.versions_by_path.len());
+                self.versions_by_path.push(Vec::with_capacity(1));
+                self.versions_by_path.len() - 1
             }
         };
         // A directory changes with every file below it, which would bury the matches of a pattern.
         let merges_directories = self.query.predicate.is_some();
-        let is_same_version = |version: &Version| match (&version.entry.what, &entry.what) {
-            (What::Directory { .. }, What::Directory { .. }) if merges_directories => true,
+        let is_same_version = |version: &PathVersion| match (&version.entry.what, &entry.what) {
+            (EntryContent::Directory { .. }, EntryContent::Directory { .. }) if merges_directories => true,
             (recorded, new) => recorded == new,
         };
-        let versions = &mut self.found[path_position];
+        let versions = &mut self.versions_by_path[path_position];
         if let Some(version_position) = versions.iter().rposition(is_same_version) {
             return Some((path_position, version_position));
         }
-        versions.push(Version { entry, snapshots: SnapshotSet::default() });
+        versions.push(PathVersion { entry, snapshots: SnapshotSet::default() });
         Some((path_position, versions.len() - 1))
     }
 
     /// Stores the result of a node, and returns its position in `matching_nodes` if it leads to a match.
-    fn remember(&mut self, Frame { key, hit, .. }: Frame) -> Option<usize> {
-        let leads_to_match = !hit.versions.is_empty() || !hit.below.is_empty();
-        let position = leads_to_match.then_some(self.hits.len());
+    fn remember_result(&mut self, SearchFrame { key, matches: hit, .. }: SearchFrame) -> Option<usize> {
+        let leads_to_match = !hit.versions.is_empty() || !hit.matching_children.is_empty();
+        let position = leads_to_match.then_some(self.matching_nodes.len());
         if leads_to_match {
-            self.hits.push(hit);
+            self.matching_nodes.push(hit);
         }
-        if self.visited.len() < NODES_REMEMBERED_MAX {
-            self.visited.insert(key, position);
+        if self.visited_nodes.len() < NODES_REMEMBERED_MAX {
+            self.visited_nodes.insert(key, position);
         }
         position
     }
 }
 
-fn path_of(bytes: Vec<u8>) -> PathBuf {
+fn path_from_bytes(bytes: Vec<u8>) -> PathBuf {
     OsString::from_vec(bytes).into()
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use globset::{Candidate, GlobBuilder, GlobMatcher};
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{OsStrExt as _, Path},
 };
 use unicode_normalization::UnicodeNormalization as _;
@@ -32,7 +32,7 @@ pub struct NamePattern {
     /// The parts of a search for several words, in the same form as `text`.
     words: Vec<String>,
     /// Hidden entries below these directories do not match. Each path ends with a slash.
-    hides_below: Vec<Vec<u8>>,
+    dotfiles_hidden_below: Vec<Vec<u8>>,
 }
 
 impl NamePattern {
@@ -46,7 +46,7 @@ impl NamePattern {
         let is_word = !text.starts_with('/') && !text.contains(WILDCARDS);
         let ignores_case = ignore_case || (is_word && !text.chars().any(char::is_uppercase));
         // The glob library folds only ASCII letters, so both sides are converted to lower case instead.
-        let text = comparable(text.into(), ignores_case).into_owned();
+        let text = normalize_for_matching(text.into(), ignores_case).into_owned();
         let glob = if is_path && !text.starts_with('/') { format!("**/{text}") } else { text.clone() };
         let glob = (!is_word).then(|| GlobBuilder::new(&glob).literal_separator(true).backslash_escape(true).build());
         let glob = glob.transpose().map_err(|error| {
@@ -57,50 +57,61 @@ impl NamePattern {
         })?;
         let glob = glob.map(|glob| glob.compile_matcher());
         let is_directory_only = pattern.ends_with('/');
-        Ok(Self { text, glob, is_path, ignores_case, is_directory_only, words: Vec::new(), hides_below: Vec::new() })
+        Ok(Self {
+            text,
+            glob,
+            is_path,
+            ignores_case,
+            is_directory_only,
+            words: Vec::new(),
+            dotfiles_hidden_below: Vec::new(),
+        })
     }
 
     /// Whether text can be one of several words, because it is neither a glob nor a path.
-    pub fn is_plain(text: &str) -> bool {
+    pub fn is_plain_word(text: &str) -> bool {
         !text.contains(WILDCARDS) && !text.contains('/')
     }
 
     /// Compiles a search for paths that contain all of these plain words, at least one of them in the last name.
     pub fn of_words(words: &[&str], ignore_case: bool) -> Result<Self, RepoError> {
-        if let Some(word) = words.iter().find(|word| word.is_empty() || !Self::is_plain(word)) {
+        if let Some(word) = words.iter().find(|word| word.is_empty() || !Self::is_plain_word(word)) {
             return Err(RepoError::invalid(format!(
                 "{word:?} is not a plain word, so it must be the only pattern. Put a glob in quotes"
             )));
         }
         let pattern = Self::parse(&words.join(" "), ignore_case)?;
-        let words = words.iter().map(|word| comparable((*word).into(), pattern.ignores_case).into_owned()).collect();
+        let words = words
+            .iter()
+            .map(|word| normalize_for_matching((*word).into(), pattern.ignores_case).into_owned())
+            .collect();
         Ok(Self { words, ..pattern })
     }
 
     /// Leaves out the entries below these directories that have a name with a leading dot on their way.
     pub fn without_hidden<'a>(self, directories: impl IntoIterator<Item = &'a Path>) -> Self {
         let with_slash = |directory: &Path| [directory.as_os_str().as_bytes(), b"/"].concat();
-        Self { hides_below: directories.into_iter().map(with_slash).collect(), ..self }
+        Self { dotfiles_hidden_below: directories.into_iter().map(with_slash).collect(), ..self }
     }
 
     fn is_hidden(&self, path: &[u8]) -> bool {
-        let mut below = self.hides_below.iter().filter_map(|directory| path.strip_prefix(&directory[..]));
+        let mut below = self.dotfiles_hidden_below.iter().filter_map(|directory| path.strip_prefix(&directory[..]));
         below.any(|below| below.split(|byte| *byte == b'/').any(|name| name.starts_with(b".")))
     }
 
     /// Whether the entry at this absolute path matches.
     pub(super) fn matches(&self, path: &[u8], entry: &Entry) -> bool {
-        let has_wrong_type = self.is_directory_only && !matches!(entry.what, What::Directory { .. });
+        let has_wrong_type = self.is_directory_only && !matches!(entry.what, EntryContent::Directory { .. });
         !has_wrong_type && self.matches_text(path, entry) && !self.is_hidden(path)
     }
 
     fn matches_text(&self, path: &[u8], entry: &Entry) -> bool {
         let subject = if self.is_path { path } else { &entry.name.0[..] };
-        let text = comparable(String::from_utf8_lossy(subject), self.ignores_case);
+        let text = normalize_for_matching(String::from_utf8_lossy(subject), self.ignores_case);
         if !self.words.is_empty() {
             let has_all = |path: Cow<'_, str>| self.words.iter().all(|word| path.contains(word));
             return self.words.iter().any(|word| text.contains(word))
-                && has_all(comparable(String::from_utf8_lossy(path), self.ignores_case));
+                && has_all(normalize_for_matching(String::from_utf8_lossy(path), self.ignores_case));
         }
         match &self.glob {
             None => match (self.text.rsplit_once('/'), text.rsplit_once('/')) {
@@ -114,7 +125,7 @@ impl NamePattern {
     }
 
     /// The names with which every matching path starts.
-    pub(super) fn fixed_names(&self) -> Vec<Blob> {
+    pub(super) fn literal_prefix_names(&self) -> Vec<Blob> {
         let Some(anchored) = self.text.strip_prefix('/') else { return Vec::new() };
         if self.ignores_case {
             return Vec::new();
@@ -126,7 +137,7 @@ impl NamePattern {
 }
 
 /// The form in which patterns and names are compared. macOS writes `é` as two code points, and keyboards as one.
-fn comparable(text: Cow<'_, str>, ignores_case: bool) -> Cow<'_, str> {
+fn normalize_for_matching(text: Cow<'_, str>, ignores_case: bool) -> Cow<'_, str> {
     let text: Cow<'_, str> = if ignores_case { Cow::Owned(lower_case(&text)) } else { text };
     if text.is_ascii() { text } else { Cow::Owned(text.chars().nfc().collect()) }
 }
@@ -145,7 +156,8 @@ mod tests {
     }
 
     fn finds(pattern: &NamePattern, path: &str) -> bool {
-        let what = if path.ends_with('/') { What::Directory { content: Vec::new() } } else { What::Fifo };
+        let what =
+            if path.ends_with('/') { EntryContent::Directory { content: Vec::new() } } else { EntryContent::Fifo };
         let path = path.trim_end_matches('/');
         let name = Blob(path.rsplit('/').next().unwrap().as_bytes().to_vec());
         let entry = Entry::new(name, Default::default(), what);
@@ -214,7 +226,8 @@ mod tests {
 
     #[test]
     fn only_an_anchored_pattern_with_exact_case_narrows_the_search() {
-        let fixed = |pattern, ignore_case| NamePattern::parse(pattern, ignore_case).unwrap().fixed_names().len();
+        let fixed =
+            |pattern, ignore_case| NamePattern::parse(pattern, ignore_case).unwrap().literal_prefix_names().len();
         assert_eq!([fixed("/a/b/*/c", false), fixed("/a/b/*/c", true), fixed("a/b", false)], [2, 0, 0]);
         assert_eq!(fixed("/a/caf\u{e9}/c", false), 1);
     }

@@ -8,18 +8,18 @@ pub struct SnapshotSet(Vec<u64>);
 
 impl SnapshotSet {
     pub(super) fn insert(&mut self, position: usize) {
-        self.grow(position / WORD_BITS + 1);
+        self.grow_to_words(position / WORD_BITS + 1);
         self.0[position / WORD_BITS] |= 1 << (position % WORD_BITS);
     }
 
     pub(super) fn add_all(&mut self, other: &Self) {
-        self.grow(other.0.len());
+        self.grow_to_words(other.0.len());
         for (word, other) in self.0.iter_mut().zip(&other.0) {
             *word |= other;
         }
     }
 
-    fn grow(&mut self, words: usize) {
+    fn grow_to_words(&mut self, words: usize) {
         self.0.resize(self.0.len().max(words), 0);
     }
 

@@ -11,42 +11,45 @@ use futures_util::{
 use protocol::{
     format::{
         chunk,
-        index::{ChunkRow, PackRow, Row},
+        index::{ChunkRow, IndexRow, PackRow},
     },
     ids::ChunkId,
     limits,
 };
 
-use super::{Home, Index, cache::Opened, lock, wanted::Questions};
-use crate::error::{Kind, RepoError};
+use super::{ChunkIndex, ChunkLocation, cache::LoadedSegment, lock, wanted::ChunksByBlock};
+use crate::error::{RepoError, RepoErrorKind};
 
 /// The blocks that are read together, which are 1 MiB, and the number of such groups in flight for one segment.
 const GROUP_BLOCKS: usize = 16;
 const GROUPS_IN_FLIGHT: usize = 2;
 
-type Rows<R> = Arc<Vec<R>>;
+type BlockRows<R> = Arc<Vec<R>>;
 
-impl Index {
+impl ChunkIndex {
     /// Returns the locations that a segment has for these chunks, each with its position in `ids`.
-    pub(super) async fn look_up(
+    pub(super) async fn look_up_in_segment(
         &self,
-        loaded: &Opened,
+        loaded: &LoadedSegment,
         ids: &[ChunkId],
-        chunks_by_block: Questions,
-    ) -> Result<Vec<(usize, Home)>, RepoError> {
+        chunks_by_block: ChunksByBlock,
+    ) -> Result<Vec<(usize, ChunkLocation)>, RepoError> {
         // Most segments have one block of packs, which need not wait for the rows that refer to it.
-        let only_block: &[usize] = if loaded.segment.blocks::<PackRow>() == 1 { &[0] } else { &[] };
-        let (mut rows, _) =
-            try_join(self.chunk_rows(loaded, ids, &chunks_by_block), self.blocks::<PackRow>(loaded, only_block))
-                .await?;
+        let only_block: &[usize] = if loaded.header.block_count::<PackRow>() == 1 { &[0] } else { &[] };
+        let (mut rows, _) = try_join(
+            self.find_chunk_rows(loaded, ids, &chunks_by_block),
+            self.read_blocks::<PackRow>(loaded, only_block),
+        )
+        .await?;
 
         rows.sort_by_key(|(_, row)| row.pack);
         let by_pack: Vec<_> = rows.chunk_by(|(_, one), (_, next)| one.pack == next.pack).collect();
         let mut locations = Vec::new();
         for rows in by_pack {
-            let Some(pack) = self.pack(loaded, rows[0].1.pack).await? else { continue };
+            let Some(pack) = self.read_pack_row(loaded, rows[0].1.pack).await? else { continue };
             locations.extend(
-                rows.iter().map(|(position, row)| (*position, Home { pack, offset: row.offset, len: row.len })),
+                rows.iter()
+                    .map(|(position, row)| (*position, ChunkLocation { pack, offset: row.offset, len: row.len })),
             );
         }
         Ok(locations)
@@ -54,15 +57,15 @@ impl Index {
 
     /// Reads the blocks that `chunks_by_block` names, and returns the rows of the wanted chunks, each with its position
     /// in `ids`.
-    async fn chunk_rows(
+    async fn find_chunk_rows(
         &self,
-        loaded: &Opened,
+        loaded: &LoadedSegment,
         ids: &[ChunkId],
-        chunks_by_block: &Questions,
+        chunks_by_block: &ChunksByBlock,
     ) -> Result<Vec<(usize, ChunkRow)>, RepoError> {
         let block_numbers: Vec<usize> = chunks_by_block.keys().copied().collect();
         let reads: Vec<_> =
-            block_numbers.chunks(GROUP_BLOCKS).map(|group| self.blocks::<ChunkRow>(loaded, group)).collect();
+            block_numbers.chunks(GROUP_BLOCKS).map(|group| self.read_blocks::<ChunkRow>(loaded, group)).collect();
         let mut groups = stream::iter(reads).buffered(GROUPS_IN_FLIGHT);
         let mut chunks_by_block = chunks_by_block.values();
         let mut matching_rows = Vec::new();
@@ -70,7 +73,7 @@ impl Index {
         while let Some(blocks) = groups.next().await.transpose()? {
             for (rows, positions) in blocks.iter().zip(&mut chunks_by_block) {
                 for &position in positions {
-                    matching_rows.extend(rows_of(rows, &ids[position]).map(|row| (position, row)));
+                    matching_rows.extend(rows_of_chunk(rows, &ids[position]).map(|row| (position, row)));
                 }
             }
         }
@@ -78,58 +81,71 @@ impl Index {
     }
 
     /// The pack of this number; None if its block is damaged.
-    async fn pack(&self, loaded: &Opened, pack_number: u32) -> Result<Option<PackRow>, RepoError> {
-        let Some((block, row_position)) = loaded.segment.block_at::<PackRow>(pack_number) else {
+    async fn read_pack_row(&self, loaded: &LoadedSegment, pack_number: u32) -> Result<Option<PackRow>, RepoError> {
+        let Some((block, row_position)) = loaded.header.block_at::<PackRow>(pack_number) else {
             let error = RepoError::corrupt("an index segment names a pack that is not in its table");
-            return self.tolerate(loaded.name, error).map(|()| None);
+            return self.skip_unusable_segment(loaded.name, error).map(|()| None);
         };
-        Ok(self.rows(loaded, block).await?.get(row_position).copied())
+        Ok(self.read_block(loaded, block).await?.get(row_position).copied())
     }
 
     /// The rows of a block; none if it is damaged.
-    pub(super) async fn rows<R: Row>(&self, loaded: &Opened, block_number: usize) -> Result<Rows<R>, RepoError> {
-        Ok(self.blocks(loaded, &[block_number]).await?.pop().unwrap_or_default())
+    pub(super) async fn read_block<R: IndexRow>(
+        &self,
+        loaded: &LoadedSegment,
+        block_number: usize,
+    ) -> Result<BlockRows<R>, RepoError> {
+        Ok(self.read_blocks(loaded, &[block_number]).await?.pop().unwrap_or_default())
     }
 
     /// The rows of each of these sorted blocks.
-    async fn blocks<R: Row>(&self, loaded: &Opened, block_numbers: &[usize]) -> Result<Vec<Rows<R>>, RepoError> {
+    async fn read_blocks<R: IndexRow>(
+        &self,
+        loaded: &LoadedSegment,
+        block_numbers: &[usize],
+    ) -> Result<Vec<BlockRows<R>>, RepoError> {
         let local =
-            join_all(block_numbers.iter().map(|block_number| self.local_rows::<R>(loaded, *block_number))).await;
+            join_all(block_numbers.iter().map(|block_number| self.read_local_block::<R>(loaded, *block_number))).await;
         let absent = block_numbers.iter().zip(&local).filter(|(_, rows)| rows.is_none());
         let absent: Vec<usize> = absent.map(|(block_number, _)| *block_number).collect();
         let adjacent_groups = absent.chunk_by(|one, next| one + 1 == *next);
-        let downloads: Vec<_> = adjacent_groups.map(|adjacent| self.download_run::<R>(loaded, adjacent)).collect();
+        let downloads: Vec<_> =
+            adjacent_groups.map(|adjacent| self.download_adjacent_blocks::<R>(loaded, adjacent)).collect();
         let mut downloaded = try_join_all(downloads).await?.into_iter().flatten();
         // The downloads are in the order of the absent blocks, so each fills the next gap.
         Ok(local.into_iter().filter_map(|rows| rows.or_else(|| downloaded.next())).collect())
     }
 
     /// Reads a block from memory, the spool or the cache.
-    async fn local_rows<R: Row>(&self, loaded: &Opened, block_number: usize) -> Option<Rows<R>> {
-        if let Some(rows) = lock(&self.blocks).get(&(loaded.name, R::KIND, block_number)) {
+    async fn read_local_block<R: IndexRow>(&self, loaded: &LoadedSegment, block_number: usize) -> Option<BlockRows<R>> {
+        if let Some(rows) = lock(&self.block_cache).get(&(loaded.name, R::KIND, block_number)) {
             return Some(rows);
         }
-        let bytes = match self.spool.get(loaded.name, loaded.segment.block_range::<R>(block_number)?) {
+        let bytes = match self.spool.get(loaded.name, loaded.header.block_range::<R>(block_number)?) {
             Some(bytes) => bytes,
-            None if !self.context.damaged.spares_cached(&loaded.name) => return None,
-            None => self.context.cache.get(&self.block_name::<R>(&loaded.name, block_number)).await?,
+            None if !self.context.damaged_objects.may_use_cached(&loaded.name) => return None,
+            None => self.context.cache.get(&self.block_cache_name::<R>(&loaded.name, block_number)).await?,
         };
-        Some(self.keep_open(loaded, block_number, loaded.segment.open_block(block_number, &bytes).ok()?))
+        Some(self.keep_block_in_memory(loaded, block_number, loaded.header.decrypt_block(block_number, &bytes).ok()?))
     }
 
     /// Downloads neighbouring blocks.
-    async fn download_run<R: Row>(&self, loaded: &Opened, block_numbers: &[usize]) -> Result<Vec<Rows<R>>, RepoError> {
-        let range_of = |block_number: usize| loaded.segment.block_range::<R>(block_number).unwrap_or_default();
+    async fn download_adjacent_blocks<R: IndexRow>(
+        &self,
+        loaded: &LoadedSegment,
+        block_numbers: &[usize],
+    ) -> Result<Vec<BlockRows<R>>, RepoError> {
+        let range_of = |block_number: usize| loaded.header.block_range::<R>(block_number).unwrap_or_default();
         let range = range_of(block_numbers[0]).start..range_of(block_numbers[block_numbers.len() - 1]).end;
-        let mut response = match self.read_segment(loaded.name, range).await {
+        let mut response = match self.read_segment_range(loaded.name, range).await {
             Ok(bytes) => bytes,
             // A bad sector need not affect the other blocks.
-            Err(error) if error.kind == Kind::Corrupt && block_numbers.len() > 1 => Bytes::new(),
+            Err(error) if error.kind == RepoErrorKind::Corrupt && block_numbers.len() > 1 => Bytes::new(),
             Err(error) => {
-                self.tolerate(loaded.name, error)?;
+                self.skip_unusable_segment(loaded.name, error)?;
                 return Ok(block_numbers
                     .iter()
-                    .map(|block_number| self.keep_open(loaded, *block_number, Vec::new()))
+                    .map(|block_number| self.keep_block_in_memory(loaded, *block_number, Vec::new()))
                     .collect());
             }
         };
@@ -138,45 +154,52 @@ impl Index {
         for &block_number in block_numbers {
             let range = range_of(block_number);
             let bytes = response.split_to(response.len().min((range.end - range.start) as usize));
-            let rows = match self.open_or_retry(loaded, block_number, bytes).await {
+            let rows = match self.decrypt_block_or_refetch(loaded, block_number, bytes).await {
                 Ok(rows) => rows,
-                Err(error) => self.tolerate(loaded.name, error).map(|()| Vec::new())?,
+                Err(error) => self.skip_unusable_segment(loaded.name, error).map(|()| Vec::new())?,
             };
-            blocks.push(self.keep_open(loaded, block_number, rows));
+            blocks.push(self.keep_block_in_memory(loaded, block_number, rows));
         }
         Ok(blocks)
     }
 
     /// Decrypts and caches a downloaded block. A damaged one is requested once more, in case only the response was.
-    async fn open_or_retry<R: Row>(
+    async fn decrypt_block_or_refetch<R: IndexRow>(
         &self,
-        loaded: &Opened,
+        loaded: &LoadedSegment,
         block_number: usize,
         mut bytes: Bytes,
     ) -> Result<Vec<R>, RepoError> {
-        let key = self.context.keys.segment(loaded.name);
-        let mut rows = loaded.segment.open_block(block_number, &bytes);
+        let key = self.context.keys.segment_object(loaded.name);
+        let mut rows = loaded.header.decrypt_block(block_number, &bytes);
         if rows.is_err() {
-            self.context.objects.find_intact(&key).await;
-            bytes = self.context.objects.get(&key, loaded.segment.block_range::<R>(block_number)).await?;
-            rows = loaded.segment.open_block(block_number, &bytes);
+            self.context.objects.switch_to_intact_copy(&key).await;
+            bytes = self.context.objects.get(&key, loaded.header.block_range::<R>(block_number)).await?;
+            rows = loaded.header.decrypt_block(block_number, &bytes);
         }
         let rows = rows.map_err(|error| RepoError::decoding(key, error))?;
-        self.context.cache.insert(self.block_name::<R>(&loaded.name, block_number), Bytes::copy_from_slice(&bytes));
+        self.context
+            .cache
+            .insert(self.block_cache_name::<R>(&loaded.name, block_number), Bytes::copy_from_slice(&bytes));
         Ok(rows)
     }
 
     /// Keeps a block in memory. A damaged one is kept as empty, or every lookup in it would repeat a slow failure.
-    fn keep_open<R: Row>(&self, loaded: &Opened, block_number: usize, rows: Vec<R>) -> Rows<R> {
+    fn keep_block_in_memory<R: IndexRow>(
+        &self,
+        loaded: &LoadedSegment,
+        block_number: usize,
+        rows: Vec<R>,
+    ) -> BlockRows<R> {
         let rows = Arc::new(rows);
-        lock(&self.blocks).insert((loaded.name, R::KIND, block_number), rows.clone());
+        lock(&self.block_cache).insert((loaded.name, R::KIND, block_number), rows.clone());
         rows
     }
 }
 
 /// The rows of a chunk, bounded in number and length. Only a forged segment exceeds these limits.
-fn rows_of(rows: &[ChunkRow], id: &ChunkId) -> impl Iterator<Item = ChunkRow> {
+fn rows_of_chunk(rows: &[ChunkRow], id: &ChunkId) -> impl Iterator<Item = ChunkRow> {
     let start = rows.partition_point(|row| row.id < *id);
     let matching = rows[start..].iter().take_while(move |row| row.id == *id);
-    matching.take(limits::CHUNK_HOMES_MAX).filter(|row| row.len as usize <= chunk::ENCRYPTED_MAX).copied()
+    matching.take(limits::CHUNK_LOCATIONS_MAX).filter(|row| row.len as usize <= chunk::ENCRYPTED_MAX).copied()
 }

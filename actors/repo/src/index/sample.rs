@@ -12,37 +12,37 @@ use protocol::{
     names::{ObjectKey, ObjectPrefix},
 };
 
-use super::{Home, Index, READS_IN_FLIGHT, lock};
-use crate::error::{Kind, RepoError};
+use super::{ChunkIndex, ChunkLocation, SEGMENTS_IN_FLIGHT, lock};
+use crate::error::{RepoError, RepoErrorKind};
 
 /// A reservoir sample of reused chunks.
 #[derive(Default)]
-pub(super) struct Sample {
-    offered: u64,
-    taken: Vec<(ChunkId, Home)>,
+pub(super) struct ReuseSample {
+    offered_count: u64,
+    chunks: Vec<(ChunkId, ChunkLocation)>,
 }
 
-impl Sample {
+impl ReuseSample {
     /// Offers a reused chunk to the sample. Once that is full, the chunk may replace a random one, so that all chunks
     /// are equally likely to be in it.
-    pub fn offer(&mut self, id: ChunkId, location: Home, rng: &dyn Rng) {
-        self.offered += 1;
-        if self.taken.len() < limits::SAMPLE_CHUNKS_MAX {
-            self.taken.push((id, location));
+    pub fn offer(&mut self, id: ChunkId, location: ChunkLocation, rng: &dyn Rng) {
+        self.offered_count += 1;
+        if self.chunks.len() < limits::SAMPLE_CHUNKS_MAX {
+            self.chunks.push((id, location));
             return;
         }
-        let slot = u64::from_le_bytes(rng.array()) % self.offered;
-        if let Some(sampled) = usize::try_from(slot).ok().and_then(|slot| self.taken.get_mut(slot)) {
+        let slot = u64::from_le_bytes(rng.array()) % self.offered_count;
+        if let Some(sampled) = usize::try_from(slot).ok().and_then(|slot| self.chunks.get_mut(slot)) {
             *sampled = (id, location);
         }
     }
 }
 
-impl Index {
+impl ChunkIndex {
     /// Verifies the sampled chunks. A bad one marks its pack as damaged and fails the run, which may depend on other
     /// chunks of that pack.
-    pub async fn check_sample(&self) -> Result<(), RepoError> {
-        let mut sampled = std::mem::take(&mut *lock(&self.sample)).taken;
+    pub async fn verify_reuse_sample(&self) -> Result<(), RepoError> {
+        let mut sampled = std::mem::take(&mut *lock(&self.reuse_sample)).chunks;
         // Drop the chunks that would exceed the limit on downloads.
         let mut bytes_left = limits::SAMPLE_BYTES_MAX;
         sampled.retain(|(_, location)| match bytes_left.checked_sub(u64::from(location.len)) {
@@ -54,21 +54,21 @@ impl Index {
         });
         let mut checks = stream::iter(sampled)
             .map(|(id, location)| async move {
-                self.check_chunk(&id, &location).await.map(|is_intact| (is_intact, location))
+                self.is_chunk_intact(&id, &location).await.map(|is_intact| (is_intact, location))
             })
-            .buffer_unordered(READS_IN_FLIGHT);
+            .buffer_unordered(SEGMENTS_IN_FLIGHT);
         let mut damaged_pack = None;
         while let Some((is_intact, location)) = checks.next().await.transpose()? {
             if !is_intact {
-                let pack = self.context.keys.pack(location.pack.name);
-                self.context.damaged.add(pack);
+                let pack = self.context.keys.pack_object(location.pack.name);
+                self.context.damaged_objects.add(pack);
                 damaged_pack = Some(pack);
             }
         }
         match damaged_pack {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(
-                Kind::Poisoned,
+                RepoErrorKind::Poisoned,
                 format!(
                     "{pack}, whose chunks this backup reused, is missing, damaged or forged; run the backup again to \
                      upload them afresh"
@@ -78,13 +78,13 @@ impl Index {
     }
 
     /// Fails if a pack was found missing or damaged during the run, which may already have reused its chunks.
-    pub fn check_trust(&self) -> Result<(), RepoError> {
+    pub fn fail_if_pack_newly_damaged(&self) -> Result<(), RepoError> {
         let is_newly_damaged_pack =
             |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) && !self.avoided_at_start.contains(&key.name);
-        match self.context.damaged.keys().into_iter().find(is_newly_damaged_pack) {
+        match self.context.damaged_objects.keys().into_iter().find(is_newly_damaged_pack) {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(
-                Kind::Poisoned,
+                RepoErrorKind::Poisoned,
                 format!(
                     "{pack}, whose chunks this backup may have reused, is missing or damaged; run the backup again \
                      to upload them afresh"
@@ -94,11 +94,12 @@ impl Index {
     }
 
     /// Downloads a chunk, and returns whether it matches its id. A chunk that is archived on purpose counts as intact.
-    async fn check_chunk(&self, id: &ChunkId, location: &Home) -> Result<bool, RepoError> {
-        match self.context.objects.get(&self.context.keys.pack(location.pack.name), Some(location.range())).await {
+    async fn is_chunk_intact(&self, id: &ChunkId, location: &ChunkLocation) -> Result<bool, RepoError> {
+        match self.context.objects.get(&self.context.keys.pack_object(location.pack.name), Some(location.range())).await
+        {
             Ok(encrypted) => Ok(*blake3::hash(&encrypted).as_bytes() == id.0),
-            Err(error) if error.is_intended_archive() => Ok(true),
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(false),
+            Err(error) if error.is_archived_on_purpose() => Ok(true),
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -14,22 +14,22 @@ use crate::error::RepoError;
 #[env::boxed]
 pub trait FallbackIndex: fmt::Debug + Send + Sync {
     /// The client's own segments that published ones have replaced but that are still stored. Called once.
-    async fn names(&self) -> Result<Vec<ObjectName>, RepoError>;
+    async fn replaced_segments(&self) -> Result<Vec<ObjectName>, RepoError>;
 
     /// The segments published since the last call or the start of the run. With `wait`, it waits a while for some.
     ///
     /// The index can be temporarily incomplete while a cluster republishes it after a rebuild or the loss of a segment.
-    async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError>;
+    async fn newly_published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError>;
 
     /// The segments of the storage's copies, unless `newly_published` or an earlier call has returned them. A copy that
     /// has missed a prune holds chunks in packs that the primary's index no longer names.
-    async fn of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
+    async fn segments_of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
         Ok(Vec::new())
     }
 
     /// All packs of the domain, newest first, whose tables are searched for unindexed chunks. Empty if orchestrators
     /// maintain the index.
-    async fn packs(&self) -> Result<Vec<ListedPack>, RepoError> {
+    async fn list_packs(&self) -> Result<Vec<ListedPack>, RepoError> {
         Ok(Vec::new())
     }
 }
@@ -45,7 +45,7 @@ pub struct ListedPack {
 
 /// The index segments that a run may use, and the objects that it must avoid.
 #[derive(Debug, Clone, Default)]
-pub struct Segments {
+pub struct IndexSegments {
     /// The client's own, oldest first.
     pub own: Vec<ObjectName>,
     /// Published ones.
@@ -53,21 +53,27 @@ pub struct Segments {
     /// The suspect objects.
     pub suspects: BTreeSet<ObjectName>,
     /// Whether to use suspect objects when there is no other copy. Only for read-only runs.
-    pub last_resort: bool,
+    pub may_use_suspects: bool,
     /// Consulted when no segment has a chunk.
     pub fallback_index: Option<Arc<dyn FallbackIndex>>,
 }
 
-impl Segments {
+impl IndexSegments {
     /// The segments that a lease may reuse.
     pub fn of_view(view: &View) -> Self {
         let suspects = view.suspects.iter().map(|suspect| suspect.name).collect();
-        Self { own: view.own.clone(), shared: view.shared.clone(), suspects, last_resort: false, fallback_index: None }
+        Self {
+            own: view.own.clone(),
+            shared: view.shared.clone(),
+            suspects,
+            may_use_suspects: false,
+            fallback_index: None,
+        }
     }
 
     /// Enables the fallbacks of a read-only run, which tries every possible copy.
-    pub fn reading(self, fallback_index: Arc<dyn FallbackIndex>) -> Self {
-        Self { last_resort: true, fallback_index: Some(fallback_index), ..self }
+    pub fn with_read_fallbacks(self, fallback_index: Arc<dyn FallbackIndex>) -> Self {
+        Self { may_use_suspects: true, fallback_index: Some(fallback_index), ..self }
     }
 
     /// Whether these include every segment of `earlier`.
@@ -92,7 +98,7 @@ impl Segments {
 
 /// The source of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum SegmentOrigin {
     /// The client wrote it.
     Own,
     /// A publisher published it for this client alone.
@@ -103,20 +109,20 @@ pub(super) enum Origin {
 
 /// A segment's name, origin and range of chunk ids.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Named {
+pub(super) struct ListedSegment {
     pub name: ObjectName,
-    pub origin: Origin,
-    pub first: u32,
-    pub last: u32,
+    pub origin: SegmentOrigin,
+    pub first_id_prefix: u32,
+    pub last_id_prefix: u32,
 }
 
-impl Named {
+impl ListedSegment {
     pub fn own(name: ObjectName) -> Self {
-        Self { name, origin: Origin::Own, first: 0, last: u32::MAX }
+        Self { name, origin: SegmentOrigin::Own, first_id_prefix: 0, last_id_prefix: u32::MAX }
     }
 
     pub fn shared(segment: &SharedSegment) -> Self {
-        let origin = if segment.private { Origin::Private } else { Origin::Shared };
-        Self { name: segment.name, origin, first: segment.first, last: segment.last }
+        let origin = if segment.private { SegmentOrigin::Private } else { SegmentOrigin::Shared };
+        Self { name: segment.name, origin, first_id_prefix: segment.first, last_id_prefix: segment.last }
     }
 }

@@ -16,10 +16,10 @@ use protocol::{
     limits,
 };
 
-use super::{Home, segments::ListedPack};
+use super::{ChunkLocation, segments::ListedPack};
 use crate::{
-    context::Context,
-    error::{Kind, RepoError},
+    context::RepoContext,
+    error::{RepoError, RepoErrorKind},
     packs,
 };
 
@@ -27,80 +27,93 @@ use crate::{
 const TABLES_IN_FLIGHT: usize = 16;
 
 /// A chunk in a pack.
-struct Row {
+struct PackTableRow {
     /// The first bytes of its id: enough to find it by.
-    lead: u64,
+    id_prefix: u64,
     /// An index into `PackTables::packs`.
-    pack: u32,
+    pack_position: u32,
     offset: u32,
     len: u32,
 }
 
 /// The tables of contents of many packs.
 #[derive(Default)]
-pub(super) struct Tables {
+pub(super) struct PackTables {
     packs: Vec<PackRow>,
     /// Sorted by `id_prefix`.
-    rows: Vec<Row>,
+    rows: Vec<PackTableRow>,
 }
 
-impl Tables {
+impl PackTables {
     /// Reads the tables of these packs. One that is missing, damaged or not understood is left
     /// out: its chunks may be elsewhere.
-    pub async fn read(context: &Context, packs: Vec<ListedPack>) -> Result<Self, RepoError> {
+    pub async fn read(context: &RepoContext, packs: Vec<ListedPack>) -> Result<Self, RepoError> {
         let mut reads = stream::iter(packs)
-            .map(|pack| async move { (pack, table(context, pack).await) })
+            .map(|pack| async move { (pack, read_pack_table(context, pack).await) })
             .buffered(TABLES_IN_FLIGHT);
         let mut tables = Self::default();
         while let Some((pack, table)) = reads.next().await {
             match table {
                 Ok((pack_row, rows)) => tables.add(pack_row, &rows),
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
+                Err(error)
+                    if matches!(
+                        error.kind,
+                        RepoErrorKind::Corrupt | RepoErrorKind::NotFound | RepoErrorKind::Invalid
+                    ) =>
+                {
                     tracing::warn!(pack = %pack.name, error = error.full_message(), "cannot read a pack's table of contents");
                 }
                 Err(error) => return Err(error),
             }
-            if tables.rows.len() >= limits::TABLE_ROWS_MAX {
+            if tables.rows.len() >= limits::PACK_TABLE_ROWS_MAX {
                 tracing::warn!("there are too many chunks to search without an index; skipping the oldest packs");
                 break;
             }
         }
-        tables.rows.sort_unstable_by_key(|pack_row| (pack_row.lead, pack_row.pack));
+        tables.rows.sort_unstable_by_key(|pack_row| (pack_row.id_prefix, pack_row.pack_position));
         Ok(tables)
     }
 
-    fn add(&mut self, pack: PackRow, rows: &[pack::Row]) {
+    fn add(&mut self, pack: PackRow, rows: &[pack::PackedChunk]) {
         let pack_position = self.packs.len() as u32;
         self.packs.push(pack);
-        let row = |row: &pack::Row| Row { lead: lead(&row.id), pack: pack_position, offset: row.offset, len: row.len };
-        let mut rows: Vec<Row> = rows.iter().map(row).collect();
+        let row = |row: &pack::PackedChunk| PackTableRow {
+            id_prefix: id_prefix_of(&row.id),
+            pack_position,
+            offset: row.offset,
+            len: row.len,
+        };
+        let mut rows: Vec<PackTableRow> = rows.iter().map(row).collect();
         // Drop duplicates, with which a malicious pack could use up the row limit.
-        rows.sort_unstable_by_key(|row| row.lead);
-        rows.dedup_by_key(|row| row.lead);
+        rows.sort_unstable_by_key(|row| row.id_prefix);
+        rows.dedup_by_key(|row| row.id_prefix);
         self.rows.extend(rows);
     }
 
     /// The candidate locations of a chunk.
-    pub fn homes(&self, id: &ChunkId) -> impl Iterator<Item = Home> {
-        let prefix = lead(id);
-        let start = self.rows.partition_point(|row| row.lead < prefix);
-        let rows = self.rows[start..].iter().take_while(move |row| row.lead == prefix);
-        rows.map(|row| Home { pack: self.packs[row.pack as usize], offset: row.offset, len: row.len })
+    pub fn candidate_locations(&self, id: &ChunkId) -> impl Iterator<Item = ChunkLocation> {
+        let prefix = id_prefix_of(id);
+        let start = self.rows.partition_point(|row| row.id_prefix < prefix);
+        let rows = self.rows[start..].iter().take_while(move |row| row.id_prefix == prefix);
+        rows.map(|row| ChunkLocation { pack: self.packs[row.pack_position as usize], offset: row.offset, len: row.len })
     }
 }
 
-fn lead(id: &ChunkId) -> u64 {
+fn id_prefix_of(id: &ChunkId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = id.0;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-async fn table(context: &Context, pack: ListedPack) -> Result<(PackRow, Vec<pack::Row>), RepoError> {
-    let key = context.keys.pack(pack.name);
+async fn read_pack_table(
+    context: &RepoContext,
+    pack: ListedPack,
+) -> Result<(PackRow, Vec<pack::PackedChunk>), RepoError> {
+    let key = context.keys.pack_object(pack.name);
     let read = |range: Range<u64>| async move {
         let is_first_read = range.start == pack.len.saturating_sub(TAIL_LEN_USUAL);
         match context.objects.get(&key, Some(range)).await {
             // The unreadable bytes may precede the table, so retry with only the trailer.
-            Err(error) if is_first_read && error.kind == Kind::Corrupt => {
+            Err(error) if is_first_read && error.kind == RepoErrorKind::Corrupt => {
                 context.objects.get(&key, Some(pack.len.saturating_sub(TRAILER_LEN as u64)..pack.len)).await
             }
             result => result,

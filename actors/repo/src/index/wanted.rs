@@ -5,36 +5,36 @@ use std::collections::BTreeMap;
 use protocol::{format::index::IndexObject, ids::ChunkId};
 
 use super::{
-    Home,
-    segments::{Named, Origin},
+    ChunkLocation,
+    segments::{ListedSegment, SegmentOrigin},
 };
 
 /// The positions of wanted chunks, by the block of a segment that may contain them.
-pub(super) type Questions = BTreeMap<usize, Vec<usize>>;
+pub(super) type ChunksByBlock = BTreeMap<usize, Vec<usize>>;
 
 /// Chunks that are looked up together.
-pub(super) struct Wanted<'a> {
+pub(super) struct ChunkLookup<'a> {
     pub ids: &'a [ChunkId],
     /// The indexes into `ids` that are still being searched, sorted by id.
-    open: Vec<usize>,
+    unresolved: Vec<usize>,
     /// Whether to find all locations of each chunk, or only the first.
-    pub all: bool,
+    pub wants_all_locations: bool,
     /// Whether locations in suspect or damaged packs are accepted.
-    pub takes_anything: bool,
+    pub allows_suspect_packs: bool,
     /// Each chunk's locations, in the order found.
-    pub found: Vec<Vec<(Home, Origin)>>,
+    pub locations: Vec<Vec<(ChunkLocation, SegmentOrigin)>>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> ChunkLookup<'a> {
     pub fn new(ids: &'a [ChunkId], wants_all_locations: bool) -> Self {
         let mut unresolved: Vec<usize> = (0..ids.len()).collect();
         unresolved.sort_unstable_by_key(|position| ids[*position]);
         Self {
             ids,
-            open: unresolved,
-            all: wants_all_locations,
-            takes_anything: false,
-            found: vec![Vec::new(); ids.len()],
+            unresolved,
+            wants_all_locations,
+            allows_suspect_packs: false,
+            locations: vec![Vec::new(); ids.len()],
         }
     }
 
@@ -45,40 +45,41 @@ impl<'a> Wanted<'a> {
 
     /// Whether nothing more is wanted.
     pub fn is_done(&self) -> bool {
-        self.open.is_empty()
+        self.unresolved.is_empty()
     }
 
     /// Whether some chunk has no location yet.
-    pub fn misses(&self) -> bool {
-        self.found.iter().any(Vec::is_empty)
+    pub fn has_missing_chunks(&self) -> bool {
+        self.locations.iter().any(Vec::is_empty)
     }
 
     /// Accepts suspect and damaged packs from now on.
-    pub fn ask_again(&mut self) {
-        self.takes_anything = true;
+    pub fn allow_suspect_packs(&mut self) {
+        self.allows_suspect_packs = true;
     }
 
     /// Whether a location of this chunk is still wanted.
-    pub fn needs(&self, position: usize) -> bool {
-        self.all || self.found[position].is_empty()
+    pub fn needs_location(&self, position: usize) -> bool {
+        self.wants_all_locations || self.locations[position].is_empty()
     }
 
     /// Ends the search for the chunks that have been found.
-    pub fn close_found(&mut self) {
-        self.open.retain(|position| self.all || self.found[*position].is_empty());
+    pub fn resolve_found_chunks(&mut self) {
+        self.unresolved.retain(|position| self.wants_all_locations || self.locations[*position].is_empty());
     }
 
     /// The wanted chunks in a segment's range of ids. A large index has hundreds of segments with narrow ranges.
-    pub fn in_range_of(&self, listed: &Named) -> &[usize] {
-        let start = self.open.partition_point(|position| self.ids[*position].leading() < listed.first);
-        let rest = &self.open[start..];
-        &rest[..rest.partition_point(|position| self.ids[*position].leading() <= listed.last)]
+    pub fn unresolved_in_range(&self, listed: &ListedSegment) -> &[usize] {
+        let start =
+            self.unresolved.partition_point(|position| self.ids[*position].leading_bits() < listed.first_id_prefix);
+        let rest = &self.unresolved[start..];
+        &rest[..rest.partition_point(|position| self.ids[*position].leading_bits() <= listed.last_id_prefix)]
     }
 
     /// Groups the wanted chunks by the blocks of the segment that may contain them.
-    pub fn by_block(&self, listed: &Named, segment: &IndexObject) -> Questions {
-        let mut blocks = Questions::new();
-        for &position in self.in_range_of(listed) {
+    pub fn group_by_block(&self, listed: &ListedSegment, segment: &IndexObject) -> ChunksByBlock {
+        let mut blocks = ChunksByBlock::new();
+        for &position in self.unresolved_in_range(listed) {
             for block in segment.blocks_of_chunk(&self.ids[position]) {
                 blocks.entry(block).or_default().push(position);
             }
@@ -87,17 +88,17 @@ impl<'a> Wanted<'a> {
     }
 
     /// Records a location.
-    pub fn found(&mut self, position: usize, location: Home, origin: Origin) {
-        if self.needs(position) {
+    pub fn add_location(&mut self, position: usize, location: ChunkLocation, origin: SegmentOrigin) {
+        if self.needs_location(position) {
             // Nearly every chunk has one location, and a lookup may be for many chunks.
-            self.found[position].reserve_exact(1);
-            self.found[position].push((location, origin));
+            self.locations[position].reserve_exact(1);
+            self.locations[position].push((location, origin));
         }
     }
 }
 
 /// The questions about the chunks that `should_keep` accepts.
-pub(super) fn select(chunks_by_block: &Questions, should_keep: impl Fn(usize) -> bool) -> Questions {
+pub(super) fn filter_chunks(chunks_by_block: &ChunksByBlock, should_keep: impl Fn(usize) -> bool) -> ChunksByBlock {
     let kept =
         |positions: &[usize]| positions.iter().copied().filter(|position| should_keep(*position)).collect::<Vec<_>>();
     chunks_by_block

@@ -2,49 +2,55 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::{format::tree::What, path::PathBuf};
+use protocol::{format::tree::EntryContent, path::PathBuf};
 
-use super::gaps::journals;
+use super::gaps::journal_paths_of;
 use crate::{
     error::RepoError,
     paths,
-    region::Region,
+    region::PathRegion,
     view::{
-        View,
+        SnapshotView,
         snapshot::Snapshot,
-        walk::{Event, Walk},
+        walk::{SnapshotWalk, WalkEvent},
     },
 };
 
-impl View {
+impl SnapshotView {
     /// The part of `region` that lies in damaged directories, without the entries that those still have. It reads every
     /// directory of the region.
     #[env::boxed]
-    pub async fn unreadable_paths(&self, snapshot: &Snapshot, region: &Region) -> Result<Region, RepoError> {
+    pub async fn unreadable_paths(&self, snapshot: &Snapshot, region: &PathRegion) -> Result<PathRegion, RepoError> {
         let damaged_directories = self.damaged_directories(snapshot, region).await?;
         let mut borders = BTreeMap::new();
         for directory in &damaged_directories {
-            let What::Directory { content } = self.lookup(snapshot, directory).await?.what else { continue };
-            for entry in self.list(content, None, usize::MAX).await?.entries {
+            let EntryContent::Directory { content } = self.require_entry(snapshot, directory).await?.what else {
+                continue;
+            };
+            for entry in self.list_page(content, None, usize::MAX).await?.entries {
                 let path = paths::join(directory, &entry.name);
                 // The file may be a database, which no older journal must join.
-                if matches!(entry.what, What::File { .. }) {
-                    borders.extend(journals(&path).map(|journal| (journal, false)));
+                if matches!(entry.what, EntryContent::File { .. }) {
+                    borders.extend(journal_paths_of(&path).map(|journal| (journal, false)));
                 }
                 borders.insert(path, false);
             }
         }
         borders.extend(damaged_directories.into_iter().map(|directory| (directory, true)));
-        Ok(Region::of_borders(borders).intersection(region))
+        Ok(PathRegion::of_borders(borders).intersection(region))
     }
 
-    async fn damaged_directories(&self, snapshot: &Snapshot, region: &Region) -> Result<BTreeSet<PathBuf>, RepoError> {
+    async fn damaged_directories(
+        &self,
+        snapshot: &Snapshot,
+        region: &PathRegion,
+    ) -> Result<BTreeSet<PathBuf>, RepoError> {
         let mut damaged = BTreeSet::new();
-        let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
+        let mut walk = SnapshotWalk::new("/".into(), snapshot.manifest.root_directory());
         while let Some(event) = walk.next(&self.trees).await? {
             match event {
-                Event::Enter(path, _) if !region.overlaps(&path) => walk.skip(),
-                Event::Damaged(path, _) => _ = damaged.insert(path),
+                WalkEvent::Enter(path, _) if !region.overlaps(&path) => walk.skip_directory(),
+                WalkEvent::Damaged(path, _) => _ = damaged.insert(path),
                 _ => {}
             }
         }

@@ -9,19 +9,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::{
     format::{
         manifest::Omissions,
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     path::{Path, PathBuf},
 };
 
 use super::{
-    lookup::{Found, Lookup, omissions},
-    losses, sources,
+    lookup::{PathLookup, PathState, omitted_names_of},
+    omitting_problems, sources,
 };
-use crate::{error::RepoError, paths, region::Region, sqlite_names, view::snapshot::Snapshot};
+use crate::{error::RepoError, paths, region::PathRegion, sqlite_names, view::snapshot::Snapshot};
 
 /// The paths that the journals of a database would have.
-pub fn journals(database: &Path) -> [PathBuf; 3] {
+pub fn journal_paths_of(database: &Path) -> [PathBuf; 3] {
     sqlite_names::ALL.map(|suffix| {
         let mut name = database.file_name().unwrap_or_default().to_os_string();
         name.push(suffix);
@@ -31,37 +31,37 @@ pub fn journals(database: &Path) -> [PathBuf; 3] {
 
 /// The reason to examine a path. If there are several, the last one counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Role {
+enum GapCandidate {
     /// Another series has it as a source, or a newer snapshot has a gap there.
-    Wanted,
+    WantedElsewhere,
     /// The backup reported a problem with it.
-    Reported,
+    ReportedProblem,
     /// It lies apart from its parent directory: a disk that holds a source, or the file of a stream.
-    Apart,
+    DiskOrStream,
     /// The snapshot has it as a source.
     Source,
 }
 
 /// The paths that some series backs up on purpose.
-pub struct NamedPaths(BTreeMap<PathBuf, Role>);
+pub struct IntendedPaths(BTreeMap<PathBuf, GapCandidate>);
 
-impl NamedPaths {
+impl IntendedPaths {
     /// Collects them from the newest snapshot of each series.
     pub fn of(newest_first: &[Snapshot]) -> Self {
         let mut seen_series = BTreeSet::new();
         let mut intended = BTreeMap::new();
         for snapshot in newest_first.iter().filter(|snapshot| seen_series.insert(snapshot.commit.series)) {
-            let reason = if is_stream(snapshot) { Role::Apart } else { Role::Wanted };
+            let reason = if is_stream(snapshot) { GapCandidate::DiskOrStream } else { GapCandidate::WantedElsewhere };
             for source in sources(snapshot) {
-                assign(&mut intended, source, reason);
+                keep_strongest_reason(&mut intended, source, reason);
             }
 
-            let region = Region::of(sources(snapshot));
-            let disks = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::os(path)));
+            let region = PathRegion::of(sources(snapshot));
+            let disks = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
             let contains_source =
                 |disk: &PathBuf| region.has_border_below(disk) || region.roots().any(|root| root == disk);
             for disk in disks.filter(|disk| disk.parent().is_some() && contains_source(disk)) {
-                assign(&mut intended, disk, Role::Apart);
+                keep_strongest_reason(&mut intended, disk, GapCandidate::DiskOrStream);
             }
         }
         Self(intended)
@@ -74,52 +74,54 @@ pub fn is_stream(snapshot: &Snapshot) -> bool {
     stats.directories == 0 && stats.files == 1
 }
 
-fn assign(candidates: &mut BTreeMap<PathBuf, Role>, path: PathBuf, reason: Role) {
+fn keep_strongest_reason(candidates: &mut BTreeMap<PathBuf, GapCandidate>, path: PathBuf, reason: GapCandidate) {
     let assigned = candidates.entry(path).or_insert(reason);
     *assigned = reason.max(*assigned);
 }
 
 /// The gaps of one snapshot.
 #[derive(Default)]
-pub struct Gaps {
+pub struct SnapshotGaps {
     /// The gaps that have no entry.
-    absent: Vec<PathBuf>,
+    absent_paths: Vec<PathBuf>,
     /// The gaps that are stored as a directory without its files.
-    pub hollow: Vec<PathBuf>,
+    pub hollow_directories: Vec<PathBuf>,
 }
 
-impl Gaps {
+impl SnapshotGaps {
     /// Finds the gaps that matter for `uncovered`, the part of the sources that no newer snapshot covers.
     /// `follows_gaps` says whether that part may begin at the gap of a newer snapshot.
     #[env::boxed]
     pub async fn find(
-        lookup: &mut Lookup<'_>,
-        uncovered: &Region,
+        lookup: &mut PathLookup<'_>,
+        uncovered: &PathRegion,
         follows_gaps: bool,
-        intended: &NamedPaths,
+        intended: &IntendedPaths,
     ) -> Result<Self, RepoError> {
         let snapshot = lookup.snapshot;
         let mut candidates = intended.0.clone();
         if follows_gaps {
             for root in uncovered.roots() {
-                assign(&mut candidates, root.into(), Role::Wanted);
+                keep_strongest_reason(&mut candidates, root.into(), GapCandidate::WantedElsewhere);
             }
         }
-        for problem in losses(snapshot) {
-            assign(&mut candidates, problem.path.as_str().into(), Role::Reported);
+        for problem in omitting_problems(snapshot) {
+            keep_strongest_reason(&mut candidates, problem.path.as_str().into(), GapCandidate::ReportedProblem);
         }
         for source in sources(snapshot) {
-            assign(&mut candidates, source, Role::Source);
+            keep_strongest_reason(&mut candidates, source, GapCandidate::Source);
         }
-        let in_sources = Region::of(sources(snapshot));
+        let in_sources = PathRegion::of(sources(snapshot));
         candidates.retain(|path, _| in_sources.contains(path) && uncovered.overlaps(path));
 
         let mut gaps = Self::default();
         for (path, reason) in candidates {
             match lookup.find(&path).await? {
-                Found::Entry(entry) if is_hollow(lookup, &entry, reason).await => gaps.hollow.push(path),
+                PathState::Entry(entry) if is_hollow_directory(lookup, &entry, reason).await => {
+                    gaps.hollow_directories.push(path)
+                }
                 // A path that only others want, and that the backup did not omit, had been deleted. That is no gap.
-                Found::Absent { is_omitted } if is_omitted || reason != Role::Wanted => {
+                PathState::Absent { is_omitted } if is_omitted || reason != GapCandidate::WantedElsewhere => {
                     gaps.add_absent(lookup, path).await?;
                 }
                 _ => {}
@@ -129,46 +131,48 @@ impl Gaps {
     }
 
     /// Adds a path that has no entry. A database and its journals are a gap together or not at all.
-    async fn add_absent(&mut self, lookup: &mut Lookup<'_>, path: PathBuf) -> Result<(), RepoError> {
+    async fn add_absent(&mut self, lookup: &mut PathLookup<'_>, path: PathBuf) -> Result<(), RepoError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let database_name = sqlite_names::ALL.iter().find_map(|suffix| name.strip_suffix(suffix));
         let database = database_name.map_or_else(|| path.clone(), |database_name| path.with_file_name(database_name));
         if lookup.find(&database).await?.is_file() {
             return Ok(());
         }
-        for journal in journals(&database) {
+        for journal in journal_paths_of(&database) {
             // A stored `diary-journal` may be a document, but a WAL is useless without its database.
             let is_useless = !journal.to_string_lossy().ends_with(sqlite_names::ROLLBACK_JOURNAL);
             let state = lookup.find(&journal).await?;
-            if matches!(state, Found::Absent { .. }) || state.is_file() && is_useless {
-                self.absent.push(journal);
+            if matches!(state, PathState::Absent { .. }) || state.is_file() && is_useless {
+                self.absent_paths.push(journal);
             }
         }
-        self.absent.push(path);
+        self.absent_paths.push(path);
         Ok(())
     }
 
     /// The paths that a snapshot with these sources covers. A source may lie inside a gap.
-    pub fn subtract_from(&self, sources: impl Iterator<Item = PathBuf>) -> Region {
-        let gaps = self.absent.iter().chain(&self.hollow).map(|gap| (gap.clone(), false));
+    pub fn subtract_from(&self, sources: impl Iterator<Item = PathBuf>) -> PathRegion {
+        let gaps = self.absent_paths.iter().chain(&self.hollow_directories).map(|gap| (gap.clone(), false));
         let mut borders: BTreeMap<PathBuf, bool> = sources.map(|source| (source, true)).collect();
         borders.extend(gaps);
-        Region::of_borders(borders)
+        PathRegion::of_borders(borders)
     }
 }
 
 /// Whether an entry is a directory whose files the backup did not see.
-async fn is_hollow(lookup: &Lookup<'_>, entry: &Entry, reason: Role) -> bool {
-    let What::Directory { content } = &entry.what else { return false };
-    match (omissions(entry), reason) {
+async fn is_hollow_directory(lookup: &PathLookup<'_>, entry: &Entry, reason: GapCandidate) -> bool {
+    let EntryContent::Directory { content } = &entry.what else { return false };
+    match (omitted_names_of(entry), reason) {
         (Some(Omissions::Unknown), _) if content.is_empty() => true,
         // A marker such as CACHEDIR.TAG is stored without the files beside it.
-        (Some(Omissions::Unknown), Role::Wanted | Role::Apart) => {
-            lookup.view.list(content.clone(), None, 1).await.is_ok_and(|page| !page.has_more)
+        (Some(Omissions::Unknown), GapCandidate::WantedElsewhere | GapCandidate::DiskOrStream) => {
+            lookup.view.list_page(content.clone(), None, 1).await.is_ok_and(|page| !page.has_more)
         }
-        (Some(Omissions::Names(_)), Role::Wanted | Role::Apart) => content.is_empty(),
-        (Some(_), Role::Reported | Role::Source) | (None, Role::Reported) => false,
-        (None, Role::Wanted) => content.is_empty() && !lookup.records_omissions(),
-        (None, Role::Apart | Role::Source) => content.is_empty(),
+        (Some(Omissions::Names(_)), GapCandidate::WantedElsewhere | GapCandidate::DiskOrStream) => content.is_empty(),
+        (Some(_), GapCandidate::ReportedProblem | GapCandidate::Source) | (None, GapCandidate::ReportedProblem) => {
+            false
+        }
+        (None, GapCandidate::WantedElsewhere) => content.is_empty() && !lookup.records_omissions(),
+        (None, GapCandidate::DiskOrStream | GapCandidate::Source) => content.is_empty(),
     }
 }

@@ -4,19 +4,19 @@ use protocol::{
     codec::blob::Blob,
     format::{
         manifest::{Exclusions, Omissions},
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     path::Path,
 };
 
 use crate::{
-    error::{Kind, RepoError},
+    error::{RepoError, RepoErrorKind},
     paths,
-    view::{View, snapshot::Snapshot},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// The state of a path in a snapshot.
-pub enum Found {
+pub enum PathState {
     /// The snapshot has this entry.
     Entry(Box<Entry>),
     /// The snapshot lacks the path.
@@ -30,41 +30,44 @@ pub enum Found {
     Damaged,
 }
 
-impl Found {
+impl PathState {
     pub fn is_file(&self) -> bool {
-        matches!(self, Self::Entry(entry) if matches!(entry.what, What::File { .. }))
+        matches!(self, Self::Entry(entry) if matches!(entry.what, EntryContent::File { .. }))
     }
 }
 
 /// A snapshot with its view.
-pub struct Lookup<'a> {
-    pub view: &'a View,
+pub struct PathLookup<'a> {
+    pub view: &'a SnapshotView,
     pub snapshot: &'a Snapshot,
     /// The entries that lead to the previous path, which the next one usually shares.
-    trail: Vec<Entry>,
+    ancestor_entries: Vec<Entry>,
 }
 
-impl<'a> Lookup<'a> {
-    pub fn new(view: &'a View, snapshot: &'a Snapshot) -> Self {
-        Self { view, snapshot, trail: Vec::new() }
+impl<'a> PathLookup<'a> {
+    pub fn new(view: &'a SnapshotView, snapshot: &'a Snapshot) -> Self {
+        Self { view, snapshot, ancestor_entries: Vec::new() }
     }
 
     #[env::boxed]
-    pub async fn find(&mut self, path: &Path) -> Result<Found, RepoError> {
-        let Ok(names) = paths::components(path) else { return Ok(Found::Absent { is_omitted: false }) };
-        let shared_depth = self.trail.iter().zip(&names).take_while(|(entry, name)| entry.name == **name).count();
-        self.trail.truncate(shared_depth);
+    pub async fn find(&mut self, path: &Path) -> Result<PathState, RepoError> {
+        let Ok(names) = paths::components(path) else { return Ok(PathState::Absent { is_omitted: false }) };
+        let shared_depth =
+            self.ancestor_entries.iter().zip(&names).take_while(|(entry, name)| entry.name == **name).count();
+        self.ancestor_entries.truncate(shared_depth);
         for name in &names[shared_depth..] {
-            let parent = self.deepest();
-            let What::Directory { content } = &parent.what else { return Ok(Found::BelowFile) };
-            match self.view.trees.find(content.clone(), std::slice::from_ref(name)).await {
-                Ok(Some(entry)) => self.trail.push(entry),
-                Ok(None) => return Ok(Found::Absent { is_omitted: self.has_omitted(parent, name) }),
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(Found::Damaged),
+            let parent = self.deepest_entry();
+            let EntryContent::Directory { content } = &parent.what else { return Ok(PathState::BelowFile) };
+            match self.view.trees.find_path(content.clone(), std::slice::from_ref(name)).await {
+                Ok(Some(entry)) => self.ancestor_entries.push(entry),
+                Ok(None) => return Ok(PathState::Absent { is_omitted: self.has_omitted(parent, name) }),
+                Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                    return Ok(PathState::Damaged);
+                }
                 Err(error) => return Err(error),
             }
         }
-        Ok(Found::Entry(Box::new(self.deepest().clone())))
+        Ok(PathState::Entry(Box::new(self.deepest_entry().clone())))
     }
 
     /// Whether the snapshot's directories record the names that its backup left out. Those of imports and of 0.1.0 do
@@ -75,12 +78,12 @@ impl<'a> Lookup<'a> {
         !self.snapshot.is_foreign() && (manifest.more.get(Exclusions::TAG).is_some() || has_left_nothing_out)
     }
 
-    fn deepest(&self) -> &Entry {
-        self.trail.last().unwrap_or(&self.snapshot.manifest.root)
+    fn deepest_entry(&self) -> &Entry {
+        self.ancestor_entries.last().unwrap_or(&self.snapshot.manifest.root)
     }
 
     fn has_omitted(&self, directory: &Entry, name: &Blob) -> bool {
-        match omissions(directory) {
+        match omitted_names_of(directory) {
             Some(Omissions::Unknown) => true,
             Some(Omissions::Names(digests)) => digests.contains(&Omissions::digest(&name.0)),
             None => !self.records_omissions(),
@@ -89,7 +92,7 @@ impl<'a> Lookup<'a> {
 }
 
 /// The names that a stored directory lacks although they existed.
-pub fn omissions(directory: &Entry) -> Option<Omissions> {
+pub fn omitted_names_of(directory: &Entry) -> Option<Omissions> {
     if directory.unsettled {
         return Some(Omissions::Unknown);
     }

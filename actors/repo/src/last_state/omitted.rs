@@ -10,21 +10,21 @@ use std::collections::BTreeSet;
 use protocol::{
     format::{
         manifest::Omissions,
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     path::{Path, PathBuf},
 };
 
-use super::lookup::{Found, Lookup, omissions};
+use super::lookup::{PathLookup, PathState, omitted_names_of};
 use crate::{
     error::RepoError,
     paths,
-    region::Region,
+    region::PathRegion,
     sqlite_names,
     view::{
-        View,
+        SnapshotView,
         snapshot::Snapshot,
-        walk::{Event, Walk},
+        walk::{SnapshotWalk, WalkEvent},
     },
 };
 
@@ -32,18 +32,18 @@ use crate::{
 pub struct PartialDirectory {
     pub path: PathBuf,
     /// The digests of its stored names.
-    stored: BTreeSet<[u8; 8]>,
+    stored_digests: BTreeSet<[u8; 8]>,
     /// The digests of the omitted names. `None` if any name may be missing.
-    omitted: Option<BTreeSet<[u8; 8]>>,
+    omitted_digests: Option<BTreeSet<[u8; 8]>>,
 }
 
 /// The paths that a snapshot takes over from the layers of other jobs.
 #[derive(Default)]
-pub struct Takeover {
+pub struct LayerTakeover {
     /// The omitted paths that it has.
     pub supplied: Vec<PathBuf>,
     /// The journals in the other layers that belong to another version of a supplied database.
-    pub displaced: Vec<PathBuf>,
+    pub displaced_journals: Vec<PathBuf>,
     /// Whether a damaged directory may hide more of them.
     pub has_damage: bool,
 }
@@ -51,17 +51,17 @@ pub struct Takeover {
 impl PartialDirectory {
     /// Finds those in `area`. It reads every directory there.
     #[env::boxed]
-    pub async fn find_all(view: &View, snapshot: &Snapshot, area: &Region) -> Result<Vec<Self>, RepoError> {
+    pub async fn find_all(view: &SnapshotView, snapshot: &Snapshot, area: &PathRegion) -> Result<Vec<Self>, RepoError> {
         let mut directories = Vec::new();
         if area.is_empty() {
             return Ok(directories);
         }
         directories.extend(Self::read(view, "/".into(), &snapshot.manifest.root, area).await?);
-        let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
+        let mut walk = SnapshotWalk::new("/".into(), snapshot.manifest.root_directory());
         while let Some(event) = walk.next(&view.trees).await? {
             match event {
-                Event::Enter(path, _) if !area.overlaps(&path) => walk.skip(),
-                Event::Enter(path, entry) => directories.extend(Self::read(view, path, &entry, area).await?),
+                WalkEvent::Enter(path, _) if !area.overlaps(&path) => walk.skip_directory(),
+                WalkEvent::Enter(path, entry) => directories.extend(Self::read(view, path, &entry, area).await?),
                 // The restore reports any damage.
                 _ => {}
             }
@@ -70,49 +70,55 @@ impl PartialDirectory {
     }
 
     /// Returns `None` for a directory that omits nothing, or lies outside `area`.
-    async fn read(view: &View, path: PathBuf, entry: &Entry, area: &Region) -> Result<Option<Self>, RepoError> {
-        let What::Directory { content } = &entry.what else { return Ok(None) };
-        let omitted = match omissions(entry) {
+    async fn read(
+        view: &SnapshotView,
+        path: PathBuf,
+        entry: &Entry,
+        area: &PathRegion,
+    ) -> Result<Option<Self>, RepoError> {
+        let EntryContent::Directory { content } = &entry.what else { return Ok(None) };
+        let omitted = match omitted_names_of(entry) {
             None => return Ok(None),
             Some(_) if !area.contains(&path) => return Ok(None),
             Some(Omissions::Unknown) => None,
             Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),
         };
-        let entries = view.list(content.clone(), None, usize::MAX).await?.entries;
+        let entries = view.list_page(content.clone(), None, usize::MAX).await?.entries;
         let stored = entries.iter().map(|entry| Omissions::digest(&entry.name.0)).collect();
-        Ok(Some(Self { path, stored, omitted }))
+        Ok(Some(Self { path, stored_digests: stored, omitted_digests: omitted }))
     }
 
-    fn has(&self, name: &[u8]) -> bool {
-        self.stored.contains(&Omissions::digest(name))
+    fn stores(&self, name: &[u8]) -> bool {
+        self.stored_digests.contains(&Omissions::digest(name))
     }
 
     fn omits(&self, name: &[u8]) -> bool {
-        !self.has(name) && self.omitted.as_ref().is_none_or(|omitted| omitted.contains(&Omissions::digest(name)))
+        !self.stores(name)
+            && self.omitted_digests.as_ref().is_none_or(|omitted| omitted.contains(&Omissions::digest(name)))
     }
 
     /// Adds the omitted entries that the snapshot of `lookup` has. `region` is what is left of this directory's layer.
     pub async fn complete_from(
         &self,
-        lookup: &mut Lookup<'_>,
-        region: &Region,
-        takeover: &mut Takeover,
+        lookup: &mut PathLookup<'_>,
+        region: &PathRegion,
+        takeover: &mut LayerTakeover,
     ) -> Result<(), RepoError> {
         let state = lookup.find(&self.path).await?;
-        takeover.has_damage |= matches!(state, Found::Damaged);
-        let Found::Entry(directory) = state else { return Ok(()) };
-        let What::Directory { content } = directory.what else { return Ok(()) };
-        let page = lookup.view.list(content, None, usize::MAX).await?;
+        takeover.has_damage |= matches!(state, PathState::Damaged);
+        let PathState::Entry(directory) = state else { return Ok(()) };
+        let EntryContent::Directory { content } = directory.what else { return Ok(()) };
+        let page = lookup.view.list_page(content, None, usize::MAX).await?;
         takeover.has_damage |= page.damage.is_some();
 
         let names: BTreeSet<&[u8]> = page.entries.iter().map(|entry| &entry.name.0[..]).collect();
         let is_journal = |name: &[u8]| {
             let mut databases = sqlite_names::ALL.iter().filter_map(|suffix| name.strip_suffix(suffix.as_bytes()));
-            databases.any(|database| self.has(database) || names.contains(database))
+            databases.any(|database| self.stores(database) || names.contains(database))
         };
         for entry in page.entries.iter().filter(|entry| self.omits(&entry.name.0)) {
             let path = paths::join(&self.path, &entry.name);
-            let is_file = matches!(entry.what, What::File { .. });
+            let is_file = matches!(entry.what, EntryContent::File { .. });
             // A journal is never supplied by itself. It follows its database below.
             if !region.contains(&path) || is_file && is_journal(&entry.name.0) {
                 continue;
@@ -126,10 +132,10 @@ impl PartialDirectory {
     }
 
     /// Makes the journals follow a supplied file, which may be a database. `names` are those beside it in its snapshot.
-    fn add_journals(&self, file: &Path, name: &[u8], names: &BTreeSet<&[u8]>, takeover: &mut Takeover) {
-        for (suffix, journal) in sqlite_names::ALL.into_iter().zip(super::journals(file)) {
+    fn add_journals(&self, file: &Path, name: &[u8], names: &BTreeSet<&[u8]>, takeover: &mut LayerTakeover) {
+        for (suffix, journal) in sqlite_names::ALL.into_iter().zip(super::journal_paths_of(file)) {
             let journal_name = [name, suffix.as_bytes()].concat();
-            let is_stored = self.has(&journal_name);
+            let is_stored = self.stores(&journal_name);
             // A stored `diary-journal` may be a document, but a WAL is useless without its database.
             if is_stored && suffix == sqlite_names::ROLLBACK_JOURNAL {
                 continue;
@@ -137,7 +143,7 @@ impl PartialDirectory {
             if names.contains(&journal_name[..]) {
                 takeover.supplied.push(journal);
             } else if is_stored {
-                takeover.displaced.push(journal);
+                takeover.displaced_journals.push(journal);
             }
         }
     }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::names::ObjectKey;
 
-use self::uplink::Transfer;
-use crate::error::{Kind, RepoError};
+use self::uplink::MeteredUpload;
+use crate::error::{RepoError, RepoErrorKind};
 
 /// The number of objects checked concurrently. Each request reads one byte.
 const CHECKS_IN_FLIGHT: usize = 32;
@@ -17,30 +17,30 @@ const CHECKS_IN_FLIGHT: usize = 32;
 /// An object store as the data plane sees it. Tickets, retries and the choice of
 /// another orchestrator are the implementor's: an error that comes out ends the run.
 #[env::boxed]
-pub trait Objects: Send + Sync {
+pub trait RepoObjects: Send + Sync {
     /// Stores an object. The key's name carries the SHA-256 of `body`. An object
     /// that exists already under that name is a success.
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError>;
     /// The same, reporting each attempt's bytes to `transfer` as they are sent. The caller may abandon it.
-    async fn put_metered(&self, key: ObjectKey, body: Bytes, _transfer: &Transfer) -> Result<(), RepoError> {
+    async fn put_metered(&self, key: ObjectKey, body: Bytes, _transfer: &MeteredUpload) -> Result<(), RepoError> {
         self.put(key, body).await
     }
     /// Reads an object, or the bytes `range` of it. The result has exactly the
     /// length of the range, or is shorter only if the object is.
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError>;
     /// The number of requests that have had to be repeated so far. A run makes fewer at once when it rises.
-    fn retries(&self) -> u64 {
+    fn retry_count(&self) -> u64 {
         0
     }
     /// Looks in the storage's copies for an object whose bytes have failed a check. Returns whether later reads of it
     /// come from an intact copy.
-    async fn find_intact(&self, _key: &ObjectKey) -> bool {
+    async fn switch_to_intact_copy(&self, _key: &ObjectKey) -> bool {
         false
     }
     /// Returns those of these objects that are missing or have the wrong length. A storage that is
     /// out of order is waited for, because it would report every object as missing.
-    async fn gone(&self, objects: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {
-        not_found(self, objects).await
+    async fn find_lost(&self, objects: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {
+        probe_lost_objects(self, objects).await
     }
 }
 
@@ -56,20 +56,20 @@ pub struct ExpectedObject {
 impl ExpectedObject {
     /// Returns the range that yields exactly one byte if the object is whole. It holds the last byte and
     /// the position after it, so a truncated object yields none and a longer one yields two.
-    fn probe(&self) -> Range<u64> {
+    fn length_probe_range(&self) -> Range<u64> {
         self.len.map_or(0..1, |len| len.saturating_sub(1)..len.saturating_add(1))
     }
 }
 
 /// Returns those of these objects that are missing, unreadable or of the wrong length right now.
-pub async fn not_found<O: Objects + ?Sized>(
+pub async fn probe_lost_objects<O: RepoObjects + ?Sized>(
     storage: &O,
     objects: &[ExpectedObject],
 ) -> Result<Vec<ExpectedObject>, RepoError> {
     let checks = stream::iter(objects.to_vec()).map(|object| async move {
-        match storage.get(&object.key, Some(object.probe())).await {
+        match storage.get(&object.key, Some(object.length_probe_range())).await {
             Ok(bytes) => Ok((bytes.len() != 1).then_some(object)),
-            Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => Ok(Some(object)),
+            Err(error) if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => Ok(Some(object)),
             Err(error) => Err(error),
         }
     });
@@ -93,23 +93,23 @@ mod tests {
     struct Numbered;
 
     #[env::boxed]
-    impl Objects for Numbered {
+    impl RepoObjects for Numbered {
         async fn put(&self, _: ObjectKey, _: Bytes) -> Result<(), RepoError> {
             Ok(())
         }
         async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
             match key.name.lease.index {
-                MISSING => Err(RepoError::new(Kind::NotFound, "there is none")),
-                UNANSWERED => Err(RepoError::new(Kind::Retry, "the storage does not answer")),
+                MISSING => Err(RepoError::new(RepoErrorKind::NotFound, "there is none")),
+                UNANSWERED => Err(RepoError::new(RepoErrorKind::Retry, "the storage does not answer")),
                 len => Ok(range.unwrap_or(0..len).filter(|at| *at < len).map(|_| 0).collect()),
             }
         }
     }
 
-    async fn is_gone(index: u64, len: Option<u64>) -> Result<bool, Kind> {
+    async fn is_gone(index: u64, len: Option<u64>) -> Result<bool, RepoErrorKind> {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
         let object = ExpectedObject { key: ObjectPrefix::Pack(DomainId([1; 16])).object(name), len };
-        Numbered.gone(&[object]).await.map(|gone| gone == [object]).map_err(|error| error.kind)
+        Numbered.find_lost(&[object]).await.map(|gone| gone == [object]).map_err(|error| error.kind)
     }
 
     #[tokio::test]
@@ -121,7 +121,9 @@ mod tests {
 
     #[tokio::test]
     async fn an_object_of_unknown_length_must_not_be_empty() {
-        for (stored, expected) in [(0, Ok(true)), (5, Ok(false)), (MISSING, Ok(true)), (UNANSWERED, Err(Kind::Retry))] {
+        for (stored, expected) in
+            [(0, Ok(true)), (5, Ok(false)), (MISSING, Ok(true)), (UNANSWERED, Err(RepoErrorKind::Retry))]
+        {
             assert_eq!(is_gone(stored, None).await, expected, "{stored}");
         }
     }

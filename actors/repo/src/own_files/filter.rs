@@ -9,7 +9,7 @@ use protocol::{
     format::{
         chunk::{ChunkRef, Under},
         manifest::Manifest,
-        tree::{Branch, Entry, Names, What},
+        tree::{Branch, Entry, EntryContent, Names},
     },
     local::files::OwnNames,
     path,
@@ -17,11 +17,11 @@ use protocol::{
 };
 
 use super::{LocalUser, is_directory};
-use crate::{keys::Keys, paths};
+use crate::{keys::RepoKeys, paths};
 
 /// The rule for the entries of one user in one snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Filter {
+pub(super) enum OwnEntryFilter {
     /// The entries with this stored uid.
     Owner(u32),
     /// The same on a Mac, without the data that macOS keeps from a user's own programs. The agent has Full Disk
@@ -38,10 +38,10 @@ pub(super) enum Filter {
     Granted,
 }
 
-impl Filter {
+impl OwnEntryFilter {
     /// The filter for the user's home directory on a machine with this `system`, unless the snapshot can have none of
     /// their files.
-    pub fn of(user: &LocalUser, manifest: &Manifest, system: System) -> Option<Self> {
+    pub fn for_home(user: &LocalUser, manifest: &Manifest, system: System) -> Option<Self> {
         let is_profile = path::is_windows(&user.home);
         // The root directory or a whole drive is nobody's home.
         let home_depth = user.home.ancestors().count() - 1;
@@ -61,7 +61,7 @@ impl Filter {
     }
 
     /// The filter for the subdirectories of a directory that has this one.
-    pub fn below(self) -> Self {
+    pub fn for_subdirectories(self) -> Self {
         match self {
             Self::Mac { uid, .. } => Self::Mac { uid, is_home: false },
             other => other,
@@ -79,7 +79,7 @@ impl Filter {
     }
 
     /// Encodes the filter for the field `under` of a masked reference. `of_masked` is the inverse.
-    fn code(self) -> Under {
+    fn encode(self) -> Under {
         match self {
             Self::Owner(uid) => Under::Own(uid),
             Self::Mac { uid, is_home } => Under::Generation(2 * uid + 1 + u32::from(is_home)),
@@ -88,7 +88,7 @@ impl Filter {
         }
     }
 
-    pub fn admits(self, entry: &Entry) -> bool {
+    pub fn is_visible_to_user(self, entry: &Entry) -> bool {
         match self {
             Self::Owner(uid) => entry.attributes.uid == uid,
             Self::Mac { uid, is_home } => entry.attributes.uid == uid && !is_protected_on_macos(entry, is_home),
@@ -98,45 +98,45 @@ impl Filter {
     }
 
     /// Removes the entries of others, and masks all references to directory nodes.
-    pub fn apply(self, keys: &Keys, user: &LocalUser, mut names: Names) -> OwnNames {
+    pub fn filter_and_mask(self, keys: &RepoKeys, user: &LocalUser, mut names: Names) -> OwnNames {
         let mut has_withheld = false;
         match &mut names {
             Names::Branches(branches) => self.mask_branches(keys, user, branches),
             Names::Entries(entries) => {
-                has_withheld = !entries.iter().all(|entry| self.admits(entry));
-                entries.retain(|entry| self.admits(entry));
+                has_withheld = !entries.iter().all(|entry| self.is_visible_to_user(entry));
+                entries.retain(|entry| self.is_visible_to_user(entry));
                 for entry in entries.iter_mut() {
-                    self.below().mask_entry(keys, user, entry);
+                    self.for_subdirectories().mask_entry(keys, user, entry);
                 }
             }
         }
         OwnNames { names, has_withheld }
     }
 
-    pub fn mask_entry(self, keys: &Keys, user: &LocalUser, entry: &mut Entry) {
-        if let What::Directory { content } = &mut entry.what {
+    pub fn mask_entry(self, keys: &RepoKeys, user: &LocalUser, entry: &mut Entry) {
+        if let EntryContent::Directory { content } = &mut entry.what {
             self.mask_branches(keys, user, content);
         }
     }
 
-    fn mask_branches(self, keys: &Keys, user: &LocalUser, branches: &mut [Branch]) {
+    fn mask_branches(self, keys: &RepoKeys, user: &LocalUser, branches: &mut [Branch]) {
         for branch in branches.iter_mut() {
             self.toggle_mask(keys, user, &mut branch.node);
         }
     }
 
     /// Masks a stored reference, or unmasks a masked one.
-    pub fn toggle_mask(self, keys: &Keys, user: &LocalUser, reference: &mut ChunkRef) {
-        let mut input = codec::encode(&(&user.name, self.code(), reference.id));
+    pub fn toggle_mask(self, keys: &RepoKeys, user: &LocalUser, reference: &mut ChunkRef) {
+        let mut input = codec::encode(&(&user.name, self.encode(), reference.id));
         // A change of the grant makes all references useless that were handed out under it.
-        for folder in &user.granted {
-            input.extend(codec::encode(&paths::blob(folder.as_os_str())));
+        for folder in &user.granted_folders {
+            input.extend(codec::encode(&paths::to_blob(folder.as_os_str())));
         }
-        let pad = keys.mask(&input);
+        let pad = keys.mask_pad(&input);
         for (byte, pad) in reference.key.0.iter_mut().zip(pad) {
             *byte ^= pad;
         }
-        reference.under = self.code();
+        reference.under = self.encode();
     }
 }
 

@@ -7,11 +7,11 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::{LocalUser, filter::Filter, is_directory, own_sources};
+use super::{LocalUser, filter::OwnEntryFilter, is_directory, visible_sources};
 use crate::{
-    error::{Kind, RepoError},
+    error::{RepoError, RepoErrorKind},
     excerpt, paths,
-    view::{View, snapshot::Snapshot},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// The path of every excerpt of granted folders. That of a home directory never has it.
@@ -21,41 +21,41 @@ pub const GRANTED_EXCERPT_PATH: &str = "/";
 #[env::boxed]
 pub(super) async fn granted_excerpt(
     user: &LocalUser,
-    view: &View,
+    view: &SnapshotView,
     snapshot: &Snapshot,
 ) -> Result<Option<OwnExcerpt>, RepoError> {
     let keys = &view.context.keys;
     let mut chains = Vec::new();
     let mut sources = Vec::new();
-    for folder in &user.granted {
-        let mut chain = match excerpt::way(view, snapshot, folder).await {
-            Err(error) if error.kind == Kind::NotFound => continue,
+    for folder in &user.granted_folders {
+        let mut chain = match excerpt::entries_from_root(view, snapshot, folder).await {
+            Err(error) if error.kind == RepoErrorKind::NotFound => continue,
             chain => chain?,
         };
         if may_have_followed_link(&snapshot.manifest, folder, &chain) {
             continue;
         }
         let Some(entry) = chain.last_mut().filter(|entry| is_directory(entry)) else { continue };
-        sources.extend(own_sources(view, &snapshot.manifest, Filter::Granted, folder, entry).await?);
-        Filter::Granted.mask_entry(keys, user, entry);
+        sources.extend(visible_sources(view, &snapshot.manifest, OwnEntryFilter::Granted, folder, entry).await?);
+        OwnEntryFilter::Granted.mask_entry(keys, user, entry);
         chains.push(chain);
     }
     if chains.is_empty() {
         return Ok(None);
     }
-    let Some(first_folder) = user.granted.first() else { return Ok(None) };
+    let Some(first_folder) = user.granted_folders.first() else { return Ok(None) };
 
-    let (root, nodes) = excerpt::nest(keys, &chains)?;
-    let mut manifest = excerpt::manifest(snapshot, first_folder, root);
+    let (root, nodes) = excerpt::build_pruned_tree(keys, &chains)?;
+    let mut manifest = excerpt::reduced_manifest(snapshot, first_folder, root);
     sources.sort();
     sources.dedup();
     manifest.paths = sources;
-    let is_granted = |path: &Path| user.granted.iter().any(|folder| path.starts_with(folder));
+    let is_granted = |path: &Path| user.granted_folders.iter().any(|folder| path.starts_with(folder));
     let problems = snapshot.manifest.problems.iter().filter(|problem| is_granted(Path::new(&problem.path)));
     manifest.stats.problems = problems.count() as u64;
     let job = JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
     manifest.tags.extend(job.and_then(|job| job.tag()));
-    let excerpt = excerpt::assemble(keys, snapshot, Path::new(GRANTED_EXCERPT_PATH), &manifest, nodes);
+    let excerpt = excerpt::assemble_excerpt(keys, snapshot, Path::new(GRANTED_EXCERPT_PATH), &manifest, nodes);
     Ok(Some(OwnExcerpt { excerpt, domain: keys.domain.clone() }))
 }
 
@@ -69,6 +69,6 @@ fn may_have_followed_link(manifest: &Manifest, folder: &Path, chain: &[Entry]) -
         .skip(1)
         .any(|ancestor| ancestor.attributes.uid != 0 || ancestor.attributes.mode & 0o022 != 0);
     let depth_max = if is_replaceable { 0 } else { 1 };
-    let mut sources = manifest.paths.iter().map(|source| PathBuf::from(paths::os(source)));
+    let mut sources = manifest.paths.iter().map(|source| PathBuf::from(paths::to_os_string(source)));
     sources.any(|source| source.strip_prefix(folder).is_ok_and(|below| below.iter().count() > depth_max))
 }

@@ -15,7 +15,7 @@ use protocol::{
     format::{
         chunk::{ChunkRef, MessageKey, Under},
         manifest::Manifest,
-        tree::{self, Branch, Entry, What},
+        tree::{self, Branch, Entry, EntryContent},
     },
     ids::ChunkId,
     limits,
@@ -23,13 +23,13 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use self::filter::Filter;
+use self::filter::OwnEntryFilter;
 pub use self::granted::GRANTED_EXCERPT_PATH;
 use crate::{
     decrypt::ChunkDecryptor,
-    error::{Kind, RepoError},
+    error::{RepoError, RepoErrorKind},
     excerpt, paths,
-    view::{View, snapshot::Snapshot, spelling, trees},
+    view::{SnapshotView, snapshot::Snapshot, spelling, trees},
 };
 
 /// A user of this machine, as the operating system has identified them.
@@ -40,31 +40,31 @@ pub struct LocalUser {
     /// The home or profile directory.
     pub home: PathBuf,
     /// The folders that the account reads instead of its home directory, if it has been granted any.
-    pub granted: Vec<PathBuf>,
+    pub granted_folders: Vec<PathBuf>,
 }
 
 impl LocalUser {
     /// Reduces a snapshot to this user's home directory or granted folders. Returns `None` if it has nothing of theirs.
     #[env::boxed]
-    pub async fn excerpt(&self, view: &View, snapshot: &Snapshot) -> Result<Option<OwnExcerpt>, RepoError> {
+    pub async fn own_excerpt(&self, view: &SnapshotView, snapshot: &Snapshot) -> Result<Option<OwnExcerpt>, RepoError> {
         if is_foreign_import(snapshot, &view.context.host.name()) {
             return Ok(None);
         }
-        if !self.granted.is_empty() {
+        if !self.granted_folders.is_empty() {
             return granted::granted_excerpt(self, view, snapshot).await;
         }
         let system = view.context.files.system();
-        let Some(filter) = Filter::of(self, &snapshot.manifest, system) else { return Ok(None) };
+        let Some(filter) = OwnEntryFilter::for_home(self, &snapshot.manifest, system) else { return Ok(None) };
         let Some((home, mut chain)) = self.find_home(view, snapshot, filter).await? else { return Ok(None) };
         let keys = &view.context.keys;
-        let Some(entry) = chain.last_mut().filter(|entry| filter.below().admits(entry)) else {
+        let Some(entry) = chain.last_mut().filter(|entry| filter.for_subdirectories().is_visible_to_user(entry)) else {
             return Ok(None);
         };
-        let sources = own_sources(view, &snapshot.manifest, filter, &home, entry).await?;
+        let sources = visible_sources(view, &snapshot.manifest, filter, &home, entry).await?;
         filter.mask_entry(keys, self, entry);
 
-        let (root, nodes) = excerpt::nest(keys, &[chain])?;
-        let mut manifest = excerpt::manifest(snapshot, &home, root);
+        let (root, nodes) = excerpt::build_pruned_tree(keys, &[chain])?;
+        let mut manifest = excerpt::reduced_manifest(snapshot, &home, root);
         manifest.paths = sources;
         // The other tags are the admin's, and may describe other users' files.
         let job = protocol::job::JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
@@ -73,26 +73,26 @@ impl LocalUser {
             snapshot.manifest.users.iter().filter(|owner| owner.name.0 == self.name.as_bytes()).cloned().collect();
         // The restore gives files back to their groups by name.
         manifest.groups.clone_from(&snapshot.manifest.groups);
-        let excerpt = excerpt::assemble(keys, snapshot, &home, &manifest, nodes);
+        let excerpt = excerpt::assemble_excerpt(keys, snapshot, &home, &manifest, nodes);
         Ok(Some(OwnExcerpt { excerpt, domain: keys.domain.clone() }))
     }
 
     /// The stored path of the home directory, and the entries from the root to it.
     async fn find_home(
         &self,
-        view: &View,
+        view: &SnapshotView,
         snapshot: &Snapshot,
-        filter: Filter,
+        filter: OwnEntryFilter,
     ) -> Result<Option<(PathBuf, Vec<Entry>)>, RepoError> {
         // A snapshot stores real paths, and `/home` or the home directory may be a symbolic link.
         let files = view.context.files.clone();
         let configured_home = self.home.clone();
-        let resolved_home = view.context.run(move || real_home(&*files, &configured_home, filter)).await;
+        let resolved_home = view.context.run_blocking(move || resolve_home(&*files, &configured_home, filter)).await;
         for home in [&self.home, &resolved_home] {
             let home = Box::pin(spelling::stored_spelling(view, snapshot, home)).await?;
-            match excerpt::way(view, snapshot, &home).await {
+            match excerpt::entries_from_root(view, snapshot, &home).await {
                 Ok(chain) if chain.last().is_some_and(is_directory) => return Ok(Some((home, chain))),
-                Err(error) if error.kind != Kind::NotFound => return Err(error),
+                Err(error) if error.kind != RepoErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
@@ -101,21 +101,21 @@ impl LocalUser {
 
     /// Opens the directory node of a masked reference, and returns this user's part of it.
     #[env::boxed]
-    pub async fn names(&self, view: &View, masked: Branch) -> Result<OwnNames, RepoError> {
+    pub async fn read_own_names(&self, view: &SnapshotView, masked: Branch) -> Result<OwnNames, RepoError> {
         // The bytes are verified by their id alone, so that a wrong key is never taken for damage.
-        let encrypted = view.trees.encrypted(&masked.node.id).await?;
+        let encrypted = view.trees.read_encrypted(&masked.node.id).await?;
         let keys = view.context.keys.clone();
         let user = self.clone();
         let decrypt_and_filter = move || {
-            let refusal = |_| RepoError::new(Kind::Denied, "this is not one of your directories");
-            let filter = Filter::of_masked(&masked.node);
+            let refusal = |_| RepoError::new(RepoErrorKind::Denied, "this is not one of your directories");
+            let filter = OwnEntryFilter::of_masked(&masked.node);
             let mut branch = masked;
             filter.toggle_mask(&keys, &user, &mut branch.node);
-            let node = ChunkDecryptor::new()?.open_node_as_guest(&encrypted, &branch.node).map_err(refusal)?;
+            let node = ChunkDecryptor::new()?.decrypt_node_as_guest(&encrypted, &branch.node).map_err(refusal)?;
             let names = tree::decode(&node, &branch).map_err(|error| refusal(RepoError::decoding("a node", error)))?;
-            Ok(filter.apply(&keys, &user, names))
+            Ok(filter.filter_and_mask(&keys, &user, names))
         };
-        view.context.run(decrypt_and_filter).await
+        view.context.run_blocking(decrypt_and_filter).await
     }
 }
 
@@ -123,11 +123,11 @@ impl LocalUser {
 ///
 /// They are of use only to a caller who has their keys.
 #[env::boxed]
-pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result<Blob, RepoError>>, RepoError> {
+pub async fn encrypted_chunks(view: &SnapshotView, ids: &[ChunkId]) -> Result<Vec<Result<Blob, RepoError>>, RepoError> {
     let mut references = Vec::new();
     let mut answered_count = 0;
     let mut bytes = 0;
-    for (id, location) in ids.iter().zip(view.index.find_all(ids).await?) {
+    for (id, location) in ids.iter().zip(view.index.locate_all(ids).await?) {
         bytes += location.map_or(0, |location| location.len as usize);
         // The first chunk is always answered, so that the caller makes progress.
         if answered_count > 0 && bytes > limits::LOCAL_CHUNKS_BYTES_MAX {
@@ -143,7 +143,7 @@ pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result
     for id in &ids[..answered_count] {
         chunks.push(match fetched.chunks.get(id) {
             Some(chunk) => chunk.clone().map(|encrypted| Blob(encrypted.to_vec())),
-            None => Err(trees::missing(&view.index, id).await?),
+            None => Err(trees::unindexed_chunk_error(&view.index, id).await?),
         });
     }
     Ok(chunks)
@@ -152,9 +152,10 @@ pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result
 /// Resolves the links above a home directory, and the directory itself if it is a link of root's. Blocks.
 ///
 /// A user could point their own link behind a directory that is closed to them. On Windows, the uid names no owner.
-fn real_home(files: &dyn Files, home: &Path, filter: Filter) -> PathBuf {
+fn resolve_home(files: &dyn Files, home: &Path, filter: OwnEntryFilter) -> PathBuf {
     let mut resolved = paths::resolve_parents(files, home);
-    let is_owned_by_root = filter != Filter::Profile && files.stat(&resolved).is_ok_and(|metadata| metadata.uid == 0);
+    let is_owned_by_root =
+        filter != OwnEntryFilter::Profile && files.stat(&resolved).is_ok_and(|metadata| metadata.uid == 0);
     if is_owned_by_root {
         // Only parents are resolved, so a dummy name makes the home directory one of them.
         resolved = paths::resolve_parents(files, &resolved.join("_"));
@@ -172,21 +173,21 @@ fn is_foreign_import(snapshot: &Snapshot, own_host: &str) -> bool {
 }
 
 /// The home directory if a source contains it, and otherwise the sources in it that the user may see.
-async fn own_sources(
-    view: &View,
+async fn visible_sources(
+    view: &SnapshotView,
     manifest: &Manifest,
-    filter: Filter,
+    filter: OwnEntryFilter,
     home: &Path,
     home_entry: &Entry,
 ) -> Result<Vec<Blob>, RepoError> {
     let mut visible = Vec::new();
     for source in &manifest.paths {
-        let path = PathBuf::from(paths::os(source));
+        let path = PathBuf::from(paths::to_os_string(source));
         if home.starts_with(&path) {
-            return Ok(vec![paths::blob(home.as_os_str())]);
+            return Ok(vec![paths::to_blob(home.as_os_str())]);
         }
         if let Ok(below) = path.strip_prefix(home)
-            && is_visible(view, filter, home_entry.clone(), below).await?
+            && is_path_visible(view, filter, home_entry.clone(), below).await?
         {
             visible.push(source.clone());
         }
@@ -195,17 +196,24 @@ async fn own_sources(
 }
 
 /// Whether the filter admits each entry of a path below `entry`.
-async fn is_visible(view: &View, mut filter: Filter, mut entry: Entry, below: &Path) -> Result<bool, RepoError> {
+async fn is_path_visible(
+    view: &SnapshotView,
+    mut filter: OwnEntryFilter,
+    mut entry: Entry,
+    below: &Path,
+) -> Result<bool, RepoError> {
     for name in below.iter() {
-        let What::Directory { content } = entry.what else { return Ok(false) };
-        let child = view.trees.find(content, &[paths::blob(name)]).await?;
-        let Some(next_entry) = child.filter(|next_entry| filter.admits(next_entry)) else { return Ok(false) };
+        let EntryContent::Directory { content } = entry.what else { return Ok(false) };
+        let child = view.trees.find_path(content, &[paths::to_blob(name)]).await?;
+        let Some(next_entry) = child.filter(|next_entry| filter.is_visible_to_user(next_entry)) else {
+            return Ok(false);
+        };
         entry = next_entry;
-        filter = filter.below();
+        filter = filter.for_subdirectories();
     }
     Ok(true)
 }
 
 fn is_directory(entry: &Entry) -> bool {
-    matches!(entry.what, What::Directory { .. })
+    matches!(entry.what, EntryContent::Directory { .. })
 }

@@ -10,7 +10,7 @@ use env::{
     files::{Name, TargetDevice},
 };
 use protocol::{
-    format::tree::What,
+    format::tree::EntryContent,
     names::ObjectName,
     path::{Path, PathBuf},
 };
@@ -20,7 +20,9 @@ use super::{
     OlderEntries, RestoreOutcome,
     toctou_guard::{self, SwapRisk},
 };
-use crate::{ChunkCache, FileReader, context::Context, error::RepoError, progress::Progress, view::View};
+use crate::{
+    ChunkCache, SnapshotFileReader, context::RepoContext, error::RepoError, progress::RunProgress, view::SnapshotView,
+};
 
 /// The length of one write. It is a multiple of every sector size, so that the kernel reads nothing back.
 const WRITE_BYTES: usize = 4 << 20;
@@ -32,8 +34,8 @@ pub fn is_device_path(path: &Path) -> bool {
 
 /// An image and the device for it, which are checked and open.
 pub struct DeviceRestore {
-    context: Context,
-    image: FileReader,
+    context: RepoContext,
+    image: SnapshotFileReader,
     device: Box<dyn TargetDevice>,
     target: PathBuf,
     outcome: RestoreOutcome,
@@ -43,7 +45,7 @@ impl DeviceRestore {
     /// Opens the file at `path` in a snapshot, and the block device at `target`. Nothing is written yet.
     #[env::boxed]
     pub async fn open(
-        view: Arc<View>,
+        view: Arc<SnapshotView>,
         commit: ObjectName,
         path: &Path,
         target: &Path,
@@ -51,12 +53,12 @@ impl DeviceRestore {
     ) -> Result<Self, RepoError> {
         let refusal =
             |reason: &str| RepoError::invalid(format!("cannot restore to the device {}{reason}", target.display()));
-        let snapshot = view.snapshot(commit).await?;
-        let entry = view.lookup(&snapshot, path).await?;
+        let snapshot = view.open_snapshot(commit).await?;
+        let entry = view.require_entry(&snapshot, path).await?;
         let mut older = OlderEntries::default();
-        older.add(&entry, target);
-        let is_understood = entry.understood().is_ok();
-        let (What::File { len, content }, true) = (entry.what, is_understood) else {
+        older.add_if_older(&entry, target);
+        let is_understood = entry.check_critical().is_ok();
+        let (EntryContent::File { len, content }, true) = (entry.what, is_understood) else {
             return Err(refusal(&format!(
                 ", because {} is not an image in this snapshot. Name a regular file, or the backup of a device",
                 path.display()
@@ -66,7 +68,7 @@ impl DeviceRestore {
         let context = view.context.clone();
         let files = context.files.clone();
         let device_path = target.to_path_buf();
-        let opened = context.run(move || open_device(&*files, &device_path, trusts_directories)).await;
+        let opened = context.run_blocking(move || open_device(&*files, &device_path, trusts_directories)).await;
         let device = opened.map_err(|error| match error.kind() {
             io::ErrorKind::ResourceBusy => refusal(
                 ", because it is mounted or in use. Unmount it and its partitions, and stop any swap, RAID, LVM or \
@@ -87,12 +89,12 @@ impl DeviceRestore {
         let outcome = RestoreOutcome {
             files: 1,
             bytes: len,
-            older,
-            never_saved: snapshot.manifest.stats.problems,
+            older_entries: older,
+            backup_problems: snapshot.manifest.stats.problems,
             torn_files: Vec::from_iter(is_torn.then(|| path.into())),
             ..RestoreOutcome::default()
         };
-        let image = FileReader::new(view, ChunkCache::default(), content);
+        let image = SnapshotFileReader::new(view, ChunkCache::default(), content);
         Ok(Self { context, image, device, target: target.into(), outcome })
     }
 
@@ -108,7 +110,7 @@ impl DeviceRestore {
 
     /// Writes the image. After an error, the device may hold a part of it.
     #[env::boxed]
-    pub async fn run(self, progress: &Progress, cancel: &CancellationToken) -> Result<RestoreOutcome, RepoError> {
+    pub async fn run(self, progress: &RunProgress, cancel: &CancellationToken) -> Result<RestoreOutcome, RepoError> {
         let Self { context, mut image, mut device, target, outcome } = self;
         let write_error =
             |error: io::Error| RepoError::invalid(format!("cannot write to {}", target.display())).because(error);
@@ -118,10 +120,10 @@ impl DeviceRestore {
             let bytes = reading.await.ok_or_else(RepoError::cancelled)??;
             progress.bytes.add(bytes.len() as u64);
             let write = move || device.write_at(offset, &bytes).map(|()| device);
-            device = context.run(write).await.map_err(write_error)?;
+            device = context.run_blocking(write).await.map_err(write_error)?;
         }
 
-        context.run(move || device.sync()).await.map_err(write_error)?;
+        context.run_blocking(move || device.sync()).await.map_err(write_error)?;
         progress.files.add(1);
         Ok(outcome)
     }
@@ -131,7 +133,7 @@ impl DeviceRestore {
 /// `trusts_directories` is set.
 fn open_device(files: &dyn Files, path: &Path, trusts_directories: bool) -> io::Result<Box<dyn TargetDevice>> {
     let resolved_path = toctou_guard::resolve_device(files, path)?;
-    let [name] = &resolved_path.missing[..] else { return Err(io::ErrorKind::NotFound.into()) };
+    let [name] = &resolved_path.missing_names[..] else { return Err(io::ErrorKind::NotFound.into()) };
     if files.may_set_owner() && resolved_path.swap_risk != SwapRisk::Nobody && !trusts_directories {
         let reason = "another user could have swapped it for a different device. Name it by its path in /dev or, if \
                       nobody else is working there, add --trust-directories";

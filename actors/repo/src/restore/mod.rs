@@ -30,29 +30,29 @@ use tokio_util::sync::CancellationToken;
 
 use self::plan::{select, size_estimate};
 pub use self::{
-    attributes::{accounts::ACCOUNTS, privileges::Left},
+    attributes::{accounts::PASSWD_PATH, privileges::SkippedAttributes},
     delete::{DeletionOutcome, DeletionPlan, plan_deletion},
     device::{DeviceRestore, is_device_path},
     outcome::{
         RestoreOutcome,
         cloud_only::CloudOnlyItems,
-        limitations::{Affected, Limitations},
+        limitations::{AffectedEntries, TargetLimitations},
         older::OlderEntries,
     },
     plan::{
         hard_links::{HardLinks, LinkRelation},
-        select::Selection,
+        select::RestoreSelection,
         size_estimate::restore_size,
     },
-    superseded::{Superseded, Withdrawal, withdraw},
-    survey::{Continuation, journals::StaleJournal},
+    superseded::{SupersededEntry, WithdrawalOutcome, withdraw_superseded},
+    survey::{ContinuedRestore, journals::StaleJournal},
     target::data_dirs::DataDirGuard,
 };
-use crate::{context::Context, error::RepoError, index::Segments, progress::Progress, view::View};
+use crate::{context::RepoContext, error::RepoError, index::IndexSegments, progress::RunProgress, view::SnapshotView};
 
 /// The policy for entries that already exist in the target.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Overwrite {
+pub enum OverwritePolicy {
     /// Requires an empty or missing target.
     #[default]
     Refuse,
@@ -64,29 +64,29 @@ pub enum Overwrite {
     IfChanged,
     /// Compares the content of every file, and rewrites those that differ.
     Always,
-    /// Continues an unfinished restore. See [`Overwrite::continued`].
-    Continue(Continuation),
+    /// Continues an unfinished restore. See [`OverwritePolicy::continued`].
+    Continue(ContinuedRestore),
 }
 
-impl Overwrite {
-    fn may_keep(self) -> bool {
+impl OverwritePolicy {
+    fn may_keep_existing(self) -> bool {
         matches!(self, Self::Never | Self::IfNewer | Self::Continue(_))
     }
 
     /// Whether the existing entry is kept. An entry that a restore left unfinished never is.
-    fn keeps(self, existing: &Metadata, wanted: &Attributes) -> bool {
+    fn keeps_entry(self, existing: &Metadata, wanted: &Attributes) -> bool {
         if let Self::Continue(continuation) = self {
-            return continuation.keeps(existing, wanted);
+            return continuation.keeps_entry(existing, wanted);
         }
         let is_up_to_date = existing.mtime >= wanted.mtime;
-        !is_begun(existing) && (self == Self::Never || self == Self::IfNewer && is_up_to_date)
+        !has_unfinished_mode(existing) && (self == Self::Never || self == Self::IfNewer && is_up_to_date)
     }
 }
 
 const SETGID: u32 = 0o2000;
 
 /// Whether the entry's mode marks it as left unfinished by a restore.
-fn is_begun(existing: &Metadata) -> bool {
+fn has_unfinished_mode(existing: &Metadata) -> bool {
     match existing.kind {
         Kind::File => existing.mode == UNFINISHED_FILE_MODE,
         // A new directory inherits the setgid bit from its parent.
@@ -108,13 +108,13 @@ pub enum RestoreAction {
     Kept,
 }
 
-type Listener = dyn Fn(RestoreAction, &Path) + Send + Sync;
+type ActionCallback = dyn Fn(RestoreAction, &Path) + Send + Sync;
 
 /// A callback that receives the actions of a dry run.
 #[derive(Clone)]
-pub struct Listing(Arc<Listener>);
+pub struct RestoreListener(Arc<ActionCallback>);
 
-impl Listing {
+impl RestoreListener {
     /// Wraps `listener`, which may be called from any thread.
     pub fn new(listener: impl Fn(RestoreAction, &Path) + Send + Sync + 'static) -> Self {
         Self(Arc::new(listener))
@@ -125,7 +125,7 @@ impl Listing {
     }
 }
 
-impl fmt::Debug for Listing {
+impl fmt::Debug for RestoreListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Listing(..)")
     }
@@ -135,11 +135,11 @@ impl fmt::Debug for Listing {
 #[derive(Debug, Clone, Default)]
 pub struct RestoreOptions {
     /// The policy for existing entries. Entries that the snapshot lacks are not touched.
-    pub overwrite: Overwrite,
+    pub overwrite: OverwritePolicy,
     /// The part of the snapshot to restore.
-    pub selection: Selection,
+    pub selection: RestoreSelection,
     /// If set, actions are reported to this callback and nothing is written.
-    pub dry_run: Option<Listing>,
+    pub dry_run: Option<RestoreListener>,
     /// Whether to restore the stored user and group ids. Otherwise owners are mapped by name where possible,
     /// unless the list of accounts is restored too.
     pub numeric_owners: bool,
@@ -149,16 +149,16 @@ pub struct RestoreOptions {
     pub trust_directories: bool,
     /// Whether all users may enter a target that root creates for a whole snapshot. This suits the replacement of the
     /// machine that was backed up. On another machine, the owners' ids may belong to other people.
-    pub open_target: bool,
+    pub lets_all_enter_target: bool,
 }
 
 /// The source, target and settings of a restore.
 #[derive(Debug, Clone)]
-pub struct RestoreJob {
+pub struct RestoreRun {
     /// The commit object of the snapshot.
     pub snapshot: ObjectName,
     /// The index segments that locate its chunks.
-    pub segments: Segments,
+    pub segments: IndexSegments,
     /// None: everything, below `target` under its absolute path. Otherwise an
     /// absolute path in the snapshot: a directory's content goes directly into
     /// `target`, anything else becomes `target/<its name>`.
@@ -178,40 +178,49 @@ pub struct RestoreJob {
 
 /// Runs a restore. Failures of single files are listed in the outcome; an error means that the run was aborted.
 #[env::boxed]
-pub async fn restore(context: Context, run: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
-    restore_from(View::new(context, run.segments.clone()), run, progress).await
+pub async fn restore(
+    context: RepoContext,
+    run: RestoreRun,
+    progress: Arc<RunProgress>,
+) -> Result<RestoreOutcome, RepoError> {
+    restore_from_view(SnapshotView::new(context, run.segments.clone()), run, progress).await
 }
 
 /// Runs a restore as `restore` does. If it takes long, its total size is measured meanwhile and given to `progress`.
 #[env::boxed]
 pub async fn restore_with_total(
-    context: Context,
-    run: RestoreJob,
-    progress: Arc<Progress>,
+    context: RepoContext,
+    run: RestoreRun,
+    progress: Arc<RunProgress>,
 ) -> Result<RestoreOutcome, RepoError> {
-    let view = View::new(context, run.segments.clone());
-    let measuring = Box::pin(size_estimate::report(view.sibling(), run.clone(), progress.clone()));
+    let view = SnapshotView::new(context, run.segments.clone());
+    let measuring = Box::pin(size_estimate::report_total(view.sibling(), run.clone(), progress.clone()));
     tokio::select! {
         biased;
-        result = restore_from(view, run, progress) => result,
+        result = restore_from_view(view, run, progress) => result,
         never = measuring => match never {},
     }
 }
 
-async fn restore_from(view: View, run: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
+async fn restore_from_view(
+    view: SnapshotView,
+    run: RestoreRun,
+    progress: Arc<RunProgress>,
+) -> Result<RestoreOutcome, RepoError> {
     let cancel = run.cancel.clone();
     let ignores_case = view.context.files.system().ignores_case();
-    let selector = select::Chooser::new(&run.options.selection, run.path.as_deref(), &run.target, ignores_case)?;
+    let selector =
+        select::RestoreSelector::new(&run.options.selection, run.path.as_deref(), &run.target, ignores_case)?;
     let mut outcome = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = Box::pin(plan::run(view, run, selector.clone(), progress.clone())) => result,
+        result = Box::pin(plan::set_up_and_restore(view, run, selector.clone(), progress.clone())) => result,
     }?;
     outcome.problems.merge(outcome.limitations.problems.clone());
     outcome.has_excluded = selector.has_excluded();
     // A damaged directory may be the reason why a pattern matched nothing.
     if outcome.problems.count == 0 || !outcome.is_empty() {
-        selector.conclude(&progress)?;
+        selector.report_unmatched_patterns(&progress)?;
     }
     Ok(outcome)
 }

@@ -13,15 +13,15 @@ use protocol::format::content::Piece;
 use tokio::sync::mpsc;
 
 use super::{
-    plan::{Planner, batches::weight},
-    steps::{After, Loaded, Wave},
-    write::{self, Target, flush::Flusher, write_failures::WriteFailures},
+    plan::{BatchPlanner, batches::step_memory},
+    steps::{FollowUpStep, LoadedBatch, RestoreBatch},
+    write::{self, TargetWriter, flush::DiskFlusher, write_failures::WriteFailures},
 };
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
-    progress::Progress,
-    view::downloads::{Delivery, Downloads, PLAN_BYTES_MAX, batches_in_flight},
+    progress::RunProgress,
+    view::downloads::{BatchDelivery, PLAN_BYTES_MAX, PlannedDownloads, batches_in_flight},
 };
 
 /// The run's memory divided by that of one plan.
@@ -29,33 +29,41 @@ const PLANS_IN_BUDGET: usize = 8;
 /// The memory that a plan takes for each batch, entry and piece, apart from names, attributes and inline content.
 const ITEM_BYTES: usize = 400;
 
-type Plan = Vec<(Wave, Delivery)>;
+type DownloadPlan = Vec<(RestoreBatch, BatchDelivery)>;
 
 /// The parts of a restore that its stages share.
-pub struct Pipeline {
-    pub context: Context,
-    pub downloads: Downloads,
+pub struct RestorePipeline {
+    pub context: RepoContext,
+    pub downloads: PlannedDownloads,
     pub write_failures: Arc<WriteFailures>,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<RunProgress>,
     pub memory_bytes: usize,
 }
 
-impl Pipeline {
+impl RestorePipeline {
     /// Writes all batches. The caller finishes the target.
-    pub async fn run(self, planner: Box<Planner>, writer: Target) -> Result<(Target, Flusher), RepoError> {
+    pub async fn run(
+        self,
+        planner: Box<BatchPlanner>,
+        writer: TargetWriter,
+    ) -> Result<(TargetWriter, DiskFlusher), RepoError> {
         let (sender, receiver) = mpsc::channel(1);
         let planning = Box::pin(self.plan_all(planner, sender));
         let writing = Box::pin(self.write_all(receiver, writer));
         try_join(writing, planning).await.map(|(written, ())| written)
     }
 
-    async fn plan_all(&self, mut planner: Box<Planner>, plans: mpsc::Sender<Plan>) -> Result<(), RepoError> {
+    async fn plan_all(
+        &self,
+        mut planner: Box<BatchPlanner>,
+        plans: mpsc::Sender<DownloadPlan>,
+    ) -> Result<(), RepoError> {
         while let Ok(slot) = plans.reserve().await {
-            let batches = self.collect_waves(&mut planner).await?;
+            let batches = self.collect_batches(&mut planner).await?;
             if batches.is_empty() {
                 break;
             }
-            let chunks: Vec<_> = batches.iter().map(Wave::needed_chunks).collect();
+            let chunks: Vec<_> = batches.iter().map(RestoreBatch::needed_chunks).collect();
             let deliveries = self.downloads.plan(&chunks).await?;
             slot.send(batches.into_iter().zip(deliveries).collect());
         }
@@ -63,14 +71,14 @@ impl Pipeline {
     }
 
     /// Collects the batches of one plan.
-    async fn collect_waves(&self, planner: &mut Planner) -> Result<Vec<Wave>, RepoError> {
+    async fn collect_batches(&self, planner: &mut BatchPlanner) -> Result<Vec<RestoreBatch>, RepoError> {
         let memory_max = probe::limit(Limit::PlanItems, self.memory_bytes / PLANS_IN_BUDGET / ITEM_BYTES) * ITEM_BYTES;
         let mut batches = Vec::new();
         let mut memory = 0;
         let mut content_bytes = 0;
         while memory < memory_max && content_bytes < PLAN_BYTES_MAX as u64 {
-            let Some(batch) = planner.next().await? else { break };
-            memory += memory_of(&batch);
+            let Some(batch) = planner.next_batch().await? else { break };
+            memory += estimated_memory(&batch);
             content_bytes += batch
                 .pieces()
                 .filter(|file_piece| !file_piece.is_hole())
@@ -90,56 +98,56 @@ impl Pipeline {
 
     async fn write_all(
         &self,
-        mut plans: mpsc::Receiver<Plan>,
-        mut writer: Target,
-    ) -> Result<(Target, Flusher), RepoError> {
+        mut plans: mpsc::Receiver<DownloadPlan>,
+        mut writer: TargetWriter,
+    ) -> Result<(TargetWriter, DiskFlusher), RepoError> {
         let planned = stream::poll_fn(|context| plans.poll_recv(context)).flat_map(stream::iter);
-        let admitted = planned.then(|(batch, delivery)| async { (self.admit(batch).await, delivery) });
+        let admitted = planned.then(|(batch, delivery)| async { (self.drop_unwritable_files(batch).await, delivery) });
         let mut loads = admitted
-            .map(|(batch, delivery)| self.load(batch, delivery))
+            .map(|(batch, delivery)| self.fetch_chunks(batch, delivery))
             .buffered(batches_in_flight(&self.context))
             .boxed();
 
-        let mut flusher = Flusher::default();
+        let mut flusher = DiskFlusher::default();
         let mut next_loaded = loads.try_next().await?;
         while let Some(loaded) = next_loaded.take() {
-            let has_files = !loaded.wave.parts.is_empty();
-            let writing = write::write(&self.context, writer, loaded, &self.progress);
+            let has_files = !loaded.batch.parts.is_empty();
+            let writing = write::write_batch(&self.context, writer, loaded, &self.progress);
             // The next batches are fetched while this one is written.
             (writer, next_loaded) = try_join(writing, loads.try_next()).await?;
             if has_files {
-                flusher.wave_written(&self.context, &writer.disks);
+                flusher.record_written_batch(&self.context, &writer.disks);
             }
         }
         Ok((writer, flusher))
     }
 
     /// Removes the files for which the target has turned out to have no space since the batch was planned.
-    async fn admit(&self, mut batch: Wave) -> Wave {
-        self.write_failures.drop_given_up(&mut batch);
+    async fn drop_unwritable_files(&self, mut batch: RestoreBatch) -> RestoreBatch {
+        self.write_failures.drop_abandoned_parts(&mut batch);
         if !self.write_failures.has_refusals() {
             return batch;
         }
         let write_failures = self.write_failures.clone();
         let leave_out = move || {
-            write_failures.leave_out(&mut batch);
+            write_failures.drop_files_without_space(&mut batch);
             batch
         };
-        self.context.run(leave_out).await
+        self.context.run_blocking(leave_out).await
     }
 
-    async fn load(&self, batch: Wave, delivery: Delivery) -> Result<Loaded, RepoError> {
-        let fetched = self.downloads.load(delivery, &batch.needed_chunks()).await?;
-        Ok(Loaded { wave: batch, fetched })
+    async fn fetch_chunks(&self, batch: RestoreBatch, delivery: BatchDelivery) -> Result<LoadedBatch, RepoError> {
+        let fetched = self.downloads.fetch_batch(delivery, &batch.needed_chunks()).await?;
+        Ok(LoadedBatch { batch, fetched })
     }
 }
 
 /// Estimates the memory that a batch takes while it waits in a plan.
-fn memory_of(batch: &Wave) -> usize {
-    let parts = batch.parts.iter().map(|planned| weight(&planned.destination.path, &planned.part.attributes));
-    let steps = batch.after.iter().map(|step| match step {
-        After::HardLink(destination, link) => weight(&destination.path, &link.attributes),
-        After::Leave(_, path, attributes) => weight(path, attributes),
+fn estimated_memory(batch: &RestoreBatch) -> usize {
+    let parts = batch.parts.iter().map(|planned| step_memory(&planned.destination.path, &planned.part.attributes));
+    let steps = batch.follow_ups.iter().map(|step| match step {
+        FollowUpStep::HardLink(destination, link) => step_memory(&destination.path, &link.attributes),
+        FollowUpStep::FinishDirectory(_, path, attributes) => step_memory(path, attributes),
     });
     let pieces =
         batch.pieces().map(|file_piece| if let Piece::Bytes(inline) = &file_piece.piece { inline.0.len() } else { 0 });

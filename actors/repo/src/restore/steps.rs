@@ -5,90 +5,90 @@ use std::sync::Arc;
 
 use env::files::{Attributes, Directory, Kind, LinkKind, Metadata};
 use protocol::{
-    format::{chunk::ChunkRef, content::Piece, tree::What},
+    format::{chunk::ChunkRef, content::Piece, tree::EntryContent},
     path::PathBuf,
 };
 
 use super::{
     RestoreOutcome,
-    plan::{hard_links::First, select::Verdict},
-    target::destination::Destination,
-    write::resumable::PartialFile,
+    plan::{hard_links::LinkSource, select::SelectionVerdict},
+    target::destination::EntryDestination,
+    write::resumable::ResumableFile,
 };
-use crate::{error::RepoError, view::fetch::Fetched};
+use crate::{error::RepoError, view::fetch::FetchedChunks};
 
 /// One step of restoring, in the order of the walk.
-pub enum Step {
+pub enum RestoreStep {
     /// Go into a directory, and make it if it is not there. The verdict says whether it is selected itself.
-    Enter(PathBuf, Attributes, Verdict),
+    Enter(PathBuf, Attributes, SelectionVerdict),
     /// Make a symbolic link, pipe, socket or device.
-    Make(PathBuf, What, Option<LinkKind>, Attributes, Option<Arc<First>>),
+    CreateSpecial(PathBuf, EntryContent, Option<LinkKind>, Attributes, Option<Arc<LinkSource>>),
     /// Write a file, or a part of it.
-    Part(PathBuf, Part),
+    WritePart(PathBuf, FilePart),
     /// Create a hard link to an earlier entry.
-    HardLink(PathBuf, HardLink),
+    HardLink(PathBuf, PlannedHardLink),
     /// The directory that was entered last ends: set its attributes.
     Leave(Attributes),
 }
 
 /// A hard link to an earlier entry.
-pub struct HardLink {
-    pub first: Arc<First>,
+pub struct PlannedHardLink {
+    pub source: Arc<LinkSource>,
     pub attributes: Attributes,
     /// The length of the file, or 0 for another kind of entry.
     pub len: u64,
 }
 
 /// A file, or the part of it that is in this batch.
-pub struct Part {
+pub struct FilePart {
     /// Set if later entries will be hard links to this file.
-    pub first_name: Option<Arc<First>>,
+    pub link_source: Option<Arc<LinkSource>>,
     pub attributes: Attributes,
     /// The link count at the time of the backup.
-    pub links: u64,
+    pub link_count: u64,
     /// The length of the whole file.
-    pub len: u64,
+    pub file_len: u64,
     /// Whether it is the image of a block device, whose zeros become holes.
     pub is_image: bool,
     /// Its pieces in this batch.
-    pub pieces: Vec<PieceAt>,
+    pub pieces: Vec<FilePiece>,
     /// Whether this is its first part.
-    pub first: bool,
+    pub is_first: bool,
     /// Whether this is its last part.
-    pub last: bool,
+    pub is_last: bool,
     /// The error that made the rest of its pieces unreadable.
-    pub damaged: Option<RepoError>,
+    pub read_error: Option<RepoError>,
 }
 
 /// A part that is to be written.
 pub struct PlannedPart {
-    pub destination: Destination,
+    pub destination: EntryDestination,
     pub target_state: TargetState,
     /// The temporary file of an interrupted restore. Only that of the first part is written to.
-    pub partial: Option<Arc<PartialFile>>,
-    pub part: Part,
+    pub resumable: Option<Arc<ResumableFile>>,
+    pub part: FilePart,
 }
 
 /// A step that runs after the files of a batch are written.
-pub enum After {
+pub enum FollowUpStep {
     /// Create a hard link to an earlier entry.
-    HardLink(Destination, HardLink),
+    HardLink(EntryDestination, PlannedHardLink),
     /// Set the attributes of a finished directory. The path is for error messages.
-    Leave(Arc<dyn Directory>, PathBuf, Attributes),
+    FinishDirectory(Arc<dyn Directory>, PathBuf, Attributes),
 }
 
 /// A piece with its offset in the file. It is never a `Piece::List`.
 #[derive(Debug, Clone)]
-pub struct PieceAt {
+pub struct FilePiece {
     pub offset: u64,
     pub piece: Piece,
     /// Whether the existing file has the same bytes at this offset.
-    pub same: bool,
+    pub is_unchanged: bool,
     /// Whether the temporary file of an interrupted restore has them.
     pub is_resumed: bool,
 }
 
-impl PieceAt {
+impl FilePiece {
     /// Whether nothing has to be written for it.
     pub fn is_hole(&self) -> bool {
         matches!(self.piece, Piece::Hole(_))
@@ -101,41 +101,41 @@ pub enum TargetState {
     /// Nothing.
     New,
     /// An entry other than a regular file.
-    Replace(Kind),
+    OtherKind(Kind),
     /// A file: it is replaced if it differs.
-    Amend(Box<Metadata>),
+    ExistingFile(Box<Metadata>),
 }
 
 /// The output of the walk for one batch.
 #[derive(Default)]
-pub struct Walked {
-    pub steps: Vec<Step>,
+pub struct WalkedBatch {
+    pub steps: Vec<RestoreStep>,
     /// The problems and skipped attributes that the walk found.
     pub outcome: RestoreOutcome,
     /// Whether this is the last batch.
-    pub last: bool,
+    pub is_last: bool,
 }
 
 /// A batch of files that are fetched and written together.
 #[derive(Default)]
-pub struct Wave {
+pub struct RestoreBatch {
     /// Only the first part can continue a file from the previous batch, and only the last can be unfinished.
     pub parts: Vec<PlannedPart>,
     /// Hard links and directory attributes, applied after the parts are written.
-    pub after: Vec<After>,
+    pub follow_ups: Vec<FollowUpStep>,
     /// The batch's totals so far.
     pub outcome: RestoreOutcome,
 }
 
-impl Wave {
-    pub fn pieces(&self) -> impl Iterator<Item = &PieceAt> {
+impl RestoreBatch {
+    pub fn pieces(&self) -> impl Iterator<Item = &FilePiece> {
         self.parts.iter().flat_map(|planned| &planned.part.pieces)
     }
 
     /// The chunks that the target does not have.
     pub fn needed_chunks(&self) -> Vec<ChunkRef> {
-        let chunk = |file_piece: &PieceAt| match file_piece.piece {
-            Piece::Chunk(reference) if !file_piece.same && !file_piece.is_resumed => Some(reference),
+        let chunk = |file_piece: &FilePiece| match file_piece.piece {
+            Piece::Chunk(reference) if !file_piece.is_unchanged && !file_piece.is_resumed => Some(reference),
             _ => None,
         };
         self.pieces().filter_map(chunk).collect()
@@ -143,7 +143,7 @@ impl Wave {
 }
 
 /// A batch whose chunks were fetched.
-pub struct Loaded {
-    pub wave: Wave,
-    pub fetched: Fetched,
+pub struct LoadedBatch {
+    pub batch: RestoreBatch,
+    pub fetched: FetchedChunks,
 }

@@ -10,25 +10,25 @@ use env::{
     files::{Directory, FileTime, Kind, Metadata, Name},
 };
 use protocol::{
-    format::tree::What,
+    format::tree::EntryContent,
     path::{Path, PathBuf},
 };
 
 use super::{
-    Overwrite,
-    plan::batches::kind_of,
+    OverwritePolicy,
+    plan::batches::restorable_kind,
     survey::is_same_time,
-    target::{destination, read_only::Unlocked},
+    target::{destination, read_only::TemporarilyWritable},
 };
-use crate::{diff::Change, last_state::journals, problems::Problems};
+use crate::{diff::PathChange, last_state::journal_paths_of, problems::FileProblems};
 
 /// An entry of an older snapshot that a newer one lacks, or has in another version.
 #[derive(Debug, Clone)]
-pub struct Superseded {
+pub struct SupersededEntry {
     /// Its path in the snapshots.
     path: PathBuf,
     /// Its path below the target.
-    restored: PathBuf,
+    restored_path: PathBuf,
     kind: Kind,
     len: u64,
     mtime: FileTime,
@@ -36,39 +36,39 @@ pub struct Superseded {
     has_successor: bool,
 }
 
-/// The result of [`withdraw`].
+/// The result of [`withdraw_superseded`].
 #[derive(Debug, Default)]
-pub struct Withdrawal {
+pub struct WithdrawalOutcome {
     /// The paths in the snapshots of the entries that a restore has to replace.
     pub outdated: Vec<PathBuf>,
     /// The number of entries that were removed.
     pub removed: u64,
     /// The entries that could not be removed.
-    pub problems: Problems,
+    pub problems: FileProblems,
 }
 
-impl Superseded {
+impl SupersededEntry {
     /// The older side of a change, which was restored to `restored_path` below the target. A directory that stays is
     /// `None`.
-    pub fn of(change: &Change<'_>, restored_path: &Path) -> Option<Self> {
+    pub fn of(change: &PathChange<'_>, restored_path: &Path) -> Option<Self> {
         let before = change.before?;
-        let kind = kind_of(&before.what)?;
-        let stays_directory = change.after.map(|after| matches!(after.what, What::Directory { .. }));
+        let kind = restorable_kind(&before.what)?;
+        let stays_directory = change.after.map(|after| matches!(after.what, EntryContent::Directory { .. }));
         if kind == Kind::Directory && stays_directory == Some(true) {
             return None;
         }
         Some(Self {
             path: change.path.into(),
-            restored: restored_path.into(),
+            restored_path: restored_path.into(),
             kind,
-            len: if let What::File { len, .. } = before.what { len } else { 0 },
+            len: if let EntryContent::File { len, .. } = before.what { len } else { 0 },
             mtime: before.attributes.mtime,
             has_successor: kind != Kind::Directory && stays_directory == Some(false),
         })
     }
 
     /// Whether an existing entry is this version. A power failure may have cut it.
-    fn is(&self, existing: &Metadata) -> bool {
+    fn matches_existing(&self, existing: &Metadata) -> bool {
         match existing.kind {
             kind if kind != self.kind => false,
             Kind::Directory => true,
@@ -80,31 +80,41 @@ impl Superseded {
 
 /// Removes the entries that have no newer version, and returns those that have one. `entries` are in path order, and
 /// `overwrite` is the policy of a restore that continues the earlier run. Blocks.
-pub fn withdraw(files: &dyn Files, target: &Path, overwrite: Overwrite, entries: Vec<Superseded>) -> Withdrawal {
-    let mut withdrawal = Withdrawal::default();
+pub fn withdraw_superseded(
+    files: &dyn Files,
+    target: &Path,
+    overwrite: OverwritePolicy,
+    entries: Vec<SupersededEntry>,
+) -> WithdrawalOutcome {
+    let mut withdrawal = WithdrawalOutcome::default();
     // The restore reports a target that cannot be opened.
     let Ok(root) = files.directory(target) else { return withdrawal };
     let in_use = databases_in_use(&root, &entries);
     // In reverse order, the contents of a directory are removed before it.
     for entry in entries.into_iter().rev() {
-        let Ok((parent, name)) = destination::parent_below(root.clone(), &entry.restored) else { continue };
-        if !parent.stat(name).is_ok_and(|existing| entry.is(&existing) && overwrite.may_have_made(&existing)) {
+        let Ok((parent, name)) = destination::open_parent_below(root.clone(), &entry.restored_path) else { continue };
+        if !parent
+            .stat(name)
+            .is_ok_and(|existing| entry.matches_existing(&existing) && overwrite.may_be_from_earlier_run(&existing))
+        {
             continue;
         }
-        if in_use.iter().any(|database| entry.restored == *database || journals(database).contains(&entry.restored)) {
+        if in_use.iter().any(|database| {
+            entry.restored_path == *database || journal_paths_of(database).contains(&entry.restored_path)
+        }) {
             continue;
         }
         if entry.has_successor {
             withdrawal.outdated.push(entry.path);
             continue;
         }
-        match remove(&parent, name) {
+        match remove_even_if_read_only(&parent, name) {
             Ok(()) => withdrawal.removed += 1,
             // It has files of the user's.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
             Err(error) => {
                 let reason = format!("it comes from an older snapshot, and cannot be removed: {error}");
-                withdrawal.problems.add(&target.join(&entry.restored), reason);
+                withdrawal.problems.add(&target.join(&entry.restored_path), reason);
             }
         }
     }
@@ -112,23 +122,25 @@ pub fn withdraw(files: &dyn Files, target: &Path, overwrite: Overwrite, entries:
 }
 
 /// The files beside which a program has written a journal. Their edits may be there, although they look untouched.
-fn databases_in_use(root: &Arc<dyn Directory>, entries: &[Superseded]) -> Vec<PathBuf> {
-    let by_path: BTreeMap<&Path, &Superseded> = entries.iter().map(|entry| (&*entry.restored, entry)).collect();
+fn databases_in_use(root: &Arc<dyn Directory>, entries: &[SupersededEntry]) -> Vec<PathBuf> {
+    let by_path: BTreeMap<&Path, &SupersededEntry> =
+        entries.iter().map(|entry| (&*entry.restored_path, entry)).collect();
     let was_written_by_program = |journal: &PathBuf| {
         let existing = destination::stat_below(root.clone(), journal);
-        existing.is_ok_and(|existing| by_path.get(&**journal).is_none_or(|restored| !restored.is(&existing)))
+        existing
+            .is_ok_and(|existing| by_path.get(&**journal).is_none_or(|restored| !restored.matches_existing(&existing)))
     };
     let files = entries.iter().filter(|entry| entry.kind == Kind::File);
     files
-        .filter(|file| journals(&file.restored).iter().any(was_written_by_program))
-        .map(|file| file.restored.clone())
+        .filter(|file| journal_paths_of(&file.restored_path).iter().any(was_written_by_program))
+        .map(|file| file.restored_path.clone())
         .collect()
 }
 
-fn remove(parent: &Arc<dyn Directory>, name: Name<'_>) -> io::Result<()> {
+fn remove_even_if_read_only(parent: &Arc<dyn Directory>, name: Name<'_>) -> io::Result<()> {
     match parent.remove(name) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            let _unlocked = Unlocked::new(parent);
+            let _unlocked = TemporarilyWritable::new(parent);
             parent.remove(name)
         }
         removed => removed,

@@ -18,14 +18,14 @@ use protocol::{
     path::{Component, OsStrExt as _, OsString, Path, PathBuf},
 };
 
-use super::{Overwrite, attributes::privileges::Rights, target::destination};
+use super::{OverwritePolicy, attributes::privileges::RestoreRights, target::destination};
 
 /// The reason why a directory does not get the snapshot's owner and permissions.
-const RENAMED: &str = "its content was restored, but it keeps its owner and permissions, because another user could \
+const MAY_BE_SWAPPED: &str = "its content was restored, but it keeps its owner and permissions, because another user could \
                        have swapped it for a different directory. If nobody else is working there, restore again with \
                        --trust-directories";
 /// The reason why nothing is restored into a directory.
-const OPEN: &str = "it is open to more users than in the snapshot, and another user could have swapped it for a \
+const TOO_PERMISSIVE: &str = "it is open to more users than in the snapshot, and another user could have swapped it for a \
                     different directory. If nobody else is working there, restore again with --trust-directories";
 /// The limit on symbolic links in one path resolution, as in Linux.
 const LINKS_MAX: usize = 40;
@@ -42,31 +42,30 @@ pub enum SwapRisk {
 #[derive(Debug, Clone, Copy)]
 pub struct EntrySwapRisk {
     /// The risk that applies to every entry.
-    pub all: SwapRisk,
+    pub for_every_entry: SwapRisk,
     /// Whether other users can create entries and swap their own, as in /tmp.
-    sticky: bool,
+    is_sticky: bool,
 }
 
 impl EntrySwapRisk {
     /// Only root can swap entries.
-    pub const NOBODY: Self = Self { all: SwapRisk::Nobody, sticky: false };
+    pub const NOBODY: Self = Self { for_every_entry: SwapRisk::Nobody, is_sticky: false };
     /// The worst case, also assumed if the risk is unknown.
-    pub const SEVERAL: Self = Self { all: SwapRisk::Several, sticky: false };
+    pub const SEVERAL: Self = Self { for_every_entry: SwapRisk::Several, is_sticky: false };
 
     /// The risk inside a subdirectory that this process creates.
-    pub fn made(self) -> Self {
-        Self { sticky: false, ..self }
+    pub fn inside_new_directory(self) -> Self {
+        Self { is_sticky: false, ..self }
     }
 
     /// The risk for an existing entry.
-    pub fn of(self, existing: &Metadata) -> SwapRisk {
-        if self.sticky { self.all.and(existing.uid) } else { self.all }
+    pub fn for_entry(self, existing: &Metadata) -> SwapRisk {
+        if self.is_sticky { self.for_every_entry.with_user(existing.uid) } else { self.for_every_entry }
     }
 }
 
 impl SwapRisk {
-    /// Adds a user to the set.
-    fn and(self, user: u32) -> Self {
+    fn with_user(self, user: u32) -> Self {
         match self {
             _ if user == 0 => self,
             Self::Nobody => Self::One(user),
@@ -77,28 +76,29 @@ impl SwapRisk {
 
     /// The risk inside `directory`, whose own risk is `self`. Call it before `restrict_until_finished` restricts the
     /// directory.
-    pub fn within(self, directory: &dyn Directory, existing: &Metadata) -> EntrySwapRisk {
+    pub fn for_entries_of(self, directory: &dyn Directory, existing: &Metadata) -> EntrySwapRisk {
         const STICKY: u32 = 0o1000;
         // In a shared directory, others can swap every entry, unless the sticky bit restricts them to their own.
-        match (existing.is_shared(|| directory.xattrs()), existing.mode & STICKY != 0) {
+        match (existing.is_writable_by_others(|| directory.xattrs()), existing.mode & STICKY != 0) {
             (true, false) => EntrySwapRisk::SEVERAL,
-            (sticky, _) => EntrySwapRisk { all: self.and(existing.uid), sticky },
+            (sticky, _) => EntrySwapRisk { for_every_entry: self.with_user(existing.uid), is_sticky: sticky },
         }
     }
 
     /// Returns the attributes that a directory keeps because `must_stay` is set or it may have been swapped, or
     /// `None` if it gets `wanted`. Fails if keeping them would expose the restored files to other users.
-    pub fn keep(
+    pub fn decide_kept_attributes(
         self,
         directory: &dyn Directory,
-        rights: &Rights,
+        rights: &RestoreRights,
         wanted: &Attributes,
         path: &Path,
         must_stay: bool,
-    ) -> io::Result<Option<Kept>> {
+    ) -> io::Result<Option<KeptAttributes>> {
         let existing = directory.metadata()?;
-        let keep_current = |problem| Ok(Some(Kept { attributes: attributes(directory, &existing, rights)?, problem }));
-        let is_guarded = rights.all && !rights.trusts_directories && self != Self::Nobody;
+        let keep_current =
+            |problem| Ok(Some(KeptAttributes { attributes: read_attributes(directory, &existing, rights)?, problem }));
+        let is_guarded = rights.is_root && !rights.trusts_directories && self != Self::Nobody;
         let owner = match wanted.owner {
             Some((owner, _)) if is_guarded => owner,
             _ => return if must_stay { keep_current(None) } else { Ok(None) },
@@ -106,10 +106,10 @@ impl SwapRisk {
 
         let only_owner_can_swap = self == Self::One(existing.uid) && owner == existing.uid;
         // Its owner could forge the marker, so it counts only on a directory of this process.
-        let is_own_unfinished = super::is_begun(&existing) && existing.uid == rights.own.0;
+        let is_own_unfinished = super::has_unfinished_mode(&existing) && existing.uid == rights.own_ids.0;
         let is_swap_harmless = only_owner_can_swap
-            || has_access_of(directory, rights, &existing, wanted)?
-            || is_own_unfinished && is_begun_at(directory, path)?;
+            || has_wanted_access(directory, rights, &existing, wanted)?
+            || is_own_unfinished && has_unfinished_marker(directory, path)?;
         if is_swap_harmless {
             return if must_stay { keep_current(None) } else { Ok(None) };
         }
@@ -125,16 +125,16 @@ impl SwapRisk {
         }
         let is_more_permissive = existing.mode & !wanted.mode & 0o077 != 0;
         if !must_stay && is_more_permissive {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, OPEN));
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, TOO_PERMISSIVE));
         }
-        keep_current((!must_stay).then_some(RENAMED))
+        keep_current((!must_stay).then_some(MAY_BE_SWAPPED))
     }
 }
 
 /// Whether a directory has the `wanted` attributes, except for its mtime, which follows its entries.
-pub fn has_access_of(
+pub fn has_wanted_access(
     directory: &dyn Directory,
-    rights: &Rights,
+    rights: &RestoreRights,
     existing: &Metadata,
     wanted: &Attributes,
 ) -> io::Result<bool> {
@@ -143,49 +143,54 @@ pub fn has_access_of(
 
 /// As root, sets the attributes of an empty directory before it is filled. Errors are reported when the attributes are
 /// set again at the end.
-pub fn set_attributes_early(directory: &dyn Directory, rights: &Rights, wanted: &Attributes) {
-    if rights.all
+pub fn set_attributes_early(directory: &dyn Directory, rights: &RestoreRights, wanted: &Attributes) {
+    if rights.is_root
         && let Ok(existing) = directory.metadata()
     {
-        let _ =
-            destination::adjust(directory, rights, &existing, &Attributes { mtime: existing.mtime, ..wanted.clone() });
+        let _ = destination::set_attributes_if_different(
+            directory,
+            rights,
+            &existing,
+            &Attributes { mtime: existing.mtime, ..wanted.clone() },
+        );
     }
 }
 
 /// Removes group and other permissions that `wanted` lacks, before the directory is filled, and marks it as unfinished.
 /// Additional permissions and a new owner are set only at the end, because that owner could otherwise swap root's
 /// directories for their own during the restore.
-pub fn close(directory: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
+pub fn restrict_until_finished(directory: &dyn Directory, rights: &RestoreRights, wanted: &Attributes, path: &Path) {
     let Ok(existing) = directory.metadata() else { return };
-    if !rights.all {
+    if !rights.is_root {
         return;
     }
     let Some((uid, gid)) = wanted.owner else { return };
-    if has_access_of(directory, rights, &existing, wanted).unwrap_or(false) {
+    if has_wanted_access(directory, rights, &existing, wanted).unwrap_or(false) {
         return;
     }
 
-    let Ok(mut current) = attributes(directory, &existing, rights) else { return };
-    let owner = if existing.uid == uid { uid } else { rights.own.0 };
+    let Ok(mut current) = read_attributes(directory, &existing, rights) else { return };
+    let owner = if existing.uid == uid { uid } else { rights.own_ids.0 };
     let mut mode = existing.mode & (wanted.mode | !0o077);
     if existing.gid != gid || access_list(&current.xattrs) != access_list(&wanted.xattrs) {
         // The group bits apply to a different group, or are the mask of a different ACL.
         mode &= !0o070;
     }
-    current.xattrs.retain(|xattr| xattr.name.0 != BEGUN_AT);
-    current.xattrs.push(begun_at(path));
+    current.xattrs.retain(|xattr| xattr.name.0 != UNFINISHED_XATTR);
+    current.xattrs.push(unfinished_marker(path));
     let _ = directory.set_attributes(&Attributes { mode, owner: Some((owner, existing.gid)), ..current });
 }
 
 /// Whether the overwrite policy keeps a directory's attributes. It never does if a restore left it unfinished.
 pub fn keeps_attributes(
-    overwrite: Overwrite,
+    overwrite: OverwritePolicy,
     directory: &dyn Directory,
-    rights: &Rights,
+    rights: &RestoreRights,
     (existing, wanted): (&Metadata, &Attributes),
     path: &Path,
 ) -> bool {
-    overwrite.keeps(existing, wanted) && !(rights.all && is_begun_at(directory, path).unwrap_or(false))
+    overwrite.keeps_entry(existing, wanted)
+        && !(rights.is_root && has_unfinished_marker(directory, path).unwrap_or(false))
 }
 
 /// Warns if a directory that was private in the snapshot keeps permissions that let others in. Files often rely on their
@@ -203,31 +208,37 @@ pub fn warn_if_exposed(existing: &Metadata, wanted: &Attributes, path: &Path) {
 }
 
 /// The attributes that a directory keeps instead of the snapshot's.
-pub struct Kept {
+pub struct KeptAttributes {
     pub attributes: Attributes,
     /// The problem to report, if any.
     pub problem: Option<&'static str>,
 }
 
-impl Kept {
+impl KeptAttributes {
     /// The attributes of an existing directory that only leads to the selected entries. `None` if a restore has left it
     /// unfinished, so that it gets those of the snapshot.
-    pub fn on_the_way(
+    pub fn for_ancestor(
         directory: &dyn Directory,
-        rights: &Rights,
+        rights: &RestoreRights,
         existing: &Metadata,
         path: &Path,
     ) -> io::Result<Option<Self>> {
-        if super::is_begun(existing) || rights.all && is_begun_at(directory, path).unwrap_or(false) {
+        if super::has_unfinished_mode(existing)
+            || rights.is_root && has_unfinished_marker(directory, path).unwrap_or(false)
+        {
             return Ok(None);
         }
-        Ok(Some(Self { attributes: attributes(directory, existing, rights)?, problem: None }))
+        Ok(Some(Self { attributes: read_attributes(directory, existing, rights)?, problem: None }))
     }
 }
 
 /// Reads the current attributes of a directory.
-pub fn attributes(directory: &dyn Directory, existing: &Metadata, rights: &Rights) -> io::Result<Attributes> {
-    let owner = rights.all.then_some((existing.uid, existing.gid));
+pub fn read_attributes(
+    directory: &dyn Directory,
+    existing: &Metadata,
+    rights: &RestoreRights,
+) -> io::Result<Attributes> {
+    let owner = rights.is_root.then_some((existing.uid, existing.gid));
     Ok(Attributes {
         kind: existing.kind,
         mode: existing.mode,
@@ -240,22 +251,22 @@ pub fn attributes(directory: &dyn Directory, existing: &Metadata, rights: &Right
 }
 
 /// Hashes the normalized path.
-fn mark(path: &Path) -> String {
+fn path_hash(path: &Path) -> String {
     destination::short_hash(&path.components().collect::<PathBuf>())
 }
 
 /// The extended attribute that marks an unfinished directory with the hash of its path, to detect swaps. The owner
 /// could forge it, so the swap check trusts it only on directories that this process owns.
-pub const BEGUN_AT: &[u8] = b"user.nuthatch.begun";
+pub const UNFINISHED_XATTR: &[u8] = b"user.nuthatch.begun";
 
-fn begun_at(path: &Path) -> Xattr {
-    Xattr { name: Blob(BEGUN_AT.to_vec()), value: Blob(mark(path).into()) }
+fn unfinished_marker(path: &Path) -> Xattr {
+    Xattr { name: Blob(UNFINISHED_XATTR.to_vec()), value: Blob(path_hash(path).into()) }
 }
 
 /// Marks a new directory as unfinished at `path`.
-pub fn begin_at(directory: &dyn Directory, path: &Path) {
+pub fn mark_unfinished(directory: &dyn Directory, path: &Path) {
     let mtime = FileTime { secs: 0, nanos: 0 };
-    let xattrs = vec![begun_at(path)];
+    let xattrs = vec![unfinished_marker(path)];
     // Without the marker, the next restore refuses to change the directory's owner.
     let _ = directory.set_attributes(&Attributes {
         kind: Kind::Directory,
@@ -269,55 +280,58 @@ pub fn begin_at(directory: &dyn Directory, path: &Path) {
 }
 
 /// Whether the directory's mode or marker shows that a restore left it unfinished.
-pub fn is_begun(directory: &dyn Directory, existing: &Metadata, path: &Path) -> bool {
-    super::is_begun(existing) || is_begun_at(directory, path).unwrap_or(false)
+pub fn is_left_unfinished(directory: &dyn Directory, existing: &Metadata, path: &Path) -> bool {
+    super::has_unfinished_mode(existing) || has_unfinished_marker(directory, path).unwrap_or(false)
 }
 
 /// Whether the directory has the `UNFINISHED_XATTR` marker for this path.
-fn is_begun_at(directory: &dyn Directory, path: &Path) -> io::Result<bool> {
-    let expected_hash = mark(path);
-    Ok(directory.xattrs()?.iter().any(|xattr| xattr.name.0 == BEGUN_AT && xattr.value.0 == expected_hash.as_bytes()))
+fn has_unfinished_marker(directory: &dyn Directory, path: &Path) -> io::Result<bool> {
+    let expected_hash = path_hash(path);
+    Ok(directory
+        .xattrs()?
+        .iter()
+        .any(|xattr| xattr.name.0 == UNFINISHED_XATTR && xattr.value.0 == expected_hash.as_bytes()))
 }
 
 /// A path, resolved as far as it exists.
-pub struct Way {
+pub struct ResolvedPath {
     /// The deepest existing directory.
     pub directory: Arc<dyn Directory>,
     /// The users who could swap its entries.
-    pub within: EntrySwapRisk,
+    pub entry_swap_risk: EntrySwapRisk,
     /// The users who could swap the directory itself.
     pub swap_risk: SwapRisk,
     /// The remaining components, which do not exist.
-    pub missing: Vec<OsString>,
+    pub missing_names: Vec<OsString>,
 }
 
 /// Resolves an absolute path one component at a time, refusing untrusted symbolic links.
-pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
+pub fn resolve_trusted(files: &dyn Files, path: &Path) -> io::Result<ResolvedPath> {
     resolve_up_to(files, path, None)
 }
 
-/// Like [`resolve`], for the path of a block device. The device's name is then the only one in `missing_names`, and
+/// Like [`resolve_trusted`], for the path of a block device. The device's name is then the only one in `missing_names`, and
 /// `swap_risk` is its own.
-pub fn resolve_device(files: &dyn Files, path: &Path) -> io::Result<Way> {
+pub fn resolve_device(files: &dyn Files, path: &Path) -> io::Result<ResolvedPath> {
     resolve_up_to(files, path, Some(Kind::BlockDevice))
 }
 
 /// Resolves a path, except for a last component of the kind `last_kind`.
-fn resolve_up_to(files: &dyn Files, path: &Path, last_kind: Option<Kind>) -> io::Result<Way> {
+fn resolve_up_to(files: &dyn Files, path: &Path, last_kind: Option<Kind>) -> io::Result<ResolvedPath> {
     let mut stack: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
-    let mut names = split(path);
+    let mut names = split_components(path);
     let mut links_followed = 0;
     let mut resolved = PathBuf::new();
     loop {
         let Some((directory, swap_risk, entry_swap_risk)) = stack.last().cloned() else {
             let root = files.directory("/".as_ref())?;
-            let entry_swap_risk = SwapRisk::Nobody.within(&*root, &root.metadata()?);
+            let entry_swap_risk = SwapRisk::Nobody.for_entries_of(&*root, &root.metadata()?);
             stack.push((root, SwapRisk::Nobody, entry_swap_risk));
             continue;
         };
 
         let Some(name) = names.pop_front() else {
-            return Ok(Way { directory, within: entry_swap_risk, swap_risk, missing: Vec::new() });
+            return Ok(ResolvedPath { directory, entry_swap_risk, swap_risk, missing_names: Vec::new() });
         };
         match name.as_bytes() {
             b"/" => {
@@ -336,29 +350,30 @@ fn resolve_up_to(files: &dyn Files, path: &Path, last_kind: Option<Kind>) -> io:
         let metadata = match directory.stat(Name::new(&name)?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 names.push_front(name);
-                return Ok(Way { directory, within: entry_swap_risk, swap_risk, missing: names.into() });
+                return Ok(ResolvedPath { directory, entry_swap_risk, swap_risk, missing_names: names.into() });
             }
             metadata => metadata?,
         };
         if names.is_empty() && last_kind == Some(metadata.kind) {
-            return Ok(Way {
+            return Ok(ResolvedPath {
                 directory,
-                within: entry_swap_risk,
-                swap_risk: entry_swap_risk.of(&metadata),
-                missing: vec![name],
+                entry_swap_risk,
+                swap_risk: entry_swap_risk.for_entry(&metadata),
+                missing_names: vec![name],
             });
         }
         if metadata.kind != Kind::Symlink {
             let child = directory.directory(Name::new(&name)?)?;
             let metadata = child.metadata()?;
-            let swap_risk = entry_swap_risk.of(&metadata);
-            let entry_swap_risk = swap_risk.within(&*child, &metadata);
+            let swap_risk = entry_swap_risk.for_entry(&metadata);
+            let entry_swap_risk = swap_risk.for_entries_of(&*child, &metadata);
             stack.push((child, swap_risk, entry_swap_risk));
             resolved.push(name);
             continue;
         }
 
-        let is_trusted_link = metadata.uid == 0 && !entry_swap_risk.sticky && entry_swap_risk.all == SwapRisk::Nobody;
+        let is_trusted_link =
+            metadata.uid == 0 && !entry_swap_risk.is_sticky && entry_swap_risk.for_every_entry == SwapRisk::Nobody;
         if !is_trusted_link {
             let reason = format!(
                 "{} is a symbolic link that a user other than root could have created: restore to the link's target \
@@ -373,13 +388,13 @@ fn resolve_up_to(files: &dyn Files, path: &Path, last_kind: Option<Kind>) -> io:
         }
 
         // The link's target takes its place in the remaining names.
-        let mut link_target = split(Path::new(&directory.read_link(Name::new(&name)?)?));
+        let mut link_target = split_components(Path::new(&directory.read_link(Name::new(&name)?)?));
         link_target.append(&mut names);
         names = link_target;
     }
 }
 
 /// Splits a path into components; the root is `/`.
-fn split(path: &Path) -> VecDeque<OsString> {
+fn split_components(path: &Path) -> VecDeque<OsString> {
     path.components().filter(|name| *name != Component::CurDir).map(|name| name.as_os_str().to_owned()).collect()
 }

@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
 };
 
 use super::{
-    Removal, manifest_without,
-    trees::{Effect, Paths, omit},
+    SnapshotRemoval, manifest_after_removal,
+    trees::{RemovalEffect, RemovedPaths, record_omitted_names},
 };
 use crate::{
-    diff::sides::{Pair, Sides},
+    diff::sides::{DirectoryPair, EntryPair},
     error::RepoError,
     view::{snapshot::Snapshot, trees::TreeReader},
 };
@@ -24,25 +24,26 @@ use crate::{
 pub(super) async fn is_replacement(
     trees: &TreeReader,
     original: &Snapshot,
-    removal: &Removal,
+    removal: &SnapshotRemoval,
     candidate: &Snapshot,
 ) -> Result<bool, RepoError> {
-    if !has_same_facts(original, removal, candidate) {
+    if !has_expected_metadata(original, removal, candidate) {
         return Ok(false);
     }
 
-    let mut pending = vec![(original.manifest.root.clone(), candidate.manifest.root.clone(), removal.names()?)];
+    let mut pending =
+        vec![(original.manifest.root.clone(), candidate.manifest.root.clone(), removal.path_components()?)];
     while let Some((before, after, removed_paths)) = pending.pop() {
-        let Some(mut directory_pair) = contents(before, after, &removed_paths) else { return Ok(false) };
+        let Some(mut directory_pair) = pair_if_same_metadata(before, after, &removed_paths) else { return Ok(false) };
         // Identical nodes are skipped, so a name that is never met is still in the candidate.
         let mut unseen_names: BTreeSet<Blob> = removed_paths.iter().map(|path| path[0].clone()).collect();
-        while let Some(Pair { before, after }) = directory_pair.next(trees).await? {
+        while let Some(EntryPair { before, after }) = directory_pair.next_pair(trees).await? {
             let Some(before) = before else { return Ok(false) };
             unseen_names.remove(&before.name);
-            match (Effect::of(&before.name, &removed_paths), after) {
-                (Effect::Removed, None) => {}
-                (Effect::Kept, Some(after)) if before == after => {}
-                (Effect::Edited(removed_below), Some(after)) => pending.push((before, after, removed_below)),
+            match (RemovalEffect::of(&before.name, &removed_paths), after) {
+                (RemovalEffect::Removed, None) => {}
+                (RemovalEffect::Kept, Some(after)) if before == after => {}
+                (RemovalEffect::Edited(removed_below), Some(after)) => pending.push((before, after, removed_below)),
                 _ => return Ok(false),
             }
         }
@@ -54,16 +55,16 @@ pub(super) async fn is_replacement(
 }
 
 /// Compares everything in the commits and manifests that a rewrite takes over.
-fn has_same_facts(original: &Snapshot, removal: &Removal, candidate: &Snapshot) -> bool {
-    let mut expected = manifest_without(original, removal);
+fn has_expected_metadata(original: &Snapshot, removal: &SnapshotRemoval, candidate: &Snapshot) -> bool {
+    let mut expected = manifest_after_removal(original, removal);
     expected.root = candidate.manifest.root.clone();
-    if let Some(granted) = candidate.manifest.granted() {
-        expected.set_granted(granted);
+    if let Some(granted) = candidate.manifest.lease_granted_at() {
+        expected.set_lease_granted_at(granted);
     }
 
     let commit = &candidate.commit;
     expected == candidate.manifest
-        && commit.imported().is_some()
+        && commit.original_time().is_some()
         && commit.complete
         && commit.held.is_empty()
         && commit.series == original.commit.series
@@ -72,13 +73,13 @@ fn has_same_facts(original: &Snapshot, removal: &Removal, candidate: &Snapshot) 
 
 /// Returns the entries of two versions of a directory for comparison. `None` if either is not a directory, or if their
 /// metadata differs by more than the record of the removed names.
-fn contents(mut before: Entry, mut after: Entry, removed_paths: &Paths) -> Option<Sides> {
-    omit(&mut before, removed_paths);
-    let (What::Directory { content: before_content }, What::Directory { content: after_content }) =
+fn pair_if_same_metadata(mut before: Entry, mut after: Entry, removed_paths: &RemovedPaths) -> Option<DirectoryPair> {
+    record_omitted_names(&mut before, removed_paths);
+    let (EntryContent::Directory { content: before_content }, EntryContent::Directory { content: after_content }) =
         (&mut before.what, &mut after.what)
     else {
         return None;
     };
-    let directory_pair = Sides::new(std::mem::take(before_content), std::mem::take(after_content));
+    let directory_pair = DirectoryPair::new(std::mem::take(before_content), std::mem::take(after_content));
     (before == after).then_some(directory_pair)
 }

@@ -9,12 +9,12 @@ use protocol::{
     codec::blob::Blob,
     format::{
         manifest::Omissions,
-        tree::{Directory, Entry, Names, What},
+        tree::{Directory, Entry, EntryContent, Names},
     },
     path::{PathBuf, is_windows},
 };
 
-use super::trees::within_node;
+use super::trees::items_within_node;
 use crate::{
     error::RepoError,
     paths,
@@ -23,7 +23,7 @@ use crate::{
 
 /// The result of a lookup.
 #[derive(Default)]
-pub(super) struct Located {
+pub(super) struct LocatedPaths {
     /// The entries, by their paths as the snapshot spells them.
     pub entries: BTreeMap<PathBuf, Entry>,
     /// The typed paths that have an entry.
@@ -33,23 +33,27 @@ pub(super) struct Located {
 }
 
 /// A path that is being followed.
-struct Route {
+struct PathCursor {
     typed: PathBuf,
     remaining_names: std::vec::IntoIter<Blob>,
 }
 
 /// Looks up absolute paths below the root directory of a snapshot.
-pub(super) async fn locate(trees: &TreeReader, root: &Entry, typed_paths: &[PathBuf]) -> Result<Located, RepoError> {
+pub(super) async fn locate_paths(
+    trees: &TreeReader,
+    root: &Entry,
+    typed_paths: &[PathBuf],
+) -> Result<LocatedPaths, RepoError> {
     let mut cursors = Vec::new();
     for path in typed_paths {
-        cursors.push(Route { typed: path.clone(), remaining_names: paths::components(path)?.into_iter() });
+        cursors.push(PathCursor { typed: path.clone(), remaining_names: paths::components(path)?.into_iter() });
     }
 
-    let mut located = Located::default();
+    let mut located = LocatedPaths::default();
     let mut pending = vec![(PathBuf::from("/"), root.clone(), cursors)];
     while let Some((path, entry, cursors)) = pending.pop() {
         let ignores_case = cursors.iter().all(|cursor| is_windows(&cursor.typed));
-        let mut by_name = BTreeMap::<Blob, Vec<Route>>::new();
+        let mut by_name = BTreeMap::<Blob, Vec<PathCursor>>::new();
         for mut cursor in cursors {
             if let Some(name) = cursor.remaining_names.next() {
                 by_name.entry(name).or_default().push(cursor);
@@ -58,13 +62,13 @@ pub(super) async fn locate(trees: &TreeReader, root: &Entry, typed_paths: &[Path
                 located.entries.insert(path.clone(), entry.clone());
             }
         }
-        let What::Directory { content } = &entry.what else { continue };
+        let EntryContent::Directory { content } = &entry.what else { continue };
 
         let names: Vec<Blob> = by_name.keys().cloned().collect();
         let mut children = entries_named(trees, content, &names).await?;
         if ignores_case && children.len() < names.len() {
             let exact = children;
-            children = spelling::find_alike(trees, content.clone(), &names).await?;
+            children = spelling::find_ignoring_case(trees, content.clone(), &names).await?;
             children.extend(exact);
         }
 
@@ -90,11 +94,11 @@ async fn entries_named(
     let mut pending = vec![(directory.clone(), names)];
     while let Some((branches, names)) = pending.pop() {
         for (index, branch) in branches.iter().enumerate() {
-            let names = within_node(&branches, index, names, |name| name);
+            let names = items_within_node(&branches, index, names, |name| name);
             if names.is_empty() {
                 continue;
             }
-            match trees.names_alone(branch).await? {
+            match trees.node_names_no_read_ahead(branch).await? {
                 Names::Branches(children) => pending.push((children, names)),
                 Names::Entries(mut entries) => {
                     entries.retain(|entry| names.binary_search(&entry.name).is_ok());

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use patterns::Patterns;
 use protocol::{
     codec,
-    format::tree::{Branch, Directory, Entry, Names, What},
+    format::tree::{Branch, Directory, Entry, EntryContent, Names},
     path::{OsStrExt as _, Path, PathBuf, is_windows},
 };
 
-use super::locate::locate;
+use super::locate::locate_paths;
 use crate::{
     error::RepoError,
     last_state::sources,
@@ -25,33 +25,33 @@ const MATCHES_MAX: usize = 250_000;
 const NODES_REMEMBERED_MAX: usize = 1_000_000;
 
 /// Matches the same patterns in many snapshots.
-pub(super) struct Matching {
-    exact: Patterns,
+pub(super) struct PatternExpander {
+    case_sensitive: Patterns,
     /// The same list, for the sources of Windows.
     caseless: Patterns,
     /// The keys of the nodes below which nothing matches. Snapshots share most of them.
-    without_match: BTreeSet<[u8; 32]>,
+    nodes_without_match: BTreeSet<[u8; 32]>,
 }
 
-enum Step {
+enum PatternSearchStep {
     /// Searches a node of the directory at this path.
     Search(PathBuf, Branch),
     /// Everything below a node has been searched.
     Finish { key: [u8; 32], matches_before: usize },
 }
 
-impl Matching {
+impl PatternExpander {
     pub fn new(patterns: &[String]) -> Result<Self, RepoError> {
         Ok(Self {
-            exact: Patterns::parse(patterns, false).map_err(RepoError::invalid)?,
+            case_sensitive: Patterns::parse(patterns, false).map_err(RepoError::invalid)?,
             caseless: Patterns::parse(patterns, true).map_err(RepoError::invalid)?,
-            without_match: BTreeSet::new(),
+            nodes_without_match: BTreeSet::new(),
         })
     }
 
     /// The patterns that have matched so far.
-    pub fn used(&self) -> BTreeSet<String> {
-        self.exact.used().chain(self.caseless.used()).map(|pattern| pattern.text.clone()).collect()
+    pub fn used_patterns(&self) -> BTreeSet<String> {
+        self.case_sensitive.used().chain(self.caseless.used()).map(|pattern| pattern.text.clone()).collect()
     }
 
     /// The matching entries below the sources of a snapshot. None lies below another.
@@ -61,15 +61,15 @@ impl Matching {
         snapshot: &Snapshot,
     ) -> Result<BTreeMap<PathBuf, Entry>, RepoError> {
         let mut matches = BTreeMap::new();
-        if self.exact.list().is_empty() {
+        if self.case_sensitive.list().is_empty() {
             return Ok(matches);
         }
 
         let sources: Vec<PathBuf> = sources(snapshot).filter(|source| source.is_absolute()).collect();
-        let sources = locate(trees, &snapshot.manifest.root, &sources).await?.entries;
+        let sources = locate_paths(trees, &snapshot.manifest.root, &sources).await?.entries;
         for (source, entry) in &sources {
             let is_nested = source.ancestors().skip(1).any(|ancestor| sources.contains_key(ancestor));
-            if !is_nested && let What::Directory { content } = &entry.what {
+            if !is_nested && let EntryContent::Directory { content } = &entry.what {
                 self.search_source(trees, source, content.clone(), &mut matches).await?;
             }
         }
@@ -87,28 +87,28 @@ impl Matching {
         push_nodes(&mut steps, source, content);
         while let Some(step) = steps.pop() {
             let (directory, branch) = match step {
-                Step::Search(directory, branch) => (directory, branch),
-                Step::Finish { key, matches_before } => {
-                    if matches.len() == matches_before && self.without_match.len() < NODES_REMEMBERED_MAX {
-                        self.without_match.insert(key);
+                PatternSearchStep::Search(directory, branch) => (directory, branch),
+                PatternSearchStep::Finish { key, matches_before } => {
+                    if matches.len() == matches_before && self.nodes_without_match.len() < NODES_REMEMBERED_MAX {
+                        self.nodes_without_match.insert(key);
                     }
                     continue;
                 }
             };
-            let key = node_key(source, &directory, &branch);
-            if self.without_match.contains(&key) {
+            let key = memo_key_of(source, &directory, &branch);
+            if self.nodes_without_match.contains(&key) {
                 continue;
             }
 
-            steps.push(Step::Finish { key, matches_before: matches.len() });
-            match trees.names(&branch).await? {
+            steps.push(PatternSearchStep::Finish { key, matches_before: matches.len() });
+            match trees.node_names(&branch).await? {
                 Names::Branches(branches) => push_nodes(&mut steps, &directory, branches),
                 Names::Entries(entries) => {
                     for entry in entries.into_iter().rev() {
                         let path = paths::join(&directory, &entry.name);
                         if self.is_match(source, &path, &entry) {
                             matches.insert(path, entry);
-                        } else if let What::Directory { content } = entry.what {
+                        } else if let EntryContent::Directory { content } = entry.what {
                             push_nodes(&mut steps, &path, content);
                         }
                     }
@@ -125,21 +125,21 @@ impl Matching {
     }
 
     fn is_match(&self, source: &Path, path: &Path, entry: &Entry) -> bool {
-        let patterns = if is_windows(path) { &self.caseless } else { &self.exact };
-        let is_directory = || matches!(entry.what, What::Directory { .. });
-        let mut matching = patterns.matches(paths::below(path, source), &is_directory);
+        let patterns = if is_windows(path) { &self.caseless } else { &self.case_sensitive };
+        let is_directory = || matches!(entry.what, EntryContent::Directory { .. });
+        let mut matching = patterns.matches(paths::relative_to(path, source), &is_directory);
         matching.extend(patterns.matches_absolute(path, &is_directory));
-        patterns.decide(matching).is_some_and(|pattern| !pattern.is_negated)
+        patterns.deciding_pattern(matching).is_some_and(|pattern| !pattern.is_negated)
     }
 }
 
 /// Queues the nodes of a directory so that they are read in the order in which a backup has stored them.
-fn push_nodes(steps: &mut Vec<Step>, directory: &Path, branches: Directory) {
-    steps.extend(branches.into_iter().rev().map(|branch| Step::Search(directory.to_path_buf(), branch)));
+fn push_nodes(steps: &mut Vec<PatternSearchStep>, directory: &Path, branches: Directory) {
+    steps.extend(branches.into_iter().rev().map(|branch| PatternSearchStep::Search(directory.to_path_buf(), branch)));
 }
 
 /// The same node has other matches in another directory, or below another source.
-fn node_key(source: &Path, directory: &Path, branch: &Branch) -> [u8; 32] {
+fn memo_key_of(source: &Path, directory: &Path, branch: &Branch) -> [u8; 32] {
     let position = codec::encode(&(source.as_os_str().len(), directory.as_os_str().as_bytes()));
     *blake3::keyed_hash(&branch.node.id.0, &position).as_bytes()
 }

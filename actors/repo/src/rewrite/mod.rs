@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use protocol::{
     format::{
         commit::CommitBody,
-        manifest::{Manifest, Original},
+        manifest::{Manifest, RewriteOriginal},
     },
     ids::ChunkId,
     path::{Path, PathBuf},
@@ -25,73 +25,73 @@ use protocol::{
 
 pub use self::{
     other_names::{OtherName, OtherNameSearch},
-    removal::Removal,
+    removal::SnapshotRemoval,
 };
-use self::{removal::Survey, trees::NewTrees};
+use self::{removal::RemovalFinder, trees::NewTrees};
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
-    index::Segments,
+    index::IndexSegments,
     paths,
-    view::{View, snapshot::Snapshot},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// The replacements of one batch. Each has a manifest in memory.
 const BATCH_SNAPSHOTS_MAX: usize = 256;
 
 /// Removes the same paths from snapshots of one client. The snapshots share all work on equal directories.
-pub struct Rewriter {
-    view: View,
-    survey: Survey,
+pub struct SnapshotRewriter {
+    view: SnapshotView,
+    removal_finder: RemovalFinder,
     /// The nodes of the current batch, which are uploaded together with its first commit.
-    trees: NewTrees,
+    new_trees: NewTrees,
     batch_len: usize,
     is_batch_uploaded: bool,
     /// The nodes below which nothing was missing in this suspect epoch.
-    intact: (u64, BTreeSet<ChunkId>),
+    intact_nodes: (u64, BTreeSet<ChunkId>),
 }
 
 /// A rewritten snapshot that is ready to be stored.
-pub struct Replacement {
+pub struct ReplacementSnapshot {
     original: CommitBody,
     manifest: Manifest,
     taken_at: UnixMillis,
 }
 
-impl Rewriter {
+impl SnapshotRewriter {
     /// A rewriter for absolute paths other than the root, and for patterns in the syntax of exclusions. Nothing
     /// is read yet.
     pub fn new(
-        context: Context,
-        segments: Segments,
+        context: RepoContext,
+        segments: IndexSegments,
         paths: &[PathBuf],
         patterns: &[String],
     ) -> Result<Self, RepoError> {
         Ok(Self {
-            trees: NewTrees::new(context.keys.clone())?,
-            view: View::new(context, segments),
-            survey: Survey::new(paths, patterns)?,
+            new_trees: NewTrees::new(context.keys.clone())?,
+            view: SnapshotView::new(context, segments),
+            removal_finder: RemovalFinder::new(paths, patterns)?,
             batch_len: 0,
             is_batch_uploaded: false,
-            intact: Default::default(),
+            intact_nodes: Default::default(),
         })
     }
 
     /// Finds the paths in a snapshot, and measures them.
-    pub async fn examine(&mut self, snapshot: &Snapshot) -> Result<Removal, RepoError> {
-        self.survey.examine(&self.view, snapshot).await
+    pub async fn find_removal(&mut self, snapshot: &Snapshot) -> Result<SnapshotRemoval, RepoError> {
+        self.removal_finder.find_removal(&self.view, snapshot).await
     }
 
     /// The patterns that have matched in an examined snapshot.
     pub fn used_patterns(&self) -> BTreeSet<String> {
-        self.survey.matching.used()
+        self.removal_finder.pattern_expander.used_patterns()
     }
 
     /// Whether `candidate` equals `original` in everything but the removal. Its time is for the caller to compare.
     pub async fn is_replacement(
         &self,
         original: &Snapshot,
-        removal: &Removal,
+        removal: &SnapshotRemoval,
         candidate: &Snapshot,
     ) -> Result<bool, RepoError> {
         compare::is_replacement(&self.view.trees, original, removal, candidate).await
@@ -99,31 +99,36 @@ impl Rewriter {
 
     /// Builds the replacement of a snapshot, and adds its nodes to the batch.
     #[env::boxed]
-    pub async fn prepare(&mut self, original: Snapshot, taken_at: UnixMillis) -> Result<Replacement, RepoError> {
-        let removal = self.examine(&original).await?;
-        let mut manifest = manifest_without(&original, &removal);
-        manifest.root = self.trees.without(&self.view.trees, manifest.root, removal.names()?).await?;
+    pub async fn prepare_replacement(
+        &mut self,
+        original: Snapshot,
+        taken_at: UnixMillis,
+    ) -> Result<ReplacementSnapshot, RepoError> {
+        let removal = self.find_removal(&original).await?;
+        let mut manifest = manifest_after_removal(&original, &removal);
+        manifest.root =
+            self.new_trees.remove_paths(&self.view.trees, manifest.root, removal.path_components()?).await?;
         self.batch_len += 1;
         self.is_batch_uploaded = false;
-        Ok(Replacement { original: original.commit, manifest, taken_at })
+        Ok(ReplacementSnapshot { original: original.commit, manifest, taken_at })
     }
 
     /// Whether the prepared replacements should be stored before more are added.
     pub fn is_batch_full(&self) -> bool {
-        self.batch_len >= BATCH_SNAPSHOTS_MAX || self.trees.is_full()
+        self.batch_len >= BATCH_SNAPSHOTS_MAX || self.new_trees.is_full()
     }
 
     /// Drops the nodes of the batch. Its replacements cannot be stored afterwards.
     pub fn end_batch(&mut self) {
-        self.trees.clear();
+        self.new_trees.clear();
         self.batch_len = 0;
     }
 }
 
 /// The manifest of a replacement, which still has the original's root directory.
-fn manifest_without(original: &Snapshot, removal: &Removal) -> Manifest {
+fn manifest_after_removal(original: &Snapshot, removal: &SnapshotRemoval) -> Manifest {
     let mut manifest = original.manifest.clone();
-    manifest.paths.retain(|source| !removal.covers(Path::new(&paths::os(source))));
+    manifest.paths.retain(|source| !removal.covers(Path::new(&paths::to_os_string(source))));
     removal.drop_problems(&mut manifest.problems);
     let removed_problems = original.manifest.problems.len() - manifest.problems.len();
 
@@ -131,6 +136,6 @@ fn manifest_without(original: &Snapshot, removal: &Removal) -> Manifest {
     stats.problems = stats.problems.saturating_sub(removed_problems as u64);
     removal.subtract_from(stats);
 
-    manifest.set_original(Original { id: original.id, is_foreign: original.is_foreign() });
+    manifest.set_original(RewriteOriginal { id: original.id, is_foreign: original.is_foreign() });
     manifest
 }

@@ -9,13 +9,13 @@ use protocol::{
     codec,
     format::{
         content::Piece,
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     path::{OsStr, OsStrExt as _, Path, PathBuf},
 };
 
-use super::{Rewriter, removal::is_at_or_below};
-use crate::{error::RepoError, find::Search, view::snapshot::Snapshot};
+use super::{SnapshotRewriter, removal::is_at_or_below};
+use crate::{error::RepoError, find::SnapshotSearch, view::snapshot::Snapshot};
 
 /// The fingerprints and paths that are collected, in about 100 MB. A file has two fingerprints.
 const COLLECTED_MAX: usize = 1_000_000;
@@ -23,12 +23,12 @@ const COLLECTED_MAX: usize = 1_000_000;
 const NAMES_MAX: usize = 1000;
 
 /// The length of a file, and the digest of either its contents or its inode and time.
-type Fingerprint = (u64, [u8; 16]);
+type ContentFingerprint = (u64, [u8; 16]);
 
 /// The files that a rewrite removes from any snapshot.
 #[derive(Default)]
 pub(super) struct RemovedFiles {
-    fingerprints: BTreeSet<Fingerprint>,
+    fingerprints: BTreeSet<ContentFingerprint>,
     paths: BTreeSet<PathBuf>,
 }
 
@@ -41,8 +41,8 @@ impl RemovedFiles {
 
     pub fn add_entry(&mut self, entry: &Entry) {
         if !self.is_full() {
-            self.fingerprints.extend(by_contents(entry));
-            self.fingerprints.extend(by_inode(entry));
+            self.fingerprints.extend(content_fingerprint(entry));
+            self.fingerprints.extend(inode_fingerprint(entry));
         }
     }
 
@@ -50,28 +50,30 @@ impl RemovedFiles {
         self.fingerprints.len() + self.paths.len() >= COLLECTED_MAX
     }
 
-    fn has(&self, fingerprint: Option<Fingerprint>) -> bool {
+    fn has_fingerprint(&self, fingerprint: Option<ContentFingerprint>) -> bool {
         fingerprint.is_some_and(|fingerprint| self.fingerprints.contains(&fingerprint))
     }
 
     fn is_other_name(&self, path: &Path, entry: &Entry) -> bool {
-        let What::File { len, .. } = entry.what else { return false };
+        let EntryContent::File { len, .. } = entry.what else { return false };
         // Most files differ in their length, and need no digest.
         let has_length = self.fingerprints.range((len, [0; 16])..=(len, [u8::MAX; 16])).next().is_some();
-        has_length && (self.has(by_contents(entry)) || self.has(by_inode(entry))) && !is_at_or_below(&self.paths, path)
+        has_length
+            && (self.has_fingerprint(content_fingerprint(entry)) || self.has_fingerprint(inode_fingerprint(entry)))
+            && !is_at_or_below(&self.paths, path)
     }
 }
 
 /// `None` for a file that is empty or one hole, because those are all alike.
-fn by_contents(entry: &Entry) -> Option<Fingerprint> {
-    let What::File { len, content } = &entry.what else { return None };
+fn content_fingerprint(entry: &Entry) -> Option<ContentFingerprint> {
+    let EntryContent::File { len, content } = &entry.what else { return None };
     let has_data = content.iter().any(|piece| !matches!(piece, Piece::Hole(_)));
     has_data.then(|| (*len, digest("contents", &codec::encode(content))))
 }
 
 /// `None` for an empty file, and for an imported one that has no inode.
-fn by_inode(entry: &Entry) -> Option<Fingerprint> {
-    let What::File { len, .. } = entry.what else { return None };
+fn inode_fingerprint(entry: &Entry) -> Option<ContentFingerprint> {
+    let EntryContent::File { len, .. } = entry.what else { return None };
     let attributes = &entry.attributes;
     let is_known = len > 0 && attributes.inode != 0;
     is_known.then(|| (len, digest("inode", &codec::encode(&(attributes.inode, attributes.mtime)))))
@@ -86,7 +88,7 @@ fn digest(kind: &str, bytes: &[u8]) -> [u8; 16] {
 /// A search for the other names of the removed files. Subtrees that snapshots share are read once.
 pub struct OtherNameSearch {
     removed: Arc<RemovedFiles>,
-    search: Search,
+    search: SnapshotSearch,
 }
 
 /// A path under which the contents of a removed file stay.
@@ -99,10 +101,10 @@ pub struct OtherName {
 
 impl OtherNameSearch {
     /// A search for the files that these rewriters have examined. `None` if there are too many of them.
-    pub fn new(rewriters: &mut [Rewriter]) -> Option<Self> {
+    pub fn new(rewriters: &mut [SnapshotRewriter]) -> Option<Self> {
         let mut removed = RemovedFiles::default();
         for rewriter in rewriters {
-            let examined = &mut rewriter.survey.removed;
+            let examined = &mut rewriter.removal_finder.removed_files;
             removed.fingerprints.append(&mut examined.fingerprints);
             removed.paths.append(&mut examined.paths);
         }
@@ -114,20 +116,21 @@ impl OtherNameSearch {
         let sought = removed.clone();
         let is_match =
             move |path: &[u8], entry: &Entry| sought.is_other_name(Path::new(OsStr::from_bytes(path)), entry);
-        Some(Self { removed, search: Search::by_predicate(Box::new(is_match), NAMES_MAX) })
+        Some(Self { removed, search: SnapshotSearch::by_predicate(Box::new(is_match), NAMES_MAX) })
     }
 
     /// Searches a snapshot that `rewriter` can read. Its damaged directories are skipped, as a restore would skip them.
-    pub async fn add(&mut self, rewriter: &Rewriter, snapshot: &Snapshot) -> Result<(), RepoError> {
+    pub async fn search_snapshot(&mut self, rewriter: &SnapshotRewriter, snapshot: &Snapshot) -> Result<(), RepoError> {
         if !self.removed.fingerprints.is_empty() {
-            self.search.add(&rewriter.view, snapshot, 0, &mut |_, _| {}).await?;
+            self.search.search_snapshot(&rewriter.view, snapshot, 0, &mut |_, _| {}).await?;
         }
         Ok(())
     }
 
     /// The names that were found, in order.
     pub fn finish(self) -> Vec<OtherName> {
-        let is_link = |entry: &Entry| entry.attributes.links > 1 && self.removed.has(by_inode(entry));
+        let is_link =
+            |entry: &Entry| entry.attributes.links > 1 && self.removed.has_fingerprint(inode_fingerprint(entry));
         let mut names = Vec::new();
         for found_path in self.search.finish() {
             let is_hard_link = found_path.versions.iter().any(|version| is_link(&version.entry));

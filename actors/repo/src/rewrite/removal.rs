@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::{
     codec::blob::Blob,
     format::{
-        manifest::{Problem, Stats},
-        tree::{Directory, Entry, What},
+        manifest::{BackupStats, PathProblem},
+        tree::{Directory, Entry, EntryContent},
     },
     path::{Path, PathBuf},
 };
 
-use super::{locate::locate, matching::Matching, other_names::RemovedFiles};
+use super::{locate::locate_paths, matching::PatternExpander, other_names::RemovedFiles};
 use crate::{
     error::RepoError,
     paths,
     view::{
-        View,
+        SnapshotView,
         snapshot::Snapshot,
-        walk::{Event, Walk},
+        walk::{SnapshotWalk, WalkEvent},
     },
 };
 
@@ -26,11 +26,11 @@ use crate::{
 const MEASURED_MAX: usize = 100_000;
 
 /// The volume and inode of a file.
-type Inode = (u32, u64);
+type VolumeInode = (u32, u64);
 
 /// The entries that a rewrite removes from one snapshot.
 #[derive(Debug, Clone, Default)]
-pub struct Removal {
+pub struct SnapshotRemoval {
     /// The requested paths that the snapshot has.
     pub found: Vec<PathBuf>,
     /// The requested paths that an earlier rewrite has removed from it.
@@ -39,51 +39,51 @@ pub struct Removal {
     pub matched: Vec<PathBuf>,
     /// The found and matched paths as the snapshot spells them, without those that lie below another.
     paths: BTreeSet<PathBuf>,
-    contents: Contents,
+    totals: EntryTotals,
 }
 
 /// The totals of some entries.
 #[derive(Debug, Clone, Default)]
-struct Contents {
+struct EntryTotals {
     files: u64,
     directories: u64,
     others: u64,
     /// The length of the files that have one name.
     bytes: u64,
-    linked: BTreeMap<Inode, Linked>,
+    hard_linked: BTreeMap<VolumeInode, HardLinkedFile>,
 }
 
 /// A file with several names.
 #[derive(Debug, Clone, Copy)]
-struct Linked {
+struct HardLinkedFile {
     len: u64,
     links: u64,
     /// Its names among the entries.
-    names: u64,
+    names_seen: u64,
 }
 
-impl Contents {
+impl EntryTotals {
     fn add_entry(&mut self, entry: &Entry) {
         let attributes = &entry.attributes;
         match entry.what {
-            What::File { len, .. } if attributes.links > 1 => {
+            EntryContent::File { len, .. } if attributes.links > 1 => {
                 self.files += 1;
                 self.add_linked(
                     (attributes.volume, attributes.inode),
-                    Linked { len, links: attributes.links, names: 1 },
+                    HardLinkedFile { len, links: attributes.links, names_seen: 1 },
                 );
             }
-            What::File { len, .. } => {
+            EntryContent::File { len, .. } => {
                 self.files += 1;
                 self.bytes = self.bytes.saturating_add(len);
             }
-            What::Directory { .. } => self.directories += 1,
+            EntryContent::Directory { .. } => self.directories += 1,
             _ => self.others += 1,
         }
     }
 
-    fn add_linked(&mut self, inode: Inode, file: Linked) {
-        self.linked.entry(inode).or_insert(Linked { names: 0, ..file }).names += file.names;
+    fn add_linked(&mut self, inode: VolumeInode, file: HardLinkedFile) {
+        self.hard_linked.entry(inode).or_insert(HardLinkedFile { names_seen: 0, ..file }).names_seen += file.names_seen;
     }
 
     fn add(&mut self, other: &Self) {
@@ -91,13 +91,13 @@ impl Contents {
         self.directories += other.directories;
         self.others += other.others;
         self.bytes = self.bytes.saturating_add(other.bytes);
-        for (inode, file) in &other.linked {
+        for (inode, file) in &other.hard_linked {
             self.add_linked(*inode, *file);
         }
     }
 }
 
-impl Removal {
+impl SnapshotRemoval {
     /// Whether the snapshot has none of the paths.
     pub fn is_empty(&self) -> bool {
         self.paths.is_empty()
@@ -105,18 +105,18 @@ impl Removal {
 
     /// The number of regular files.
     pub fn files(&self) -> u64 {
-        self.contents.files
+        self.totals.files
     }
 
     /// Their length, with hard links counted once.
     pub fn bytes(&self) -> u64 {
-        self.contents.linked.values().map(|file| file.len).fold(self.contents.bytes, u64::saturating_add)
+        self.totals.hard_linked.values().map(|file| file.len).fold(self.totals.bytes, u64::saturating_add)
     }
 
     /// Whether every source of the snapshot is removed.
-    pub fn leaves_nothing_of(&self, snapshot: &Snapshot) -> bool {
+    pub fn removes_all_sources(&self, snapshot: &Snapshot) -> bool {
         let sources = &snapshot.manifest.paths;
-        !sources.is_empty() && sources.iter().all(|source| self.covers(Path::new(&paths::os(source))))
+        !sources.is_empty() && sources.iter().all(|source| self.covers(Path::new(&paths::to_os_string(source))))
     }
 
     pub(super) fn covers(&self, path: &Path) -> bool {
@@ -124,22 +124,22 @@ impl Removal {
     }
 
     /// Drops the problems of the removed entries. Their paths are text in which invalid UTF-8 was replaced.
-    pub(super) fn drop_problems(&self, problems: &mut Vec<Problem>) {
+    pub(super) fn drop_problems(&self, problems: &mut Vec<PathProblem>) {
         let as_text: BTreeSet<PathBuf> =
             self.paths.iter().map(|path| Path::new(&*path.to_string_lossy()).to_path_buf()).collect();
         problems.retain(|problem| !is_at_or_below(&as_text, Path::new(&problem.path)));
     }
 
     /// The components of each path, in ascending order.
-    pub(super) fn names(&self) -> Result<Vec<Vec<Blob>>, RepoError> {
+    pub(super) fn path_components(&self) -> Result<Vec<Vec<Blob>>, RepoError> {
         self.paths.iter().map(|path| paths::components(path)).collect()
     }
 
     /// Subtracts the removed entries from a snapshot's statistics. The bytes of a file with hard links are subtracted
     /// only if all its names are removed.
-    pub(super) fn subtract_from(&self, stats: &mut Stats) {
-        let totals = &self.contents;
-        let fully_removed = totals.linked.values().filter(|file| file.names >= file.links);
+    pub(super) fn subtract_from(&self, stats: &mut BackupStats) {
+        let totals = &self.totals;
+        let fully_removed = totals.hard_linked.values().filter(|file| file.names_seen >= file.links);
         let bytes = fully_removed.map(|file| file.len).fold(totals.bytes, u64::saturating_add);
         stats.bytes_source = stats.bytes_source.saturating_sub(bytes);
         stats.files = stats.files.saturating_sub(totals.files);
@@ -155,30 +155,39 @@ pub(super) fn is_at_or_below(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
 }
 
 /// The paths and patterns to remove, with the results that snapshots can share.
-pub(super) struct Survey {
-    typed: Vec<PathBuf>,
-    pub matching: Matching,
+pub(super) struct RemovalFinder {
+    typed_paths: Vec<PathBuf>,
+    pub pattern_expander: PatternExpander,
     /// The last version of each removed directory, with the totals of its contents.
-    measured: BTreeMap<PathBuf, (Directory, Contents)>,
-    pub removed: RemovedFiles,
+    measured_directories: BTreeMap<PathBuf, (Directory, EntryTotals)>,
+    pub removed_files: RemovedFiles,
 }
 
-impl Survey {
+impl RemovalFinder {
     pub fn new(paths: &[PathBuf], patterns: &[String]) -> Result<Self, RepoError> {
-        let matching = Matching::new(patterns)?;
-        Ok(Self { typed: paths.to_vec(), matching, measured: BTreeMap::new(), removed: RemovedFiles::default() })
+        let matching = PatternExpander::new(patterns)?;
+        Ok(Self {
+            typed_paths: paths.to_vec(),
+            pattern_expander: matching,
+            measured_directories: BTreeMap::new(),
+            removed_files: RemovedFiles::default(),
+        })
     }
 
     /// Finds the paths and the matches of the patterns in a snapshot, and adds up the entries at and below them.
-    pub async fn examine(&mut self, view: &View, snapshot: &Snapshot) -> Result<Removal, RepoError> {
-        let located = Box::pin(locate(&view.trees, &snapshot.manifest.root, &self.typed)).await?;
-        let mut entries = Box::pin(self.matching.expand(&view.trees, snapshot)).await?;
+    pub async fn find_removal(
+        &mut self,
+        view: &SnapshotView,
+        snapshot: &Snapshot,
+    ) -> Result<SnapshotRemoval, RepoError> {
+        let located = Box::pin(locate_paths(&view.trees, &snapshot.manifest.root, &self.typed_paths)).await?;
+        let mut entries = Box::pin(self.pattern_expander.expand(&view.trees, snapshot)).await?;
         let is_replacement = snapshot.manifest.original().is_some();
-        let mut removal = Removal {
+        let mut removal = SnapshotRemoval {
             found: located.found,
             removed_before: if is_replacement { located.omitted } else { Vec::new() },
             matched: entries.keys().cloned().collect(),
-            ..Removal::default()
+            ..SnapshotRemoval::default()
         };
         entries.extend(located.entries);
 
@@ -187,12 +196,12 @@ impl Survey {
             if removal.covers(&path) {
                 continue;
             }
-            removal.contents.add_entry(&entry);
-            self.removed.add_path(&path);
-            self.removed.add_entry(&entry);
-            if let What::Directory { content } = entry.what {
-                let totals_below = self.measure(view, &path, content).await?;
-                removal.contents.add(&totals_below);
+            removal.totals.add_entry(&entry);
+            self.removed_files.add_path(&path);
+            self.removed_files.add_entry(&entry);
+            if let EntryContent::Directory { content } = entry.what {
+                let totals_below = self.total_below(view, &path, content).await?;
+                removal.totals.add(&totals_below);
             }
             removal.paths.insert(path);
         }
@@ -200,27 +209,32 @@ impl Survey {
     }
 
     /// Adds up the entries below a directory. The last result for `path` is reused if the directory has not changed.
-    async fn measure(&mut self, view: &View, path: &Path, directory: Directory) -> Result<Contents, RepoError> {
-        if let Some((last_version, totals)) = self.measured.get(path)
+    async fn total_below(
+        &mut self,
+        view: &SnapshotView,
+        path: &Path,
+        directory: Directory,
+    ) -> Result<EntryTotals, RepoError> {
+        if let Some((last_version, totals)) = self.measured_directories.get(path)
             && *last_version == directory
         {
             return Ok(totals.clone());
         }
 
-        let mut totals = Contents::default();
-        let mut walk = Walk::new(path.to_path_buf(), directory.clone());
+        let mut totals = EntryTotals::default();
+        let mut walk = SnapshotWalk::new(path.to_path_buf(), directory.clone());
         while let Some(event) = walk.next(&view.trees).await? {
             match event {
-                Event::Enter(_, entry) | Event::Other(_, entry) => {
+                WalkEvent::Enter(_, entry) | WalkEvent::NonDirectory(_, entry) => {
                     totals.add_entry(&entry);
-                    self.removed.add_entry(&entry);
+                    self.removed_files.add_entry(&entry);
                 }
-                Event::Damaged(_, error) => return Err(error),
-                Event::Leave(_) | Event::Withheld(_) => {}
+                WalkEvent::Damaged(_, error) => return Err(error),
+                WalkEvent::Leave(_) | WalkEvent::Withheld(_) => {}
             }
         }
-        if self.measured.len() < MEASURED_MAX || self.measured.contains_key(path) {
-            self.measured.insert(path.to_path_buf(), (directory, totals.clone()));
+        if self.measured_directories.len() < MEASURED_MAX || self.measured_directories.contains_key(path) {
+            self.measured_directories.insert(path.to_path_buf(), (directory, totals.clone()));
         }
         Ok(totals)
     }

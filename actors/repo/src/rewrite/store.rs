@@ -19,56 +19,63 @@ use protocol::{
     replicated::Lease,
 };
 
-use super::{Replacement, Rewriter};
+use super::{ReplacementSnapshot, SnapshotRewriter};
 use crate::{
     backup::segments,
-    context::Context,
-    recheck::recheck,
+    context::RepoContext,
     encrypt::ChunkEncryptor,
-    error::{Kind, RepoError},
-    index::{Index, Segments},
+    error::{RepoError, RepoErrorKind},
+    index::{ChunkIndex, IndexSegments},
     objects::ExpectedObject,
+    recheck::recheck,
 };
 
 /// The objects that were uploaded under a lease before its commit.
 #[derive(Default)]
-struct Uploaded {
+struct UploadedNodes {
     segments: Vec<ObjectName>,
     bytes: u64,
 }
 
-impl Rewriter {
+impl SnapshotRewriter {
     /// Whether the lease's view has everything that the original needs. `epoch` is that of the original's record.
     ///
     /// A snapshot is trusted to need nothing that was suspect when it was made, so later backups would inherit the loss.
-    pub async fn is_intact(&mut self, lease: &Lease, replacement: &Replacement, epoch: u64) -> Result<bool, RepoError> {
+    pub async fn has_all_original_chunks(
+        &mut self,
+        lease: &Lease,
+        replacement: &ReplacementSnapshot,
+        epoch: u64,
+    ) -> Result<bool, RepoError> {
         // No object has become suspect since the original was made.
         if lease.view.suspects.iter().all(|suspect| suspect.epoch <= epoch) {
             return Ok(true);
         }
-        if self.intact.0 != lease.view.epoch {
-            self.intact = (lease.view.epoch, Default::default());
+        if self.intact_nodes.0 != lease.view.epoch {
+            self.intact_nodes = (lease.view.epoch, Default::default());
         }
 
-        let index = Index::new(self.view.context.clone(), Segments::of_view(&lease.view));
-        let mut seen = std::mem::take(&mut self.intact.1);
+        let index = ChunkIndex::new(self.view.context.clone(), IndexSegments::of_view(&lease.view));
+        let mut seen = std::mem::take(&mut self.intact_nodes.1);
         let mut pending_nodes = replacement.original.nodes.clone();
         while let Some(id) = pending_nodes.pop() {
             if !seen.insert(id) {
                 continue;
             }
-            let mut needs = match self.view.trees.needs(&id).await {
+            let mut needs = match self.view.trees.read_needs(&id).await {
                 Ok(needs) => needs,
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(false),
+                Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                    return Ok(false);
+                }
                 Err(error) => return Err(error),
             };
             needs.chunks.push(id);
-            if !has_all(&index, &needs.chunks).await? {
+            if !are_all_indexed(&index, &needs.chunks).await? {
                 return Ok(false);
             }
             pending_nodes.extend(needs.nodes);
         }
-        self.intact.1 = seen;
+        self.intact_nodes.1 = seen;
         Ok(true)
     }
 
@@ -76,50 +83,57 @@ impl Rewriter {
     #[env::boxed]
     pub async fn store(
         &mut self,
-        context: &Context,
+        context: &RepoContext,
         lease: &Lease,
-        replacement: &Replacement,
+        replacement: &ReplacementSnapshot,
     ) -> Result<CommitFacts, RepoError> {
-        let needed = self.trees.needed_by(&replacement.manifest.directory());
-        let index = Index::new(context.clone(), Segments::of_view(&lease.view));
-        let is_stored = self.is_batch_uploaded && has_all(&index, &needed).await?;
+        let needed = self.new_trees.needed_by(&replacement.manifest.root_directory());
+        let index = ChunkIndex::new(context.clone(), IndexSegments::of_view(&lease.view));
+        let is_stored = self.is_batch_uploaded && are_all_indexed(&index, &needed).await?;
         let uploaded = if is_stored {
             probe::sometimes("a rewrite reuses the nodes of an earlier lease");
-            Uploaded::default()
+            UploadedNodes::default()
         } else {
             self.upload_batch(context, lease, &index).await?
         };
         self.is_batch_uploaded = true;
 
         let body = commit_body(context, lease, replacement, uploaded)?;
-        let bytes = Bytes::from(CommitObject::seal(&body, context.keys.signer()?));
+        let bytes = Bytes::from(CommitObject::sign(&body, context.keys.signer()?));
         let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
-        context.objects.put(context.keys.commit(name), bytes).await?;
+        context.objects.put(context.keys.commit_object(name), bytes).await?;
         Ok(body.facts(name))
     }
 
     /// Uploads the new nodes of the batch as packs, and then the index segments that list them.
-    async fn upload_batch(&mut self, context: &Context, lease: &Lease, index: &Index) -> Result<Uploaded, RepoError> {
+    async fn upload_batch(
+        &mut self,
+        context: &RepoContext,
+        lease: &Lease,
+        index: &ChunkIndex,
+    ) -> Result<UploadedNodes, RepoError> {
         let keys = &context.keys;
         let mut expected = Vec::new();
         let mut unindexed_packs = Vec::new();
-        for Pack { bytes, rows, tail } in self.packs(context) {
+        for Pack { bytes, rows, tail } in self.build_packs(context) {
             let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
             // A pack ends soon after its target size, which is far below 4 GiB.
             let len = bytes.len() as u32;
-            context.objects.put(keys.pack(name), bytes.into()).await?;
-            expected.push(ExpectedObject { key: keys.pack(name), len: Some(len.into()) });
+            context.objects.put(keys.pack_object(name), bytes.into()).await?;
+            expected.push(ExpectedObject { key: keys.pack_object(name), len: Some(len.into()) });
             unindexed_packs.push((PackRow { name, len, tail }, rows));
         }
 
-        let mut uploaded = Uploaded::default();
+        let mut uploaded = UploadedNodes::default();
         while !unindexed_packs.is_empty() {
-            let bytes = segments::encode(context, segments::take(&mut unindexed_packs, segments::rows_max())).await?;
+            let bytes =
+                segments::encode(context, segments::take_packs_for_segment(&mut unindexed_packs, segments::rows_max()))
+                    .await?;
             let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
-            context.objects.put(keys.segment(name), bytes.clone()).await?;
+            context.objects.put(keys.segment_object(name), bytes.clone()).await?;
             // This caches the segment for the lookups of the next leases.
-            index.add(name, &bytes)?;
-            expected.push(ExpectedObject { key: keys.segment(name), len: Some(bytes.len() as u64) });
+            index.add_written_segment(name, &bytes)?;
+            expected.push(ExpectedObject { key: keys.segment_object(name), len: Some(bytes.len() as u64) });
             uploaded.segments.push(name);
         }
 
@@ -128,12 +142,12 @@ impl Rewriter {
         Ok(uploaded)
     }
 
-    fn packs(&self, context: &Context) -> Vec<Pack> {
+    fn build_packs(&self, context: &RepoContext) -> Vec<Pack> {
         let index_keys = &context.keys.secrets.index;
         let target_len = probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET);
         let mut packs = Vec::new();
         let mut writer = PackWriter::new(0);
-        for (id, encrypted) in self.trees.sealed() {
+        for (id, encrypted) in self.new_trees.encrypted_nodes() {
             writer.push(id, encrypted);
             context.cache.insert_node(id.0, encrypted);
             if writer.len() >= target_len {
@@ -147,22 +161,22 @@ impl Rewriter {
     }
 }
 
-async fn has_all(index: &Index, ids: &[ChunkId]) -> Result<bool, RepoError> {
-    Ok(index.find_all(ids).await?.iter().all(Option::is_some))
+async fn are_all_indexed(index: &ChunkIndex, ids: &[ChunkId]) -> Result<bool, RepoError> {
+    Ok(index.locate_all(ids).await?.iter().all(Option::is_some))
 }
 
 fn commit_body(
-    context: &Context,
+    context: &RepoContext,
     lease: &Lease,
-    replacement: &Replacement,
-    uploaded: Uploaded,
+    replacement: &ReplacementSnapshot,
+    uploaded: UploadedNodes,
 ) -> Result<CommitBody, RepoError> {
     let keys = &context.keys;
     let mut manifest = replacement.manifest.clone();
-    manifest.set_granted(lease.granted);
+    manifest.set_lease_granted_at(lease.granted);
     let (manifest, nodes) = ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &lease.id, &manifest);
 
-    let WrappedRing { key_certificate, ring, .. } = keys.for_kit()?.clone();
+    let WrappedRing { key_certificate, ring, .. } = keys.wrapped_ring()?.clone();
     let body = CommitBody {
         repository: keys.repository,
         domain: keys.domain.id,

@@ -17,30 +17,30 @@ use protocol::{
         list::ListBuilder,
         manifest::Omissions,
         node::Node,
-        tree::{Branch, Directory, Entry, Names, NodeBuilder, What},
+        tree::{Branch, Directory, Entry, EntryContent, Names, NodeBuilder},
     },
     ids::{ChunkId, Hash},
     limits,
 };
 
-use crate::{encrypt::ChunkEncryptor, error::RepoError, keys::Keys, view::trees::TreeReader};
+use crate::{encrypt::ChunkEncryptor, error::RepoError, keys::RepoKeys, view::trees::TreeReader};
 
 /// The components of paths below a directory, in ascending order. No path is empty, and none lies below another.
-pub(super) type Paths = Vec<Vec<Blob>>;
+pub(super) type RemovedPaths = Vec<Vec<Blob>>;
 
 /// The effect of removed paths on one name of their directory.
-pub(super) enum Effect {
+pub(super) enum RemovalEffect {
     Kept,
     Removed,
     /// These paths are removed below it.
-    Edited(Paths),
+    Edited(RemovedPaths),
 }
 
-impl Effect {
+impl RemovalEffect {
     pub fn of(name: &Blob, paths: &[Vec<Blob>]) -> Self {
         let start = paths.partition_point(|path| path[0] < *name);
         let through_name = paths[start..].iter().take_while(|path| path[0] == *name);
-        let below: Paths = through_name.map(|path| path[1..].to_vec()).collect();
+        let below: RemovedPaths = through_name.map(|path| path[1..].to_vec()).collect();
         if below.is_empty() {
             Self::Kept
         } else if below.iter().any(Vec::is_empty) {
@@ -52,7 +52,7 @@ impl Effect {
 }
 
 /// Records the names that are removed from a directory as omitted, so that `restore --delete` spares them.
-pub(super) fn omit(directory: &mut Entry, paths: &[Vec<Blob>]) {
+pub(super) fn record_omitted_names(directory: &mut Entry, paths: &[Vec<Blob>]) {
     let removed = paths.iter().filter(|path| path.len() == 1);
     let added: Vec<[u8; 8]> = removed.map(|path| Omissions::digest(&path[0].0)).collect();
     if added.is_empty() {
@@ -70,24 +70,24 @@ pub(super) fn omit(directory: &mut Entry, paths: &[Vec<Blob>]) {
 }
 
 struct NewNode {
-    sealed: Vec<u8>,
+    encrypted: Vec<u8>,
     children: Vec<ChunkId>,
 }
 
 /// The new nodes of a batch of snapshots.
 pub(super) struct NewTrees {
-    keys: Arc<Keys>,
+    keys: Arc<RepoKeys>,
     encryptor: ChunkEncryptor,
     nodes: BTreeMap<ChunkId, NewNode>,
     bytes: usize,
     /// The branches that replace a node from which the paths with this digest were removed.
-    edited: BTreeMap<(ChunkId, Hash), Vec<Branch>>,
+    rewritten_nodes: BTreeMap<(ChunkId, Hash), Vec<Branch>>,
 }
 
 impl NewTrees {
-    pub fn new(keys: Arc<Keys>) -> Result<Self, RepoError> {
+    pub fn new(keys: Arc<RepoKeys>) -> Result<Self, RepoError> {
         let encryptor = ChunkEncryptor::new(keys.domain.codec)?;
-        Ok(Self { keys, encryptor, nodes: BTreeMap::new(), bytes: 0, edited: BTreeMap::new() })
+        Ok(Self { keys, encryptor, nodes: BTreeMap::new(), bytes: 0, rewritten_nodes: BTreeMap::new() })
     }
 
     /// Whether the nodes fill a pack.
@@ -97,13 +97,13 @@ impl NewTrees {
 
     pub fn clear(&mut self) {
         self.nodes.clear();
-        self.edited.clear();
+        self.rewritten_nodes.clear();
         self.bytes = 0;
     }
 
     /// The ids and the encrypted bytes of all nodes.
-    pub fn sealed(&self) -> Vec<(ChunkId, &[u8])> {
-        self.nodes.iter().map(|(id, node)| (*id, &node.sealed[..])).collect()
+    pub fn encrypted_nodes(&self) -> Vec<(ChunkId, &[u8])> {
+        self.nodes.iter().map(|(id, node)| (*id, &node.encrypted[..])).collect()
     }
 
     /// The new nodes that a directory needs.
@@ -121,9 +121,14 @@ impl NewTrees {
     }
 
     /// A directory's entry without these paths, all of which it has.
-    pub async fn without(&mut self, trees: &TreeReader, mut entry: Entry, paths: Paths) -> Result<Entry, RepoError> {
-        omit(&mut entry, &paths);
-        if let What::Directory { content } = &mut entry.what {
+    pub async fn remove_paths(
+        &mut self,
+        trees: &TreeReader,
+        mut entry: Entry,
+        paths: RemovedPaths,
+    ) -> Result<Entry, RepoError> {
+        record_omitted_names(&mut entry, &paths);
+        if let EntryContent::Directory { content } = &mut entry.what {
             *content = self.edit_branches(trees, std::mem::take(content), paths).await?;
         }
         Ok(entry)
@@ -134,12 +139,12 @@ impl NewTrees {
         &'a mut self,
         trees: &'a TreeReader,
         branches: Vec<Branch>,
-        paths: Paths,
+        paths: RemovedPaths,
     ) -> BoxFuture<'a, Result<Directory, RepoError>> {
         let edit = async move {
             let mut list = ListBuilder::default();
             for index in 0..branches.len() {
-                let paths_in_node = within_node(&branches, index, &paths, |path| &path[0]).to_vec();
+                let paths_in_node = items_within_node(&branches, index, &paths, |path| &path[0]).to_vec();
                 let branch = branches[index].clone();
                 let edited = if paths_in_node.is_empty() {
                     vec![branch]
@@ -147,25 +152,30 @@ impl NewTrees {
                     self.edit_node(trees, branch, paths_in_node).await?
                 };
                 for branch in edited {
-                    list.push(branch, &mut |node| Ok::<_, RepoError>(self.seal(node)))?;
+                    list.push(branch, &mut |node| Ok::<_, RepoError>(self.encrypt_and_add(node)))?;
                 }
             }
-            list.finish(&mut |node| Ok::<_, RepoError>(self.seal(node)))
+            list.finish(&mut |node| Ok::<_, RepoError>(self.encrypt_and_add(node)))
         };
         edit.boxed()
     }
 
     /// Returns the branches that replace one node once the paths are removed from it.
-    async fn edit_node(&mut self, trees: &TreeReader, branch: Branch, paths: Paths) -> Result<Vec<Branch>, RepoError> {
+    async fn edit_node(
+        &mut self,
+        trees: &TreeReader,
+        branch: Branch,
+        paths: RemovedPaths,
+    ) -> Result<Vec<Branch>, RepoError> {
         let key = (branch.node.id, Hash::of(&codec::encode(&paths)));
-        if let Some(rewritten) = self.edited.get(&key) {
+        if let Some(rewritten) = self.rewritten_nodes.get(&key) {
             return Ok(rewritten.clone());
         }
-        let edited = match trees.names_alone(&branch).await? {
+        let edited = match trees.node_names_no_read_ahead(&branch).await? {
             Names::Branches(branches) => self.edit_branches(trees, branches, paths).await?,
             Names::Entries(entries) => self.edit_entries(trees, entries, paths).await?,
         };
-        self.edited.insert(key, edited.clone());
+        self.rewritten_nodes.insert(key, edited.clone());
         Ok(edited)
     }
 
@@ -173,28 +183,28 @@ impl NewTrees {
         &mut self,
         trees: &TreeReader,
         entries: Vec<Entry>,
-        paths: Paths,
+        paths: RemovedPaths,
     ) -> Result<Vec<Branch>, RepoError> {
         let mut builder = NodeBuilder::default();
         let mut nodes = Vec::new();
         for entry in entries {
-            let entry = match Effect::of(&entry.name, &paths) {
-                Effect::Kept => entry,
-                Effect::Removed => continue,
-                Effect::Edited(below) => self.without(trees, entry, below).await?,
+            let entry = match RemovalEffect::of(&entry.name, &paths) {
+                RemovalEffect::Kept => entry,
+                RemovalEffect::Removed => continue,
+                RemovalEffect::Edited(below) => self.remove_paths(trees, entry, below).await?,
             };
             nodes.extend(builder.push(entry));
         }
         nodes.extend(builder.finish());
-        Ok(nodes.into_iter().map(|(first, node)| Branch { first, node: self.seal(node) }).collect())
+        Ok(nodes.into_iter().map(|(first, node)| Branch { first, node: self.encrypt_and_add(node) }).collect())
     }
 
     /// Encrypts a node and adds it to the batch.
-    fn seal(&mut self, node: Node) -> ChunkRef {
-        let key = self.keys.secrets.own.nodes.key(&node);
+    fn encrypt_and_add(&mut self, node: Node) -> ChunkRef {
+        let key = self.keys.secrets.own.nodes.message_key(&node);
         let (reference, encrypted) = self.encryptor.encrypt_node(&self.keys, key, &node);
         let len = encrypted.len();
-        if self.nodes.insert(reference.id, NewNode { sealed: encrypted, children: node.needs.nodes }).is_none() {
+        if self.nodes.insert(reference.id, NewNode { encrypted, children: node.needs.nodes }).is_none() {
             self.bytes += len;
         }
         reference
@@ -202,7 +212,7 @@ impl NewTrees {
 }
 
 /// The items whose name lies in the node at `index`. They must be sorted by that name.
-pub(super) fn within_node<'a, T>(
+pub(super) fn items_within_node<'a, T>(
     branches: &[Branch],
     index: usize,
     items: &'a [T],

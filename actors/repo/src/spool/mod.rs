@@ -23,7 +23,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use probe::Limit;
 use tokio::sync::Notify;
 
-use self::ranges::{Backing, Part, Ranges};
+use self::ranges::{SpoolBacking, SpoolPart, SpooledRanges};
 
 /// The memory that a spool fills before it creates a file. Most runs need no more.
 const MEMORY_BYTES: usize = 8 << 20;
@@ -34,14 +34,14 @@ const GAPS_IN_FLIGHT: usize = 16;
 
 /// The use that a spool may make of the disk.
 #[derive(Debug, Clone, Copy)]
-pub struct DiskLimits {
+pub struct SpoolDiskLimits {
     /// The length of the file at which the spool forgets everything and starts again.
     pub file_bytes_max: u64,
     /// The free space that the spool leaves to others, such as the files that are being restored.
     pub reserved_bytes: u64,
 }
 
-impl DiskLimits {
+impl SpoolDiskLimits {
     /// The limits for trees and index segments. They cover an index of 300 million chunks.
     pub const METADATA: Self = Self { file_bytes_max: 16 << 30, reserved_bytes: 256 << 20 };
 }
@@ -50,18 +50,18 @@ impl DiskLimits {
 pub struct Spool<K> {
     cache: Arc<dyn Cache>,
     blocking: Arc<dyn Blocking>,
-    limits: DiskLimits,
-    state: Mutex<State<K>>,
+    limits: SpoolDiskLimits,
+    state: Mutex<SpoolState<K>>,
     file: Arc<Mutex<SpoolFile>>,
     request_ended: Notify,
 }
 
-struct State<K> {
-    ranges: Ranges<K>,
+struct SpoolState<K> {
+    ranges: SpooledRanges<K>,
     /// The end of each range that is being requested, by its object and start. They never overlap.
-    requested: BTreeMap<(K, u64), u64>,
+    requests_in_flight: BTreeMap<(K, u64), u64>,
     /// Whether a write has failed, after which none is tried.
-    lacks_disk: bool,
+    is_disk_unusable: bool,
 }
 
 #[derive(Default)]
@@ -71,17 +71,17 @@ struct SpoolFile {
 }
 
 /// The right to request the gaps of a range. Other readers of those bytes wait until it is dropped.
-struct Claim<'a, K: Copy + Ord> {
+struct GapClaim<'a, K: Copy + Ord> {
     spool: &'a Spool<K>,
     object: K,
     starts: Vec<u64>,
 }
 
-impl<K: Copy + Ord> Drop for Claim<'_, K> {
+impl<K: Copy + Ord> Drop for GapClaim<'_, K> {
     fn drop(&mut self) {
         let mut state = self.spool.state();
         for start in &self.starts {
-            state.requested.remove(&(self.object, *start));
+            state.requests_in_flight.remove(&(self.object, *start));
         }
         drop(state);
         if !self.starts.is_empty() {
@@ -92,8 +92,12 @@ impl<K: Copy + Ord> Drop for Claim<'_, K> {
 
 impl<K: Copy + Ord> Spool<K> {
     /// Creates an empty spool. It takes only its temporary file from `cache`.
-    pub fn new(cache: Arc<dyn Cache>, blocking: Arc<dyn Blocking>, limits: DiskLimits) -> Self {
-        let state = Mutex::new(State { ranges: Ranges::default(), requested: BTreeMap::new(), lacks_disk: false });
+    pub fn new(cache: Arc<dyn Cache>, blocking: Arc<dyn Blocking>, limits: SpoolDiskLimits) -> Self {
+        let state = Mutex::new(SpoolState {
+            ranges: SpooledRanges::default(),
+            requests_in_flight: BTreeMap::new(),
+            is_disk_unusable: false,
+        });
         Self { cache, blocking, limits, state, file: Arc::default(), request_ended: Notify::new() }
     }
 
@@ -105,7 +109,7 @@ impl<K: Copy + Ord> Spool<K> {
     {
         let (parts, _claim) = loop {
             let request_ended = self.request_ended.notified();
-            match self.claim(object, range.clone()) {
+            match self.claim_gaps(object, range.clone()) {
                 Some(claimed) => break claimed,
                 None => request_ended.await,
             }
@@ -117,11 +121,16 @@ impl<K: Copy + Ord> Spool<K> {
         if let Some(first_short) = pieces.iter().position(|(_, is_complete)| !is_complete) {
             pieces.truncate(first_short + 1);
         }
-        Ok(join(pieces.into_iter().map(|(bytes, _)| bytes).collect()))
+        Ok(concat_pieces(pieces.into_iter().map(|(bytes, _)| bytes).collect()))
     }
 
     /// Loads a part from the spool, or else fetches and keeps it. Also returns whether the bytes have its full length.
-    async fn read_part<E, F>(&self, object: K, part: Part, fetch: &impl Fn(Range<u64>) -> F) -> Result<(Bytes, bool), E>
+    async fn read_part<E, F>(
+        &self,
+        object: K,
+        part: SpoolPart,
+        fetch: &impl Fn(Range<u64>) -> F,
+    ) -> Result<(Bytes, bool), E>
     where
         F: Future<Output = Result<Bytes, E>>,
     {
@@ -136,32 +145,32 @@ impl<K: Copy + Ord> Spool<K> {
 
     /// Divides a range into parts, and claims the right to request the missing ones. Returns `None` if another reader
     /// is already requesting some of those bytes.
-    fn claim(&self, object: K, range: Range<u64>) -> Option<(Vec<Part>, Claim<'_, K>)> {
+    fn claim_gaps(&self, object: K, range: Range<u64>) -> Option<(Vec<SpoolPart>, GapClaim<'_, K>)> {
         let mut state = self.state();
-        let parts = state.ranges.parts(object, range);
+        let parts = state.ranges.split_into_parts(object, range);
         let gaps = || parts.iter().filter(|part| part.backing.is_none()).map(|part| &part.range);
         let is_requested = |gap: &Range<u64>| {
-            let last_before = state.requested.range((object, 0)..(object, gap.end)).next_back();
+            let last_before = state.requests_in_flight.range((object, 0)..(object, gap.end)).next_back();
             last_before.is_some_and(|(_, end)| *end > gap.start)
         };
         if gaps().any(is_requested) {
             return None;
         }
-        state.requested.extend(gaps().map(|gap| ((object, gap.start), gap.end)));
-        let claim = Claim { spool: self, object, starts: gaps().map(|gap| gap.start).collect() };
+        state.requests_in_flight.extend(gaps().map(|gap| ((object, gap.start), gap.end)));
+        let claim = GapClaim { spool: self, object, starts: gaps().map(|gap| gap.start).collect() };
         Some((parts, claim))
     }
 
     /// Returns a range if all of it is here. It reads the file on this thread, because the kernel usually still has
     /// these bytes in memory, and a change of threads would cost more than the read.
     pub fn get(&self, object: K, range: Range<u64>) -> Option<Bytes> {
-        let parts = self.state().ranges.parts(object, range);
-        parts.iter().map(Part::load).collect::<Option<_>>().map(join)
+        let parts = self.state().ranges.split_into_parts(object, range);
+        parts.iter().map(SpoolPart::load).collect::<Option<_>>().map(concat_pieces)
     }
 
     /// Whether all of a range is here.
-    pub fn has(&self, object: K, range: Range<u64>) -> bool {
-        self.state().ranges.parts(object, range).iter().all(|part| part.backing.is_some())
+    pub fn contains(&self, object: K, range: Range<u64>) -> bool {
+        self.state().ranges.split_into_parts(object, range).iter().all(|part| part.backing.is_some())
     }
 
     /// Keeps copies of pieces of an object, each given with its offset.
@@ -169,19 +178,19 @@ impl<K: Copy + Ord> Spool<K> {
         let len: usize = pieces.iter().map(|(_, bytes)| bytes.len()).sum();
         let needs_file = {
             let state = self.state();
-            !state.lacks_disk && state.ranges.memory_bytes() + len > probe::limit(Limit::SpoolBytes, MEMORY_BYTES)
+            !state.is_disk_unusable && state.ranges.memory_bytes() + len > probe::limit(Limit::SpoolBytes, MEMORY_BYTES)
         };
         if needs_file {
             // If the write fails, the pieces go into memory instead.
-            let Err(error) = self.write(object, &pieces).await else { return };
+            let Err(error) = self.append_to_file(object, &pieces).await else { return };
             tracing::debug!(%error, "cannot use a temporary file; some data may be downloaded more than once");
-            self.state().lacks_disk = true;
+            self.state().is_disk_unusable = true;
         }
 
         let mut state = self.state();
         for (offset, bytes) in pieces {
             // A copy does not keep a larger buffer alive.
-            let backing = Backing::Memory(Bytes::copy_from_slice(&bytes));
+            let backing = SpoolBacking::Memory(Bytes::copy_from_slice(&bytes));
             state.ranges.insert(object, offset..offset + bytes.len() as u64, backing);
         }
         state.ranges.evict_from_memory(probe::limit(Limit::SpoolBytes, MEMORY_BYTES_WITHOUT_FILE));
@@ -189,31 +198,31 @@ impl<K: Copy + Ord> Spool<K> {
 
     /// Appends pieces to the temporary file, and records their positions. If the file was full, all earlier ranges are
     /// forgotten.
-    async fn write(&self, object: K, pieces: &[(u64, Bytes)]) -> io::Result<()> {
+    async fn append_to_file(&self, object: K, pieces: &[(u64, Bytes)]) -> io::Result<()> {
         let spool_file = self.file.clone();
         let cache = self.cache.clone();
         let limits = self.limits;
         let contents = pieces.iter().map(|(_, bytes)| bytes.clone()).collect();
         let append = move || {
             let mut spool_file = spool_file.lock().unwrap_or_else(PoisonError::into_inner);
-            spool_file.append(&*cache, limits, &join(contents))
+            spool_file.append(&*cache, limits, &concat_pieces(contents))
         };
-        let Appended { file, mut position, has_restarted } = run_blocking(&*self.blocking, append).await?;
+        let AppendedBytes { file, mut position, has_restarted } = run_blocking(&*self.blocking, append).await?;
 
         let mut state = self.state();
         if has_restarted {
-            state.ranges = Ranges::default();
+            state.ranges = SpooledRanges::default();
         }
         for (offset, bytes) in pieces {
             let len = bytes.len() as u64;
-            state.ranges.insert(object, *offset..offset + len, Backing::File(file.clone(), position));
+            state.ranges.insert(object, *offset..offset + len, SpoolBacking::File(file.clone(), position));
             position += len;
         }
         Ok(())
     }
 
     /// Gives up the file if its disk might not have space for `bytes` more.
-    pub async fn make_space_for(&self, bytes: u64) {
+    pub async fn release_file_if_needed(&self, bytes: u64) {
         let spool_file = self.file.clone();
         let needed_bytes = self.limits.reserved_bytes.saturating_add(bytes);
         let release = move || {
@@ -222,8 +231,8 @@ impl<K: Copy + Ord> Spool<K> {
         };
         if run_blocking(&*self.blocking, release).await {
             let mut state = self.state();
-            state.lacks_disk = true;
-            state.ranges = Ranges::default();
+            state.is_disk_unusable = true;
+            state.ranges = SpooledRanges::default();
         }
     }
 
@@ -237,12 +246,12 @@ impl<K: Copy + Ord> Spool<K> {
         self.state().ranges.has_evicted
     }
 
-    fn state(&self) -> MutexGuard<'_, State<K>> {
+    fn state(&self) -> MutexGuard<'_, SpoolState<K>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct Appended {
+struct AppendedBytes {
     file: Arc<dyn TemporaryFile>,
     position: u64,
     /// Whether the file has replaced a full one.
@@ -250,7 +259,7 @@ struct Appended {
 }
 
 impl SpoolFile {
-    fn append(&mut self, cache: &dyn Cache, limits: DiskLimits, bytes: &[u8]) -> io::Result<Appended> {
+    fn append(&mut self, cache: &dyn Cache, limits: SpoolDiskLimits, bytes: &[u8]) -> io::Result<AppendedBytes> {
         let has_restarted = self.len >= limits.file_bytes_max;
         if has_restarted {
             *self = Self::default();
@@ -266,10 +275,10 @@ impl SpoolFile {
         let position = self.len;
         file.write_at(position, bytes)?;
         self.len += bytes.len() as u64;
-        Ok(Appended { file, position, has_restarted })
+        Ok(AppendedBytes { file, position, has_restarted })
     }
 }
 
-fn join(mut pieces: Vec<Bytes>) -> Bytes {
+fn concat_pieces(mut pieces: Vec<Bytes>) -> Bytes {
     if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }
 }

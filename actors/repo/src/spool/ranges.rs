@@ -16,18 +16,18 @@ const RANGES_MAX: usize = 256 << 10;
 
 /// The location of spooled bytes.
 #[derive(Clone)]
-pub enum Backing {
+pub enum SpoolBacking {
     Memory(Bytes),
     File(Arc<dyn TemporaryFile>, u64),
 }
 
 /// A range of an object that is either spooled in one piece, or not at all.
-pub struct Part {
+pub struct SpoolPart {
     pub range: Range<u64>,
-    pub backing: Option<Backing>,
+    pub backing: Option<SpoolBacking>,
 }
 
-impl Part {
+impl SpoolPart {
     pub fn len(&self) -> usize {
         (self.range.end - self.range.start) as usize
     }
@@ -35,8 +35,8 @@ impl Part {
     /// Returns None for a gap, and if the file cannot be read.
     pub fn load(&self) -> Option<Bytes> {
         match self.backing.as_ref()? {
-            Backing::Memory(bytes) => Some(bytes.slice(..self.len())),
-            Backing::File(file, position) => {
+            SpoolBacking::Memory(bytes) => Some(bytes.slice(..self.len())),
+            SpoolBacking::File(file, position) => {
                 let mut bytes = vec![0; self.len()];
                 file.read_at(*position, &mut bytes).ok()?;
                 Some(bytes.into())
@@ -45,52 +45,52 @@ impl Part {
     }
 }
 
-pub struct Ranges<K> {
+pub struct SpooledRanges<K> {
     /// The end and the location of each range, by its object and start.
-    by_start: BTreeMap<(K, u64), (u64, Backing)>,
+    by_start: BTreeMap<(K, u64), (u64, SpoolBacking)>,
     /// The ranges that were put into memory, oldest first. One that has been removed still counts until it is evicted.
     in_memory: VecDeque<(K, Range<u64>)>,
     memory_bytes: usize,
     pub has_evicted: bool,
 }
 
-impl<K> Default for Ranges<K> {
+impl<K> Default for SpooledRanges<K> {
     fn default() -> Self {
         Self { by_start: BTreeMap::new(), in_memory: VecDeque::new(), memory_bytes: 0, has_evicted: false }
     }
 }
 
-impl<K: Copy + Ord> Ranges<K> {
+impl<K: Copy + Ord> SpooledRanges<K> {
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 
     /// Divides a range into spooled parts and the gaps between them.
-    pub fn parts(&self, object: K, range: Range<u64>) -> Vec<Part> {
+    pub fn split_into_parts(&self, object: K, range: Range<u64>) -> Vec<SpoolPart> {
         let mut parts = Vec::new();
         let mut offset = range.start;
         for (spooled, backing) in self.overlapping(object, &range) {
             if offset < spooled.start {
-                parts.push(Part { range: offset..spooled.start, backing: None });
+                parts.push(SpoolPart { range: offset..spooled.start, backing: None });
                 offset = spooled.start;
             }
             let skipped = offset - spooled.start;
             let backing = match backing {
-                Backing::Memory(bytes) => Backing::Memory(bytes.slice(skipped as usize..)),
-                Backing::File(file, position) => Backing::File(file.clone(), position + skipped),
+                SpoolBacking::Memory(bytes) => SpoolBacking::Memory(bytes.slice(skipped as usize..)),
+                SpoolBacking::File(file, position) => SpoolBacking::File(file.clone(), position + skipped),
             };
             let end = spooled.end.min(range.end);
-            parts.push(Part { range: offset..end, backing: Some(backing) });
+            parts.push(SpoolPart { range: offset..end, backing: Some(backing) });
             offset = end;
         }
         if offset < range.end {
-            parts.push(Part { range: offset..range.end, backing: None });
+            parts.push(SpoolPart { range: offset..range.end, backing: None });
         }
         parts
     }
 
     /// The spooled ranges that have a byte of `range`, in order.
-    fn overlapping(&self, object: K, range: &Range<u64>) -> Vec<(Range<u64>, &Backing)> {
+    fn overlapping(&self, object: K, range: &Range<u64>) -> Vec<(Range<u64>, &SpoolBacking)> {
         let before_end = self.by_start.range((object, 0)..(object, range.end)).rev();
         let spooled = before_end.map(|((_, start), (end, backing))| (*start..*end, backing));
         let mut overlapping: Vec<_> =
@@ -100,7 +100,7 @@ impl<K: Copy + Ord> Ranges<K> {
     }
 
     /// Adds a range in place of those that it overlaps.
-    pub fn insert(&mut self, object: K, range: Range<u64>, backing: Backing) {
+    pub fn insert(&mut self, object: K, range: Range<u64>, backing: SpoolBacking) {
         if range.is_empty() {
             return;
         }
@@ -108,7 +108,7 @@ impl<K: Copy + Ord> Ranges<K> {
             *self = Self::default();
         }
         self.remove(object, range.clone());
-        if let Backing::Memory(bytes) = &backing {
+        if let SpoolBacking::Memory(bytes) = &backing {
             self.memory_bytes += bytes.len();
             self.in_memory.push_back((object, range.clone()));
         }

@@ -41,7 +41,7 @@ struct Space {
 }
 
 fn spool(Space { free_bytes, file_bytes_max }: Space) -> Spool<u64> {
-    let limits = DiskLimits { file_bytes_max, reserved_bytes: MIB };
+    let limits = SpoolDiskLimits { file_bytes_max, reserved_bytes: MIB };
     Spool::new(Arc::new(TemporaryFiles { free_bytes }), Arc::new(Inline(1)), limits)
 }
 
@@ -82,9 +82,9 @@ async fn a_failed_or_abandoned_request_does_not_block_the_next_reader() {
     assert_eq!(spool.read(1, 0..50, |_| std::future::pending::<Result<Bytes, ()>>()).now_or_never(), None);
     storage.check_read(&spool, 1, 0..100).await;
 
-    assert!(spool.has(1, 0..100));
+    assert!(spool.contains(1, 0..100));
     spool.forget(1);
-    assert!(!spool.has(1, 0..1));
+    assert!(!spool.contains(1, 0..1));
 }
 
 #[tokio::test]
@@ -93,8 +93,8 @@ async fn the_file_is_given_up_when_a_restore_needs_its_space() {
     let spool = spool(Space { free_bytes: 20 * MIB, file_bytes_max: u64::MAX });
     storage.check_read(&spool, 1, 0..10 * MIB).await;
     for (needed, is_kept) in [(9 * MIB, true), (10 * MIB, false)] {
-        spool.make_space_for(needed).await;
-        assert_eq!(spool.has(1, 0..10), is_kept);
+        spool.release_file_if_needed(needed).await;
+        assert_eq!(spool.contains(1, 0..10), is_kept);
     }
     storage.check_read(&spool, 1, 0..10 * MIB).await;
 }

@@ -13,9 +13,9 @@ const CHECKED_MAX: usize = 1 << 20;
 /// Remembers chunks, so that those which snapshots share are checked only once. A full set starts again empty, and some
 /// chunks are then checked twice.
 #[derive(Default)]
-pub struct ChunkSet(BTreeSet<[u8; 16]>);
+pub struct SeenChunks(BTreeSet<[u8; 16]>);
 
-impl ChunkSet {
+impl SeenChunks {
     /// Adds a chunk, and returns whether it is new.
     pub fn insert(&mut self, id: &ChunkId) -> bool {
         if self.0.len() >= CHECKED_MAX {

@@ -24,8 +24,8 @@ use probe::Limit;
 use protocol::{
     format::{
         content::{Content, Piece},
-        list::Cursor,
-        tree::{Entry, What},
+        list::ListCursor,
+        tree::{Entry, EntryContent},
     },
     ids::{ChunkId, SnapshotId},
     names::ObjectName,
@@ -34,34 +34,34 @@ use protocol::{
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    chunks::Wave,
-    ids::ChunkSet,
-    report::{DamagedItem, Damages},
+    chunks::VerifyBatch,
+    ids::SeenChunks,
+    report::{DamageLog, DamagedItem},
     sample::PackSampler,
 };
 pub use self::{
-    report::{Cost, Damage, VerifyReport},
+    report::{DamageImpact, ReportedDamage, VerifyReport},
     sample::ReadData,
 };
 use crate::{
-    context::Context,
+    context::RepoContext,
     damaged_objects::DamagedObjects,
-    error::{Kind, RepoError},
-    index::{Index, Segments},
-    progress::Progress,
-    spool::{DiskLimits, Spool},
+    error::{RepoError, RepoErrorKind},
+    index::{ChunkIndex, IndexSegments},
+    progress::RunProgress,
+    spool::{Spool, SpoolDiskLimits},
     view::{
-        View,
-        downloads::Downloads,
+        SnapshotView,
+        downloads::PlannedDownloads,
         snapshot::{self, Snapshot},
         trees::TreeReader,
-        walk::{Event, Walk},
+        walk::{SnapshotWalk, WalkEvent},
     },
 };
 
 /// The number of chunks and paths in a batch, which is checked together and takes about 30 MB. Batches are
 /// large because each may have to decrypt most of the index.
-const WAVE_ITEMS: usize = 128 << 10;
+const BATCH_ITEMS: usize = 128 << 10;
 /// The packs whose ends are read at the same time.
 const TABLES_IN_FLIGHT: usize = 16;
 /// The limit on damaged chunks whose cause is remembered: 4 MiB.
@@ -69,13 +69,13 @@ const DAMAGED_CHUNKS_MAX: usize = 32 << 10;
 
 /// The parameters of a verification.
 #[derive(Debug, Clone)]
-pub struct VerifyJob {
+pub struct VerifyRun {
     /// The commit objects of the client's snapshots, oldest first.
     pub snapshots: Vec<ObjectName>,
     /// The segments in which their chunks are.
-    pub segments: Segments,
+    pub segments: IndexSegments,
     /// The amount of file data to read and decrypt.
-    pub read: ReadData,
+    pub read_data: ReadData,
     /// The most memory for data in flight. The run uses less on a small machine, and at least
     /// `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
@@ -102,7 +102,11 @@ impl Cache for EmptyCache {
 /// Verifies snapshots. Missing and damaged objects are added to the context's `DamagedObjects` as soon as they are
 /// found, so that no later backup reuses them.
 #[env::boxed]
-pub async fn verify(context: Context, run: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
+pub async fn verify(
+    context: RepoContext,
+    run: VerifyRun,
+    progress: Arc<RunProgress>,
+) -> Result<VerifyReport, RepoError> {
     let cancel = run.cancel.clone();
     tokio::select! {
         biased;
@@ -111,40 +115,43 @@ pub async fn verify(context: Context, run: VerifyJob, progress: Arc<Progress>) -
     }
 }
 
-async fn verify_all(context: Context, run: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
-    let mut verifier = Verifier::new(context, &run, progress);
+async fn verify_all(
+    context: RepoContext,
+    run: VerifyRun,
+    progress: Arc<RunProgress>,
+) -> Result<VerifyReport, RepoError> {
+    let mut verifier = SnapshotVerifier::new(context, &run, progress);
     verifier.verify_snapshots(&run.snapshots).await?;
 
-    let added_packs = verifier.sampler.choose_more(verifier.report.bytes);
+    let added_packs = verifier.sampler.enlarge_sample(verifier.report.bytes);
     if !added_packs.is_empty() {
-        verifier.verify_again(&run.snapshots).await?;
+        verifier.verify_added_packs(&run.snapshots).await?;
     }
     for pack in added_packs {
-        verifier.report.note_pack_read(verifier.context.keys.pack(pack));
+        verifier.report.note_pack_read(verifier.context.keys.pack_object(pack));
     }
 
     verifier.record_damaged_segments(&run.segments).await?;
     verifier.report.next_slice = verifier.sampler.next_slice();
-    verifier.damages.finish(&mut verifier.report);
+    verifier.damage_log.move_into_report(&mut verifier.report);
     Ok(verifier.report)
 }
 
-struct Verifier {
-    context: Context,
-    index: Arc<Index>,
+struct SnapshotVerifier {
+    context: RepoContext,
+    index: Arc<ChunkIndex>,
     trees: TreeReader,
-    downloads: Arc<Downloads>,
+    downloads: Arc<PlannedDownloads>,
     sampler: PackSampler,
     read_data: ReadData,
-    progress: Arc<Progress>,
+    progress: Arc<RunProgress>,
     report: VerifyReport,
-    damages: Damages,
+    damage_log: DamageLog,
     /// Damaged objects, for the caller.
     damaged_objects: Arc<DamagedObjects>,
-    /// The chunks that have been checked.
-    checked: ChunkSet,
+    checked_chunks: SeenChunks,
     /// The top nodes of the directories that a scheduled check has entered.
-    walked: ChunkSet,
+    walked_directories: SeenChunks,
     /// The damaged chunks, each with the item under which it is reported.
     damaged_chunks: BTreeMap<ChunkId, DamagedItem>,
     /// Packs that could not be read at all, and why.
@@ -154,32 +161,33 @@ struct Verifier {
     /// Packs in the share of a check that are archived on purpose.
     archived_packs: BTreeSet<ObjectName>,
     /// The ends of data packs. They are so many that they would displace the index from the run's other spool.
-    tables: Arc<Spool<ObjectName>>,
+    data_pack_spool: Arc<Spool<ObjectName>>,
     /// Packs whose header and table were read, at 44 bytes of memory per 16 MiB pack.
     counted_packs: BTreeSet<ObjectName>,
 }
 
-impl Verifier {
-    fn new(context: Context, run: &VerifyJob, progress: Arc<Progress>) -> Self {
-        let damaged_objects = context.damaged.clone();
+impl SnapshotVerifier {
+    fn new(context: RepoContext, run: &VerifyRun, progress: Arc<RunProgress>) -> Self {
+        let damaged_objects = context.damaged_objects.clone();
         // Start with an empty set, so that objects found damaged earlier are checked too.
         let newly_damaged = Arc::new(DamagedObjects::with_listener(damaged_objects.clone()));
-        let context = Context { cache: Arc::new(EmptyCache(context.cache)), damaged: newly_damaged, ..context };
-        let view = View::new(context.clone(), run.segments.clone());
+        let context =
+            RepoContext { cache: Arc::new(EmptyCache(context.cache)), damaged_objects: newly_damaged, ..context };
+        let view = SnapshotView::new(context.clone(), run.segments.clone());
         Self {
-            downloads: Arc::new(Downloads::new(&view, run.downloads, run.memory_bytes)),
-            tables: Arc::new(context.spool(DiskLimits::METADATA)),
-            trees: view.trees.remembering(),
-            sampler: PackSampler::new(run.read, &*context.rng),
+            downloads: Arc::new(PlannedDownloads::new(&view, run.downloads, run.memory_bytes)),
+            data_pack_spool: Arc::new(context.new_spool(SpoolDiskLimits::METADATA)),
+            trees: view.trees.with_read_log(),
+            sampler: PackSampler::new(run.read_data, &*context.rng),
             context,
             index: view.index,
-            read_data: run.read,
+            read_data: run.read_data,
             progress,
             report: VerifyReport::default(),
-            damages: Damages::default(),
+            damage_log: DamageLog::default(),
             damaged_objects,
-            checked: ChunkSet::default(),
-            walked: ChunkSet::default(),
+            checked_chunks: SeenChunks::default(),
+            walked_directories: SeenChunks::default(),
             damaged_chunks: BTreeMap::new(),
             unreadable_packs: BTreeMap::new(),
             suspect_packs: BTreeSet::new(),
@@ -197,10 +205,10 @@ impl Verifier {
     }
 
     /// Walks the snapshots a second time, to read the packs that were added to the sample after the first walk.
-    async fn verify_again(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
+    async fn verify_added_packs(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
         let first_report = std::mem::take(&mut self.report);
-        self.checked.clear();
-        self.walked.clear();
+        self.checked_chunks.clear();
+        self.walked_directories.clear();
         self.verify_snapshots(snapshots).await?;
         let VerifyReport { bytes_read, packs, .. } = self.report;
         self.report = VerifyReport {
@@ -212,25 +220,25 @@ impl Verifier {
     }
 
     /// Reports the index segments that could not be read.
-    async fn record_damaged_segments(&mut self, segments: &Segments) -> Result<(), RepoError> {
-        let damaged = self.index.damaged().await?;
+    async fn record_damaged_segments(&mut self, segments: &IndexSegments) -> Result<(), RepoError> {
+        let damaged = self.index.find_damaged_segments().await?;
         for (name, error) in damaged {
             // The loss of a suspect segment is known, and any affected file is already in the report.
             if !segments.suspects.contains(&name) {
-                let item = DamagedItem::Object(self.context.keys.segment(name));
-                self.record_damage(&item, &error, Cost::Nothing, None);
+                let item = DamagedItem::Object(self.context.keys.segment_object(name));
+                self.record_damage(&item, &error, DamageImpact::Nothing, None);
             }
         }
         Ok(())
     }
 
     /// Adds damage to the report, and marks a damaged object as suspect.
-    fn record_damage(&mut self, item: &DamagedItem, error: &RepoError, cost: Cost, file: Option<&str>) {
+    fn record_damage(&mut self, item: &DamagedItem, error: &RepoError, cost: DamageImpact, file: Option<&str>) {
         if let DamagedItem::Object(key) = item {
             self.damaged_objects.add(*key);
             self.sampler.note_damage(&key.name);
         }
-        if self.damages.add(item, error, cost, file) {
+        if self.damage_log.add(item, error, cost, file) {
             self.progress.problems.add(1);
         }
     }
@@ -242,11 +250,11 @@ impl Verifier {
         previous: Option<Snapshot>,
     ) -> Result<Option<Snapshot>, RepoError> {
         self.report.snapshots += 1;
-        let item = DamagedItem::Object(self.context.keys.commit(commit_name));
-        let snapshot = match snapshot::show(&self.context, commit_name).await {
+        let item = DamagedItem::Object(self.context.keys.commit_object(commit_name));
+        let snapshot = match snapshot::load_snapshot(&self.context, commit_name).await {
             Ok(snapshot) => snapshot,
             Err(error) if is_damage(&error) => {
-                self.record_damage(&item, &error, Cost::Snapshot, None);
+                self.record_damage(&item, &error, DamageImpact::Snapshot, None);
                 return Ok(None);
             }
             Err(error) => return Err(error),
@@ -259,7 +267,7 @@ impl Verifier {
                 "it does not name snapshot {} as its predecessor, although its sequence number follows it",
                 SnapshotId(previous.object.hash.0).short()
             ));
-            self.record_damage(&item, &error, Cost::Nothing, None);
+            self.record_damage(&item, &error, DamageImpact::Nothing, None);
         }
         self.verify_tree(&snapshot).await?;
         Ok(Some(snapshot))
@@ -267,19 +275,19 @@ impl Verifier {
 
     /// Walks a snapshot's tree, and checks its chunks in batches.
     async fn verify_tree(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
-        let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
-        let mut batch = Wave::default();
+        let mut walk = SnapshotWalk::new("/".into(), snapshot.manifest.root_directory());
+        let mut batch = VerifyBatch::default();
         while let Some(event) = walk.next(&self.trees).await? {
             match event {
-                Event::Enter(path, entry) => {
+                WalkEvent::Enter(path, entry) => {
                     if !self.should_enter(&entry) {
-                        walk.skip();
+                        walk.skip_directory();
                     }
                     self.report.entries += 1;
                     self.progress.directories.add(1);
                     self.add_tree_chunks(&mut batch, &path);
                 }
-                Event::Other(path, entry) => {
+                WalkEvent::NonDirectory(path, entry) => {
                     self.report.entries += 1;
                     self.progress.files.add(1);
                     self.add_tree_chunks(&mut batch, &path);
@@ -287,18 +295,18 @@ impl Verifier {
                         self.add_file_chunks(&path, content, &mut batch).await?;
                     }
                 }
-                Event::Leave(path) | Event::Withheld(path) => self.add_tree_chunks(&mut batch, &path),
-                Event::Damaged(path, error) => {
+                WalkEvent::Leave(path) | WalkEvent::Withheld(path) => self.add_tree_chunks(&mut batch, &path),
+                WalkEvent::Damaged(path, error) => {
                     let file = path.to_string_lossy();
                     let item = DamagedItem::Other(format!("tree of {file}"));
-                    self.record_damage(&item, &error, Cost::Files, Some(&file));
+                    self.record_damage(&item, &error, DamageImpact::Files, Some(&file));
                     self.add_tree_chunks(&mut batch, &path);
                 }
             }
-            self.check_if_full(&mut batch).await?;
+            self.check_batch_if_full(&mut batch).await?;
         }
         self.add_tree_chunks(&mut batch, Path::new("/"));
-        self.check(batch).await
+        self.check_batch(batch).await
     }
 
     /// A scheduled check walks a directory that snapshots share only once, so that a long history costs only its changes.
@@ -306,54 +314,60 @@ impl Verifier {
         if !self.read_data.is_scheduled_check() {
             return true;
         }
-        let What::Directory { content } = &entry.what else { return true };
+        let EntryContent::Directory { content } = &entry.what else { return true };
         let mut has_new_node = false;
         for branch in content {
-            has_new_node |= self.walked.insert(&branch.node.id);
+            has_new_node |= self.walked_directories.insert(&branch.node.id);
         }
         has_new_node
     }
 
-    /// Checks a batch when it is full.
-    async fn check_if_full(&mut self, batch: &mut Wave) -> Result<(), RepoError> {
-        if batch.data.len() + batch.trees.len() + batch.files.len() >= probe::limit(Limit::PlanItems, WAVE_ITEMS) {
-            self.check(std::mem::take(batch)).await?;
+    async fn check_batch_if_full(&mut self, batch: &mut VerifyBatch) -> Result<(), RepoError> {
+        if batch.data_chunks.len() + batch.tree_chunks.len() + batch.paths.len()
+            >= probe::limit(Limit::PlanItems, BATCH_ITEMS)
+        {
+            self.check_batch(std::mem::take(batch)).await?;
         }
         Ok(())
     }
 
     /// Adds the tree chunks that were read since the last call to the batch. Damage to them is reported under `path`.
-    fn add_tree_chunks(&mut self, batch: &mut Wave, path: &Path) {
-        let read_ids = self.trees.take_read();
+    fn add_tree_chunks(&mut self, batch: &mut VerifyBatch, path: &Path) {
+        let read_ids = self.trees.take_read_log();
         if read_ids.is_empty() {
             return;
         }
         self.report.trees += read_ids.len() as u64;
-        let path_position = batch.files.len();
-        batch.files.push(path.to_string_lossy().into_owned());
-        batch.trees.extend(read_ids.into_iter().map(|id| (id, path_position)));
+        let path_position = batch.paths.len();
+        batch.paths.push(path.to_string_lossy().into_owned());
+        batch.tree_chunks.extend(read_ids.into_iter().map(|id| (id, path_position)));
     }
 
     /// Adds the chunks of a file's content to the batch. A large file may fill several batches.
-    async fn add_file_chunks(&mut self, path: &Path, content: &Content, batch: &mut Wave) -> Result<(), RepoError> {
+    async fn add_file_chunks(
+        &mut self,
+        path: &Path,
+        content: &Content,
+        batch: &mut VerifyBatch,
+    ) -> Result<(), RepoError> {
         let file = path.to_string_lossy().into_owned();
-        let mut cursor = Cursor::new(content.clone());
-        batch.files.push(file.clone());
+        let mut cursor = ListCursor::new(content.clone());
+        batch.paths.push(file.clone());
         loop {
             match self.trees.next_piece(&mut cursor).await {
                 Ok(Some(piece)) => {
                     let Piece::Chunk(reference) = piece else { continue };
-                    self.check_if_full(batch).await?;
+                    self.check_batch_if_full(batch).await?;
                     // A full batch has just been checked, so the new one lacks this path.
-                    if batch.files.is_empty() {
-                        batch.files.push(file.clone());
+                    if batch.paths.is_empty() {
+                        batch.paths.push(file.clone());
                     }
-                    batch.data.push((reference, batch.files.len() - 1));
+                    batch.data_chunks.push((reference, batch.paths.len() - 1));
                 }
                 Ok(None) => break,
                 Err(error) if is_damage(&error) => {
                     let item = DamagedItem::Other(format!("chunk list of {file}"));
-                    self.record_damage(&item, &error, Cost::Files, Some(&file));
+                    self.record_damage(&item, &error, DamageImpact::Files, Some(&file));
                     break;
                 }
                 Err(error) => return Err(error),
@@ -367,5 +381,5 @@ impl Verifier {
 /// Whether an error concerns one object and not the whole store. An unknown version counts as damage, since a corrupt
 /// byte looks the same.
 fn is_damage(error: &RepoError) -> bool {
-    matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid)
+    matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound | RepoErrorKind::Invalid)
 }

@@ -15,7 +15,7 @@ const PACKS_NAMED_MAX: usize = 1000;
 
 /// The impact of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cost {
+pub enum DamageImpact {
     /// No file is affected: there is another copy, or only metadata that a restore can do without is damaged.
     Nothing,
     /// The files that are named, and perhaps others, cannot be restored whole.
@@ -26,13 +26,13 @@ pub enum Cost {
 
 /// Something damaged or missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Damage {
+pub struct ReportedDamage {
     /// The object, as it is named in the storage, or what could not be found.
     pub object: String,
     /// A description of the damage.
     pub reason: String,
     /// Its impact.
-    pub cost: Cost,
+    pub impact: DamageImpact,
     /// The first few affected files.
     pub files: Vec<String>,
 }
@@ -63,17 +63,17 @@ pub struct VerifyReport {
     /// The number of damaged or missing objects.
     pub damages_count: u64,
     /// The first of them.
-    pub damages: Vec<Damage>,
+    pub damages: Vec<ReportedDamage>,
 }
 
 impl VerifyReport {
     /// Whether nothing is damaged.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.damages_count == 0
     }
 
     /// Adds damage that was found outside this run.
-    pub fn add(&mut self, damage: Damage) {
+    pub fn add(&mut self, damage: ReportedDamage) {
         self.damages_count += 1;
         self.damages.push(damage);
     }
@@ -107,23 +107,23 @@ impl DamagedItem {
 
 /// Collects each damaged item once, with the affected files.
 #[derive(Default)]
-pub(super) struct Damages {
-    named: BTreeMap<DamagedItem, Damage>,
+pub(super) struct DamageLog {
+    listed: BTreeMap<DamagedItem, ReportedDamage>,
     /// Hashes of the items beyond `DAMAGES_MAX`, so that each is counted once.
-    others: BTreeSet<u64>,
+    unlisted_hashes: BTreeSet<u64>,
     /// The number of damaged items.
     pub count: u64,
 }
 
-impl Damages {
+impl DamageLog {
     /// Records damage. Returns whether the item is new.
-    pub fn add(&mut self, item: &DamagedItem, error: &RepoError, impact: Cost, file: Option<&str>) -> bool {
+    pub fn add(&mut self, item: &DamagedItem, error: &RepoError, impact: DamageImpact, file: Option<&str>) -> bool {
         let is_new = self.insert(item, error, impact);
         if is_new {
             self.count += 1;
         }
-        if let Some(damage) = self.named.get_mut(item) {
-            damage.cost = damage.cost.max(impact);
+        if let Some(damage) = self.listed.get_mut(item) {
+            damage.impact = damage.impact.max(impact);
             if let Some(file) = file
                 && damage.files.len() < FILES_MAX
                 && !damage.files.iter().any(|listed_file| listed_file == file)
@@ -136,25 +136,26 @@ impl Damages {
 
     /// Remembers an item by name or, beyond `DAMAGES_MAX`, by hash. Returns whether it is new. Once both are full,
     /// every unnamed item counts as new.
-    fn insert(&mut self, item: &DamagedItem, error: &RepoError, impact: Cost) -> bool {
-        if self.named.contains_key(item) {
+    fn insert(&mut self, item: &DamagedItem, error: &RepoError, impact: DamageImpact) -> bool {
+        if self.listed.contains_key(item) {
             return false;
         }
-        if self.named.len() < DAMAGES_MAX {
-            let damage = Damage { object: item.name(), reason: error.full_message(), cost: impact, files: Vec::new() };
-            self.named.insert(item.clone(), damage);
+        if self.listed.len() < DAMAGES_MAX {
+            let damage =
+                ReportedDamage { object: item.name(), reason: error.full_message(), impact, files: Vec::new() };
+            self.listed.insert(item.clone(), damage);
             return true;
         }
-        if self.others.len() < limits::DAMAGED_OBJECTS_MAX {
+        if self.unlisted_hashes.len() < limits::DAMAGED_OBJECTS_MAX {
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(item.name().as_bytes()).as_bytes();
-            return self.others.insert(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
+            return self.unlisted_hashes.insert(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
         }
         true
     }
 
     /// Moves the collected damage into the report.
-    pub fn finish(self, report: &mut VerifyReport) {
+    pub fn move_into_report(self, report: &mut VerifyReport) {
         report.damages_count = self.count;
-        report.damages = self.named.into_values().collect();
+        report.damages = self.listed.into_values().collect();
     }
 }

@@ -38,7 +38,7 @@ impl ReadData {
 
 /// The sampling decision for a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Choice {
+pub enum SampleChoice {
     /// It was decided earlier.
     AlreadyDecided,
     /// Its data is read.
@@ -50,30 +50,36 @@ pub enum Choice {
 /// Samples packs systematically: every n-th from a random start, so that each is equally likely and the fraction is
 /// exact to within one pack.
 pub struct PackSampler {
-    read: ReadData,
+    read_data: ReadData,
     /// Decreases by the fraction for each pack. A pack is chosen when this falls below zero.
     credit: f64,
-    chosen: BTreeMap<ObjectName, bool>,
+    decisions: BTreeMap<ObjectName, bool>,
     /// The pack that is read if no other is: a uniformly random one, or the first one after a slice.
     fallback: Option<ObjectName>,
     /// The smallest distance from the start of a slice to a damaged pack in it.
-    first_damaged: Option<u32>,
+    first_damaged_distance: Option<u32>,
 }
 
 impl PackSampler {
     pub fn new(read: ReadData, rng: &dyn Rng) -> Self {
-        Self { read, credit: random_fraction(rng), chosen: BTreeMap::new(), fallback: None, first_damaged: None }
+        Self {
+            read_data: read,
+            credit: random_fraction(rng),
+            decisions: BTreeMap::new(),
+            fallback: None,
+            first_damaged_distance: None,
+        }
     }
 
     /// Decides whether to read a pack's data.
-    pub fn choose(&mut self, pack: &ObjectName, rng: &dyn Rng) -> Choice {
-        if self.chosen.contains_key(pack) {
-            return Choice::AlreadyDecided;
+    pub fn choose(&mut self, pack: &ObjectName, rng: &dyn Rng) -> SampleChoice {
+        if self.decisions.contains_key(pack) {
+            return SampleChoice::AlreadyDecided;
         }
-        let is_chosen = match self.read {
+        let is_chosen = match self.read_data {
             ReadData::Nothing => false,
             ReadData::All => true,
-            ReadData::Slice { from, percent, .. } => u64::from(distance(from, pack)) < slice_width(percent),
+            ReadData::Slice { from, percent, .. } => u64::from(distance_to_pack(from, pack)) < slice_width(percent),
             ReadData::Sample(share) => {
                 self.credit -= share;
                 let is_chosen = self.credit < 0.0;
@@ -83,33 +89,33 @@ impl PackSampler {
                 is_chosen
             }
         };
-        self.chosen.insert(*pack, is_chosen);
-        let is_fallback = match self.read {
+        self.decisions.insert(*pack, is_chosen);
+        let is_fallback = match self.read_data {
             ReadData::Slice { from, .. } => {
-                self.fallback.is_none_or(|fallback| distance(from, pack) < distance(from, &fallback))
+                self.fallback.is_none_or(|fallback| distance_to_pack(from, pack) < distance_to_pack(from, &fallback))
             }
             // Reservoir sampling: the n-th pack replaces the fallback with a probability of 1/n.
-            _ => random_fraction(rng) * self.chosen.len() as f64 <= 1.0,
+            _ => random_fraction(rng) * self.decisions.len() as f64 <= 1.0,
         };
         if is_fallback {
             self.fallback = Some(*pack);
         }
-        if is_chosen { Choice::Chosen } else { Choice::Skipped }
+        if is_chosen { SampleChoice::Chosen } else { SampleChoice::Skipped }
     }
 
     /// Whether a pack's data is read.
     pub fn is_chosen(&self, pack: &ObjectName) -> bool {
-        self.chosen.get(pack).copied().unwrap_or(false)
+        self.decisions.get(pack).copied().unwrap_or(false)
     }
 
     /// Chooses further packs after a walk that has found `bytes_total` of file data, if the sample is too small. If there
     /// are any, they replace the sample, and the caller must walk the snapshots again.
-    pub fn choose_more(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
-        let added_packs = self.widen(bytes_total);
+    pub fn enlarge_sample(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
+        let added_packs = self.widen_slice(bytes_total);
         if added_packs.is_empty() {
             return self.choose_fallback().into_iter().collect();
         }
-        for (pack, is_chosen) in &mut self.chosen {
+        for (pack, is_chosen) in &mut self.decisions {
             *is_chosen = added_packs.contains(pack);
         }
         added_packs
@@ -117,53 +123,56 @@ impl PackSampler {
 
     /// Widens a slice to its `bytes_min`, and returns the packs that this adds. A slice with damage stays as it is,
     /// because the next one starts within it.
-    fn widen(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
-        let ReadData::Slice { from, percent: percent @ 1.., bytes_min } = self.read else { return BTreeSet::new() };
-        if self.first_damaged.is_some() {
+    fn widen_slice(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
+        let ReadData::Slice { from, percent: percent @ 1.., bytes_min } = self.read_data else {
+            return BTreeSet::new();
+        };
+        if self.first_damaged_distance.is_some() {
             return BTreeSet::new();
         }
         let percent_min = bytes_min.saturating_mul(100).div_ceil(bytes_total.max(1)).min(100) as u8;
         let percent = percent.max(percent_min);
-        self.read = ReadData::Slice { from, percent, bytes_min };
+        self.read_data = ReadData::Slice { from, percent, bytes_min };
 
-        let skipped = self.chosen.iter().filter(|(_, is_chosen)| !**is_chosen).map(|(pack, _)| *pack);
-        skipped.filter(|pack| u64::from(distance(from, pack)) < slice_width(percent)).collect()
+        let skipped = self.decisions.iter().filter(|(_, is_chosen)| !**is_chosen).map(|(pack, _)| *pack);
+        skipped.filter(|pack| u64::from(distance_to_pack(from, pack)) < slice_width(percent)).collect()
     }
 
     /// Chooses one pack if the sample is empty.
     fn choose_fallback(&mut self) -> Option<ObjectName> {
-        let is_partial = matches!(self.read, ReadData::Sample(_) | ReadData::Slice { percent: 1.., .. });
-        if !is_partial || self.chosen.values().any(|is_chosen| *is_chosen) {
+        let is_partial = matches!(self.read_data, ReadData::Sample(_) | ReadData::Slice { percent: 1.., .. });
+        if !is_partial || self.decisions.values().any(|is_chosen| *is_chosen) {
             return None;
         }
         let fallback = self.fallback?;
-        self.chosen.insert(fallback, true);
+        self.decisions.insert(fallback, true);
         Some(fallback)
     }
 
     /// Notes a damaged pack, so that the next slice reads it again.
     pub fn note_damage(&mut self, pack: &ObjectName) {
-        if let ReadData::Slice { from, .. } = self.read
+        if let ReadData::Slice { from, .. } = self.read_data
             && self.is_chosen(pack)
         {
-            let position = distance(from, pack);
-            self.first_damaged = Some(self.first_damaged.map_or(position, |first| first.min(position)));
+            let position = distance_to_pack(from, pack);
+            self.first_damaged_distance =
+                Some(self.first_damaged_distance.map_or(position, |first| first.min(position)));
         }
     }
 
     /// The position at which the next slice starts: that of the first damaged pack, or else after all that were read.
     /// `None` if this verification does not read a slice.
     pub fn next_slice(&self) -> Option<u32> {
-        let ReadData::Slice { from, percent: percent @ 1.., .. } = self.read else { return None };
-        let after_fallback = self.fallback.map_or(0, |fallback| u64::from(distance(from, &fallback)) + 1);
-        let advance = self.first_damaged.map_or(slice_width(percent).max(after_fallback), u64::from);
+        let ReadData::Slice { from, percent: percent @ 1.., .. } = self.read_data else { return None };
+        let after_fallback = self.fallback.map_or(0, |fallback| u64::from(distance_to_pack(from, &fallback)) + 1);
+        let advance = self.first_damaged_distance.map_or(slice_width(percent).max(after_fallback), u64::from);
         // The cast wraps, as positions do.
         Some(from.wrapping_add(advance as u32))
     }
 }
 
 /// The distance from a position forward to a pack.
-fn distance(from: u32, pack: &ObjectName) -> u32 {
+fn distance_to_pack(from: u32, pack: &ObjectName) -> u32 {
     let [a, b, c, d, ..] = pack.hash.0;
     u32::from_be_bytes([a, b, c, d]).wrapping_sub(from)
 }
@@ -198,7 +207,7 @@ mod tests {
         for start in 0..50 {
             let rng = CountingRng(AtomicU64::new(start * 1000));
             let mut sampler = PackSampler::new(ReadData::Sample(0.05), &rng);
-            let chosen = (0..200).filter(|number| sampler.choose(&pack(*number), &rng) == Choice::Chosen).count();
+            let chosen = (0..200).filter(|number| sampler.choose(&pack(*number), &rng) == SampleChoice::Chosen).count();
             assert!((9..=11).contains(&chosen), "{chosen}");
             assert_eq!(sampler.choose_fallback(), None);
         }
@@ -209,8 +218,8 @@ mod tests {
         let rng = CountingRng(AtomicU64::new(0));
         let mut sampler = PackSampler::new(ReadData::Slice { from, percent, bytes_min: 0 }, &rng);
         let mut read = packs.to_vec();
-        read.retain(|pack| sampler.choose(pack, &rng) == Choice::Chosen);
-        read.extend(sampler.choose_more(1));
+        read.retain(|pack| sampler.choose(pack, &rng) == SampleChoice::Chosen);
+        read.extend(sampler.enlarge_sample(1));
         (read, sampler.next_slice().unwrap())
     }
 
@@ -258,7 +267,7 @@ mod tests {
             let rng = CountingRng(AtomicU64::new(start * 1000));
             let mut sampler = PackSampler::new(ReadData::Sample(0.001), &rng);
             let chosen: Vec<u8> =
-                (0..3).filter(|number| sampler.choose(&pack(*number), &rng) == Choice::Chosen).collect();
+                (0..3).filter(|number| sampler.choose(&pack(*number), &rng) == SampleChoice::Chosen).collect();
             let taken_now = chosen.first().copied().or(sampler.choose_fallback().map(|name| name.hash.0[0]));
             taken[usize::from(taken_now.unwrap())] += 1;
         }

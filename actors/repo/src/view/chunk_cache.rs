@@ -18,7 +18,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::{
     error::RepoError,
-    view::{View, fetch::Fetched},
+    view::{SnapshotView, fetch::FetchedChunks},
 };
 
 /// The default size. It holds the read-ahead of one file and of one walk, and the chunks that are being consumed.
@@ -30,39 +30,39 @@ pub(super) const BATCH_BYTES: u64 = 4 << 20;
 /// Bytes charged for the bookkeeping of each chunk, so that tiny chunks cannot grow the cache without bound.
 const CHUNK_OVERHEAD_BYTES: u64 = 512;
 
-type Fetch = Shared<BoxFuture<'static, Result<Arc<Fetched>, RepoError>>>;
+type SharedFetch = Shared<BoxFuture<'static, Result<Arc<FetchedChunks>, RepoError>>>;
 
 /// Decrypted chunks, shared by any number of readers and snapshots. Dropping the last clone ends its tasks.
 #[derive(Clone)]
 pub struct ChunkCache {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ChunkCacheState>>,
     bytes_max: u64,
     /// Each reader that reads ahead holds a clone, so the reference count says how many share the cache.
-    readers: Arc<()>,
+    reader_count: Arc<()>,
 }
 
 #[derive(Default)]
-struct State {
-    chunks: BTreeMap<ChunkId, Fetch>,
-    batches: VecDeque<Batch>,
+struct ChunkCacheState {
+    chunks: BTreeMap<ChunkId, SharedFetch>,
+    batches: VecDeque<CachedBatch>,
     bytes: u64,
     tasks: JoinSet<()>,
 }
 
-struct Batch {
-    fetch: Fetch,
+struct CachedBatch {
+    fetch: SharedFetch,
     ids: Vec<ChunkId>,
     bytes: u64,
     task: AbortHandle,
 }
 
 /// One reader's claim to a part of the cache for read-ahead.
-pub(super) struct Share {
+pub(super) struct ReadAheadShare {
     readers: Arc<()>,
     cache_bytes: u64,
 }
 
-impl Share {
+impl ReadAheadShare {
     /// Returns how far this reader may read ahead without evicting the chunks of the others.
     pub fn window_max(&self) -> u64 {
         // One reference is the cache's own. It leaves room for the chunks that are being consumed.
@@ -79,30 +79,30 @@ impl Default for ChunkCache {
 impl ChunkCache {
     /// Creates a cache of at most `bytes_max` bytes of plaintext. A single batch that is larger is still fetched.
     pub fn new(bytes_max: u64) -> Self {
-        Self { state: Arc::default(), bytes_max, readers: Arc::default() }
+        Self { state: Arc::default(), bytes_max, reader_count: Arc::default() }
     }
 
-    pub(super) fn share(&self) -> Share {
-        Share { readers: self.readers.clone(), cache_bytes: self.bytes_max }
+    pub(super) fn claim_read_ahead_share(&self) -> ReadAheadShare {
+        ReadAheadShare { readers: self.reader_count.clone(), cache_bytes: self.bytes_max }
     }
 
     /// Starts to fetch those of these chunks that are neither cached nor under way.
-    pub(super) fn prefetch(&self, view: &View, mut chunks: Vec<ChunkRef>) {
+    pub(super) fn prefetch(&self, view: &SnapshotView, mut chunks: Vec<ChunkRef>) {
         let mut state = self.lock();
         chunks.retain(|chunk| !state.chunks.contains_key(&chunk.id));
         if !chunks.is_empty() {
-            drop(state.start(view, chunks, self.bytes_max));
+            drop(state.start_fetch(view, chunks, self.bytes_max));
         }
     }
 
     /// Returns the plaintext of a chunk. Errors are not cached, so the next call tries again.
-    pub(super) async fn get(&self, view: &View, chunk: &ChunkRef) -> Result<Bytes, RepoError> {
+    pub(super) async fn get(&self, view: &SnapshotView, chunk: &ChunkRef) -> Result<Bytes, RepoError> {
         let fetch = {
             let mut state = self.lock();
             // A prefetch may have failed during an outage that has since ended.
             let usable_fetch =
                 state.chunks.get(&chunk.id).filter(|fetch| !matches!(fetch.peek(), Some(Err(_)))).cloned();
-            usable_fetch.unwrap_or_else(|| state.start(view, vec![*chunk], self.bytes_max))
+            usable_fetch.unwrap_or_else(|| state.start_fetch(view, vec![*chunk], self.bytes_max))
         };
         let plain = fetch.await.and_then(|fetched| match fetched.chunks.get(&chunk.id) {
             Some(Ok(plain)) if plain.len() == chunk.len as usize => Ok(plain.clone()),
@@ -116,15 +116,15 @@ impl ChunkCache {
         plain
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ChunkCacheState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl ChunkCacheState {
     /// Starts to fetch a batch in the background, after evicting the oldest batches to make space for it.
-    fn start(&mut self, view: &View, chunks: Vec<ChunkRef>, bytes_max: u64) -> Fetch {
-        let bytes = chunks.iter().map(charge).sum();
+    fn start_fetch(&mut self, view: &SnapshotView, chunks: Vec<ChunkRef>, bytes_max: u64) -> SharedFetch {
+        let bytes = chunks.iter().map(cached_size).sum();
         while self.bytes + bytes > bytes_max
             && let Some(oldest) = self.batches.pop_front()
         {
@@ -138,12 +138,12 @@ impl State {
         let task = self.tasks.spawn(fetch.clone().map(drop));
         self.chunks.extend(ids.iter().map(|id| (*id, fetch.clone())));
         self.bytes += bytes;
-        self.batches.push_back(Batch { fetch: fetch.clone(), ids, bytes, task });
+        self.batches.push_back(CachedBatch { fetch: fetch.clone(), ids, bytes, task });
         fetch
     }
 
     /// Drops a batch and aborts its task. A reader that already waits for the batch completes the download itself.
-    fn evict(&mut self, batch: Batch) {
+    fn evict(&mut self, batch: CachedBatch) {
         batch.task.abort();
         self.bytes -= batch.bytes;
         for id in &batch.ids {
@@ -155,6 +155,6 @@ impl State {
 }
 
 /// Returns the bytes that a chunk takes in the cache.
-pub(super) fn charge(chunk: &ChunkRef) -> u64 {
+pub(super) fn cached_size(chunk: &ChunkRef) -> u64 {
     u64::from(chunk.len) + CHUNK_OVERHEAD_BYTES
 }

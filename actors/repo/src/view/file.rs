@@ -12,11 +12,11 @@ use protocol::format::{
 };
 
 use crate::{
-    error::{Kind, RepoError},
+    error::{RepoError, RepoErrorKind},
     view::{
-        View,
-        chunk_cache::{self, BATCH_BYTES, ChunkCache, Share},
-        extents::Extents,
+        SnapshotView,
+        chunk_cache::{self, BATCH_BYTES, ChunkCache, ReadAheadShare},
+        extents::FileExtents,
     },
 };
 
@@ -29,26 +29,35 @@ const ZEROS_BYTES: usize = 128 << 10;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
 /// An open file of a snapshot.
-pub struct FileReader {
-    view: Arc<View>,
+pub struct SnapshotFileReader {
+    view: Arc<SnapshotView>,
     cache: ChunkCache,
-    extents: Extents,
+    extents: FileExtents,
     /// The last chunk, which serves small reads even if other readers evict it from the cache.
-    current: Option<(ChunkRef, Result<Bytes, RepoError>)>,
+    current_chunk: Option<(ChunkRef, Result<Bytes, RepoError>)>,
     /// The offset at which the last read ended.
     position: u64,
     /// Bytes read since the last seek.
     sequential_bytes: u64,
     /// The offset up to which chunks have been requested.
-    requested: u64,
-    share: Option<Share>,
+    requested_until: u64,
+    read_ahead_share: Option<ReadAheadShare>,
 }
 
-impl FileReader {
+impl SnapshotFileReader {
     /// Opens the content of a file. Nothing is fetched before the first read.
-    pub fn new(view: Arc<View>, cache: ChunkCache, content: Content) -> Self {
-        let extents = Extents::new(content);
-        Self { view, cache, extents, current: None, position: 0, sequential_bytes: 0, requested: 0, share: None }
+    pub fn new(view: Arc<SnapshotView>, cache: ChunkCache, content: Content) -> Self {
+        let extents = FileExtents::new(content);
+        Self {
+            view,
+            cache,
+            extents,
+            current_chunk: None,
+            position: 0,
+            sequential_bytes: 0,
+            requested_until: 0,
+            read_ahead_share: None,
+        }
     }
 
     /// Returns the length of the file in bytes.
@@ -85,13 +94,13 @@ impl FileReader {
     /// Returns the first offset from `offset` on that is not in a hole, like `SEEK_DATA`.
     #[env::boxed]
     pub async fn next_data(&mut self, offset: u64) -> Result<Option<u64>, RepoError> {
-        self.seek(offset, false).await
+        self.find_hole_or_data(offset, false).await
     }
 
     /// Returns the first offset from `offset` on that is in a hole, or else the end of the file, like `SEEK_HOLE`.
     #[env::boxed]
     pub async fn next_hole(&mut self, offset: u64) -> Result<u64, RepoError> {
-        Ok(self.seek(offset, true).await?.unwrap_or(self.size()))
+        Ok(self.find_hole_or_data(offset, true).await?.unwrap_or(self.size()))
     }
 
     /// Returns the bytes of the file that are not in holes. It reads the file's chunk lists, but no data.
@@ -108,8 +117,8 @@ impl FileReader {
 
     /// Returns the first offset from `offset` on that is in a hole if `wants_hole`, and in data otherwise. `None` if
     /// the file ends first.
-    async fn seek(&mut self, mut offset: u64, wants_hole: bool) -> Result<Option<u64>, RepoError> {
-        while let Some((start, piece)) = self.extents.at(&self.view.trees, offset).await? {
+    async fn find_hole_or_data(&mut self, mut offset: u64, wants_hole: bool) -> Result<Option<u64>, RepoError> {
+        while let Some((start, piece)) = self.extents.piece_at(&self.view.trees, offset).await? {
             if matches!(piece, Piece::Hole(_)) == wants_hole {
                 return Ok(Some(offset));
             }
@@ -120,15 +129,17 @@ impl FileReader {
 
     /// Reads up to `len` bytes from the piece that holds `offset`, without copying a chunk.
     async fn read_piece(&mut self, offset: u64, len: usize) -> Result<Bytes, RepoError> {
-        let Some((start, piece)) = self.extents.at(&self.view.trees, offset).await? else { return Ok(Bytes::new()) };
+        let Some((start, piece)) = self.extents.piece_at(&self.view.trees, offset).await? else {
+            return Ok(Bytes::new());
+        };
         let offset_in_piece = offset - start;
         let len = usize::try_from(piece.len() - offset_in_piece).map_or(len, |remaining| remaining.min(len));
         let len = if matches!(piece, Piece::Hole(_)) { len.min(ZEROS_BYTES) } else { len };
         // After a seek, the read-ahead starts again with a small window.
         if offset.abs_diff(self.position) > REORDER_BYTES_MAX {
             self.sequential_bytes = 0;
-            self.requested = 0;
-            self.share = None;
+            self.requested_until = 0;
+            self.read_ahead_share = None;
         }
         self.sequential_bytes += len as u64;
         self.read_ahead(offset).await;
@@ -137,7 +148,7 @@ impl FileReader {
                 Bytes::from(inline.0).slice(offset_in_piece as usize..offset_in_piece as usize + len)
             }
             Piece::Chunk(chunk) => {
-                self.chunk(chunk).await?.slice(offset_in_piece as usize..offset_in_piece as usize + len)
+                self.load_chunk(chunk).await?.slice(offset_in_piece as usize..offset_in_piece as usize + len)
             }
             Piece::Hole(_) => Bytes::from_static(&ZEROS[..len]),
             Piece::List(_) => return Err(RepoError::internal("a chunk list was not expanded")),
@@ -146,16 +157,16 @@ impl FileReader {
         Ok(bytes)
     }
 
-    async fn chunk(&mut self, chunk: ChunkRef) -> Result<Bytes, RepoError> {
-        if let Some((current, plain)) = &self.current
+    async fn load_chunk(&mut self, chunk: ChunkRef) -> Result<Bytes, RepoError> {
+        if let Some((current, plain)) = &self.current_chunk
             && *current == chunk
         {
             return plain.clone();
         }
         let plain = self.cache.get(&self.view, &chunk).await;
         // The kernel retries a failed read page by page, so damage is remembered. An outage is not.
-        let should_remember = plain.as_ref().err().is_none_or(|error| error.kind == Kind::Corrupt);
-        self.current = should_remember.then(|| (chunk, plain.clone()));
+        let should_remember = plain.as_ref().err().is_none_or(|error| error.kind == RepoErrorKind::Corrupt);
+        self.current_chunk = should_remember.then(|| (chunk, plain.clone()));
         plain
     }
 
@@ -163,23 +174,25 @@ impl FileReader {
     async fn read_ahead(&mut self, offset: u64) {
         let mut window = self.sequential_bytes.saturating_mul(WINDOW_GROWTH);
         if window > BATCH_BYTES {
-            window = window.min(self.share.get_or_insert_with(|| self.cache.share()).window_max());
+            window = window
+                .min(self.read_ahead_share.get_or_insert_with(|| self.cache.claim_read_ahead_share()).window_max());
         }
-        self.requested = self.requested.max(offset);
-        while self.requested < offset.saturating_add(window).min(self.size()) {
+        self.requested_until = self.requested_until.max(offset);
+        while self.requested_until < offset.saturating_add(window).min(self.size()) {
             let mut batch = Vec::new();
             let mut bytes = 0;
             while bytes < window.min(BATCH_BYTES) {
                 // A chunk list that cannot be read is reported by the read that needs it.
-                let Ok(Some((start, piece))) = self.extents.at(&self.view.trees, self.requested).await else {
+                let Ok(Some((start, piece))) = self.extents.piece_at(&self.view.trees, self.requested_until).await
+                else {
                     // This ends the read-ahead until the next seek.
-                    self.requested = u64::MAX;
+                    self.requested_until = u64::MAX;
                     break;
                 };
-                self.requested = start.saturating_add(piece.len());
+                self.requested_until = start.saturating_add(piece.len());
                 match piece {
                     Piece::Chunk(chunk) => {
-                        bytes += chunk_cache::charge(&chunk);
+                        bytes += chunk_cache::cached_size(&chunk);
                         batch.push(chunk);
                     }
                     other => bytes = other.len().saturating_add(bytes),

@@ -11,8 +11,8 @@ use protocol::ids::ChunkId;
 use super::tree_packs::short_id;
 
 /// The nodes that are read ahead for each one that the reader has used, and at most at one time.
-const REACH_PER_NODE: usize = 32;
-const REACH_MAX: usize = 8 << 10;
+const READ_AHEAD_PER_NODE: usize = 32;
+const READ_AHEAD_MAX: usize = 8 << 10;
 /// The nodes that wait, in 2 MiB. The most distant ones are dropped, and are downloaded when they are needed.
 const PENDING_MAX: usize = 64 << 10;
 /// The nodes that are remembered as visited, in about 8 MB. Beyond that, some are visited again.
@@ -20,14 +20,14 @@ const VISITED_MAX: usize = 512 << 10;
 
 /// The nodes that are referenced and have not been visited.
 #[derive(Default)]
-pub(super) struct Frontier {
+pub(super) struct ReadAheadFrontier {
     /// The next one is last.
     pending: VecDeque<ChunkId>,
     visited: BTreeSet<u64>,
     nodes_used: usize,
 }
 
-impl Frontier {
+impl ReadAheadFrontier {
     /// Records a node that the reader has used.
     pub fn record_use(&mut self, id: &ChunkId, children: &[ChunkId]) {
         self.nodes_used += 1;
@@ -50,12 +50,12 @@ impl Frontier {
     }
 
     /// The number of nodes to read ahead when the reader has to wait for one.
-    pub fn reach(&self) -> usize {
-        self.nodes_used.saturating_mul(REACH_PER_NODE).min(REACH_MAX)
+    pub fn read_ahead_count(&self) -> usize {
+        self.nodes_used.saturating_mul(READ_AHEAD_PER_NODE).min(READ_AHEAD_MAX)
     }
 
     /// Removes up to `count` nodes, in the order of the walk.
-    pub fn take(&mut self, count: usize) -> Vec<ChunkId> {
+    pub fn take_next(&mut self, count: usize) -> Vec<ChunkId> {
         let next = std::iter::from_fn(|| self.pending.pop_back());
         next.filter(|id| !self.visited.contains(&short_id(id))).take(count).collect()
     }

@@ -25,14 +25,14 @@ use protocol::{
 };
 
 use self::{
-    fetch::Fetcher,
+    fetch::ChunkFetcher,
     snapshot::Snapshot,
     trees::{DirectoryStream, TreeReader},
 };
 use crate::{
-    context::Context,
-    error::{Kind, RepoError},
-    index::{Index, Segments},
+    context::RepoContext,
+    error::{RepoError, RepoErrorKind},
+    index::{ChunkIndex, IndexSegments},
     paths,
 };
 
@@ -41,7 +41,7 @@ const READS_IN_FLIGHT: usize = 8;
 
 /// A part of a directory, in the order of names.
 #[derive(Debug, Default)]
-pub struct Page {
+pub struct DirectoryPage {
     /// The entries.
     pub entries: Vec<Entry>,
     /// Whether more entries follow. The next page starts after the last name of this one.
@@ -51,20 +51,20 @@ pub struct Page {
 }
 
 /// Snapshots of one client whose chunks are in the same segments.
-pub struct View {
-    pub(crate) context: Context,
+pub struct SnapshotView {
+    pub(crate) context: RepoContext,
     /// Locates chunks.
-    pub(crate) index: Arc<Index>,
+    pub(crate) index: Arc<ChunkIndex>,
     /// Reads directories.
     pub trees: TreeReader,
     /// Fetches for the readers that cannot plan their downloads.
-    pub(crate) cache_fetcher: Fetcher,
+    pub(crate) cache_fetcher: ChunkFetcher,
 }
 
-impl View {
+impl SnapshotView {
     /// Creates a view without reading anything.
-    pub fn new(context: Context, segments: Segments) -> Self {
-        let index = Arc::new(Index::new(context.clone(), segments));
+    pub fn new(context: RepoContext, segments: IndexSegments) -> Self {
+        let index = Arc::new(ChunkIndex::new(context.clone(), segments));
         Self::with_index(context, index)
     }
 
@@ -73,29 +73,29 @@ impl View {
         Self::with_index(self.context.clone(), self.index.clone())
     }
 
-    fn with_index(context: Context, index: Arc<Index>) -> Self {
+    fn with_index(context: RepoContext, index: Arc<ChunkIndex>) -> Self {
         let cache_fetcher =
-            Fetcher::new(context.clone(), index.clone(), READS_IN_FLIGHT).without_buffer_pool().with_read_ahead();
+            ChunkFetcher::new(context.clone(), index.clone(), READS_IN_FLIGHT).without_buffer_pool().with_read_ahead();
         Self { trees: TreeReader::new(context.clone(), index.clone()), context, index, cache_fetcher }
     }
 
     /// Opens the snapshot with this commit object. A lost or damaged commit is noted, so that the run reports it.
     #[env::boxed]
-    pub async fn snapshot(&self, commit: ObjectName) -> Result<Snapshot, RepoError> {
-        snapshot::show(&self.context, commit).await.inspect_err(|error| {
-            if matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
-                self.context.damaged.add(self.context.keys.commit(commit));
+    pub async fn open_snapshot(&self, commit: ObjectName) -> Result<Snapshot, RepoError> {
+        snapshot::load_snapshot(&self.context, commit).await.inspect_err(|error| {
+            if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) {
+                self.context.damaged_objects.add(self.context.keys.commit_object(commit));
             }
         })
     }
 
     /// The entry at an absolute path, or `None` for the root if that was not itself a source.
-    pub async fn entry(&self, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>, RepoError> {
+    pub async fn entry_unless_root(&self, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>, RepoError> {
         let names = paths::components(path)?;
         if names.is_empty() {
-            return Ok(snapshot.root());
+            return Ok(snapshot.root_if_backed_up());
         }
-        let stored = self.trees.find(snapshot.manifest.directory(), &names).await?;
+        let stored = self.trees.find_path(snapshot.manifest.root_directory(), &names).await?;
         stored.map(Some).ok_or_else(|| snapshot.path_not_found(path))
     }
 
@@ -103,26 +103,33 @@ impl View {
     /// outage.
     #[env::boxed]
     pub async fn find_entry(&self, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>, RepoError> {
-        self.trees.find(snapshot.manifest.directory(), &paths::components(path)?).await
+        self.trees.find_path(snapshot.manifest.root_directory(), &paths::components(path)?).await
     }
 
     /// Returns the entry at an absolute path. The root is always a directory, also if it was not backed up itself.
     #[env::boxed]
-    pub async fn lookup(&self, snapshot: &Snapshot, path: &Path) -> Result<Entry, RepoError> {
-        Ok(self.entry(snapshot, path).await?.unwrap_or_else(|| snapshot.manifest.root.clone()))
+    pub async fn require_entry(&self, snapshot: &Snapshot, path: &Path) -> Result<Entry, RepoError> {
+        Ok(self.entry_unless_root(snapshot, path).await?.unwrap_or_else(|| snapshot.manifest.root.clone()))
     }
 
     /// Lists up to `limit` entries of a directory whose names follow `after`. Earlier nodes are not read.
     #[env::boxed]
-    pub async fn list(&self, directory: Directory, after: Option<Blob>, limit: usize) -> Result<Page, RepoError> {
+    pub async fn list_page(
+        &self,
+        directory: Directory,
+        after: Option<Blob>,
+        limit: usize,
+    ) -> Result<DirectoryPage, RepoError> {
         let mut stream = DirectoryStream::after(directory, after);
-        let mut page = Page::default();
+        let mut page = DirectoryPage::default();
         while !page.has_more {
             match stream.next(&self.trees).await {
                 Ok(None) => break,
                 Ok(Some(_)) if page.entries.len() == limit => page.has_more = true,
                 Ok(Some(entry)) => page.entries.push(entry),
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => page.damage = Some(error),
+                Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                    page.damage = Some(error)
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -130,7 +137,7 @@ impl View {
     }
 
     /// Returns a fetcher that makes up to `in_flight` requests at a time.
-    pub(crate) fn fetcher(&self, in_flight: usize) -> Fetcher {
-        Fetcher::new(self.context.clone(), self.index.clone(), in_flight)
+    pub(crate) fn new_fetcher(&self, in_flight: usize) -> ChunkFetcher {
+        ChunkFetcher::new(self.context.clone(), self.index.clone(), in_flight)
     }
 }

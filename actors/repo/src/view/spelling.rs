@@ -9,7 +9,7 @@ use protocol::{
 };
 
 use super::{
-    View,
+    SnapshotView,
     snapshot::Snapshot,
     trees::{DirectoryStream, TreeReader},
 };
@@ -17,7 +17,7 @@ use crate::{error::RepoError, paths, spelling::folded_key};
 
 /// For each name, the entry of a stored directory that has it in any case, unless several do. It reads the whole
 /// directory.
-pub async fn find_alike(
+pub async fn find_ignoring_case(
     trees: &TreeReader,
     directory: tree::Directory,
     names: &[Blob],
@@ -42,14 +42,14 @@ pub async fn find_alike(
 }
 
 /// A path as a snapshot spells it, or unchanged if the snapshot lacks it. Only Windows paths can differ.
-pub async fn stored_spelling(view: &View, snapshot: &Snapshot, typed: &Path) -> Result<PathBuf, RepoError> {
+pub async fn stored_spelling(view: &SnapshotView, snapshot: &Snapshot, typed: &Path) -> Result<PathBuf, RepoError> {
     if !path::is_windows(typed) {
         return Ok(typed.to_path_buf());
     }
     let mut spelled = PathBuf::from("/");
     let mut names = paths::components(typed)?;
     for index in 0..names.len() {
-        let stored = view.trees.find(snapshot.manifest.directory(), &names[..=index]).await?;
+        let stored = view.trees.find_path(snapshot.manifest.root_directory(), &names[..=index]).await?;
         let Some(entry) = stored else { return Ok(typed.to_path_buf()) };
         spelled = paths::join(&spelled, &entry.name);
         names[index] = entry.name;

@@ -23,9 +23,9 @@ use protocol::{
 };
 
 use crate::{
-    context::Context,
-    error::{Kind, RepoError},
-    index::{Home, Index},
+    context::RepoContext,
+    error::{RepoError, RepoErrorKind},
+    index::{ChunkIndex, ChunkLocation},
     packs::{RangeCosts, RangeLimits, join_ranges},
 };
 
@@ -35,7 +35,7 @@ const NODE_COST: u64 = 64 << 10;
 const REQUEST_COST: u64 = 512 << 10;
 /// The further cost of a request for which a reader waits.
 const WAIT_COST: u64 = 2 << 20;
-const RANGES: RangeLimits = RangeLimits { gap: 64 << 10, len: 4 << 20, plain_len: u64::MAX };
+const RANGE_LIMITS: RangeLimits = RangeLimits { gap: 64 << 10, len: 4 << 20, plain_len: u64::MAX };
 /// Concurrent requests, and their bytes.
 const REQUESTS_IN_FLIGHT: usize = 32;
 const BYTES_IN_FLIGHT: u64 = 32 << 20;
@@ -49,40 +49,40 @@ pub(super) fn short_id(id: &ChunkId) -> u64 {
 
 /// The tree packs that one run reads.
 pub(super) struct TreePacks {
-    context: Context,
-    index: Arc<Index>,
-    state: Mutex<State>,
+    context: RepoContext,
+    index: Arc<ChunkIndex>,
+    state: Mutex<TreePacksState>,
 }
 
 #[derive(Default)]
-struct State {
+struct TreePacksState {
     /// The pack, offset and length of spooled nodes, by their short ids.
     locations: BTreeMap<u64, (Arc<ObjectName>, u32, u32)>,
     costs: RangeCosts,
     /// Packs for which a request has failed. Another failure may take minutes.
-    unreadable: BTreeSet<ObjectName>,
+    unreadable_packs: BTreeSet<ObjectName>,
 }
 
 /// A node with its position in the batch.
-struct Located {
+struct LocatedNode {
     position: usize,
     id: ChunkId,
-    home: Home,
+    location: ChunkLocation,
 }
 
-struct Request {
+struct TreePackRequest {
     pack: PackRow,
     range: Range<u64>,
-    nodes: Vec<Located>,
+    nodes: Vec<LocatedNode>,
 }
 
 impl TreePacks {
-    pub fn new(context: Context, index: Arc<Index>) -> Self {
+    pub fn new(context: RepoContext, index: Arc<ChunkIndex>) -> Self {
         Self { context, index, state: Mutex::default() }
     }
 
     /// Returns a node that this run has already downloaded.
-    pub fn spooled(&self, id: &ChunkId) -> Option<Bytes> {
+    pub fn spooled_node(&self, id: &ChunkId) -> Option<Bytes> {
         let (pack, offset, len) = self.state().locations.get(&short_id(id))?.clone();
         let node = self.index.spool.get(*pack, u64::from(offset)..u64::from(offset) + u64::from(len))?;
         (chunk::id_of(&node) == *id).then_some(node)
@@ -91,7 +91,7 @@ impl TreePacks {
     /// Fills the empty entries of `nodes`, which correspond to `ids`. A reader is waiting for the node `awaited`, which
     /// favours downloading its whole pack. Fails only if the storage does not answer.
     #[env::boxed]
-    pub async fn fetch(
+    pub async fn fetch_missing(
         &self,
         ids: &[ChunkId],
         nodes: &mut [Option<Bytes>],
@@ -99,17 +99,18 @@ impl TreePacks {
     ) -> Result<(), RepoError> {
         let absent: Vec<usize> = (0..ids.len()).filter(|index| nodes[*index].is_none()).collect();
         let absent_ids: Vec<ChunkId> = absent.iter().map(|index| ids[*index]).collect();
-        let locations = self.index.find_without_waiting(&absent_ids).await?;
-        let mut by_pack: BTreeMap<PackRow, Vec<Located>> = BTreeMap::new();
+        let locations = self.index.locate_without_waiting(&absent_ids).await?;
+        let mut by_pack: BTreeMap<PackRow, Vec<LocatedNode>> = BTreeMap::new();
         for (position, location) in absent.into_iter().zip(locations) {
             let Some(location) = location else { continue };
-            by_pack.entry(location.pack).or_default().push(Located { position, id: ids[position], home: location });
+            by_pack.entry(location.pack).or_default().push(LocatedNode { position, id: ids[position], location });
         }
 
-        let requests: Vec<_> = by_pack.into_iter().flat_map(|(pack, nodes)| self.plan(pack, nodes, awaited)).collect();
+        let requests: Vec<_> =
+            by_pack.into_iter().flat_map(|(pack, nodes)| self.plan_requests(pack, nodes, awaited)).collect();
         let longest = requests.iter().map(|request| request.range.end - request.range.start).max().unwrap_or(0);
         let in_flight = ((BYTES_IN_FLIGHT / longest.max(1)) as usize).clamp(1, REQUESTS_IN_FLIGHT);
-        let mut responses = stream::iter(requests).map(|request| self.send(request)).buffer_unordered(in_flight);
+        let mut responses = stream::iter(requests).map(|request| self.download(request)).buffer_unordered(in_flight);
         while let Some(response) = responses.next().await {
             for (position, node) in response? {
                 nodes[position] = Some(node);
@@ -119,55 +120,67 @@ impl TreePacks {
     }
 
     /// Chooses between one request for the whole pack and one for each group of neighbours.
-    fn plan(&self, pack: PackRow, mut nodes: Vec<Located>, awaited: Option<&ChunkId>) -> Vec<Request> {
+    fn plan_requests(
+        &self,
+        pack: PackRow,
+        mut nodes: Vec<LocatedNode>,
+        awaited: Option<&ChunkId>,
+    ) -> Vec<TreePackRequest> {
         let mut state = self.state();
-        if state.unreadable.contains(&pack.name) {
+        if state.unreadable_packs.contains(&pack.name) {
             return Vec::new();
         }
         let is_awaited = nodes.iter().any(|node| Some(&node.id) == awaited);
-        let nodes_cost: u64 = nodes.iter().map(|node| NODE_COST + u64::from(node.home.len)).sum();
-        nodes.sort_unstable_by_key(|node| node.home.offset);
-        let groups = join_ranges(nodes, RANGES, |node| ((), node.home.offset, node.home.len, 0));
+        let nodes_cost: u64 = nodes.iter().map(|node| NODE_COST + u64::from(node.location.len)).sum();
+        nodes.sort_unstable_by_key(|node| node.location.offset);
+        let groups = join_ranges(nodes, RANGE_LIMITS, |node| ((), node.location.offset, node.location.len, 0));
 
         let cost = nodes_cost + groups.len() as u64 * REQUEST_COST + u64::from(is_awaited) * WAIT_COST;
-        if state.costs.justifies_whole(&pack, cost) {
-            return vec![Request { pack, range: 0..pack.len.into(), nodes: groups.into_iter().flatten().collect() }];
+        if state.costs.add_and_prefer_whole_pack(&pack, cost) {
+            return vec![TreePackRequest {
+                pack,
+                range: 0..pack.len.into(),
+                nodes: groups.into_iter().flatten().collect(),
+            }];
         }
-        let request = |nodes: Vec<Located>| {
-            let range = nodes.first()?.home.range().start..nodes.last()?.home.range().end;
-            Some(Request { pack, range, nodes })
+        let request = |nodes: Vec<LocatedNode>| {
+            let range = nodes.first()?.location.range().start..nodes.last()?.location.range().end;
+            Some(TreePackRequest { pack, range, nodes })
         };
         groups.into_iter().filter_map(request).collect()
     }
 
     /// Returns the intact nodes of a request, with their positions.
-    async fn send(&self, request: Request) -> Result<Vec<(usize, Bytes)>, RepoError> {
-        let Request { pack, range, nodes } = request;
-        let key = self.context.keys.pack(pack.name);
+    async fn download(&self, request: TreePackRequest) -> Result<Vec<(usize, Bytes)>, RepoError> {
+        let TreePackRequest { pack, range, nodes } = request;
+        let key = self.context.keys.pack_object(pack.name);
         let whole_pack = 0..u64::from(pack.len);
         // Only a request without a range is checked against the object's name, and sent to a copy if that fails.
         let fetch =
             |range: Range<u64>| self.context.objects.get(&key, Some(range).filter(|range| *range != whole_pack));
         let bytes = match self.index.spool.read(pack.name, range.clone(), fetch).await {
             Ok(bytes) => bytes,
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                if error.kind == Kind::Corrupt {
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                if error.kind == RepoErrorKind::Corrupt {
                     // Later backups must not reuse a pack that cannot be read completely.
-                    self.context.damaged.add(key);
+                    self.context.damaged_objects.add(key);
                 }
-                self.state().unreadable.insert(pack.name);
+                self.state().unreadable_packs.insert(pack.name);
                 return Ok(Vec::new());
             }
             Err(error) => return Err(error),
         };
 
-        let table = if range == whole_pack { pack::open(&self.context.keys.secrets.index, &bytes).ok() } else { None };
-        let wanted_rows: Vec<_> =
-            nodes.iter().map(|node| pack::Row { id: node.id, offset: node.home.offset, len: node.home.len }).collect();
+        let table =
+            if range == whole_pack { pack::decrypt_table(&self.context.keys.secrets.index, &bytes).ok() } else { None };
+        let wanted_rows: Vec<_> = nodes
+            .iter()
+            .map(|node| pack::PackedChunk { id: node.id, offset: node.location.offset, len: node.location.len })
+            .collect();
         let rows = table.as_ref().map_or(&wanted_rows, |(rows, _)| rows);
-        self.remember(pack.name, rows);
+        self.remember_locations(pack.name, rows);
 
-        let intact_bytes = |row: &pack::Row| {
+        let intact_bytes = |row: &pack::PackedChunk| {
             let start = (u64::from(row.offset) - range.start) as usize;
             bytes.get(start..start + row.len as usize).filter(|node| chunk::id_of(node) == row.id)
         };
@@ -181,7 +194,7 @@ impl TreePacks {
         Ok(nodes.iter().zip(copies).filter_map(|(node, copy)| Some((node.position, copy?))).collect())
     }
 
-    fn remember(&self, pack: ObjectName, rows: &[pack::Row]) {
+    fn remember_locations(&self, pack: ObjectName, rows: &[pack::PackedChunk]) {
         let pack = Arc::new(pack);
         let locations = &mut self.state().locations;
         if locations.len() >= probe::limit(Limit::RememberedNodes, LOCATIONS_MAX) {
@@ -190,7 +203,7 @@ impl TreePacks {
         locations.extend(rows.iter().map(|row| (short_id(&row.id), (pack.clone(), row.offset, row.len))));
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TreePacksState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,20 +12,20 @@ use protocol::{
     format::{
         chunk::{self, ChunkRef},
         content::{self, Piece, PieceList},
-        list::Cursor,
-        node::{self, Needs, Node},
-        tree::{self, Branch, Directory, Entry, Names, What},
+        list::ListCursor,
+        node::{self, Node, NodeNeeds},
+        tree::{self, Branch, Directory, Entry, EntryContent, Names},
     },
     ids::ChunkId,
     local::files::OwnNames,
 };
 
-use super::{frontier::Frontier, relay, tree_packs::TreePacks};
+use super::{frontier::ReadAheadFrontier, relay, tree_packs::TreePacks};
 use crate::{
-    context::Context,
+    context::RepoContext,
     decrypt::ChunkDecryptor,
-    error::{Kind, RepoError},
-    index::{Home, Index},
+    error::{RepoError, RepoErrorKind},
+    index::{ChunkIndex, ChunkLocation},
 };
 
 /// The nodes that are read ahead together. The largest ones take about 30 MB.
@@ -37,11 +37,11 @@ const READ_AHEAD_BYTES: usize = 8 << 20;
 const CACHE_READS_IN_FLIGHT: usize = 16;
 
 /// Decrypts and verifies a node.
-type Open<'a, T> = dyn FnMut(&[u8]) -> Result<T, RepoError> + Send + 'a;
+type NodeDecoder<'a, T> = dyn FnMut(&[u8]) -> Result<T, RepoError> + Send + 'a;
 
 /// The way in which a reader moves through a tree.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Access {
+enum TreeAccess {
     /// It is likely to need the nodes below and beside this one.
     Walk,
     /// It picks single nodes.
@@ -50,43 +50,48 @@ enum Access {
 
 /// Reads tree chunks.
 pub struct TreeReader {
-    context: Context,
-    index: Arc<Index>,
+    context: RepoContext,
+    index: Arc<ChunkIndex>,
     packs: TreePacks,
-    frontier: Mutex<Frontier>,
-    /// Tree chunks read since the last [`TreeReader::take_read`], if recording is enabled.
-    read: Option<Mutex<Vec<ChunkId>>>,
+    frontier: Mutex<ReadAheadFrontier>,
+    /// Tree chunks read since the last [`TreeReader::take_read_log`], if recording is enabled.
+    read_log: Option<Mutex<Vec<ChunkId>>>,
 }
 
 impl TreeReader {
     /// Resolves chunks by `index`.
-    pub fn new(context: Context, index: Arc<Index>) -> Self {
+    pub fn new(context: RepoContext, index: Arc<ChunkIndex>) -> Self {
         let packs = TreePacks::new(context.clone(), index.clone());
-        Self { context, index, packs, frontier: Mutex::default(), read: None }
+        Self { context, index, packs, frontier: Mutex::default(), read_log: None }
     }
 
     /// Remembers which chunks it read.
-    pub fn remembering(self) -> Self {
-        Self { read: Some(Mutex::default()), ..self }
+    pub fn with_read_log(self) -> Self {
+        Self { read_log: Some(Mutex::default()), ..self }
     }
 
     /// The tree chunks that were read since the last call.
-    pub fn take_read(&self) -> Vec<ChunkId> {
-        let Some(read_log) = &self.read else { return Vec::new() };
+    pub fn take_read_log(&self) -> Vec<ChunkId> {
+        let Some(read_log) = &self.read_log else { return Vec::new() };
         std::mem::take(&mut *read_log.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Reads a node from the cache, or else from the first location whose bytes `decode` accepts.
-    async fn read<T>(&self, id: &ChunkId, access: Access, decode: &mut Open<'_, T>) -> Result<T, RepoError> {
+    async fn read_node_with<T>(
+        &self,
+        id: &ChunkId,
+        access: TreeAccess,
+        decode: &mut NodeDecoder<'_, T>,
+    ) -> Result<T, RepoError> {
         if let Some(agent) = &self.context.relay {
-            return decode(&Box::pin(relay::node(&**agent, id)).await?.0);
+            return decode(&Box::pin(relay::read_node(&**agent, id)).await?.0);
         }
         if let Some(encrypted) = self.node_of_share(id) {
             return decode(&encrypted.0);
         }
-        let encrypted = match self.local(id).await {
+        let encrypted = match self.read_local(id).await {
             Some(encrypted) => Some(encrypted),
-            None => self.download(id, access).boxed().await?,
+            None => self.download_with_read_ahead(id, access).boxed().await?,
         };
         if let Some(encrypted) = encrypted
             && let Ok(decoded) = decode(&encrypted)
@@ -98,19 +103,19 @@ impl TreeReader {
     }
 
     /// Returns a node that the spool or the cache has intact.
-    async fn local(&self, id: &ChunkId) -> Option<Bytes> {
-        match self.packs.spooled(id) {
+    async fn read_local(&self, id: &ChunkId) -> Option<Bytes> {
+        match self.packs.spooled_node(id) {
             Some(node) => Some(node),
             None => self.context.cache.node(&id.0).await.filter(|node| chunk::id_of(node) == *id),
         }
     }
 
     /// Downloads a node, and the ones that a walk will need next. `None` if the node did not arrive intact.
-    async fn download(&self, id: &ChunkId, access: Access) -> Result<Option<Bytes>, RepoError> {
-        let mut read_ahead_left = if access == Access::Walk { self.frontier().reach() } else { 0 };
+    async fn download_with_read_ahead(&self, id: &ChunkId, access: TreeAccess) -> Result<Option<Bytes>, RepoError> {
+        let mut read_ahead_left = if access == TreeAccess::Walk { self.frontier().read_ahead_count() } else { 0 };
         let mut batch = vec![*id];
         batch.extend(
-            self.frontier().take(read_ahead_left.min(READ_AHEAD_NODES)).into_iter().filter(|other| other != id),
+            self.frontier().take_next(read_ahead_left.min(READ_AHEAD_NODES)).into_iter().filter(|other| other != id),
         );
         let mut nodes = self.fetch(&batch, Some(id)).await?;
         let wanted_node = nodes[0].clone();
@@ -120,22 +125,22 @@ impl TreeReader {
             // The children of the last visited node come first.
             for (id, node) in batch.iter().zip(&nodes).rev() {
                 bytes += node.as_ref().map_or(0, Bytes::len);
-                if let Some(needs) = node.as_ref().and_then(|node| self.open_needs(id, node).ok()) {
+                if let Some(needs) = node.as_ref().and_then(|node| self.decrypt_needs(id, node).ok()) {
                     self.frontier().visit(id, &needs.nodes);
                 }
             }
             read_ahead_left = if bytes < READ_AHEAD_BYTES { read_ahead_left.saturating_sub(batch.len()) } else { 0 };
-            batch = self.frontier().take(read_ahead_left.min(READ_AHEAD_NODES));
+            batch = self.frontier().take_next(read_ahead_left.min(READ_AHEAD_NODES));
             nodes = self.fetch(&batch, None).await?;
         }
         Ok(wanted_node)
     }
 
     /// Returns the stored bytes of many nodes, and caches them. The caller must verify each, and read one that is absent
-    /// or damaged with [`Self::names`]. Fails only if the storage does not answer.
+    /// or damaged with [`Self::node_names`]. Fails only if the storage does not answer.
     pub(crate) async fn fetch_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Bytes>>, RepoError> {
         // A share carries nodes that no index has.
-        if self.context.keys.excerpt.is_some() {
+        if self.context.keys.guest_excerpt.is_some() {
             return Ok(vec![None; ids.len()]);
         }
         self.fetch(ids, None).boxed().await
@@ -144,30 +149,33 @@ impl TreeReader {
     /// Returns the stored bytes of each node from the spool, the cache or the storage, or `None` where it is absent or
     /// damaged.
     async fn fetch(&self, ids: &[ChunkId], awaited: Option<&ChunkId>) -> Result<Vec<Option<Bytes>>, RepoError> {
-        let local = stream::iter(0..ids.len()).map(|index| self.local(&ids[index]));
+        let local = stream::iter(0..ids.len()).map(|index| self.read_local(&ids[index]));
         let mut nodes: Vec<Option<Bytes>> = local.buffered(CACHE_READS_IN_FLIGHT).collect().await;
-        self.packs.fetch(ids, &mut nodes, awaited).await?;
+        self.packs.fetch_missing(ids, &mut nodes, awaited).await?;
         Ok(nodes)
     }
 
     /// Reads a node from the storage itself, trying each of its locations, and reports the damaged ones.
-    async fn read_any_copy<T>(&self, id: &ChunkId, decode: &mut Open<'_, T>) -> Result<T, RepoError> {
-        let first = self.index.find_all(std::slice::from_ref(id)).await?.pop().flatten();
-        let Some(first) = first else { return Err(missing(&self.index, id).await?) };
-        let mut damage = match self.open_at(&first, id, decode).await? {
+    async fn read_any_copy<T>(&self, id: &ChunkId, decode: &mut NodeDecoder<'_, T>) -> Result<T, RepoError> {
+        let first = self.index.locate_all(std::slice::from_ref(id)).await?.pop().flatten();
+        let Some(first) = first else { return Err(unindexed_chunk_error(&self.index, id).await?) };
+        let mut damage = match self.read_at_location(&first, id, decode).await? {
             Ok(decoded) => return Ok(decoded),
             Err(damage) => damage,
         };
         let mut tried = vec![first];
         for is_last_resort in [false, true] {
-            let locations =
-                if is_last_resort { self.index.last_locations(id).await? } else { self.index.homes(id).await? };
+            let locations = if is_last_resort {
+                self.index.last_resort_locations(id).await?
+            } else {
+                self.index.all_locations(id).await?
+            };
             for location in locations {
                 if tried.contains(&location) {
                     continue;
                 }
                 tried.push(location);
-                match self.open_at(&location, id, decode).await? {
+                match self.read_at_location(&location, id, decode).await? {
                     Ok(decoded) => return Ok(decoded),
                     Err(other) => damage = other,
                 }
@@ -177,22 +185,22 @@ impl TreeReader {
     }
 
     /// Reads a node from one location. The inner error is damage; the outer one is a failed request.
-    async fn open_at<T>(
+    async fn read_at_location<T>(
         &self,
-        location: &Home,
+        location: &ChunkLocation,
         id: &ChunkId,
-        decode: &mut Open<'_, T>,
+        decode: &mut NodeDecoder<'_, T>,
     ) -> Result<Result<T, RepoError>, RepoError> {
-        let pack = self.context.keys.pack(location.pack.name);
-        let mut decoded = self.open_once(location, id, decode).await;
-        let is_corrupt = decoded.as_ref().is_err_and(|error| error.kind == Kind::Corrupt);
-        if is_corrupt && self.context.objects.find_intact(&pack).await {
-            decoded = self.open_once(location, id, decode).await;
+        let pack = self.context.keys.pack_object(location.pack.name);
+        let mut decoded = self.read_once(location, id, decode).await;
+        let is_corrupt = decoded.as_ref().is_err_and(|error| error.kind == RepoErrorKind::Corrupt);
+        if is_corrupt && self.context.objects.switch_to_intact_copy(&pack).await {
+            decoded = self.read_once(location, id, decode).await;
         }
         match decoded {
             Ok(decoded) => Ok(Ok(decoded)),
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                self.context.damaged.add(pack);
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                self.context.damaged_objects.add(pack);
                 let damage = RepoError::corrupt(format!("{pack} is damaged at tree chunk {id}"));
                 Ok(Err(damage.because(error)))
             }
@@ -200,28 +208,34 @@ impl TreeReader {
         }
     }
 
-    async fn open_once<T>(&self, location: &Home, id: &ChunkId, decode: &mut Open<'_, T>) -> Result<T, RepoError> {
-        let key = self.context.keys.pack(location.pack.name);
+    async fn read_once<T>(
+        &self,
+        location: &ChunkLocation,
+        id: &ChunkId,
+        decode: &mut NodeDecoder<'_, T>,
+    ) -> Result<T, RepoError> {
+        let key = self.context.keys.pack_object(location.pack.name);
         let encrypted = self.context.objects.get(&key, Some(location.range())).await?;
         let decoded = decode(&encrypted)?;
         self.context.cache.insert_node(id.0, &encrypted);
         Ok(decoded)
     }
 
-    fn frontier(&self) -> MutexGuard<'_, Frontier> {
+    fn frontier(&self) -> MutexGuard<'_, ReadAheadFrontier> {
         self.frontier.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads and decrypts a node. In a walk, its children become candidates for reading ahead.
-    async fn open(&self, reference: &ChunkRef, access: Access) -> Result<Node, RepoError> {
+    async fn read_node(&self, reference: &ChunkRef, access: TreeAccess) -> Result<Node, RepoError> {
         let mut decryptor = ChunkDecryptor::new()?;
-        if let Some(read_log) = &self.read {
+        if let Some(read_log) = &self.read_log {
             read_log.lock().unwrap_or_else(PoisonError::into_inner).push(reference.id);
         }
         let keys = &self.context.keys;
-        let node =
-            self.read(&reference.id, access, &mut |encrypted| decryptor.open_node(keys, encrypted, reference)).await?;
-        if access == Access::Walk && !self.is_in_share(&reference.id) {
+        let node = self
+            .read_node_with(&reference.id, access, &mut |encrypted| decryptor.decrypt_node(keys, encrypted, reference))
+            .await?;
+        if access == TreeAccess::Walk && !self.is_in_share(&reference.id) {
             self.frontier().record_use(&reference.id, &node.needs.nodes);
         }
         Ok(node)
@@ -233,14 +247,15 @@ impl TreeReader {
     }
 
     fn node_of_share(&self, id: &ChunkId) -> Option<&Blob> {
-        self.context.keys.excerpt.as_ref()?.nodes.iter().find(|encrypted| chunk::id_of(&encrypted.0) == *id)
+        self.context.keys.guest_excerpt.as_ref()?.nodes.iter().find(|encrypted| chunk::id_of(&encrypted.0) == *id)
     }
 
     /// The stored bytes of a node, checked against its id.
-    pub(crate) async fn encrypted(&self, id: &ChunkId) -> Result<Vec<u8>, RepoError> {
-        let encrypted =
-            self.read(id, Access::Walk, &mut |encrypted| check_id(id, encrypted).map(|()| encrypted.to_vec())).await?;
-        if let Ok(needs) = self.open_needs(id, &encrypted) {
+    pub(crate) async fn read_encrypted(&self, id: &ChunkId) -> Result<Vec<u8>, RepoError> {
+        let encrypted = self
+            .read_node_with(id, TreeAccess::Walk, &mut |encrypted| check_id(id, encrypted).map(|()| encrypted.to_vec()))
+            .await?;
+        if let Ok(needs) = self.decrypt_needs(id, &encrypted) {
             self.frontier().record_use(id, &needs.nodes);
         }
         Ok(encrypted)
@@ -248,58 +263,59 @@ impl TreeReader {
 
     /// Reads one node of a directory, for a reader that walks the tree.
     #[env::boxed]
-    pub async fn names(&self, branch: &Branch) -> Result<Names, RepoError> {
-        Ok(self.read_names(branch, Access::Walk).await?.names)
+    pub async fn node_names(&self, branch: &Branch) -> Result<Names, RepoError> {
+        Ok(self.read_names(branch, TreeAccess::Walk).await?.names)
     }
 
     /// Reads one node of a directory without reading ahead.
-    pub(crate) async fn names_alone(&self, branch: &Branch) -> Result<Names, RepoError> {
-        Ok(self.read_names(branch, Access::Lookup).await?.names)
+    pub(crate) async fn node_names_no_read_ahead(&self, branch: &Branch) -> Result<Names, RepoError> {
+        Ok(self.read_names(branch, TreeAccess::Lookup).await?.names)
     }
 
-    async fn read_names(&self, branch: &Branch, access: Access) -> Result<OwnNames, RepoError> {
+    async fn read_names(&self, branch: &Branch, access: TreeAccess) -> Result<OwnNames, RepoError> {
         if let Some(agent) = &self.context.relay
             && agent.excerpt_node(&branch.node.id).is_none()
         {
             return agent.names(branch).await;
         }
-        let node = self.open(&branch.node, access).await?;
+        let node = self.read_node(&branch.node, access).await?;
         let undecodable = |error| RepoError::decoding(format_args!("tree {}", branch.node.id), error);
         Ok(OwnNames { names: tree::decode(&node, branch).map_err(undecodable)?, has_withheld: false })
     }
 
     /// The pieces of a list.
     #[env::boxed]
-    pub async fn pieces(&self, list: &PieceList) -> Result<Vec<Piece>, RepoError> {
-        let node = self.open(&list.node, Access::Walk).await?;
+    pub async fn read_piece_list(&self, list: &PieceList) -> Result<Vec<Piece>, RepoError> {
+        let node = self.read_node(&list.node, TreeAccess::Walk).await?;
         content::decode(&node, list)
             .map_err(|error| RepoError::decoding(format_args!("chunk list {}", list.node.id), error))
     }
 
     /// The chunks that a node needs.
     #[env::boxed]
-    pub async fn needs(&self, id: &ChunkId) -> Result<Needs, RepoError> {
-        let needs = self.read(id, Access::Walk, &mut |encrypted| self.open_needs(id, encrypted)).await?;
+    pub async fn read_needs(&self, id: &ChunkId) -> Result<NodeNeeds, RepoError> {
+        let needs =
+            self.read_node_with(id, TreeAccess::Walk, &mut |encrypted| self.decrypt_needs(id, encrypted)).await?;
         self.frontier().record_use(id, &needs.nodes);
         Ok(needs)
     }
 
     /// Verifies a node, and decrypts only its references.
-    pub(crate) fn open_needs(&self, id: &ChunkId, encrypted: &[u8]) -> Result<Needs, RepoError> {
+    pub(crate) fn decrypt_needs(&self, id: &ChunkId, encrypted: &[u8]) -> Result<NodeNeeds, RepoError> {
         check_id(id, encrypted)?;
         let secrets = &self.context.keys.secrets;
         let with_earlier_secret =
-            || secrets.all_own().skip(1).find_map(|own| node::needs(own.nodes.keeper(), encrypted).ok());
-        let needs =
-            node::needs(secrets.own.nodes.keeper(), encrypted).or_else(|error| with_earlier_secret().ok_or(error));
+            || secrets.all_own().skip(1).find_map(|own| node::decrypt_needs(own.nodes.keeper(), encrypted).ok());
+        let needs = node::decrypt_needs(secrets.own.nodes.keeper(), encrypted)
+            .or_else(|error| with_earlier_secret().ok_or(error));
         needs.map_err(|error| RepoError::decoding(format_args!("tree {id}"), error))
     }
 
     /// The next piece of a file, with nested lists expanded.
-    pub async fn next_piece(&self, cursor: &mut Cursor<Piece>) -> Result<Option<Piece>, RepoError> {
+    pub async fn next_piece(&self, cursor: &mut ListCursor<Piece>) -> Result<Option<Piece>, RepoError> {
         while let Some(piece) = cursor.next() {
             match &piece {
-                Piece::List(list) => cursor.enter(self.pieces(list).await?),
+                Piece::List(list) => cursor.enter(self.read_piece_list(list).await?),
                 _ => return Ok(Some(piece)),
             }
         }
@@ -308,19 +324,19 @@ impl TreeReader {
 
     /// The entry at a path below a directory, if it exists. Fails if a node on that path is unreadable.
     #[env::boxed]
-    pub async fn find(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
+    pub async fn find_path(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
         let mut directory = directory;
         let mut deepest_entry = None;
         for name in path {
-            let mut entry = self.entry(directory.clone(), name).await?;
+            let mut entry = self.find_name(directory.clone(), name).await?;
             // A path that starts with a Windows drive may be typed in any case.
             if entry.is_none() && crate::paths::drive_directory(&path[0].0).is_some() {
                 let names = std::slice::from_ref(name);
-                entry = Box::pin(super::spelling::find_alike(self, directory, names)).await?.remove(name);
+                entry = Box::pin(super::spelling::find_ignoring_case(self, directory, names)).await?.remove(name);
             }
             let Some(entry) = entry else { return Ok(None) };
             directory = match &entry.what {
-                What::Directory { content } => content.clone(),
+                EntryContent::Directory { content } => content.clone(),
                 // There is nothing below it.
                 _ => Directory::new(),
             };
@@ -330,14 +346,14 @@ impl TreeReader {
     }
 
     /// The entry of this name in a directory: only the nodes that lead to it are read.
-    async fn entry(&self, directory: Directory, name: &Blob) -> Result<Option<Entry>, RepoError> {
+    async fn find_name(&self, directory: Directory, name: &Blob) -> Result<Option<Entry>, RepoError> {
         let mut branches = directory;
         loop {
             let position = branches.partition_point(|branch| branch.first <= *name);
             let Some(branch) = position.checked_sub(1).and_then(|position| branches.get(position)) else {
                 return Ok(None);
             };
-            match self.names_alone(branch).await? {
+            match self.node_names_no_read_ahead(branch).await? {
                 Names::Branches(children) => branches = children,
                 Names::Entries(mut entries) => {
                     let search_result = entries.binary_search_by(|entry| entry.name.cmp(name));
@@ -359,9 +375,9 @@ pub(super) fn check_id(id: &ChunkId, encrypted: &[u8]) -> Result<(), RepoError> 
 
 /// The error of a chunk that no segment knows.
 #[env::boxed]
-pub async fn missing(index: &Index, id: &ChunkId) -> Result<RepoError, RepoError> {
+pub async fn unindexed_chunk_error(index: &ChunkIndex, id: &ChunkId) -> Result<RepoError, RepoError> {
     let error = RepoError::corrupt(format!("chunk {id} is in no index segment"));
-    Ok(match &index.damaged_so_far()[..] {
+    Ok(match &index.damaged_segments_so_far()[..] {
         [] => error,
         [(name, cause), ..] => {
             RepoError::corrupt(format!("chunk {id} is in no index segment, and segment {name} cannot be read"))
@@ -372,11 +388,11 @@ pub async fn missing(index: &Index, id: &ChunkId) -> Result<RepoError, RepoError
 
 /// The entries of one directory, in order, a node at a time.
 pub struct DirectoryStream {
-    cursor: Cursor<Branch>,
+    cursor: ListCursor<Branch>,
     entries: std::vec::IntoIter<Entry>,
-    last: Option<Blob>,
+    last_name: Option<Blob>,
     /// Names up to and including this one are skipped.
-    after: Option<Blob>,
+    start_after: Option<Blob>,
     /// Whether the agent has removed entries of other accounts from the nodes so far.
     pub(crate) has_withheld: bool,
 }
@@ -389,36 +405,38 @@ impl DirectoryStream {
 
     /// Starts at the first entry whose name follows `after`, without reading the nodes before it.
     pub fn after(directory: Directory, after: Option<Blob>) -> Self {
-        let cursor = Cursor::new(branches_from(directory, after.as_ref()));
-        Self { cursor, entries: Vec::new().into_iter(), last: None, after, has_withheld: false }
+        let cursor = ListCursor::new(skip_branches_before(directory, after.as_ref()));
+        Self { cursor, entries: Vec::new().into_iter(), last_name: None, start_after: after, has_withheld: false }
     }
 
     /// The next entry. After an error, the next call continues past the unreadable node.
     pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Entry>, RepoError> {
         loop {
             if let Some(entry) = self.entries.next() {
-                if self.after.as_ref().is_some_and(|after| *after >= entry.name) {
+                if self.start_after.as_ref().is_some_and(|after| *after >= entry.name) {
                     continue;
                 }
-                if self.last.as_ref().is_some_and(|last| *last >= entry.name) {
+                if self.last_name.as_ref().is_some_and(|last| *last >= entry.name) {
                     return Err(RepoError::corrupt("a directory's entries are out of order"));
                 }
-                self.last = Some(entry.name.clone());
+                self.last_name = Some(entry.name.clone());
                 return Ok(Some(entry));
             }
             let Some(branch) = self.cursor.next() else { return Ok(None) };
-            let node = trees.read_names(&branch, Access::Walk).await?;
+            let node = trees.read_names(&branch, TreeAccess::Walk).await?;
             self.has_withheld |= node.has_withheld;
             match node.names {
                 Names::Entries(entries) => self.entries = entries.into_iter(),
-                Names::Branches(branches) => self.cursor.enter(branches_from(branches, self.after.as_ref())),
+                Names::Branches(branches) => {
+                    self.cursor.enter(skip_branches_before(branches, self.start_after.as_ref()))
+                }
             }
         }
     }
 }
 
 /// Drops the branches that hold only names before `name`.
-fn branches_from(mut branches: Vec<Branch>, name: Option<&Blob>) -> Vec<Branch> {
+fn skip_branches_before(mut branches: Vec<Branch>, name: Option<&Blob>) -> Vec<Branch> {
     let before = name.map_or(0, |name| branches.partition_point(|branch| branch.first <= *name));
     branches.drain(..before.saturating_sub(1));
     branches

@@ -4,26 +4,26 @@
 //! own subtree.
 
 use protocol::{
-    format::tree::{Directory, Entry, What},
+    format::tree::{Directory, Entry, EntryContent},
     limits,
     path::{Path, PathBuf},
 };
 
 use crate::{
-    error::{Kind, RepoError},
+    error::{RepoError, RepoErrorKind},
     paths,
     view::trees::{DirectoryStream, TreeReader},
 };
 
 /// An event of the walk.
 #[derive(Debug)]
-pub enum Event {
+pub enum WalkEvent {
     /// A directory begins.
     Enter(PathBuf, Entry),
     /// A directory ends.
     Leave(PathBuf),
     /// Something else than a directory.
-    Other(PathBuf, Entry),
+    NonDirectory(PathBuf, Entry),
     /// A part of this directory cannot be read.
     Damaged(PathBuf, RepoError),
     /// This directory has further entries, which the agent withholds because they belong to other accounts.
@@ -31,19 +31,19 @@ pub enum Event {
 }
 
 /// The walk.
-pub struct Walk {
-    stack: Vec<DirectoryFrame>,
+pub struct SnapshotWalk {
+    stack: Vec<WalkFrame>,
 }
 
-struct DirectoryFrame {
+struct WalkFrame {
     path: PathBuf,
     stream: Option<DirectoryStream>,
 }
 
-impl Walk {
+impl SnapshotWalk {
     /// Starts inside a directory, which gets no events of its own.
     pub fn new(path: PathBuf, content: Directory) -> Self {
-        Self { stack: vec![DirectoryFrame { path, stream: Some(DirectoryStream::new(content)) }] }
+        Self { stack: vec![WalkFrame { path, stream: Some(DirectoryStream::new(content)) }] }
     }
 
     /// Starts in the root directory of a snapshot, at the entry that follows the absolute `path` and all below it.
@@ -54,20 +54,20 @@ impl Walk {
         let mut parent = PathBuf::from("/");
         for name in paths::components(path)? {
             let stream = Some(DirectoryStream::after(directory.clone(), Some(name.clone())));
-            stack.push(DirectoryFrame { path: parent.clone(), stream });
+            stack.push(WalkFrame { path: parent.clone(), stream });
             parent = paths::join(&parent, &name);
             if parent == path {
                 break;
             }
-            let child = trees.find(directory, std::slice::from_ref(&name)).await?;
-            let Some(Entry { what: What::Directory { content }, .. }) = child else { break };
+            let child = trees.find_path(directory, std::slice::from_ref(&name)).await?;
+            let Some(Entry { what: EntryContent::Directory { content }, .. }) = child else { break };
             directory = content;
         }
         Ok(Self { stack })
     }
 
     /// Returns the next event, or `None` at the end.
-    pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Event>, RepoError> {
+    pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<WalkEvent>, RepoError> {
         let depth = self.stack.len();
         let Some(frame) = self.stack.last_mut() else { return Ok(None) };
         let next = match &mut frame.stream {
@@ -77,35 +77,37 @@ impl Walk {
         match next {
             Ok(Some(entry)) => {
                 let path = paths::join(&frame.path, &entry.name);
-                let What::Directory { content } = &entry.what else { return Ok(Some(Event::Other(path, entry))) };
+                let EntryContent::Directory { content } = &entry.what else {
+                    return Ok(Some(WalkEvent::NonDirectory(path, entry)));
+                };
                 if depth >= limits::TREE_DEPTH_MAX {
                     let error = RepoError::corrupt("directories are nested deeper than the format allows");
-                    return Ok(Some(Event::Damaged(path, error)));
+                    return Ok(Some(WalkEvent::Damaged(path, error)));
                 }
                 let stream = Some(DirectoryStream::new(content.clone()));
-                self.stack.push(DirectoryFrame { path: path.clone(), stream });
-                Ok(Some(Event::Enter(path, entry)))
+                self.stack.push(WalkFrame { path: path.clone(), stream });
+                Ok(Some(WalkEvent::Enter(path, entry)))
             }
             Ok(None) => {
                 if frame.stream.take().is_some_and(|stream| stream.has_withheld) {
-                    return Ok(Some(Event::Withheld(frame.path.clone())));
+                    return Ok(Some(WalkEvent::Withheld(frame.path.clone())));
                 }
                 let ended = self.stack.pop();
                 // The starting directory had no `Enter`, so it gets no `Leave`.
                 if self.stack.is_empty() {
                     return Ok(None);
                 }
-                Ok(ended.map(|frame| Event::Leave(frame.path)))
+                Ok(ended.map(|frame| WalkEvent::Leave(frame.path)))
             }
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                Ok(Some(Event::Damaged(frame.path.clone(), error)))
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
+                Ok(Some(WalkEvent::Damaged(frame.path.clone(), error)))
             }
             Err(error) => Err(error),
         }
     }
 
     /// Does not go into the directory that was entered last.
-    pub fn skip(&mut self) {
+    pub fn skip_directory(&mut self) {
         if let Some(frame) = self.stack.last_mut() {
             frame.stream = None;
         }

@@ -6,7 +6,7 @@ use protocol::{
     names::ObjectName,
     replicated::{Lease, ParentSnapshot, SuspectObject, View},
 };
-use repo::Outcome;
+use repo::BackupOutcome;
 
 use crate::machine::Tree;
 
@@ -73,12 +73,13 @@ impl Cluster {
         lease
     }
 
-    pub fn commit(&mut self, lease: &Lease, outcome: &Outcome, roots: Vec<ChunkId>, source: Tree) {
-        let parent = ParentSnapshot { id: outcome.snapshot, object: outcome.facts.object, epoch: lease.view.epoch };
-        let complete = outcome.facts.complete;
+    pub fn commit(&mut self, lease: &Lease, outcome: &BackupOutcome, roots: Vec<ChunkId>, source: Tree) {
+        let parent =
+            ParentSnapshot { id: outcome.snapshot_id, object: outcome.commit_facts.object, epoch: lease.view.epoch };
+        let complete = outcome.commit_facts.complete;
         self.kept.push(Kept { parent, complete, roots, source, is_damaged: false, is_checked: false });
-        self.segments.extend(&outcome.facts.segments);
-        self.newest = Some((outcome.snapshot, lease.sequence));
+        self.segments.extend(&outcome.commit_facts.segments);
+        self.newest = Some((outcome.snapshot_id, lease.sequence));
         self.left.clear();
     }
 

@@ -9,8 +9,8 @@ use std::{
 use env::files::Kind as FileKind;
 use proptest::sample::Index;
 use repo::{
-    BackupJob, CancellationToken, Checkpoint, Context, Journal, Kind, Progress, RepoError, RestoreJob, RestoreOptions,
-    Segments, StoredPack,
+    BackupCheckpoint, BackupRun, CancellationToken, IndexSegments, PackJournal, RepoContext, RepoError, RepoErrorKind,
+    RestoreOptions, RestoreRun, RunProgress, StoredPack,
 };
 
 use crate::{
@@ -70,8 +70,8 @@ pub enum Ending {
 #[derive(Default)]
 struct MemoryJournal(Mutex<Vec<StoredPack>>);
 
-impl Journal for MemoryJournal {
-    fn stored(&self, pack: StoredPack) {
+impl PackJournal for MemoryJournal {
+    fn record_pack(&self, pack: StoredPack) {
         self.0.lock().unwrap().push(pack);
     }
 }
@@ -80,7 +80,7 @@ pub struct Machine {
     pub cluster: Cluster,
     world: World,
     journal: Arc<MemoryJournal>,
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<BackupCheckpoint>,
     has_lost_pack: bool,
 }
 
@@ -124,16 +124,22 @@ impl Machine {
     pub async fn back_up(&mut self, part_bytes: u64, ending: Ending) -> bool {
         if self.checkpoint.is_none() {
             // A new process remembers nothing of the objects that the last one found damaged.
-            self.world.context.damaged = Arc::default();
+            self.world.context.damaged_objects = Arc::default();
         }
         let world = &self.world;
         let lease = self.cluster.grant(self.world.lease());
         let left = self.journal.0.lock().unwrap().clone();
         let journal = self.journal.clone();
-        let job = BackupJob { lease: lease.clone(), left, journal, part_bytes, ..world.job(&[SOURCE]) };
+        let job = BackupRun {
+            lease: lease.clone(),
+            uncommitted_packs: left,
+            journal,
+            part_bytes_max: part_bytes,
+            ..world.job(&[SOURCE])
+        };
         let failure = match ending {
-            Ending::Crash { puts } => Some((puts, Kind::Retry)),
-            Ending::Fenced { puts } => Some((puts, Kind::Fenced)),
+            Ending::Crash { puts } => Some((puts, RepoErrorKind::Retry)),
+            Ending::Fenced { puts } => Some((puts, RepoErrorKind::Fenced)),
             Ending::Committed | Ending::CommitRefused => None,
         };
         let before = world.objects.puts.load(Ordering::SeqCst);
@@ -143,15 +149,19 @@ impl Machine {
             Ok(_) if matches!(ending, Ending::CommitRefused) => {}
             Ok(outcome) => {
                 assert_eq!(outcome.problems.count, 0, "{:?}", outcome.problems);
-                let commit = repo::show(&world.context, outcome.facts.object).await.unwrap().commit;
+                let commit = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap().commit;
                 self.cluster.commit(&lease, &outcome, [commit.nodes, commit.held].concat(), world.files.seen(SOURCE));
-                self.checkpoint.take_if(|_| outcome.facts.complete);
-                return outcome.facts.complete;
+                self.checkpoint.take_if(|_| outcome.commit_facts.complete);
+                return outcome.commit_facts.complete;
             }
             Err(error) => {
                 let is_injected = failure.is_some_and(|(_, kind)| kind == error.kind);
-                assert!(is_injected || error.kind == Kind::Poisoned && self.has_lost_pack, "{}", error.full_message());
-                self.checkpoint.take_if(|_| error.kind != Kind::Fenced);
+                assert!(
+                    is_injected || error.kind == RepoErrorKind::Poisoned && self.has_lost_pack,
+                    "{}",
+                    error.full_message()
+                );
+                self.checkpoint.take_if(|_| error.kind != RepoErrorKind::Fenced);
             }
         }
         false
@@ -211,10 +221,11 @@ impl Machine {
     async fn restore(&self, kept: &Kept) -> Result<Tree, String> {
         let files = Arc::new(MemoryFiles::new());
         let cache = Arc::new(MemoryCache::default());
-        let context = Context { files: files.clone(), cache, damaged: Arc::default(), ..self.world.context.clone() };
-        let job = RestoreJob {
+        let context =
+            RepoContext { files: files.clone(), cache, damaged_objects: Arc::default(), ..self.world.context.clone() };
+        let job = RestoreRun {
             snapshot: kept.parent.object,
-            segments: Segments::of_view(&self.cluster.view()),
+            segments: IndexSegments::of_view(&self.cluster.view()),
             path: None,
             target: "/out".into(),
             options: RestoreOptions::default(),
@@ -222,7 +233,7 @@ impl Machine {
             downloads: Some(4),
             cancel: CancellationToken::new(),
         };
-        match repo::restore(context, job, Arc::new(Progress::default())).await {
+        match repo::restore(context, job, Arc::new(RunProgress::default())).await {
             Ok(outcome) if outcome.problems.count == 0 => Ok(files.seen(format!("/out{SOURCE}"))),
             Ok(outcome) => Err(format!("{:?}", outcome.problems)),
             Err(error) => Err(error.full_message()),

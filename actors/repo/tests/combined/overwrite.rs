@@ -4,15 +4,20 @@ use std::{path::PathBuf, sync::Arc};
 
 use env::files::FileTime;
 use proptest::{collection::vec, prelude::*, sample::Index};
-use repo::{Overwrite, Progress};
+use repo::{OverwritePolicy, RunProgress};
 
 use crate::{
     small,
     support::{World, noise},
 };
 
-const MODES: [Overwrite; 5] =
-    [Overwrite::Refuse, Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged, Overwrite::Always];
+const MODES: [OverwritePolicy; 5] = [
+    OverwritePolicy::Refuse,
+    OverwritePolicy::Never,
+    OverwritePolicy::IfNewer,
+    OverwritePolicy::IfChanged,
+    OverwritePolicy::Always,
+];
 /// The modification time of every file in the snapshot.
 const MTIME: i64 = 1_000;
 
@@ -136,12 +141,12 @@ impl Pair {
     }
 
     /// Whether the mode promises to leave the bytes of the target's file as they are.
-    fn is_kept(&self, mode: Overwrite, len: std::cmp::Ordering) -> bool {
+    fn is_kept(&self, mode: OverwritePolicy, len: std::cmp::Ordering) -> bool {
         match mode {
-            Overwrite::Refuse | Overwrite::Never => true,
-            Overwrite::IfNewer => self.newer >= 0,
-            Overwrite::IfChanged => len.is_eq() && self.newer == 0,
-            Overwrite::Always | Overwrite::Continue(_) => false,
+            OverwritePolicy::Refuse | OverwritePolicy::Never => true,
+            OverwritePolicy::IfNewer => self.newer >= 0,
+            OverwritePolicy::IfChanged => len.is_eq() && self.newer == 0,
+            OverwritePolicy::Always | OverwritePolicy::Continue(_) => false,
         }
     }
 }
@@ -154,7 +159,7 @@ async fn restore_in_every_mode(pairs: &[Pair]) {
     for mode in MODES {
         let target = format!("/{mode:?}");
         world.files.dir(&target);
-        let is_refused = mode == Overwrite::Refuse && pairs.iter().any(|pair| !matches!(pair.end, End::Absent));
+        let is_refused = mode == OverwritePolicy::Refuse && pairs.iter().any(|pair| !matches!(pair.end, End::Absent));
         let mut expected = Vec::new();
         // The files that are too short although they have the snapshot's time, each with its name and its wanted bytes.
         let mut short = Vec::new();
@@ -171,9 +176,9 @@ async fn restore_in_every_mode(pairs: &[Pair]) {
 
         let mut job = world.restore_job(Some("/src"), &target);
         job.options.overwrite = mode;
-        let restored = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await;
+        let restored = repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await;
         assert_eq!(restored.is_err(), is_refused, "{mode:?}: {restored:?}");
-        let problems = restored.map(|outcome| outcome.problems.named).unwrap_or_default();
+        let problems = restored.map(|outcome| outcome.problems.listed).unwrap_or_default();
         let is_reported = |name: &PathBuf| problems.iter().any(|it| it.path == format!("{target}/{}", name.display()));
         assert_eq!(short.iter().filter(|(name, _)| is_reported(name)).count(), problems.len(), "{problems:?}");
 

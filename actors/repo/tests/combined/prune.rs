@@ -38,9 +38,10 @@ impl Packs {
         let mut packs = Self { chunks_by_pack: BTreeMap::new(), sealed: BTreeMap::new() };
         for path in world.objects.paths("/pack/") {
             let bytes = world.objects.whole(&path);
-            let rows = pack::open(&index_keys(), &bytes).unwrap().0;
+            let rows = pack::decrypt_table(&index_keys(), &bytes).unwrap().0;
             packs.chunks_by_pack.insert(path.parse().unwrap(), rows.iter().map(|row| row.id).collect());
-            let sealed = |row: &pack::Row| (row.id, bytes.slice(row.offset as usize..(row.offset + row.len) as usize));
+            let sealed =
+                |row: &pack::PackedChunk| (row.id, bytes.slice(row.offset as usize..(row.offset + row.len) as usize));
             packs.sealed.extend(rows.iter().map(sealed));
         }
         packs
@@ -53,7 +54,7 @@ impl Packs {
                 (false, _) => {}
                 (true, None) => mark.is_complete = false,
                 (true, Some(sealed)) => {
-                    let needs = node::needs(&world.context.keys.keeper(), sealed).unwrap();
+                    let needs = node::decrypt_needs(&world.context.keys.keeper_key(), sealed).unwrap();
                     mark.live.extend(needs.chunks);
                     nodes.extend(needs.nodes);
                 }
@@ -106,12 +107,12 @@ fn rewrite(world: &World, cluster: &mut Cluster, name: ObjectName, dead: &BTreeS
         return None;
     }
     // The client's signing key, because the view names it as one of the client's own segments.
-    let bytes = index::segment(*segment.scope(), &rows, &left, &index_keys(), &Signer::from_seed(&[4; 32]));
+    let bytes = index::encode_segment(*segment.scope(), &rows, &left, &index_keys(), &Signer::from_seed(&[4; 32]));
     let name = ObjectName { lease: cluster.next_id(), hash: Sha256::of(&bytes) };
     world.objects.objects.lock().unwrap().insert(path(name), bytes.into());
     Some(name)
 }
 
-fn table<R: index::Row>(segment: &IndexObject, bytes: &[u8]) -> Vec<R> {
-    (0..segment.blocks::<R>()).flat_map(|block| segment.block(bytes, block).unwrap()).collect()
+fn table<R: index::IndexRow>(segment: &IndexObject, bytes: &[u8]) -> Vec<R> {
+    (0..segment.block_count::<R>()).flat_map(|block| segment.block(bytes, block).unwrap()).collect()
 }

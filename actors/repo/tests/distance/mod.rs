@@ -4,10 +4,10 @@ mod recorder;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use protocol::{format::tree::What, record::Chunker};
+use protocol::{format::tree::EntryContent, record::Chunker};
 use repo::{
-    CancellationToken, ChunkCache, DiffJob, Event, FileReader, ListJob, PrefetchingWalk, ReadData, Sizes, VerifyJob,
-    VerifyReport, View, Walk,
+    CancellationToken, ChunkCache, DiffRun, DirectorySizer, ListRun, PrefetchingWalk, ReadData, SnapshotFileReader,
+    SnapshotView, SnapshotWalk, VerifyReport, VerifyRun, WalkEvent,
 };
 use testkit::TemporaryFiles;
 
@@ -63,19 +63,19 @@ impl Aged {
         assert!(self.world.files.seen(target) == self.world.files.seen(HOME));
     }
 
-    async fn home(&self) -> (Arc<View>, protocol::format::tree::Entry) {
-        let view = Arc::new(View::new(self.world.context.clone(), self.world.segments()));
-        let snapshot = view.snapshot(self.world.history[BACKUPS - 1].facts.object).await.unwrap();
-        let home = view.lookup(&snapshot, HOME.as_ref()).await.unwrap();
+    async fn home(&self) -> (Arc<SnapshotView>, protocol::format::tree::Entry) {
+        let view = Arc::new(SnapshotView::new(self.world.context.clone(), self.world.segments()));
+        let snapshot = view.open_snapshot(self.world.history[BACKUPS - 1].commit_facts.object).await.unwrap();
+        let home = view.require_entry(&snapshot, HOME.as_ref()).await.unwrap();
         (view, home)
     }
 
     async fn verify(&self, read: ReadData) -> VerifyReport {
-        let suspects = self.world.context.damaged.found().iter().map(|key| key.name).collect();
-        let job = VerifyJob {
-            snapshots: vec![self.world.history[BACKUPS - 1].facts.object],
-            segments: repo::Segments { suspects, last_resort: true, ..self.world.segments() },
-            read,
+        let suspects = self.world.context.damaged_objects.found_by_this_run().iter().map(|key| key.name).collect();
+        let job = VerifyRun {
+            snapshots: vec![self.world.history[BACKUPS - 1].commit_facts.object],
+            segments: repo::IndexSegments { suspects, may_use_suspects: true, ..self.world.segments() },
+            read_data: read,
             memory_bytes: 0,
             downloads: None,
             cancel: CancellationToken::new(),
@@ -88,22 +88,29 @@ impl Aged {
 async fn readers_of_trees_fetch_each_object_once_and_ahead_of_need() {
     let aged = Aged::new(600).await;
     let World { context, history, .. } = &aged.world;
-    let newest = history[BACKUPS - 1].facts.object;
+    let newest = history[BACKUPS - 1].commit_facts.object;
 
-    let job = ListJob { snapshot: newest, segments: aged.world.segments(), path: HOME.into(), recursive: true };
+    let job = ListRun { snapshot: newest, segments: aged.world.segments(), path: HOME.into(), recursive: true };
     repo::ls(context, job, &mut |_, _| true).await.unwrap();
     aged.assert_cost(METADATA_OBJECTS, 12);
 
-    let job =
-        DiffJob { before: history[0].facts.object, after: newest, segments: aged.world.segments(), path: "/".into() };
+    let job = DiffRun {
+        before: history[0].commit_facts.object,
+        after: newest,
+        segments: aged.world.segments(),
+        path: "/".into(),
+    };
     repo::diff(context, job, &mut |_| true).await.unwrap();
     aged.assert_cost(METADATA_OBJECTS + 1, 12);
 
     let (view, home) = aged.home().await;
-    assert_eq!(Sizes::default().of(&view, &home).await.unwrap().unwrap().bytes, FILES as u64 * 600);
+    assert_eq!(
+        DirectorySizer::default().size_of_directory(&view, &home).await.unwrap().unwrap().bytes,
+        FILES as u64 * 600
+    );
     aged.assert_cost(METADATA_OBJECTS, 12);
 
-    assert!(aged.verify(ReadData::Nothing).await.is_sound());
+    assert!(aged.verify(ReadData::Nothing).await.is_intact());
     aged.assert_cost(METADATA_OBJECTS + 2 * BACKUPS, 16);
 
     let unchanged = aged.world.try_backup(aged.world.job(&[HOME])).await.unwrap();
@@ -112,8 +119,8 @@ async fn readers_of_trees_fetch_each_object_once_and_ahead_of_need() {
 
     // The lookup of one path reads no further.
     let (view, home) = aged.home().await;
-    let What::Directory { content } = home.what else { unreachable!() };
-    assert_eq!(view.list(content, None, 100).await.unwrap().entries.len(), FILES / 64);
+    let EntryContent::Directory { content } = home.what else { unreachable!() };
+    assert_eq!(view.list_page(content, None, 100).await.unwrap().entries.len(), FILES / 64);
     assert_eq!(aged.take_traffic().reads.iter().filter(|(path, _)| path.contains("/pack/")).count(), 1);
 }
 
@@ -135,13 +142,13 @@ async fn readers_of_data_ask_each_pack_about_once() {
 
     // A mount and an archive read like this.
     let (view, home) = aged.home().await;
-    let What::Directory { content } = home.what else { unreachable!() };
+    let EntryContent::Directory { content } = home.what else { unreachable!() };
     let cache = ChunkCache::default();
-    let mut walk = PrefetchingWalk::new(view.clone(), cache.clone(), Walk::new(HOME.into(), content));
+    let mut walk = PrefetchingWalk::new(view.clone(), cache.clone(), SnapshotWalk::new(HOME.into(), content));
     while let Some(event) = walk.next().await.unwrap() {
-        let Event::Other(path, entry) = event else { continue };
-        let What::File { content, .. } = entry.what else { unreachable!() };
-        let read = FileReader::new(view.clone(), cache.clone(), content).read_at(0, 1 << 20).await.unwrap();
+        let WalkEvent::NonDirectory(path, entry) = event else { continue };
+        let EntryContent::File { content, .. } = entry.what else { unreachable!() };
+        let read = SnapshotFileReader::new(view.clone(), cache.clone(), content).read_at(0, 1 << 20).await.unwrap();
         assert!(read == aged.world.files.read(path));
     }
     aged.assert_cost(METADATA_OBJECTS + 3 * BACKUPS, 32);
@@ -173,11 +180,11 @@ async fn check_touches_only_its_share_and_skips_archived_packs() {
     assert_eq!(report.damages, []);
     assert_eq!(report.bytes_read, report.bytes / BACKUPS as u64);
     assert!(aged.world.restore(Some(HOME), "/out").await.unwrap().has_archived);
-    assert_eq!(aged.world.context.damaged.found(), []);
+    assert_eq!(aged.world.context.damaged_objects.found_by_this_run(), []);
 
     // A loss that is known fails every check, whatever its share.
     aged.recorder.archived.lock().unwrap().clear();
     aged.world.objects.remove(&data_packs[0]);
-    assert!(!aged.verify(ReadData::Nothing).await.is_sound());
-    assert!(!aged.verify(ReadData::Slice { from: 0, percent: 0, bytes_min: 0 }).await.is_sound());
+    assert!(!aged.verify(ReadData::Nothing).await.is_intact());
+    assert!(!aged.verify(ReadData::Slice { from: 0, percent: 0, bytes_min: 0 }).await.is_intact());
 }

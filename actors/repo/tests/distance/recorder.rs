@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use env::store::StoreError;
 use protocol::names::ObjectKey;
-use repo::{Objects, RepoError};
+use repo::{RepoError, RepoObjects};
 
 use crate::support::MemoryObjects;
 
@@ -42,7 +42,7 @@ pub struct Recorder {
 }
 
 #[env::boxed]
-impl Objects for Recorder {
+impl RepoObjects for Recorder {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await
     }

@@ -2,14 +2,14 @@
 
 use env::files::FileTime;
 use protocol::time::UnixMillis;
-use repo::Overwrite;
+use repo::OverwritePolicy;
 
 use crate::support::World;
 
 /// The start of the first run, which is later than every time that the file system gives out by itself.
 const BEGAN_SECS: u32 = 2_000_000;
 
-fn continued(overwrite: Overwrite) -> Overwrite {
+fn continued(overwrite: OverwritePolicy) -> OverwritePolicy {
     overwrite.continued(UnixMillis(u64::from(BEGAN_SECS) * 1000))
 }
 
@@ -33,7 +33,9 @@ fn write_later(world: &World, path: &str, content: &str, changed_by: ChangedBy) 
 
 #[tokio::test]
 async fn continued_restore_repairs_its_own_files_and_keeps_edits() {
-    for overwrite in [Overwrite::Refuse, Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged] {
+    for overwrite in
+        [OverwritePolicy::Refuse, OverwritePolicy::Never, OverwritePolicy::IfNewer, OverwritePolicy::IfChanged]
+    {
         let mut world = World::new();
         for name in ["cut", "edited", "missing", "zeroed"] {
             world.files.write(format!("/home/{name}"), "stored");
@@ -56,7 +58,7 @@ async fn continued_restore_repairs_its_own_files_and_keeps_edits() {
 
 #[tokio::test]
 async fn file_from_before_the_first_run_follows_the_policy() {
-    for (overwrite, expected) in [(Overwrite::Never, "before"), (Overwrite::IfChanged, "stored")] {
+    for (overwrite, expected) in [(OverwritePolicy::Never, "before"), (OverwritePolicy::IfChanged, "stored")] {
         let mut world = World::new();
         world.files.write("/home/file", "stored");
         world.backup(&["/home"]).await;
@@ -71,7 +73,7 @@ async fn file_from_before_the_first_run_follows_the_policy() {
 
 #[tokio::test]
 async fn restore_without_a_known_first_run_repairs_only_cut_files() {
-    for overwrite in [Overwrite::Never, Overwrite::IfNewer] {
+    for overwrite in [OverwritePolicy::Never, OverwritePolicy::IfNewer] {
         let mut world = World::new();
         for name in ["container", "cut", "edited", "stripped"] {
             world.files.write(format!("/home/{name}"), "stored");

@@ -14,8 +14,8 @@ use env::files::Kind;
 use proptest::prelude::*;
 use protocol::{ids::SeriesId, job::JobName, replicated::ParentSnapshot, time::UnixMillis};
 use repo::{
-    BackupJob, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin, LastState, Outcome, Overwrite,
-    Region, RestoreOutcome, Stream, View,
+    BackupOutcome, BackupRun, BackupStream, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin,
+    LastState, OverwritePolicy, PathRegion, RestoreOutcome, SnapshotView,
 };
 
 use self::model::{Machine, Model, Tree, histories};
@@ -29,7 +29,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 struct Desk {
     world: World,
     /// The snapshots in the order in which they were taken.
-    taken: Vec<Outcome>,
+    taken: Vec<BackupOutcome>,
     old_imports: usize,
     /// The job of the next backups.
     job: JobName,
@@ -44,12 +44,13 @@ impl Desk {
         Self { world, taken: Vec::new(), old_imports: 0, job: JobName::main() }
     }
 
-    fn store(&mut self, series: &str, sources: &[&str], adjust: impl FnOnce(&mut BackupJob)) {
+    fn store(&mut self, series: &str, sources: &[&str], adjust: impl FnOnce(&mut BackupRun)) {
         let mut job = self.world.job(sources);
         let series = SeriesId(blake3::hash(series.as_bytes()).as_bytes()[..16].try_into().unwrap());
         let series = series.in_job(&self.job);
-        let previous = self.world.history.iter().rfind(|it| it.facts.series == series);
-        job.lease.parent = previous.map(|it| ParentSnapshot { id: it.snapshot, object: it.facts.object, epoch: 0 });
+        let previous = self.world.history.iter().rfind(|it| it.commit_facts.series == series);
+        job.lease.parent =
+            previous.map(|it| ParentSnapshot { id: it.snapshot_id, object: it.commit_facts.object, epoch: 0 });
         job.lease.series = series;
         adjust(&mut job);
         let outcome = block_on(self.world.try_backup(job)).unwrap();
@@ -71,30 +72,30 @@ impl Desk {
     async fn snapshots(&self) -> Vec<repo::Snapshot> {
         let mut snapshots = Vec::new();
         for outcome in self.taken.iter().rev() {
-            snapshots.push(repo::show(&self.world.context, outcome.facts.object).await.unwrap());
+            snapshots.push(repo::load_snapshot(&self.world.context, outcome.commit_facts.object).await.unwrap());
         }
         snapshots
     }
 
     /// Restores the last state to `/out`. Returns the number of snapshots whose trees the search has read.
-    async fn restore_last_state(&self, overwrite: Overwrite) -> usize {
+    async fn restore_last_state(&self, overwrite: OverwritePolicy) -> usize {
         let snapshots = self.snapshots().await;
-        let view = View::new(self.world.context.clone(), self.world.segments());
+        let view = SnapshotView::new(self.world.context.clone(), self.world.segments());
         let mut jobs = BTreeSet::new();
         let current = snapshots.iter().filter(|snapshot| jobs.insert(snapshot.commit.series.job()));
         let mut state = LastState::new(&snapshots).completing_from(current.map(|snapshot| snapshot.id).collect());
         let mut examined = 0;
         while let Some(index) = state.next_needed() {
-            state.add(index, &view).await.unwrap();
+            state.add_snapshot(index, &view).await.unwrap();
             examined += 1;
         }
-        let mut layers = state.layers();
-        if overwrite != Overwrite::Never {
+        let mut layers = state.into_layers();
+        if overwrite != OverwritePolicy::Never {
             layers.reverse();
         }
         for layer in layers {
             let mut job = self.world.restore_job(None, "/out");
-            job.snapshot = snapshots[layer.index].object;
+            job.snapshot = snapshots[layer.snapshot_position].object;
             job.options.overwrite = overwrite;
             job.options.selection.region = Some(Arc::new(layer.region));
             let outcome = repo::restore(self.world.context.clone(), job, Arc::default()).await.unwrap();
@@ -103,7 +104,7 @@ impl Desk {
         examined
     }
 
-    fn recovered(&self, overwrite: Overwrite) -> Tree {
+    fn recovered(&self, overwrite: OverwritePolicy) -> Tree {
         block_on(self.restore_last_state(overwrite));
         let seen = self.world.files.seen("/out").into_iter();
         let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -112,7 +113,7 @@ impl Desk {
 
     /// The recovered files, each as `path=content`.
     fn recovered_files(&self) -> Vec<String> {
-        let tree = self.recovered(Overwrite::Never).into_iter();
+        let tree = self.recovered(OverwritePolicy::Never).into_iter();
         tree.filter_map(|(path, content)| Some(format!("/{}={}", path.display(), content?))).collect()
     }
 }
@@ -158,7 +159,7 @@ impl Machine for Desk {
     fn import(&mut self, sources: &[&str], entries: &Tree, is_old: bool) {
         let origin =
             ImportOrigin { taken_at: UnixMillis(1000), name: "a test".into(), series: "test".into(), is_pinned: false };
-        let stream = Stream::import(origin, Box::new(Archive(entries.clone().into_iter(), Cursor::default())));
+        let stream = BackupStream::import(origin, Box::new(Archive(entries.clone().into_iter(), Cursor::default())));
         self.store(&format!("import {sources:?}"), &[], |job| {
             job.sources = absolute(sources).into_iter().map(PathBuf::from).collect();
             job.stream = Some(stream);
@@ -176,7 +177,7 @@ proptest! {
     fn each_path_comes_from_the_newest_backup_that_covered_it(history in histories(24), may_overwrite: bool) {
         let mut desk = Desk::with(&[]);
         let model = Model::play(&history, &mut desk);
-        let overwrite = if may_overwrite { Overwrite::IfChanged } else { Overwrite::Never };
+        let overwrite = if may_overwrite { OverwritePolicy::IfChanged } else { OverwritePolicy::Never };
         prop_assert_eq!(desk.recovered(overwrite), model.last_state());
     }
 }
@@ -291,7 +292,7 @@ fn database_that_was_backed_up_alone_gets_no_older_journal() {
 #[test]
 fn stream_survives_a_newer_backup_of_the_root() {
     let mut desk = Desk::with(&["/etc/hosts"]);
-    let stream = Stream::new("dump.sql".into(), desk.world.tap(b"rows".to_vec(), false)).unwrap();
+    let stream = BackupStream::new("dump.sql".into(), desk.world.tap(b"rows".to_vec(), false)).unwrap();
     desk.store("dump", &["/dump.sql"], |job| job.stream = Some(stream));
     desk.backup(&["/"]);
     assert_eq!(desk.recovered_files(), ["/dump.sql=rows", "/etc/hosts=old"]);
@@ -314,7 +315,7 @@ fn empty_source_inside_a_blank_one_returns() {
     desk.backup(&["/a/x", "/b"]);
     desk.world.files.unlink("/a/x");
     desk.backup(&["/a", "/b"]);
-    assert_eq!(desk.recovered(Overwrite::Never).get(Path::new("a/x")), Some(&None));
+    assert_eq!(desk.recovered(OverwritePolicy::Never).get(Path::new("a/x")), Some(&None));
 }
 
 #[test]
@@ -345,16 +346,16 @@ fn damaged_directory_is_filled_from_the_newest_snapshot_that_can_read_it() {
 
     let (lost, layers) = block_on(async {
         let snapshots = desk.snapshots().await;
-        let view = View::new(desk.world.context.clone(), desk.world.segments());
-        let lost = view.unreadable_paths(&snapshots[0], &Region::of(["/home".into()])).await.unwrap();
-        let mut state = LastState::filling(&snapshots[1..], &lost);
+        let view = SnapshotView::new(desk.world.context.clone(), desk.world.segments());
+        let lost = view.unreadable_paths(&snapshots[0], &PathRegion::of(["/home".into()])).await.unwrap();
+        let mut state = LastState::for_lost_paths(&snapshots[1..], &lost);
         while let Some(index) = state.next_needed() {
-            state.add(index, &view).await.unwrap();
+            state.add_snapshot(index, &view).await.unwrap();
         }
-        (lost, state.layers())
+        (lost, state.into_layers())
     });
     assert!(lost.contains("/home/papers/7".as_ref()) && !lost.overlaps("/home/photos".as_ref()), "{lost:?}");
-    assert_eq!(layers, [repo::Layer { index: 2, region: lost }]);
+    assert_eq!(layers, [repo::SnapshotLayer { snapshot_position: 2, region: lost }]);
 }
 
 #[test]
@@ -364,7 +365,7 @@ fn source_that_was_always_empty_costs_no_search_of_the_history() {
     for _ in 0..5 {
         desk.backup(&["/home", "/srv"]);
     }
-    assert_eq!(block_on(desk.restore_last_state(Overwrite::Never)), 1);
+    assert_eq!(block_on(desk.restore_last_state(OverwritePolicy::Never)), 1);
     assert!(desk.world.files.metadata("/out/srv".as_ref()).is_ok());
 }
 
@@ -381,11 +382,11 @@ async fn accounts_count_as_restored_only_if_the_target_gets_them() {
         job.options.selection.exclude = exclude.iter().map(ToString::to_string).collect();
         repo::restore(world.context.clone(), job, Arc::default()).await.unwrap()
     };
-    assert!(restore(None, "/a", Overwrite::Never, &[]).await.has_accounts);
-    assert!(restore(None, "/a", Overwrite::Never, &[]).await.has_accounts, "a resumed restore must agree");
-    assert!(restore(Some("/etc"), "/b", Overwrite::Never, &[]).await.has_accounts);
-    assert!(!restore(Some("/var"), "/c", Overwrite::Never, &[]).await.has_accounts);
-    assert!(!restore(None, "/d", Overwrite::Never, &["/etc/passwd"]).await.has_accounts);
-    assert!(!restore(None, "/fresh", Overwrite::Never, &[]).await.has_accounts);
-    assert!(restore(None, "/fresh", Overwrite::IfChanged, &[]).await.has_accounts);
+    assert!(restore(None, "/a", OverwritePolicy::Never, &[]).await.has_restored_passwd);
+    assert!(restore(None, "/a", OverwritePolicy::Never, &[]).await.has_restored_passwd, "a resumed restore must agree");
+    assert!(restore(Some("/etc"), "/b", OverwritePolicy::Never, &[]).await.has_restored_passwd);
+    assert!(!restore(Some("/var"), "/c", OverwritePolicy::Never, &[]).await.has_restored_passwd);
+    assert!(!restore(None, "/d", OverwritePolicy::Never, &["/etc/passwd"]).await.has_restored_passwd);
+    assert!(!restore(None, "/fresh", OverwritePolicy::Never, &[]).await.has_restored_passwd);
+    assert!(restore(None, "/fresh", OverwritePolicy::IfChanged, &[]).await.has_restored_passwd);
 }

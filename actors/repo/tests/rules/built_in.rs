@@ -6,7 +6,7 @@ use protocol::{
     names::{ObjectName, ObjectPrefix},
     replicated::Coverage,
 };
-use repo::{BuiltIn, Rules};
+use repo::{BackupRules, DefaultExclusions};
 
 use super::{backup, set, stored};
 use crate::support::{World, author, noise};
@@ -30,12 +30,12 @@ async fn snapshots_of_other_tools_are_excluded_unless_they_are_named() {
         if let Some(path) = &subvolume {
             world.files.change(format!("/src/{path}"), |found| found.device = 8);
         }
-        backup(&mut world, &["/src"], Rules::default()).await;
+        backup(&mut world, &["/src"], BackupRules::default()).await;
         assert!(!stored(&world).await.contains(snapshot), "{snapshot}");
 
         let home = format!("/src/{home}");
         for sources in [&[&*home][..], &["/src", &home]] {
-            let outcome = backup(&mut world, sources, Rules::default()).await;
+            let outcome = backup(&mut world, sources, BackupRules::default()).await;
             assert_eq!(outcome.stats.files, files.len() as u64, "{sources:?}");
         }
     }
@@ -56,26 +56,27 @@ async fn folders_that_are_only_named_like_snapshots_are_backed_up() {
     for file in files.iter() {
         world.files.write(format!("/src/{file}"), "x");
     }
-    backup(&mut world, &["/src"], Rules::default()).await;
+    backup(&mut world, &["/src"], BackupRules::default()).await;
     assert!(stored(&world).await.is_superset(&files));
 }
 
 async fn is_marked(world: &World) -> bool {
-    let snapshot = repo::show(&world.context, world.history.last().unwrap().facts.object).await.unwrap();
+    let snapshot =
+        repo::load_snapshot(&world.context, world.history.last().unwrap().commit_facts.object).await.unwrap();
     snapshot.commit.coverage().mounted.contains(&Coverage::CORRECTED_DEFAULTS)
 }
 
 /// Replaces the newest commit by one without the mark, as release 0.3.0 wrote it.
 async fn remove_mark(world: &mut World) {
-    let facts = world.history.last().unwrap().facts.clone();
-    let mut body = repo::show(&world.context, facts.object).await.unwrap().commit;
+    let facts = world.history.last().unwrap().commit_facts.clone();
+    let mut body = repo::load_snapshot(&world.context, facts.object).await.unwrap().commit;
     let mut coverage = body.coverage();
     coverage.mounted.retain(|digest| *digest != Coverage::CORRECTED_DEFAULTS);
     body = body.with_coverage(&coverage);
-    let bytes = CommitObject::seal(&body, &author(body.client, 4, 7).signer);
+    let bytes = CommitObject::sign(&body, &author(body.client, 4, 7).signer);
     let object = ObjectName { lease: facts.lease, hash: Sha256::of(&bytes) };
     world.context.objects.put(ObjectPrefix::Snapshot(body.client).object(object), bytes.into()).await.unwrap();
-    world.history.last_mut().unwrap().facts = body.facts(object);
+    world.history.last_mut().unwrap().commit_facts = body.facts(object);
     assert!(!is_marked(world).await);
 }
 
@@ -92,7 +93,7 @@ async fn a_backup_is_marked_only_if_built_in_exclusions_explain_what_it_lacks() 
             world.files.write(format!("/src/{name}/a"), "x");
             world.files.change(format!("/src/{name}"), |found| found.device = device);
         }
-        backup(&mut world, &["/src"], Rules::default()).await;
+        backup(&mut world, &["/src"], BackupRules::default()).await;
         assert!(is_marked(&world).await);
         remove_mark(&mut world).await;
 
@@ -102,10 +103,12 @@ async fn a_backup_is_marked_only_if_built_in_exclusions_explain_what_it_lacks() 
             world.files.change("/src/disk", |found| found.device = if name == "disk/a" { 7 } else { 8 });
         }
         let patterns = vec!["/src/cache".to_owned()];
-        let built_in =
-            BuiltIn { patterns: if is_default { patterns.clone() } else { Vec::new() }, ..BuiltIn::default() };
-        let scoped = Rules { patterns, built_in, ..Rules::default() };
-        let rules = Rules { path_rules: vec![("/".into(), scoped)], ..Rules::default() };
+        let built_in = DefaultExclusions {
+            patterns: if is_default { patterns.clone() } else { Vec::new() },
+            ..DefaultExclusions::default()
+        };
+        let scoped = BackupRules { patterns, defaults: built_in, ..BackupRules::default() };
+        let rules = BackupRules { path_rules: vec![("/".into(), scoped)], ..BackupRules::default() };
         backup(&mut world, &["/src"], rules.clone()).await;
         assert_eq!(is_marked(&world).await, expected, "{is_default} {deleted:?}");
         backup(&mut world, &["/src"], rules).await;
@@ -117,9 +120,9 @@ async fn a_backup_is_marked_only_if_built_in_exclusions_explain_what_it_lacks() 
 async fn a_backup_whose_parent_cannot_be_read_is_not_marked() {
     let mut world = World::new();
     world.files.write("/src/file", "x");
-    let parent = backup(&mut world, &["/src"], Rules::default()).await.facts.object;
-    let client = repo::show(&world.context, parent).await.unwrap().commit.client;
+    let parent = backup(&mut world, &["/src"], BackupRules::default()).await.commit_facts.object;
+    let client = repo::load_snapshot(&world.context, parent).await.unwrap().commit.client;
     world.objects.remove(&ObjectPrefix::Snapshot(client).object(parent).to_string());
-    backup(&mut world, &["/src"], Rules::default()).await;
+    backup(&mut world, &["/src"], BackupRules::default()).await;
     assert!(!is_marked(&world).await);
 }

@@ -9,8 +9,8 @@ use std::{
 use env::files::Kind;
 use proptest::{collection::vec, prelude::*, sample::select};
 use repo::{
-    BackupJob, CancellationToken, DeletionOutcome, DeletionPlan, DryRunEntry, Overwrite, RepoError, RestoreJob, Rules,
-    Selection,
+    BackupRules, BackupRun, CancellationToken, DeletionOutcome, DeletionPlan, DryRunEntry, OverwritePolicy, RepoError,
+    RestoreRun, RestoreSelection,
 };
 
 use super::{backup, patterns, set, stored};
@@ -24,17 +24,17 @@ fn write(world: &World, paths: &[&str]) {
     }
 }
 
-fn job(world: &World, path: &str, target: &str) -> RestoreJob {
+fn job(world: &World, path: &str, target: &str) -> RestoreRun {
     let mut job = world.restore_job(Some(path), target);
-    job.options.overwrite = Overwrite::IfChanged;
+    job.options.overwrite = OverwritePolicy::IfChanged;
     job
 }
 
-async fn plan(world: &World, job: &RestoreJob) -> Result<DeletionPlan, RepoError> {
+async fn plan(world: &World, job: &RestoreRun) -> Result<DeletionPlan, RepoError> {
     repo::plan_deletion(world.context.clone(), job.clone(), BTreeSet::new()).await
 }
 
-async fn execute(world: &World, job: RestoreJob, plan: DeletionPlan) -> Option<DeletionOutcome> {
+async fn execute(world: &World, job: RestoreRun, plan: DeletionPlan) -> Option<DeletionOutcome> {
     let restored = repo::restore(world.context.clone(), job, Arc::default()).await.unwrap();
     plan.execute(&world.context, &restored, CancellationToken::new()).await.unwrap()
 }
@@ -44,7 +44,7 @@ fn relative(path: &Path) -> String {
 }
 
 /// Restores and deletes. Returns the paths that have gone from anywhere, which must be those of the preview.
-async fn mirror(world: &World, job: RestoreJob) -> BTreeSet<String> {
+async fn mirror(world: &World, job: RestoreRun) -> BTreeSet<String> {
     let before = world.files.seen("/");
     let plan = plan(world, &job).await.unwrap();
     let mut previewed = BTreeSet::new();
@@ -68,7 +68,7 @@ async fn new_paths_are_deleted_and_links_are_not_followed() {
     for path in ["/outside/precious", "/outside/kept"] {
         world.files.write(path, "x");
     }
-    backup(&mut world, &["/src"], Rules::default()).await;
+    backup(&mut world, &["/src"], BackupRules::default()).await;
     let original = world.files.seen("/src");
     write(&world, &["new", "dir/new", "tree/a/b"]);
     world.files.link("/outside", "/src/tree/link");
@@ -94,11 +94,11 @@ async fn excluded_paths_are_spared_whether_old_or_new() {
     write(&world, &["kept", "old.tmp", "OLD.ISO", "build/old", "marked/.nobackup", "marked/old", "cache/old"]);
     world.files.write("/src/cache/CACHEDIR.TAG", CACHE_TAG);
     world.files.write("/src/shrunk", vec![0; 200]);
-    let rules = Rules {
+    let rules = BackupRules {
         caseless_patterns: vec!["*.iso".into()],
-        caches: true,
-        if_present: vec![".nobackup".into()],
-        path_rules: vec![("/".into(), Rules { largest_file: Some(100), ..patterns(&["/src/private"]) })],
+        excludes_caches: true,
+        marker_files: vec![".nobackup".into()],
+        path_rules: vec![("/".into(), BackupRules { largest_file: Some(100), ..patterns(&["/src/private"]) })],
         ..patterns(&["*.tmp", "build/"])
     };
     backup(&mut world, &["/src"], rules).await;
@@ -117,7 +117,12 @@ async fn ignore_files_count_as_stored_and_as_present() {
     write(&world, &["hidden/old", "a/b/kept"]);
     world.files.write("/src/hidden/.nuthatchignore", "*");
     world.files.write("/src/.kopiaignore", "*.log");
-    backup(&mut world, &["/src"], Rules { ignore_file_names: vec![".kopiaignore".into()], ..Rules::default() }).await;
+    backup(
+        &mut world,
+        &["/src"],
+        BackupRules { ignore_file_names: vec![".kopiaignore".into()], ..BackupRules::default() },
+    )
+    .await;
     world.files.unlink("/src/hidden/.nuthatchignore");
     world.files.unlink("/src/.kopiaignore");
     world.files.write("/src/a/.nuthatchignore", "*.o");
@@ -138,7 +143,7 @@ async fn unreadable_paths_and_other_file_systems_are_spared() {
     world.files.deny("/src/closed");
     world.files.change("/src/disk", |found| found.device = 8);
     let job_of_backup =
-        BackupJob { rules: Rules { one_file_system: true, ..Rules::default() }, ..world.job(&["/src"]) };
+        BackupRun { rules: BackupRules { one_file_system: true, ..BackupRules::default() }, ..world.job(&["/src"]) };
     let made = world.try_backup(job_of_backup).await.unwrap();
     assert_eq!(made.problems.count, 2);
     world.history.push(made);
@@ -151,7 +156,7 @@ async fn unreadable_paths_and_other_file_systems_are_spared() {
     let job = job(&world, "/src", "/copy");
     let plan = repo::plan_deletion(world.context.clone(), job, ["bound".into()].into()).await.unwrap();
     plan.preview(|path, _| listed.push(path.to_owned()));
-    assert_eq!((listed, plan.spared), (vec![PathBuf::from("/copy/new")], 5), "{:?}", plan.spared_named);
+    assert_eq!((listed, plan.spared_count), (vec![PathBuf::from("/copy/new")], 5), "{:?}", plan.spared_paths);
 }
 
 /// Puts a directory and its contents on another file system.
@@ -176,7 +181,7 @@ async fn disks_that_were_not_mounted_during_the_backup_are_not_emptied() {
         world.files.dir(path);
     }
     mount(&world, "/src/mounted", 8);
-    backup(&mut world, &["/src", "/src/source", "/src/mounted"], Rules::default()).await;
+    backup(&mut world, &["/src", "/src/source", "/src/mounted"], BackupRules::default()).await;
     write(&world, &["new", "mounted/new", "empty/data", "bound/data", "stray/dir/data", "source/data"]);
     world.files.write("/elsewhere/data", "x");
     for (device, point) in (9..).zip(["/src/empty", "/src/stray", "/src/source", "/src/mounted", "/elsewhere"]) {
@@ -217,9 +222,9 @@ async fn nothing_outside_the_sources_or_the_selection_is_deleted() {
     };
     let include = vec!["*.txt".into(), "kept".into()];
     let exclude = vec!["sub/".into()];
-    let some = mirror(&world, selecting(Selection { include, exclude, ..Selection::default() })).await;
+    let some = mirror(&world, selecting(RestoreSelection { include, exclude, ..RestoreSelection::default() })).await;
     assert_eq!(some, set(&["a/new.txt", "a/only/new.txt"]));
-    let inner = selecting(Selection { paths: vec!["a/skipped".into()], ..Selection::default() });
+    let inner = selecting(RestoreSelection { paths: vec!["a/skipped".into()], ..RestoreSelection::default() });
     assert_eq!(mirror(&world, inner).await, set(&["a/skipped/inner/new"]));
     let rest = set(&["a/new.pdf", "a/only", "a/sub", "a/sub/new.txt", "a/sub/new.pdf"]);
     assert_eq!(mirror(&world, job(&world, "/", "/")).await, rest);
@@ -229,13 +234,13 @@ async fn nothing_outside_the_sources_or_the_selection_is_deleted() {
 async fn data_directories_and_storages_are_spared() {
     let mut world = World::new();
     write(&world, &["kept"]);
-    backup(&mut world, &["/src"], Rules::default()).await;
+    backup(&mut world, &["/src"], BackupRules::default()).await;
     write(&world, &["own/key", "other/client", "other/profile", "store/buckets/b/object", "store/drafts/x", "new"]);
     write(&world, &["node/storage-id", "node/certificate", "admin/cluster.json", "admin/root.json"]);
     let mut job = job(&world, "/src", "/src");
     job.options.data_dirs = vec!["/src/own".into()];
     for target in ["/src/own", "/src/other", "/src/store/buckets/b"] {
-        assert!(plan(&world, &RestoreJob { target: target.into(), ..job.clone() }).await.is_err(), "{target}");
+        assert!(plan(&world, &RestoreRun { target: target.into(), ..job.clone() }).await.is_err(), "{target}");
     }
     assert_eq!(mirror(&world, job).await, set(&["new"]));
 }
@@ -244,7 +249,7 @@ async fn data_directories_and_storages_are_spared() {
 async fn errors_and_later_changes_stop_the_deletion() {
     let mut world = World::new();
     write(&world, &["file"]);
-    backup(&mut world, &["/src"], Rules::default()).await;
+    backup(&mut world, &["/src"], BackupRules::default()).await;
     write(&world, &["edited", "dir/new"]);
     let job = job(&world, "/src", "/src");
     let planned = plan(&world, &job).await.unwrap();
@@ -266,10 +271,10 @@ async fn snapshots_that_do_not_show_their_omissions_are_refused() {
     write(&world, &["file"]);
     let refusal = async |world: &World, path| plan(world, &job(world, path, "/src")).await.unwrap_err().message;
     let long: Vec<String> = (0..1000).map(|number| format!("{number:0>60}")).collect();
-    backup(&mut world, &["/src"], Rules { patterns: long, ..Rules::default() }).await;
+    backup(&mut world, &["/src"], BackupRules { patterns: long, ..BackupRules::default() }).await;
     assert!(refusal(&world, "/src").await.contains("does not record"));
 
-    backup(&mut world, &["/src"], Rules::default()).await;
+    backup(&mut world, &["/src"], BackupRules::default()).await;
     assert!(refusal(&world, "/src/file").await.contains("needs a directory"));
     for pack in world.objects.paths("/pack/").iter() {
         world.objects.remove(pack);
@@ -280,7 +285,7 @@ async fn snapshots_that_do_not_show_their_omissions_are_refused() {
     let mut world = World::new();
     write(&world, &["file"]);
     let stopped = world.job(&["/src"]);
-    stopped.wind_up.cancel();
+    stopped.end_part.cancel();
     let part = world.try_backup(stopped).await.unwrap();
     world.history.push(part);
     assert!(refusal(&world, "/").await.contains("partial"));
@@ -293,7 +298,7 @@ async fn a_parent_of_the_restored_directory_is_refused() {
     for path in ["/mnt/src/home/ada/a", "/copy/src/kept"] {
         world.files.write(path, "x");
     }
-    backup(&mut world, &["/src"], Rules::default()).await;
+    backup(&mut world, &["/src"], BackupRules::default()).await;
     for target in ["/", "/src", "/src/home", "/mnt", "/mnt/src/home"] {
         let refusal = plan(&world, &job(&world, "/src/home/ada", target)).await.unwrap_err();
         assert!(refusal.message.contains("/src/home/ada as the destination"), "{target}: {refusal:?}");
@@ -307,18 +312,18 @@ async fn a_parent_of_the_restored_directory_is_refused() {
 async fn doomed(world: &World, path: &str) -> Option<BTreeSet<String>> {
     let mut listed = BTreeSet::new();
     match plan(world, &job(world, path, path)).await {
-        Err(error) if error.kind == repo::Kind::NotFound => return None,
+        Err(error) if error.kind == repo::RepoErrorKind::NotFound => return None,
         planned => planned.unwrap().preview(|path, _| _ = listed.insert(relative(path))),
     };
     Some(listed)
 }
 
 /// The paths below `/src` that a dry run would store.
-async fn dry_run(world: &World, rules: &Rules) -> BTreeSet<String> {
+async fn dry_run(world: &World, rules: &BackupRules) -> BTreeSet<String> {
     let found = Arc::new(Mutex::new(BTreeSet::new()));
     let seen = found.clone();
     let listener = Arc::new(move |entry: &DryRunEntry| {
-        if entry.excluded.is_none() && entry.path != Path::new("/src") {
+        if entry.exclusion_reason.is_none() && entry.path != Path::new("/src") {
             seen.lock().unwrap().insert(relative(&entry.path));
         }
     });
@@ -353,7 +358,7 @@ proptest! {
             for (path, text) in first.iter() {
                 world.files.write(path, text.as_str());
             }
-            backup(&mut world, &["/src", inner], Rules { if_present: vec![".nobackup".into()], ..patterns(&texts) }).await;
+            backup(&mut world, &["/src", inner], BackupRules { marker_files: vec![".nobackup".into()], ..patterns(&texts) }).await;
             write(&world, &["a/a/new", "a/b/new", "b/a/new"]);
             for (path, text) in later.iter() {
                 world.files.write(path, text.as_str());
@@ -373,7 +378,7 @@ proptest! {
     ) {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let mut world = World::new();
-            let rules = Rules { if_present: vec![".nobackup".into()], largest_file: Some(8), ..patterns(&texts) };
+            let rules = BackupRules { marker_files: vec![".nobackup".into()], largest_file: Some(8), ..patterns(&texts) };
             world.files.dir("/src");
             for (path, text) in first.iter() {
                 world.files.write(path, text.as_str());

@@ -6,7 +6,7 @@ mod wildcards;
 
 use std::collections::BTreeSet;
 
-use repo::{Kind, Outcome, Rules, Stream};
+use repo::{BackupOutcome, BackupRules, BackupStream, RepoErrorKind};
 
 use crate::support::{
     World,
@@ -14,10 +14,11 @@ use crate::support::{
     noise,
 };
 
-async fn backup(world: &mut World, sources: &[&str], rules: Rules) -> Outcome {
-    let job = repo::BackupJob { rules, ..world.job(sources) };
-    let counted = repo::Progress::default();
-    repo::count(world.context.files.clone(), &*world.context.blocking, &job.sources, &job.rules, &counted).await;
+async fn backup(world: &mut World, sources: &[&str], rules: BackupRules) -> BackupOutcome {
+    let job = repo::BackupRun { rules, ..world.job(sources) };
+    let counted = repo::RunProgress::default();
+    repo::estimate_size(world.context.files.clone(), &*world.context.blocking, &job.sources, &job.rules, &counted)
+        .await;
     let outcome = world.try_backup(job).await.unwrap();
     if sources.len() == 1 {
         // The count leaves out the tag of a cache, too.
@@ -31,8 +32,8 @@ async fn backup(world: &mut World, sources: &[&str], rules: Rules) -> Outcome {
 
 /// The paths in the newest snapshot, below `/src`.
 async fn stored(world: &World) -> BTreeSet<String> {
-    let job = repo::ListJob {
-        snapshot: world.history.last().unwrap().facts.object,
+    let job = repo::ListRun {
+        snapshot: world.history.last().unwrap().commit_facts.object,
         segments: world.segments(),
         path: "/src".into(),
         recursive: true,
@@ -51,8 +52,8 @@ fn set(paths: &[&str]) -> BTreeSet<String> {
     paths.iter().map(ToString::to_string).collect()
 }
 
-fn patterns(patterns: &[&str]) -> Rules {
-    Rules { patterns: patterns.iter().map(ToString::to_string).collect(), ..Rules::default() }
+fn patterns(patterns: &[&str]) -> BackupRules {
+    BackupRules { patterns: patterns.iter().map(ToString::to_string).collect(), ..BackupRules::default() }
 }
 
 #[tokio::test]
@@ -67,7 +68,7 @@ async fn patterns_leave_out_and_directories_left_out_are_not_walked() {
     assert_eq!(outcome.problems.count, 0, "{:?}", outcome.problems);
     assert_eq!(outcome.stats.excluded, 4);
     assert_eq!(stored(&world).await, set(&["keep.o", "sub", "sub/build", "sub/build/y"]));
-    let shown = repo::show(&world.context, outcome.facts.object).await.unwrap();
+    let shown = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap();
     assert_eq!(shown.manifest.excludes, ["*.o", "!keep.o", "/build", "node_modules/"]);
 
     // With other rules it is still the same series, and builds on what there is.
@@ -75,7 +76,7 @@ async fn patterns_leave_out_and_directories_left_out_are_not_walked() {
     backup(&mut world, &["/src"], patterns(&["node_modules"])).await;
     let third = backup(&mut world, &["/src"], patterns(&["node_modules", "*.o"])).await;
     assert_eq!((third.stats.files, third.stats.files_unchanged), (2, 2));
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -100,16 +101,16 @@ async fn ignore_files_apply_to_their_directory_and_below() {
     }
     // This file is visited after the inner ignore files, which must not apply to it.
     world.files.write("/src/then/x.txt", "kept");
-    let outcome = backup(&mut world, &["/src"], Rules::default()).await;
+    let outcome = backup(&mut world, &["/src"], BackupRules::default()).await;
     let below_sub = ["sub", "sub/.nuthatchignore", "sub/only-here", "sub/wanted.log", "sub/deep"];
     let kept = [&[".nuthatchignore", "x.txt", "then", "then/x.txt"], &below_sub[..]].concat();
     assert_eq!(stored(&world).await, set(&kept));
     assert_eq!(outcome.problems.count, 1, "{:?}", outcome.problems);
-    assert!(outcome.problems.named[0].reason.starts_with("line 5 is ignored"), "{:?}", outcome.problems);
+    assert!(outcome.problems.listed[0].reason.starts_with("line 5 is ignored"), "{:?}", outcome.problems);
     // The command line takes precedence over the nearest ignore file.
     backup(&mut world, &["/src"], patterns(&["*.log", "deep"])).await;
     assert!(!stored(&world).await.contains("sub/wanted.log") && !stored(&world).await.contains("sub/deep"));
-    let all = Rules { no_ignore_files: true, ..Rules::default() };
+    let all = BackupRules { no_ignore_files: true, ..BackupRules::default() };
     assert_eq!(backup(&mut world, &["/src"], all).await.stats.excluded, 0);
 }
 
@@ -123,14 +124,14 @@ async fn caches_are_kept_empty_but_for_their_tag() {
     world.files.write("/src/false/kept", "x");
     world.files.write("/src/marked/.nobackup", "");
     world.files.write("/src/marked/junk", "x");
-    let rules = Rules { caches: true, if_present: vec![".nobackup".into()], ..Rules::default() };
+    let rules = BackupRules { excludes_caches: true, marker_files: vec![".nobackup".into()], ..BackupRules::default() };
     let outcome = backup(&mut world, &["/src"], rules.clone()).await;
     let kept =
         ["cache", "cache/CACHEDIR.TAG", "false", "false/CACHEDIR.TAG", "false/kept", "marked", "marked/.nobackup"];
     assert_eq!((stored(&world).await, outcome.stats.excluded), (set(&kept), 2));
-    let shown = repo::show(&world.context, outcome.facts.object).await.unwrap();
+    let shown = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap();
     assert_eq!(shown.manifest.excludes, ["--exclude-caches", "--exclude-if-present .nobackup"]);
-    assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.stats.excluded, 0);
+    assert_eq!(backup(&mut world, &["/src"], BackupRules::default()).await.stats.excluded, 0);
 }
 
 #[tokio::test]
@@ -145,7 +146,7 @@ async fn a_mount_point_is_an_empty_directory_with_its_attributes() {
         elsewhere(&world.files, path);
     }
     world.files.change("/src/mnt/disk", |metadata| metadata.mode = 0o1711);
-    let rules = Rules { one_file_system: true, ..Rules::default() };
+    let rules = BackupRules { one_file_system: true, ..BackupRules::default() };
     let outcome = backup(&mut world, &["/src"], rules.clone()).await;
     assert_eq!((stored(&world).await, outcome.stats.excluded), (set(&["bound", "here", "mnt", "mnt/disk"]), 1));
     world.restore(Some("/src"), "/out").await.unwrap();
@@ -169,7 +170,11 @@ async fn a_source_within_another_is_never_left_out() {
         world.files.change(format!("/src/{path}"), |metadata| metadata.device = 8);
     }
     let if_present = vec![".nobackup".into()];
-    let rules = Rules { one_file_system: true, if_present, ..patterns(&["/cache", "/tmp", "/home/ada/no"]) };
+    let rules = BackupRules {
+        one_file_system: true,
+        marker_files: if_present,
+        ..patterns(&["/cache", "/tmp", "/home/ada/no"])
+    };
     world.files.write("/src/home/ada/no/f", "left out by where it is in the outer source");
     let sources = ["/src/home/ada", "/src", "/src/cache/keep", "/src/marked/in/f", "/src/sub"];
     let outcome = backup(&mut world, &sources, rules.clone()).await;
@@ -238,8 +243,8 @@ async fn source_that_vanishes_when_opened_is_reported() {
     world.files.remove_when_opened("/src/nas");
     for (sources, reported) in [(&["/src", "/src/nas"][..], "/src/nas"), (&["/src", "/src/nas/data"], "/src/nas/data")]
     {
-        let outcome = backup(&mut world, sources, Rules::default()).await;
-        let named: Vec<_> = outcome.problems.named.iter().map(|problem| &*problem.path).collect();
+        let outcome = backup(&mut world, sources, BackupRules::default()).await;
+        let named: Vec<_> = outcome.problems.listed.iter().map(|problem| &*problem.path).collect();
         assert_eq!((named, stored(&world).await), (vec![reported], set(&["f"])), "{:?}", outcome.problems);
     }
 }
@@ -252,9 +257,9 @@ async fn virtual_file_system_is_excluded_unless_it_is_a_source() {
     for path in ["/src/proc", "/src/proc/kcore"] {
         world.files.change(path, |metadata| metadata.device = PROC);
     }
-    let outcome = backup(&mut world, &["/src"], Rules::default()).await;
+    let outcome = backup(&mut world, &["/src"], BackupRules::default()).await;
     assert_eq!((stored(&world).await, outcome.stats.excluded), (set(&["here", "proc"]), 1));
-    backup(&mut world, &["/src/proc"], Rules::default()).await;
+    backup(&mut world, &["/src/proc"], BackupRules::default()).await;
     assert_eq!(stored(&world).await, set(&["proc", "proc/kcore"]));
 }
 
@@ -263,7 +268,7 @@ async fn a_source_that_is_mounted_on_demand_is_not_left_out() {
     let mut world = World::new();
     world.files.write("/src/file", "there only when somebody looks");
     world.files.mount_on_demand("/src");
-    backup(&mut world, &["/src"], Rules { one_file_system: true, ..Rules::default() }).await;
+    backup(&mut world, &["/src"], BackupRules { one_file_system: true, ..BackupRules::default() }).await;
     assert_eq!(stored(&world).await, set(&["file"]));
 }
 
@@ -277,15 +282,15 @@ async fn unmounted_disk_below_a_source_is_reported_until_acknowledged() {
     };
     world.files.write("/src/disk/file", "x");
     mount(&world, &["/src/disk", "/src/disk/file"], 8);
-    assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
+    assert_eq!(backup(&mut world, &["/src"], BackupRules::default()).await.problems.count, 0);
     world.files.unlink("/src/disk/file");
     mount(&world, &["/src/disk"], 7);
     for _ in 0..3 {
-        let unmounted = backup(&mut world, &["/src"], Rules::default()).await.problems;
-        assert!(unmounted.count == 1 && unmounted.named[0].reason.contains("run `touch`"), "{unmounted:?}");
+        let unmounted = backup(&mut world, &["/src"], BackupRules::default()).await.problems;
+        assert!(unmounted.count == 1 && unmounted.listed[0].reason.contains("run `touch`"), "{unmounted:?}");
     }
     world.files.change("/src/disk", |metadata| metadata.ctime.secs += 1);
-    assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
+    assert_eq!(backup(&mut world, &["/src"], BackupRules::default()).await.problems.count, 0);
 }
 
 #[tokio::test]
@@ -307,11 +312,11 @@ async fn a_mount_point_that_disappears_is_reported_unless_it_is_transient() {
         for path in [mount, &file] {
             world.files.change(path, |metadata| metadata.device = 8);
         }
-        assert_eq!(backup(&mut world, sources, Rules::default()).await.problems.count, 0);
+        assert_eq!(backup(&mut world, sources, BackupRules::default()).await.problems.count, 0);
         for path in [&file, mount] {
             world.files.unlink(path);
         }
-        let problems = backup(&mut world, &sources[..1], Rules::default()).await.problems;
+        let problems = backup(&mut world, &sources[..1], BackupRules::default()).await.problems;
         assert_eq!(problems.count, expected, "{mount}, {sources:?}: {problems:?}");
     }
 }
@@ -321,22 +326,22 @@ async fn unmounted_source_is_reported_until_it_is_mounted() {
     let mut world = World::new();
     world.files.write("/src/disk/file", "x");
     world.files.write("/src/sub/file", "x");
-    assert_eq!(backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems.count, 0);
+    assert_eq!(backup(&mut world, &["/src/disk", "/src/sub"], BackupRules::default()).await.problems.count, 0);
     world.files.unlink("/src/disk/file");
     for _ in 0..3 {
-        let unmounted = backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems;
+        let unmounted = backup(&mut world, &["/src/disk", "/src/sub"], BackupRules::default()).await.problems;
         assert_eq!(unmounted.count, 1, "{unmounted:?}");
-        assert!(unmounted.named[0].reason.contains("its disk is mounted"), "{unmounted:?}");
+        assert!(unmounted.listed[0].reason.contains("its disk is mounted"), "{unmounted:?}");
     }
     world.files.write("/src/disk/other", "x");
-    assert_eq!(backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems.count, 0);
+    assert_eq!(backup(&mut world, &["/src/disk", "/src/sub"], BackupRules::default()).await.problems.count, 0);
     // Below a source directories come and go.
     world.files.unlink("/src/sub/file");
-    assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
+    assert_eq!(backup(&mut world, &["/src"], BackupRules::default()).await.problems.count, 0);
     // A directory that cannot be listed is reported as unreadable, not as empty.
     world.files.write("/src/sub/file", "x");
     world.files.deny("/src/disk");
-    let denied = backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems;
+    let denied = backup(&mut world, &["/src/disk", "/src/sub"], BackupRules::default()).await.problems;
     assert_eq!(denied.count, 1, "{denied:?}");
 }
 
@@ -344,15 +349,15 @@ async fn unmounted_source_is_reported_until_it_is_mounted() {
 async fn patterns_that_make_no_sense_stop_a_backup_before_it_starts() {
     let world = World::new();
     world.files.write("/src/file", "x");
-    let job = repo::BackupJob { rules: patterns(&["a{b"]), ..world.job(&["/src"]) };
+    let job = repo::BackupRun { rules: patterns(&["a{b"]), ..world.job(&["/src"]) };
     let error = world.try_backup(job).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Invalid);
+    assert_eq!(error.kind, RepoErrorKind::Invalid);
     assert!(error.message.contains("a{b"), "{error:?}");
 }
 
-async fn stream(world: &mut World, bytes: Vec<u8>, breaks: bool) -> Result<Outcome, repo::RepoError> {
-    let stream = Stream::new("db.sql".into(), world.tap(bytes, breaks)).unwrap();
-    let job = repo::BackupJob { stream: Some(stream), ..world.job(&["/db.sql"]) };
+async fn stream(world: &mut World, bytes: Vec<u8>, breaks: bool) -> Result<BackupOutcome, repo::RepoError> {
+    let stream = BackupStream::new("db.sql".into(), world.tap(bytes, breaks)).unwrap();
+    let job = repo::BackupRun { stream: Some(stream), ..world.job(&["/db.sql"]) };
     let outcome = world.try_backup(job).await?;
     world.history.push(outcome.clone());
     Ok(outcome)
@@ -374,7 +379,7 @@ async fn a_stream_becomes_a_file() {
     let longer = [&bytes[..], &noise(2, 100_000)].concat();
     let outcome = stream(&mut world, longer, false).await.unwrap();
     assert!(outcome.stats.bytes_new < 300_000, "{:?}", outcome.stats);
-    assert!(world.verify_all_data().await.is_sound());
+    assert!(world.verify_all_data().await.is_intact());
 }
 
 #[tokio::test]
@@ -390,13 +395,13 @@ async fn a_stream_that_breaks_becomes_no_snapshot() {
 #[tokio::test]
 async fn a_stream_is_read_once() {
     let mut world = World::new();
-    let stream = Stream::new("x".into(), world.tap(noise(1, 9 << 20), false)).unwrap();
-    let job = repo::BackupJob { stream: Some(stream), ..world.job(&["/x"]) };
+    let stream = BackupStream::new("x".into(), world.tap(noise(1, 9 << 20), false)).unwrap();
+    let job = repo::BackupRun { stream: Some(stream), ..world.job(&["/x"]) };
     let outcome = world.try_backup(job.clone()).await.unwrap();
     world.history.push(outcome);
-    let error = world.try_backup(repo::BackupJob { lease: world.lease(), ..job }).await.unwrap_err();
+    let error = world.try_backup(repo::BackupRun { lease: world.lease(), ..job }).await.unwrap_err();
     assert!(error.message.contains("cannot be read a second time"), "{error:?}");
     for name in ["", ".", "..", "a/b"] {
-        assert!(Stream::new(name.into(), world.tap(Vec::new(), false)).is_err(), "{name:?}");
+        assert!(BackupStream::new(name.into(), world.tap(Vec::new(), false)).is_err(), "{name:?}");
     }
 }

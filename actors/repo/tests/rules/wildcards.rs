@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use protocol::{ids::RepositoryId, record::Storage};
-use repo::{ProtectedDirs, Rules, Wildcard};
+use repo::{BackupRules, ProtectedDirs, SourceWildcard};
 
 use crate::support::files::{MemoryFiles, PROC};
 
@@ -29,10 +29,13 @@ fn wildcard_matches_leave_out_virtual_file_systems_and_the_data_directory() {
         credential: Default::default(),
         more: Default::default(),
     };
-    let rules = Rules { protected: ProtectedDirs::new(Some(Path::new("/data")), &storage), ..Rules::default() };
-    let is_unfit = rules.unfit_source(&files);
+    let rules = BackupRules {
+        protected_dirs: ProtectedDirs::new(Some(Path::new("/data")), &storage),
+        ..BackupRules::default()
+    };
+    let is_unfit = rules.unfit_source_test(&files);
     for (pattern, matches, sources) in [("/*", 4, ["/disk", "/home"]), ("/*/*", 5, ["/disk/file", "/home/file"])] {
-        let mut paths = Wildcard::parse(pattern).unwrap().expand(&files).paths;
+        let mut paths = SourceWildcard::parse(pattern).unwrap().expand(&files).paths;
         assert_eq!(paths.len(), matches, "{paths:?}");
         paths.retain(|path| !is_unfit(path));
         assert_eq!(paths, sources.map(Path::new));

@@ -18,7 +18,7 @@ use env::{
     Files,
     files::{
         Attributes, Directory, FileTime, Handle, Kind, LinkKind, Metadata, Name, Names, SourceFile, TargetFile,
-        UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, Xattr, cloud_only,
+        UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, Xattr, cloud_only_error,
     },
 };
 use protocol::{codec::blob::Blob, system::System};
@@ -606,7 +606,7 @@ impl MemoryFiles {
         }
         let inode = *tree.names.get(path).ok_or_else(Self::missing)?;
         if tree.native.get(&inode).is_some_and(|native| native.is_cloud_only) {
-            return Err(cloud_only());
+            return Err(cloud_only_error());
         }
         if tree.native.get(&inode).is_some_and(|native| native.lacks_key) {
             return Err(io::Error::from_raw_os_error(126));
@@ -835,7 +835,7 @@ impl Directory for Held {
     fn names(&self) -> io::Result<Names> {
         self.files.observe("names", &self.path);
         if self.files.native_of(self.inode).is_cloud_only {
-            return Err(cloud_only());
+            return Err(cloud_only_error());
         }
         self.files.read_dir(&self.path)
     }

@@ -30,9 +30,9 @@ use protocol::{
     time::UnixMillis,
 };
 use repo::{
-    Author, BackupJob, CancellationToken, Checkpoint, Context, Keys, Kind, NoJournal, Objects, Outcome, Overwrite,
-    Progress, ReadData, RepoError, RestoreJob, RestoreOptions, RestoreOutcome, Rules, Segments, VerifyJob,
-    VerifyReport,
+    AuthorKeys, BackupCheckpoint, BackupOutcome, BackupRules, BackupRun, CancellationToken, IndexSegments,
+    NoPackJournal, OverwritePolicy, ReadData, RepoContext, RepoError, RepoErrorKind, RepoKeys, RepoObjects,
+    RestoreOptions, RestoreOutcome, RestoreRun, RunProgress, VerifyReport, VerifyRun,
 };
 use testkit::{CountingRng, FakeClock, Inline};
 
@@ -83,7 +83,7 @@ pub struct MemoryObjects {
 }
 
 #[env::boxed]
-impl Objects for MemoryObjects {
+impl RepoObjects for MemoryObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         let number = self.puts.fetch_add(1, Ordering::SeqCst);
         if self.hang_puts.load(Ordering::SeqCst) {
@@ -112,7 +112,7 @@ impl Objects for MemoryObjects {
         let objects = self.objects.lock().unwrap();
         let body = objects
             .get(&key.to_string())
-            .ok_or_else(|| RepoError::new(Kind::NotFound, format!("{key} is not there")))?;
+            .ok_or_else(|| RepoError::new(RepoErrorKind::NotFound, format!("{key} is not there")))?;
         let range = range.unwrap_or(0..body.len() as u64);
         if let Some((path, at)) = &*self.bad_sector.lock().unwrap()
             && *path == key.to_string()
@@ -130,7 +130,7 @@ impl Objects for MemoryObjects {
 pub struct Exchanged(pub Arc<MemoryObjects>, pub fn(&ObjectPrefix) -> bool, pub fn(&str) -> bool);
 
 #[env::boxed]
-impl Objects for Exchanged {
+impl RepoObjects for Exchanged {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         if let (true, Ok(mut objects)) = (self.1(&key.prefix), self.0.objects.lock()) {
             // Keep the objects that the other disk also has.
@@ -172,8 +172,8 @@ pub struct World {
     pub objects: Arc<MemoryObjects>,
     pub cache: Arc<MemoryCache>,
     pub clock: Arc<FakeClock>,
-    pub context: Context,
-    pub history: Vec<Outcome>,
+    pub context: RepoContext,
+    pub history: Vec<BackupOutcome>,
 }
 
 pub const START_MS: u64 = 1_800_000_000_000;
@@ -201,18 +201,18 @@ pub fn domain(chunker: Chunker) -> Domain {
 pub const KIT: Kit = Kit([9; 32]);
 
 /// The keys of the only client.
-pub fn keys(domain: Domain) -> Keys {
+pub fn keys(domain: Domain) -> RepoKeys {
     let client = ClientId::of_key(&PublicKey([3; 32]));
-    Keys::new(domain, author(client, 4, 7), &[generation()], IndexKeys::new([6; 32])).unwrap()
+    RepoKeys::new(domain, author(client, 4, 7), &[generation()], IndexKeys::new([6; 32])).unwrap()
 }
 
 /// An author with keys derived from these seeds, and the recovery kit `KIT`.
-pub fn author(client: ClientId, signer: u8, secret: u8) -> Author {
+pub fn author(client: ClientId, signer: u8, secret: u8) -> AuthorKeys {
     let signer = Signer::from_seed(&[signer; 32]);
-    let key_certificate = KIT.authorize(PublicKey([8; 32]), client, signer.public());
-    Author {
+    let key_certificate = KIT.issue_first_certificate(PublicKey([8; 32]), client, signer.public());
+    AuthorKeys {
         signer,
-        own: vec![OwnSecret { number: 1, secret: [secret; 32] }],
+        own_secrets: vec![OwnSecret { number: 1, secret: [secret; 32] }],
         key_certificate,
         ring_key: KIT.first_ring_key(),
     }
@@ -228,7 +228,7 @@ impl World {
         let objects = Arc::new(MemoryObjects::default());
         let cache = Arc::new(MemoryCache::default());
         let clock = Arc::new(FakeClock::at(START_MS));
-        let context = Context {
+        let context = RepoContext {
             clock: clock.clone(),
             rng: Arc::new(CountingRng::default()),
             files: files.clone(),
@@ -237,7 +237,7 @@ impl World {
             host: testkit::env(Arc::default()).host,
             objects: objects.clone(),
             keys: Arc::new(keys(domain(chunker))),
-            damaged: Arc::default(),
+            damaged_objects: Arc::default(),
             relay: None,
         };
         Self { files, objects, cache, clock, context, history: Vec::new() }
@@ -263,50 +263,54 @@ impl World {
             },
             parent: self.history.last().map(parent),
             parent_complete: match self.history.last() {
-                Some(last) if !last.facts.complete => {
-                    self.history.iter().rev().find(|outcome| outcome.facts.complete).map(parent)
+                Some(last) if !last.commit_facts.complete => {
+                    self.history.iter().rev().find(|outcome| outcome.commit_facts.complete).map(parent)
                 }
                 _ => None,
             },
             series: SeriesId([5; 16]),
-            previous: self.history.last().map(|last| last.snapshot),
+            previous: self.history.last().map(|last| last.snapshot_id),
             sequence: number,
         }
     }
 
-    pub fn segments(&self) -> Segments {
-        let own = self.history.iter().flat_map(|outcome| outcome.facts.segments.iter().copied()).collect();
-        Segments { own, ..Segments::default() }
+    pub fn segments(&self) -> IndexSegments {
+        let own = self.history.iter().flat_map(|outcome| outcome.commit_facts.segments.iter().copied()).collect();
+        IndexSegments { own, ..IndexSegments::default() }
     }
 
-    pub fn job(&self, sources: &[&str]) -> BackupJob {
-        BackupJob {
+    pub fn job(&self, sources: &[&str]) -> BackupRun {
+        BackupRun {
             sources: sources.iter().map(Into::into).collect(),
-            rules: Rules::default(),
+            rules: BackupRules::default(),
             stream: None,
             lease: self.lease(),
             host: "nest".into(),
             description: "a test".into(),
             tags: vec!["t".into()],
             program: "test".into(),
-            started: UnixMillis(START_MS),
+            started_at: UnixMillis(START_MS),
             memory_bytes: 128 << 20,
-            uploads: Some(3),
-            left: Vec::new(),
-            journal: Arc::new(NoJournal),
-            wind_up: CancellationToken::new(),
-            part_bytes: u64::MAX,
+            parallel_uploads: Some(3),
+            uncommitted_packs: Vec::new(),
+            journal: Arc::new(NoPackJournal),
+            end_part: CancellationToken::new(),
+            part_bytes_max: u64::MAX,
             cancel: CancellationToken::new(),
         }
     }
 
-    pub async fn try_backup(&self, job: BackupJob) -> Result<Outcome, RepoError> {
+    pub async fn try_backup(&self, job: BackupRun) -> Result<BackupOutcome, RepoError> {
         self.go_on(job, &mut None).await
     }
 
     /// Backs up from where an earlier part has come.
-    pub async fn go_on(&self, job: BackupJob, checkpoint: &mut Option<Checkpoint>) -> Result<Outcome, RepoError> {
-        repo::backup(self.context.clone(), job, checkpoint, Arc::new(Progress::default())).await
+    pub async fn go_on(
+        &self,
+        job: BackupRun,
+        checkpoint: &mut Option<BackupCheckpoint>,
+    ) -> Result<BackupOutcome, RepoError> {
+        repo::backup(self.context.clone(), job, checkpoint, Arc::new(RunProgress::default())).await
     }
 
     /// A stream of these bytes that ends well or breaks.
@@ -316,16 +320,16 @@ impl World {
     }
 
     /// Backs up, records the snapshot as committed, and advances the clock by a minute.
-    pub async fn backup(&mut self, sources: &[&str]) -> Outcome {
+    pub async fn backup(&mut self, sources: &[&str]) -> BackupOutcome {
         let outcome = self.try_backup(self.job(sources)).await.unwrap();
         self.history.push(outcome.clone());
         self.clock.wall_ms.fetch_add(60_000, Ordering::SeqCst);
         outcome
     }
 
-    pub fn restore_job(&self, path: Option<&str>, target: &str) -> RestoreJob {
-        RestoreJob {
-            snapshot: self.history.last().unwrap().facts.object,
+    pub fn restore_job(&self, path: Option<&str>, target: &str) -> RestoreRun {
+        RestoreRun {
+            snapshot: self.history.last().unwrap().commit_facts.object,
             segments: self.segments(),
             path: path.map(Into::into),
             target: target.into(),
@@ -337,14 +341,14 @@ impl World {
     }
 
     /// Restores over what is there.
-    pub async fn restore_over(&self, path: Option<&str>, target: &str, overwrite: Overwrite) -> RestoreOutcome {
+    pub async fn restore_over(&self, path: Option<&str>, target: &str, overwrite: OverwritePolicy) -> RestoreOutcome {
         let mut job = self.restore_job(path, target);
         job.options.overwrite = overwrite;
-        repo::restore(self.context.clone(), job, Arc::new(Progress::default())).await.unwrap()
+        repo::restore(self.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap()
     }
 
     pub async fn restore(&self, path: Option<&str>, target: &str) -> Result<RestoreOutcome, RepoError> {
-        repo::restore(self.context.clone(), self.restore_job(path, target), Arc::new(Progress::default())).await
+        repo::restore(self.context.clone(), self.restore_job(path, target), Arc::new(RunProgress::default())).await
     }
 
     pub async fn verify_metadata(&self) -> VerifyReport {
@@ -357,23 +361,23 @@ impl World {
 
     /// Verifies all snapshots, and also returns the objects that became suspect.
     pub async fn verify_with_suspects(&self, read: ReadData) -> (VerifyReport, Vec<String>) {
-        let job = VerifyJob {
-            snapshots: self.history.iter().map(|outcome| outcome.facts.object).collect(),
+        let job = VerifyRun {
+            snapshots: self.history.iter().map(|outcome| outcome.commit_facts.object).collect(),
             segments: self.segments(),
-            read,
+            read_data: read,
             memory_bytes: 96 << 20,
             downloads: Some(4),
             cancel: CancellationToken::new(),
         };
-        let context = Context { damaged: Arc::default(), ..self.context.clone() };
-        let found = context.damaged.clone();
-        let report = repo::verify(context, job, Arc::new(Progress::default())).await.unwrap();
+        let context = RepoContext { damaged_objects: Arc::default(), ..self.context.clone() };
+        let found = context.damaged_objects.clone();
+        let report = repo::verify(context, job, Arc::new(RunProgress::default())).await.unwrap();
         (report, found.keys().iter().map(ToString::to_string).collect())
     }
 }
 
-fn parent(outcome: &Outcome) -> ParentSnapshot {
-    ParentSnapshot { id: outcome.snapshot, object: outcome.facts.object, epoch: 0 }
+fn parent(outcome: &BackupOutcome) -> ParentSnapshot {
+    ParentSnapshot { id: outcome.snapshot_id, object: outcome.commit_facts.object, epoch: 0 }
 }
 
 /// Bytes that do not compress, the same for the same seed.

@@ -11,7 +11,7 @@ use crate::support::World;
 
 /// A world with small chunks. The other limits shrink for the whole process, so all tests of a binary must use this.
 pub fn world() -> World {
-    probe::shrink(|limit| match limit {
+    probe::shrink_limits(|limit| match limit {
         Limit::PackBytes | Limit::BatchBytes | Limit::RestoreWaveBytes => Some(16 << 10),
         Limit::TreePackBytes => Some(1 << 10),
         Limit::RestoreBufferBytes => Some(5000),

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use protocol::{names::ObjectKey, replicated::SuspectObject, system::System};
-use repo::{BackupJob, Outcome, Progress, Rules};
+use repo::{BackupOutcome, BackupRules, BackupRun, RunProgress};
 
 use super::{HOME, at, listed, windows_with};
 use crate::support::{World, noise};
@@ -18,8 +18,8 @@ fn set_cloud_only(world: &World, name: &str, is_cloud_only: bool) {
 }
 
 /// The numbers of kept and of reported items.
-fn counts(outcome: &Outcome) -> (u64, u64) {
-    assert_eq!(outcome.problems.named, []);
+fn counts(outcome: &BackupOutcome) -> (u64, u64) {
+    assert_eq!(outcome.problems.listed, []);
     (outcome.not_stored.cloud_kept, outcome.not_stored.cloud_only)
 }
 
@@ -72,8 +72,8 @@ async fn freed_directory_keeps_its_previous_contents_and_is_reported() {
     let subfolder = world.restore(Some(&at("docs/deep/er")), "/C:/subfolder").await.unwrap();
     assert_eq!(subfolder.cloud_only.count, 1);
 
-    let rules = Rules { patterns: vec!["*.tmp".into(), "deep/".into()], ..Rules::default() };
-    let excluding = world.try_backup(BackupJob { rules, ..world.job(&[HOME]) }).await.unwrap();
+    let rules = BackupRules { patterns: vec!["*.tmp".into(), "deep/".into()], ..BackupRules::default() };
+    let excluding = world.try_backup(BackupRun { rules, ..world.job(&[HOME]) }).await.unwrap();
     assert_eq!(counts(&excluding), (600, 1));
     world.history.push(excluding);
 
@@ -112,10 +112,10 @@ async fn backup_that_drops_a_kept_file_names_the_parent() {
     let mut world = windows_with(&["file"]);
     world.backup(&[HOME]).await;
     set_cloud_only(&world, "file", true);
-    let parent = world.backup(&[HOME]).await.snapshot.short();
+    let parent = world.backup(&[HOME]).await.snapshot_id.short();
     for is_dropped in [false, true] {
         world.files.change(at("file"), |metadata| metadata.len += u64::from(is_dropped));
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(RunProgress::default());
         repo::backup(world.context.clone(), world.job(&[HOME]), &mut None, progress.clone()).await.unwrap();
         assert_eq!(progress.warnings().iter().any(|warning| warning.contains(&parent)), is_dropped);
     }

@@ -11,8 +11,8 @@ use std::{
 };
 
 use env::files::LinkKind;
-use protocol::{format::platform::NotStored, system::System};
-use repo::{BackupJob, CancellationToken, Overwrite, RestoreJob, RestoreOutcome, Rules, Wildcard};
+use protocol::{format::platform::NotStoredCounts, system::System};
+use repo::{BackupRules, BackupRun, CancellationToken, OverwritePolicy, RestoreOutcome, RestoreRun, SourceWildcard};
 
 use crate::support::{World, windows::Native};
 
@@ -37,10 +37,10 @@ fn listed(world: &World, directory: &str) -> Vec<String> {
     world.files.seen(directory).keys().map(|path| path.to_string_lossy().into_owned()).collect()
 }
 
-async fn restore_and_delete(world: &World, mut job: RestoreJob, overwrite: Overwrite) -> RestoreOutcome {
+async fn restore_and_delete(world: &World, mut job: RestoreRun, overwrite: OverwritePolicy) -> RestoreOutcome {
     job.options.overwrite = overwrite;
     let plan = repo::plan_deletion(world.context.clone(), job.clone(), BTreeSet::new()).await.unwrap();
-    assert_eq!(plan.problems.named, []);
+    assert_eq!(plan.problems.listed, []);
     let restored = repo::restore(world.context.clone(), job, Arc::default()).await.unwrap();
     plan.execute(&world.context, &restored, CancellationToken::new()).await.unwrap();
     restored
@@ -55,8 +55,8 @@ async fn unchanged_files_with_windows_metadata_are_not_opened_and_still_counted(
     let opens = world.files.opens();
     let second = world.backup(&[HOME]).await;
     assert_eq!((second.stats.files_unchanged, world.files.opens()), (2, opens));
-    let manifest = repo::show(&world.context, second.facts.object).await.unwrap().manifest;
-    let expected = NotStored { cloud_only: 0, with_streams: 1, cloud_kept: 0 };
+    let manifest = repo::load_snapshot(&world.context, second.commit_facts.object).await.unwrap().manifest;
+    let expected = NotStoredCounts { cloud_only: 0, with_streams: 1, cloud_kept: 0 };
     assert_eq!([first.not_stored, second.not_stored, manifest.not_stored()], [expected; 3]);
     assert_eq!(manifest.system(), System::Windows);
 }
@@ -75,7 +75,7 @@ async fn root_of_a_windows_snapshot_restores_on_every_system() {
         world.files.set_system(system);
         let target = format!("/{}", system.name());
         let outcome = world.restore(None, &target).await.unwrap();
-        assert_eq!((outcome.problems.named, outcome.left), Default::default());
+        assert_eq!((outcome.problems.listed, outcome.skipped_attributes), Default::default());
         let home = format!("{target}/C/Users/Ada");
         assert_eq!(listed(&world, &home), ["CON", "dot.", "hidden", "junction"]);
         let native = |path: String| -> Native { world.files.native(path, |native| *native) };
@@ -113,7 +113,7 @@ async fn cloud_only_entries_are_counted_and_never_deleted() {
     }
     let expected = listed(&world, HOME);
     world.files.write(at("extra"), "x");
-    restore_and_delete(&world, world.restore_job(Some(HOME), HOME), Overwrite::IfChanged).await;
+    restore_and_delete(&world, world.restore_job(Some(HOME), HOME), OverwritePolicy::IfChanged).await;
     assert_eq!(listed(&world, HOME), expected);
 }
 
@@ -121,10 +121,10 @@ async fn cloud_only_entries_are_counted_and_never_deleted() {
 async fn rules_ignore_case_in_the_backup_and_in_a_later_deletion() {
     let mut world = windows_with(&["a.TMP", "a.ISO", "a.LOG", "A\u{308}RGER", "kept"]);
     world.files.write(at(".nuthatchignore"), "*.log");
-    let scoped = Rules { patterns: vec!["*.iso".into()], ..Rules::default() };
+    let scoped = BackupRules { patterns: vec!["*.iso".into()], ..BackupRules::default() };
     let patterns = vec!["*.tmp".into(), "/c:/users/ada/ärger".into()];
-    let rules = Rules { patterns, path_rules: vec![("/C:/users".into(), scoped)], ..Rules::default() };
-    let outcome = world.try_backup(BackupJob { rules, ..world.job(&[HOME]) }).await.unwrap();
+    let rules = BackupRules { patterns, path_rules: vec![("/C:/users".into(), scoped)], ..BackupRules::default() };
+    let outcome = world.try_backup(BackupRun { rules, ..world.job(&[HOME]) }).await.unwrap();
     assert_eq!((outcome.stats.files, outcome.stats.excluded), (2, 4));
     world.history.push(outcome);
 
@@ -133,7 +133,7 @@ async fn rules_ignore_case_in_the_backup_and_in_a_later_deletion() {
         world.files.write(format!("/out/{name}"), "x");
     }
     world.files.change("/out", |metadata| metadata.mode = 0o700);
-    restore_and_delete(&world, world.restore_job(Some("/C:/USERS/ada"), "/out"), Overwrite::Always).await;
+    restore_and_delete(&world, world.restore_job(Some("/C:/USERS/ada"), "/out"), OverwritePolicy::Always).await;
     assert_eq!(listed(&world, "/out"), [".nuthatchignore", "b.Iso", "b.Log", "b.Tmp", "kept"]);
 }
 
@@ -153,13 +153,13 @@ async fn selection_of_a_restore_ignores_case() {
 fn sources_take_their_spelling_on_disk() {
     let world = windows_with(&["Documents/Ärger"]);
     let mut sources = ["/C:/users/ADA/DOCUME~1/äRGER", "/C:/USERS/absent/x"].map(PathBuf::from);
-    let mut rules = Rules { series: Some(sources.to_vec()), ..Rules::default() };
-    rules.respell(&*world.files, &mut sources);
+    let mut rules = BackupRules { series_names: Some(sources.to_vec()), ..BackupRules::default() };
+    rules.use_on_disk_spelling(&*world.files, &mut sources);
     assert_eq!(sources, ["/C:/Users/Ada/Documents/Ärger", "/C:/Users/absent/x"].map(PathBuf::from));
-    assert_eq!(rules.series.unwrap(), sources);
+    assert_eq!(rules.series_names.unwrap(), sources);
     for (system, matches) in [(System::Windows, true), (System::Linux, false)] {
-        let expansion = Wildcard::parse_on("/C:/Users/a*/doc*", system).unwrap().expand(&*world.files);
+        let expansion = SourceWildcard::parse_on("/C:/Users/a*/doc*", system).unwrap().expand(&*world.files);
         assert_eq!(expansion.paths.len(), usize::from(matches));
-        assert_eq!(Wildcard::parse_on("/c:/users/*/documents", system).unwrap().covers(&sources[0]), matches);
+        assert_eq!(SourceWildcard::parse_on("/c:/users/*/documents", system).unwrap().covers(&sources[0]), matches);
     }
 }

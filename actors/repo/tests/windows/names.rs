@@ -9,7 +9,7 @@ use std::{
 use env::files::Kind;
 use proptest::{collection::vec, prelude::*, sample::select};
 use protocol::system::System;
-use repo::Overwrite;
+use repo::OverwritePolicy;
 
 use super::restore_and_delete;
 use crate::support::{
@@ -86,14 +86,14 @@ fn content<'a>(tree: &'a BTreeMap<PathBuf, Seen>, path: &Path) -> Option<(Kind, 
     tree.get(path).map(|seen| (seen.kind, seen.data.bytes(), &*seen.target))
 }
 
-async fn check(stored: &[(PathBuf, u8)], present: &[(PathBuf, u8)], overwrite: Overwrite) {
+async fn check(stored: &[(PathBuf, u8)], present: &[(PathBuf, u8)], overwrite: OverwritePolicy) {
     let mut world = World::new();
     world.files.write("/C:/victim", "precious");
     world.files.write("/src/ordinary", "restored in any case");
     world.files.dir(TARGET);
     plant(&world, "/src", stored);
     plant(&world, TARGET, present);
-    assert_eq!(world.backup(&["/src"]).await.problems.named, []);
+    assert_eq!(world.backup(&["/src"]).await.problems.listed, []);
     world.files.set_system(System::Windows);
     let outside = || Vec::from_iter(world.files.seen("/").into_iter().filter(|(path, _)| !path.starts_with("C:/out")));
     let untouched = outside();
@@ -107,8 +107,8 @@ async fn check(stored: &[(PathBuf, u8)], present: &[(PathBuf, u8)], overwrite: O
         assert!(outside() == untouched, "something outside the target has changed");
         for (path, seen) in &source {
             let shown = PathBuf::from(Path::new(TARGET).join(path).to_string_lossy().into_owned());
-            let is_reported = outcome.problems.named.iter().any(|problem| shown.starts_with(&problem.path));
-            let is_kept = overwrite == Overwrite::Never && before.contains_key(path);
+            let is_reported = outcome.problems.listed.iter().any(|problem| shown.starts_with(&problem.path));
+            let is_kept = overwrite == OverwritePolicy::Never && before.contains_key(path);
             let expected = content(if is_kept { &before } else { &source }, path);
             assert!(is_reported || content(&after, path) == expected, "{path:?} was lost silently: {outcome:?}");
 
@@ -126,7 +126,7 @@ async fn check(stored: &[(PathBuf, u8)], present: &[(PathBuf, u8)], overwrite: O
             if is_stored || after.contains_key(path) {
                 assert_eq!(content(&after, path), content(&before, path), "{path:?} was overwritten or deleted");
             }
-            let must_go = outcome.problems.count == 0 && overwrite != Overwrite::Never;
+            let must_go = outcome.problems.count == 0 && overwrite != OverwritePolicy::Never;
             assert!(!must_go || !after.contains_key(path), "{path:?} was not deleted");
         }
     }
@@ -135,7 +135,7 @@ async fn check(stored: &[(PathBuf, u8)], present: &[(PathBuf, u8)], overwrite: O
 #[tokio::test]
 async fn every_invalid_name_is_reported_as_a_file_and_as_a_directory() {
     let both = |name: OsString| [(PathBuf::from(&name), 2), (Path::new("a").join(name).join("file"), 2)];
-    check(&Vec::from_iter(invalid_names().into_iter().flat_map(both)), &[], Overwrite::Always).await;
+    check(&Vec::from_iter(invalid_names().into_iter().flat_map(both)), &[], OverwritePolicy::Always).await;
 }
 
 proptest! {
@@ -145,7 +145,7 @@ proptest! {
     fn no_name_escapes_the_target_or_displaces_another_under_windows_rules(
         stored in entries(prop_oneof![6 => valid_name(), 1 => select(invalid_names())]),
         present in entries(valid_name()),
-        overwrite in select(&[Overwrite::Always, Overwrite::IfChanged, Overwrite::Never][..]),
+        overwrite in select(&[OverwritePolicy::Always, OverwritePolicy::IfChanged, OverwritePolicy::Never][..]),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(check(&stored, &present, overwrite));

@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use actors_client::{BackupRequest, Client, Profile, enroll};
-use actors_net::Pace;
+use actors_client::{BackupRequest, Client, ClientProfile, enroll};
+use actors_net::KeepAlivePace;
 use benches::{
     error::BenchError,
     machine::Seeded,
@@ -81,15 +81,15 @@ impl Machine {
         Ok(Self { env, source, commits: Vec::new() })
     }
 
-    pub fn profile(&self) -> Result<Profile, BenchError> {
-        Ok(Profile::enrolled(&*self.env.disk)?.0)
+    pub fn profile(&self) -> Result<ClientProfile, BenchError> {
+        Ok(ClientProfile::load_enrolled(&*self.env.disk)?.0)
     }
 
     /// Its enrollment, and the series that its backups will have.
     pub fn member(&self) -> Result<Member, BenchError> {
-        let (profile, enrollment, _) = Profile::enrolled(&*self.env.disk)?;
+        let (profile, enrollment, _) = ClientProfile::load_enrolled(&*self.env.disk)?;
         let secret = first_secret(&profile)?;
-        Ok(Member { enrollment, series: keys::series(&secret, &[self.source.as_os_str().as_encoded_bytes()]) })
+        Ok(Member { enrollment, series: keys::series_id(&secret, &[self.source.as_os_str().as_encoded_bytes()]) })
     }
 
     /// Adds one file to the source, and backs it up.
@@ -115,21 +115,21 @@ impl Machine {
     }
 
     async fn attempt(&self) -> Result<Backup, BenchError> {
-        let mut client = Client::open(&self.env, Pace::Busy)?;
+        let mut client = Client::open(&self.env, KeepAlivePace::Busy)?;
         let id = client.enrollment().client;
         let request = BackupRequest { sources: vec![self.source.clone()], ..BackupRequest::by_policy("bench".into()) };
-        let outcome = Box::pin(client.backup(request, Arc::default(), Default::default())).await;
+        let outcome = Box::pin(client.back_up_named(request, Arc::default(), Default::default())).await;
         let committed = self.env.clock.now();
         client.close().await?;
 
         let displaced = self.commits.iter().nth_back(KEPT - 1).cloned();
-        Ok(Backup { client: id, commit: outcome?.facts, committed, displaced, retries: 0 })
+        Ok(Backup { client: id, commit: outcome?.commit_facts, committed, displaced, retries: 0 })
     }
 }
 
 /// The secret that encrypts a client's manifests.
-pub fn first_secret(profile: &Profile) -> Result<[u8; 32], BenchError> {
-    let secret = profile.present().author().own.first().map(|own| own.secret);
+pub fn first_secret(profile: &ClientProfile) -> Result<[u8; 32], BenchError> {
+    let secret = profile.current_keys().author().own_secrets.first().map(|own| own.secret);
     secret.ok_or_else(|| BenchError("an enrolled client has no secret".into()))
 }
 

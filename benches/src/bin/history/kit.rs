@@ -4,7 +4,7 @@
 
 use std::{fs, io::Write as _, path::Path};
 
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use benches::{
     cluster::{create_object, object},
     error::BenchError,
@@ -43,12 +43,13 @@ pub async fn measure(trial: &Trial<'_>, column: &mut Column) -> Result<(), Bench
 
     let path = object(&site.work, &ObjectPrefix::Snapshot(backup.client).object(backup.commit.object));
     let bytes = fs::read(&path).map_err(|error| BenchError::about("read", &path, &error))?;
-    let first = CommitObject::open(&bytes, &[profile.keys().commit]);
+    let first = CommitObject::verify(&bytes, &[profile.public_keys().commit]);
     let first = first.map_err(|error| BenchError::about("open", &path, &error))?;
     let ids = extend_chain(&site.work, &profile, &first, SnapshotId(Sha256::of(&bytes).0), arguments.commits)?;
     write_prune_records(site, &first, &purged(&ids, arguments.unpurged)).await?;
 
-    let kit = profile.present().kit().ok_or_else(|| BenchError("the client no longer has its kit".into()))?;
+    let kit =
+        profile.current_keys().kit_words().ok_or_else(|| BenchError("the client no longer has its kit".into()))?;
     let kit = node::write(&site.work, "kit", &kit.words().join(" "))?;
     let target = site.work.join("restored");
     let mut restore = words(&["restore", &format!("latest:{}", machine.source.display())]);
@@ -75,14 +76,14 @@ pub async fn measure(trial: &Trial<'_>, column: &mut Column) -> Result<(), Bench
 /// Writes successors of the first commit until there are `count`. Returns the ids of all.
 fn extend_chain(
     work: &Path,
-    profile: &Profile,
+    profile: &ClientProfile,
     first: &CommitBody,
     first_id: SnapshotId,
     count: u64,
 ) -> Result<Vec<SnapshotId>, BenchError> {
     let secret = first_secret(profile)?;
     let signer = profile.commit_signer();
-    let opened = manifest::open(&secret, &first.lease, &first.manifest.0);
+    let opened = manifest::decrypt(&secret, &first.lease, &first.manifest.0);
     let (codec, payload) = opened.map_err(|error| BenchError(format!("cannot decrypt the manifest: {error}")))?;
 
     let mut ids = vec![first_id];
@@ -95,10 +96,10 @@ fn extend_chain(
             at: UnixMillis(first.at.0 + later / 1000),
             segments: Vec::new(),
             bytes_stored: 0,
-            manifest: Blob(manifest::seal(&secret, &lease, (codec, &payload))),
+            manifest: Blob(manifest::encrypt(&secret, &lease, (codec, &payload))),
             ..first.clone()
         };
-        let bytes = CommitObject::seal(&body, &signer);
+        let bytes = CommitObject::sign(&body, &signer);
         let name = ObjectName { lease, hash: Sha256::of(&bytes) };
         let written = create_object(work, &ObjectPrefix::Snapshot(first.client).object(name))?.write_all(&bytes);
         written.map_err(|error| BenchError::about("write a commit in", work, &error))?;

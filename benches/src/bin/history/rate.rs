@@ -84,7 +84,7 @@ impl Run {
     fn rate(&self, step: impl Fn(&Times) -> Option<UnixMillis>) -> f64 {
         let reached = self.times.iter().filter_map(&step).count();
         let last = self.times.iter().map(|times| step(times).unwrap_or(self.ended)).max().unwrap_or(self.ended);
-        reached as f64 * 1000.0 / last.since(self.began) as f64
+        reached as f64 * 1000.0 / last.millis_since(self.began) as f64
     }
 
     fn attested_rate(&self) -> f64 {
@@ -97,7 +97,7 @@ impl Run {
 
     /// The 99th percentile of the time from commit to attestation. It is a lower bound if any is not attested.
     fn latency(&self) -> String {
-        let waited = |times: &Times| times.attested.unwrap_or(self.ended).since(times.committed);
+        let waited = |times: &Times| times.attested.unwrap_or(self.ended).millis_since(times.committed);
         let mut all_ms: Vec<u64> = self.times.iter().map(waited).collect();
         all_ms.sort_unstable();
         let rank = (all_ms.len() * 99).div_ceil(100);

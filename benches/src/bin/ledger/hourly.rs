@@ -132,7 +132,8 @@ impl Run {
         if backup.head.clients != fleet.clients {
             return Err(BenchError(format!("the ledger backup has only {} clients", backup.head.clients)));
         }
-        self.figures.add("full ledger backup, s", self.site.env.clock.now().since(backup.head.at) as f64 / 1000.0);
+        self.figures
+            .add("full ledger backup, s", self.site.env.clock.now().millis_since(backup.head.at) as f64 / 1000.0);
         self.figures.add("full ledger backup, MiB", mib(backup.bytes));
         self.figures.add("full ledger backup, volumes", backup.head.volumes.len() as f64);
         self.figures.add("full ledger backup, bytes for each record", (backup.bytes / fleet.snapshots) as f64);

@@ -5,16 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actors_net::Trust as Trusted;
-use actors_operator::{Expect, NewToken, Operator, Revision, init};
+use actors_net::TrustAnchors as Trusted;
+use actors_operator::{ExpectedMarker, NewEnrollmentToken, Operator, PolicyEdit, init};
 use benches::{
     cluster::{Nodes, credential},
     error::BenchError,
     machine::{Machine, Seeded},
 };
-use control::policy::Change;
+use control::policy::FieldChange;
 use env::Env;
-use node_session::home::Home;
+use node_session::home::OperatorHome;
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},
     ids::RepositoryId,
@@ -45,7 +45,7 @@ impl Cluster {
         let nodes = Nodes::start(program, work)?;
         let candidates = nodes.candidates();
         let root = Signer::from_seed(&env.rng.array());
-        let home = Home::of(&env);
+        let home = OperatorHome::of(&env);
         let admin_seed = *home.create_admin_key("operator", &*env.rng)?;
         let keyset = init(&env, "load", &candidates, &root, admin_seed, "operator").await?;
         let addresses = candidates.into_iter().map(|candidate| candidate.address).collect();
@@ -53,11 +53,12 @@ impl Cluster {
         home.save_cluster("load", &trust)?;
         let operator = Operator::new(&env, admin_seed, trust)?;
         let storage = nodes.storage(RepositoryId(env.rng.array()));
-        let storage = operator.add_storage(storage, &credential(), Expect::Nothing).await?;
+        let storage = operator.add_storage(storage, &credential(), ExpectedMarker::Nothing).await?;
         let secrets = operator.make_secrets(Cipher::Aes256Gcm);
         let domain = operator.add_domain("fleet", &storage, Trust::Trusting, &secrets).await?;
         let expires = env.clock.now().plus_secs(TOKEN_SECS);
-        let new = NewToken { name: "fleet".into(), uses: clients, expires, domain: domain.id, tags: Vec::new() };
+        let new =
+            NewEnrollmentToken { name: "fleet".into(), uses: clients, expires, domain: domain.id, tags: Vec::new() };
         let token = operator.add_token(new, &secrets).await?;
         Ok(Self { env, token, operator, nodes, _machine: machine })
     }
@@ -96,8 +97,13 @@ impl Cluster {
     /// Changes the cluster-wide policy. Returns the new version of the policy index.
     pub async fn change_policy(&self, number: u32) -> Result<Version, BenchError> {
         let mut layer = Layer::default();
-        Change::apply_all(&[Change::parse(&format!("jitter={number}m")).map_err(BenchError)?], &mut layer, None, None);
-        self.operator.amend("", Revision::All([(Selector::Cluster, layer)].into()), None).await?;
+        FieldChange::apply_all(
+            &[FieldChange::parse(&format!("jitter={number}m")).map_err(BenchError)?],
+            &mut layer,
+            None,
+            None,
+        );
+        self.operator.amend_policies("", PolicyEdit::All([(Selector::Cluster, layer)].into()), None).await?;
         let records = self.operator.records(vec![Subject::Policies]).await?;
         let version = records.first().map(|record| record.version());
         version.ok_or_else(|| BenchError("the policies that were just changed are not there".into()))

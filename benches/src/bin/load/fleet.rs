@@ -9,8 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actors::System;
-use actors_client::{AgentDuties, AgentSettings, Profile, agent, enroll};
+use actors::RunningNode;
+use actors_client::{AgentDuties, AgentSettings, ClientProfile, agent, enroll};
 use benches::{error::BenchError, machine::Seeded};
 use env::Env;
 use protocol::{
@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Fleet {
     crew: Arc<Crew>,
     /// The running agents.
-    systems: Vec<System>,
+    systems: Vec<RunningNode>,
 }
 
 /// The shared state from which each client's `Env` is built.
@@ -159,14 +159,14 @@ impl Fleet {
                 let (_, role) = agent(
                     &env,
                     AgentSettings {
-                        refresh: REFRESH,
+                        refresh_interval: REFRESH,
                         duties: AgentDuties::None,
                         restore_dir: None,
-                        local: None,
+                        local_listener: None,
                         metrics: Default::default(),
                     },
                 )?;
-                let system = System::start(&env, vec![role]).await?;
+                let system = RunningNode::start(&env, vec![role]).await?;
                 let began = Instant::now();
                 // An agent saves its profile when it receives its first configuration.
                 while drive.replaced() == before {
@@ -210,8 +210,8 @@ impl Fleet {
             tokio::time::sleep(POLL_INTERVAL).await;
             done += drives[done..].iter().map_while(written).count();
             for drive in drives[took.len()..].iter().filter(|_| done == drives.len()) {
-                let (profile, ..) = Profile::enrolled(&**drive)?;
-                let has_it = profile.works_by().get(&Subject::Policies).is_some_and(|known| *known >= version);
+                let (profile, ..) = ClientProfile::load_enrolled(&**drive)?;
+                let has_it = profile.version_floors().get(&Subject::Policies).is_some_and(|known| *known >= version);
                 let Some(at) = written(drive).filter(|_| has_it) else { break };
                 took.push(at - began);
             }

@@ -17,12 +17,12 @@ use bytes::Bytes;
 use node_host::client_cache;
 use node_session::real_env::{EnvSettings, RealEnv};
 use protocol::names::{ObjectKey, ObjectName, ObjectPrefix};
-use repo::{Context, ExpectedObject, Objects, RepoError};
+use repo::{ExpectedObject, RepoContext, RepoError, RepoObjects};
 use tempfile::TempDir;
 
 /// The context of a job, and the parts behind it.
 pub struct Client {
-    pub context: Context,
+    pub context: RepoContext,
     pub storage: Arc<Storage>,
     real: RealEnv,
 }
@@ -33,7 +33,7 @@ impl Client {
         let settings = EnvSettings { data: work.join("data"), cache: client_cache(&work.join("cache")) };
         let real = RealEnv::open(&settings).await.map_err(|error| BenchError::about("work in", work, &error))?;
         let storage = Arc::new(Storage { directory: work.into(), reads: AtomicU64::new(0) });
-        let context = Context::new(real.env(), storage.clone(), Arc::new(benches::keys()?));
+        let context = RepoContext::new(real.env(), storage.clone(), Arc::new(benches::keys()?));
         Ok(Self { context, storage, real })
     }
 
@@ -74,7 +74,7 @@ impl Storage {
 }
 
 #[env::boxed]
-impl Objects for Storage {
+impl RepoObjects for Storage {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         if matches!(key.prefix, ObjectPrefix::Pack(_)) {
             return Ok(());
@@ -89,7 +89,7 @@ impl Objects for Storage {
         read.map_err(|error| RepoError::internal(format!("cannot read {key}: {error}")))
     }
 
-    async fn gone(&self, _: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {
+    async fn find_lost(&self, _: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {
         Ok(Vec::new())
     }
 }

@@ -17,15 +17,15 @@ use benches::{error::BenchError, process, target::Target};
 use protocol::{
     crypto::sign::Signer,
     format::{
-        index::{self, ChunkRow, IndexObject, PackRow, Scope},
-        pack::Tail,
+        index::{self, ChunkRow, IndexObject, IndexScope, PackRow},
+        pack::PackTail,
     },
     ids::{ChunkId, Hash, LeaseId, Sha256},
     limits,
     names::ObjectName,
     replicated::SharedSegment,
 };
-use repo::{Index, Segments};
+use repo::{ChunkIndex, IndexSegments};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -107,12 +107,12 @@ pub async fn look_up(arguments: &LookupArguments) -> Result<(), BenchError> {
     let layout = Layout::of(arguments.chunks);
     let client = Client::open(&arguments.directory).await?;
     let shared = layout.segments().map(|(run, rows)| layout.describe(run, &rows)).collect();
-    let index = Index::new(client.context.clone(), Segments { shared, ..Segments::default() });
+    let index = ChunkIndex::new(client.context.clone(), IndexSegments { shared, ..IndexSegments::default() });
     let job = layout.job();
     let began = Instant::now();
     for batch in job.chunks(BATCH) {
-        let found: Vec<bool> = index.reuse(batch).await?.iter().map(Option::is_some).collect();
-        if found != [true, false].repeat(batch.len() / 2) || !index.damaged_so_far().is_empty() {
+        let found: Vec<bool> = index.find_reusable(batch).await?.iter().map(Option::is_some).collect();
+        if found != [true, false].repeat(batch.len() / 2) || !index.damaged_segments_so_far().is_empty() {
             return Err(BenchError("the index gave a wrong answer, or read a block that was not written".into()));
         }
     }
@@ -162,8 +162,8 @@ impl Layout {
     }
 
     fn describe(self, run: u64, rows: &Range<u64>) -> SharedSegment {
-        let first = self.id(run, rows.start).leading();
-        let last = self.id(run, rows.end - 1).leading();
+        let first = self.id(run, rows.start).leading_bits();
+        let last = self.id(run, rows.end - 1).leading_bits();
         SharedSegment { name: object_name(run, rows.start), first, last, private: false }
     }
 
@@ -177,13 +177,13 @@ impl Layout {
         let pack = |number: u64| PackRow {
             name: object_name(RUNS + run, number),
             len: (CHUNKS_PER_PACK as u32 + 4) * CHUNK_LEN,
-            tail: Tail { len: 4 * CHUNK_LEN, hash: Hash([0; 32]) },
+            tail: PackTail { len: 4 * CHUNK_LEN, hash: Hash([0; 32]) },
         };
         let chunks: Vec<_> = rows.map(chunk).collect();
         let packs: Vec<_> = (0..packs).map(pack).collect();
         let domain = benches::domain();
-        let scope = Scope { repository: domain.repository, domain: domain.id, edition: 0 };
-        index::segment(scope, &chunks, &packs, &benches::index_keys(), &Signer::from_seed(&[1; 32]))
+        let scope = IndexScope { repository: domain.repository, domain: domain.id, edition: 0 };
+        index::encode_segment(scope, &chunks, &packs, &benches::index_keys(), &Signer::from_seed(&[1; 32]))
     }
 
     /// Writes the head and the pack table of every segment, and the blocks in which the job looks.
@@ -195,7 +195,7 @@ impl Layout {
             let segment = IndexObject::open(&bytes, &benches::index_keys()).map_err(io::Error::other)?;
             let blocks = job.iter().flat_map(|id| segment.blocks_of_chunk(id));
             let chunks = blocks.filter_map(|block| segment.block_range::<ChunkRow>(block));
-            let packs = (0..segment.blocks::<PackRow>()).filter_map(|block| segment.block_range::<PackRow>(block));
+            let packs = (0..segment.block_count::<PackRow>()).filter_map(|block| segment.block_range::<PackRow>(block));
             for range in std::iter::once(0..segment.head_end()).chain(chunks).chain(packs) {
                 file.write_all_at(&bytes[range.start as usize..range.end as usize], range.start)?;
             }

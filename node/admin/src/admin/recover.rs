@@ -6,14 +6,14 @@ use node_host::text;
 use node_session::{
     command,
     error::CliError,
-    home::Home,
-    keys::root::RootCopy,
+    home::OperatorHome,
+    keys::root::RootKeyCopy,
     options::{
         args::{HomeArgs, RootKeyArgs},
         value_parsers,
     },
-    session::{OperatorSession, again, operator_env},
-    terminal::{json_help, output::Output},
+    session::{OperatorSession, operator_env, resumable_error},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -26,11 +26,11 @@ use serde::Serialize;
 ///
 /// If the orchestrators are lost too, use `nuthatch cluster rebuild --root-key` instead.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<AdminRecoverReport<'_>>("\
 Example:
   nuthatch admin recover ann --root-key root.json \\
     --orchestrator one.example.org:7300"))]
-pub struct Args {
+pub struct AdminRecoverArgs {
     /// The new admin's name, which must differ from the old one's.
     #[arg(value_parser = value_parsers::label)]
     name: String,
@@ -47,29 +47,29 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct AdminRecoverReport<'a> {
     name: &'a str,
     key: String,
     keyset: u64,
     others: &'a [&'a str],
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: AdminRecoverArgs, output: CommandOutput) -> Result<(), CliError> {
     let home_path = args.home.path()?;
     let passphrase = args.root.passphrase()?;
     let real_env = operator_env(&home_path).await?;
-    let home = Home::of(real_env.env());
+    let home = OperatorHome::of(real_env.env());
     // An existing key is kept, so that an interrupted run can be repeated.
-    let had_key = home.admin().is_ok();
+    let had_key = home.admin_key_and_cluster().is_ok();
     let root_copy = home.lock().map_err(CliError::from).and_then(|_guard| {
-        let root_copy = RootCopy::open(&home, &args.root_key, &passphrase, &args.orchestrators)?;
+        let root_copy = RootKeyCopy::open(&home, &args.root_key, &passphrase, &args.orchestrators)?;
         root_copy.create_home(real_env.env(), &home_path, &args.name).map(|()| root_copy)
     });
     real_env.close().await;
-    let RootCopy { root, encrypted: encrypted_root, .. } = root_copy?;
+    let RootKeyCopy { root, encrypted: encrypted_root, .. } = root_copy?;
     let (changed, keyset) = OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
-        let changed = session.operator.regain(&args.name, &root).await.map_err(again)?;
+        let changed = session.operator.regain_admin_access(&args.name, &root).await.map_err(resumable_error)?;
         session.home.put_root_key(&encrypted_root)?;
         let (_, keyset) = session.operator.keyset().await?;
         session.home.save_cluster(&keyset.name, &session.operator.trust())?;
@@ -82,20 +82,24 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let message = format!(
             "{} already has the key of the admin {}, so no admin {} was created",
             home_path.display(),
-            text::safe(&admin.name),
-            text::safe(&args.name)
+            text::escape_controls(&admin.name),
+            text::escape_controls(&args.name)
         );
         return Err(CliError::invalid(message).hint(how_to_replace));
     }
 
     let other_admins: Vec<&str> =
         keyset.admins.iter().filter(|other| other.key != admin.key).map(|other| &*other.name).collect();
-    let report =
-        Report { name: &admin.name, key: admin.key.to_string(), keyset: changed.keyset, others: &other_admins };
+    let report = AdminRecoverReport {
+        name: &admin.name,
+        key: admin.key.to_string(),
+        keyset: changed.keyset,
+        others: &other_admins,
+    };
     output.result(report, || {
         format!(
             "{} is now an admin of {:?} and all its domains. The keys are in {}.",
-            text::safe(&admin.name),
+            text::escape_controls(&admin.name),
             keyset.name,
             home_path.display()
         )
@@ -106,7 +110,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if !other_admins.is_empty() {
         output.note(&format!(
             "Other admins: {}. Remove the one whose machine is lost with {}.",
-            text::safe(&other_admins.join(", ")),
+            text::escape_controls(&other_admins.join(", ")),
             command!("nuthatch admin remove NAME")
         ));
     }

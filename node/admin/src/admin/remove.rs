@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use actors_operator::Leaving;
+use actors_operator::AdminRemoval;
 use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
-    lookup::{choose, choose::Preview},
+    lookup::{choose, choose::PreviewJson},
     options::args::RootChangeArgs,
-    session::{OperatorSession, again},
-    terminal::{json_help, output::Output},
+    session::{OperatorSession, resumable_error},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::{Payload, Record, SecretId, Subject};
 use schemars::JsonSchema;
@@ -19,15 +19,15 @@ use serde::Serialize;
 use crate::{
     person,
     policy::{
-        amendment::Amendment,
-        consequences::{Consequences, ConsequencesReport},
+        amendment::PendingAmendment,
+        consequences::{ConsequencesReport, PolicyConsequences},
     },
 };
 
 /// The most records that the text lists one by one.
-const SHOWN_MAX: usize = 40;
+const RECORDS_SHOWN_MAX: usize = 40;
 /// The digits of an id that the text shows.
-const SHORT: usize = 8;
+const SHORT_ID_DIGITS: usize = 8;
 /// The longest time for which the preview of the policies may delay the removal of a stolen key.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -39,12 +39,12 @@ const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
 /// If the admin's key may have been stolen, read that list, and use --except for anything that a thief may have signed.
 /// An earlier version of such a record, signed by another admin, then applies again.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<AdminRemoveReport<'_>>>("\
 Examples:
   nuthatch admin remove bob
   nuthatch admin remove bob --yes
   nuthatch admin remove bob --except 3fa2c01b --yes"))]
-pub struct Args {
+pub struct AdminRemoveArgs {
     /// The admin's name, or a prefix of their key.
     #[arg(value_name = "ADMIN")]
     admin: String,
@@ -56,35 +56,35 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Plan<'a> {
+struct AdminRemovalPlan<'a> {
     name: &'a str,
     key: String,
-    signed: Vec<Signed>,
+    signed: Vec<SignedRecordJson>,
     /// The consequences of `--except policies`, if they are known.
     policies: Option<ConsequencesReport>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Signed {
+struct SignedRecordJson {
     id: String,
     what: String,
     again: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct AdminRemoveReport<'a> {
     acted: bool,
     #[serde(flatten)]
-    plan: Plan<'a>,
+    plan: AdminRemovalPlan<'a>,
     keyset: u64,
     signed_again: usize,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: AdminRemoveArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.change.home, async |session| remove(session, &args, output).await).await
 }
 
-async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+async fn remove(session: &OperatorSession, args: &AdminRemoveArgs, output: CommandOutput) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let (_, keyset) = session.operator.keyset().await?;
     let list_command = "nuthatch admin list";
@@ -96,42 +96,50 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
         |admin| &admin.name,
         |admin| admin.key.to_string(),
     )?;
-    let departure = session.operator.leaving(admin).await?;
-    let signed_records: Vec<&Record> = departure.signed().collect();
-    let excepted_subjects = chosen(&signed_records, &args.except)?;
+    let departure = session.operator.plan_admin_removal(admin).await?;
+    let signed_records: Vec<&Record> = departure.signed_records().collect();
+    let excepted_subjects = resolve_exceptions(&signed_records, &args.except)?;
     let reverted = if excepted_subjects.contains(&Subject::Policies) {
         let is_dry = !args.change.yes;
         Box::pin(preview_policies(session, &departure, is_dry, output)).await
     } else {
         None
     };
-    let policies = reverted.as_ref().map(Consequences::report);
+    let policies = reverted.as_ref().map(PolicyConsequences::report);
 
     let is_kept = |record: &Record| !excepted_subjects.contains(&record.subject());
-    let records_json =
-        signed_records.iter().map(|record| Signed { id: id(record), what: what(record), again: is_kept(record) });
-    let plan = Plan { name: &admin.name, key: admin.key.to_string(), signed: records_json.collect(), policies };
+    let records_json = signed_records.iter().map(|record| SignedRecordJson {
+        id: subject_id(record),
+        what: describe_record(record),
+        again: is_kept(record),
+    });
+    let plan =
+        AdminRemovalPlan { name: &admin.name, key: admin.key.to_string(), signed: records_json.collect(), policies };
     let (kept, dropped): (Vec<&Record>, Vec<&Record>) = signed_records.into_iter().partition(|record| is_kept(record));
-    let name = text::safe(&admin.name);
-    let would = describe_steps(&name, &kept, &dropped, |record| departure.has_other(record.subject()));
-    if !choose::decided(output, args.change.yes, &would, &plan) {
+    let name = text::escape_controls(&admin.name);
+    let would = describe_steps(&name, &kept, &dropped, |record| departure.has_other_author(record.subject()));
+    if !choose::proceed_or_preview(output, args.change.yes, &would, &plan) {
         if let Some(consequences) = &reverted {
-            consequences.note(output);
+            consequences.print_as_notes(output);
         }
         return Ok(());
     }
 
     // The admin may have signed more since the preview, so the result lists the records too.
-    let kept_lines: String = kept.iter().take(SHOWN_MAX).map(|record| format!("\n  {}", listed(record))).collect();
+    let kept_lines: String =
+        kept.iter().take(RECORDS_SHOWN_MAX).map(|record| format!("\n  {}", record_line(record))).collect();
     let root = args.change.root.unlock(session)?;
-    let departure = departure.again().await?;
-    let changed = departure.remove(&excepted_subjects, &root).await.map_err(again)?;
-    output.result(Report { acted: true, plan, keyset: changed.keyset, signed_again: changed.signed_again }, || {
-        let records = human::counted(changed.signed_again as u64, "record");
-        format!("Removed the admin {name}, and signed {records} again.{kept_lines}")
-    });
+    let departure = departure.refresh().await?;
+    let changed = departure.remove(&excepted_subjects, &root).await.map_err(resumable_error)?;
+    output.result(
+        AdminRemoveReport { acted: true, plan, keyset: changed.keyset, signed_again: changed.signed_again },
+        || {
+            let records = human::counted(changed.signed_again as u64, "record");
+            format!("Removed the admin {name}, and signed {records} again.{kept_lines}")
+        },
+    );
     if let Some(consequences) = &reverted {
-        consequences.note(output);
+        consequences.print_as_notes(output);
     }
     output.note(&format!(
         "The removed admin still knows the domains' secrets. If the key may be in other hands, run {} for each \
@@ -152,13 +160,13 @@ fn describe_steps(
     let mut would = vec![format!("remove the admin {name}, and stop trusting their past and future signatures")];
     for &record in dropped {
         let effect = if has_earlier_version(record) { "an earlier version applies" } else { "it is deleted" };
-        would.push(format!("leave out {}: {effect}", listed(record)));
+        would.push(format!("leave out {}: {effect}", record_line(record)));
     }
-    for &record in kept.iter().take(SHOWN_MAX) {
-        would.push(format!("sign again with your key: {}", listed(record)));
+    for &record in kept.iter().take(RECORDS_SHOWN_MAX) {
+        would.push(format!("sign again with your key: {}", record_line(record)));
     }
-    if kept.len() > SHOWN_MAX {
-        let others = human::counted((kept.len() - SHOWN_MAX) as u64, "other record");
+    if kept.len() > RECORDS_SHOWN_MAX {
+        let others = human::counted((kept.len() - RECORDS_SHOWN_MAX) as u64, "other record");
         would.push(format!("sign {others} again (--json lists all)"));
     }
     would
@@ -167,13 +175,13 @@ fn describe_steps(
 /// Previews the return to the policies that another admin has signed. A failure does not prevent the removal.
 async fn preview_policies(
     session: &OperatorSession,
-    departure: &Leaving<'_>,
+    departure: &AdminRemoval<'_>,
     is_dry: bool,
-    output: Output,
-) -> Option<Consequences> {
+    output: CommandOutput,
+) -> Option<PolicyConsequences> {
     let preview = async {
         let (before, after) = departure.reverted_policies().ok()?;
-        let amendment = Amendment::new(session, "", is_dry).await.ok()?;
+        let amendment = PendingAmendment::new(session, "", is_dry).await.ok()?;
         Some(amendment.preview(&before, &after).await)
     };
     let consequences = tokio::time::timeout(PREVIEW_TIMEOUT, Box::pin(preview)).await.ok().flatten();
@@ -185,15 +193,16 @@ async fn preview_policies(
 
 /// Resolves the id prefixes of `--except` to the subjects that are not to be signed again. Each prefix must match
 /// exactly one id.
-fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, CliError> {
+fn resolve_exceptions(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, CliError> {
     let mut subjects = BTreeSet::new();
     for prefix in except {
         let prefix = prefix.to_lowercase();
         let may_be_prefix = prefix.len() >= 4;
-        let matches_prefix =
-            |record: &&&Record| id(record) == prefix || (may_be_prefix && id(record).starts_with(&prefix));
+        let matches_prefix = |record: &&&Record| {
+            subject_id(record) == prefix || (may_be_prefix && subject_id(record).starts_with(&prefix))
+        };
         let matching: Vec<&&Record> = signed.iter().filter(matches_prefix).collect();
-        let ids: BTreeSet<String> = matching.iter().map(|record| id(record)).collect();
+        let ids: BTreeSet<String> = matching.iter().map(|record| subject_id(record)).collect();
         if ids.len() != 1 {
             let count = if ids.is_empty() { "no record" } else { "more than one record" };
             return Err(CliError::not_found(format!(
@@ -205,13 +214,12 @@ fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, Cl
     Ok(subjects)
 }
 
-/// A record as the list shows it.
-fn listed(record: &Record) -> String {
-    format!("{} ({:.SHORT$})", what(record), id(record))
+fn record_line(record: &Record) -> String {
+    format!("{} ({:.SHORT_ID_DIGITS$})", describe_record(record), subject_id(record))
 }
 
 /// The id of a record's subject. A secret has the id of its storage or domain.
-fn id(record: &Record) -> String {
+fn subject_id(record: &Record) -> String {
     match record.subject() {
         Subject::Secret(SecretId::StorageMinting(id) | SecretId::StorageLocation(id, _)) => id.to_string(),
         Subject::Secret(SecretId::DomainIndex(id)) => id.to_string(),
@@ -220,21 +228,21 @@ fn id(record: &Record) -> String {
     }
 }
 
-/// A short description of a record.
-fn what(record: &Record) -> String {
-    let because = |reason: &str| if reason.is_empty() { String::new() } else { format!(", {}", text::safe(reason)) };
+fn describe_record(record: &Record) -> String {
+    let because =
+        |reason: &str| if reason.is_empty() { String::new() } else { format!(", {}", text::escape_controls(reason)) };
     match record.payload() {
-        Payload::Domain(domain) => format!("domain {}", text::safe(&domain.name)),
+        Payload::Domain(domain) => format!("domain {}", text::escape_controls(&domain.name)),
         Payload::Storage(storage) => {
-            format!("storage {} at {}", text::safe(&storage.name), text::safe(&storage.endpoint))
+            format!("storage {} at {}", text::escape_controls(&storage.name), text::escape_controls(&storage.endpoint))
         }
         Payload::Token(terms) => match terms.recovery() {
             Some(recovery) => {
-                format!("recovery token {}, for client {}", text::safe(&terms.name), recovery.client.short())
+                format!("recovery token {}, for client {}", text::escape_controls(&terms.name), recovery.client.short())
             }
-            None => format!("token {}, for {} clients", text::safe(&terms.name), terms.uses),
+            None => format!("token {}, for {} clients", text::escape_controls(&terms.name), terms.uses),
         },
-        Payload::ClientName(named) => format!("the name {} of a client", text::safe(&named.name)),
+        Payload::ClientName(named) => format!("the name {} of a client", text::escape_controls(&named.name)),
         Payload::Silence(silence) => format!("the silence of the alerts about client {}", silence.client.short()),
         Payload::AcceptedImports(payload) => {
             format!("retention for the imported snapshots of client {}", payload.client.short())
@@ -252,8 +260,10 @@ fn what(record: &Record) -> String {
         Payload::Policies(index) => {
             format!("policy revision {}; see {}", index.number, command!("nuthatch policy history").as_written())
         }
-        Payload::Target(target) => format!("the alert target {}", text::safe(&target.name)),
-        Payload::Person(payload) => format!("{} as {}", text::safe(&payload.name), person::role(payload)),
+        Payload::Target(target) => format!("the alert target {}", text::escape_controls(&target.name)),
+        Payload::Person(payload) => {
+            format!("{} as {}", text::escape_controls(&payload.name), person::role_text(payload))
+        }
         Payload::Keyset(_) | Payload::Address(_) | Payload::Policy(_) | Payload::Order(_) | Payload::Unknown(..) => {
             "another record".into()
         }

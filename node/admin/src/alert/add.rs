@@ -17,14 +17,14 @@ use node_session::{
     session::OperatorSession,
     settings::units::lifetime,
     storage::read_ca_certificates,
-    terminal::{input, json_help, output::Output},
+    terminal::{input, json_help, output::CommandOutput},
 };
 use protocol::{
     record::{Channel, Matcher, Payload, Target},
     replicated::{IssueKind, Severity},
 };
 
-use super::targets::TargetReport;
+use super::targets::AlertTargetJson;
 
 /// The largest template and the most bytes of certificates, because a target must fit in one record.
 const TEMPLATE_BYTES_MAX: usize = 16 << 10;
@@ -38,7 +38,7 @@ const CERTIFICATES_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("channel").required(true)
     .args(["mail", "webhook", "webhook_file", "command", "heartbeat"]))]
-#[command(after_long_help = json_help::with_keys::<TargetReport>("\
+#[command(after_long_help = json_help::with_keys::<AlertTargetJson>("\
 Examples:
   nuthatch alert add ops --mail ops@example.org --from nuthatch@example.org \\
     --smtp smtps://mail.example.org --user nuthatch --password-file password
@@ -59,7 +59,7 @@ Custom templates use Jinja, with the variables id, cluster, title, text,
 severity, alerts (as in `alert list --json`) and report (null, or the weekly
 report's text and html). A command receives the same values as JSON on its
 standard input."))]
-pub struct Args {
+pub struct AlertAddArgs {
     /// The target's name. Policies refer to it in the `notify` field.
     #[arg(value_parser = label)]
     name: String,
@@ -125,7 +125,7 @@ pub struct Args {
 }
 
 /// An option that orchestrators before 0.4.0 would ignore, or that would keep them from sending alerts.
-fn newer_option(target: &Target) -> Option<&'static str> {
+fn option_needing_upgrade(target: &Target) -> Option<&'static str> {
     let is_plain = |server: &str| server.to_ascii_lowercase().starts_with("smtp+plain:");
     if matches!(&target.channel, Some(Channel::Mail { server, .. }) if is_plain(server)) {
         Some("smtp+plain://")
@@ -138,18 +138,18 @@ fn newer_option(target: &Target) -> Option<&'static str> {
 
 /// Stores a target, or replaces the one with its name.
 pub async fn save_target(session: &OperatorSession, target: &Target) -> Result<(), CliError> {
-    if let Some(option) = newer_option(target) {
+    if let Some(option) = option_needing_upgrade(target) {
         session.operator.require_target_option(option).await?;
     }
     Ok(session.operator.submit(vec![Payload::Target(target.clone())]).await?)
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let channel = channel(&args)?;
+pub async fn run(args: AlertAddArgs, output: CommandOutput) -> Result<(), CliError> {
+    let channel = channel_from_args(&args)?;
     let destination = notify::describe(&channel).map_err(CliError::usage)?;
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
     let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
-    let certificates = args.ca_file.as_deref().map(|path| certificates(path, &channel)).transpose()?;
+    let certificates = args.ca_file.as_deref().map(|path| read_certificates(path, &channel)).transpose()?;
     let mut target = Target { name: args.name, channel: Some(channel), matcher, more: Default::default() };
     if let Some(certificates) = certificates {
         target.set_certificates(&certificates);
@@ -158,8 +158,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         target.set_weekly_report();
     }
     OperatorSession::with(&args.home, async |session| save_target(session, &target).await).await?;
-    output.result_with_advice(TargetReport::new(&target), || {
-        let name = text::safe(&target.name);
+    output.result_with_advice(AlertTargetJson::new(&target), || {
+        let name = text::escape_controls(&target.name);
 
         format!(
             "Saved the alert target {name}: {destination}.\nTo test it, run: {}",
@@ -169,7 +169,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-fn certificates(path: &Path, channel: &Channel) -> Result<Vec<Vec<u8>>, CliError> {
+fn read_certificates(path: &Path, channel: &Channel) -> Result<Vec<Vec<u8>>, CliError> {
     if !notify::uses_tls(channel) {
         return Err(CliError::usage("this address is reached without TLS, so it has no certificate: omit --ca-file"));
     }
@@ -182,7 +182,7 @@ fn certificates(path: &Path, channel: &Channel) -> Result<Vec<Vec<u8>>, CliError
 }
 
 /// Builds the channel from the options. The argument parser has ensured that exactly one kind is given.
-fn channel(args: &Args) -> Result<Channel, CliError> {
+fn channel_from_args(args: &AlertAddArgs) -> Result<Channel, CliError> {
     if let Some(server) = args.smtp.clone()
         && let Some(from) = args.from.clone()
     {
@@ -211,7 +211,7 @@ fn read_secret(file: Option<&Path>) -> Result<Option<String>, CliError> {
 fn read_template(name: &str) -> Result<String, CliError> {
     let template = match SERVICES.iter().find(|service| service.name == name) {
         Some(service) => service.template.to_owned(),
-        None => input::read_list(Path::new(name)).map_err(|error| {
+        None => input::read_pattern_file(Path::new(name)).map_err(|error| {
             error.hint("The built-in templates are json, ntfy, gotify, slack, matrix, discord and telegram.")
         })?,
     };
@@ -245,11 +245,11 @@ mod tests {
             Target { name: "ops".into(), channel: Some(channel), matcher: Matcher::default(), more: Default::default() }
         };
         let mut target = mail("smtp://relay");
-        assert_eq!(newer_option(&target), None);
-        assert_eq!(newer_option(&mail("SMTP+plain://relay")), Some("smtp+plain://"));
+        assert_eq!(option_needing_upgrade(&target), None);
+        assert_eq!(option_needing_upgrade(&mail("SMTP+plain://relay")), Some("smtp+plain://"));
         target.set_weekly_report();
-        assert_eq!(newer_option(&target), Some("--weekly-report"));
+        assert_eq!(option_needing_upgrade(&target), Some("--weekly-report"));
         target.set_certificates(&[vec![1]]);
-        assert_eq!(newer_option(&target), Some("--ca-file"));
+        assert_eq!(option_needing_upgrade(&target), Some("--ca-file"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use control::problem::Problem;
+use control::problem::ProblemText;
 use node_host::{
     human,
     notify::{message, message::AlertJson},
@@ -13,7 +13,7 @@ use node_session::{
     error::CliError,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::Payload;
 use schemars::JsonSchema;
@@ -21,28 +21,28 @@ use serde::Serialize;
 
 /// List the current alerts and the targets that were notified.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<AlertListReport>("\
 Example:
   nuthatch alert list"))]
-pub struct Args {
+pub struct AlertListArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
-    alerts: Vec<AlertReport>,
+struct AlertListReport {
+    alerts: Vec<NotifiedAlertJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct AlertReport {
+struct NotifiedAlertJson {
     #[serde(flatten)]
     alert: AlertJson,
     /// The targets that were notified.
     told: Vec<String>,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: AlertListArgs, output: CommandOutput) -> Result<(), CliError> {
     let (mut alerts, has_target) = OperatorSession::with(&args.home, async |session| {
         let records = session.operator.records(Vec::new()).await?;
         // A removed target keeps a record without a channel.
@@ -53,8 +53,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     })
     .await?;
     alerts.sort_by_key(|alert| (Reverse(alert.condition.issue.severity), alert.since));
-    let reports = alerts.iter().map(|alert| AlertReport { alert: AlertJson::new(alert), told: alert.notified.clone() });
-    output.result_with_advice(Report { alerts: reports.collect() }, || {
+    let reports =
+        alerts.iter().map(|alert| NotifiedAlertJson { alert: AlertJson::new(alert), told: alert.notified.clone() });
+    output.result_with_advice(AlertListReport { alerts: reports.collect() }, || {
         if alerts.is_empty() && has_target {
             return "There are no alerts.".into();
         }
@@ -69,10 +70,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             let about = &alert.condition.about;
             let issue = &alert.condition.issue;
             let notified = if alert.notified.is_empty() { "none".into() } else { alert.notified.join(",") };
-            let summary = Problem::from(issue).summary();
+            let summary = ProblemText::from(issue).summary();
             let cells =
                 [&human::time(alert.since), about, issue.kind.name(), message::label(alert), &notified, &summary];
-            rows.push(cells.map(|cell| text::safe(cell).into()).to_vec());
+            rows.push(cells.map(|cell| text::escape_controls(cell).into()).to_vec());
         }
         human::columns(&rows, &[])
     });

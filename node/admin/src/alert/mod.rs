@@ -7,43 +7,43 @@ mod targets;
 
 use clap::Subcommand;
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 pub use self::{
     add::save_target,
-    targets::{Tested, remove_target},
+    targets::{AlertTestOutcome, remove_target},
 };
 
 /// Send alerts when backups fail or are late.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
-pub enum Command {
+pub enum AlertCommand {
     #[command(alias = "create")]
-    Add(Box<add::Args>),
+    Add(Box<add::AlertAddArgs>),
     #[command(aliases = ["rm", "delete"])]
-    Remove(targets::RemoveArgs),
-    Targets(targets::ListArgs),
+    Remove(targets::AlertRemoveArgs),
+    Targets(targets::AlertTargetsArgs),
     #[command(alias = "ls")]
-    List(list::Args),
-    Test(targets::TestArgs),
+    List(list::AlertListArgs),
+    Test(targets::AlertTestArgs),
     #[command(alias = "mute")]
-    Silence(silence::Args),
+    Silence(silence::AlertSilenceArgs),
     #[command(alias = "unmute")]
-    Unsilence(silence::EndArgs),
+    Unsilence(silence::AlertUnsilenceArgs),
 }
 
 /// Runs an `alert` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: AlertCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Add(args) => add::run(*args, output).await?,
-        Command::Remove(args) => targets::remove(args, output).await?,
-        Command::Targets(args) => targets::list(args, output).await?,
-        Command::List(args) => list::run(args, output).await?,
-        Command::Silence(args) => silence::begin(args, output).await?,
-        Command::Unsilence(args) => silence::end(args, output).await?,
-        Command::Test(args) => return targets::test(args, output).await,
+        AlertCommand::Add(args) => add::run(*args, output).await?,
+        AlertCommand::Remove(args) => targets::remove(args, output).await?,
+        AlertCommand::Targets(args) => targets::list(args, output).await?,
+        AlertCommand::List(args) => list::run(args, output).await?,
+        AlertCommand::Silence(args) => silence::begin(args, output).await?,
+        AlertCommand::Unsilence(args) => silence::end(args, output).await?,
+        AlertCommand::Test(args) => return targets::test(args, output).await,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

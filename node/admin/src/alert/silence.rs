@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control::alerts::never_silenced;
+use control::alerts::never_silenced_kinds;
 use node_host::human;
 use node_session::{
     command,
@@ -11,7 +11,7 @@ use node_session::{
     options::args::HomeArgs,
     session::OperatorSession,
     settings::units::lifetime,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -29,10 +29,10 @@ const REASON_CHARS_MAX: usize = 200;
 ///
 /// Only admins may silence alerts. A new silence replaces an earlier one.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SilenceReport>("\
 Example:
   nuthatch alert silence laptop --for 2w --reason 'on holiday'"))]
-pub struct Args {
+pub struct AlertSilenceArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
@@ -48,10 +48,10 @@ pub struct Args {
 
 /// End the silence of a client's alerts.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SilenceReport>("\
 Example:
   nuthatch alert unsilence laptop"))]
-pub struct EndArgs {
+pub struct AlertUnsilenceArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
@@ -60,43 +60,46 @@ pub struct EndArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SilenceReport {
     client: String,
     name: String,
     silenced_until_ms: Option<u64>,
 }
 
 /// Accepts `client:NAME` too, as orders and policies do.
-fn name_of(client: &str) -> &str {
+fn strip_client_prefix(client: &str) -> &str {
     client.strip_prefix("client:").unwrap_or(client)
 }
 
-fn length(text: &str) -> Result<Duration, String> {
+fn parse_length(text: &str) -> Result<Duration, String> {
     let length = lifetime(text)?;
     if length > SILENCE_MAX { Err(format!("{text} is too long: the limit is one year")) } else { Ok(length) }
 }
 
-fn reason(text: &str) -> Result<String, String> {
+fn parse_reason(text: &str) -> Result<String, String> {
     if text.chars().count() > REASON_CHARS_MAX || text.contains(char::is_control) {
         return Err(format!("the reason must be one line of at most {REASON_CHARS_MAX} characters"));
     }
     Ok(text.trim().into())
 }
 
-pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn begin(args: AlertSilenceArgs, output: CommandOutput) -> Result<(), CliError> {
     let (client, until) = OperatorSession::with(&args.home, async |session| {
-        let client = clients::find(session, name_of(&args.client)).await?;
-        if client.is_ended() {
+        let client = clients::find(session, strip_client_prefix(&args.client)).await?;
+        if client.is_permanently_revoked() {
             return Err(CliError::invalid(format!("{:?} is revoked, so it raises no alerts", client.enrollment.name)));
         }
         let until = session.env().clock.now().plus_secs(args.lasts.as_secs().max(1));
         let reason = args.reason.as_deref().unwrap_or_default();
-        session.operator.silence(client.enrollment.client, Some(until), reason).await?;
+        session.operator.silence_alerts(client.enrollment.client, Some(until), reason).await?;
         Ok((client.enrollment, until))
     })
     .await?;
-    let report =
-        Report { client: client.client.to_string(), name: client.name.clone(), silenced_until_ms: Some(until.0) };
+    let report = SilenceReport {
+        client: client.client.to_string(),
+        name: client.name.clone(),
+        silenced_until_ms: Some(until.0),
+    };
     output.result_with_advice(report, || {
         format!(
             "Alerts about {:?} are silenced until {}.\n\
@@ -104,23 +107,24 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
              To end the silence earlier, run: {}",
             client.name,
             human::time(until),
-            never_silenced().join(", "),
+            never_silenced_kinds().join(", "),
             command!("nuthatch alert unsilence {}", client.name).line()
         )
     });
     Ok(())
 }
 
-pub async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
+pub async fn end(args: AlertUnsilenceArgs, output: CommandOutput) -> Result<(), CliError> {
     let client = OperatorSession::with(&args.home, async |session| {
-        let client = clients::find(session, name_of(&args.client)).await?;
+        let client = clients::find(session, strip_client_prefix(&args.client)).await?;
         // End the silence even if none is shown, because this orchestrator may not have its record yet.
-        session.operator.silence(client.enrollment.client, None, "").await?;
+        session.operator.silence_alerts(client.enrollment.client, None, "").await?;
         Ok(client)
     })
     .await?;
     let name = &client.enrollment.name;
-    let report = Report { client: client.enrollment.client.to_string(), name: name.clone(), silenced_until_ms: None };
+    let report =
+        SilenceReport { client: client.enrollment.client.to_string(), name: name.clone(), silenced_until_ms: None };
     output.result_with_advice(report, || match client.health().and_then(|health| health.silence()) {
         Some(_) => format!("Alerts about {name:?} are sent again."),
         None => format!("Alerts about {name:?} were not silenced."),

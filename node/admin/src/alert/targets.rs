@@ -5,11 +5,11 @@ use std::time::Duration;
 use node_host::{human, notify, text};
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::choose,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     failure::Failure,
@@ -19,11 +19,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 /// A test message needs no quorum, but the list of alerts does.
-const WAITING_TIMEOUT: Duration = Duration::from_secs(3);
+const UNDELIVERED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An alert target, without its secrets.
 #[derive(Serialize, JsonSchema)]
-pub struct TargetReport {
+pub struct AlertTargetJson {
     name: String,
     channel: Option<&'static str>,
     to: Option<String>,
@@ -34,7 +34,7 @@ pub struct TargetReport {
     weekly_report: bool,
 }
 
-impl TargetReport {
+impl AlertTargetJson {
     pub fn new(target: &Target) -> Self {
         let Matcher { kinds, severity, tags, only_named } = target.matcher.clone();
         Self {
@@ -52,23 +52,23 @@ impl TargetReport {
 
 /// List the alert targets.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<ListReport>("\
+#[command(after_long_help = json_help::with_keys::<AlertTargetsReport>("\
 Example:
   nuthatch alert targets"))]
-pub struct ListArgs {
+pub struct AlertTargetsArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ListReport {
-    targets: Vec<TargetReport>,
+struct AlertTargetsReport {
+    targets: Vec<AlertTargetJson>,
 }
 
-pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
-    let mut targets = OperatorSession::with(&args.home, fetch).await?;
+pub async fn list(args: AlertTargetsArgs, output: CommandOutput) -> Result<(), CliError> {
+    let mut targets = OperatorSession::with(&args.home, fetch_targets).await?;
     targets.sort_by(|one, other| one.name.cmp(&other.name));
-    output.result(ListReport { targets: targets.iter().map(TargetReport::new).collect() }, || {
+    output.result(AlertTargetsReport { targets: targets.iter().map(AlertTargetJson::new).collect() }, || {
         if targets.is_empty() {
             return format!(
                 "There are no alert targets, so nobody is notified of failed or late backups.\nTo add one, see {}.",
@@ -81,7 +81,9 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
             let Some(channel) = channel else { continue };
             let filter = if matches!(channel, Channel::Heartbeat { .. }) { "-".into() } else { filter_text(target) };
             let destination = notify::describe(channel).unwrap_or_else(|why| why);
-            rows.push([name, channel.kind(), &destination, &filter].map(|cell| text::safe(cell).into()).to_vec());
+            rows.push(
+                [name, channel.kind(), &destination, &filter].map(|cell| text::escape_controls(cell).into()).to_vec(),
+            );
         }
         human::columns(&rows, &[])
     });
@@ -103,10 +105,10 @@ fn filter_text(target: &Target) -> String {
 
 /// Remove an alert target.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<RemoveReport>("\
+#[command(after_long_help = json_help::with_keys::<AlertRemoveReport>("\
 Example:
   nuthatch alert remove ops"))]
-pub struct RemoveArgs {
+pub struct AlertRemoveArgs {
     /// The target's name.
     name: String,
     #[command(flatten)]
@@ -114,22 +116,22 @@ pub struct RemoveArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct RemoveReport {
+struct AlertRemoveReport {
     name: String,
 }
 
 /// Removes the target with this name, by replacing its record with one that has no channel.
 pub async fn remove_target(session: &OperatorSession, name: &str) -> Result<(), CliError> {
-    let targets = fetch(session).await?;
+    let targets = fetch_targets(session).await?;
     let target =
         choose::choose(&targets, name, "target", "nuthatch alert targets", |target| &target.name, |_| String::new())?;
     Ok(session.operator.submit(vec![Payload::Target(Target { channel: None, ..target.clone() })]).await?)
 }
 
-pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
+pub async fn remove(args: AlertRemoveArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| remove_target(session, &args.name).await).await?;
-    let report = RemoveReport { name: args.name };
-    output.result(&report, || format!("Removed the alert target {}.", text::safe(&report.name)));
+    let report = AlertRemoveReport { name: args.name };
+    output.result(&report, || format!("Removed the alert target {}.", text::escape_controls(&report.name)));
     Ok(())
 }
 
@@ -138,10 +140,10 @@ pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
 /// Every orchestrator sends one, because any of them can become the leader. The exit code is 1 if any of them fails,
 /// or if a mail server rejects a recipient. The command also warns if real alerts are still waiting to be delivered to the target.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<TestReport>("\
+#[command(after_long_help = json_help::with_keys::<AlertTestReport>("\
 Example:
   nuthatch alert test ops"))]
-pub struct TestArgs {
+pub struct AlertTestArgs {
     /// The target's name.
     name: String,
     #[command(flatten)]
@@ -149,81 +151,82 @@ pub struct TestArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct TestReport {
+struct AlertTestReport {
     /// The keys that every failed command prints, from the first failed delivery.
     #[serde(flatten)]
     #[schemars(skip)]
     failure: Option<serde_json::Value>,
-    orchestrators: Vec<Delivery>,
+    orchestrators: Vec<TestDeliveryJson>,
     /// The alerts that have not reached the target yet. It is null if the cluster cannot say.
     waiting: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Delivery {
+struct TestDeliveryJson {
     name: String,
     sent: bool,
     error: Option<String>,
 }
 
 /// The outcome of a test message.
-pub struct Tested {
+pub struct AlertTestOutcome {
     /// Each orchestrator, with the result of its delivery.
-    pub results: Vec<(Orchestrator, Result<(), Failure>)>,
+    pub deliveries: Vec<(Orchestrator, Result<(), Failure>)>,
     /// The real alerts that have not reached the target yet, if the cluster can say.
-    pub waiting: Option<u64>,
+    pub undelivered_alerts: Option<u64>,
 }
 
-impl Tested {
+impl AlertTestOutcome {
     /// Has every orchestrator send a test message to the target with this name.
     #[env::boxed]
     pub async fn send(session: &OperatorSession, name: &str) -> Result<Self, CliError> {
         let results = session.operator.test_alert(name).await?;
-        let waiting = tokio::time::timeout(WAITING_TIMEOUT, waiting(session, name)).await;
-        Ok(Self { results, waiting: waiting.ok().flatten() })
+        let waiting = tokio::time::timeout(UNDELIVERED_TIMEOUT, count_undelivered(session, name)).await;
+        Ok(Self { deliveries: results, undelivered_alerts: waiting.ok().flatten() })
     }
 
     /// A warning about the real alerts that are waiting, if there are any.
     pub fn warning(&self) -> Option<String> {
-        let waiting = human::counted(self.waiting.filter(|waiting| *waiting > 0)?, "real alert");
+        let waiting = human::counted(self.undelivered_alerts.filter(|waiting| *waiting > 0)?, "real alert");
         Some(format!("Warning: this target has not received {waiting} yet. If that lasts, the leader's log says why."))
     }
 }
 
-pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
-    let outcome = OperatorSession::with(&args.home, async |session| Tested::send(session, &args.name).await).await?;
+pub async fn test(args: AlertTestArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let outcome =
+        OperatorSession::with(&args.home, async |session| AlertTestOutcome::send(session, &args.name).await).await?;
     let warning = outcome.warning();
-    let Tested { results, waiting } = outcome;
+    let AlertTestOutcome { deliveries: results, undelivered_alerts: waiting } = outcome;
     let failure = results.iter().find_map(|(_, delivery)| delivery.clone().err());
-    let deliveries = results.into_iter().map(|(node, delivery)| Delivery {
+    let deliveries = results.into_iter().map(|(node, delivery)| TestDeliveryJson {
         name: node.name,
         sent: delivery.is_ok(),
         error: delivery.err().map(|failure| failure.message),
     });
     let failure = failure.map(|failure| CliError::from(failure).json());
-    let report = TestReport { failure, orchestrators: deliveries.collect(), waiting };
+    let report = AlertTestReport { failure, orchestrators: deliveries.collect(), waiting };
     output.result(&report, || {
-        let row = |Delivery { name, error, .. }: &Delivery| {
-            vec![text::safe(name).into(), text::safe(error.as_deref().unwrap_or("sent")).into()]
+        let row = |TestDeliveryJson { name, error, .. }: &TestDeliveryJson| {
+            vec![text::escape_controls(name).into(), text::escape_controls(error.as_deref().unwrap_or("sent")).into()]
         };
         human::columns(&report.orchestrators.iter().map(row).collect::<Vec<_>>(), &[])
     });
     if let Some(warning) = warning {
         output.note(&warning);
     }
-    Ok(if report.failure.is_none() { Exit::Success } else { Exit::Failed })
+    Ok(if report.failure.is_none() { CommandExit::Success } else { CommandExit::Failed })
 }
 
 /// Counts the alerts that have not reached a target yet, or returns `None` if that is unknown. A target may accept a
 /// short test message and still refuse real alerts.
-async fn waiting(session: &OperatorSession, name: &str) -> Option<u64> {
-    let target = session.operator.targets().await.ok()?.into_iter().find(|target| target.name == name)?;
+async fn count_undelivered(session: &OperatorSession, name: &str) -> Option<u64> {
+    let target = session.operator.alert_targets().await.ok()?.into_iter().find(|target| target.name == name)?;
     let alerts = session.operator.alerts().await.ok()?;
-    Some(alerts.iter().filter(|alert| control::alerts::is_owed(&target, alert)).count() as u64)
+    Some(alerts.iter().filter(|alert| control::alerts::needs_notification(&target, alert)).count() as u64)
 }
 
 /// Fetches the targets, which orchestrators send only to admins.
-async fn fetch(session: &OperatorSession) -> Result<Vec<Target>, CliError> {
+async fn fetch_targets(session: &OperatorSession) -> Result<Vec<Target>, CliError> {
     session.require_admin("view alert targets").await?;
-    Ok(session.operator.targets().await?)
+    Ok(session.operator.alert_targets().await?)
 }

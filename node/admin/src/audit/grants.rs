@@ -11,7 +11,7 @@ use protocol::{
     replicated::audit::AccessChange,
 };
 
-use super::wording::{History, Wording, selected};
+use super::wording::{AuditHistory, AuditWording, selector_label};
 
 /// The policies that one request names, so that it stays far below the size of a frame.
 const SUBJECTS_PER_CALL: usize = 1024;
@@ -24,9 +24,9 @@ const GRANTING_FIELDS: [(&[&str], &str); 4] = [
     (&["tags"], "the tags, whose policies can run hooks"),
 ];
 
-impl History<'_> {
-    pub(super) fn of_access(&self, client: &ClientId, change: AccessChange) -> String {
-        let client = self.client(client);
+impl AuditHistory<'_> {
+    pub(super) fn describe_access(&self, client: &ClientId, change: AccessChange) -> String {
+        let client = self.client_label(client);
         let share = |id: [u8; 4]| format!("share {:08x}", u32::from_be_bytes(id));
         match change {
             AccessChange::Shared(id, until) => {
@@ -45,61 +45,61 @@ impl History<'_> {
         }
     }
 
-    pub(super) fn of_person(&self, person: &Person) -> Option<Wording> {
+    pub(super) fn describe_role(&self, person: &Person) -> Option<AuditWording> {
         let rights = match person.role? {
             Role::Viewer => "viewer, may see the state of all machines, but no files".to_owned(),
             Role::Operator => "operator, may order restores, and backups with their hooks, on all machines".to_owned(),
             Role::Owner(client) => format!(
                 "owner of {}, may order restores, and backups with their hooks, on it and forget its snapshots",
-                self.client(&client)
+                self.client_label(&client)
             ),
         };
-        Some(Wording::new("role set", format!("{}: {rights}, until {}", person.name, human::time(person.expires))))
+        Some(AuditWording::new("role set", format!("{}: {rights}, until {}", person.name, human::time(person.expires))))
     }
 }
 
 /// Describes the changes of a keyset's root key, release key and admins, and its new orchestrators.
-pub(super) fn keyset_change(before: &Keyset, keyset: &Keyset) -> Option<Wording> {
+pub(super) fn describe_keyset_change(before: &Keyset, keyset: &Keyset) -> Option<AuditWording> {
     let mut changes = Vec::new();
     if let Some(root) = keyset.later_root().filter(|root| before.later_root() != Some(*root)) {
         let details = format!("the root key {} may appoint admins and set escrow keys", root.short());
-        changes.push(Wording::new("root key replaced", details));
+        changes.push(AuditWording::new("root key replaced", details));
     }
     if keyset.release_key() != before.release_key() {
         changes.push(match keyset.release_key() {
-            Some(key) => Wording::new(
+            Some(key) => AuditWording::new(
                 "release key trusted",
                 format!("programs that the key {} signs may run as root on machines that accept upgrades", key.short()),
             ),
-            None => Wording::new("release key removed", "no machine installs upgrades by policy".into()),
+            None => AuditWording::new("release key removed", "no machine installs upgrades by policy".into()),
         });
     }
     let added_admins = keyset.admins.iter().filter(|admin| before.admins.iter().all(|old| old.key != admin.key));
     for admin in added_admins {
         let rights = "may set hooks and upgrades, order restores, approve recoveries and export escrowed keys";
-        changes.push(Wording::new("admin added", format!("{} {rights}", admin.name)));
+        changes.push(AuditWording::new("admin added", format!("{} {rights}", admin.name)));
     }
     let removed_admins = before.admins.iter().filter(|admin| keyset.admins.iter().all(|new| new.key != admin.key));
     for admin in removed_admins {
-        changes.push(Wording::new("admin removed", format!("{} is no longer an admin", admin.name)));
+        changes.push(AuditWording::new("admin removed", format!("{} is no longer an admin", admin.name)));
     }
     let added_nodes =
         keyset.orchestrators.iter().filter(|node| before.orchestrators.iter().all(|old| old.key != node.key));
     for node in added_nodes {
         let details = format!("{} gets the storage credentials, but no key to the backups", node.name);
-        changes.push(Wording::new("orchestrator added", details));
+        changes.push(AuditWording::new("orchestrator added", details));
     }
-    Wording::joined(changes)
+    AuditWording::joined(changes)
 }
 
 /// States the rights of everyone in a keyset whose predecessor is not in the log, as the founding one never is.
-pub(super) fn whole_keyset(keyset: &Keyset) -> Option<Wording> {
+pub(super) fn describe_whole_keyset(keyset: &Keyset) -> Option<AuditWording> {
     let empty = Keyset { admins: Vec::new(), orchestrators: Vec::new(), more: Default::default(), ..keyset.clone() };
-    Some(Wording { action: "admins and orchestrators set", ..keyset_change(&empty, keyset)? })
+    Some(AuditWording { action: "admins and orchestrators set", ..describe_keyset_change(&empty, keyset)? })
 }
 
 /// Describes the change of a domain's escrow key or recovery key, or returns `None` if it is unchanged.
-pub(super) fn escrow_change(before: Option<&Domain>, domain: &Domain) -> Option<Wording> {
+pub(super) fn describe_escrow_change(before: Option<&Domain>, domain: &Domain) -> Option<AuditWording> {
     if before.and_then(Domain::signed_escrow) == domain.signed_escrow() {
         return None;
     }
@@ -115,11 +115,11 @@ pub(super) fn escrow_change(before: Option<&Domain>, domain: &Domain) -> Option<
         }
         None => ("escrow key removed", "it still reads earlier backups".into()),
     };
-    Some(Wording::new(action, format!("for the domain {}: {effect}", domain.name)))
+    Some(AuditWording::new(action, format!("for the domain {}: {effect}", domain.name)))
 }
 
 /// Describes the policy revisions that change one of the `GRANTING_FIELDS`, by the hash of their record.
-pub(super) async fn granting_revisions(
+pub(super) async fn fetch_granting_revisions(
     session: &OperatorSession,
     labels: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<Hash, String>, CliError> {
@@ -145,7 +145,7 @@ pub(super) async fn granting_revisions(
         for selector in index.policies.keys().chain(removed) {
             if previous.policies.get(selector) != index.policies.get(selector) {
                 let changes = granting_changes(layer(previous, selector), layer(index, selector));
-                grants.extend(changes.map(|change| format!("for {}, {change}", selected(selector, labels))));
+                grants.extend(changes.map(|change| format!("for {}, {change}", selector_label(selector, labels))));
             }
         }
         // The oldest revision that the ledger remembers has nothing to be compared with.
@@ -185,12 +185,12 @@ mod tests {
     fn new_admin_and_release_key_are_named_with_their_rights() {
         let more = Default::default();
         let before = Keyset { name: "firm".into(), admins: Vec::new(), orchestrators: Vec::new(), founds: false, more };
-        assert!(keyset_change(&before, &before).is_none());
+        assert!(describe_keyset_change(&before, &before).is_none());
 
         let mut keyset = before.clone();
         keyset.admins.push(Admin { name: "bob".into(), key: PublicKey([1; 32]), more: Default::default() });
         keyset.set_release_key(Some(PublicKey([2; 32])));
-        let Wording { action, details, .. } = keyset_change(&before, &keyset).unwrap();
+        let AuditWording { action, details, .. } = describe_keyset_change(&before, &keyset).unwrap();
         assert_eq!(action, "release key trusted");
         assert!(details.contains("02020202 signs may run as root") && details.contains("; bob may set hooks"));
     }

@@ -8,13 +8,13 @@ use std::{
     ops::Range,
 };
 
-use control::{orders, report::Change};
+use control::{orders, report::AdminChange};
 use node_host::human;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     ids::{ClusterId, Hash, NodeId},
@@ -29,8 +29,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::{
-    grants::granting_revisions,
-    wording::{History, Wording, order_details},
+    grants::fetch_granting_revisions,
+    wording::{AuditHistory, AuditWording, order_details},
 };
 use super::person;
 
@@ -40,21 +40,21 @@ use super::person;
 /// the voting orchestrators. Times come from the cluster's log. This command verifies each signature that the cluster
 /// has kept.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<AuditReport<'_>>("\
 Example:
   nuthatch audit"))]
-pub struct Args {
+pub struct AuditArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
-    entries: Vec<EntryJson<'a>>,
+struct AuditReport<'a> {
+    entries: Vec<AuditEntryJson<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct EntryJson<'a> {
+struct AuditEntryJson<'a> {
     number: u64,
     at_ms: u64,
     who: &'a str,
@@ -64,11 +64,11 @@ struct EntryJson<'a> {
     action: &'static str,
     details: String,
     #[serde(flatten)]
-    signature: Option<Signature>,
+    signature: Option<SignatureJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Signature {
+struct SignatureJson {
     key: String,
     version: String,
     hash: String,
@@ -76,43 +76,43 @@ struct Signature {
 }
 
 /// The audit log, with the names that its entries refer to.
-pub struct Log {
+pub struct FetchedAuditLog {
     cluster: ClusterId,
-    names: BTreeMap<NodeId, String>,
+    orchestrator_names: BTreeMap<NodeId, String>,
     /// The current names of clients, domains, storages and tokens, by short id.
     labels: BTreeMap<String, String>,
     /// The details of the policy revisions that run code or hand out files, by the hash of their record.
-    revisions: BTreeMap<Hash, String>,
+    granting_revisions: BTreeMap<Hash, String>,
     entries: Vec<AuditEntry>,
 }
 
-impl Log {
+impl FetchedAuditLog {
     /// Downloads the audit log.
     #[env::boxed]
     pub async fn fetch(session: &OperatorSession) -> Result<Self, CliError> {
         let cluster = ClusterId::of_root(&session.operator.trust().root);
         let keyset = session.operator.keyset().await?.1;
-        let entries = session.operator.audit().await?;
+        let entries = session.operator.audit_trail().await?;
         let orchestrator_names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
-        let labels = labels(session).await?;
-        let revisions = granting_revisions(session, &labels).await?;
-        Ok(Self { cluster, names: orchestrator_names, labels, revisions, entries })
+        let labels = fetch_labels(session).await?;
+        let revisions = fetch_granting_revisions(session, &labels).await?;
+        Ok(Self { cluster, orchestrator_names, labels, granting_revisions: revisions, entries })
     }
 
     /// The log as people read it, with one entry for each upgrade of the cluster version.
     pub fn without_intermediate_steps(mut self) -> Self {
-        let omitted = Change::intermediate_steps(self.entries.iter());
+        let omitted = AdminChange::intermediate_steps(self.entries.iter());
         self.entries.retain(|entry| !omitted.contains(&entry.number));
         self
     }
 
     /// The number of entries.
-    pub fn count(&self) -> usize {
+    pub fn entry_count(&self) -> usize {
         self.entries.len()
     }
 
     /// Describes the entries in a range, and checks only their signatures.
-    fn describe(&self, range: Range<usize>) -> Vec<Entry<'_>> {
+    fn describe_entries(&self, range: Range<usize>) -> Vec<DescribedEntry<'_>> {
         let subject = |entry: &AuditEntry| match &entry.act {
             Act::Signed { subject, .. } => Some(*subject),
             _ => None,
@@ -120,42 +120,50 @@ impl Log {
         let mut seen_subjects = self.entries[..range.start].iter().filter_map(subject).collect();
         let describe = |position: usize| {
             let entry = &self.entries[position];
-            let history = History { cluster: &self.cluster, labels: &self.labels, earlier: &self.entries[..position] };
+            let history = AuditHistory {
+                cluster: &self.cluster,
+                labels: &self.labels,
+                earlier_entries: &self.entries[..position],
+            };
             let wording = match &entry.act {
-                Act::Signed { subject: Subject::Policies, hash, .. } => {
-                    self.revisions.get(hash).map(|details| Wording::new("policies changed", details.clone()))
-                }
+                Act::Signed { subject: Subject::Policies, hash, .. } => self
+                    .granting_revisions
+                    .get(hash)
+                    .map(|details| AuditWording::new("policies changed", details.clone())),
                 act => history.wording(act),
             };
-            Entry { wording, ..Entry::of(entry, &self.cluster, &self.names, &mut seen_subjects) }
+            DescribedEntry {
+                wording,
+                ..DescribedEntry::of(entry, &self.cluster, &self.orchestrator_names, &mut seen_subjects)
+            }
         };
         range.map(describe).collect()
     }
 
     /// The entries of a period as a report lists them, oldest first.
-    pub fn changes(&self, period: ReportPeriod) -> Vec<Change> {
-        let start = self.entries.iter().position(|entry| period.contains(entry.at)).unwrap_or(self.count());
-        let change = |entry: &Entry<'_>| {
-            let [_, who, action, details] = <[String; 4]>::try_from(entry.row(&self.labels)).ok()?;
-            Some(Change { at: entry.entry.at, who, action, details })
+    pub fn changes_in(&self, period: ReportPeriod) -> Vec<AdminChange> {
+        let start = self.entries.iter().position(|entry| period.contains(entry.at)).unwrap_or(self.entry_count());
+        let change = |entry: &DescribedEntry<'_>| {
+            let [_, who, action, details] = <[String; 4]>::try_from(entry.table_row(&self.labels)).ok()?;
+            Some(AdminChange { at: entry.entry.at, who, action, details })
         };
-        let entries = self.describe(start..self.count());
-        let intermediate_steps = Change::intermediate_steps(self.entries.iter());
+        let entries = self.describe_entries(start..self.entry_count());
+        let intermediate_steps = AdminChange::intermediate_steps(self.entries.iter());
         let is_listed = |entry: &AuditEntry| period.contains(entry.at) && !intermediate_steps.contains(&entry.number);
         let recorded_changes = entries.iter().filter(|entry| is_listed(entry.entry)).filter_map(change);
-        Change::of_lost_entries(self.entries.iter(), period).into_iter().chain(recorded_changes).collect()
+        AdminChange::of_lost_entries(self.entries.iter(), period).into_iter().chain(recorded_changes).collect()
     }
 
     /// The table's rows for a range of entries that is counted from the newest.
     pub fn newest_rows(&self, range: Range<usize>) -> Vec<Vec<String>> {
-        let from_oldest = self.count() - range.end..self.count() - range.start;
-        let entries = self.describe(from_oldest);
-        entries.iter().rev().map(|entry| entry.row(&self.labels)).collect()
+        let from_oldest = self.entry_count() - range.end..self.entry_count() - range.start;
+        let entries = self.describe_entries(from_oldest);
+        entries.iter().rev().map(|entry| entry.table_row(&self.labels)).collect()
     }
 }
 
 /// Looks up the names of the objects that entries identify only by id.
-async fn labels(session: &OperatorSession) -> Result<BTreeMap<String, String>, CliError> {
+async fn fetch_labels(session: &OperatorSession) -> Result<BTreeMap<String, String>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let clients = session.operator.clients().await?;
     let records = records.iter().filter_map(|record| match record.payload() {
@@ -175,23 +183,23 @@ fn with_name(about: &str, labels: &BTreeMap<String, String>) -> String {
 }
 
 /// Runs `audit`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let log = OperatorSession::with(&args.home, Log::fetch).await?;
+pub async fn run(args: AuditArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let log = OperatorSession::with(&args.home, FetchedAuditLog::fetch).await?;
     let log = if output.is_json() { log } else { log.without_intermediate_steps() };
-    let entries = log.describe(0..log.count());
-    output.result(Report { entries: entries.iter().map(|entry| entry.json(&log.labels)).collect() }, || {
+    let entries = log.describe_entries(0..log.entry_count());
+    output.result(AuditReport { entries: entries.iter().map(|entry| entry.to_json(&log.labels)).collect() }, || {
         if entries.is_empty() {
             return "The audit log is empty.".into();
         }
         let mut rows = vec![["TIME", "WHO", "ACTION", "DETAILS"].map(String::from).to_vec()];
-        rows.extend(entries.iter().map(|entry| entry.row(&log.labels)));
+        rows.extend(entries.iter().map(|entry| entry.table_row(&log.labels)));
         human::columns(&rows, &[])
     });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// An entry of the audit log with its description.
-struct Entry<'a> {
+struct DescribedEntry<'a> {
     entry: &'a AuditEntry,
     who: String,
     act: &'static str,
@@ -199,10 +207,10 @@ struct Entry<'a> {
     /// Whether the signature of the record was checked here. None if it is not kept.
     verified: Option<bool>,
     /// Plainer words than `act` and `about`, if earlier entries provide them.
-    wording: Option<Wording>,
+    wording: Option<AuditWording>,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> DescribedEntry<'a> {
     /// Describes an entry, and verifies its signature if the record is kept. `seen_subjects` has the subjects of
     /// earlier entries, which distinguishes a creation from a change, and gains this entry's subject.
     fn of(
@@ -215,12 +223,12 @@ impl<'a> Entry<'a> {
         match &entry.act {
             Act::Signed { name, subject, record, .. } => {
                 // The description comes from the signed bytes, because an orchestrator's summary could be false.
-                let opened = record.clone().map(|signed| Record::open(signed, cluster));
+                let opened = record.clone().map(|signed| Record::verify(signed, cluster));
                 let verified = opened.as_ref().map(Result::is_ok);
                 let is_first = seen_subjects.insert(*subject);
                 let (act, about) = match opened {
                     Some(Ok(record)) => describe_record(&record, is_first),
-                    _ => subject_only(subject),
+                    _ => describe_subject_only(subject),
                 };
                 Self { who: name.clone(), act, about, verified, ..blank }
             }
@@ -274,11 +282,11 @@ impl<'a> Entry<'a> {
         }
     }
 
-    fn json(&self, labels: &BTreeMap<String, String>) -> EntryJson<'_> {
+    fn to_json(&self, labels: &BTreeMap<String, String>) -> AuditEntryJson<'_> {
         let signature = match &self.entry.act {
             // Such an entry stands for no record.
             Act::Signed { subject: Subject::Access(..), .. } => None,
-            Act::Signed { author, version, hash, .. } => Some(Signature {
+            Act::Signed { author, version, hash, .. } => Some(SignatureJson {
                 key: author.to_string(),
                 version: version.to_string(),
                 hash: hash.to_string(),
@@ -288,13 +296,13 @@ impl<'a> Entry<'a> {
         };
         let number = self.entry.number;
         let at_ms = self.entry.at.0;
-        let Wording { action, details, .. } = self.words(labels);
-        EntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, action, details, signature }
+        let AuditWording { action, details, .. } = self.plain_wording(labels);
+        AuditEntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, action, details, signature }
     }
 
     /// The entry in the plain words of the table, with local times and current names. `act` and `about` cannot be
     /// reworded in this way, because scripts match on them.
-    fn words(&self, labels: &BTreeMap<String, String>) -> Wording {
+    fn plain_wording(&self, labels: &BTreeMap<String, String>) -> AuditWording {
         if let Some(wording) = &self.wording {
             return wording.clone();
         }
@@ -336,12 +344,11 @@ impl<'a> Entry<'a> {
             _ => self.about.clone(),
         };
         let is_automatic = matches!(self.entry.act, Act::Voters(_) | Act::ClusterVersion(_));
-        Wording { who: is_automatic.then(|| "the cluster".into()), action, details }
+        AuditWording { who: is_automatic.then(|| "the cluster".into()), action, details }
     }
 
-    /// The table's row.
-    fn row(&self, labels: &BTreeMap<String, String>) -> Vec<String> {
-        let Wording { who, action, details } = self.words(labels);
+    fn table_row(&self, labels: &BTreeMap<String, String>) -> Vec<String> {
+        let AuditWording { who, action, details } = self.plain_wording(labels);
         // The first voters are recorded before the cluster has agreed on a time.
         let time = if self.entry.at.0 == 0 { "at setup".into() } else { human::time(self.entry.at) };
         vec![time, who.unwrap_or_else(|| self.who.clone()), action.into(), details]
@@ -359,7 +366,9 @@ fn describe_record(record: &Record, is_first: bool) -> (&'static str, String) {
             if is_first { "storage added" } else { "storage changed" },
             format!("{} ({})", storage.name, storage.endpoint),
         ),
-        Payload::Secret(_) | Payload::AdminSecrets(_) | Payload::MemberSecrets(_) => subject_only(&record.subject()),
+        Payload::Secret(_) | Payload::AdminSecrets(_) | Payload::MemberSecrets(_) => {
+            describe_subject_only(&record.subject())
+        }
         Payload::Token(terms) => {
             let purpose = match terms.recovery() {
                 Some(recovery) if recovery.may_replace => format!("to replace the keys of {}", recovery.client.short()),
@@ -389,15 +398,15 @@ fn describe_record(record: &Record, is_first: bool) -> (&'static str, String) {
         Payload::Policies(index) => ("policies changed", format!("number {}{}", index.number, because(&index.message))),
         Payload::Target(target) if target.channel.is_none() => ("target removed", target.name.clone()),
         Payload::Target(target) => ("target set", target.name.clone()),
-        Payload::Person(member) => ("role given", format!("{}: {}", member.name, person::role(member))),
+        Payload::Person(member) => ("role given", format!("{}: {}", member.name, person::role_text(member))),
         Payload::Order(order) => match (&order.to, order.restore_source()) {
             (protocol::record::Selector::Client(client), Some(source)) => {
                 let path = String::from_utf8_lossy(&source.path.0);
                 ("restore ordered", format!("{}:{path} on {}", source.snapshot, client.short()))
             }
-            _ => (orders::action(order.task), order_details(order, &BTreeMap::new())),
+            _ => (orders::audit_label(order.task), order_details(order, &BTreeMap::new())),
         },
-        Payload::Address(_) | Payload::Policy(_) | Payload::Unknown(..) => subject_only(&record.subject()),
+        Payload::Address(_) | Payload::Policy(_) | Payload::Unknown(..) => describe_subject_only(&record.subject()),
     }
 }
 
@@ -412,7 +421,7 @@ fn keyset_details(number: u64, keyset: &protocol::record::Keyset) -> String {
 }
 
 /// Describes a record that is not kept, or whose content is encrypted.
-fn subject_only(subject: &Subject) -> (&'static str, String) {
+fn describe_subject_only(subject: &Subject) -> (&'static str, String) {
     match subject {
         Subject::Keyset => ("keyset signed", String::new()),
         Subject::Domain(id) => ("domain signed", id.short()),
@@ -437,7 +446,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::Person(key) => ("role given", key.short()),
         Subject::Order(id) => ("order given", id.short()),
         Subject::Reader(id) => ("snapshots read", id.short()),
-        Subject::Access(id, _) => (control::report::weekly::action(subject), id.short()),
+        Subject::Access(id, _) => (control::report::weekly::action_label(subject), id.short()),
         Subject::Unknown { kind, id } => {
             ("signed", format!("a record that only newer versions understand ({kind}: {id:?})"))
         }

@@ -3,7 +3,7 @@
 //! A snapshot expires or is held only after it has been compared with the next one. A client's first retention rule
 //! starts that for its whole history, which takes longer than one review.
 
-use control::retention::Reason;
+use control::retention::KeepReason;
 use node_host::human;
 use node_session::{error::CliError, session::OperatorSession};
 use protocol::{ids::ClientId, wire::SnapshotReview};
@@ -27,7 +27,7 @@ pub async fn await_review(session: &OperatorSession, client: ClientId) -> Result
 }
 
 /// A warning about the snapshots that are still not compared, if there are any.
-pub fn warning(review: &SnapshotReview) -> Option<String> {
+pub fn uncompared_warning(review: &SnapshotReview) -> Option<String> {
     let uncompared = count_uncompared(review);
     (uncompared > 0).then(|| {
         format!(
@@ -40,5 +40,5 @@ pub fn warning(review: &SnapshotReview) -> Option<String> {
 
 /// The number of snapshots that stay only because they have not been compared.
 fn count_uncompared(review: &SnapshotReview) -> u64 {
-    review.snapshots.items.iter().filter(|snapshot| Reason::Unmeasured.keeps(snapshot)).count() as u64
+    review.snapshots.items.iter().filter(|snapshot| KeepReason::Unmeasured.keeps(snapshot)).count() as u64
 }

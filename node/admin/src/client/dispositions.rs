@@ -20,7 +20,7 @@ pub async fn change(
     let review = session.operator.review_snapshots(client.client, None).await?;
     let mut ids: Vec<SnapshotId> = Vec::new();
     for prefix in id_prefixes {
-        let ReviewedSnapshot { record, disposition, .. } = find(&review, client, prefix)?;
+        let ReviewedSnapshot { record, disposition, .. } = find_snapshot(&review, client, prefix)?;
         if action == DispositionAction::Undelete && disposition.is_none() {
             return Err(CliError::invalid(format!("snapshot {} is not forgotten", record.id.short()))
                 .hint(format!("{} keeps it from expiring.", command!("nuthatch snapshot pin"))));
@@ -31,7 +31,7 @@ pub async fn change(
         if let Some(forgotten) = disposition.and_then(|disposition| disposition.forgotten().copied())
             && forgotten.purged.is_some()
         {
-            return Err(purged::refusal(session, record, forgotten.at).await);
+            return Err(purged::undelete_refusal(session, record, forgotten.at).await);
         }
         if !ids.contains(&record.id) {
             ids.push(record.id);
@@ -57,7 +57,7 @@ pub fn result_text(client: &Enrollment, ids: &[SnapshotId], action: DispositionA
 }
 
 /// The snapshot whose id starts with these digits.
-pub fn find<'a>(
+pub fn find_snapshot<'a>(
     review: &'a SnapshotReview,
     client: &Enrollment,
     id_prefix: &str,

@@ -12,16 +12,16 @@ use protocol::{
     wire::{ClientStatus, ReviewedSnapshot, SnapshotReview},
 };
 
-use super::{comparisons, dispositions::find, holds::is_held};
+use super::{comparisons, dispositions::find_snapshot, holds::is_held};
 
 /// Finding the holds needs the storage. Forgetting does not, so it goes on without them after this time.
 const HOLDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The snapshots that a person asks to forget.
 #[derive(Default)]
-pub struct Request<'a> {
+pub struct ForgetRequest<'a> {
     /// The prefixes of their ids.
-    pub snapshots: &'a [String],
+    pub id_prefixes: &'a [String],
     /// Selects every snapshot that is not pinned.
     pub all: bool,
     /// Selects the snapshots that retention does not keep.
@@ -31,30 +31,30 @@ pub struct Request<'a> {
     /// Limits the selection to this job.
     pub job: Option<&'a JobName>,
     /// Whether the grace period is waived.
-    pub now: bool,
+    pub skips_grace: bool,
 }
 
 /// The snapshots of one client that are to be forgotten.
-pub struct Choice {
+pub struct ForgetPlan {
     /// The client.
     pub client: Enrollment,
     /// The jobs that its policy has.
     jobs: Vec<JobName>,
     /// The names of those, and of the job that the user has named.
-    pub names: JobNames,
+    pub job_names: JobNames,
     /// All its snapshots.
     pub review: SnapshotReview,
     /// The selected ones, oldest first.
     pub chosen: Vec<SnapshotRecord>,
 }
 
-impl Choice {
+impl ForgetPlan {
     /// Finds the snapshots that a request selects. Nothing is changed.
     #[env::boxed]
     pub async fn fetch(
         session: &OperatorSession,
         status: ClientStatus,
-        request: &Request<'_>,
+        request: &ForgetRequest<'_>,
     ) -> Result<Self, CliError> {
         let health = status.health().unwrap_or_default();
         let jobs: Vec<JobName> = health.jobs().into_iter().map(|job| job.name).collect();
@@ -67,20 +67,20 @@ impl Choice {
             session.operator.review_snapshots(client.client, None).await?
         };
         // Only a review that applies the retention policy shows whether a named snapshot is held.
-        if !request.expired && !request.snapshots.is_empty() {
+        if !request.expired && !request.id_prefixes.is_empty() {
             let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
             if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
                 review = SnapshotReview { hold: None, ..evaluated };
             }
         }
-        let chosen = choose(request, &client, &review)?;
-        Ok(Self { client, jobs, names, review, chosen })
+        let chosen = select_snapshots(request, &client, &review)?;
+        Ok(Self { client, jobs, job_names: names, review, chosen })
     }
 
     /// Forgets the chosen snapshots.
     #[env::boxed]
-    pub async fn apply(&self, session: &OperatorSession, request: &Request<'_>) -> Result<(), CliError> {
-        let action = if request.now { DispositionAction::ForgetNow } else { DispositionAction::Forget };
+    pub async fn apply(&self, session: &OperatorSession, request: &ForgetRequest<'_>) -> Result<(), CliError> {
+        let action = if request.skips_grace { DispositionAction::ForgetNow } else { DispositionAction::Forget };
         let ids: Vec<SnapshotId> = self.chosen.iter().map(|snapshot| snapshot.id).collect();
         let seen = (self.client.client, &self.review);
         let is_whole_client = request.all && request.job.is_none();
@@ -93,14 +93,14 @@ impl Choice {
     }
 
     /// The consequences that a person may not expect.
-    pub fn warnings(&self, request: &Request<'_>) -> Vec<String> {
+    pub fn warnings(&self, request: &ForgetRequest<'_>) -> Vec<String> {
         let name = &self.client.name;
         let mut warnings = Vec::new();
         if let Some(hold) = &self.review.hold {
             warnings.push(format!("Nothing of {name:?} expires at present: {hold}."));
         }
         if request.expired
-            && let Some(warning) = comparisons::warning(&self.review)
+            && let Some(warning) = comparisons::uncompared_warning(&self.review)
         {
             warnings.push(format!("{name:?}: {warning}"));
         }
@@ -154,7 +154,7 @@ impl Choice {
     }
 
     /// Warns of the shares and the separated machines that may still read the chosen snapshots.
-    fn warnings_about_readers(&self, request: &Request<'_>) -> Vec<String> {
+    fn warnings_about_readers(&self, request: &ForgetRequest<'_>) -> Vec<String> {
         let name = &self.client.name;
         let review = &self.review;
         let mut warnings = Vec::new();
@@ -179,14 +179,14 @@ impl Choice {
 }
 
 /// The snapshots that the request selects and whose mark would change, oldest first.
-fn choose(
-    request: &Request<'_>,
+fn select_snapshots(
+    request: &ForgetRequest<'_>,
     client: &Enrollment,
     review: &SnapshotReview,
 ) -> Result<Vec<SnapshotRecord>, CliError> {
     let mut named = Vec::new();
-    for prefix in request.snapshots {
-        let ReviewedSnapshot { record, disposition, .. } = find(review, client, prefix)?;
+    for prefix in request.id_prefixes {
+        let ReviewedSnapshot { record, disposition, .. } = find_snapshot(review, client, prefix)?;
         if *disposition == Some(Disposition::Pinned) {
             let id = record.id.short();
             let client = client.client.short();
@@ -201,6 +201,6 @@ fn choose(
         }
         named.push(record);
     }
-    let Request { all, expired, forgotten, job, now, .. } = *request;
-    Ok(ForgetSelection { named, all, expired, forgotten, job, now }.apply(&review.snapshots.items))
+    let ForgetRequest { all, expired, forgotten, job, skips_grace: now, .. } = *request;
+    Ok(ForgetSelection { named, all, expired, forgotten, job, skips_grace: now }.apply(&review.snapshots.items))
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use control::retention::{HOLDS_FIELD, Reason};
+use control::retention::{HOLDS_FIELD, KeepReason};
 use node_host::human;
 use node_session::{error::CliError, lookup::choose::choose, session::OperatorSession};
 use protocol::{
@@ -16,53 +16,57 @@ use protocol::{
 use super::comparisons;
 
 /// The consequence of a release, which every preview states.
-pub const CONSEQUENCE: &str =
+pub const RELEASE_CONSEQUENCE: &str =
     "A released snapshot expires as soon as no rule keeps it, with the files that only it has.";
 
 /// Whether a review gives a hold as a reason for keeping this snapshot.
 pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
-    let hold_reasons =
-        [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange, Reason::MostlyExcluded];
+    let hold_reasons = [
+        KeepReason::BeforeShrinking,
+        KeepReason::BeforeMissingSource,
+        KeepReason::BeforeChange,
+        KeepReason::MostlyExcluded,
+    ];
     hold_reasons.iter().any(|reason| reason.keeps(snapshot))
 }
 
 /// Whether a release affects this snapshot. One that is only watched for a loss counts too, because a release ends the
 /// watch. Otherwise only a later backup would, which a full disk may prevent.
 pub fn is_releasable(snapshot: &ReviewedSnapshot) -> bool {
-    is_held(snapshot) || Reason::AtRisk.keeps(snapshot) || Reason::BeforeExclusion.keeps(snapshot)
+    is_held(snapshot) || KeepReason::AtRisk.keeps(snapshot) || KeepReason::BeforeExclusion.keeps(snapshot)
 }
 
 /// A client's snapshots, and what a release of its holds would do to them.
-pub struct Preview {
+pub struct HoldReleasePreview {
     /// The review as it is after the release.
     pub review: SnapshotReview,
     /// The reason why the review may be incomplete.
     pub warning: Option<String>,
     /// `None` if no snapshot is held.
-    pub release: Option<Release>,
+    pub release: Option<HoldRelease>,
 }
 
 /// A release that has been previewed.
-pub struct Release {
+pub struct HoldRelease {
     client: ClientId,
     /// The series, or `None` for all.
     series: Option<SeriesId>,
     /// Whether the client has holds that it leaves in place.
     leaves_holds: bool,
     /// The number of holds, in words.
-    pub holds: String,
+    pub count_text: String,
     /// The lease of the newest snapshot. A loss in a later one begins a new hold.
-    pub through: LeaseId,
+    pub through_lease: LeaseId,
 }
 
-impl Preview {
+impl HoldReleasePreview {
     /// Previews a release in the series of `snapshot`, which is an id or its first digits, or else in all series.
     /// Nothing is changed.
     #[env::boxed]
     pub async fn fetch(session: &OperatorSession, client: ClientId, snapshot: Option<&str>) -> Result<Self, CliError> {
         let mut review = comparisons::await_review(session, client).await?;
-        let warning = comparisons::warning(&review);
-        let series = snapshot.map(|prefix| series_of(&review, client, prefix)).transpose()?;
+        let warning = comparisons::uncompared_warning(&review);
+        let series = snapshot.map(|prefix| series_of_snapshot(&review, client, prefix)).transpose()?;
         let is_selected =
             |reviewed: &ReviewedSnapshot| series.is_none_or(|series| reviewed.record.commit.series == series);
 
@@ -75,7 +79,13 @@ impl Preview {
             _ => return Ok(Self { review, warning, release: None }),
         };
         let leaves_holds = others.into_iter().any(is_releasable);
-        let release = Release { client, series, leaves_holds, holds: human::counted(releasable, "hold"), through };
+        let release = HoldRelease {
+            client,
+            series,
+            leaves_holds,
+            count_text: human::counted(releasable, "hold"),
+            through_lease: through,
+        };
 
         // Retention judges each series by itself, so the others stay as they are.
         let overrides = vec![(HOLDS_FIELD.into(), "false".into())];
@@ -91,7 +101,7 @@ impl Preview {
     }
 }
 
-fn series_of(review: &SnapshotReview, client: ClientId, id_prefix: &str) -> Result<SeriesId, CliError> {
+fn series_of_snapshot(review: &SnapshotReview, client: ClientId, id_prefix: &str) -> Result<SeriesId, CliError> {
     let list_command = format!("nuthatch snapshot retention {}", client.short());
     // Snapshots have no names, so a line break stands in for one and only the id is matched.
     let snapshot = choose(
@@ -105,18 +115,18 @@ fn series_of(review: &SnapshotReview, client: ClientId, id_prefix: &str) -> Resu
     Ok(snapshot.record.commit.series)
 }
 
-impl Release {
+impl HoldRelease {
     /// Releases the holds, and returns the sentences that say so.
     #[env::boxed]
     pub async fn apply(&self, session: &OperatorSession) -> Result<String, CliError> {
         let operator = &session.operator;
-        match operator.release_holds(self.client, self.series, self.through).await {
+        match operator.release_holds(self.client, self.series, self.through_lease).await {
             // An older cluster can only release all series, which is the same if no other has a hold.
             Err(failure) if failure.code == Code::Invalid && self.series.is_some() && !self.leaves_holds => {
-                operator.release_holds(self.client, None, self.through).await?;
+                operator.release_holds(self.client, None, self.through_lease).await?;
             }
             result => result?,
         }
-        Ok(format!("Released {}. An expired snapshot can be undeleted for seven days.", self.holds))
+        Ok(format!("Released {}. An expired snapshot can be undeleted for seven days.", self.count_text))
     }
 }

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use control::policy::{Layers, Policies};
+use control::policy::{Policies, PolicyLayers};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{replicated::Enrollment, wire::ClientStatus};
 
 /// The revoked machines that still have snapshots.
 #[derive(Default)]
-pub struct Leavers {
+pub struct RevokedMachines {
     /// Those that are due.
     pub due: Vec<ClientStatus>,
     /// A sentence about each one that is left out although it may be due.
     pub warnings: Vec<String>,
 }
 
-impl Leavers {
+impl RevokedMachines {
     /// Finds those that were permanently revoked at least `min_age` ago.
     #[env::boxed]
     pub async fn find(session: &OperatorSession, min_age: Duration) -> Result<Self, CliError> {
@@ -26,7 +26,7 @@ impl Leavers {
         let now = session.env().clock.now();
 
         let mut leavers = Self::default();
-        for client in clients.iter().filter(|client| client.is_ended() && client.snapshots > 0) {
+        for client in clients.iter().filter(|client| client.is_permanently_revoked() && client.snapshots > 0) {
             let Enrollment { name, client: id, .. } = &client.enrollment;
             let Some(revoked_at) = revocation_times.get(id) else {
                 leavers.warnings.push(format!(
@@ -57,7 +57,7 @@ impl Leavers {
 
 /// The machine's `keep_within`, if a policy has fixed it. A nightly command must not undo such a legal hold.
 fn legal_hold(policies: &Policies, enrollment: &Enrollment) -> Option<Duration> {
-    let resolved = Layers::of(policies, enrollment).resolve();
+    let resolved = PolicyLayers::of(policies, enrollment).resolve();
     let is_fixed = resolved.items("keep_within").iter().any(|item| item.fixed);
     let keep_within = resolved.values().keep_within;
     if is_fixed { keep_within } else { None }

@@ -1,6 +1,6 @@
 //! The `client list` command.
 
-use control::{cluster_health::shared_names, policy::reported_system};
+use control::{cluster_health::duplicate_name_warnings, policy::reported_system};
 use node_host::human;
 use node_session::{
     command,
@@ -9,13 +9,13 @@ use node_session::{
     options::args::HomeArgs,
     render::{check, protection},
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{system::System, time::UnixMillis, wire::ClientStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::summary::{self, Summary};
+use super::summary::{self, ClientSummaryJson};
 
 /// List the enrolled machines and their health.
 ///
@@ -29,35 +29,35 @@ use super::summary::{self, Summary};
 /// `snapshots_lacking` counts the snapshots that cannot be restored completely, `machines` lists the clones
 /// if several machines use one client's keys, and `was` is the client that this one separated from.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<ClientListReport>("\
 Example:
   nuthatch client list"))]
-pub struct Args {
+pub struct ClientListArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
-    clients: Vec<Summary>,
+struct ClientListReport {
+    clients: Vec<ClientSummaryJson>,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: ClientListArgs, output: CommandOutput) -> Result<(), CliError> {
     let (mut clients, now) = OperatorSession::with(&args.home, async |session| {
-        Ok((session.operator.clients_anywhere().await?, session.env().clock.now()))
+        Ok((session.operator.clients_with_connections().await?, session.env().clock.now()))
     })
     .await?;
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
     // With thousands of clients, building the summaries takes longer than building the table.
-    let summaries = if output.is_json() { clients.iter().map(Summary::of).collect() } else { Vec::new() };
-    output.result(Report { clients: summaries }, || list_text(&clients, now));
+    let summaries = if output.is_json() { clients.iter().map(ClientSummaryJson::of).collect() } else { Vec::new() };
+    output.result(ClientListReport { clients: summaries }, || list_text(&clients, now));
     for issue in &protection::issues(&clients) {
         output.note(&issue.line());
     }
-    let not_revoked = clients.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
+    let not_revoked = clients.iter().filter(|client| !client.is_permanently_revoked()).map(|client| &client.enrollment);
     let names_and_ids = not_revoked.map(|enrollment| (enrollment.name.as_str(), enrollment.client.to_string()));
     let advice = format!("Rename one with {}.", command!("nuthatch client rename ID NAME"));
-    for note in &shared_names("client", names_and_ids, &advice) {
+    for note in &duplicate_name_warnings("client", names_and_ids, &advice) {
         output.note(note);
     }
     Ok(())
@@ -70,11 +70,11 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
     }
     let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "CHECKED", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
     let mut rows = vec![head.map(String::from).to_vec()];
-    rows.extend(clients.iter().map(|client| row(client, now)));
+    rows.extend(clients.iter().map(|client| client_row(client, now)));
 
     let has_other_systems = clients.iter().filter_map(reported_system).any(|system| system != System::Linux);
     if has_other_systems {
-        insert_column(&mut rows, head.len() - 1, "SYSTEM", clients.iter().map(summary::system).collect());
+        insert_column(&mut rows, head.len() - 1, "SYSTEM", clients.iter().map(summary::system_name).collect());
     }
     let copied: Vec<_> = clients.iter().map(|client| summary::copied_cell(client, now)).collect();
     let has_copies = copied.iter().any(Option::is_some);
@@ -84,8 +84,8 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
 
     let snapshots_column = if has_copies { 8 } else { 7 };
     let table = human::columns(&rows, &[snapshots_column]);
-    let summary = protection::summary(&protection::counts(clients));
-    match clients.iter().filter(|client| client.is_ended() && client.snapshots > 0).count() {
+    let summary = protection::summary(&protection::verdict_counts(clients));
+    match clients.iter().filter(|client| client.is_permanently_revoked() && client.snapshots > 0).count() {
         0 => format!("{table}\n{summary}"),
         count => format!("{table}\n{summary} Revoked, but still with snapshots: {count}."),
     }
@@ -99,7 +99,7 @@ fn insert_column(rows: &mut [Vec<String>], position: usize, heading: &str, cells
     }
 }
 
-fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
+fn client_row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
     let [health, newest, next] = summary::health_cells(client, now);
     vec![
         client.enrollment.name.clone(),
@@ -108,9 +108,9 @@ fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
         newest,
         client.last_passed_check().map_or_else(|| check::placeholder(client).into(), |last| check::cell(&last, now)),
         next,
-        summary::state(client).into(),
+        summary::state_word(client).into(),
         human::count(client.snapshots),
-        custody::recovery(client.custody(), client.health().as_ref()).into(),
-        summary::tags(client).join(","),
+        custody::recovery_label(client.custody(), client.health().as_ref()).into(),
+        summary::effective_tags(client).join(","),
     ]
 }

@@ -14,8 +14,8 @@ mod show;
 pub mod summary;
 
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 pub use self::list::list_text;
@@ -24,24 +24,24 @@ use crate::policy::tag;
 /// List, tag, rename and revoke enrolled machines.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each variant's arguments carry its help")]
-pub enum Command {
-    List(list::Args),
-    Show(show::Args),
-    Runs(runs::Args),
-    Tag(tag::Args),
-    Rename(rename::Args),
-    Revoke(revoke::Args),
+pub enum ClientSubcommand {
+    List(list::ClientListArgs),
+    Show(show::ClientShowArgs),
+    Runs(runs::ClientRunsArgs),
+    Tag(tag::ClientTagArgs),
+    Rename(rename::ClientRenameArgs),
+    Revoke(revoke::ClientRevokeArgs),
 }
 
 /// Runs a `client` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: ClientSubcommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::List(args) => list::run(args, output).await?,
-        Command::Show(args) => show::run(args, output).await?,
-        Command::Runs(args) => runs::run(args, output).await?,
-        Command::Tag(args) => return tag::run(args, output).await,
-        Command::Rename(args) => rename::run(args, output).await?,
-        Command::Revoke(args) => revoke::run(args, output).await?,
+        ClientSubcommand::List(args) => list::run(args, output).await?,
+        ClientSubcommand::Show(args) => show::run(args, output).await?,
+        ClientSubcommand::Runs(args) => runs::run(args, output).await?,
+        ClientSubcommand::Tag(args) => return tag::run(args, output).await,
+        ClientSubcommand::Rename(args) => rename::run(args, output).await?,
+        ClientSubcommand::Revoke(args) => revoke::run(args, output).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

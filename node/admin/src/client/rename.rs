@@ -5,7 +5,7 @@ use node_session::{
     lookup::clients,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::replicated::Enrollment;
 use schemars::JsonSchema;
@@ -15,10 +15,10 @@ use serde::Serialize;
 ///
 /// Commands, alerts and metrics use the new name from then on. The machine's id, snapshots and policies do not change.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<ClientRenameReport<'_>>("\
 Example:
   nuthatch client rename 3fa2c1d0 web-2"))]
-pub struct Args {
+pub struct ClientRenameArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
@@ -30,19 +30,20 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ClientRenameReport<'a> {
     client: String,
     name: &'a str,
     old_name: &'a str,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: ClientRenameArgs, output: CommandOutput) -> Result<(), CliError> {
     let name = &args.name;
     let (old_enrollment, shows_new_name) =
         OperatorSession::with(&args.home, async |session| rename(session, &args.client, name).await).await?;
-    output.result(Report { client: old_enrollment.client.to_string(), name, old_name: &old_enrollment.name }, || {
-        format!("Renamed {:?} ({}) to {name:?}.", old_enrollment.name, old_enrollment.client.short())
-    });
+    output.result(
+        ClientRenameReport { client: old_enrollment.client.to_string(), name, old_name: &old_enrollment.name },
+        || format!("Renamed {:?} ({}) to {name:?}.", old_enrollment.name, old_enrollment.client.short()),
+    );
     if !shows_new_name {
         output.note(
             "Note: An orchestrator still shows the old name. Those of release 0.1.0 do so until they are upgraded.",
@@ -55,9 +56,10 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 #[env::boxed]
 pub async fn rename(session: &OperatorSession, client: &str, name: &str) -> Result<(Enrollment, bool), CliError> {
     let all_clients = session.operator.clients().await?;
-    let old_enrollment = clients::among(&all_clients, client)?.enrollment.clone();
-    let mut others =
-        all_clients.iter().filter(|other| other.enrollment.client != old_enrollment.client && !other.is_ended());
+    let old_enrollment = clients::find_among(&all_clients, client)?.enrollment.clone();
+    let mut others = all_clients
+        .iter()
+        .filter(|other| other.enrollment.client != old_enrollment.client && !other.is_permanently_revoked());
     if let Some(other) = others.find(|other| other.enrollment.name == name) {
         let id = other.enrollment.client.short();
         return Err(CliError::invalid(format!("the client {id} is already called {name:?}"))

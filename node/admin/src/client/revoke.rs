@@ -5,10 +5,10 @@ use node_session::{
     command,
     create::tokens,
     error::CliError,
-    lookup::{choose, choose::Preview, clients},
+    lookup::{choose, choose::PreviewJson, clients},
     options::{args::HomeArgs, value_parsers},
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     ids::ClientId,
@@ -25,12 +25,12 @@ use serde::Serialize;
 ///
 /// Without --yes this only shows a preview. In JSON, `token` is the machine's token if that has uses left.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<ClientRevokeReport<'_>>>("\
 Examples:
   nuthatch client revoke laptop
   nuthatch client revoke laptop --keys-only --yes --reason 'stolen'
   nuthatch client revoke laptop --with-token --yes"))]
-pub struct Args {
+pub struct ClientRevokeArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
@@ -51,7 +51,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ClientRevokeReport<'a> {
     acted: bool,
     name: &'a str,
     client: String,
@@ -60,34 +60,34 @@ struct Report<'a> {
     token_left: u32,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: ClientRevokeArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| revoke(session, &args, output).await).await
 }
 
-async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+async fn revoke(session: &OperatorSession, args: &ClientRevokeArgs, output: CommandOutput) -> Result<(), CliError> {
     let client = clients::find(session, &args.client).await?;
     let id = client.enrollment.client;
-    let label = called(&client);
+    let label = client_label(&client);
     // A client whose keys are revoked can still be revoked permanently.
-    let is_already_revoked = client.is_ended() || (client.revoked && args.keys_only);
+    let is_already_revoked = client.is_permanently_revoked() || (client.revoked && args.keys_only);
     if is_already_revoked {
         return Err(CliError::invalid(format!("{label} is already revoked")));
     }
 
     let now = session.env().clock.now();
     let token = session.operator.tokens().await?.into_iter().find(|token| token.token == client.enrollment.token);
-    let token = token.filter(|token| tokens::left(token, now) > 0);
-    let report = Report {
+    let token = token.filter(|token| tokens::uses_left(token, now) > 0);
+    let report = ClientRevokeReport {
         acted: true,
         name: &client.enrollment.name,
         client: id.to_string(),
         snapshots: client.snapshots,
         token: token.as_ref().map(|token| token.token.to_string()),
-        token_left: token.as_ref().map_or(0, |token| tokens::left(token, now)),
+        token_left: token.as_ref().map_or(0, |token| tokens::uses_left(token, now)),
     };
     let uses_left = human::counted(report.token_left.into(), "more machine");
     let would = describe_steps(args, &client, token.as_ref(), &uses_left);
-    if !choose::decided(output, args.yes, &would, &report) {
+    if !choose::proceed_or_preview(output, args.yes, &would, &report) {
         return Ok(());
     }
 
@@ -117,7 +117,7 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
     {
         output.note(&format!(
             "Its token {} can enroll {uses_left}. If the token may be on the machine, run {}.",
-            tokens::called(&token),
+            tokens::name_with_id(&token),
             command!("nuthatch token revoke {} --yes", token.token.short())
         ));
     }
@@ -127,8 +127,13 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
 }
 
 /// The preview. `token` is the one that the client enrolled with, if that has uses left.
-fn describe_steps(args: &Args, client: &ClientStatus, token: Option<&TokenStatus>, uses_left: &str) -> Vec<String> {
-    let label = called(client);
+fn describe_steps(
+    args: &ClientRevokeArgs,
+    client: &ClientStatus,
+    token: Option<&TokenStatus>,
+    uses_left: &str,
+) -> Vec<String> {
+    let label = client_label(client);
     let mut would = Vec::new();
     if args.keys_only {
         would.push(format!("revoke the keys of {label}; its recovery kit lets another machine take over"));
@@ -136,7 +141,7 @@ fn describe_steps(args: &Args, client: &ClientStatus, token: Option<&TokenStatus
         would.push(format!("revoke {label} permanently; no machine can take over (--keys-only allows that)"));
     }
     would.push(format!("keep its {}", human::counted(client.snapshots, "snapshot")));
-    if let Some(token) = token.map(tokens::called) {
+    if let Some(token) = token.map(tokens::name_with_id) {
         if args.with_token {
             would.push(format!("revoke its token {token}, which could enroll {uses_left}"));
         } else {
@@ -146,7 +151,7 @@ fn describe_steps(args: &Args, client: &ClientStatus, token: Option<&TokenStatus
     would
 }
 
-fn explain_remaining_access(client: &ClientStatus, output: Output) {
+fn explain_remaining_access(client: &ClientStatus, output: CommandOutput) {
     if client.snapshots > 0 {
         output.note(&format!(
             "Keep its recovery kit or its file `client`. With either, {} can still read its snapshots.",
@@ -163,12 +168,12 @@ fn explain_remaining_access(client: &ClientStatus, output: Output) {
     ));
 }
 
-fn called(client: &ClientStatus) -> String {
-    format!("{} ({})", text::safe(&client.enrollment.name), client.enrollment.client.short())
+fn client_label(client: &ClientStatus) -> String {
+    format!("{} ({})", text::escape_controls(&client.enrollment.name), client.enrollment.client.short())
 }
 
 /// Names the active clients that separated from the revoked one, directly or through other clones.
-fn warn_of_clones(clients: &[ClientStatus], revoked: ClientId, output: Output) {
+fn warn_of_clones(clients: &[ClientStatus], revoked: ClientId, output: CommandOutput) {
     let former = |client: &ClientId| {
         let client = clients.iter().find(|candidate| candidate.enrollment.client == *client)?;
         client.enrollment.former.map(|former| former.client)
@@ -182,7 +187,7 @@ fn warn_of_clones(clients: &[ClientStatus], revoked: ClientId, output: Output) {
     for other in clients.iter().filter(|other| !other.revoked && is_clone(other)) {
         output.note(&format!(
             "{} was a clone of it until {}, and is not revoked. If that machine is not yours, run {}.",
-            called(other),
+            client_label(other),
             human::time(other.enrollment.at),
             command!("nuthatch client revoke {}", other.enrollment.client.short())
         ));

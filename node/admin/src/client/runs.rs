@@ -8,24 +8,25 @@ use node_session::{
     options::args::HomeArgs,
     render::{cause::CauseText, jobs},
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::wire::ListedRun;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// The note below a list from a cluster that keeps no history.
-pub const ONLY_SNAPSHOTS: &str = "Failed backups are listed once all orchestrators run version 0.6.0 or later.";
+pub const NO_FAILURE_HISTORY_NOTE: &str =
+    "Failed backups are listed once all orchestrators run version 0.6.0 or later.";
 
 /// List a machine's recent backups with their duration, size and outcome.
 ///
 /// The list has the last 32 failures, and a week or more of other backups. Error messages name files, so they stay on
 /// the machine; `order diagnose --run` fetches them.
 #[derive(Debug, clap::Args)]
-#[command(alias = "history", after_long_help = json_help::with_keys::<Report>("\
+#[command(alias = "history", after_long_help = json_help::with_keys::<ClientRunsReport>("\
 Example:
   nuthatch client runs laptop"))]
-pub struct Args {
+pub struct ClientRunsArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
@@ -34,17 +35,17 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct ClientRunsReport {
     name: String,
     client: String,
     /// False if the cluster has an older orchestrator, so that only snapshots are listed.
     has_failures: bool,
     /// Newest first.
-    runs: Vec<RunJson>,
+    runs: Vec<ClientRunJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct RunJson {
+struct ClientRunJson {
     /// Null if only the snapshot is known.
     run: Option<u64>,
     job: String,
@@ -62,7 +63,7 @@ struct RunJson {
     snapshot: Option<String>,
 }
 
-impl RunJson {
+impl ClientRunJson {
     fn new(listed: &ListedRun, names: &JobNames) -> Self {
         let record = &listed.record;
         let reported = listed.number.map(|_| record.run);
@@ -90,7 +91,7 @@ pub fn outcome_name(listed: &ListedRun) -> &'static str {
 }
 
 /// The reason why a run was not complete, and how often it was repeated.
-pub fn explanation(listed: &ListedRun) -> Option<String> {
+pub fn explain_outcome(listed: &ListedRun) -> Option<String> {
     let record = &listed.record;
     let repeats = (record.count > 1)
         .then(|| format!("{} times since {}", human::count(record.count.into()), human::time(record.key.started)));
@@ -107,13 +108,13 @@ pub fn explanation(listed: &ListedRun) -> Option<String> {
 }
 
 /// Whether a run had errors whose messages its machine can send. Only a release that keeps them reports a duration.
-pub fn has_messages(listed: &ListedRun) -> bool {
+pub fn has_error_messages(listed: &ListedRun) -> bool {
     let has_errors = matches!(run_history::outcome(listed), Some(RunOutcome::Failed(_) | RunOutcome::Incomplete));
     has_errors && listed.record.duration_ms.is_some()
 }
 
 /// Runs `client runs`.
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: ClientRunsArgs, output: CommandOutput) -> Result<(), CliError> {
     let (client, (runs, has_failures)) = OperatorSession::with(&args.home, async |session| {
         let client = clients::find(session, &args.client).await?;
         let history = session.operator.runs(client.enrollment.client).await?;
@@ -123,18 +124,18 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 
     let names = JobNames::of_client(&client);
     let id = client.enrollment.client;
-    let report = Report {
+    let report = ClientRunsReport {
         name: client.enrollment.name.clone(),
         client: id.to_string(),
         has_failures,
-        runs: runs.iter().map(|listed| RunJson::new(listed, &names)).collect(),
+        runs: runs.iter().map(|listed| ClientRunJson::new(listed, &names)).collect(),
     };
-    output.result(report, || table(&runs, &names));
+    output.result(report, || runs_table(&runs, &names));
 
     if !has_failures {
-        output.note(ONLY_SNAPSHOTS);
+        output.note(NO_FAILURE_HISTORY_NOTE);
     }
-    let with_messages = runs.iter().find(|listed| has_messages(listed)).and_then(|listed| listed.number);
+    let with_messages = runs.iter().find(|listed| has_error_messages(listed)).and_then(|listed| listed.number);
     if let Some(number) = with_messages
         && !client.revoked
     {
@@ -146,7 +147,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-fn table(runs: &[ListedRun], names: &JobNames) -> String {
+fn runs_table(runs: &[ListedRun], names: &JobNames) -> String {
     if runs.is_empty() {
         return "No backup of this machine is known yet.".into();
     }
@@ -154,7 +155,7 @@ fn table(runs: &[ListedRun], names: &JobNames) -> String {
     let mut rows = vec![["RUN", "STARTED", "DURATION", "SIZE", "ADDED", "OUTCOME"].map(String::from).to_vec()];
     for listed in runs {
         let record = &listed.record;
-        let reason = explanation(listed).map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = explain_outcome(listed).map(|reason| format!(": {reason}")).unwrap_or_default();
         rows.push(vec![
             or_dash(listed.number.map(|number| number.to_string())),
             human::time(record.run.at),

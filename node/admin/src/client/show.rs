@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control::{health::verdict::MachineVerdict, problem::Problem, snapshots::JobNames};
+use control::{health::verdict::MachineVerdict, problem::ProblemText, snapshots::JobNames};
 use node_host::human;
 use node_session::{
     error::CliError,
@@ -11,7 +11,7 @@ use node_session::{
     options::args::HomeArgs,
     render::{activity, check, jobs, protection::FOLD_HINT, route::RouteJson},
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     failure::Code,
@@ -23,14 +23,14 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::summary::{self, Summary};
+use super::summary::{self, ClientSummaryJson};
 
 /// Show one machine with its health issues, jobs and snapshots.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<ClientShowReport<'_>>("\
 Example:
   nuthatch client show laptop"))]
-pub struct Args {
+pub struct ClientShowArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
@@ -42,18 +42,18 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ClientShowReport<'a> {
     #[serde(flatten)]
-    summary: Summary,
+    summary: ClientSummaryJson,
     key: String,
     token: String,
     domain_name: Option<&'a str>,
     route: Option<RouteJson>,
-    snapshot_list: Vec<Snapshot>,
+    snapshot_list: Vec<ClientSnapshotJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Snapshot {
+struct ClientSnapshotJson {
     id: String,
     at_ms: u64,
     taken_ms: u64,
@@ -65,20 +65,19 @@ struct Snapshot {
 }
 
 /// The orchestrators' answers about one client.
-struct Listing {
+struct ClientDetails {
     client: ClientStatus,
     snapshots: Vec<SnapshotRecord>,
     /// The snapshots of all clients that are known to lack data.
     damaged: BTreeSet<SnapshotId>,
-    /// The name of its domain.
-    domain: Option<String>,
+    domain_name: Option<String>,
     now: UnixMillis,
 }
 
-impl Listing {
+impl ClientDetails {
     async fn fetch(session: &OperatorSession, name_or_id: &str) -> Result<Self, CliError> {
-        let all_clients = session.operator.clients_anywhere().await?;
-        let client = clients::among(&all_clients, name_or_id)?.clone();
+        let all_clients = session.operator.clients_with_connections().await?;
+        let client = clients::find_among(&all_clients, name_or_id)?.clone();
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         let domain = domains(session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
         let damaged = damaged_snapshots(session).await?;
@@ -86,7 +85,7 @@ impl Listing {
             client,
             snapshots,
             damaged,
-            domain: domain.map(|domain| domain.name),
+            domain_name: domain.map(|domain| domain.name),
             now: session.env().clock.now(),
         })
     }
@@ -102,14 +101,14 @@ async fn damaged_snapshots(session: &OperatorSession) -> Result<BTreeSet<Snapsho
     Ok(incomplete.map(|incomplete| incomplete.snapshot).collect())
 }
 
-impl Snapshot {
+impl ClientSnapshotJson {
     fn new(record: &SnapshotRecord, damaged: &BTreeSet<SnapshotId>, names: &JobNames) -> Self {
         Self {
             id: record.id.to_string(),
             at_ms: record.at.0,
             taken_ms: record.taken_at().0,
             job: names.name(record).map(|job| job.to_string()),
-            imported: record.imported().is_some(),
+            imported: record.original_time().is_some(),
             damaged: damaged.contains(&record.id),
             complete: record.commit.complete,
             bytes_stored: record.commit.bytes_stored,
@@ -117,30 +116,30 @@ impl Snapshot {
     }
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let Listing { client, snapshots, damaged, domain, now } =
-        OperatorSession::with(&args.home, async |session| Listing::fetch(session, &args.client).await).await?;
+pub(super) async fn run(args: ClientShowArgs, output: CommandOutput) -> Result<(), CliError> {
+    let ClientDetails { client, snapshots, damaged, domain_name: domain, now } =
+        OperatorSession::with(&args.home, async |session| ClientDetails::fetch(session, &args.client).await).await?;
     let names = JobNames::of_client(&client);
-    let report = Report {
-        summary: Summary::of(&client),
+    let report = ClientShowReport {
+        summary: ClientSummaryJson::of(&client),
         key: client.enrollment.keys.tls.to_string(),
         token: client.enrollment.token.to_string(),
         domain_name: domain.as_deref(),
         route: client.health().and_then(|health| health.report).map(|(_, report)| report.route().into()),
-        snapshot_list: snapshots.iter().map(|record| Snapshot::new(record, &damaged, &names)).collect(),
+        snapshot_list: snapshots.iter().map(|record| ClientSnapshotJson::new(record, &damaged, &names)).collect(),
     };
     output.result_with_advice(report, || {
         let health = client.health().unwrap_or_default();
         let jobs = jobs::table_of_health(&health, now);
-        let details = details(&client, domain.as_deref(), now, args.verbose);
+        let details = details_table(&client, domain.as_deref(), now, args.verbose);
         format!("{details}{jobs}\n{}", snapshot_table(&snapshots, &damaged, &names))
     });
     Ok(())
 }
 
-fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis, is_verbose: bool) -> String {
+fn details_table(client: &ClientStatus, domain: Option<&str>, now: UnixMillis, is_verbose: bool) -> String {
     let health = client.health().unwrap_or_default();
-    let mut rows = Rows::default();
+    let mut rows = DetailRows::default();
     rows.add("name", &client.enrollment.name);
     rows.add("client", client.enrollment.client.to_string());
     rows.add_backups(client, &health, now);
@@ -152,9 +151,9 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis, is_verb
 
 /// The table of details, with a label and a value in each row.
 #[derive(Default)]
-struct Rows(Vec<Vec<String>>);
+struct DetailRows(Vec<Vec<String>>);
 
-impl Rows {
+impl DetailRows {
     /// Adds a row, unless its value is empty.
     fn add(&mut self, label: &str, value: impl Into<String>) {
         let value = value.into();
@@ -185,13 +184,13 @@ impl Rows {
         }
 
         if let Some(seconds) = health.overdue_secs {
-            self.add("late after", human::roughly(seconds.saturating_mul(1000)));
+            self.add("late after", human::rough_duration(seconds.saturating_mul(1000)));
         }
         self.add("next run", next_run);
     }
 
     fn add_machine(&mut self, client: &ClientStatus, health: &Health) {
-        self.add("system", summary::system(client).unwrap_or_default());
+        self.add("system", summary::system_name(client).unwrap_or_default());
         if let Some((at, report)) = &health.report {
             self.add(
                 "last report",
@@ -199,7 +198,7 @@ impl Rows {
             );
             self.add("route", report.route().to_string());
         }
-        self.add("state", summary::state(client));
+        self.add("state", summary::state_word(client));
 
         let mut machines = Vec::new();
         for machine in &client.machines {
@@ -211,10 +210,10 @@ impl Rows {
     fn add_enrollment(&mut self, client: &ClientStatus, domain: Option<&str>) {
         let enrollment = &client.enrollment;
         self.add("domain", domain.map_or_else(|| enrollment.domain.short(), String::from));
-        self.add("tags", summary::tags(client).join(", "));
+        self.add("tags", summary::effective_tags(client).join(", "));
         self.add("enrolled", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short()));
-        self.add("owner", summary::owner(client));
-        self.add("recovery", custody::recovery(client.custody(), client.health().as_ref()));
+        self.add("owner", summary::owner_word(client));
+        self.add("recovery", custody::recovery_label(client.custody(), client.health().as_ref()));
         for (guest, expires) in client.shares() {
             self.add("share", format!("{} until {}", guest.short(), human::time(expires)));
         }
@@ -227,8 +226,8 @@ impl Rows {
     fn add_issues(&mut self, health: &Health, is_verbose: bool) {
         let mut hides_details = false;
         for issue in &health.issues {
-            let problem = Problem::from(issue);
-            self.add(&issue.kind.to_string(), problem.short());
+            let problem = ProblemText::from(issue);
+            self.add(&issue.kind.to_string(), problem.without_details());
             if is_verbose {
                 self.add("", problem.details());
             } else if issue.severity > Severity::Info && !problem.details().is_empty() {
@@ -257,14 +256,14 @@ fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>, 
     let table = human::columns(&rows, &[2 + added_columns]);
 
     let has_unnamed_job = snapshots.iter().any(|snapshot| names.name(snapshot).is_none());
-    if has_unnamed_job { format!("{table}\n{}", jobs::UNNAMED) } else { table }
+    if has_unnamed_job { format!("{table}\n{}", jobs::UNNAMED_JOB_NOTE) } else { table }
 }
 
 fn snapshot_row(snapshot: &SnapshotRecord, is_damaged: bool) -> Vec<String> {
     let mut notes = Vec::new();
     if snapshot.replaces().is_some() {
         notes.push("rewritten");
-    } else if snapshot.imported().is_some() {
+    } else if snapshot.original_time().is_some() {
         notes.push("imported");
     }
     if !snapshot.commit.complete {

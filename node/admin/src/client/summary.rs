@@ -15,10 +15,10 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::shares::ShareJson;
+use super::shares::ClientShareJson;
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Summary {
+pub(super) struct ClientSummaryJson {
     name: String,
     client: String,
     domain: String,
@@ -34,7 +34,7 @@ pub(super) struct Summary {
     snapshots: u64,
     newest_ms: Option<u64>,
     lease: Option<String>,
-    machines: Vec<MachineJson>,
+    machines: Vec<CloneJson>,
     was: Option<String>,
     health: Option<String>,
     protected: bool,
@@ -57,11 +57,11 @@ pub(super) struct Summary {
     /// Empty for a machine without named jobs.
     jobs: Vec<JobJson>,
     /// Its open shares.
-    shares: Vec<ShareJson>,
+    shares: Vec<ClientShareJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct MachineJson {
+struct CloneJson {
     host: String,
     since_ms: u64,
     seen_ms: u64,
@@ -75,7 +75,7 @@ struct HealthIssueJson {
     advice: String,
 }
 
-impl Summary {
+impl ClientSummaryJson {
     pub(super) fn of(client: &ClientStatus) -> Self {
         let enrollment = &client.enrollment;
         let custody = client.custody().unwrap_or_default();
@@ -91,25 +91,25 @@ impl Summary {
             name: enrollment.name.clone(),
             client: enrollment.client.to_string(),
             domain: enrollment.domain.to_string(),
-            tags: tags(client),
+            tags: effective_tags(client),
             enrolled_ms: enrollment.at.0,
             revoked: client.revoked,
-            recoverable: !client.is_ended(),
+            recoverable: !client.is_permanently_revoked(),
             has_kit: custody.kit_kept,
             escrow: custody.escrow.map(|key| key.to_string()),
-            owner: owner(client),
+            owner: owner_word(client),
             generation: custody.generation,
             connected: client.connected,
             snapshots: client.snapshots,
             newest_ms: client.newest.map(|newest| newest.0),
             lease: client.lease.map(|lease| lease.to_string()),
-            machines: client.machines.iter().map(MachineJson::of).collect(),
+            machines: client.machines.iter().map(CloneJson::of).collect(),
             was: enrollment.former.map(|former| former.client.to_string()),
-            health: health.map(|_| verdict.word().to_owned()),
+            health: health.map(|_| verdict.name().to_owned()),
             protected: verdict.is_protected,
             last_good_ms: verdict.last_good.time().map(|at| at.0),
             concerns: issues.iter().map(HealthIssueJson::of).collect(),
-            sure: health.and_then(assurance),
+            sure: health.and_then(attestation_word),
             snapshots_lacking: health.map(|health| health.lacking),
             overdue_secs: health.and_then(|health| health.overdue_secs),
             next_run_ms: health.and_then(|health| NextRun::of_health(health).at).map(|at| at.0),
@@ -123,12 +123,12 @@ impl Summary {
             running: health.and_then(running_backup),
             restoring: health.and_then(Health::restoring).map(RestoringJson::from),
             jobs: jobs.iter().map(JobJson::from).collect(),
-            shares: client.shares().into_iter().map(ShareJson::from).collect(),
+            shares: client.shares().into_iter().map(ClientShareJson::from).collect(),
         }
     }
 }
 
-impl MachineJson {
+impl CloneJson {
     fn of(machine: &Machine) -> Self {
         Self { host: machine.host.clone(), since_ms: machine.since.0, seen_ms: machine.seen.0 }
     }
@@ -150,7 +150,7 @@ fn running_backup(health: &Health) -> Option<RunningJson> {
 }
 
 /// `present` if the newest snapshot was attested, and otherwise `stored`.
-fn assurance(health: &Health) -> Option<&'static str> {
+fn attestation_word(health: &Health) -> Option<&'static str> {
     health.newest.map(|_| if health.is_present { "present" } else { "stored" })
 }
 
@@ -159,41 +159,41 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
     let Some(health) = client.health() else {
         return ["-".into(), client.newest.map_or_else(|| "-".into(), human::time), "-".into()];
     };
-    let newest = health.newest.map_or_else(|| "-".into(), |at| age(at, now));
+    let newest = health.newest.map_or_else(|| "-".into(), |at| age_text(at, now));
     let verdict = MachineVerdict::of(&health);
     let manual = if verdict.is_manual { " (manual)" } else { "" };
     let silenced = if verdict.is_silenced { ", silenced" } else { "" };
-    let jobs = match &jobs::in_state(&health.jobs(), verdict.word())[..] {
+    let jobs = match &jobs::names_in_state(&health.jobs(), verdict.name())[..] {
         [] => String::new(),
         [only] => format!(" (job {only})"),
         [first, second] => format!(" (jobs {first}, {second})"),
         many => format!(" ({} jobs)", many.len()),
     };
-    [format!("{}{jobs}{manual}{silenced}", verdict.word()), newest, activity::next_backup(client, now)]
+    [format!("{}{jobs}{manual}{silenced}", verdict.name()), newest, activity::next_backup(client, now)]
 }
 
 /// The age of the client's newest snapshot in a copy. None if the cluster has no copy.
 pub(super) fn copied_cell(client: &ClientStatus, now: UnixMillis) -> Option<String> {
-    Some(client.health()?.newest_copied()?.map_or_else(|| "none".into(), |at| age(at, now)))
+    Some(client.health()?.newest_copied()?.map_or_else(|| "none".into(), |at| age_text(at, now)))
 }
 
-fn age(at: UnixMillis, now: UnixMillis) -> String {
-    format!("{} ago", human::roughly(now.since(at)))
+fn age_text(at: UnixMillis, now: UnixMillis) -> String {
+    format!("{} ago", human::rough_duration(now.millis_since(at)))
 }
 
 /// The client's tags, including the changes that its own policy makes.
-pub fn tags(client: &ClientStatus) -> Vec<String> {
+pub fn effective_tags(client: &ClientStatus) -> Vec<String> {
     client.health().map_or_else(|| client.enrollment.tags.clone(), |health| health.tags)
 }
 
 /// The name of the operating system that the client has reported.
-pub fn system(client: &ClientStatus) -> Option<String> {
+pub fn system_name(client: &ClientStatus) -> Option<String> {
     reported_system(client).map(|system| system.name().to_owned())
 }
 
 /// The state of the enrollment, as lists show it.
-pub fn state(client: &ClientStatus) -> &'static str {
-    if client.revoked && client.is_ended() {
+pub fn state_word(client: &ClientStatus) -> &'static str {
+    if client.revoked && client.is_permanently_revoked() {
         "revoked"
     } else if client.revoked {
         "keys revoked"
@@ -209,7 +209,7 @@ pub fn state(client: &ClientStatus) -> &'static str {
 }
 
 /// The owner of the machine, as lists show it.
-pub fn owner(client: &ClientStatus) -> &'static str {
+pub fn owner_word(client: &ClientStatus) -> &'static str {
     match client.custody().unwrap_or_default().ownership {
         Ownership::Personal => "personal",
         Ownership::Company => "company",

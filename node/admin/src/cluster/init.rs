@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use actors_operator::Candidate;
+use actors_operator::AdoptionCandidate;
 use control::cluster_health::quorum;
 use node_host::human;
 use node_session::{
     command,
     create::new_cluster::NewCluster,
     error::CliError,
-    home::Home,
+    home::OperatorHome,
     keys::root,
     options::{args::HomeArgs, value_parsers},
     session::operator_env,
-    terminal::{input, json_help, output::Output},
+    terminal::{input, json_help, output::CommandOutput},
 };
 use protocol::{ids::ClusterId, record::Orchestrator};
 use schemars::JsonSchema;
@@ -28,20 +28,20 @@ use serde::Serialize;
 /// Each node prints a code at startup. Give it after the `#`; the node and this command use it to authenticate each
 /// other.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<ClusterInitReport<'_>>("\
 Example:
   nuthatch cluster init --name office \\
     --orchestrator a=10.0.0.1:7300#k7qm-2xpa-nd4e-w6zt \\
     --orchestrator b=10.0.0.2:7300#3vha-7mqe-cx2k-pr5w \\
     --orchestrator c=10.0.0.3:7300#nn4t-yq6s-2bga-5ejz"))]
-pub struct Args {
+pub struct ClusterInitArgs {
     /// The name of the cluster.
     #[arg(long, value_parser = value_parsers::label)]
     name: String,
     /// A node to adopt as an orchestrator. Can be repeated: three tolerate one failure, and five tolerate two.
     #[arg(long = "orchestrator", value_name = "[NAME=]HOST:PORT#CODE", required = true)]
     #[arg(value_parser = value_parsers::candidate)]
-    orchestrators: Vec<Candidate>,
+    orchestrators: Vec<AdoptionCandidate>,
     /// The name of the first admin. Default: your user name.
     #[arg(long, value_name = "NAME", value_parser = value_parsers::label)]
     admin: Option<String>,
@@ -53,32 +53,32 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ClusterInitReport<'a> {
     name: &'a str,
     cluster: String,
     root: String,
     admin: Option<String>,
     home: &'a Path,
-    orchestrators: Vec<Node<'a>>,
+    orchestrators: Vec<FoundingNodeJson<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Node<'a> {
+struct FoundingNodeJson<'a> {
     name: &'a str,
     address: &'a str,
     key: String,
 }
 
-impl<'a> Node<'a> {
+impl<'a> FoundingNodeJson<'a> {
     fn of(node: &'a Orchestrator) -> Self {
         Self { name: &node.name, address: &node.address, key: node.key.to_string() }
     }
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: ClusterInitArgs, output: CommandOutput) -> Result<(), CliError> {
     let home_path = args.home.path()?;
     for (index, candidate) in args.orchestrators.iter().enumerate() {
-        let is_same = |other: &Candidate| other.address == candidate.address || other.name == candidate.name;
+        let is_same = |other: &AdoptionCandidate| other.address == candidate.address || other.name == candidate.name;
         if args.orchestrators[..index].iter().any(is_same) {
             return Err(CliError::usage(format!("the orchestrator {} is named twice", candidate.name)));
         }
@@ -86,22 +86,22 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     // Fail before prompting for a passphrase.
     if home_path.is_dir() {
         let real_env = operator_env(&home_path).await?;
-        let vacant = Home::of(real_env.env()).check_vacant();
+        let vacant = OperatorHome::of(real_env.env()).check_vacant();
         real_env.close().await;
         vacant?;
     }
     let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), "the root key")?;
-    let admin = args.admin.unwrap_or_else(root::user);
+    let admin = args.admin.unwrap_or_else(root::default_admin_name);
     let new_cluster =
-        NewCluster { name: &args.name, candidates: &args.orchestrators, admin: &admin, passphrase: &passphrase };
-    let (root, keyset) = new_cluster.make(&home_path).await?;
-    let report = Report {
+        NewCluster { name: &args.name, candidates: &args.orchestrators, admin_name: &admin, passphrase: &passphrase };
+    let (root, keyset) = new_cluster.create(&home_path).await?;
+    let report = ClusterInitReport {
         name: &args.name,
         cluster: ClusterId::of_root(&root).to_string(),
         root: root.to_string(),
         admin: keyset.admins.first().map(|admin| admin.key.to_string()),
         home: &home_path,
-        orchestrators: keyset.orchestrators.iter().map(Node::of).collect(),
+        orchestrators: keyset.orchestrators.iter().map(FoundingNodeJson::of).collect(),
     };
     output.result_with_advice(report, || {
         format!(

@@ -6,7 +6,7 @@ use node_session::{
     error::CliError,
     options::{args::HomeArgs, value_parsers},
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::Orchestrator;
 use schemars::JsonSchema;
@@ -21,10 +21,10 @@ use serde::Serialize;
 /// Orchestrators find each other through the storage. If the storage has moved too, give the new addresses of all
 /// orchestrators, and this command introduces them to each other. It fails if they do not connect within 30 seconds.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<ClusterReconnectReport>("\
 Example:
   nuthatch cluster reconnect one.example.org:7300"))]
-pub struct Args {
+pub struct ClusterReconnectArgs {
     /// The new address of an orchestrator.
     #[arg(value_name = "HOST:PORT", required = true, value_parser = value_parsers::address_or_url)]
     addresses: Vec<String>,
@@ -33,37 +33,42 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
-    orchestrators: Vec<Node>,
+struct ClusterReconnectReport {
+    orchestrators: Vec<ReconnectedNodeJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Node {
+struct ReconnectedNodeJson {
     name: String,
     address: String,
     node: String,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: ClusterReconnectArgs, output: CommandOutput) -> Result<(), CliError> {
     let orchestrators =
         OperatorSession::with(&args.home, async |session| Ok(session.operator.reconnect(&args.addresses).await?))
             .await?;
-    let node = |orchestrator: &Orchestrator| Node {
+    let node = |orchestrator: &Orchestrator| ReconnectedNodeJson {
         name: orchestrator.name.clone(),
         address: orchestrator.address.clone(),
         node: orchestrator.id().to_string(),
     };
-    output.result_with_advice(Report { orchestrators: orchestrators.iter().map(node).collect() }, || {
-        let lines: Vec<String> =
-            orchestrators.iter().map(|node| format!("{} is at {}.", text::safe(&node.name), node.address)).collect();
-        format!(
-            "{}\n\
+    output.result_with_advice(
+        ClusterReconnectReport { orchestrators: orchestrators.iter().map(node).collect() },
+        || {
+            let lines: Vec<String> = orchestrators
+                .iter()
+                .map(|node| format!("{} is at {}.", text::escape_controls(&node.name), node.address))
+                .collect();
+            format!(
+                "{}\n\
              The orchestrators find each other within a minute. To check: {}\n\
              If all of them moved at once, run this on each client: {}",
-            lines.join("\n"),
-            command!("nuthatch cluster status").line(),
-            command!("nuthatch reconnect").arg(args.addresses.first().map_or("HOST:PORT", String::as_str)).line()
-        )
-    });
+                lines.join("\n"),
+                command!("nuthatch cluster status").line(),
+                command!("nuthatch reconnect").arg(args.addresses.first().map_or("HOST:PORT", String::as_str)).line()
+            )
+        },
+    );
     Ok(())
 }

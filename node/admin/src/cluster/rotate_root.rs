@@ -6,10 +6,10 @@ use node_session::{
     command,
     error::CliError,
     keys::retired,
-    lookup::{choose, choose::Preview},
+    lookup::{choose, choose::PreviewJson},
     options::args::RootChangeArgs,
-    session::{OperatorSession, again},
-    terminal::{input, json_help, output::Output},
+    session::{OperatorSession, resumable_error},
+    terminal::{input, json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -22,10 +22,10 @@ use serde::Serialize;
 ///
 /// Without --yes this only shows a preview. If it is interrupted, run it again to resume.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<RotateRootReport>>("\
 Example:
   nuthatch cluster rotate-root --yes"))]
-pub struct Args {
+pub struct RotateRootArgs {
     /// Read the new key's passphrase from the first line of this file instead of prompting.
     #[arg(long, value_name = "FILE")]
     new_passphrase_file: Option<PathBuf>,
@@ -34,24 +34,24 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Plan {
+struct RotateRootPlan {
     was: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct RotateRootReport {
     acted: bool,
     #[serde(flatten)]
-    plan: Plan,
+    plan: RotateRootPlan,
     root: String,
     keyset: u64,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: RotateRootArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.change.home, async |session| rotate(session, &args, output).await).await
 }
 
-async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+async fn rotate(session: &OperatorSession, args: &RotateRootArgs, output: CommandOutput) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let release_key = session.operator.keyset().await?.1.release_key();
     let trust = session.operator.trust();
@@ -65,8 +65,8 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
     would.extend(release_key.map(|key| {
         format!("drop the release key; if it is yours, run {} again", command!("nuthatch release trust {}", key))
     }));
-    let plan = Plan { was: trust.newest_root().to_string() };
-    if !choose::decided(output, args.change.yes, &would, &plan) {
+    let plan = RotateRootPlan { was: trust.newest_root().to_string() };
+    if !choose::proceed_or_preview(output, args.change.yes, &would, &plan) {
         return Ok(());
     }
     let old_root = args.change.root.unlock(session)?;
@@ -74,17 +74,20 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
         session.operator.check_root(&old_root)?;
     }
     let passphrase = input::new_passphrase(args.new_passphrase_file.as_deref(), "the new root key")?;
-    let new_root = session.home.next_root_key(trust.root, &passphrase, &*session.env().rng)?;
-    let keyset = session.operator.rotate_root(&old_root, &new_root).await.map_err(again)?;
+    let new_root = session.home.open_or_create_next_root(trust.root, &passphrase, &*session.env().rng)?;
+    let keyset = session.operator.rotate_root(&old_root, &new_root).await.map_err(resumable_error)?;
     session.home.advance_root_key()?;
-    output.result_with_advice(Report { acted: true, plan, root: new_root.public().to_string(), keyset }, || {
-        format!(
-            "The root key is now {} (keyset {keyset}).\n\
+    output.result_with_advice(
+        RotateRootReport { acted: true, plan, root: new_root.public().to_string(), keyset },
+        || {
+            format!(
+                "The root key is now {} (keyset {keyset}).\n\
              It is in {}. Make a copy of the new root.json now, and keep its passphrase.",
-            new_root.public().short(),
-            session.home.location()
-        )
-    });
+                new_root.public().short(),
+                session.home.location()
+            )
+        },
+    );
     output.note(&format!(
         "Keep your copy of the old root.json too. Only it opens the ledger backups in {lagging_copies}."
     ));

@@ -1,6 +1,6 @@
 //! The `cluster set-public` command.
 
-use actors_operator::Roster;
+use actors_operator::ClusterRoster;
 use control::network::addresses;
 use node_host::text;
 use node_s3::client::S3Storages;
@@ -11,9 +11,9 @@ use node_session::{
         args::{HomeArgs, RootKeyArgs},
         value_parsers,
     },
-    session::{OperatorSession, again},
-    storage::{among, storages},
-    terminal::{json_help, output::Output},
+    session::{OperatorSession, resumable_error},
+    storage::{find_among, storages},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::{Orchestrator, Storage, TunnelUrl};
 use schemars::JsonSchema;
@@ -27,12 +27,12 @@ use serde::Serialize;
 /// With HOST:PORT, a built-in storage on the orchestrator's machine gets the same address, which needs `tcp_storage`
 /// too. `nuthatch setup` writes both settings. This command needs the root key.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SetPublicReport>("\
 Examples:
   nuthatch cluster set-public home.example.org:443
   nuthatch cluster set-public https://example.org/one --orchestrator one
   nuthatch cluster set-public --remove"))]
-pub struct Args {
+pub struct SetPublicArgs {
     /// HOST:PORT of a forwarded port, or the URL of a reverse proxy.
     #[arg(value_name = "ADDRESS", required_unless_present = "remove", value_parser = value_parsers::tunnel_url)]
     address: Option<TunnelUrl>,
@@ -55,7 +55,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SetPublicReport {
     orchestrator: String,
     address: Option<String>,
     storage: Option<String>,
@@ -64,11 +64,12 @@ struct Report {
     warnings: Vec<String>,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let report = OperatorSession::with(&args.home, async |session| Box::pin(set(session, &args)).await).await?;
+pub(super) async fn run(args: SetPublicArgs, output: CommandOutput) -> Result<(), CliError> {
+    let report =
+        OperatorSession::with(&args.home, async |session| Box::pin(set_public_addresses(session, &args)).await).await?;
     let line = |kind: &str, name: &str, address: &Option<String>| match address {
-        Some(address) => format!("The {kind} {} has the public address {address}.", text::safe(name)),
-        None => format!("The {kind} {} has no public address.", text::safe(name)),
+        Some(address) => format!("The {kind} {} has the public address {address}.", text::escape_controls(name)),
+        None => format!("The {kind} {} has no public address.", text::escape_controls(name)),
     };
     output.result(&report, || {
         let mut lines = vec![line("orchestrator", &report.orchestrator, &report.address)];
@@ -76,14 +77,14 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         lines.join("\n")
     });
     for warning in &report.warnings {
-        output.note(&format!("Warning: {}", text::safe(warning)));
+        output.note(&format!("Warning: {}", text::escape_controls(warning)));
     }
     Ok(())
 }
 
 /// Sets or removes the public addresses of an orchestrator and its storage. An address that fails its test is still
 /// saved, with a warning.
-async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError> {
+async fn set_public_addresses(session: &OperatorSession, args: &SetPublicArgs) -> Result<SetPublicReport, CliError> {
     let _guard = session.home.lock()?;
     let operator = &session.operator;
     let roster = operator.roster().await?;
@@ -97,9 +98,9 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     let storage = choose_storage(&all_storages, &own_addresses, args)?;
     if node.public_address() != args.address {
         let root = args.root.unlock(session)?;
-        operator.set_public_address(&roster, node.key, args.address.as_ref(), &root).await.map_err(again)?;
+        operator.set_public_address(&roster, node.key, args.address.as_ref(), &root).await.map_err(resumable_error)?;
     }
-    let mut report = Report {
+    let mut report = SetPublicReport {
         orchestrator: node.name.clone(),
         address: args.address.as_ref().map(ToString::to_string),
         storage: storage.as_ref().map(|storage| storage.name.clone()),
@@ -109,7 +110,7 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     if let Some(address) = &args.address
         && let Err(failure) = operator.test_tunnel(node.key, address).await
     {
-        report.warnings.push(failed_test("orchestrator", &failure.message, "`tcp_listen`"));
+        report.warnings.push(failed_test_warning("orchestrator", &failure.message, "`tcp_listen`"));
     }
     let Some(storage) = storage else {
         let is_local_only =
@@ -130,12 +131,15 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     // The option wins, then an address of the storage's own, then the orchestrator's new one.
     report.storage_address = args.storage_address.clone().or(own_address).or(orchestrator_address).or(current_address);
     if report.storage_address != storage.public_address() {
-        operator.set_public_storage_address(storage.clone(), report.storage_address.as_deref()).await.map_err(again)?;
+        operator
+            .set_public_storage_address(storage.clone(), report.storage_address.as_deref())
+            .await
+            .map_err(resumable_error)?;
     }
     if let Some(address) = &report.storage_address {
         let s3 = S3Storages::new(session.env().clock.clone(), session.env().blocking.clone());
         if let Err(reason) = s3.test_public_address(&storage, address).await {
-            report.warnings.push(failed_test("storage", &reason, "`tcp_storage` or --storage-address"));
+            report.warnings.push(failed_test_warning("storage", &reason, "`tcp_storage` or --storage-address"));
         }
     } else if !args.remove {
         report.warnings.push("Clients outside must reach the storage too. Add --storage-address HOST:PORT.".into());
@@ -143,7 +147,7 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     Ok(report)
 }
 
-fn failed_test(kind: &str, reason: &str, setting: &str) -> String {
+fn failed_test_warning(kind: &str, reason: &str, setting: &str) -> String {
     format!(
         "The {kind} did not answer at its public address ({reason}). Check the forwarding and {setting}. Some routers \
          forward only connections that come from outside."
@@ -151,7 +155,7 @@ fn failed_test(kind: &str, reason: &str, setting: &str) -> String {
 }
 
 /// The named orchestrator, or else the only one. It is the keyset's entry, which has its original address.
-fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a Orchestrator, CliError> {
+fn choose_orchestrator<'a>(roster: &'a ClusterRoster, name: Option<&str>) -> Result<&'a Orchestrator, CliError> {
     let orchestrators = &roster.keyset.orchestrators[..];
     let chosen = match (name, orchestrators) {
         (None, [only]) => Ok(only),
@@ -165,9 +169,13 @@ fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a
 }
 
 /// The named storage, or else the one that has its own CA and is on the host of one of the orchestrator's addresses.
-fn choose_storage(storages: &[Storage], own_addresses: &[String], args: &Args) -> Result<Option<Storage>, CliError> {
+fn choose_storage(
+    storages: &[Storage],
+    own_addresses: &[String],
+    args: &SetPublicArgs,
+) -> Result<Option<Storage>, CliError> {
     if let Some(name) = &args.storage {
-        let storage = among(storages, name)?;
+        let storage = find_among(storages, name)?;
         if !storage.endpoint.starts_with("https://") {
             return Err(CliError::invalid(format!(
                 "the storage {name:?} uses plain HTTP, and a public address needs TLS"
@@ -177,7 +185,7 @@ fn choose_storage(storages: &[Storage], own_addresses: &[String], args: &Args) -
         return Ok(Some(storage.clone()));
     }
     let host = |address: &str| TunnelUrl::parse(address).map(|url| url.host().to_owned());
-    let hosts: Vec<_> = own_addresses.iter().flat_map(|list| addresses::each(list)).map(host).collect();
+    let hosts: Vec<_> = own_addresses.iter().flat_map(|list| addresses::split_list(list)).map(host).collect();
     let is_built_in_here =
         |storage: &&Storage| !storage.ca_certificates.is_empty() && hosts.contains(&host(&storage.endpoint));
     let mut local = storages.iter().filter(is_built_in_here);

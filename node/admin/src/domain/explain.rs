@@ -8,7 +8,7 @@ use node_session::{
     keys::custody,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     format::escrow::EscrowKey,
@@ -27,10 +27,10 @@ const NAMED_MAX: usize = 8;
 ///
 /// In JSON, `behind` lists the members that lack the newest secrets, and `exposed` the revoked clients that have them.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<DomainExplainReport<'_>>("\
 Example:
   nuthatch domain explain laptops"))]
-pub struct Args {
+pub struct DomainExplainArgs {
     /// The domain's name or id prefix.
     name: String,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub struct Args {
 }
 
 #[derive(Default, Serialize, JsonSchema)]
-struct Report<'a> {
+struct DomainExplainReport<'a> {
     name: &'a str,
     trust: &'static str,
     generation: u32,
@@ -56,9 +56,9 @@ struct Report<'a> {
     exposed: Vec<&'a str>,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: DomainExplainArgs, output: CommandOutput) -> Result<(), CliError> {
     let (domain, keyset, mut clients, root) = OperatorSession::with(&args.home, async |session| {
-        let domain = session.domain(&args.name).await?;
+        let domain = session.find_domain(&args.name).await?;
         let (_, keyset) = session.operator.keyset().await?;
         let clients = session.operator.clients().await?;
         Ok((domain, keyset, clients, session.operator.trust().newest_root()))
@@ -67,25 +67,27 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     clients.retain(|client| client.enrollment.domain == domain.id);
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
 
-    let escrow = domain.escrow(&root);
-    let mut report = Report {
+    let escrow = domain.escrow_key(&root);
+    let mut report = DomainExplainReport {
         name: &domain.name,
         trust: trust_name(domain.trust),
         generation: domain.generation,
         escrow: escrow.map(|key| key.to_string()),
         is_recovery_key: domain.verified_escrow(&root).is_some_and(|terms| terms.binding().is_some()),
         admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
-        ..Report::default()
+        ..DomainExplainReport::default()
     };
     for client in &clients {
         report.add_to_member_lists(client);
         report.add_to_escrow_lists(client, escrow);
     }
-    output.result_with_advice(&report, || [access(&report, &domain), advice(&report)].concat().join("\n\n"));
+    output.result_with_advice(&report, || {
+        [access_paragraphs(&report, &domain), advice_paragraphs(&report)].concat().join("\n\n")
+    });
     Ok(())
 }
 
-impl<'a> Report<'a> {
+impl<'a> DomainExplainReport<'a> {
     fn add_to_member_lists(&mut self, client: &'a ClientStatus) {
         let name = client.enrollment.name.as_str();
         let custody = client.custody().unwrap_or_default();
@@ -122,8 +124,8 @@ impl<'a> Report<'a> {
 }
 
 /// A paragraph for each party that has some access.
-fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
-    let name = text::safe(report.name);
+fn access_paragraphs(report: &DomainExplainReport<'_>, domain: &Domain) -> Vec<String> {
+    let name = text::escape_controls(report.name);
     let members = human::counted(report.members.len() as u64, "member");
     let trust = match domain.trust {
         Trust::Trusting => "They trust each other's claims about what is stored.",
@@ -140,10 +142,10 @@ fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
             Some(key) if report.is_recovery_key => format!(
                 "The holder of the recovery key {key} can read the backups of: {}. A backup disk or \
                  a storage credential is enough for that, and the audit log does not record it.",
-                listed(&report.in_escrow)
+                name_list(&report.in_escrow)
             ),
             Some(key) => {
-                format!("The holder of the escrow key {key} can read the backups of: {}.", listed(&report.in_escrow))
+                format!("The holder of the escrow key {key} can read the backups of: {}.", name_list(&report.in_escrow))
             }
             None => {
                 "The domain has no escrow key or recovery key. An earlier one still decrypts what was encrypted for it."
@@ -157,7 +159,7 @@ fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
         format!(
             "The admins ({}) and the root key have the domain's secrets. With a storage credential they can test \
              guesses as members can, but they cannot read files.",
-            text::safe(&report.admins.join(", "))
+            text::escape_controls(&report.admins.join(", "))
         ),
         "Orchestrators know who backed up when, how much, and which chunks machines have in common. The storage \
          provider sees sizes and times. Neither sees file names or contents, or can test a guess."
@@ -169,12 +171,12 @@ fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
 }
 
 /// A paragraph for each matter that needs attention.
-fn advice(report: &Report<'_>) -> Vec<String> {
+fn advice_paragraphs(report: &DomainExplainReport<'_>) -> Vec<String> {
     let mut advice = Vec::new();
     if !report.exposed.is_empty() {
         advice.push(format!(
             "These revoked clients know the newest secrets: {}. Run {} to protect new data from them.",
-            listed(&report.exposed),
+            name_list(&report.exposed),
             command!("nuthatch domain rotate {}", report.name)
         ));
     }
@@ -182,7 +184,7 @@ fn advice(report: &Report<'_>) -> Vec<String> {
         advice.push(format!(
             "These members lack the newest secrets: {}. Offline members receive them when they reconnect. If a \
              connected member still lacks them, run {}.",
-            listed(&report.behind),
+            name_list(&report.behind),
             command!("nuthatch domain deliver {}", report.name)
         ));
     }
@@ -190,8 +192,8 @@ fn advice(report: &Report<'_>) -> Vec<String> {
         advice.push(format!(
             "These machines still use an earlier {}, so keep that key: {}. A company machine changes with its next \
              backup. On a personal one, run {}.",
-            custody::noun(report.is_recovery_key),
-            listed(&report.in_earlier_escrow),
+            custody::key_noun(report.is_recovery_key),
+            name_list(&report.in_earlier_escrow),
             command!("nuthatch escrow consent")
         ));
     }
@@ -199,22 +201,22 @@ fn advice(report: &Report<'_>) -> Vec<String> {
         advice.push(format!(
             "The recovery key reads these machines only through the cluster, and not from a disk: {}. Upgrade nuthatch \
              on them, and make a backup.",
-            listed(&report.needs_cluster)
+            name_list(&report.needs_cluster)
         ));
     }
     if !report.no_kit.is_empty() {
         advice.push(format!(
             "These members have no recovery kit, recovery key or escrow, so their backups would be lost with the \
              machine: {}. Run {} on each.",
-            listed(&report.no_kit),
+            name_list(&report.no_kit),
             command!("nuthatch key export")
         ));
     }
     advice
 }
 
-fn listed(names: &[&str]) -> String {
-    let first_names = text::safe(&names[..names.len().min(NAMED_MAX)].join(", ")).into_owned();
+fn name_list(names: &[&str]) -> String {
+    let first_names = text::escape_controls(&names[..names.len().min(NAMED_MAX)].join(", ")).into_owned();
     match names.len() {
         0 => "no machine yet".into(),
         count if count > NAMED_MAX => format!("{first_names} and {} more", count - NAMED_MAX),

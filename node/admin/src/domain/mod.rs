@@ -6,12 +6,12 @@ mod rotate;
 use node_host::human;
 use node_session::{
     command,
-    error::{CliError, Exit},
-    lookup::{choose, choose::Preview, domain::domains},
+    error::{CliError, CommandExit},
+    lookup::{choose, choose::PreviewJson, domain::domains},
     options::{args::HomeArgs, value_parsers},
     session::OperatorSession,
     storage::storages,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     crypto::aead::Cipher,
@@ -24,26 +24,26 @@ use serde::Serialize;
 /// Manage domains: groups of machines that deduplicate together.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each variant's arguments carry its help")]
-pub enum Command {
-    Create(CreateArgs),
-    List(ListArgs),
-    Explain(explain::Args),
-    Remove(RemoveArgs),
-    Rotate(rotate::RotateArgs),
-    Deliver(rotate::DeliverArgs),
+pub enum DomainCommand {
+    Create(DomainCreateArgs),
+    List(DomainListArgs),
+    Explain(explain::DomainExplainArgs),
+    Remove(DomainRemoveArgs),
+    Rotate(rotate::DomainRotateArgs),
+    Deliver(rotate::DomainDeliverArgs),
 }
 
 /// Runs a `domain` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: DomainCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Create(args) => create(args, output).await?,
-        Command::List(args) => list(args, output).await?,
-        Command::Explain(args) => explain::run(args, output).await?,
-        Command::Remove(args) => remove(args, output).await?,
-        Command::Rotate(args) => rotate::rotate(args, output).await?,
-        Command::Deliver(args) => rotate::deliver(args, output).await?,
+        DomainCommand::Create(args) => create(args, output).await?,
+        DomainCommand::List(args) => list(args, output).await?,
+        DomainCommand::Explain(args) => explain::run(args, output).await?,
+        DomainCommand::Remove(args) => remove(args, output).await?,
+        DomainCommand::Rotate(args) => rotate::rotate(args, output).await?,
+        DomainCommand::Deliver(args) => rotate::deliver(args, output).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// Create a domain: a group of machines that deduplicate together.
@@ -57,11 +57,11 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
 /// Files are split into chunks of about 1 MiB (256 KiB to 4 MiB) and compressed with zstd at its fastest level, which
 /// keeps up with the disk and saves nearly as much as slower levels.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Created<'_>>("\
+#[command(after_long_help = json_help::with_keys::<DomainCreateReport<'_>>("\
 Examples:
   nuthatch domain create laptops --storage main
   nuthatch domain create customers --storage main --strangers"))]
-pub struct CreateArgs {
+pub struct DomainCreateArgs {
     /// The name of the domain.
     #[arg(value_parser = value_parsers::label)]
     name: String,
@@ -88,14 +88,14 @@ enum CipherArg {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Created<'a> {
+struct DomainCreateReport<'a> {
     name: &'a str,
     domain: String,
     storage: String,
     trust: &'static str,
 }
 
-async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
+async fn create(args: DomainCreateArgs, output: CommandOutput) -> Result<(), CliError> {
     let trust = if args.strangers { Trust::Untrusting } else { Trust::Trusting };
     let cipher = match args.cipher {
         CipherArg::Aes256Gcm => Cipher::Aes256Gcm,
@@ -108,7 +108,7 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     })
     .await?;
     output.result_with_advice(
-        Created { name: &domain.name, domain: domain.id.to_string(), storage, trust: trust_name(trust) },
+        DomainCreateReport { name: &domain.name, domain: domain.id.to_string(), storage, trust: trust_name(trust) },
         || {
             format!(
                 "Created the domain {:?}. Its secrets are encrypted for the admins and the root key.\nNext: {}",
@@ -122,21 +122,21 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
 
 /// List the domains.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+#[command(after_long_help = json_help::with_keys::<DomainListReport<'_>>("\
 Example:
   nuthatch domain list"))]
-pub struct ListArgs {
+pub struct DomainListArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listing<'a> {
-    domains: Vec<Listed<'a>>,
+struct DomainListReport<'a> {
+    domains: Vec<DomainJson<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listed<'a> {
+struct DomainJson<'a> {
     name: &'a str,
     domain: String,
     storage: String,
@@ -148,7 +148,7 @@ struct Listed<'a> {
     generation: u32,
 }
 
-async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+async fn list(args: DomainListArgs, output: CommandOutput) -> Result<(), CliError> {
     let (domains, storages) =
         OperatorSession::with(&args.home, async |session| Ok((domains(session).await?, storages(session).await?)))
             .await?;
@@ -156,7 +156,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         let storage = storages.iter().find(|storage| storage.repository == *repository);
         storage.map_or_else(|| repository.short(), |storage| storage.name.clone())
     };
-    let listed = domains.iter().map(|domain| Listed {
+    let listed = domains.iter().map(|domain| DomainJson {
         name: &domain.name,
         domain: domain.id.to_string(),
         storage: storage(&domain.repository),
@@ -167,7 +167,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         codec: codec_name(domain.codec),
         generation: domain.generation,
     });
-    output.result_with_advice(Listing { domains: listed.collect() }, || {
+    output.result_with_advice(DomainListReport { domains: listed.collect() }, || {
         if domains.is_empty() {
             return format!("There are no domains yet. Create one with {}.", command!("nuthatch domain create NAME"));
         }
@@ -184,7 +184,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         }));
         human::columns(&rows, &[])
     });
-    for warning in &control::cluster_health::shared_domain_names(&domains) {
+    for warning in &control::cluster_health::duplicate_domain_warnings(&domains) {
         output.note(warning);
     }
     Ok(())
@@ -195,10 +195,10 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
 /// This is refused while the domain has a snapshot that is not forgotten, a member that is not revoked, or a policy.
 /// Pruning frees its data as usual. Without --yes this only shows a preview.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Removed<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<DomainRemoveReport<'_>>>("\
 Example:
   nuthatch domain remove laptops --yes"))]
-pub struct RemoveArgs {
+pub struct DomainRemoveArgs {
     /// The domain's name or id prefix.
     name: String,
     /// Make the change instead of showing a preview.
@@ -209,20 +209,20 @@ pub struct RemoveArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Removed<'a> {
+struct DomainRemoveReport<'a> {
     acted: bool,
     name: &'a str,
     domain: String,
 }
 
-async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
+async fn remove(args: DomainRemoveArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
-        let domain = session.domain(&args.name).await?;
+        let domain = session.find_domain(&args.name).await?;
         session.operator.check_domain_unused(&domain).await?;
         let name = domain.name.clone();
-        let report = Removed { acted: true, name: &name, domain: domain.id.to_string() };
+        let report = DomainRemoveReport { acted: true, name: &name, domain: domain.id.to_string() };
         let would = [format!("remove the domain {name:?}, and revoke its unused tokens")];
-        if choose::decided(output, args.yes, &would, &report) {
+        if choose::proceed_or_preview(output, args.yes, &would, &report) {
             session.operator.remove_domain(domain).await?;
             output.result_with_advice(report, || {
                 format!("Removed the domain {name:?}. {} frees its data.", command!("nuthatch storage prune"))

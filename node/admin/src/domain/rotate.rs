@@ -4,10 +4,10 @@ use node_host::{human, text};
 use node_session::{
     create::tokens,
     error::CliError,
-    lookup::{choose, choose::Preview},
+    lookup::{choose, choose::PreviewJson},
     options::args::HomeArgs,
-    session::{OperatorSession, again},
-    terminal::{json_help, output::Output},
+    session::{OperatorSession, resumable_error},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,10 +20,10 @@ use serde::Serialize;
 ///
 /// Without --yes this only shows a preview.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Rotated<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<DomainRotateReport<'_>>>("\
 Example:
   nuthatch domain rotate laptops --yes"))]
-pub struct RotateArgs {
+pub struct DomainRotateArgs {
     /// The domain's name or id prefix.
     name: String,
     /// Make the change instead of showing a preview.
@@ -34,7 +34,7 @@ pub struct RotateArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Rotation<'a> {
+struct DomainRotationPlan<'a> {
     name: &'a str,
     generation: u32,
     members: usize,
@@ -42,27 +42,31 @@ struct Rotation<'a> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Rotated<'a> {
+struct DomainRotateReport<'a> {
     acted: bool,
     #[serde(flatten)]
-    rotation: Rotation<'a>,
+    rotation: DomainRotationPlan<'a>,
     left_out: &'a [String],
 }
 
-pub(super) async fn rotate(args: RotateArgs, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| rotate_in(session, &args, output).await).await
+pub(super) async fn rotate(args: DomainRotateArgs, output: CommandOutput) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| rotate_secrets(session, &args, output).await).await
 }
 
-async fn rotate_in(session: &OperatorSession, args: &RotateArgs, output: Output) -> Result<(), CliError> {
+async fn rotate_secrets(
+    session: &OperatorSession,
+    args: &DomainRotateArgs,
+    output: CommandOutput,
+) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
-    let domain = session.domain(&args.name).await?;
+    let domain = session.find_domain(&args.name).await?;
     let now = session.env().clock.now();
-    let name = text::safe(&domain.name);
-    let members = session.members(&domain).await?;
+    let name = text::escape_controls(&domain.name);
+    let members = session.domain_members(&domain).await?;
     let older_members = members.iter().filter(|member| member.custody().is_none()).count();
     let members = members.len();
     let mut usable_tokens = session.operator.tokens().await?;
-    usable_tokens.retain(|token| token.domain == domain.id && tokens::left(token, now) > 0);
+    usable_tokens.retain(|token| token.domain == domain.id && tokens::uses_left(token, now) > 0);
     let count_members = |members: usize| human::counted(members as u64, "member");
     let mut would = vec![
         format!(
@@ -80,28 +84,31 @@ async fn rotate_in(session: &OperatorSession, args: &RotateArgs, output: Output)
     would.extend(
         usable_tokens
             .iter()
-            .map(|token| format!("revoke the token {}, which has the old secrets", tokens::called(token))),
+            .map(|token| format!("revoke the token {}, which has the old secrets", tokens::name_with_id(token))),
     );
     let tokens_ended = usable_tokens.iter().map(|token| token.token.to_string()).collect();
-    let plan = Rotation { name: &domain.name, generation: domain.generation, members, tokens_ended };
-    if !choose::decided(output, args.yes, &would, &plan) {
+    let plan = DomainRotationPlan { name: &domain.name, generation: domain.generation, members, tokens_ended };
+    if !choose::proceed_or_preview(output, args.yes, &would, &plan) {
         return Ok(());
     }
-    session.secrets(&domain).await?;
+    session.domain_secrets(&domain).await?;
     // Revoke the tokens first, so that every machine that enrolls until then receives the new secrets.
     for token in &usable_tokens {
         session.operator.revoke_token(token.token, "its domain has new secrets").await?;
     }
-    let delivered = session.operator.rotate(&domain.id).await.map_err(again)?;
-    let rotation = Rotation { generation: delivered.generation, members: delivered.members, ..plan };
-    output.result(Rotated { acted: true, rotation, left_out: &delivered.left_out }, || {
+    let delivered = session.operator.rotate_domain(&domain.id).await.map_err(resumable_error)?;
+    let rotation = DomainRotationPlan { generation: delivered.generation, members: delivered.member_count, ..plan };
+    output.result(DomainRotateReport { acted: true, rotation, left_out: &delivered.revoked_members }, || {
         format!(
             "{name} has new secrets. {} will receive them on the next connection.",
-            count_members(delivered.members)
+            count_members(delivered.member_count)
         )
     });
-    if !delivered.left_out.is_empty() {
-        output.note(&format!("These members were left out: {}.", text::safe(&delivered.left_out.join(", "))));
+    if !delivered.revoked_members.is_empty() {
+        output.note(&format!(
+            "These members were left out: {}.",
+            text::escape_controls(&delivered.revoked_members.join(", "))
+        ));
     }
     Ok(())
 }
@@ -111,10 +118,10 @@ async fn rotate_in(session: &OperatorSession, args: &RotateArgs, output: Output)
 /// You need this only if a machine enrolled or got new keys while the domain was being rotated. Until it receives the
 /// newest secrets, it backs up with older ones and prints a warning.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Delivery<'_>>("\
+#[command(after_long_help = json_help::with_keys::<DomainDeliverReport<'_>>("\
 Example:
   nuthatch domain deliver laptops"))]
-pub struct DeliverArgs {
+pub struct DomainDeliverArgs {
     /// The domain's name or id prefix.
     name: String,
     #[command(flatten)]
@@ -122,23 +129,23 @@ pub struct DeliverArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Delivery<'a> {
+struct DomainDeliverReport<'a> {
     name: &'a str,
     generation: u32,
     members: usize,
 }
 
-pub(super) async fn deliver(args: DeliverArgs, output: Output) -> Result<(), CliError> {
+pub(super) async fn deliver(args: DomainDeliverArgs, output: CommandOutput) -> Result<(), CliError> {
     let delivered = OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
-        let domain = session.domain(&args.name).await?;
-        session.secrets(&domain).await?;
-        session.operator.deliver(&domain.id).await.map_err(again)
+        let domain = session.find_domain(&args.name).await?;
+        session.domain_secrets(&domain).await?;
+        session.operator.deliver_secrets(&domain.id).await.map_err(resumable_error)
     })
     .await?;
     let generation = delivered.generation;
-    let members = delivered.members;
-    output.result(Delivery { name: &args.name, generation, members }, || match members {
+    let members = delivered.member_count;
+    output.result(DomainDeliverReport { name: &args.name, generation, members }, || match members {
         0 => format!("All members have the secrets of generation {generation}."),
         count => format!(
             "{} will receive the secrets of generation {generation} on the next connection.",

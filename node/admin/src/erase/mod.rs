@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 use actors_operator::UncopiedRewrite;
 use control::retention::is_expired;
 use node_host::human;
-use node_session::{command, error::CliError, session::OperatorSession, terminal::output::Output};
+use node_session::{command, error::CliError, session::OperatorSession, terminal::output::CommandOutput};
 use protocol::{
     ids::SnapshotId,
     limits,
@@ -24,11 +24,11 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-pub use self::originals::{ForgottenOriginals, Originals};
+pub use self::originals::{ForgottenOriginals, RewriteOriginals};
 use self::originals::{is_listed, is_pinned};
 use crate::{
     client::comparisons::await_review,
-    storage::erase::{Pruned, StorageEraser},
+    storage::erase::{PruneCoverage, StorageEraser},
 };
 
 /// The time for which the command waits until the leader has checked the replacements.
@@ -60,7 +60,7 @@ pub struct ErasureOptions {
 
 /// A location that may still have the data.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
-pub struct Remainder {
+pub struct UnerasedLocation {
     /// The name of the location.
     pub location: String,
     /// The cause and the next step, in sentences.
@@ -69,7 +69,7 @@ pub struct Remainder {
     pub until_ms: Option<u64>,
 }
 
-impl Remainder {
+impl UnerasedLocation {
     pub(crate) fn new(location: &Location, reason: impl Into<String>) -> Self {
         Self { location: location.storage.name.clone(), reason: reason.into(), until_ms: None }
     }
@@ -82,27 +82,27 @@ impl Remainder {
 }
 
 /// An erasure that has passed its checks.
-pub struct Erasure<'a> {
+pub struct ErasurePlan<'a> {
     session: &'a OperatorSession,
     client: &'a ClientStatus,
-    originals: &'a Originals,
+    originals: &'a RewriteOriginals,
     options: &'a ErasureOptions,
     storage: Storage,
     review: SnapshotReview,
-    output: Output,
+    output: CommandOutput,
 }
 
-impl<'a> Erasure<'a> {
+impl<'a> ErasurePlan<'a> {
     /// Checks the request. Nothing is changed.
     pub async fn plan(
         session: &'a OperatorSession,
         client: &'a ClientStatus,
-        originals: &'a Originals,
+        originals: &'a RewriteOriginals,
         options: &'a ErasureOptions,
-        output: Output,
+        output: CommandOutput,
     ) -> Result<Self, CliError> {
         let review = await_review(session, originals.client).await?;
-        let steps = originals.open_steps(&review)?;
+        let steps = originals.remaining_steps(&review)?;
         if let Some(pinned) = steps.unreplaced.iter().find(|original| is_pinned(original)) {
             let id = pinned.record.id.short();
             let unpin = command!("nuthatch snapshot unpin --client {} {}", originals.client.short(), id);
@@ -110,7 +110,7 @@ impl<'a> Erasure<'a> {
                 .hint(format!("To give it up, remove the pin first: {}", unpin.line())));
         }
 
-        let reviewed_originals = among(&review, originals);
+        let reviewed_originals = originals_in(&review, originals);
         let Some(repository) = reviewed_originals.first().map(|original| original.record.repository) else {
             return Err(CliError::usage("no snapshot is named"));
         };
@@ -119,7 +119,7 @@ impl<'a> Erasure<'a> {
                 .hint("Run this command once for the snapshots of each storage."));
         }
         let storage = session.operator.storage(repository).await?;
-        if storage.has(StorageFlag::Archive) {
+        if storage.has_flag(StorageFlag::Archive) {
             return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so nothing can be erased"));
         }
         let copies = storage.copies();
@@ -137,9 +137,9 @@ impl<'a> Erasure<'a> {
     }
 
     /// The steps that are left, as the lines of a preview.
-    pub fn describe(&self) -> Result<Vec<String>, CliError> {
+    pub fn describe_steps(&self) -> Result<Vec<String>, CliError> {
         let name = &self.client.enrollment.name;
-        let steps = self.originals.open_steps(&self.review)?;
+        let steps = self.originals.remaining_steps(&self.review)?;
         let mut would = Vec::new();
         if !steps.pairs.is_empty() {
             let count = human::counted(steps.pairs.len() as u64, "snapshot");
@@ -148,7 +148,7 @@ impl<'a> Erasure<'a> {
         let (listed, expired): (Vec<&ReviewedSnapshot>, Vec<&ReviewedSnapshot>) =
             steps.unreplaced.iter().partition(|original| is_listed(original));
         if !listed.is_empty() {
-            would.push(format!("forget {} without a replacement", dated(&listed)));
+            would.push(format!("forget {} without a replacement", describe_snapshots(&listed)));
         }
         if !expired.is_empty() {
             would.push(format!(
@@ -157,9 +157,10 @@ impl<'a> Erasure<'a> {
             ));
         }
         let copies = self.storage.copies();
-        let (skipped, included): (Vec<&Location>, Vec<&Location>) = copies.iter().partition(|copy| self.skips(copy));
+        let (skipped, included): (Vec<&Location>, Vec<&Location>) =
+            copies.iter().partition(|copy| self.skips_copy(copy));
         if !included.is_empty() {
-            would.push(format!("bring {} up to date", quoted(&included)));
+            would.push(format!("bring {} up to date", quoted_names(&included)));
         }
 
         let grace_ends = self.grace_ends(&self.review);
@@ -175,13 +176,16 @@ impl<'a> Erasure<'a> {
         }
         let primary = self.storage.primary();
         let locations: Vec<&Location> = std::iter::once(&primary).chain(included).collect();
-        would.push(format!("delete the originals' data from {} for good, which cannot be undone", quoted(&locations)));
+        would.push(format!(
+            "delete the originals' data from {} for good, which cannot be undone",
+            quoted_names(&locations)
+        ));
         would.push(
             "make all earlier prunes final there, for every machine, and give up the uploads of interrupted backups"
                 .into(),
         );
         if !skipped.is_empty() {
-            would.push(format!("leave the data in {}, even if it lacks the replacements", quoted(&skipped)));
+            would.push(format!("leave the data in {}, even if it lacks the replacements", quoted_names(&skipped)));
         }
         Ok(would)
     }
@@ -189,11 +193,11 @@ impl<'a> Erasure<'a> {
     /// Takes the steps, as far as they can be taken now. Returns the locations that may still have the data.
     /// `home` is the operator's directory.
     #[env::boxed]
-    pub async fn run(&self, home: PathBuf) -> Result<Vec<Remainder>, CliError> {
+    pub async fn run(&self, home: PathBuf) -> Result<Vec<UnerasedLocation>, CliError> {
         let session = self.session;
         let eraser = StorageEraser::new(session, &self.storage, self.options, home, self.output).await?;
         self.await_attestation().await?;
-        if let Some(acceptance) = self.originals.forget(session).await?.acceptance {
+        if let Some(acceptance) = self.originals.forget(session).await?.accept_command {
             self.output.note(&format!("Note: The replacements do not expire before you have run {acceptance}."));
         }
 
@@ -206,11 +210,11 @@ impl<'a> Erasure<'a> {
                 "The originals can be undeleted until {}. Run this command again after that, or add --now.",
                 human::time(until)
             );
-            return Ok(self.everywhere(lagging_copies, &reason, Some(until)));
+            return Ok(self.unerased_everywhere(lagging_copies, &reason, Some(until)));
         }
         // No original may be purged while a copy that has it lacks its replacement.
         if !lagging_copies.is_empty() {
-            return Ok(self.everywhere(
+            return Ok(self.unerased_everywhere(
                 lagging_copies,
                 "The originals stay until every copy has the replacements.",
                 None,
@@ -219,26 +223,29 @@ impl<'a> Erasure<'a> {
 
         let measured = eraser.measure().await?;
         if self.options.now {
-            self.originals.change(session, DispositionAction::ForgetNow, &self.unpurged(&review)).await?;
+            self.originals
+                .change_dispositions(session, DispositionAction::ForgetNow, &self.unpurged_originals(&review))
+                .await?;
         }
-        let skipped_copies: Vec<Location> = self.storage.copies().into_iter().filter(|copy| self.skips(copy)).collect();
+        let skipped_copies: Vec<Location> =
+            self.storage.copies().into_iter().filter(|copy| self.skips_copy(copy)).collect();
         let pruned = eraser.prune(measured, &self.client.enrollment, &skipped_copies).await?;
         review = self.review_again().await?;
-        if let Some(id) = self.unpurged(&review).first() {
+        if let Some(id) = self.unpurged_originals(&review).first() {
             let reason =
                 format!("The prune has not purged snapshot {} yet. Run this command again with --now.", id.short());
-            return Ok(self.everywhere(Vec::new(), &reason, None));
+            return Ok(self.unerased_everywhere(Vec::new(), &reason, None));
         }
-        if let Pruned::Partly(reason) = pruned {
-            return Ok(self.everywhere(Vec::new(), reason, None));
+        if let PruneCoverage::Partly(reason) = pruned {
+            return Ok(self.unerased_everywhere(Vec::new(), reason, None));
         }
 
-        let marks = among(&review, self.originals).into_iter().filter_map(forgotten);
+        let marks = originals_in(&review, self.originals).into_iter().filter_map(forgotten_mark);
         let purged_at = marks.map(|mark| mark.at).max();
         eraser.erase_pruned(pruned, purged_at.unwrap_or_default(), &skipped_copies).await
     }
 
-    fn skips(&self, copy: &Location) -> bool {
+    fn skips_copy(&self, copy: &Location) -> bool {
         self.options.without_copy.contains(&copy.storage.name)
     }
 
@@ -246,9 +253,9 @@ impl<'a> Erasure<'a> {
         Ok(self.session.operator.review_snapshots(self.originals.client, None).await?)
     }
 
-    fn unpurged(&self, review: &SnapshotReview) -> Vec<SnapshotId> {
-        let mut originals = among(review, self.originals);
-        originals.retain(|original| forgotten(original).is_none_or(|forgotten| forgotten.purged.is_none()));
+    fn unpurged_originals(&self, review: &SnapshotReview) -> Vec<SnapshotId> {
+        let mut originals = originals_in(review, self.originals);
+        originals.retain(|original| forgotten_mark(original).is_none_or(|forgotten| forgotten.purged.is_none()));
         originals.into_iter().map(|original| original.record.id).collect()
     }
 
@@ -256,17 +263,17 @@ impl<'a> Erasure<'a> {
     /// person has forgotten yet.
     fn grace_ends(&self, review: &SnapshotReview) -> Option<UnixMillis> {
         let now = self.session.env().clock.now();
-        let end_of = |original: &ReviewedSnapshot| match forgotten(original) {
+        let end_of = |original: &ReviewedSnapshot| match forgotten_mark(original) {
             Some(forgotten) if forgotten.purged.is_some() || forgotten.by == ForgottenBy::AdminNow => None,
             Some(forgotten) if !is_expired(&forgotten) => Some(forgotten.grace_ends()),
             _ => Some(now.plus_secs(limits::GRACE_SECS)),
         };
-        among(review, self.originals).into_iter().filter_map(end_of).max().filter(|end| *end > now)
+        originals_in(review, self.originals).into_iter().filter_map(end_of).max().filter(|end| *end > now)
     }
 
     /// Waits until the leader has found all data of the listed replacements whose originals are not purged.
     async fn await_attestation(&self) -> Result<(), CliError> {
-        let unpurged: BTreeSet<SnapshotId> = self.unpurged(&self.review).into_iter().collect();
+        let unpurged: BTreeSet<SnapshotId> = self.unpurged_originals(&self.review).into_iter().collect();
         let open_pairs = self.originals.pairs.iter().filter(|(original, _)| unpurged.contains(original));
         let replacements: BTreeSet<SnapshotId> = open_pairs.map(|(_, replacement)| *replacement).collect();
         let snapshots = self.review.snapshots.items.iter();
@@ -306,17 +313,17 @@ impl<'a> Erasure<'a> {
         &self,
         eraser: &StorageEraser<'_>,
         review: &SnapshotReview,
-    ) -> Result<Vec<Remainder>, CliError> {
+    ) -> Result<Vec<UnerasedLocation>, CliError> {
         let repository = self.storage.repository;
         let original_ids = self.originals.ids();
         let mut lagging = Vec::new();
-        for copy in self.storage.copies().iter().filter(|copy| !self.skips(copy)) {
+        for copy in self.storage.copies().iter().filter(|copy| !self.skips_copy(copy)) {
             let state = self.session.operator.location_state(repository, copy.slot).await?;
             let uncopied = UncopiedRewrite::find(review, repository, &state);
             let lacks_replacement = uncopied.iter().any(|rewrite| original_ids.contains(&rewrite.original.id));
             if lacks_replacement && let Err(error) = eraser.update_copy(copy).await {
-                let mut remainder = Remainder::after_failure(copy, &error);
-                let quoted_name = node_host::text::word(&copy.storage.name);
+                let mut remainder = UnerasedLocation::after_failure(copy, &error);
+                let quoted_name = node_host::text::shell_word(&copy.storage.name);
                 remainder.reason += &format!(" To go on without it, add --without-copy {quoted_name}.");
                 lagging.push(remainder);
             }
@@ -325,32 +332,36 @@ impl<'a> Erasure<'a> {
     }
 
     /// One remainder for each location: its own if it has one, and otherwise one with this reason.
-    fn everywhere(&self, own_remainders: Vec<Remainder>, reason: &str, until: Option<UnixMillis>) -> Vec<Remainder> {
+    fn unerased_everywhere(
+        &self,
+        own_remainders: Vec<UnerasedLocation>,
+        reason: &str,
+        until: Option<UnixMillis>,
+    ) -> Vec<UnerasedLocation> {
         let until_ms = until.map(|until| until.0);
         let mut locations = self.storage.locations();
         locations.retain(|location| own_remainders.iter().all(|remainder| remainder.location != location.storage.name));
-        let other_remainders = locations.iter().map(|location| Remainder::new(location, reason));
-        other_remainders.chain(own_remainders).map(|remainder| Remainder { until_ms, ..remainder }).collect()
+        let other_remainders = locations.iter().map(|location| UnerasedLocation::new(location, reason));
+        other_remainders.chain(own_remainders).map(|remainder| UnerasedLocation { until_ms, ..remainder }).collect()
     }
 }
 
-/// The originals in a review.
-fn among<'r>(review: &'r SnapshotReview, originals: &Originals) -> Vec<&'r ReviewedSnapshot> {
+fn originals_in<'r>(review: &'r SnapshotReview, originals: &RewriteOriginals) -> Vec<&'r ReviewedSnapshot> {
     let ids = originals.ids();
     review.snapshots.items.iter().filter(|snapshot| ids.contains(&snapshot.record.id)).collect()
 }
 
-fn forgotten(snapshot: &ReviewedSnapshot) -> Option<Forgotten> {
+fn forgotten_mark(snapshot: &ReviewedSnapshot) -> Option<Forgotten> {
     snapshot.disposition?.forgotten().copied()
 }
 
-fn quoted(locations: &[&Location]) -> String {
+fn quoted_names(locations: &[&Location]) -> String {
     let names: Vec<String> = locations.iter().map(|location| format!("{:?}", location.storage.name)).collect();
     names.join(", ")
 }
 
 /// Counts snapshots, and names the newest with their times.
-fn dated(snapshots: &[&ReviewedSnapshot]) -> String {
+fn describe_snapshots(snapshots: &[&ReviewedSnapshot]) -> String {
     let mut records: Vec<&SnapshotRecord> = snapshots.iter().map(|snapshot| &snapshot.record).collect();
     records.sort_by_key(|record| (!record.commit.complete, std::cmp::Reverse(record.taken_at())));
     let name = |record: &&SnapshotRecord| {
@@ -365,7 +376,7 @@ fn dated(snapshots: &[&ReviewedSnapshot]) -> String {
 }
 
 /// The warning of a rebuild or a promotion that lists the originals of rewritten snapshots.
-pub(crate) fn erased_files_are_back(originals: &[SnapshotRecord]) -> String {
+pub(crate) fn erased_files_warning(originals: &[SnapshotRecord]) -> String {
     let clients: BTreeSet<String> = originals.iter().map(|original| original.client.short()).collect();
     let machines = if clients.len() == 1 { "machine" } else { "machines" };
     format!(

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::retention::{Reason, is_expired, is_judged};
-use node_session::{advice::Command, command, error::CliError, session::OperatorSession};
+use control::retention::{KeepReason, is_expired, is_judged};
+use node_session::{advice::AdvisedCommand, command, error::CliError, session::OperatorSession};
 use protocol::{
     failure::Code,
     ids::{ClientId, LeaseId, SnapshotId},
@@ -20,7 +20,7 @@ use crate::client::{comparisons::await_review, holds::is_held};
 
 /// The snapshots of one client that have the files which a rewrite removes.
 #[derive(Debug, Clone)]
-pub struct Originals {
+pub struct RewriteOriginals {
     /// The client.
     pub client: ClientId,
     /// The originals that have replacements, with those.
@@ -33,15 +33,15 @@ pub struct Originals {
 #[derive(Default)]
 pub struct ForgottenOriginals {
     /// The number of listed snapshots that were forgotten.
-    pub count: u64,
+    pub listed: u64,
     /// The number of expired snapshots that were forgotten with them.
     pub expired: u64,
     /// The command with which an admin must still accept the replacements for retention.
-    pub acceptance: Option<Command>,
+    pub accept_command: Option<AdvisedCommand>,
 }
 
 /// The part of the work that a review shows to be left.
-pub(super) struct OpenSteps<'a> {
+pub(super) struct RemainingErasure<'a> {
     /// The pairs without a link that is in force.
     pub pairs: Vec<(&'a ReviewedSnapshot, &'a ReviewedSnapshot)>,
     /// The originals without a replacement that no person has forgotten yet.
@@ -57,18 +57,18 @@ pub(super) fn is_pinned(snapshot: &ReviewedSnapshot) -> bool {
     snapshot.disposition == Some(Disposition::Pinned)
 }
 
-fn ids<'a>(snapshots: impl Iterator<Item = &'a ReviewedSnapshot>) -> Vec<SnapshotId> {
+fn snapshot_ids<'a>(snapshots: impl Iterator<Item = &'a ReviewedSnapshot>) -> Vec<SnapshotId> {
     snapshots.map(|snapshot| snapshot.record.id).collect()
 }
 
-impl Originals {
+impl RewriteOriginals {
     /// The ids of all originals.
     pub fn ids(&self) -> BTreeSet<SnapshotId> {
         self.pairs.iter().map(|(original, _)| *original).chain(self.unreplaced.iter().copied()).collect()
     }
 
     /// The command that previews their erasure.
-    pub fn erase_command(&self) -> Command {
+    pub fn erase_command(&self) -> AdvisedCommand {
         let pairs =
             self.pairs.iter().map(|(original, replacement)| format!("{}={}", original.short(), replacement.short()));
         let unreplaced = self.unreplaced.iter().map(|original| original.short());
@@ -80,24 +80,25 @@ impl Originals {
     pub async fn forget(&self, session: &OperatorSession) -> Result<ForgottenOriginals, CliError> {
         // The originals are measured first, because their trees still show what each backup has lost.
         let review = await_review(session, self.client).await?;
-        let steps = self.open_steps(&review)?;
+        let steps = self.remaining_steps(&review)?;
         let originals = || steps.pairs.iter().map(|(original, _)| *original).chain(steps.unreplaced.iter().copied());
         let listed = originals().filter(|original| is_listed(original));
         let expired = originals().filter(|original| !is_listed(original) && is_judged(original.disposition));
         let mut result =
-            ForgottenOriginals { count: listed.count() as u64, expired: expired.count() as u64, acceptance: None };
+            ForgottenOriginals { listed: listed.count() as u64, expired: expired.count() as u64, accept_command: None };
 
-        if !steps.pairs.is_empty() && !self.link(session, &review, &steps).await? {
+        if !steps.pairs.is_empty() && !self.link_replacements(session, &review, &steps).await? {
             self.forget_as_imports(session, &review, &steps, &mut result).await?;
         }
-        let pinned = ids(steps.unreplaced.iter().copied().filter(|original| is_pinned(original)));
-        self.change(session, DispositionAction::Unpin, &pinned).await?;
-        self.change(session, DispositionAction::Forget, &ids(steps.unreplaced.iter().copied())).await?;
+        let pinned = snapshot_ids(steps.unreplaced.iter().copied().filter(|original| is_pinned(original)));
+        self.change_dispositions(session, DispositionAction::Unpin, &pinned).await?;
+        self.change_dispositions(session, DispositionAction::Forget, &snapshot_ids(steps.unreplaced.iter().copied()))
+            .await?;
         Ok(result)
     }
 
     /// Finds what is left to do. Fails if an original must not be forgotten now.
-    pub(super) fn open_steps<'a>(&self, review: &'a SnapshotReview) -> Result<OpenSteps<'a>, CliError> {
+    pub(super) fn remaining_steps<'a>(&self, review: &'a SnapshotReview) -> Result<RemainingErasure<'a>, CliError> {
         let by_id: BTreeMap<SnapshotId, &ReviewedSnapshot> =
             review.snapshots.items.iter().map(|snapshot| (snapshot.record.id, snapshot)).collect();
         let find = |id: &SnapshotId| {
@@ -105,7 +106,7 @@ impl Originals {
             reviewed.ok_or_else(|| CliError::not_found(format!("this client has no snapshot {}", id.short())))
         };
 
-        let mut steps = OpenSteps { pairs: Vec::new(), unreplaced: Vec::new() };
+        let mut steps = RemainingErasure { pairs: Vec::new(), unreplaced: Vec::new() };
         for (original, replacement) in &self.pairs {
             let original = find(original)?;
             let replacement = find(replacement)?;
@@ -134,11 +135,11 @@ impl Originals {
     }
 
     /// Signs the links. Returns false if this cluster or this person cannot.
-    async fn link(
+    async fn link_replacements(
         &self,
         session: &OperatorSession,
         review: &SnapshotReview,
-        steps: &OpenSteps<'_>,
+        steps: &RemainingErasure<'_>,
     ) -> Result<bool, CliError> {
         if !session.operator.supports_replacements().await? {
             return Ok(false);
@@ -157,12 +158,22 @@ impl Originals {
         &self,
         session: &OperatorSession,
         review: &SnapshotReview,
-        steps: &OpenSteps<'_>,
+        steps: &RemainingErasure<'_>,
         result: &mut ForgottenOriginals,
     ) -> Result<(), CliError> {
         let pinned_pairs = || steps.pairs.iter().filter(|(original, _)| is_pinned(original));
-        self.change(session, DispositionAction::Pin, &ids(pinned_pairs().map(|(_, replacement)| *replacement))).await?;
-        self.change(session, DispositionAction::Unpin, &ids(pinned_pairs().map(|(original, _)| *original))).await?;
+        self.change_dispositions(
+            session,
+            DispositionAction::Pin,
+            &snapshot_ids(pinned_pairs().map(|(_, replacement)| *replacement)),
+        )
+        .await?;
+        self.change_dispositions(
+            session,
+            DispositionAction::Unpin,
+            &snapshot_ids(pinned_pairs().map(|(original, _)| *original)),
+        )
+        .await?;
 
         // Retention would bring the expired snapshots of these series back once the originals are gone.
         let series = |record: &SnapshotRecord| (record.repository, record.commit.series);
@@ -177,15 +188,15 @@ impl Originals {
                 && rewritten_series.contains(&series(&snapshot.record))
                 && !original_ids.contains(&snapshot.record.id)
         };
-        let mut to_forget = ids(review.snapshots.items.iter().filter(would_return));
+        let mut to_forget = snapshot_ids(review.snapshots.items.iter().filter(would_return));
         result.expired += to_forget.len() as u64;
         to_forget.extend(steps.pairs.iter().map(|(original, _)| original.record.id));
-        self.change(session, DispositionAction::Forget, &to_forget).await?;
+        self.change_dispositions(session, DispositionAction::Forget, &to_forget).await?;
 
-        let needs_preview = match acceptance(review, steps) {
-            Acceptance::Unneeded => false,
-            Acceptance::NeedsPreview => true,
-            Acceptance::Through(lease) => match session.operator.accept_imports(self.client, lease).await {
+        let needs_preview = match decide_acceptance(review, steps) {
+            ImportAcceptance::Unneeded => false,
+            ImportAcceptance::NeedsPreview => true,
+            ImportAcceptance::Through(lease) => match session.operator.accept_imports(self.client, lease).await {
                 Ok(()) => false,
                 // A machine's owner may forget its snapshots, and may not change its retention.
                 Err(failure) if failure.code == Code::Denied => true,
@@ -193,13 +204,14 @@ impl Originals {
             },
         };
         if needs_preview {
-            result.acceptance = Some(command!("nuthatch snapshot retention {} --accept-imports", self.client.short()));
+            result.accept_command =
+                Some(command!("nuthatch snapshot retention {} --accept-imports", self.client.short()));
         }
         Ok(())
     }
 
     /// Signs a statement about these snapshots, unless there are none.
-    pub(super) async fn change(
+    pub(super) async fn change_dispositions(
         &self,
         session: &OperatorSession,
         action: DispositionAction,
@@ -239,12 +251,12 @@ fn require_unused(original: &ReviewedSnapshot) -> Result<(), CliError> {
         return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten"))
             .hint(format!("If the later backups are right, run {release}, and then this command again.")));
     }
-    if Reason::Shared.keeps(original) {
+    if KeepReason::Shared.keeps(original) {
         let end = command!("nuthatch share end");
         return Err(CliError::invalid(format!("snapshot {id} is shared, so no snapshot was forgotten"))
             .hint(format!("End the share on its machine with {end}, and run this command again.")));
     }
-    if Reason::Recovering.keeps(original) {
+    if KeepReason::Recovering.keeps(original) {
         return Err(CliError::invalid(format!(
             "an unfinished recovery reads snapshot {id}, so no snapshot was forgotten"
         ))
@@ -253,7 +265,7 @@ fn require_unused(original: &ReviewedSnapshot) -> Result<(), CliError> {
     Ok(())
 }
 
-enum Acceptance {
+enum ImportAcceptance {
     Unneeded,
     Through(LeaseId),
     /// It would cover earlier imports that nobody has checked, or let a replacement expire whose original would stay.
@@ -262,9 +274,9 @@ enum Acceptance {
 
 /// Decides whether retention can apply to replacements without links, and without an admin's preview. An acceptance covers
 /// all imports up to a lease, so no unrelated import may lie before the last replacement.
-fn acceptance(review: &SnapshotReview, steps: &OpenSteps<'_>) -> Acceptance {
+fn decide_acceptance(review: &SnapshotReview, steps: &RemainingErasure<'_>) -> ImportAcceptance {
     // These reasons come from measurements, which imports do not get.
-    let measured_reasons = [Reason::AtRisk, Reason::BeforeExclusion, Reason::HasMissingSource];
+    let measured_reasons = [KeepReason::AtRisk, KeepReason::BeforeExclusion, KeepReason::HasMissingSource];
     let loses_protection =
         steps.pairs.iter().any(|(original, _)| measured_reasons.iter().any(|reason| reason.keeps(original)));
 
@@ -273,14 +285,16 @@ fn acceptance(review: &SnapshotReview, steps: &OpenSteps<'_>) -> Acceptance {
         .snapshots
         .items
         .iter()
-        .filter(|snapshot| Reason::Imported.keeps(snapshot))
+        .filter(|snapshot| KeepReason::Imported.keeps(snapshot))
         .map(|snapshot| &snapshot.record);
     let (waiting_replacements, other_imports): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
         unaccepted_imports.partition(|record| replacements.contains(&record.id));
     match waiting_replacements.iter().map(|record| record.commit.lease).max() {
-        None => Acceptance::Unneeded,
-        Some(_) if loses_protection => Acceptance::NeedsPreview,
-        Some(through) if other_imports.iter().any(|other| other.commit.lease < through) => Acceptance::NeedsPreview,
-        Some(through) => Acceptance::Through(through),
+        None => ImportAcceptance::Unneeded,
+        Some(_) if loses_protection => ImportAcceptance::NeedsPreview,
+        Some(through) if other_imports.iter().any(|other| other.commit.lease < through) => {
+            ImportAcceptance::NeedsPreview
+        }
+        Some(through) => ImportAcceptance::Through(through),
     }
 }

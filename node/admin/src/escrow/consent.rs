@@ -1,14 +1,14 @@
 //! `nuthatch escrow consent`: gives or withdraws a personal machine's consent to escrow.
 
 use actors_client::Client;
-use control::escrow::Consent;
+use control::escrow::EscrowConsent;
 use node_session::{
     command,
     error::CliError,
     keys::custody,
     lookup::choose,
     options::args::DataArgs,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::replicated::Ownership;
 use schemars::JsonSchema;
@@ -20,11 +20,11 @@ use serde::Serialize;
 /// recovery key also reads them from any backup disk or bucket, without an entry in the audit log. Without --yes, the
 /// command only shows which key that is.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<EscrowConsentReport>>("\
 Examples:
   nuthatch escrow consent --yes
   nuthatch escrow consent --withdraw --yes"))]
-pub struct Args {
+pub struct EscrowConsentArgs {
     /// Withdraw the consent.
     #[arg(long)]
     withdraw: bool,
@@ -36,18 +36,18 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct EscrowConsentReport {
     acted: bool,
     key: Option<String>,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: EscrowConsentArgs, output: CommandOutput) -> Result<(), CliError> {
     let mut session = args.data.open().await?;
-    let result = consent(&mut session.client, &args, output).await;
+    let result = change_consent(&mut session.client, &args, output).await;
     session.close(result).await
 }
 
-async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(), CliError> {
+async fn change_consent(client: &mut Client, args: &EscrowConsentArgs, output: CommandOutput) -> Result<(), CliError> {
     let ownership = client.profile().consent.ownership;
     if ownership == Ownership::Company {
         return Err(CliError::invalid(
@@ -56,7 +56,7 @@ async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(),
     }
     let terms = client.escrow_terms().await?;
     let is_recovery_key = terms.as_ref().is_some_and(|terms| terms.binding().is_some());
-    let noun = custody::noun(is_recovery_key);
+    let noun = custody::key_noun(is_recovery_key);
     let (escrow, would) = match (args.withdraw, terms.map(|terms| terms.key)) {
         (true, _) => (None, format!("stop encrypting this machine's keys for the {noun}")),
         (false, Some(key)) => {
@@ -72,12 +72,12 @@ async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(),
             return Err(CliError::invalid("this machine's domain has no escrow key or recovery key to consent to"));
         }
     };
-    let report = Report { acted: args.yes, key: escrow.map(|key| key.to_string()) };
-    if !choose::decided(output, args.yes, &[would], &report) {
+    let report = EscrowConsentReport { acted: args.yes, key: escrow.map(|key| key.to_string()) };
+    if !choose::proceed_or_preview(output, args.yes, &[would], &report) {
         return Ok(());
     }
-    client.consent(Consent { ownership, escrow }).await?;
-    client.deposit().await?;
+    client.save_consent(EscrowConsent { ownership, escrow }).await?;
+    client.deposit_key_ring().await?;
     output.result_with_advice(report, || match escrow {
         Some(_) if is_recovery_key => {
             format!(

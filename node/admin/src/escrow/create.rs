@@ -15,7 +15,7 @@ use node_session::{
     options::args::HomeArgs,
     terminal::{
         input, json_help,
-        output::{Output, write_new},
+        output::{CommandOutput, write_secret_file},
     },
 };
 use protocol::{
@@ -35,11 +35,11 @@ use zeroize::Zeroizing;
 /// their backups from any disk or bucket. On a terminal it shows the words and asks you to type them. It stores them
 /// nowhere.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<EscrowCreateReport>("\
 Examples:
   nuthatch escrow create --parts 3 --needed 2 --output escrow
   nuthatch escrow create --words"))]
-pub struct Args {
+pub struct EscrowCreateArgs {
     /// The number of parts to create.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
     parts: u8,
@@ -60,7 +60,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct EscrowCreateReport {
     key: String,
     parts: Vec<PathBuf>,
     needed: u8,
@@ -69,21 +69,21 @@ struct Report {
     words: Option<Vec<&'static str>>,
 }
 
-pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
+pub fn run(args: &EscrowCreateArgs, output: CommandOutput) -> Result<(), CliError> {
     match &args.output {
-        Some(directory) => in_parts(args, directory, output),
-        None => in_words(args, output),
+        Some(directory) => create_split_key(args, directory, output),
+        None => create_recovery_key(args, output),
     }
 }
 
 /// Creates a recovery key. Its words go to a page if one is named, are confirmed on a terminal, or else are printed.
-fn in_words(args: &Args, output: Output) -> Result<(), CliError> {
+fn create_recovery_key(args: &EscrowCreateArgs, output: CommandOutput) -> Result<(), CliError> {
     let page = args.page.as_deref();
     let key = RecoveryKey::generate();
     let public = key.public.to_string();
     let mut text = public.clone();
     if let Some(path) = page {
-        write_new(path, &Zeroizing::new(key.page()?))?;
+        write_secret_file(path, &Zeroizing::new(key.page()?))?;
         output.note(&format!("Wrote {}. Print it, and then delete the file.", text::safe_path(path)));
     } else if input::can_ask(output) {
         key.confirm()?;
@@ -93,10 +93,10 @@ fn in_words(args: &Args, output: Output) -> Result<(), CliError> {
     // Only an admin's machine can go on without asking for the words again.
     let home = args.home.path().ok().filter(|home| home.join("cluster.json").is_file());
     if let Some(home) = &home {
-        key.prepare(home)?;
+        key.save_binding_key(home)?;
     }
     let words = page.is_none().then(|| key.words.words());
-    output.result(Report { key: public.clone(), parts: Vec::new(), needed: 1, words }, || text);
+    output.result(EscrowCreateReport { key: public.clone(), parts: Vec::new(), needed: 1, words }, || text);
     output.note(&if home.is_some() {
         format!("Next, on this machine: {}", command!("nuthatch escrow set DOMAIN {}", public).line())
     } else {
@@ -109,7 +109,7 @@ fn in_words(args: &Args, output: Output) -> Result<(), CliError> {
 }
 
 /// Creates an escrow key, and writes each part of its private half to a file in `directory`.
-fn in_parts(args: &Args, directory: &Path, output: Output) -> Result<(), CliError> {
+fn create_split_key(args: &EscrowCreateArgs, directory: &Path, output: CommandOutput) -> Result<(), CliError> {
     let count = args.parts;
     let needed = args.needed.unwrap_or(args.parts / 2 + 1);
     if needed > count {
@@ -123,14 +123,14 @@ fn in_parts(args: &Args, directory: &Path, output: Output) -> Result<(), CliErro
     let seed = Zeroizing::new((&OsRandom as &dyn Rng).array::<32>());
     let key = EscrowKey(DecryptionKey::from_seed(&seed).public());
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
-        let part = Zeroizing::new(PART.write(1, &KeyPart { key, needed, share: (&share).into() }));
+        let part = Zeroizing::new(PART.encode(1, &KeyPart { key, needed, share: (&share).into() }));
         let heading = format!(
             "Part {number} of {count} of a Nuthatch escrow key. Any {needed} can decrypt backups: {}",
             command!("nuthatch escrow recover").as_written().line()
         );
-        write_new(path, &Zeroizing::new(format!("{heading}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
+        write_secret_file(path, &Zeroizing::new(format!("{heading}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
     }
-    output.result(Report { key: key.to_string(), parts: paths, needed, words: None }, || key.to_string());
+    output.result(EscrowCreateReport { key: key.to_string(), parts: paths, needed, words: None }, || key.to_string());
     output.note(&format!(
         "That is the public key. The private key is in {}, in {}; using it takes {needed}. Store the parts \
          separately, and never on a machine that is online.\n\

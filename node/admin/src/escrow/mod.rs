@@ -7,29 +7,29 @@ mod request;
 mod set;
 
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// Manage the offline key or recovery key that can decrypt backups.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
-pub enum Command {
-    Create(create::Args),
-    Set(set::Args),
-    Consent(consent::Args),
-    Request(request::Args),
-    Recover(recover::Args),
+pub enum EscrowCommand {
+    Create(create::EscrowCreateArgs),
+    Set(set::EscrowSetArgs),
+    Consent(consent::EscrowConsentArgs),
+    Request(request::EscrowRequestArgs),
+    Recover(recover::EscrowRecoverArgs),
 }
 
 /// Runs an `escrow` command.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: EscrowCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Create(args) => create::run(&args, output)?,
-        Command::Set(args) => set::run(args, output).await?,
-        Command::Consent(args) => consent::run(args, output).await?,
-        Command::Request(args) => request::run(args, output).await?,
-        Command::Recover(args) => recover::run(&args, output)?,
+        EscrowCommand::Create(args) => create::run(&args, output)?,
+        EscrowCommand::Set(args) => set::run(args, output).await?,
+        EscrowCommand::Consent(args) => consent::run(args, output).await?,
+        EscrowCommand::Request(args) => request::run(args, output).await?,
+        EscrowCommand::Recover(args) => recover::run(&args, output)?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

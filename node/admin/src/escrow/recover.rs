@@ -16,7 +16,7 @@ use node_session::{
     lookup::choose,
     terminal::{
         input, json_help,
-        output::{Output, write_new},
+        output::{CommandOutput, write_secret_file},
     },
 };
 use protocol::{
@@ -36,12 +36,12 @@ use zeroize::Zeroizing;
 /// Writes a file that `restore --kit-file` accepts instead of the client's recovery kit, and so does `recover` with a
 /// recovery token. The file decrypts the backups of this one client, and reveals nothing about the escrow key.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<EscrowRecoverReport<'_>>("\
 Example:
   nuthatch escrow recover request --part part-1 --part part-3 --output keys
 
 In JSON, `closed` counts the client's key rings that could not be decrypted."))]
-pub struct Args {
+pub struct EscrowRecoverArgs {
     /// The file that `escrow request` wrote.
     request: PathBuf,
     /// A file with one part of the escrow key. Repeat this for each needed part. For a recovery key, give `-` and
@@ -57,15 +57,15 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct EscrowRecoverReport<'a> {
     name: &'a str,
     client: String,
     output: &'a Path,
     closed: usize,
 }
 
-pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
-    let clients = requested(&args.request)?;
+pub fn run(args: &EscrowRecoverArgs, output: CommandOutput) -> Result<(), CliError> {
+    let clients = read_request(&args.request)?;
     let client = match (&args.client, &clients[..]) {
         (None, [only]) => only,
         (None, _) => {
@@ -84,24 +84,28 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
         )?,
     };
     let secret = match &args.parts[..] {
-        [only] if only == Path::new("-") => kit::read_recovery_key(only)?.0.kit().opener(),
-        parts => join(parts)?,
+        [only] if only == Path::new("-") => kit::read_recovery_key(only)?.0.kit().decryption_key(),
+        parts => combine_parts(parts)?,
     };
-    let name = text::safe(&client.name);
-    let rings = open_rings(client, &secret)?;
+    let name = text::escape_controls(&client.name);
+    let rings = decrypt_rings(client, &secret)?;
 
-    let encoded_rings: Vec<String> = rings.iter().map(|ring| ANSWER.write(1, ring)).collect();
+    let encoded_rings: Vec<String> = rings.iter().map(|ring| ANSWER.encode(1, ring)).collect();
     let heading = format!(
         "This file decrypts the backups of {name}, client {}: {}",
         client.client,
         command!("nuthatch restore --kit-file").as_written().line()
     );
-    write_new(&args.output, &Zeroizing::new(format!("{heading}\n\n{}\n", encoded_rings.join("\n\n"))))?;
+    write_secret_file(&args.output, &Zeroizing::new(format!("{heading}\n\n{}\n", encoded_rings.join("\n\n"))))?;
 
     let id = client.client.short();
     let undecrypted = client.rings.len() - rings.len();
-    let report =
-        Report { name: &client.name, client: client.client.to_string(), output: &args.output, closed: undecrypted };
+    let report = EscrowRecoverReport {
+        name: &client.name,
+        client: client.client.to_string(),
+        output: &args.output,
+        closed: undecrypted,
+    };
     output.result(report, || {
         format!(
             "Wrote {}. Anyone who has it can decrypt the backups of {name} ({id}).\n\
@@ -126,9 +130,9 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
 }
 
 /// The key rings of a client that the escrow key decrypts. It is an error if there are none.
-fn open_rings(client: &Requested, secret: &DecryptionKey) -> Result<Vec<OpenRing>, CliError> {
-    let name = text::safe(&client.name);
-    let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::of(ring.clone(), secret)).collect();
+fn decrypt_rings(client: &RequestedClient, secret: &DecryptionKey) -> Result<Vec<OpenRing>, CliError> {
+    let name = text::escape_controls(&client.name);
+    let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::from_escrow(ring.clone(), secret)).collect();
     if opened.is_empty() {
         let boxes = client.rings.iter().flat_map(|ring| &ring.escrow);
         let keys: BTreeSet<String> = boxes.map(|sealed| EscrowKey(sealed.to).to_string()).collect();
@@ -143,28 +147,28 @@ fn open_rings(client: &Requested, secret: &DecryptionKey) -> Result<Vec<OpenRing
 }
 
 fn certificate_number(ring: &WrappedRing) -> Option<u64> {
-    KeyCertificate::open(&ring.key_certificate).ok().map(|certificate| certificate.number)
+    KeyCertificate::verify(&ring.key_certificate).ok().map(|certificate| certificate.number)
 }
 
 /// The rings of one client in a request.
-struct Requested {
+struct RequestedClient {
     client: ClientId,
     name: String,
     rings: Vec<WrappedRing>,
 }
 
 /// Reads a request file, in which each line has a key ring and its client's name, and groups the rings by client.
-fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
-    let text = input::read_long(path)?;
-    let mut clients = Vec::<Requested>::new();
+fn read_request(path: &Path) -> Result<Vec<RequestedClient>, CliError> {
+    let text = input::read_long_file(path)?;
+    let mut clients = Vec::<RequestedClient>::new();
     for line in text.lines().filter(|line| line.starts_with(REQUEST.prefix)) {
         let (encoded_ring, name) = line.split_once(' ').unwrap_or((line, ""));
         let ring: WrappedRing = REQUEST.read(encoded_ring).map_err(|error| CliError::invalid(error.to_string()))?;
         // A client may have deposited invalid data, which must not spoil the request for the others.
-        let Ok(KeyCertificate { client, .. }) = KeyCertificate::open(&ring.key_certificate) else { continue };
+        let Ok(KeyCertificate { client, .. }) = KeyCertificate::verify(&ring.key_certificate) else { continue };
         match clients.last_mut().filter(|last| last.client == client) {
             Some(last) => last.rings.push(ring),
-            None => clients.push(Requested { client, name: name.trim().into(), rings: vec![ring] }),
+            None => clients.push(RequestedClient { client, name: name.trim().into(), rings: vec![ring] }),
         }
     }
     if clients.is_empty() {
@@ -176,11 +180,11 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
 }
 
 /// Combines the parts in these files into the private escrow key, and checks it against the public key that they name.
-fn join(paths: &[PathBuf]) -> Result<DecryptionKey, CliError> {
+fn combine_parts(paths: &[PathBuf]) -> Result<DecryptionKey, CliError> {
     let mut parts: Vec<KeyPart> = Vec::new();
     for path in paths {
         let text = input::read_file(path)?;
-        let part: Result<KeyPart, _> = PART.read(&text_file::word(PART, &text));
+        let part: Result<KeyPart, _> = PART.read(&text_file::find_encoded_word(PART, &text));
         let part = part.map_err(|error| CliError::invalid(format!("{}: {error}", text::safe_path(path))))?;
         if parts.first().is_some_and(|first| first.key != part.key) {
             return Err(CliError::invalid(format!(

@@ -6,11 +6,11 @@ use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
-    keys::{custody::noun, kit, retired},
+    keys::{custody::key_noun, kit, retired},
     lookup::choose,
     options::args::RootChangeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     format::{escrow::EscrowKey, recovery_key::BindingKey},
@@ -20,7 +20,7 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-const UNAUDITED: &str = "let the words read every machine that has accepted them from any storage or copy, without \
+const UNAUDITED_READS_STEP: &str = "let the words read every machine that has accepted them from any storage or copy, without \
     the cluster and without an entry in the audit log. Machines that have accepted them earlier are \
     not asked again, so tell their owners";
 
@@ -37,12 +37,12 @@ const UNAUDITED: &str = "let the words read every machine that has accepted them
 ///
 /// This needs the root key. Without --yes, the command only shows a preview.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::Preview<Report<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<EscrowSetReport<'_>>>("\
 Examples:
   nuthatch escrow set laptops nuthatch-escrow-key-ae... --yes
   nuthatch escrow set home --kit-file - --yes
   nuthatch escrow set laptops --off --yes"))]
-pub struct Args {
+pub struct EscrowSetArgs {
     /// The domain's name.
     domain: String,
     /// The public key that `escrow create` printed.
@@ -59,7 +59,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct EscrowSetReport<'a> {
     acted: bool,
     domain: &'a str,
     key: Option<String>,
@@ -69,34 +69,34 @@ struct Report<'a> {
     is_recovery_key: bool,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.change.home, async |session| set(session, &args, output).await).await
+pub async fn run(args: EscrowSetArgs, output: CommandOutput) -> Result<(), CliError> {
+    OperatorSession::with(&args.change.home, async |session| set_escrow_key(session, &args, output).await).await
 }
 
 /// The request, compared with the domain's present key.
-struct Change {
+struct EscrowKeyChange {
     /// None removes the domain's key.
-    key: Option<EscrowKey>,
-    /// Makes `new_key` a recovery key.
+    new_key: Option<EscrowKey>,
+    /// Makes `derive_new_key` a recovery key.
     binding_key: Option<BindingKey>,
     old_key: Option<EscrowKey>,
     was_recovery_key: bool,
 }
 
-impl Change {
-    fn new(session: &OperatorSession, args: &Args, domain: &Domain) -> Result<Self, CliError> {
+impl EscrowKeyChange {
+    fn new(session: &OperatorSession, args: &EscrowSetArgs, domain: &Domain) -> Result<Self, CliError> {
         let (key, binding_key) = wanted_key(session, args)?;
         let old = domain.verified_escrow(&session.operator.trust().newest_root());
         let was_recovery_key = old.as_ref().is_some_and(|old| old.binding().is_some());
-        Ok(Self { key, binding_key, old_key: old.map(|old| old.key), was_recovery_key })
+        Ok(Self { new_key: key, binding_key, old_key: old.map(|old| old.key), was_recovery_key })
     }
 
     fn keeps_key(&self) -> bool {
-        self.key.is_some() && self.key == self.old_key
+        self.new_key.is_some() && self.new_key == self.old_key
     }
 
     fn replaces_key(&self) -> bool {
-        self.key.is_some() && self.old_key.is_some() && self.key != self.old_key
+        self.new_key.is_some() && self.old_key.is_some() && self.new_key != self.old_key
     }
 
     /// Whether the domain has a recovery key afterwards.
@@ -105,40 +105,44 @@ impl Change {
     }
 }
 
-async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
-    let domain = session.domain(&args.domain).await?;
-    let members = session.members(&domain).await?;
-    let change = Change::new(session, args, &domain)?;
+async fn set_escrow_key(
+    session: &OperatorSession,
+    args: &EscrowSetArgs,
+    output: CommandOutput,
+) -> Result<(), CliError> {
+    let domain = session.find_domain(&args.domain).await?;
+    let members = session.domain_members(&domain).await?;
+    let change = EscrowKeyChange::new(session, args, &domain)?;
     let copies = retired::copy_names(session).await?;
 
     let custodies = members.iter().filter_map(|member| member.custody());
     let company_machines = custodies.filter(|custody| custody.ownership == Ownership::Company).count() as u64;
-    let report = Report {
+    let report = EscrowSetReport {
         acted: args.change.yes,
         domain: &domain.name,
-        key: change.key.map(|key| key.to_string()),
+        key: change.new_key.map(|key| key.to_string()),
         company: company_machines,
         personal: members.len() as u64 - company_machines,
         is_recovery_key: change.is_recovery_key(),
     };
-    if !choose::decided(output, args.change.yes, &describe_steps(&change, &report), &report) {
+    if !choose::proceed_or_preview(output, args.change.yes, &describe_steps(&change, &report), &report) {
         return Ok(());
     }
 
     let root = args.change.root.unlock(session)?;
-    match (change.key, &change.binding_key) {
+    match (change.new_key, &change.binding_key) {
         (Some(key), Some(binding_key)) => kit::set_recovery_key(session, &domain.id, key, binding_key, &root).await?,
-        _ => session.operator.set_escrow(&domain.id, change.key, &root).await?,
+        _ => session.operator.set_escrow(&domain.id, change.new_key, &root).await?,
     }
     print_result(&change, &report, &copies, output);
     Ok(())
 }
 
-fn describe_steps(change: &Change, report: &Report<'_>) -> Vec<String> {
-    let name = text::safe(report.domain);
+fn describe_steps(change: &EscrowKeyChange, report: &EscrowSetReport<'_>) -> Vec<String> {
+    let name = text::escape_controls(report.domain);
     let mut would = Vec::new();
-    if change.key.is_none() {
-        let noun = noun(change.was_recovery_key);
+    if change.new_key.is_none() {
+        let noun = key_noun(change.was_recovery_key);
         would.push(format!("stop the machines in {name} from encrypting their keys for its {noun}"));
         would.push(format!(
             "leave the keys that they have encrypted, which decrypt a machine's backups until it runs {}",
@@ -157,20 +161,20 @@ fn describe_steps(change: &Change, report: &Report<'_>) -> Vec<String> {
         would.push("apply the key to every machine that enrolls later, unless its owner declines".into());
     }
     if change.is_recovery_key() {
-        would.push(UNAUDITED.into());
+        would.push(UNAUDITED_READS_STEP.into());
     }
     would
 }
 
-fn print_result(change: &Change, report: &Report<'_>, copies: &[String], output: Output) {
-    let name = text::safe(report.domain);
-    output.result(report, || match change.key {
+fn print_result(change: &EscrowKeyChange, report: &EscrowSetReport<'_>, copies: &[String], output: CommandOutput) {
+    let name = text::escape_controls(report.domain);
+    output.result(report, || match change.new_key {
         Some(_) => format!(
             "Set the {} of {name}. {} shows which machines use it.",
-            noun(change.is_recovery_key()),
+            key_noun(change.is_recovery_key()),
             command!("nuthatch domain explain {}", report.domain)
         ),
-        None => format!("The domain {name} now has no {}.", noun(change.was_recovery_key)),
+        None => format!("The domain {name} now has no {}.", key_noun(change.was_recovery_key)),
     });
     if change.is_recovery_key() {
         output.note(
@@ -182,14 +186,17 @@ fn print_result(change: &Change, report: &Report<'_>, copies: &[String], output:
         output.note(&format!(
             "Keep the old {}. Only it decrypts a machine that has not accepted the new one, such as a lost machine, \
              and the escrowed keys in {}.",
-            noun(change.was_recovery_key),
+            key_noun(change.was_recovery_key),
             retired::lagging_copies(copies)
         ));
     }
 }
 
 /// Returns the key to set, or `None` to remove the domain's key, and its binding key if it is to become a recovery key.
-fn wanted_key(session: &OperatorSession, args: &Args) -> Result<(Option<EscrowKey>, Option<BindingKey>), CliError> {
+fn wanted_key(
+    session: &OperatorSession,
+    args: &EscrowSetArgs,
+) -> Result<(Option<EscrowKey>, Option<BindingKey>), CliError> {
     match (&args.kit_file, args.key) {
         (Some(file), _) => {
             let (words, public) = kit::read_recovery_key(file)?;

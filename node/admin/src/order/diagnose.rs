@@ -3,14 +3,14 @@
 use node_host::text;
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::clients,
     session::OperatorSession,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{replicated::RunKey, wire::ClientStatus};
 
-use super::{args::OrderArgs, await_results};
+use super::{args::CommonOrderArgs, await_results};
 
 /// Finds the run with this number. Fails if it was made by a version that keeps only the messages of its last run.
 #[env::boxed]
@@ -18,8 +18,11 @@ pub async fn find_run(session: &OperatorSession, client: &ClientStatus, number: 
     let id = client.enrollment.client;
     let (runs, _) = session.operator.runs(id).await?;
     let Some(listed) = runs.iter().find(|listed| listed.number == Some(number)) else {
-        return Err(CliError::not_found(format!("{} has no run {number}", text::safe(&client.enrollment.name)))
-            .hint(format!("{} lists its runs.", command!("nuthatch client runs {}", id.short()))));
+        return Err(CliError::not_found(format!(
+            "{} has no run {number}",
+            text::escape_controls(&client.enrollment.name)
+        ))
+        .hint(format!("{} lists its runs.", command!("nuthatch client runs {}", id.short()))));
     };
     // An older client would answer with its last run.
     if listed.record.duration_ms.is_none() {
@@ -30,12 +33,12 @@ pub async fn find_run(session: &OperatorSession, client: &ClientStatus, number: 
 }
 
 /// Gives the order, and prints the answer.
-pub(super) async fn give(
+pub(super) async fn give_order(
     session: &OperatorSession,
-    args: &OrderArgs,
+    args: &CommonOrderArgs,
     number: u64,
-    output: Output,
-) -> Result<Exit, CliError> {
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let client = clients::find(session, args.who.strip_prefix("client:").unwrap_or(&args.who)).await?;
     let run = find_run(session, &client, number).await?;
     let order = session.operator.order_diagnosis(client.enrollment.client, &run, args.timing.expires).await?;

@@ -1,30 +1,30 @@
 //! `nuthatch order back-up --job`: an order to run one job.
 
-use control::policy::{Member, is_older};
+use control::policy::{ClientAttributes, is_older};
 use node_host::text;
 use node_session::{
     command,
-    error::{CliError, Exit},
-    lookup::selectors::Names,
+    error::{CliError, CommandExit},
+    lookup::selectors::SelectorNames,
     session::OperatorSession,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{job::JobName, wire::ClientStatus};
 
-use super::{args::OrderArgs, await_results};
+use super::{args::CommonOrderArgs, await_results};
 
 /// Gives the order, unless no selected machine has the job, or one would misread the order.
-pub(super) async fn give(
+pub(super) async fn give_order(
     session: &OperatorSession,
-    args: &OrderArgs,
+    args: &CommonOrderArgs,
     job: &JobName,
-    output: Output,
-) -> Result<Exit, CliError> {
-    let selector = Names::new(session).parse(&args.who).await?;
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let selector = SelectorNames::new(session).parse(&args.who).await?;
     let is_selected = |client: &&ClientStatus| {
         let tags = client.health().map(|health| health.tags).unwrap_or_default();
-        let member = Member { client: client.enrollment.client, domain: client.enrollment.domain, tags };
-        !client.is_ended() && member.is_selected(&selector)
+        let member = ClientAttributes { client: client.enrollment.client, domain: client.enrollment.domain, tags };
+        !client.is_permanently_revoked() && member.matches(&selector)
     };
     let clients = session.operator.clients().await?;
     let selected: Vec<&ClientStatus> = clients.iter().filter(is_selected).collect();
@@ -38,16 +38,19 @@ pub(super) async fn give(
                 .hint(format!("{} lists the jobs of a machine.", command!("nuthatch client show NAME"))));
         }
         // An older client would run its plain backup, and answer that the order is done.
-        if let Some(old) = selected.iter().find(|client| is_too_old(client)) {
-            return Err(CliError::invalid(format!("{} runs a version without jobs", text::safe(&old.enrollment.name)))
-                .hint("Upgrade nuthatch there, or give the order to the other machines only."));
+        if let Some(old) = selected.iter().find(|client| predates_jobs(client)) {
+            return Err(CliError::invalid(format!(
+                "{} runs a version without jobs",
+                text::escape_controls(&old.enrollment.name)
+            ))
+            .hint("Upgrade nuthatch there, or give the order to the other machines only."));
         }
     }
     let order = session.operator.order_job(selector, job, args.timing.expires).await?;
     await_results(session, &order, &args.who, args.timing.wait, output).await
 }
 
-fn is_too_old(client: &ClientStatus) -> bool {
+fn predates_jobs(client: &ClientStatus) -> bool {
     let report = client.health().and_then(|health| health.report);
     report.is_some_and(|(_, report)| is_older(Some(&report.agent), &control::policy::JOBS_SINCE))
 }

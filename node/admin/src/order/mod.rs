@@ -15,22 +15,22 @@ use std::time::Duration;
 
 use node_session::{
     command,
-    error::{CliError, Exit},
-    lookup::selectors::Names,
+    error::{CliError, CommandExit},
+    lookup::selectors::SelectorNames,
     session::OperatorSession,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::record::{Order, Selector, Task};
 
 pub use self::{
-    args::Command,
+    args::OrderCommand,
     diagnose::find_run,
     restore::{describe_restore, parse_restore_source},
-    surroundings::Authors,
-    wording::{answer_text, backup_outcome, outcome, task_name},
+    surroundings::OrderAuthors,
+    wording::{answer_text, backup_outcome, run_summary, task_name},
 };
 use self::{
-    args::{BackUpArgs, DiagnoseArgs, OrderArgs},
+    args::{CommonOrderArgs, OrderBackUpArgs, OrderDiagnoseArgs},
     results::{list, print_results, show},
 };
 
@@ -39,51 +39,60 @@ const POLL_FIRST: Duration = Duration::from_millis(250);
 const POLL_MAX: Duration = Duration::from_secs(3);
 
 /// Runs an `order` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: OrderCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     let (args, task, pause_length) = match &command {
-        Command::List(home) => return OperatorSession::with(home, async |session| list(session, output).await).await,
-        Command::Show(args) => {
+        OrderCommand::List(home) => {
+            return OperatorSession::with(home, async |session| list(session, output).await).await;
+        }
+        OrderCommand::Show(args) => {
             return OperatorSession::with(&args.home, async |session| show(session, args, output).await).await;
         }
-        Command::Restore(args) => return restore::run(args, output).await,
-        Command::BackUp(BackUpArgs { order, job: Some(job) }) => {
-            return OperatorSession::with(&order.home, async |session| job::give(session, order, job, output).await)
-                .await;
-        }
-        Command::Diagnose(DiagnoseArgs { order, run: Some(run) }) => {
+        OrderCommand::Restore(args) => return restore::run(args, output).await,
+        OrderCommand::BackUp(OrderBackUpArgs { order, job: Some(job) }) => {
             return OperatorSession::with(&order.home, async |session| {
-                diagnose::give(session, order, *run, output).await
+                job::give_order(session, order, job, output).await
             })
             .await;
         }
-        Command::BackUp(args) => (&args.order, Task::BackUp, None),
-        Command::Resume(args) => (args, Task::Resume, None),
-        Command::TestRestore(args) => (args, Task::TestRestore, None),
-        Command::Diagnose(args) => (&args.order, Task::Diagnose, None),
-        Command::Verify(args) => (&args.order, Task::Verify(args.read), None),
+        OrderCommand::Diagnose(OrderDiagnoseArgs { order, run: Some(run) }) => {
+            return OperatorSession::with(&order.home, async |session| {
+                diagnose::give_order(session, order, *run, output).await
+            })
+            .await;
+        }
+        OrderCommand::BackUp(args) => (&args.order, Task::BackUp, None),
+        OrderCommand::Resume(args) => (args, Task::Resume, None),
+        OrderCommand::TestRestore(args) => (args, Task::TestRestore, None),
+        OrderCommand::Diagnose(args) => (&args.order, Task::Diagnose, None),
+        OrderCommand::Verify(args) => (&args.order, Task::Verify(args.read), None),
         // `Resume` is a placeholder. The end of a pause is computed below, with the session's clock.
-        Command::Pause(args) => (&args.order, Task::Resume, Some(args.lasts)),
+        OrderCommand::Pause(args) => (&args.order, Task::Resume, Some(args.lasts)),
     };
     OperatorSession::with(&args.home, async |session| {
         let task = pause_length
             .map_or(task, |pause_length| Task::Pause(session.env().clock.now().plus_secs(pause_length.as_secs())));
-        give(session, args, task, output).await
+        give_order(session, args, task, output).await
     })
     .await
 }
 
-async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: Output) -> Result<Exit, CliError> {
+async fn give_order(
+    session: &OperatorSession,
+    args: &CommonOrderArgs,
+    task: Task,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     // `order diagnose` takes only one client, so a bare name is unambiguous.
     let who = if task == Task::Diagnose && !args.who.contains(':') {
         format!("client:{}", args.who)
     } else {
         args.who.clone()
     };
-    let selector = Names::new(session).parse(&who).await?;
+    let selector = SelectorNames::new(session).parse(&who).await?;
     if task == Task::Diagnose && !matches!(selector, Selector::Client(_)) {
         return Err(CliError::usage("`order diagnose` works on one client at a time").hint("Write client:NAME."));
     }
-    let order = session.operator.order(selector, task, args.timing.expires).await?;
+    let order = session.operator.order_task(selector, task, args.timing.expires).await?;
     await_results(session, &order, &who, args.timing.wait, output).await
 }
 
@@ -93,12 +102,12 @@ async fn await_results(
     order: &Order,
     who: &str,
     wait: Duration,
-    output: Output,
-) -> Result<Exit, CliError> {
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let clock = &session.env().clock;
     let deadline = clock.monotonic().saturating_add(wait);
     let mut poll_interval = POLL_FIRST;
-    let mut activity_printer = progress::Display::new(clock.monotonic());
+    let mut activity_printer = progress::ActivityPrinter::new(clock.monotonic());
     loop {
         let listed = session.operator.orders(Some(order.id)).await?.pop();
         let (_, status) = listed.ok_or_else(|| {

@@ -3,17 +3,17 @@
 use std::ffi::OsString;
 
 use control::{
-    health::words,
+    health::describe_cause,
     orders::{check_restore_path, restore_directory_name},
     snapshots::{SnapshotAddress, SnapshotRef},
 };
 use node_host::text;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::clients,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     codec::blob::Blob,
@@ -25,14 +25,14 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{args::Timing, await_results};
+use super::{args::OrderTimingArgs, await_results};
 
 /// The digits of a whole snapshot id.
 const ID_DIGITS: usize = 64;
 
 /// The arguments of `order restore`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct OrderRestoreArgs {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
@@ -41,7 +41,7 @@ pub struct Args {
     #[arg(value_name = "[SNAPSHOT:]PATH")]
     source: OsString,
     #[command(flatten)]
-    timing: Timing,
+    timing: OrderTimingArgs,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -49,14 +49,14 @@ pub struct Args {
 /// The source and destination of an order to restore.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "OrderedRestore")]
-pub(super) struct Report {
+pub(super) struct OrderedRestoreJson {
     snapshot: String,
     path: String,
     /// The subdirectory of the client's `restore_dir`.
     directory: String,
 }
 
-impl Report {
+impl OrderedRestoreJson {
     pub(super) fn of(order: &Order) -> Option<Self> {
         let RestoreSource { snapshot, path } = order.restore_source()?;
         let path = String::from_utf8_lossy(&path.0).into_owned();
@@ -65,7 +65,7 @@ impl Report {
 
     /// The lines that follow the table of results.
     pub(super) fn text(&self, status: &OrderStatus) -> String {
-        let source = format!("\nSource: {}:{}", text::safe(&self.snapshot), text::safe_path(&self.path));
+        let source = format!("\nSource: {}:{}", text::escape_controls(&self.snapshot), text::safe_path(&self.path));
         let has_restored =
             status.clients.iter().any(|(.., answer)| answer.as_ref().is_some_and(|answer| answer.run.files > 0));
         if status.failed > 0 && !has_restored {
@@ -76,19 +76,19 @@ impl Report {
 }
 
 /// The next step, if the client has failed.
-pub(super) fn advice(status: &OrderStatus) -> Option<String> {
+pub(super) fn failure_advice(status: &OrderStatus) -> Option<String> {
     let (client, _, answer) = status.clients.first()?;
-    let (_, advise) = words(answer.as_ref()?.run.failed?);
+    let (_, advise) = describe_cause(answer.as_ref()?.run.failed?);
     Some(advise(&client.short()))
 }
 
 /// The source, the destination and the next step of an order to restore, one on each line. Empty for other orders.
 pub fn describe_restore(order: &Order, status: &OrderStatus) -> Vec<String> {
-    let Some(report) = Report::of(order) else { return Vec::new() };
-    report.text(status).trim().lines().map(str::to_owned).chain(advice(status)).collect()
+    let Some(report) = OrderedRestoreJson::of(order) else { return Vec::new() };
+    report.text(status).trim().lines().map(str::to_owned).chain(failure_advice(status)).collect()
 }
 
-pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
+pub(super) async fn run(args: &OrderRestoreArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let source = parse_restore_source(&args.source)?;
     // The other orders take `client:NAME`.
     let name = args.client.strip_prefix("client:").unwrap_or(&args.client);
@@ -105,13 +105,13 @@ pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
 
 /// Warns that the latest snapshot may lack files if the client has a hold. The client's answer to an order cannot carry
 /// that warning.
-fn warn_of_holds(client: &ClientStatus, output: Output) {
+fn warn_of_holds(client: &ClientStatus, output: CommandOutput) {
     let issues = client.health().into_iter().flat_map(|health| health.issues);
     for held in issues.filter(|issue| issue.kind == IssueKind::Held) {
         output.note(&format!(
             "Warning: {} To get the files from before, repeat this command with a held snapshot, as \
              ID:PATH.",
-            text::safe(&held.text)
+            text::escape_controls(&held.text)
         ));
     }
 }

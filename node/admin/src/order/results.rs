@@ -5,11 +5,11 @@ use control::run_outcome::RunOutcome;
 use node_host::{human, text};
 use node_session::{
     command,
-    error::{CliError, Exit},
-    lookup::{choose, selectors::Names},
+    error::{CliError, CommandExit},
+    lookup::{choose, selectors::SelectorNames},
     render::cause::CauseText,
     session::OperatorSession,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     record::{Order, Task},
@@ -20,27 +20,27 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    args::ShowArgs,
+    args::OrderShowArgs,
     restore,
-    surroundings::{Authors, Machines},
+    surroundings::{MachineStates, OrderAuthors},
     wording::{answer_text, backup_outcome, share_read, task_name},
 };
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct ListReport {
-    orders: Vec<OrderReport>,
+pub(super) struct OrderListReport {
+    orders: Vec<OrderJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct ResultReport {
+pub(super) struct OrderResultReport {
     /// False if the order failed on any client.
     ok: bool,
     #[serde(flatten)]
-    order: OrderReport,
+    order: OrderJson,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct OrderReport {
+struct OrderJson {
     order: String,
     task: &'static str,
     /// The admin or person who gave it.
@@ -52,13 +52,13 @@ struct OrderReport {
     waiting: u64,
     /// Those of the waiting clients that have started.
     running: u64,
-    clients: Vec<ClientReport>,
+    clients: Vec<OrderAnswerJson>,
     /// The source and destination, for an order to restore.
-    restore: Option<restore::Report>,
+    restore: Option<restore::OrderedRestoreJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ClientReport {
+struct OrderAnswerJson {
     name: String,
     client: String,
     state: &'static str,
@@ -74,35 +74,35 @@ struct ClientReport {
     details: Option<String>,
 }
 
-impl OrderReport {
+impl OrderJson {
     fn new(
         session: &OperatorSession,
         order: &Order,
         status: &OrderStatus,
-        authors: &Authors,
-        machines: &Machines,
+        authors: &OrderAuthors,
+        machines: &MachineStates,
     ) -> Self {
-        let running = machines.running(order, status);
+        let running = machines.executing(order, status);
         let clients = status.clients.iter().map(|(client, name, answer)| {
             let answer = answer.as_ref();
             let run = answer.map(|answer| answer.run);
-            ClientReport {
+            OrderAnswerJson {
                 name: name.clone(),
                 client: client.to_string(),
-                state: state(answer),
+                state: answer_state(answer),
                 running: running.contains(client),
                 outcome: backup_outcome(order.task, answer).map(RunOutcome::name),
                 why: run.and_then(|run| run.failed).map(CauseText),
                 files: run.map(|run| run.files),
                 problems: run.map(|run| run.problems),
                 read: answer.and_then(|answer| share_read(order.task, answer)).map(|share| share.to_string()),
-                details: answer.and_then(|answer| session.operator.details(answer.details.as_ref()?)),
+                details: answer.and_then(|answer| session.operator.decrypt_answer(answer.details.as_ref()?)),
             }
         });
         Self {
             order: order.id.to_string(),
             task: task_name(order.task),
-            by: authors.name(status),
+            by: authors.name_for(status),
             given_ms: order.given.0,
             expires_ms: order.expires.0,
             done: status.done,
@@ -110,12 +110,16 @@ impl OrderReport {
             waiting: status.waiting,
             running: status.waiting.min(running.len() as u64),
             clients: clients.collect(),
-            restore: restore::Report::of(order),
+            restore: restore::OrderedRestoreJson::of(order),
         }
     }
 }
 
-pub(super) async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Result<Exit, CliError> {
+pub(super) async fn show(
+    session: &OperatorSession,
+    args: &OrderShowArgs,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let orders = session.operator.orders(None).await?;
     // Orders have no names, so a line break stands in for one and only the id is matched.
     let (order, status) = choose::choose(
@@ -129,14 +133,14 @@ pub(super) async fn show(session: &OperatorSession, args: &ShowArgs, output: Out
     Ok(print_results(session, order, status, output).await)
 }
 
-pub(super) async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
+pub(super) async fn list(session: &OperatorSession, output: CommandOutput) -> Result<CommandExit, CliError> {
     let statuses_by_order = session.operator.orders(None).await?;
-    let names = Names::new(session);
+    let names = SelectorNames::new(session);
     let statuses: Vec<&OrderStatus> = statuses_by_order.iter().map(|(_, status)| status).collect();
-    let authors = Authors::of(session, &statuses).await;
-    let machines = Machines::fetch(session, statuses_by_order.iter().any(|(_, status)| status.waiting > 0)).await;
-    let report = |(order, status): &(Order, OrderStatus)| OrderReport::new(session, order, status, &authors, &machines);
-    let orders: Vec<OrderReport> = statuses_by_order.iter().map(report).collect();
+    let authors = OrderAuthors::fetch(session, &statuses).await;
+    let machines = MachineStates::fetch(session, statuses_by_order.iter().any(|(_, status)| status.waiting > 0)).await;
+    let report = |(order, status): &(Order, OrderStatus)| OrderJson::new(session, order, status, &authors, &machines);
+    let orders: Vec<OrderJson> = statuses_by_order.iter().map(report).collect();
 
     let header = ["ORDER", "ISSUED", "BY", "TASK", "CLIENTS", "DONE", "FAILED", "RUNNING", "WAITING"];
     let mut rows = vec![header.map(String::from).to_vec()];
@@ -144,24 +148,24 @@ pub(super) async fn list(session: &OperatorSession, output: Output) -> Result<Ex
         let mut row = vec![
             order.id.short(),
             human::time(order.given),
-            text::safe(&report.by).into(),
+            text::escape_controls(&report.by).into(),
             report.task.into(),
-            text::safe(&names.show(&order.to).await).into(),
+            text::escape_controls(&names.format(&order.to).await).into(),
         ];
         row.extend([report.done, report.failed, report.running, report.waiting - report.running].map(human::count));
         rows.push(row);
     }
-    output.result(ListReport { orders }, || {
+    output.result(OrderListReport { orders }, || {
         if statuses_by_order.is_empty() {
             "There are no recent orders.".into()
         } else {
             human::columns(&rows, &[5, 6, 7, 8])
         }
     });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
-fn state(answer: Option<&OrderAnswer>) -> &'static str {
+fn answer_state(answer: Option<&OrderAnswer>) -> &'static str {
     answer.map_or("waiting", |answer| if answer.run.failed.is_some() { "failed" } else { "done" })
 }
 
@@ -170,18 +174,20 @@ pub(super) async fn print_results(
     session: &OperatorSession,
     order: &Order,
     status: &OrderStatus,
-    output: Output,
-) -> Exit {
+    output: CommandOutput,
+) -> CommandExit {
     let id = order.id.short();
-    let authors = Authors::of(session, &[status]).await;
-    let machines = Machines::fetch(session, status.waiting > 0).await;
-    let report =
-        ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status, &authors, &machines) };
+    let authors = OrderAuthors::fetch(session, &[status]).await;
+    let machines = MachineStates::fetch(session, status.waiting > 0).await;
+    let report = OrderResultReport {
+        ok: status.failed == 0,
+        order: OrderJson::new(session, order, status, &authors, &machines),
+    };
     let unstarted = status.waiting - report.order.running;
     output.result_with_advice(&report, || results_text(&report.order, order, status, &machines));
 
     if order.task == Task::Restore
-        && let Some(advice) = restore::advice(status)
+        && let Some(advice) = restore::failure_advice(status)
     {
         output.note(&advice);
     }
@@ -198,18 +204,18 @@ pub(super) async fn print_results(
         ));
     }
     if !report.ok {
-        return Exit::Failed;
+        return CommandExit::Failed;
     }
     let outcomes = status.clients.iter().filter_map(|(.., answer)| backup_outcome(order.task, answer.as_ref()));
-    outcomes.map(Exit::from).find(|exit| *exit != Exit::Success).unwrap_or(Exit::Success)
+    outcomes.map(CommandExit::from).find(|exit| *exit != CommandExit::Success).unwrap_or(CommandExit::Success)
 }
 
-fn results_text(report: &OrderReport, order: &Order, status: &OrderStatus, machines: &Machines) -> String {
-    let OrderReport { task, by, done, failed, .. } = report;
+fn results_text(report: &OrderJson, order: &Order, status: &OrderStatus, machines: &MachineStates) -> String {
+    let OrderJson { task, by, done, failed, .. } = report;
     let running = if report.running > 0 { format!(" {} running,", report.running) } else { String::new() };
     let unstarted = status.waiting - report.running;
     let counts = format!("{done} done, {failed} failed,{running} {unstarted} waiting");
-    let mut results = format!("Order {} ({task}) by {}: {counts}.\n", order.id.short(), text::safe(by));
+    let mut results = format!("Order {} ({task}) by {}: {counts}.\n", order.id.short(), text::escape_controls(by));
 
     let activities = machines.activities();
     let mut rows = Vec::new();
@@ -219,13 +225,13 @@ fn results_text(report: &OrderReport, order: &Order, status: &OrderStatus, machi
             Some(answer) => answer_text(order.task, answer),
             None => activities.get(id).cloned().unwrap_or_default(),
         };
-        rows.push(vec![text::safe(name).into(), state.into(), outcome]);
+        rows.push(vec![text::escape_controls(name).into(), state.into(), outcome]);
     }
     results += &human::columns(&rows, &[]);
 
     let details = report.clients.iter().filter_map(|client| client.details.as_deref());
     for line in details.flat_map(str::lines) {
-        results += &format!("\n{}", text::safe(line));
+        results += &format!("\n{}", text::escape_controls(line));
     }
     if let Some(restore) = &report.restore {
         results += &restore.text(status);

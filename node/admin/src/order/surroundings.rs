@@ -12,13 +12,13 @@ use protocol::{
 };
 
 /// The names of the people who have given orders.
-pub struct Authors(BTreeMap<PublicKey, String>);
+pub struct OrderAuthors(BTreeMap<PublicKey, String>);
 
-impl Authors {
+impl OrderAuthors {
     /// Looks up the names of the orders' authors. If that fails, their keys are shown instead, so that the orders can
     /// still be listed.
     #[env::boxed]
-    pub async fn of(session: &OperatorSession, orders: &[&OrderStatus]) -> Self {
+    pub async fn fetch(session: &OperatorSession, orders: &[&OrderStatus]) -> Self {
         let keys: BTreeSet<PublicKey> = orders.iter().map(|status| status.order.head.author).collect();
         if keys.is_empty() {
             return Self(BTreeMap::new());
@@ -27,27 +27,27 @@ impl Authors {
     }
 
     /// The name of an order's author. A removed admin, and a person whom the caller may not see, have only a key.
-    pub fn name(&self, status: &OrderStatus) -> String {
+    pub fn name_for(&self, status: &OrderStatus) -> String {
         let key = &status.order.head.author;
         self.0.get(key).cloned().unwrap_or_else(|| format!("key {}", key.short()))
     }
 }
 
 /// The state of the machines, as far as unanswered orders need it.
-pub(super) struct Machines {
-    all: Vec<ClientStatus>,
+pub(super) struct MachineStates {
+    clients: Vec<ClientStatus>,
     now: UnixMillis,
 }
 
-impl Machines {
+impl MachineStates {
     /// Lists the clients if any is awaited. The list is empty if that fails, because the orders matter more.
     pub async fn fetch(session: &OperatorSession, is_any_awaited: bool) -> Self {
         let clients = if is_any_awaited { session.operator.clients().await.unwrap_or_default() } else { Vec::new() };
-        Self { all: clients, now: session.env().clock.now() }
+        Self { clients, now: session.env().clock.now() }
     }
 
     /// The machines that are executing an order.
-    pub fn running(&self, order: &Order, status: &OrderStatus) -> BTreeSet<ClientId> {
+    pub fn executing(&self, order: &Order, status: &OrderStatus) -> BTreeSet<ClientId> {
         if status.waiting == 0 {
             return BTreeSet::new();
         }
@@ -58,13 +58,13 @@ impl Machines {
                 _ => orders::is_running(order, client, listed.is_some(), self.now),
             }
         };
-        self.all.iter().filter(is_running).map(|client| client.enrollment.client).collect()
+        self.clients.iter().filter(is_running).map(|client| client.enrollment.client).collect()
     }
 
     /// The activity of each busy machine.
     pub fn activities(&self) -> BTreeMap<ClientId, String> {
         let of_client =
             |client: &ClientStatus| Some((client.enrollment.client, activity::of_client(client, self.now)?));
-        self.all.iter().filter_map(of_client).collect()
+        self.clients.iter().filter_map(of_client).collect()
     }
 }

@@ -36,19 +36,19 @@ pub(super) fn share_read(task: Task, answer: &OrderAnswer) -> Option<ShareRead> 
 /// Summarizes a client's answer. For a check, it says how much was read, because the rest may still be damaged.
 pub fn answer_text(task: Task, answer: &OrderAnswer) -> String {
     match (task, share_read(task, answer)) {
-        _ if answer.run.failed.is_some() => outcome(answer.run),
+        _ if answer.run.failed.is_some() => run_summary(answer.run),
         (Task::BackUp, _) if RunOutcome::of(&answer.run) == RunOutcome::Empty => "the snapshot has no files".into(),
         (_, Some(share)) => format!("verified the structure, and read {} of the data", human::share(share)),
         (Task::Verify(percent), None) => {
             format!("verified the structure; was asked to read {percent}% of the data, and does not report the amount")
         }
-        (Task::TestRestore, None) => format!("restored {}", outcome(answer.run)),
-        _ => outcome(answer.run),
+        (Task::TestRestore, None) => format!("restored {}", run_summary(answer.run)),
+        _ => run_summary(answer.run),
     }
 }
 
 /// Summarizes a run: the cause of its failure, or the number of files and errors.
-pub fn outcome(run: Run) -> String {
+pub fn run_summary(run: Run) -> String {
     match run.failed {
         Some(cause) => CauseText(cause).to_string(),
         None if run.problems > 0 => {

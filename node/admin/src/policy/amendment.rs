@@ -3,24 +3,24 @@
 use std::collections::BTreeSet;
 
 use actors_client::policy::path_rules;
-use actors_operator::{Amended, Revision};
+use actors_operator::{PolicyAmendment, PolicyEdit};
 use control::{
     RecordSet,
     policy::{
-        self, JobKey, Layers, Policies,
-        preview::{Fleet, Preview},
+        self, JobKey, Policies, PolicyLayers,
+        preview::{ChangePreview, FleetFacts},
     },
 };
 use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
-    lookup::selectors::Names,
+    lookup::selectors::SelectorNames,
     options::{args::HomeArgs, value_parsers::reason},
     render::policy_text,
     session::OperatorSession,
     storage::check_policy_value,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     failure::{Code, Failure},
@@ -29,13 +29,13 @@ use protocol::{
     record::{Layer, Selector, Target, Value as Given},
     wire::{self, ClientStatus},
 };
-use repo::Rules;
+use repo::BackupRules;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    consequences::{Consequences, ConsequencesReport, warn},
-    expiring::Expiring,
+    consequences::{ConsequencesReport, PolicyConsequences, print_warnings},
+    expiring::ExpiryForecast,
 };
 
 /// The options of every command that changes policies.
@@ -58,14 +58,14 @@ pub struct AmendReport {
     /// Whether `changes` has any item, or `policy apply` has left a difference.
     differs: bool,
     number: u64,
-    changes: Vec<Difference>,
+    changes: Vec<PolicyDifference>,
     #[serde(flatten)]
     consequences: ConsequencesReport,
 }
 
 /// The settings that were removed from and added to one policy.
 #[derive(Serialize, JsonSchema)]
-pub struct Difference {
+pub struct PolicyDifference {
     /// The selector of the policy.
     pub who: String,
     /// The settings that no longer apply.
@@ -76,40 +76,40 @@ pub struct Difference {
 
 /// The effect that a change had, or would have.
 #[must_use = "the admin must be shown the consequences of a change"]
-pub struct Outcome {
+pub struct AmendOutcome {
     /// The revision that is in force.
-    pub number: u64,
+    pub revision: u64,
     /// The differences between the policies before and after it.
-    pub changes: Vec<Difference>,
+    pub changes: Vec<PolicyDifference>,
     /// What it does to the machines.
-    pub consequences: Consequences,
+    pub consequences: PolicyConsequences,
 }
 
 /// A policy change in progress.
-pub struct Amendment<'a> {
+pub struct PendingAmendment<'a> {
     session: &'a OperatorSession,
     message: &'a str,
-    is_dry: bool,
+    is_dry_run: bool,
     /// Resolves the names in selectors.
-    pub names: Names<'a>,
+    pub names: SelectorNames<'a>,
     /// Whether the policies differ from what was asked for in a way that this change cannot remove.
     pub(super) leaves_drift: bool,
-    known: Known,
+    references: PolicyReferences,
 }
 
 /// The names that policies can refer to.
-struct Known {
+struct PolicyReferences {
     /// The storages and domains.
     records: RecordSet,
     /// The ids of the alert targets.
-    targets: Vec<Hash>,
+    target_ids: Vec<Hash>,
 }
 
-impl<'a> Amendment<'a> {
+impl<'a> PendingAmendment<'a> {
     /// Starts a change. Unless it is a dry run, this fails at once if the cluster has no quorum.
     pub async fn begin(session: &'a OperatorSession, args: &'a AmendArgs) -> Result<Self, CliError> {
         if !args.dry_run {
-            session.operator.policy_base().await.map_err(repeat)?;
+            session.operator.policy_base().await.map_err(with_retry_hint)?;
         }
         Self::new(session, args.message.as_deref().unwrap_or_default(), args.dry_run).await
     }
@@ -122,20 +122,27 @@ impl<'a> Amendment<'a> {
         let reported_targets = if is_dry { session.operator.call(wire::Status {}).await?.target_ids() } else { None };
         let targets = match reported_targets {
             Some(ids) => ids,
-            None => session.operator.targets().await?.iter().map(|target| Target::id_of(&target.name)).collect(),
+            None => session.operator.alert_targets().await?.iter().map(|target| Target::id_of(&target.name)).collect(),
         };
-        let known = Known { records, targets };
-        Ok(Self { session, message, is_dry, names: Names::new(session), leaves_drift: false, known })
+        let known = PolicyReferences { records, target_ids: targets };
+        Ok(Self {
+            session,
+            message,
+            is_dry_run: is_dry,
+            names: SelectorNames::new(session),
+            leaves_drift: false,
+            references: known,
+        })
     }
 
     /// Applies `change` to the policy of `who`, and prints the outcome.
-    pub async fn of_one(
+    pub async fn amend_one(
         &self,
         who: &Selector,
         change: impl Fn(&mut Layer) -> Result<(), Failure> + Sync,
-        output: Output,
+        output: CommandOutput,
     ) -> Result<(), CliError> {
-        self.of_all(
+        self.amend_all(
             |before| {
                 let mut after = before.clone();
                 change(after.entry(who.clone()).or_default()).map(|()| after)
@@ -146,12 +153,12 @@ impl<'a> Amendment<'a> {
     }
 
     /// Computes the new policies from the current ones with `change`, and prints the outcome.
-    pub async fn of_all(
+    pub async fn amend_all(
         &self,
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
-        output: Output,
+        output: CommandOutput,
     ) -> Result<(), CliError> {
-        self.print(self.apply(&change).await, output).map(drop)
+        self.print_outcome(self.apply(&change).await, output).map(drop)
     }
 
     /// Checks the change and, unless this is a dry run, commits it. Prints nothing.
@@ -159,83 +166,92 @@ impl<'a> Amendment<'a> {
     pub async fn apply(
         &self,
         change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync),
-    ) -> Result<Outcome, Failure> {
-        let references = &self.known;
+    ) -> Result<AmendOutcome, Failure> {
+        let references = &self.references;
         let clients = self.names.clients().await.unwrap_or_default();
         let mut checked_change = |before: &Policies| {
             let after = change(before)?;
-            check(before, &after, references, clients)?;
+            check_changed_policies(before, &after, references, clients)?;
             policy::check_job_names(before, &after).map_err(Failure::invalid)?;
             Ok(after)
         };
-        Box::pin(self.make(Revision::Derived(&mut checked_change))).await
+        Box::pin(self.save_or_predict(PolicyEdit::Derived(&mut checked_change))).await
     }
 
     /// Replaces all policies, even if the current ones cannot be read. Returns whether the new ones differ.
     ///
     /// The names of jobs are not checked, because an earlier revision may have leftover settings of a removed job.
-    pub async fn replace(&self, policies: Policies, output: Output) -> Result<bool, CliError> {
+    pub async fn replace_all(&self, policies: Policies, output: CommandOutput) -> Result<bool, CliError> {
         let before = self.session.operator.policies().await.unwrap_or_default().1;
-        check(&before, &policies, &self.known, self.names.clients().await.unwrap_or_default())?;
-        self.print(Box::pin(self.make(Revision::All(policies))).await, output)
+        check_changed_policies(&before, &policies, &self.references, self.names.clients().await.unwrap_or_default())?;
+        self.print_outcome(Box::pin(self.save_or_predict(PolicyEdit::All(policies))).await, output)
     }
 
     /// Previews a change of the policies, and saves nothing.
-    pub async fn preview(&self, before: &Policies, after: &Policies) -> Consequences {
-        let fleet = self.fleet(before, after).await;
-        self.consequences(Preview::new(before, after, fleet.as_ref())).await
+    pub async fn preview(&self, before: &Policies, after: &Policies) -> PolicyConsequences {
+        let fleet = self.fleet_facts(before, after).await;
+        self.consequences(ChangePreview::new(before, after, fleet.as_ref())).await
     }
 
     /// The facts about the machines that a preview needs, or `None` if the clients cannot be listed.
-    async fn fleet(&self, before: &Policies, after: &Policies) -> Option<Fleet<'_>> {
+    async fn fleet_facts(&self, before: &Policies, after: &Policies) -> Option<FleetFacts<'_>> {
         let clients = self.names.clients().await.ok()?;
-        Some(Box::pin(self.session.operator.fleet_for((before, after), clients, &self.known.records)).await)
+        Some(Box::pin(self.session.operator.fleet_for((before, after), clients, &self.references.records)).await)
     }
 
-    async fn consequences(&self, preview: Preview) -> Consequences {
-        let expiring = Box::pin(Expiring::evaluate(self.session, &preview)).await;
-        Consequences { preview, expiring, is_dry: self.is_dry }
+    async fn consequences(&self, preview: ChangePreview) -> PolicyConsequences {
+        let expiring = Box::pin(ExpiryForecast::evaluate(self.session, &preview)).await;
+        PolicyConsequences { preview, expiring, is_dry_run: self.is_dry_run }
     }
 
     /// Saves a revision, or in a dry run only predicts its outcome.
-    async fn make(&self, mut revision: Revision<'_>) -> Result<Outcome, Failure> {
-        if !self.is_dry {
+    async fn save_or_predict(&self, mut revision: PolicyEdit<'_>) -> Result<AmendOutcome, Failure> {
+        if !self.is_dry_run {
             return self.save(revision).await;
         }
         let (number, before) = self.session.operator.policies().await?;
-        let after = revised(&before, &mut revision)?;
+        let after = apply_revision(&before, &mut revision)?;
         self.session.operator.require_jobs_for(&before, &after).await?;
         let consequences = self.preview(&before, &after).await;
-        Ok(Outcome { number, changes: differences(&self.names, &before, &after).await, consequences })
+        Ok(AmendOutcome {
+            revision: number,
+            changes: compare_policies(&self.names, &before, &after).await,
+            consequences,
+        })
     }
 
     /// Commits a revision. The expiring snapshots are counted beforehand, and again only if the committed change alters
     /// retention differently than predicted.
-    async fn save(&self, mut revision: Revision<'_>) -> Result<Outcome, Failure> {
+    async fn save(&self, mut revision: PolicyEdit<'_>) -> Result<AmendOutcome, Failure> {
         let operator = &self.session.operator;
         // This orchestrator's policies may be outdated or lost, so only `amend` may refuse the change.
         let current = operator.policies().await.unwrap_or_default().1;
-        let expected = revised(&current, &mut revision).unwrap_or_else(|_| current.clone());
-        let fleet = self.fleet(&current, &expected).await;
+        let expected = apply_revision(&current, &mut revision).unwrap_or_else(|_| current.clone());
+        let fleet = self.fleet_facts(&current, &expected).await;
         // Snapshots are counted first, because they begin to expire as soon as the change is saved.
-        let predicted = self.consequences(Preview::new(&current, &expected, fleet.as_ref())).await;
+        let predicted = self.consequences(ChangePreview::new(&current, &expected, fleet.as_ref())).await;
 
         #[allow(clippy::disallowed_methods, reason = "this call has the fleet, and its preview is shown")]
-        let Amended { number, before, after, preview } = operator.amend(self.message, revision, fleet.as_ref()).await?;
+        let PolicyAmendment { index_number: number, before, after, preview } =
+            operator.amend_policies(self.message, revision, fleet.as_ref()).await?;
 
         let consequences = if preview.retention == predicted.preview.retention {
-            Consequences { preview, ..predicted }
+            PolicyConsequences { preview, ..predicted }
         } else {
             self.consequences(preview).await
         };
-        Ok(Outcome { number, changes: differences(&self.names, &before, &after).await, consequences })
+        Ok(AmendOutcome {
+            revision: number,
+            changes: compare_policies(&self.names, &before, &after).await,
+            consequences,
+        })
     }
 
     /// Prints the outcome, and returns whether it has any difference.
-    fn print(&self, outcome: Result<Outcome, Failure>, output: Output) -> Result<bool, CliError> {
-        let is_dry = self.is_dry;
-        let Outcome { number, changes, consequences } =
-            outcome.map_err(|failure| if is_dry { failure.into() } else { repeat(failure) })?;
+    fn print_outcome(&self, outcome: Result<AmendOutcome, Failure>, output: CommandOutput) -> Result<bool, CliError> {
+        let is_dry = self.is_dry_run;
+        let AmendOutcome { revision: number, changes, consequences } =
+            outcome.map_err(|failure| if is_dry { failure.into() } else { with_retry_hint(failure) })?;
         let differs = !changes.is_empty() || self.leaves_drift;
         let acted = !changes.is_empty() && !is_dry;
         let report = AmendReport { acted, differs, number, changes, consequences: consequences.report() };
@@ -255,16 +271,16 @@ impl<'a> Amendment<'a> {
             };
             differences_text(&report.changes) + &summary + &consequences.text()
         });
-        warn(&consequences.preview.warnings, output);
+        print_warnings(&consequences.preview.warnings, output);
         Ok(differs)
     }
 }
 
 /// The policies that a revision leads to.
-fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, Failure> {
+fn apply_revision(before: &Policies, revision: &mut PolicyEdit<'_>) -> Result<Policies, Failure> {
     let mut after = match revision {
-        Revision::Derived(change) => change(before)?,
-        Revision::All(all) => all.clone(),
+        PolicyEdit::Derived(change) => change(before)?,
+        PolicyEdit::All(all) => all.clone(),
     };
     after.retain(|_, layer| !layer.is_empty());
     Ok(after)
@@ -272,25 +288,33 @@ fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, F
 
 /// Rejects changed policies with settings that clients could not apply, or that name an unknown storage or a new,
 /// unknown alert target.
-fn check(before: &Policies, after: &Policies, references: &Known, clients: &[ClientStatus]) -> Result<(), Failure> {
+fn check_changed_policies(
+    before: &Policies,
+    after: &Policies,
+    references: &PolicyReferences,
+    clients: &[ClientStatus],
+) -> Result<(), Failure> {
     let changed = after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer));
     for (selector, layer) in changed {
-        policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
+        policy::check_layer(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
         node_session::options::patterns::check_policy(layer, before.get(selector)).map_err(Failure::invalid)?;
-        let layers = Layers { layers: vec![(selector.clone(), layer.clone())], ..Layers::default() };
+        let layers = PolicyLayers { layers: vec![(selector.clone(), layer.clone())], ..PolicyLayers::default() };
         for job in [JobName::main()].into_iter().chain(JobKey::jobs_in(layer)) {
-            let rules = Rules { path_rules: path_rules(&layers.of_job(&job), |resolved| resolved), ..Rules::default() };
-            rules.check()?;
+            let rules = BackupRules {
+                path_rules: path_rules(&layers.of_job(&job), |resolved| resolved),
+                ..BackupRules::default()
+            };
+            rules.check_patterns()?;
         }
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
         {
             check_policy_value(&Vec::from_iter(references.records.storages().cloned()), name)?;
         }
-        let earlier_targets = BTreeSet::from_iter(notified(before.get(selector)));
+        let earlier_targets = BTreeSet::from_iter(notified_targets(before.get(selector)));
         let mut new_targets =
-            notified(Some(layer)).iter().filter(|name| *name != "*" && !earlier_targets.contains(name));
-        if let Some(name) = new_targets.find(|name| !references.targets.contains(&Target::id_of(name))) {
+            notified_targets(Some(layer)).iter().filter(|name| *name != "*" && !earlier_targets.contains(name));
+        if let Some(name) = new_targets.find(|name| !references.target_ids.contains(&Target::id_of(name))) {
             return Err(Failure::not_found(format!(
                 "there is no target {name:?}: {} lists the alert targets",
                 command!("nuthatch alert targets").as_written()
@@ -301,7 +325,7 @@ fn check(before: &Policies, after: &Policies, references: &Known, clients: &[Cli
 }
 
 /// The targets that a policy names.
-fn notified(layer: Option<&Layer>) -> &[String] {
+fn notified_targets(layer: Option<&Layer>) -> &[String] {
     match layer.and_then(|layer| layer.settings.get("notify")).map(|setting| &setting.value) {
         Some(Given::List { add, .. }) => add,
         _ => &[],
@@ -309,9 +333,9 @@ fn notified(layer: Option<&Layer>) -> &[String] {
 }
 
 /// Adds the command line to an error that a retry may fix.
-fn repeat(failure: Failure) -> CliError {
+fn with_retry_hint(failure: Failure) -> CliError {
     let words: Vec<String> =
-        std::env::args_os().skip(1).map(|word| text::word(&word.to_string_lossy()).into_owned()).collect();
+        std::env::args_os().skip(1).map(|word| text::shell_word(&word.to_string_lossy()).into_owned()).collect();
     let command_line = format!("nuthatch {}", words.join(" "));
     match failure.code {
         Code::Unavailable => {
@@ -325,7 +349,7 @@ fn repeat(failure: Failure) -> CliError {
 
 /// Compares two sets of policies.
 #[env::boxed]
-pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies) -> Vec<Difference> {
+pub async fn compare_policies(names: &SelectorNames<'_>, before: &Policies, after: &Policies) -> Vec<PolicyDifference> {
     let mut differences = Vec::new();
     for selector in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
         let [old, new] =
@@ -342,18 +366,18 @@ pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies)
             removed = old;
             added = new;
         }
-        differences.push(Difference { who: names.show(selector).await, removed, added });
+        differences.push(PolicyDifference { who: names.format(selector).await, removed, added });
     }
     differences
 }
 
 /// Formats differences as whole lines, with `-` and `+` as in a diff.
-pub fn differences_text(differences: &[Difference]) -> String {
+pub fn differences_text(differences: &[PolicyDifference]) -> String {
     let mut diff = String::new();
-    for Difference { who, removed, added } in differences {
-        diff += &format!("{}\n", text::safe(who));
+    for PolicyDifference { who, removed, added } in differences {
+        diff += &format!("{}\n", text::escape_controls(who));
         for (sign, lines) in [('-', removed), ('+', added)] {
-            diff.extend(lines.iter().map(|line| format!("  {sign} {}\n", text::safe(line))));
+            diff.extend(lines.iter().map(|line| format!("  {sign} {}\n", text::escape_controls(line))));
         }
     }
     diff

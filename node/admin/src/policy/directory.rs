@@ -8,21 +8,21 @@ use std::{
 use control::policy::{self, Policies};
 use node_host::human;
 use node_session::{
-    error::{CliError, Exit},
-    lookup::{choose, choose::Preview, selectors::Names},
+    error::{CliError, CommandExit},
+    lookup::{choose, choose::PreviewJson, selectors::SelectorNames},
     options::args::HomeArgs,
     render::policy_text,
     session::OperatorSession,
-    terminal::{input, json_help, output::Output},
+    terminal::{input, json_help, output::CommandOutput},
 };
 use protocol::failure::Failure;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    amendment::{AmendArgs, AmendReport, Amendment},
-    consequences::warn,
-    plan::{Unapplied, plan},
+    amendment::{AmendArgs, AmendReport, PendingAmendment},
+    consequences::print_warnings,
+    plan::{UnappliedFiles, plan_policies},
 };
 
 /// Replace all policies with the files in a directory.
@@ -34,11 +34,11 @@ use super::{
 /// machine's policy is removed. If a new machine has taken the name of a revoked one, it gets the file, and the revoked
 /// machine keeps its policy.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<ApplyReport>("\
+#[command(after_long_help = json_help::with_keys::<PolicyApplyReport>("\
 Examples:
   nuthatch policy apply policies --dry-run
   nuthatch policy apply policies --dry-run --exit-code"))]
-pub struct ApplyArgs {
+pub struct PolicyApplyArgs {
     /// The directory to read.
     dir: PathBuf,
     /// Remove the policies that have no file in the directory.
@@ -53,19 +53,19 @@ pub struct ApplyArgs {
 
 /// The keys of `policy apply`, for its help.
 #[derive(Serialize, JsonSchema)]
-struct ApplyReport {
+struct PolicyApplyReport {
     #[serde(flatten)]
     amended: AmendReport,
     #[serde(flatten)]
-    unapplied: Unapplied,
+    unapplied: UnappliedFiles,
 }
 
 /// Write all policies to a directory, one TOML file each.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<ExportReport>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<PolicyExportReport>>("\
 Example:
   nuthatch policy export policies"))]
-pub struct ExportArgs {
+pub struct PolicyExportArgs {
     /// The directory to write.
     dir: PathBuf,
     /// Replace or remove existing policy files that differ from the cluster's policies.
@@ -76,42 +76,42 @@ pub struct ExportArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ExportReport {
+struct PolicyExportReport {
     acted: bool,
     number: u64,
     files: Vec<String>,
 }
 
-const KINDS: [&str; 3] = ["domain", "tag", "client"];
+const SELECTOR_KINDS: [&str; 3] = ["domain", "tag", "client"];
 /// The escape character, and the characters that a file name on Windows cannot have.
-const RESERVED: &str = r#"%/\:*?"<>|"#;
+const RESERVED_CHARACTERS: &str = r#"%/\:*?"<>|"#;
 
 /// The relative path of the file for the policy `who`.
-pub(super) fn file_of(who: &str) -> PathBuf {
-    let reserved = if cfg!(windows) { RESERVED } else { "%/" };
+pub(super) fn policy_file_path(who: &str) -> PathBuf {
+    let reserved = if cfg!(windows) { RESERVED_CHARACTERS } else { "%/" };
     let escaped = |name: &str| {
-        reserved.chars().fold(name.to_owned(), |name, character| name.replace(character, &escape(character)))
+        reserved.chars().fold(name.to_owned(), |name, character| name.replace(character, &percent_escape(character)))
     };
     who.split_once(':')
         .map_or_else(|| "cluster.toml".into(), |(kind, name)| Path::new(kind).join(escaped(name) + ".toml"))
 }
 
-fn escape(character: char) -> String {
+fn percent_escape(character: char) -> String {
     format!("%{:02X}", u32::from(character))
 }
 
 /// Reverses the escaping of `policy_file_path`. The percent sign comes last, so that nothing is unescaped twice.
 fn unescaped(name: &str) -> String {
-    RESERVED
+    RESERVED_CHARACTERS
         .chars()
         .rev()
-        .fold(name.to_owned(), |name, character| name.replace(&escape(character), &character.to_string()))
+        .fold(name.to_owned(), |name, character| name.replace(&percent_escape(character), &character.to_string()))
 }
 
 /// Lists the policy files in a directory, each with its selector. A TOML file at any other path is an error.
 ///
 /// A file that looks like a policy but is skipped because of its name is added to `skipped`.
-fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, String)>, CliError> {
+fn list_policy_files(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, String)>, CliError> {
     let list = |dir: &Path| {
         let paths: io::Result<Vec<PathBuf>> =
             fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
@@ -129,7 +129,7 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
             path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
         let toml_name = relative.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml"));
         let Some((name, _)) = toml_name else {
-            let is_among_policies = relative.split_once('/').is_some_and(|(kind, _)| KINDS.contains(&kind));
+            let is_among_policies = relative.split_once('/').is_some_and(|(kind, _)| SELECTOR_KINDS.contains(&kind));
             let looks_like_policy = is_among_policies || relative.to_lowercase().contains(".toml");
             if looks_like_policy && !is_hidden(&path) {
                 skipped.push(format!("{} was skipped, because its name does not end in .toml.", path.display()));
@@ -141,7 +141,7 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
         }
         let who = match name.split_once('/') {
             None if name == "cluster" => name.to_owned(),
-            Some((kind, name)) if KINDS.contains(&kind) => {
+            Some((kind, name)) if SELECTOR_KINDS.contains(&kind) => {
                 format!("{kind}:{}", unescaped(name))
             }
             _ => {
@@ -154,26 +154,30 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
     Ok(policy_files)
 }
 
-pub async fn apply(args: ApplyArgs, output: Output) -> Result<Exit, CliError> {
+pub async fn apply(args: PolicyApplyArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     OperatorSession::with(&args.amend.home, async |session| apply_files(session, &args, output).await).await
 }
 
 /// Applies the directory as one revision. Without `--yes` or `--dry-run`, it fails if that would remove a policy.
-async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output) -> Result<Exit, CliError> {
+async fn apply_files(
+    session: &OperatorSession,
+    args: &PolicyApplyArgs,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let mut skipped = Vec::new();
-    let files = files_in(&args.dir, &mut skipped)?;
-    let mut amendment = Amendment::begin(session, &args.amend).await?;
-    warn(&skipped, output);
+    let files = list_policy_files(&args.dir, &mut skipped)?;
+    let mut amendment = PendingAmendment::begin(session, &args.amend).await?;
+    print_warnings(&skipped, output);
     // If the current policies cannot be read, they are lost, and applying the files repairs that.
     let before = session.operator.policies().await.unwrap_or_default().1;
-    let (policies, unapplied) = plan(files, &amendment.names, &before).await?;
-    unapplied.print(&args.dir, output);
-    amendment.leaves_drift = unapplied.is_drift();
+    let (policies, unapplied) = plan_policies(files, &amendment.names, &before).await?;
+    unapplied.print_warnings(&args.dir, output);
+    amendment.leaves_drift = unapplied.leaves_drift();
 
     if args.yes || args.amend.dry_run {
         policy::check_job_names(&before, &policies).map_err(CliError::invalid)?;
-        let differs = amendment.replace(policies, output).await?;
-        return Ok(if differs && args.exit_code { Exit::Failed } else { Exit::Success });
+        let differs = amendment.replace_all(policies, output).await?;
+        return Ok(if differs && args.exit_code { CommandExit::Failed } else { CommandExit::Success });
     }
     let refuse_removals =
         |current: &Policies| match current.keys().filter(|selector| !policies.contains_key(selector)).count() {
@@ -184,33 +188,37 @@ async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output
                 args.dir.display()
             ))),
         };
-    amendment.of_all(refuse_removals, output).await?;
-    Ok(Exit::Success)
+    amendment.amend_all(refuse_removals, output).await?;
+    Ok(CommandExit::Success)
 }
 
-pub async fn export(args: ExportArgs, output: Output) -> Result<(), CliError> {
+pub async fn export(args: PolicyExportArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| export_files(session, &args, output).await).await
 }
 
 /// Writes one file for each policy. Replacing or removing an existing file needs `--yes`.
-async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Output) -> Result<(), CliError> {
+async fn export_files(
+    session: &OperatorSession,
+    args: &PolicyExportArgs,
+    output: CommandOutput,
+) -> Result<(), CliError> {
     let (number, policies) = session.operator.policies().await?;
-    let names = Names::new(session);
+    let names = SelectorNames::new(session);
     let mut planned_files = Vec::new();
     for (selector, layer) in &policies {
-        planned_files.push((args.dir.join(file_of(&names.show(selector).await)), layer));
+        planned_files.push((args.dir.join(policy_file_path(&names.format(selector).await)), layer));
     }
     if protocol::system::System::CURRENT.ignores_case() {
         refuse_case_collisions(&planned_files)?;
     }
 
-    let existing = if args.dir.exists() { files_in(&args.dir, &mut Vec::new())? } else { Vec::new() };
+    let existing = if args.dir.exists() { list_policy_files(&args.dir, &mut Vec::new())? } else { Vec::new() };
     let mut unchanged = Vec::new();
     let mut obsolete = Vec::new();
     let mut would = Vec::new();
     for (path, _) in existing {
         // A file with the same settings is left alone, so that it keeps its comments.
-        let layer = input::read_list(&path).ok().and_then(|text| policy_text::read(&text).ok());
+        let layer = input::read_pattern_file(&path).ok().and_then(|text| policy_text::read(&text).ok());
         if layer.is_some_and(|layer| planned_files.contains(&(path.clone(), &layer))) {
             unchanged.push(path);
         } else if planned_files.iter().any(|(file, _)| *file == path) {
@@ -221,9 +229,9 @@ async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Outp
         }
     }
     let files = planned_files.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
-    let report = ExportReport { acted: true, number, files };
+    let report = PolicyExportReport { acted: true, number, files };
     // An export that only creates files needs no confirmation.
-    if !choose::decided(output, args.yes || would.is_empty(), &would, &report) {
+    if !choose::proceed_or_preview(output, args.yes || would.is_empty(), &would, &report) {
         return Ok(());
     }
 
@@ -232,7 +240,7 @@ async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Outp
         fs::remove_file(path).map_err(|error| CliError::file("remove", path, &error))?;
     }
     for (path, layer) in planned_files.iter().filter(|(path, _)| !unchanged.contains(path)) {
-        replace(path, &policy_text::write(layer)).map_err(|error| CliError::file("write", path, &error))?;
+        replace_file(path, &policy_text::write(layer)).map_err(|error| CliError::file("write", path, &error))?;
     }
     let files = human::counted(planned_files.len() as u64, "file");
     output.result(report, || format!("Exported policy revision {number} to {} ({files}).", args.dir.display()));
@@ -252,7 +260,7 @@ fn refuse_case_collisions(files: &[(PathBuf, &protocol::record::Layer)]) -> Resu
 }
 
 /// Replaces a file atomically, creating its directory if needed.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)?;
     let mut temporary = tempfile::NamedTempFile::new_in(dir)?;

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use control::{
-    policy::{FIELDS, Item, JobKey, Layers, Origin, Resolved, shown_value},
-    retention::Keep,
+    policy::{FIELDS, JobKey, PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin, shown_value},
+    retention::KeepRules,
 };
 use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
-    lookup::{clients, selectors::Names},
+    lookup::{clients, selectors::SelectorNames},
     options::{args::HomeArgs, value_parsers::job_name},
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     job::JobName,
@@ -29,7 +29,7 @@ use serde::Serialize;
 ///
 /// Without --job, this shows the plain settings, which are the job main, and lists the client's jobs.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<PolicyExplainReport>("\
 Examples:
   nuthatch policy explain ada
   nuthatch policy explain nas --job db
@@ -37,7 +37,7 @@ Examples:
   nuthatch policy explain 'bob:C:\\Users\\bob\\Videos'
 
 In JSON, `fields` maps each field to a list of {value, from, fixed}."))]
-pub struct Args {
+pub struct PolicyExplainArgs {
     /// The client's name or the first digits of its id, optionally followed by an absolute path on that client.
     #[arg(value_name = "CLIENT[:PATH]")]
     client: String,
@@ -49,7 +49,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct PolicyExplainReport {
     name: String,
     number: u64,
     /// The system whose defaults and sources are shown. It is Linux until the client has reported another.
@@ -60,20 +60,20 @@ struct Report {
     jobs: Vec<String>,
     layers: Vec<String>,
     paths: Vec<String>,
-    fields: BTreeMap<&'static str, Vec<ValueReport>>,
-    unheeded: Vec<IgnoredSetting>,
-    foreign_sources: Vec<ValueReport>,
+    fields: BTreeMap<&'static str, Vec<FieldValueJson>>,
+    unheeded: Vec<IgnoredSettingJson>,
+    foreign_sources: Vec<FieldValueJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ValueReport {
+struct FieldValueJson {
     value: String,
     from: String,
     fixed: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct IgnoredSetting {
+struct IgnoredSettingJson {
     field: String,
     from: String,
     fixed_by: Option<String>,
@@ -82,11 +82,11 @@ struct IgnoredSetting {
 /// The policies that apply to one client.
 pub struct ClientPolicies {
     name: String,
-    number: u64,
+    revision: u64,
     /// The policies that apply to the client.
-    pub layers: Layers,
+    pub layers: PolicyLayers,
     /// The selector of each layer, such as `tag:web`.
-    who: Vec<String>,
+    layer_names: Vec<String>,
 }
 
 impl ClientPolicies {
@@ -96,48 +96,48 @@ impl ClientPolicies {
     }
 
     async fn find(session: &OperatorSession, name_or_id: &str) -> Result<Self, CliError> {
-        let names = Names::new(session);
+        let names = SelectorNames::new(session);
         let (number, policies) = session.operator.policies().await?;
-        let client = clients::among(names.clients().await?, name_or_id)?;
-        Ok(Self::new(&names, client.enrollment.name.clone(), number, Layers::as_read_by(&policies, client)).await)
+        let client = clients::find_among(names.clients().await?, name_or_id)?;
+        Ok(Self::new(&names, client.enrollment.name.clone(), number, PolicyLayers::as_read_by(&policies, client)).await)
     }
 
     /// Looks up the names of the layers.
     #[env::boxed]
-    pub async fn new(names: &Names<'_>, name: String, number: u64, layers: Layers) -> Self {
+    pub async fn new(names: &SelectorNames<'_>, name: String, number: u64, layers: PolicyLayers) -> Self {
         let mut who = Vec::new();
         for (selector, _) in &layers.layers {
-            who.push(names.show(selector).await);
+            who.push(names.format(selector).await);
         }
-        Self { name, number, layers, who }
+        Self { name, revision: number, layers, layer_names: who }
     }
 
     /// Names the source of a setting.
-    pub fn origin(&self, origin: &Origin) -> String {
-        let Origin::Policy(selector, path) = origin else {
-            return if *origin == Origin::Token { "token" } else { "default" }.into();
+    pub fn origin_name(&self, origin: &SettingOrigin) -> String {
+        let SettingOrigin::Policy(selector, path) = origin else {
+            return if *origin == SettingOrigin::Token { "token" } else { "default" }.into();
         };
-        let mut named_layers = self.layers.layers.iter().zip(&self.who);
+        let mut named_layers = self.layers.layers.iter().zip(&self.layer_names);
         let who = named_layers.find(|((layer_selector, _), _)| layer_selector == selector).map_or("", |(_, who)| who);
         path.as_ref().map_or_else(|| who.into(), |path| format!("{who} at {}", shown_value(path)))
     }
 
     /// Names the policy that gave `item` to a field of a job. Without an item, it names the policy that emptied the
     /// field's list.
-    pub fn origin_in(&self, job: &JobName, field: &str, origin: &Origin, item: Option<&str>) -> String {
+    pub fn origin_name_in_job(&self, job: &JobName, field: &str, origin: &SettingOrigin, item: Option<&str>) -> String {
         if self.is_set_for(job, field, origin, item) && !job.is_main() {
-            format!("{}, job {job}", self.origin(origin))
+            format!("{}, job {job}", self.origin_name(origin))
         } else if field == "sources" && !job.is_main() {
             // A named job does not inherit the plain sources.
-            self.origin(&Origin::Default)
+            self.origin_name(&SettingOrigin::Default)
         } else {
-            self.origin(origin)
+            self.origin_name(origin)
         }
     }
 
     /// Whether the layer `origin` has set this for the job. Otherwise the job inherits it from the plain settings.
-    pub fn is_set_for(&self, job: &JobName, field: &str, origin: &Origin, item: Option<&str>) -> bool {
-        let Origin::Policy(selector, None) = origin else { return false };
+    pub fn is_set_for(&self, job: &JobName, field: &str, origin: &SettingOrigin, item: Option<&str>) -> bool {
+        let SettingOrigin::Policy(selector, None) = origin else { return false };
         let layer = self.layers.layers.iter().find(|(layer_selector, _)| layer_selector == selector);
         let setting = layer.and_then(|(_, layer)| layer.settings.get(&JobKey::of(field, job)));
         setting.is_some_and(|setting| match &setting.value {
@@ -146,25 +146,24 @@ impl ClientPolicies {
         })
     }
 
-    /// The names of the client's jobs.
-    pub(super) fn jobs(&self) -> Vec<JobName> {
+    pub(super) fn job_names(&self) -> Vec<JobName> {
         self.layers.jobs().into_iter().map(|job| job.name).collect()
     }
 
     /// The layers of one job. Those of `main` exist even if that job is off, because other jobs inherit from them.
-    pub(super) fn layers_of(&self, job: &JobName) -> Result<Layers, CliError> {
-        let jobs = self.jobs();
+    pub(super) fn layers_of(&self, job: &JobName) -> Result<PolicyLayers, CliError> {
+        let jobs = self.job_names();
         if job.is_main() || jobs.contains(job) {
             return Ok(self.layers.of_job(job));
         }
         let names = Vec::from_iter(jobs.iter().map(JobName::as_str)).join(", ");
-        let error = CliError::not_found(format!("{} has no job {job}", text::safe(&self.name)));
+        let error = CliError::not_found(format!("{} has no job {job}", text::escape_controls(&self.name)));
         Err(error.hint(format!("Its jobs are: {names}.")))
     }
 }
 
 /// Normalizes a path on a client, which must be absolute.
-pub fn absolute(path: &str) -> Result<PathBuf, CliError> {
+pub fn normalize_client_path(path: &str) -> Result<PathBuf, CliError> {
     let stored = from_typed(path.as_ref());
     if stored.is_absolute() && stored.components().all(|part| part != Component::ParentDir) {
         Ok(stored.components().collect())
@@ -181,16 +180,16 @@ fn split_path(text: &str) -> (&str, Option<&str>) {
     name_and_path.map_or((text, None), |(name, path)| (name, Some(path)))
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: PolicyExplainArgs, output: CommandOutput) -> Result<(), CliError> {
     let (name_or_id, path) = split_path(&args.client);
     let client = ClientPolicies::load(&args.home, name_or_id).await?;
     let job = args.job.clone().unwrap_or_default();
-    let resolved = client.layers_of(&job)?.resolve_at(&absolute(path.unwrap_or("/"))?);
+    let resolved = client.layers_of(&job)?.resolve_at(&normalize_client_path(path.unwrap_or("/"))?);
 
-    let report = Report::new(&client, &job, &resolved);
+    let report = PolicyExplainReport::new(&client, &job, &resolved);
     output.result(&report, || {
         let jobs = if args.job.is_none() { jobs_table(&client) } else { String::new() };
-        table(&client, &job, &resolved).trim_end().to_owned() + &jobs
+        settings_table(&client, &job, &resolved).trim_end().to_owned() + &jobs
     });
 
     note_ignored_settings(&report, output);
@@ -211,24 +210,29 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-impl Report {
-    fn new(client: &ClientPolicies, job: &JobName, resolved: &Resolved) -> Self {
-        let values = |field: &str, items: &[Item]| -> Vec<ValueReport> {
-            items.iter().map(|item| ValueReport::new(client, job, field, item)).collect()
+impl PolicyExplainReport {
+    fn new(client: &ClientPolicies, job: &JobName, resolved: &ResolvedSettings) -> Self {
+        let values = |field: &str, items: &[ResolvedItem]| -> Vec<FieldValueJson> {
+            items.iter().map(|item| FieldValueJson::new(client, job, field, item)).collect()
         };
-        let ignored = resolved.unheeded.iter().map(|setting| IgnoredSetting {
+        let ignored = resolved.unapplied.iter().map(|setting| IgnoredSettingJson {
             field: setting.field.clone(),
-            from: client.origin(&setting.origin),
-            fixed_by: setting.fixed_by.as_ref().map(|by| client.origin(by)),
+            from: client.origin_name(&setting.origin),
+            fixed_by: setting.fixed_by.as_ref().map(|by| client.origin_name(by)),
         });
         Self {
             name: client.name.clone(),
-            number: client.number,
+            number: client.revision,
             system: client.layers.system.name().to_lowercase(),
             job: job.to_string(),
-            jobs: client.jobs().iter().map(JobName::to_string).collect(),
-            layers: client.who.clone(),
-            paths: client.layers.paths().iter().map(|path| text::safe(&path.to_string_lossy()).into_owned()).collect(),
+            jobs: client.job_names().iter().map(JobName::to_string).collect(),
+            layers: client.layer_names.clone(),
+            paths: client
+                .layers
+                .paths()
+                .iter()
+                .map(|path| text::escape_controls(&path.to_string_lossy()).into_owned())
+                .collect(),
             fields: FIELDS.iter().map(|field| (field.name, values(field.name, resolved.items(field.name)))).collect(),
             unheeded: ignored.collect(),
             foreign_sources: values("sources", &resolved.foreign_sources),
@@ -236,25 +240,26 @@ impl Report {
     }
 }
 
-impl ValueReport {
-    fn new(client: &ClientPolicies, job: &JobName, field: &str, item: &Item) -> Self {
-        let from = client.origin_in(job, field, &item.origin, Some(&item.text));
+impl FieldValueJson {
+    fn new(client: &ClientPolicies, job: &JobName, field: &str, item: &ResolvedItem) -> Self {
+        let from = client.origin_name_in_job(job, field, &item.origin, Some(&item.text));
         Self { value: item.text.clone(), from, fixed: item.fixed }
     }
 }
 
-fn note_ignored_settings(report: &Report, output: Output) {
-    for IgnoredSetting { field, from, fixed_by } in &report.unheeded {
+fn note_ignored_settings(report: &PolicyExplainReport, output: CommandOutput) {
+    for IgnoredSettingJson { field, from, fixed_by } in &report.unheeded {
         let why = match fixed_by {
             Some(by) => format!("{by} has fixed that field"),
             None => "this version of nuthatch does not understand it".into(),
         };
-        output.note(&text::safe(&format!("Note: the {field} setting from {from} is ignored, because {why}.")));
+        output
+            .note(&text::escape_controls(&format!("Note: the {field} setting from {from} is ignored, because {why}.")));
     }
     for sources in report.foreign_sources.chunk_by(|one, other| one.from == other.from) {
         let paths = Vec::from_iter(sources.iter().map(|source| shown_value(&source.value))).join(", ");
         let from = &sources[0].from;
-        output.note(&text::safe(&format!(
+        output.note(&text::escape_controls(&format!(
             "Note: these sources from {from} are for another system, and are ignored: {paths}"
         )));
     }
@@ -268,42 +273,47 @@ fn jobs_table(client: &ClientPolicies) -> String {
     }
     let mut rows = vec![["JOB", "SCHEDULE", "KEEPS", "SOURCES"].map(String::from).to_vec()];
     for job in &jobs {
-        let keep = Keep::of(&job.values).texts();
+        let keep = KeepRules::of(&job.values).texts();
         let keep = if keep.is_empty() { "all".into() } else { keep.join(" ") };
         let sources = Vec::from_iter(job.layers.resolve().texts("sources").iter().map(|path| shown_value(path)));
         let sources = if sources.is_empty() { "-".into() } else { sources.join(" ") };
         let cells = [job.name.as_str(), job.values.schedule.text(), &keep, &sources];
-        rows.push(cells.map(|cell| text::safe(cell).into_owned()).to_vec());
+        rows.push(cells.map(|cell| text::escape_controls(cell).into_owned()).to_vec());
     }
     let is_main_off = jobs.iter().all(|job| !job.name.is_main());
     let main = if is_main_off { "\nThe job main is off, because it has no sources." } else { "" };
     format!("\n\n{}{main}", human::columns(&rows, &[]).trim_end())
 }
 
-fn table(client: &ClientPolicies, job: &JobName, resolved: &Resolved) -> String {
+fn settings_table(client: &ClientPolicies, job: &JobName, resolved: &ResolvedSettings) -> String {
     let mut rows = vec![["FIELD", "VALUE", "FROM"].map(String::from).to_vec()];
     for field in FIELDS {
         let items = resolved.items(field.name);
         if items.is_empty() {
-            let from = client.origin_in(job, field.name, resolved.emptied_by(field.name), None);
+            let from = client.origin_name_in_job(job, field.name, resolved.last_set_by(field.name), None);
             rows.push(vec![field.name.into(), "-".into(), from]);
         }
         for (index, item) in items.iter().enumerate() {
             let name = if index == 0 { field.name } else { "" };
-            let from = client.origin_in(job, field.name, &item.origin, Some(&item.text));
+            let from = client.origin_name_in_job(job, field.name, &item.origin, Some(&item.text));
             let from = from + if item.fixed { ", fixed" } else { "" };
-            rows.push(vec![name.into(), text::safe(&shown_value(&item.text)).into(), text::safe(&from).into()]);
+            rows.push(vec![
+                name.into(),
+                text::escape_controls(&shown_value(&item.text)).into(),
+                text::escape_controls(&from).into(),
+            ]);
         }
     }
-    let layers = ["default"].into_iter().chain(client.who.iter().map(String::as_str)).collect::<Vec<_>>().join(", ");
+    let layers =
+        ["default"].into_iter().chain(client.layer_names.iter().map(String::as_str)).collect::<Vec<_>>().join(", ");
     let system = match client.layers.system {
         System::Linux => String::new(),
         other => format!(" ({})", other.name()),
     };
     let of_job = if job.is_main() { String::new() } else { format!("the job {job} of ") };
     let heading =
-        format!("Settings of {of_job}{}{system} at policy revision {}, from: {layers}", client.name, client.number);
-    format!("{}\n\n{}", text::safe(&heading), human::columns(&rows, &[]))
+        format!("Settings of {of_job}{}{system} at policy revision {}, from: {layers}", client.name, client.revision);
+    format!("{}\n\n{}", text::escape_controls(&heading), human::columns(&rows, &[]))
 }
 
 #[cfg(test)]

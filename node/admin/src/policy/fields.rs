@@ -1,25 +1,25 @@
 //! `policy fields`, which lists the fields that a policy can set.
 
-use control::policy::{FIELDS, Field, Scope, shown_value};
-use node_session::terminal::{json_help, output::Output};
+use control::policy::{FIELDS, FieldScope, PolicyField, shown_value};
+use node_session::terminal::{json_help, output::CommandOutput};
 use protocol::system::System;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// List the fields that a policy can set, with their defaults.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<PolicyFieldsReport>("\
 Example:
   nuthatch policy fields"))]
-pub struct Args {}
+pub struct PolicyFieldsArgs {}
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
-    fields: Vec<FieldReport>,
+struct PolicyFieldsReport {
+    fields: Vec<PolicyFieldJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct FieldReport {
+struct PolicyFieldJson {
     name: &'static str,
     list: bool,
     for_paths: bool,
@@ -30,25 +30,25 @@ struct FieldReport {
     about: &'static str,
 }
 
-pub fn run(output: Output) {
-    let fields = FIELDS.iter().map(|field| FieldReport {
+pub fn run(output: CommandOutput) {
+    let fields = FIELDS.iter().map(|field| PolicyFieldJson {
         name: field.name,
         list: field.is_list,
-        for_paths: field.scope == Scope::Path,
+        for_paths: field.scope == FieldScope::Path,
         for_jobs: field.scope.allows_jobs(),
         default: field.default,
         default_windows: field.default_on(System::Windows),
         default_macos: field.default_on(System::MacOs),
         about: field.about(),
     });
-    output.result(Report { fields: fields.collect() }, || FIELDS.iter().map(describe).collect());
+    output.result(PolicyFieldsReport { fields: fields.collect() }, || FIELDS.iter().map(describe_field).collect());
 }
 
-fn describe(field: &Field) -> String {
+fn describe_field(field: &PolicyField) -> String {
     let scope = match field.scope {
-        Scope::Path => Some("can be set per path or per job"),
-        Scope::Job => Some("can be set per job"),
-        Scope::Machine | Scope::Client => None,
+        FieldScope::Path => Some("can be set per path or per job"),
+        FieldScope::Job => Some("can be set per job"),
+        FieldScope::Machine | FieldScope::Client => None,
     };
     let traits = Vec::from_iter(field.is_list.then_some("list").into_iter().chain(scope)).join("; ");
     let traits = if traits.is_empty() { traits } else { format!(" ({traits})") };

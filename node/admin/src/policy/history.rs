@@ -5,37 +5,39 @@ use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
-    lookup::selectors::Names,
+    lookup::selectors::SelectorNames,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{ids::PublicKey, time::UnixMillis};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::amendment::{AmendArgs, AmendReport, Amendment, Difference, differences, differences_text};
+use super::amendment::{
+    AmendArgs, AmendReport, PendingAmendment, PolicyDifference, compare_policies, differences_text,
+};
 
 /// List the policy revisions, with their time, author and message.
 ///
 /// The last 256 revisions are kept. The history starts again after `nuthatch cluster rebuild`.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<HistoryReport>("\
+#[command(after_long_help = json_help::with_keys::<PolicyHistoryReport>("\
 Example:
   nuthatch policy history"))]
-pub struct HistoryArgs {
+pub struct PolicyHistoryArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct HistoryReport {
-    changes: Vec<RevisionReport>,
+struct PolicyHistoryReport {
+    changes: Vec<PolicyRevisionJson>,
 }
 
 /// One entry in the history of the policies.
 #[derive(Serialize, JsonSchema)]
-pub struct RevisionReport {
+pub struct PolicyRevisionJson {
     /// The number that `policy diff` and `policy rollback` take.
     pub number: u64,
     /// The time of the change.
@@ -48,14 +50,14 @@ pub struct RevisionReport {
 
 /// Lists the revisions, oldest first.
 #[env::boxed]
-pub async fn revisions(session: &OperatorSession) -> Result<Vec<RevisionReport>, CliError> {
+pub async fn list_revisions(session: &OperatorSession) -> Result<Vec<PolicyRevisionJson>, CliError> {
     let amendments = session.operator.amendments().await?;
     let (_, keyset) = session.operator.keyset().await?;
     let author = |key: PublicKey| match keyset.admins.iter().find(|admin| admin.key == key) {
         Some(admin) => admin.name.clone(),
         None => format!("{} (no admin)", key.short()),
     };
-    let changes = amendments.into_iter().map(|(amendment, index)| RevisionReport {
+    let changes = amendments.into_iter().map(|(amendment, index)| PolicyRevisionJson {
         number: index.number,
         at_ms: amendment.at.0,
         by: author(amendment.index.head.author),
@@ -64,15 +66,20 @@ pub async fn revisions(session: &OperatorSession) -> Result<Vec<RevisionReport>,
     Ok(changes.collect())
 }
 
-pub(super) async fn history(args: HistoryArgs, output: Output) -> Result<(), CliError> {
-    let report = HistoryReport { changes: OperatorSession::with(&args.home, revisions).await? };
+pub(super) async fn history(args: PolicyHistoryArgs, output: CommandOutput) -> Result<(), CliError> {
+    let report = PolicyHistoryReport { changes: OperatorSession::with(&args.home, list_revisions).await? };
     output.result(&report, || {
         if report.changes.is_empty() {
             return "No policy changes are recorded.".into();
         }
         let mut rows = vec![["REVISION", "TIME", "AUTHOR", "MESSAGE"].map(String::from).to_vec()];
-        rows.extend(report.changes.iter().map(|RevisionReport { number, at_ms, by, message }| {
-            vec![number.to_string(), human::time(UnixMillis(*at_ms)), text::safe(by).into(), text::safe(message).into()]
+        rows.extend(report.changes.iter().map(|PolicyRevisionJson { number, at_ms, by, message }| {
+            vec![
+                number.to_string(),
+                human::time(UnixMillis(*at_ms)),
+                text::escape_controls(by).into(),
+                text::escape_controls(message).into(),
+            ]
         }));
         human::columns(&rows, &[0])
     });
@@ -83,11 +90,11 @@ pub(super) async fn history(args: HistoryArgs, output: Output) -> Result<(), Cli
 ///
 /// Without arguments, this shows the most recent change.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<DiffReport>("\
+#[command(after_long_help = json_help::with_keys::<PolicyDiffReport>("\
 Examples:
   nuthatch policy diff
   nuthatch policy diff 3 7"))]
-pub struct DiffArgs {
+pub struct PolicyDiffArgs {
     /// The old revision, from `policy history`. Revision 0 has no policies. Default: the previous revision.
     from: Option<u64>,
     /// The new revision. Default: the current revision.
@@ -97,24 +104,25 @@ pub struct DiffArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct DiffReport {
+struct PolicyDiffReport {
     from: u64,
     to: u64,
-    changes: Vec<Difference>,
+    changes: Vec<PolicyDifference>,
 }
 
-pub(super) async fn diff(args: DiffArgs, output: Output) -> Result<(), CliError> {
+pub(super) async fn diff(args: PolicyDiffArgs, output: CommandOutput) -> Result<(), CliError> {
     let report = OperatorSession::with(&args.home, async |session| {
         let (to, after) = match args.to {
-            Some(to) => (to, revision(session, to).await?.0),
+            Some(to) => (to, fetch_revision(session, to).await?.0),
             None => session.operator.policies().await?,
         };
         let from = args.from.unwrap_or(to.saturating_sub(1));
-        let changes = differences(&Names::new(session), &revision(session, from).await?.0, &after).await;
-        Ok(DiffReport { from, to, changes })
+        let changes =
+            compare_policies(&SelectorNames::new(session), &fetch_revision(session, from).await?.0, &after).await;
+        Ok(PolicyDiffReport { from, to, changes })
     })
     .await?;
-    let DiffReport { from, to, changes } = &report;
+    let PolicyDiffReport { from, to, changes } = &report;
     output.result(&report, || {
         if changes.is_empty() {
             format!("Revisions {from} and {to} are identical.")
@@ -132,7 +140,7 @@ pub(super) async fn diff(args: DiffArgs, output: Output) -> Result<(), CliError>
 #[command(after_long_help = json_help::with_keys::<AmendReport>("\
 Example:
   nuthatch policy rollback 3 --dry-run"))]
-pub struct RollbackArgs {
+pub struct PolicyRollbackArgs {
     /// The revision to restore, from `policy history`. Revision 0 has no policies.
     #[arg(value_name = "REVISION")]
     number: u64,
@@ -140,10 +148,10 @@ pub struct RollbackArgs {
     amend: AmendArgs,
 }
 
-pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), CliError> {
+pub(super) async fn rollback(args: PolicyRollbackArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.amend.home, async |session| {
-        let amendment = Amendment::begin(session, &args.amend).await?;
-        let (policies, author) = revision(session, args.number).await?;
+        let amendment = PendingAmendment::begin(session, &args.amend).await?;
+        let (policies, author) = fetch_revision(session, args.number).await?;
         let (_, keyset) = session.operator.keyset().await?;
         // Without this check, an orchestrator could forge the policies that an admin is about to sign.
         let has_unknown_author = author.is_some_and(|author| keyset.admins.iter().all(|admin| admin.key != author));
@@ -155,14 +163,14 @@ pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), C
                 command!("nuthatch policy set")
             )));
         }
-        amendment.replace(policies, output).await.map(drop)
+        amendment.replace_all(policies, output).await.map(drop)
     })
     .await
 }
 
 /// Returns the policies of a revision, and the key that signed them. Revision 0 has no policies and no key.
 #[env::boxed]
-pub async fn revision(session: &OperatorSession, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
+pub async fn fetch_revision(session: &OperatorSession, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
     match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
         Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),
         None if number == 0 => Ok((Policies::new(), None)),

@@ -4,46 +4,46 @@ use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
-    lookup::selectors::Names,
+    lookup::selectors::SelectorNames,
     options::args::HomeArgs,
     render::policy_text,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// List all policies and their settings.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<ListReport>("\
+#[command(after_long_help = json_help::with_keys::<PolicyListReport>("\
 Example:
   nuthatch policy list"))]
-pub struct ListArgs {
+pub struct PolicyListArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ListReport {
+struct PolicyListReport {
     number: u64,
-    policies: Vec<PolicyReport>,
+    policies: Vec<PolicyJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct PolicyReport {
+struct PolicyJson {
     who: String,
     settings: Vec<String>,
 }
 
-pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+pub async fn list(args: PolicyListArgs, output: CommandOutput) -> Result<(), CliError> {
     let report = OperatorSession::with(&args.home, async |session| {
         let (number, stored) = session.operator.policies().await?;
-        let names = Names::new(session);
+        let names = SelectorNames::new(session);
         let mut policies = Vec::new();
         for (selector, layer) in &stored {
-            policies.push(PolicyReport { who: names.show(selector).await, settings: policy_text::lines(layer) });
+            policies.push(PolicyJson { who: names.format(selector).await, settings: policy_text::lines(layer) });
         }
-        Ok(ListReport { number, policies })
+        Ok(PolicyListReport { number, policies })
     })
     .await?;
     output.result(&report, || {
@@ -55,9 +55,13 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
             );
         }
         let mut rows = vec![["POLICY", "SETTINGS"].map(String::from).to_vec()];
-        for PolicyReport { who, settings } in &report.policies {
+        for PolicyJson { who, settings } in &report.policies {
             let labels = [who.as_str()].into_iter().chain(std::iter::repeat(""));
-            rows.extend(labels.zip(settings).map(|(who, line)| vec![text::safe(who).into(), text::safe(line).into()]));
+            rows.extend(
+                labels
+                    .zip(settings)
+                    .map(|(who, line)| vec![text::escape_controls(who).into(), text::escape_controls(line).into()]),
+            );
         }
         human::columns(&rows, &[])
     });
@@ -66,10 +70,10 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
 
 /// Print one policy as TOML.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<GetReport<'_>>("\
+#[command(after_long_help = json_help::with_keys::<PolicyGetReport<'_>>("\
 Example:
   nuthatch policy get tag:laptop"))]
-pub struct GetArgs {
+pub struct PolicyGetArgs {
     /// The policy to print: a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.
     #[arg(value_name = "WHO")]
     who: String,
@@ -78,26 +82,26 @@ pub struct GetArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct GetReport<'a> {
+struct PolicyGetReport<'a> {
     who: &'a str,
     number: u64,
     toml: &'a str,
     settings: Vec<String>,
 }
 
-pub async fn get(args: GetArgs, output: Output) -> Result<(), CliError> {
+pub async fn get(args: PolicyGetArgs, output: CommandOutput) -> Result<(), CliError> {
     let (selector, (number, mut policies)) = OperatorSession::with(&args.home, async |session| {
-        Ok((Names::new(session).parse(&args.who).await?, session.operator.policies().await?))
+        Ok((SelectorNames::new(session).parse(&args.who).await?, session.operator.policies().await?))
     })
     .await?;
     let layer = policies.remove(&selector).unwrap_or_default();
     let toml = policy_text::write(&layer);
-    let report = GetReport { who: &args.who, number, toml: &toml, settings: policy_text::lines(&layer) };
+    let report = PolicyGetReport { who: &args.who, number, toml: &toml, settings: policy_text::lines(&layer) };
     output.result(report, || {
         if layer.is_empty() {
             "# This policy has no settings.".into()
         } else {
-            toml.lines().map(|line| format!("{}\n", text::safe(line))).collect()
+            toml.lines().map(|line| format!("{}\n", text::escape_controls(line))).collect()
         }
     });
     Ok(())

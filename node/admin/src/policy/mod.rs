@@ -18,49 +18,49 @@ mod test_path;
 
 use clap::Subcommand;
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// Set what clients back up, when, and where to.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
-pub enum Command {
-    Set(set::Args),
+pub enum PolicyCommand {
+    Set(set::PolicySetArgs),
     #[command(alias = "show")]
-    Get(list::GetArgs),
-    Edit(edit::Args),
+    Get(list::PolicyGetArgs),
+    Edit(edit::PolicyEditArgs),
     #[command(alias = "ls")]
-    List(list::ListArgs),
-    Fields(fields::Args),
-    Explain(explain::Args),
-    Test(test_path::Args),
+    List(list::PolicyListArgs),
+    Fields(fields::PolicyFieldsArgs),
+    Explain(explain::PolicyExplainArgs),
+    Test(test_path::PolicyTestArgs),
     #[command(alias = "log")]
-    History(history::HistoryArgs),
-    Diff(history::DiffArgs),
-    Rollback(history::RollbackArgs),
+    History(history::PolicyHistoryArgs),
+    Diff(history::PolicyDiffArgs),
+    Rollback(history::PolicyRollbackArgs),
     #[command(alias = "import")]
-    Apply(directory::ApplyArgs),
-    Export(directory::ExportArgs),
-    ImportKopia(import_kopia::Args),
+    Apply(directory::PolicyApplyArgs),
+    Export(directory::PolicyExportArgs),
+    ImportKopia(import_kopia::ImportKopiaPolicyArgs),
 }
 
 /// Runs a `policy` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: PolicyCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Set(args) => set::run(args, output).await?,
-        Command::Get(args) => list::get(args, output).await?,
-        Command::Edit(args) => edit::run(args, output).await?,
-        Command::List(args) => list::list(args, output).await?,
-        Command::Fields(_) => fields::run(output),
-        Command::Explain(args) => explain::run(args, output).await?,
-        Command::Test(args) => test_path::run(args, output).await?,
-        Command::History(args) => history::history(args, output).await?,
-        Command::Diff(args) => history::diff(args, output).await?,
-        Command::Rollback(args) => history::rollback(args, output).await?,
-        Command::Apply(args) => return directory::apply(args, output).await,
-        Command::Export(args) => directory::export(args, output).await?,
-        Command::ImportKopia(args) => import_kopia::run(&args, output).await?,
+        PolicyCommand::Set(args) => set::run(args, output).await?,
+        PolicyCommand::Get(args) => list::get(args, output).await?,
+        PolicyCommand::Edit(args) => edit::run(args, output).await?,
+        PolicyCommand::List(args) => list::list(args, output).await?,
+        PolicyCommand::Fields(_) => fields::run(output),
+        PolicyCommand::Explain(args) => explain::run(args, output).await?,
+        PolicyCommand::Test(args) => test_path::run(args, output).await?,
+        PolicyCommand::History(args) => history::history(args, output).await?,
+        PolicyCommand::Diff(args) => history::diff(args, output).await?,
+        PolicyCommand::Rollback(args) => history::rollback(args, output).await?,
+        PolicyCommand::Apply(args) => return directory::apply(args, output).await,
+        PolicyCommand::Export(args) => directory::export(args, output).await?,
+        PolicyCommand::ImportKopia(args) => import_kopia::run(&args, output).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

@@ -13,9 +13,9 @@ use node_host::text;
 use node_session::{
     command,
     error::{CliError, ErrorCode},
-    lookup::selectors::Names,
+    lookup::selectors::SelectorNames,
     render::policy_text,
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
 use protocol::{
     ids::ClientId,
@@ -25,11 +25,11 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::directory::file_of;
+use super::directory::policy_file_path;
 
 /// The parts of a directory that are not applied, as selectors.
 #[derive(Default, Serialize, JsonSchema)]
-pub(super) struct Unapplied {
+pub(super) struct UnappliedFiles {
     /// The files that were skipped, because no machine has their name.
     not_enrolled: Vec<String>,
     /// The files that were skipped, because several machines have their name.
@@ -39,18 +39,18 @@ pub(super) struct Unapplied {
 }
 
 /// Reads the policy files, each with its selector. Returns the policies that are to replace those from `before`.
-pub(super) async fn plan(
+pub(super) async fn plan_policies(
     files: Vec<(PathBuf, String)>,
-    names: &Names<'_>,
+    names: &SelectorNames<'_>,
     before: &Policies,
-) -> Result<(Policies, Unapplied), CliError> {
+) -> Result<(Policies, UnappliedFiles), CliError> {
     let mut policies = Policies::new();
-    let mut unapplied = Unapplied::default();
+    let mut unapplied = UnappliedFiles::default();
     let mut client_files = BTreeMap::new();
     let mut shared_names = Vec::new();
     for (path, who) in files {
         let invalid_file = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
-        let layer = policy_text::read(&input::read_list(&path)?).map_err(invalid_file)?;
+        let layer = policy_text::read(&input::read_pattern_file(&path)?).map_err(invalid_file)?;
         let machine = who.strip_prefix("client:");
         if let Some(name) = machine {
             client_files.insert(name.to_owned(), layer.clone());
@@ -60,7 +60,7 @@ pub(super) async fn plan(
             // No machine has this name, or several do.
             (Err(error), Some(name)) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Invalid) => {
                 // A mistake in the file must not wait for the day on which it finds its machine.
-                policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(invalid_file)?;
+                policy::check_layer(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(invalid_file)?;
                 if error.code == ErrorCode::NotFound {
                     unapplied.not_enrolled.push(who.clone());
                 } else {
@@ -70,7 +70,7 @@ pub(super) async fn plan(
             }
             (Err(error), _) => return Err(invalid_file(error.message)),
         };
-        policy::check(&selector, &layer, before.get(&selector)).map_err(invalid_file)?;
+        policy::check_layer(&selector, &layer, before.get(&selector)).map_err(invalid_file)?;
         if policies.insert(selector, layer).is_some() {
             return Err(invalid_file("another file defines the same policy".into()));
         }
@@ -80,7 +80,7 @@ pub(super) async fn plan(
     if !client_files.is_empty() || had_client_policies {
         let clients = names.clients().await?;
         for (name, layer) in shared_names {
-            if let Some(selector) = only_holder(&name, clients, before, &policies) {
+            if let Some(selector) = only_namesake_with_policy(&name, clients, before, &policies) {
                 policies.insert(selector, layer);
             } else {
                 unapplied.ambiguous.push(format!("client:{name}"));
@@ -89,17 +89,22 @@ pub(super) async fn plan(
         // The file of a machine that was renamed looks like that of a future one.
         let keeps_all = !unapplied.not_enrolled.is_empty();
         for selector in keep_policies(&mut policies, before, clients, &client_files, keeps_all) {
-            unapplied.kept.push(names.show(&selector).await);
+            unapplied.kept.push(names.format(&selector).await);
         }
     }
     Ok((policies, unapplied))
 }
 
 /// The one machine of this name that has a policy, and no file under its id. A newcomer does not get its namesake's file.
-fn only_holder(name: &str, clients: &[ClientStatus], before: &Policies, planned: &Policies) -> Option<Selector> {
+fn only_namesake_with_policy(
+    name: &str,
+    clients: &[ClientStatus],
+    before: &Policies,
+    planned: &Policies,
+) -> Option<Selector> {
     let mut namesakes: Vec<&ClientStatus> = clients.iter().filter(|client| client.enrollment.name == name).collect();
-    if namesakes.iter().any(|client| !client.is_ended()) {
-        namesakes.retain(|client| !client.is_ended());
+    if namesakes.iter().any(|client| !client.is_permanently_revoked()) {
+        namesakes.retain(|client| !client.is_permanently_revoked());
     }
     let selectors = namesakes.iter().map(|client| Selector::Client(client.enrollment.client));
     let mut holders = selectors.filter(|selector| before.contains_key(selector) && !planned.contains_key(selector));
@@ -107,7 +112,7 @@ fn only_holder(name: &str, clients: &[ClientStatus], before: &Policies, planned:
     holders.next().is_none().then_some(holder)
 }
 
-/// Keeps the policy of each machine that got no file, if a file has its name or if `keeps_all` is set. Returns the kept
+/// Keeps the policy of each machine that got no file, if a file has its name or if `keeps_all_existing` is set. Returns the kept
 /// policies that differ from such a file.
 fn keep_policies(
     planned: &mut Policies,
@@ -135,17 +140,18 @@ fn keep_policies(
 
 /// Whether a revoked machine with snapshots has a namesake. Deleting the namesake's file must not end its legal hold.
 fn is_predecessor_with_data(client: &ClientStatus, clients: &[ClientStatus]) -> bool {
-    let is_successor = |other: &ClientStatus| !other.is_ended() && other.enrollment.name == client.enrollment.name;
-    client.is_ended() && client.snapshots > 0 && clients.iter().any(is_successor)
+    let is_successor =
+        |other: &ClientStatus| !other.is_permanently_revoked() && other.enrollment.name == client.enrollment.name;
+    client.is_permanently_revoked() && client.snapshots > 0 && clients.iter().any(is_successor)
 }
 
-impl Unapplied {
+impl UnappliedFiles {
     /// Whether an enrolled machine's policy will still differ from the files.
-    pub(super) fn is_drift(&self) -> bool {
+    pub(super) fn leaves_drift(&self) -> bool {
         !self.kept.is_empty() || !self.ambiguous.is_empty()
     }
 
-    pub(super) fn print(&self, dir: &Path, output: Output) {
+    pub(super) fn print_warnings(&self, dir: &Path, output: CommandOutput) {
         output.attach("not_enrolled", self.not_enrolled.clone().into());
         output.attach("ambiguous", self.ambiguous.clone().into());
         output.attach("kept", self.kept.clone().into());
@@ -153,21 +159,21 @@ impl Unapplied {
             output.note_verbatim(&format!(
                 "Warning: {} was skipped, because no machine has that name. Apply the directory again once the \
                  machine has enrolled.",
-                text::safe_path(&dir.join(file_of(who)))
+                text::safe_path(&dir.join(policy_file_path(who)))
             ));
         }
         for who in &self.ambiguous {
             output.note_verbatim(&format!(
                 "Warning: {} was skipped, because several machines have that name. Name the file after the id of one \
                  of them.",
-                text::safe_path(&dir.join(file_of(who)))
+                text::safe_path(&dir.join(policy_file_path(who)))
             ));
         }
         for who in &self.kept {
             output.note(&format!(
                 "Warning: {} has no file, but its policy stays, because another file may have been written for that \
                  machine. {} writes its file, and {} removes the policy.",
-                text::safe(who),
+                text::escape_controls(who),
                 command!("nuthatch policy export"),
                 command!("nuthatch policy set {} --clear", who)
             ));

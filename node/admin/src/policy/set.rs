@@ -1,18 +1,18 @@
 //! `policy set`, which changes the fields of one policy.
 
-use control::policy::{self, Change, Field, JobKey};
+use control::policy::{self, FieldChange, JobKey, PolicyField};
 use node_session::{
     command,
     error::CliError,
     options::value_parsers::{job_name, keyword},
     render::policy_text,
     session::OperatorSession,
-    settings::units::switch,
-    terminal::{json_help, output::Output},
+    settings::units::parse_switch,
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{failure::Failure, job::JobName, record::Layer};
 
-use super::amendment::{AmendArgs, AmendReport, Amendment};
+use super::amendment::{AmendArgs, AmendReport, PendingAmendment};
 
 /// Change the settings of a policy.
 ///
@@ -40,14 +40,14 @@ Examples:
 For a list, FIELD+=ITEM adds an item, FIELD-=ITEM removes one, and FIELD=ITEM
 replaces the items inherited from less specific policies.
 `nuthatch policy fields` lists all fields."))]
-pub struct Args {
+pub struct PolicySetArgs {
     /// The policy to change: a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.
     #[arg(value_name = "WHO")]
     who: String,
     /// The settings to change.
     #[arg(value_name = "FIELD=VALUE", value_parser = Change::parse)]
     #[arg(required_unless_present_any = ["unset", "preset", "clear"])]
-    changes: Vec<Change>,
+    changes: Vec<FieldChange>,
     /// Apply the settings only to this job. The job main has the plain settings, which the others inherit, except for
     /// the patterns that --job main adds to exclude.
     #[arg(long, value_name = "NAME", value_parser = job_name)]
@@ -72,19 +72,19 @@ pub struct Args {
     amend: AmendArgs,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.amend.home, async |session| set(session, &args, output).await).await
+pub async fn run(args: PolicySetArgs, output: CommandOutput) -> Result<(), CliError> {
+    OperatorSession::with(&args.amend.home, async |session| set_fields(session, &args, output).await).await
 }
 
-async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+async fn set_fields(session: &OperatorSession, args: &PolicySetArgs, output: CommandOutput) -> Result<(), CliError> {
     let job = args.job.clone().unwrap_or_default();
     if !job.is_main() && args.path.is_some() {
         return Err(CliError::usage("the settings of a path apply to all jobs").hint("Leave out --job or --path."));
     }
-    let amendment = Amendment::begin(session, &args.amend).await?;
+    let amendment = PendingAmendment::begin(session, &args.amend).await?;
     let (preset, left_out) = preset_for(args.preset.as_deref(), &job)?;
-    let changes: Vec<Change> =
-        args.unset.iter().map(|field| Change::unset(field)).chain(args.changes.iter().cloned()).collect();
+    let changes: Vec<FieldChange> =
+        args.unset.iter().map(|field| FieldChange::unset(field)).chain(args.changes.iter().cloned()).collect();
     let path = args.path.as_deref().map(policy::normalize_path);
     let only_removes = args.changes.is_empty() && args.preset.is_none();
 
@@ -95,17 +95,17 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
         }
         check_unset_fields(&args.unset, &section, path.as_deref())?;
         if args.clear {
-            clear(&mut section, path.as_deref(), args.job.as_ref());
+            clear_section(&mut section, path.as_deref(), args.job.as_ref());
         }
         policy::apply_preset(&preset, &mut section);
-        Change::apply_all(&changes, &mut section, path.as_deref(), args.fixed);
+        FieldChange::apply_all(&changes, &mut section, path.as_deref(), args.fixed);
         if args.job.as_ref().is_some_and(JobName::is_main) {
             policy::keep_new_exclusions_to_main(layer, &mut section);
         }
         policy::set_job_section(layer, &job, section);
         Ok(())
     };
-    amendment.of_one(&amendment.names.parse(&args.who).await?, change, output).await?;
+    amendment.amend_one(&amendment.names.parse(&args.who).await?, change, output).await?;
 
     if !left_out.is_empty() {
         let settings = policy_text::lines(&left_out).join(", ");
@@ -122,7 +122,7 @@ fn check_unset_fields(fields: &[String], section: &Layer, path: Option<&str>) ->
     };
     for field in fields {
         let is_set = settings.is_some_and(|settings| settings.contains_key(field));
-        if !is_set && Field::spelled(field).is_none() {
+        if !is_set && PolicyField::by_any_spelling(field).is_none() {
             policy::field(field).map_err(Failure::invalid)?;
         }
     }
@@ -130,12 +130,12 @@ fn check_unset_fields(fields: &[String], section: &Layer, path: Option<&str>) ->
 }
 
 /// Removes the settings of a path, or else those of the section.
-fn clear(section: &mut Layer, path: Option<&str>, named_job: Option<&JobName>) {
+fn clear_section(section: &mut Layer, path: Option<&str>, named_job: Option<&JobName>) {
     if let Some(path) = path {
         section.paths.remove(path);
     } else if named_job.is_some_and(JobName::is_main) {
         // The section of main is the whole layer, in which the other jobs and the paths stay.
-        section.settings.retain(|key, _| JobKey::is_one(key));
+        section.settings.retain(|key, _| JobKey::is_of_named_job(key));
     } else {
         *section = Layer::default();
     }
@@ -155,7 +155,7 @@ fn preset_for(name: Option<&str>, job: &JobName) -> Result<(Layer, Layer), CliEr
             CliError::usage(format!("the preset {name} defines its own job, {own_job}")).hint("Leave out --job.")
         );
     }
-    Ok(policy::divide_for_job(preset))
+    Ok(policy::split_preset_for_job(preset))
 }
 
 fn no_such_job(layer: &Layer, job: &JobName) -> Failure {

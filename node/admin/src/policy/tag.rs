@@ -1,16 +1,16 @@
 //! `client tag`, which edits the `tags` field of a client's own policy.
 
-use control::policy::Change;
+use control::policy::FieldChange;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::clients,
     options::value_parsers::label,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::Layer;
 
-use super::amendment::{AmendArgs, AmendReport, Amendment};
+use super::amendment::{AmendArgs, AmendReport, PendingAmendment};
 
 /// Add or remove a client's tags.
 ///
@@ -20,7 +20,7 @@ use super::amendment::{AmendArgs, AmendReport, Amendment};
 #[command(after_long_help = json_help::with_keys::<AmendReport>("\
 Example:
   nuthatch client tag ada --add sales --remove support"))]
-pub struct Args {
+pub struct ClientTagArgs {
     /// The client's name, or the first digits of its id.
     client: String,
     /// Add this tag. Can be repeated.
@@ -34,23 +34,24 @@ pub struct Args {
 }
 
 /// Runs `client tag`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: ClientTagArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let texts =
         args.remove.iter().map(|tag| format!("tags-={tag}")).chain(args.add.iter().map(|tag| format!("tags+={tag}")));
-    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
+    let changes =
+        texts.map(|text| FieldChange::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
     let change = |layer: &mut Layer| {
-        Change::apply_all(&changes, layer, None, None);
+        FieldChange::apply_all(&changes, layer, None, None);
         Ok(())
     };
     OperatorSession::with(&args.amend.home, async |session| {
-        let amendment = Amendment::begin(session, &args.amend).await?;
+        let amendment = PendingAmendment::begin(session, &args.amend).await?;
         let selector = amendment.names.parse(&format!("client:{}", args.client)).await?;
-        if let Err(reused) = clients::only_among(amendment.names.clients().await?, &args.client) {
+        if let Err(reused) = clients::find_unambiguous(amendment.names.clients().await?, &args.client) {
             let advice = "This changes the current one. To tag the revoked one, give its id.";
             output.note_verbatim(&format!("Warning: {}. {advice}", reused.message));
         }
-        amendment.of_one(&selector, change, output).await
+        amendment.amend_one(&selector, change, output).await
     })
     .await?;
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

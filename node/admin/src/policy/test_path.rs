@@ -1,31 +1,31 @@
 //! `policy test`, which reports whether a client's policy includes a path.
 
 use actors_client::policy::path_rules;
-use control::policy::{Item, Layers, Origin, shown_value};
+use control::policy::{PolicyLayers, ResolvedItem, SettingOrigin, shown_value};
 use node_host::text;
 use node_session::{
     error::CliError,
     options::{args::HomeArgs, value_parsers::job_name},
-    settings::units::size,
-    terminal::{json_help, output::Output},
+    settings::units::parse_size,
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{job::JobName, path::Path, system::System};
-use repo::{Rules, Wildcard, starts_with_ignoring_case};
+use repo::{BackupRules, SourceWildcard, starts_with_ignoring_case};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::explain::{ClientPolicies, absolute};
+use super::explain::{ClientPolicies, normalize_client_path};
 
 /// Check whether a client backs up a path, and show the rule that decides it.
 ///
 /// Only the policy is evaluated. Files on the client, such as .nuthatchignore, are not read. On a client with
 /// jobs, the path is backed up if any job includes it.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<PolicyTestReport>("\
 Examples:
   nuthatch policy test ada /home/ada/big.iso --size 5GB
   nuthatch policy test ada /home/ada/.cache/"))]
-pub struct Args {
+pub struct PolicyTestArgs {
     /// The client's name, or the first digits of its id.
     client: String,
     /// An absolute path on the client. End it with a slash to test a directory.
@@ -41,7 +41,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct PolicyTestReport {
     included: bool,
     rule: String,
     from: Option<String>,
@@ -52,33 +52,33 @@ struct Report {
 }
 
 /// One job's decision about a path that is in its sources.
-struct Verdict {
+struct JobPathVerdict {
     job: JobName,
-    rule: Rule,
+    rule: DecidingRule,
 }
 
 /// The setting that decides whether a path is backed up.
-struct Rule {
+struct DecidingRule {
     includes: bool,
     /// The setting, as `FIELD=VALUE`.
     text: String,
-    origin: Origin,
+    origin: SettingOrigin,
 }
 
-impl Rule {
-    fn including(field: &str, item: &Item) -> Self {
+impl DecidingRule {
+    fn including(field: &str, item: &ResolvedItem) -> Self {
         Self { includes: true, text: format!("{field}={}", shown_value(&item.text)), origin: item.origin.clone() }
     }
 
-    fn excluding(field: &str, item: &Item) -> Self {
+    fn excluding(field: &str, item: &ResolvedItem) -> Self {
         Self { includes: false, ..Self::including(field, item) }
     }
 }
 
-impl Report {
+impl PolicyTestReport {
     /// `sources` are those of all tested jobs.
-    fn new(client: &ClientPolicies, verdicts: &[Verdict], sources: &[String]) -> Self {
-        let including: Vec<&Verdict> = verdicts.iter().filter(|verdict| verdict.rule.includes).collect();
+    fn new(client: &ClientPolicies, verdicts: &[JobPathVerdict], sources: &[String]) -> Self {
+        let including: Vec<&JobPathVerdict> = verdicts.iter().filter(|verdict| verdict.rule.includes).collect();
         let deciding = including.first().copied().or(verdicts.first());
         Self {
             included: !including.is_empty(),
@@ -86,20 +86,20 @@ impl Report {
                 Some(verdict) => verdict.rule.text.clone(),
                 None => format!("it is in none of the sources ({})", sources.join(" ")),
             },
-            from: deciding.map(|verdict| client.origin(&verdict.rule.origin)),
+            from: deciding.map(|verdict| client.origin_name(&verdict.rule.origin)),
             job: deciding.map(|verdict| verdict.job.to_string()),
             jobs: including.iter().map(|verdict| verdict.job.to_string()).collect(),
         }
     }
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: PolicyTestArgs, output: CommandOutput) -> Result<(), CliError> {
     let client = ClientPolicies::load(&args.home, &args.client).await?;
-    let path = absolute(&args.path)?;
+    let path = normalize_client_path(&args.path)?;
     let is_dir = args.path.ends_with('/') || (client.layers.system == System::Windows && args.path.ends_with('\\'));
     let jobs = match args.job {
         Some(job) => vec![job],
-        None => client.jobs(),
+        None => client.job_names(),
     };
 
     let mut verdicts = Vec::new();
@@ -108,15 +108,15 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let layers = client.layers_of(&job)?;
         sources.extend(layers.resolve().texts("sources").iter().map(|source| shown_value(source)));
         if let Some(rule) = deciding_rule(&layers, &path, is_dir, args.size)? {
-            verdicts.push(Verdict { job, rule });
+            verdicts.push(JobPathVerdict { job, rule });
         }
     }
 
-    let report = Report::new(&client, &verdicts, &sources);
+    let report = PolicyTestReport::new(&client, &verdicts, &sources);
     output.result(&report, || {
         let path = text::safe_path(&path);
         if verdicts.is_empty() {
-            return text::safe(&format!("{path} is excluded: {}.", report.rule)).into_owned();
+            return text::escape_controls(&format!("{path} is excluded: {}.", report.rule)).into_owned();
         }
         let lines: Vec<String> = verdicts.iter().map(|verdict| verdict_line(&client, &path, verdict)).collect();
         lines.join("\n")
@@ -131,21 +131,26 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 /// The sentence about one job.
-fn verdict_line(client: &ClientPolicies, path: &str, Verdict { job, rule }: &Verdict) -> String {
+fn verdict_line(client: &ClientPolicies, path: &str, JobPathVerdict { job, rule }: &JobPathVerdict) -> String {
     let outcome = if rule.includes { "backed up" } else { "excluded" };
-    let has_jobs = client.jobs() != [JobName::main()];
+    let has_jobs = client.job_names() != [JobName::main()];
     let by_job = if has_jobs { format!(" by the job {job}") } else { String::new() };
-    let line = format!("{path} is {outcome}{by_job}: {}, from {}.", rule.text, client.origin(&rule.origin));
-    text::safe(&line).into_owned()
+    let line = format!("{path} is {outcome}{by_job}: {}, from {}.", rule.text, client.origin_name(&rule.origin));
+    text::escape_controls(&line).into_owned()
 }
 
 /// The setting that decides about a path: an excluding pattern, then the size limit, then a pattern that includes it
 /// again, and otherwise its source. `None` if the path is in no source.
-fn deciding_rule(layers: &Layers, path: &Path, is_dir: bool, size: Option<u64>) -> Result<Option<Rule>, CliError> {
+fn deciding_rule(
+    layers: &PolicyLayers,
+    path: &Path,
+    is_dir: bool,
+    size: Option<u64>,
+) -> Result<Option<DecidingRule>, CliError> {
     let resolved = layers.resolve_at(path);
-    let sources = resolved.items("sources").iter().filter(|source| covers(source, path, layers.system));
+    let sources = resolved.items("sources").iter().filter(|source| source_covers(source, path, layers.system));
     let Some(source) = sources.max_by_key(|source| source.text.len()) else { return Ok(None) };
-    let base = base_of(source, path, layers.system);
+    let base = source_base(source, path, layers.system);
 
     let pattern = matching_pattern(layers, base, path, is_dir)?;
     if pattern.as_ref().is_some_and(|pattern| !pattern.includes) {
@@ -156,13 +161,13 @@ fn deciding_rule(layers: &Layers, path: &Path, is_dir: bool, size: Option<u64>) 
         && path != base
         && let Some(limit) = resolved.items("largest_file").first()
     {
-        return Ok(Some(Rule::excluding("largest_file", limit)));
+        return Ok(Some(DecidingRule::excluding("largest_file", limit)));
     }
-    Ok(Some(pattern.unwrap_or_else(|| Rule::including("sources", source))))
+    Ok(Some(pattern.unwrap_or_else(|| DecidingRule::including("sources", source))))
 }
 
 /// Whether a path is in a source.
-fn covers(source: &Item, path: &Path, system: System) -> bool {
+fn source_covers(source: &ResolvedItem, path: &Path, system: System) -> bool {
     let source_path = Path::new(&source.text);
     path.starts_with(source_path)
         || (system.ignores_case() && starts_with_ignoring_case(path, source_path))
@@ -170,12 +175,12 @@ fn covers(source: &Item, path: &Path, system: System) -> bool {
 }
 
 /// The source as a wildcard, if it is one and matches the path.
-fn covering_wildcard(source: &Item, path: &Path, system: System) -> Option<Wildcard> {
-    Wildcard::parse_on(&source.text, system).filter(|wildcard| wildcard.covers(path))
+fn covering_wildcard(source: &ResolvedItem, path: &Path, system: System) -> Option<SourceWildcard> {
+    SourceWildcard::parse_on(&source.text, system).filter(|wildcard| wildcard.covers(path))
 }
 
 /// The ancestor of `path` at which the backup of its source begins.
-fn base_of<'a>(source: &Item, path: &'a Path, system: System) -> &'a Path {
+fn source_base<'a>(source: &ResolvedItem, path: &'a Path, system: System) -> &'a Path {
     // The source may differ from the path in letter case, so only their depths are compared.
     let depth = |path: &Path| path.components().count();
     let base_depth = match covering_wildcard(source, path, system) {
@@ -186,10 +191,16 @@ fn base_of<'a>(source: &Item, path: &'a Path, system: System) -> &'a Path {
 }
 
 /// The pattern in `exclude` that excludes the path, or includes it again.
-fn matching_pattern(layers: &Layers, base: &Path, path: &Path, is_dir: bool) -> Result<Option<Rule>, CliError> {
+fn matching_pattern(
+    layers: &PolicyLayers,
+    base: &Path,
+    path: &Path,
+    is_dir: bool,
+) -> Result<Option<DecidingRule>, CliError> {
     let ignores_case = layers.system.ignores_case();
-    let rules = Rules { path_rules: path_rules(layers, |resolved| resolved), ignores_case, ..Rules::default() };
-    let Some((excludes, pattern)) = rules.pattern_on(base, path, is_dir)? else { return Ok(None) };
+    let rules =
+        BackupRules { path_rules: path_rules(layers, |resolved| resolved), ignores_case, ..BackupRules::default() };
+    let Some((excludes, pattern)) = rules.deciding_pattern(base, path, is_dir)? else { return Ok(None) };
 
     // The pattern may come from the settings of any directory above the path.
     for ancestor in path.ancestors() {
@@ -197,9 +208,9 @@ fn matching_pattern(layers: &Layers, base: &Path, path: &Path, is_dir: bool) -> 
         let index = resolved.values().exclude.iter().rposition(|listed| *listed == pattern);
         if let Some(item) = index.and_then(|index| resolved.items("exclude").get(index)) {
             return Ok(Some(if excludes {
-                Rule::excluding("exclude", item)
+                DecidingRule::excluding("exclude", item)
             } else {
-                Rule::including("exclude", item)
+                DecidingRule::including("exclude", item)
             }));
         }
     }

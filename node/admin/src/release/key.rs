@@ -7,12 +7,12 @@ use node_session::{
     command,
     error::CliError,
     home::{EncryptedKeyFile, KeyKind},
-    lookup::{choose, choose::Preview},
+    lookup::{choose, choose::PreviewJson},
     options::args::RootChangeArgs,
     session::OperatorSession,
     terminal::{
         input, json_help,
-        output::{Output, write_new},
+        output::{CommandOutput, write_secret_file},
     },
 };
 use protocol::ids::PublicKey;
@@ -27,10 +27,10 @@ use super::KEY_NAME;
 /// The public key is printed. Keep the key file on the machine that builds releases, apart from the admin keys: anyone
 /// who has both can make clients run any program. This command does not need a cluster.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<CreateReport>("\
+#[command(after_long_help = json_help::with_keys::<ReleaseKeyReport>("\
 Example:
   nuthatch release key release-key.json"))]
-pub struct CreateArgs {
+pub struct ReleaseKeyArgs {
     /// The key file to create.
     file: PathBuf,
     /// Read the passphrase from the first line of this file, instead of prompting for it.
@@ -39,18 +39,19 @@ pub struct CreateArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct CreateReport {
+struct ReleaseKeyReport {
     key: String,
     file: String,
 }
 
-pub fn create(args: &CreateArgs, rng: &dyn Rng, output: Output) -> Result<(), CliError> {
+pub fn create(args: &ReleaseKeyArgs, rng: &dyn Rng, output: CommandOutput) -> Result<(), CliError> {
     let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), KEY_NAME)?;
-    let encrypted = EncryptedKeyFile::seal(KeyKind::Release, &Zeroizing::new(rng.array()), None, &passphrase, rng)?;
+    let encrypted = EncryptedKeyFile::encrypt(KeyKind::Release, &Zeroizing::new(rng.array()), None, &passphrase, rng)?;
     let contents = serde_json::to_value(&encrypted)
         .map_err(|error| CliError::internal(format!("cannot encode the release key: {error}")))?;
-    write_new(&args.file, &format!("{contents:#}\n"))?;
-    let report = CreateReport { key: encrypted.public()?.to_string(), file: args.file.to_string_lossy().into_owned() };
+    write_secret_file(&args.file, &format!("{contents:#}\n"))?;
+    let report =
+        ReleaseKeyReport { key: encrypted.public()?.to_string(), file: args.file.to_string_lossy().into_owned() };
     output.result(&report, || {
         output.note(&format!(
             "Next, on the machine that has the root key, run: {}",
@@ -66,11 +67,11 @@ pub fn create(args: &CreateArgs, rng: &dyn Rng, output: Output) -> Result<(), Cl
 /// The key replaces the previous release key. This command needs the root key. Without --yes, it only shows what
 /// would happen.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<TrustReport>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<ReleaseTrustReport>>("\
 Examples:
   nuthatch release trust 91d3... --yes
   nuthatch release trust --off --yes"))]
-pub struct TrustArgs {
+pub struct ReleaseTrustArgs {
     /// The public key, as printed by `release key`.
     #[arg(required_unless_present = "off")]
     key: Option<PublicKey>,
@@ -82,12 +83,12 @@ pub struct TrustArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct TrustReport {
+struct ReleaseTrustReport {
     acted: bool,
     key: Option<String>,
 }
 
-pub async fn trust(args: &TrustArgs, output: Output) -> Result<(), CliError> {
+pub async fn trust(args: &ReleaseTrustArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.change.home, async |session| {
         let replaced_key =
             session.operator.keyset().await?.1.release_key().filter(|replaced_key| Some(*replaced_key) != args.key);
@@ -100,8 +101,8 @@ pub async fn trust(args: &TrustArgs, output: Output) -> Result<(), CliError> {
                 .into(),
             None => "disable upgrades by policy".into(),
         });
-        let report = TrustReport { acted: true, key: args.key.map(|key| key.to_string()) };
-        if choose::decided(output, args.change.yes, &would, &report) {
+        let report = ReleaseTrustReport { acted: true, key: args.key.map(|key| key.to_string()) };
+        if choose::proceed_or_preview(output, args.change.yes, &would, &report) {
             let root = args.change.root.unlock(session)?;
             session.operator.set_release_key(args.key, &root).await?;
             output.result(report, || match args.key {

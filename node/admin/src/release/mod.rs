@@ -7,8 +7,8 @@ mod status;
 use clap::Subcommand;
 use node_host::OsRandom;
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// The name of the key in passphrase prompts.
@@ -17,21 +17,21 @@ const KEY_NAME: &str = "the release key";
 /// Sign new versions, so that clients can upgrade by policy.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
-pub enum Command {
+pub enum ReleaseCommand {
     #[command(alias = "keygen")]
-    Key(key::CreateArgs),
-    Trust(key::TrustArgs),
-    Sign(sign::Args),
-    Status(status::Args),
+    Key(key::ReleaseKeyArgs),
+    Trust(key::ReleaseTrustArgs),
+    Sign(sign::ReleaseSignArgs),
+    Status(status::ReleaseStatusArgs),
 }
 
 /// Runs a `release` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: ReleaseCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Key(args) => key::create(&args, &OsRandom, output)?,
-        Command::Trust(args) => key::trust(&args, output).await?,
-        Command::Sign(args) => sign::run(&args, output)?,
-        Command::Status(args) => status::run(&args, output).await?,
+        ReleaseCommand::Key(args) => key::create(&args, &OsRandom, output)?,
+        ReleaseCommand::Trust(args) => key::trust(&args, output).await?,
+        ReleaseCommand::Sign(args) => sign::run(&args, output)?,
+        ReleaseCommand::Status(args) => status::run(&args, output).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

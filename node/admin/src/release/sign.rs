@@ -11,11 +11,11 @@ use node_session::{
     command,
     error::CliError,
     home::{EncryptedKeyFile, KeyKind},
-    terminal::{input, json_help, output::Output},
+    terminal::{input, json_help, output::CommandOutput},
 };
 use protocol::{
     ids::Hash,
-    release::{Form, Release, ReleaseFile},
+    release::{InstallForm, Release, ReleaseFile},
 };
 use schemars::JsonSchema;
 use semver::Version;
@@ -30,10 +30,10 @@ use super::KEY_NAME;
 /// the directory to a web server. The server need not be trusted, because clients verify the signature. This command
 /// does not need a cluster.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<ReleaseSignReport>("\
 Example:
   nuthatch release sign 1.2.0 dist --key release-key.json"))]
-pub struct Args {
+pub struct ReleaseSignArgs {
     /// The version to sign.
     #[arg(id = "of", value_name = "VERSION")]
     version: Version,
@@ -48,7 +48,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct ReleaseSignReport {
     version: String,
     key: String,
     /// The path of the signature file.
@@ -56,15 +56,15 @@ struct Report {
     files: Vec<String>,
 }
 
-pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
+pub fn run(args: &ReleaseSignArgs, output: CommandOutput) -> Result<(), CliError> {
     let version = args.version.to_string();
-    let files = files(&args.dir, &version)?;
+    let files = hash_release_files(&args.dir, &version)?;
     let encrypted: EncryptedKeyFile = serde_json::from_str(&input::read_file(&args.key)?).map_err(|_| {
         CliError::invalid(format!("{} is not a release key file", text::safe_path(&args.key)))
             .hint(format!("Create one with {}.", command!("nuthatch release key")))
     })?;
-    let key = encrypted.open(KeyKind::Release, &input::passphrase(args.passphrase_file.as_deref(), KEY_NAME)?)?;
-    let path = args.dir.join(Release::name(&version));
+    let key = encrypted.decrypt(KeyKind::Release, &input::passphrase(args.passphrase_file.as_deref(), KEY_NAME)?)?;
+    let path = args.dir.join(Release::file_name(&version));
     let names = Vec::from_iter(files.iter().map(|file| file.name.clone()));
     let checksum_lines: String = files.iter().map(|file| format!("{}  {}\n", file.hash, file.name)).collect();
     let bytes = Release { version: version.clone(), files, more: Default::default() }.sign(&key);
@@ -78,22 +78,25 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     };
     write().map_err(|error| CliError::file("write", &path, &error))?;
     let release = path.to_string_lossy().into_owned();
-    output.result(Report { version: version.clone(), key: key.public().to_string(), release, files: names }, || {
-        format!(
-            "{checksum_lines}Signed these files. Next, copy the directory to a web server and run:\n\
+    output.result(
+        ReleaseSignReport { version: version.clone(), key: key.public().to_string(), release, files: names },
+        || {
+            format!(
+                "{checksum_lines}Signed these files. Next, copy the directory to a web server and run:\n\
              nuthatch policy set cluster upgrade_from=URL 'upgrade={version} 10%'"
-        )
-    });
+            )
+        },
+    );
     Ok(())
 }
 
 /// Lists and hashes the files of a version in a directory.
-fn files(dir: &Path, version: &str) -> Result<Vec<ReleaseFile>, CliError> {
+fn hash_release_files(dir: &Path, version: &str) -> Result<Vec<ReleaseFile>, CliError> {
     let mut files = Vec::new();
     let unreadable = |error| CliError::file("read", dir, &error);
     for entry in fs::read_dir(dir).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name().into_string().ok();
-        let Some(name) = name.filter(|name| Form::of(name, version).is_some()) else { continue };
+        let Some(name) = name.filter(|name| InstallForm::of(name, version).is_some()) else { continue };
         let path = dir.join(&name);
         let mut hasher = blake3::Hasher::new();
         let read = fs::File::options().read(true).open(&path).and_then(|file| hasher.update_reader(file).map(drop));
@@ -101,7 +104,8 @@ fn files(dir: &Path, version: &str) -> Result<Vec<ReleaseFile>, CliError> {
         files.push(ReleaseFile { name, len: hasher.count(), hash: Hash(*hasher.finalize().as_bytes()) });
     }
     if files.is_empty() {
-        let [program, package] = [Form::Program.name(version, "x86_64"), Form::Package.name(version, "amd64")];
+        let [program, package] =
+            [InstallForm::Program.file_name(version, "x86_64"), InstallForm::Package.file_name(version, "amd64")];
         return Err(CliError::not_found(format!("{} contains no files of version {version}", text::safe_path(dir)))
             .hint(format!("Expected names such as {program} or {package}.")));
     }

@@ -1,6 +1,6 @@
 //! `release status`, which shows the progress of an upgrade across the fleet.
 
-use control::policy::{Layers, Policies, version_of};
+use control::policy::{Policies, PolicyLayers, version_of};
 use node_host::{human, text};
 use node_session::{
     command,
@@ -8,7 +8,7 @@ use node_session::{
     options::args::HomeArgs,
     render::cause::CauseText,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     replicated::{Cause, ClientReport},
@@ -23,22 +23,22 @@ use serde::Serialize;
 /// The state of an upgrade is none (no version is set by policy), waiting, done, newer (the client already has a later
 /// version) or failed.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<ReleaseStatusReport>("\
 Example:
   nuthatch release status"))]
-pub struct Args {
+pub struct ReleaseStatusArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct ReleaseStatusReport {
     key: Option<String>,
-    clients: Vec<ClientUpgrade>,
+    clients: Vec<ClientUpgradeJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ClientUpgrade {
+struct ClientUpgradeJson {
     name: String,
     client: String,
     has: Option<String>,
@@ -47,13 +47,13 @@ struct ClientUpgrade {
     cause: Option<CauseText>,
 }
 
-impl ClientUpgrade {
+impl ClientUpgradeJson {
     fn new(client: &ClientStatus, policies: &Policies) -> Self {
         let enrollment = &client.enrollment;
         let report = client.health().and_then(|health| Some(health.report?.1));
-        let values = Layers::of(policies, enrollment).resolve().values();
-        let wanted = values.upgrade_of(&enrollment.client);
-        let (state, cause) = progress(report.as_ref(), wanted);
+        let values = PolicyLayers::of(policies, enrollment).resolve().values();
+        let wanted = values.target_version(&enrollment.client);
+        let (state, cause) = upgrade_state(report.as_ref(), wanted);
         Self {
             name: enrollment.name.clone(),
             client: enrollment.client.to_string(),
@@ -67,12 +67,12 @@ impl ClientUpgrade {
     fn row(&self) -> Vec<String> {
         let [has, wanted] = [&self.has, &self.wanted].map(|version| version.as_deref().unwrap_or("-").to_owned());
         let state = self.cause.map_or_else(|| self.state.into(), |cause| format!("{}: {cause}", self.state));
-        vec![text::safe(&self.name).into(), has, wanted, state]
+        vec![text::escape_controls(&self.name).into(), has, wanted, state]
     }
 }
 
 /// Returns the state of a client's upgrade, and the cause if it failed.
-fn progress(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'static str, Option<Cause>) {
+fn upgrade_state(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'static str, Option<Cause>) {
     let Some(wanted) = wanted else { return ("none", None) };
     let failed = report.and_then(ClientReport::failed_upgrade).filter(|failed| failed.version == wanted.to_string());
     match (report.and_then(|report| version_of(&report.agent)), failed) {
@@ -83,17 +83,17 @@ fn progress(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'stati
     }
 }
 
-pub async fn run(args: &Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: &ReleaseStatusArgs, output: CommandOutput) -> Result<(), CliError> {
     let (key, policies, mut clients) = OperatorSession::with(&args.home, async |session| {
         let operator = &session.operator;
         Ok((operator.keyset().await?.1.release_key(), operator.policies().await?.1, operator.clients().await?))
     })
     .await?;
-    clients.retain(|client| !client.is_ended());
+    clients.retain(|client| !client.is_permanently_revoked());
     clients.sort_by(|one, other| one.enrollment.name.cmp(&other.enrollment.name));
-    let report = Report {
+    let report = ReleaseStatusReport {
         key: key.map(|key| key.to_string()),
-        clients: clients.iter().map(|client| ClientUpgrade::new(client, &policies)).collect(),
+        clients: clients.iter().map(|client| ClientUpgradeJson::new(client, &policies)).collect(),
     };
     output.result(&report, || {
         let heading = match &report.key {
@@ -103,7 +103,7 @@ pub async fn run(args: &Args, output: Output) -> Result<(), CliError> {
             }
         };
         let mut rows = vec![["NAME", "INSTALLED", "WANTED", "UPGRADE"].map(String::from).to_vec()];
-        rows.extend(report.clients.iter().map(ClientUpgrade::row));
+        rows.extend(report.clients.iter().map(ClientUpgradeJson::row));
         format!("{heading}\n\n{}", human::columns(&rows, &[]))
     });
     Ok(())

@@ -2,7 +2,7 @@
 
 use control::{
     health::verdict::MachineVerdict,
-    report::{Change, JobFigures, Totals},
+    report::{AdminChange, JobFigures, ReportTotals},
 };
 use node_session::render::{
     check::CheckJson,
@@ -15,23 +15,23 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Report;
+use super::PeriodReport;
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct ReportJson<'a> {
+pub(super) struct PeriodReportJson<'a> {
     cluster: &'a str,
     since_ms: u64,
     until_ms: u64,
     at_ms: u64,
-    totals: TotalsJson,
-    machines: Vec<MachineJson<'a>>,
-    storages: Vec<StorageJson<'a>>,
-    issues: Vec<IssueJson<'a>>,
-    changes: Option<Vec<ChangeJson<'a>>>,
+    totals: ReportTotalsJson,
+    machines: Vec<ReportMachineJson<'a>>,
+    storages: Vec<ReportStorageJson<'a>>,
+    issues: Vec<ReportIssueJson<'a>>,
+    changes: Option<Vec<ReportChangeJson<'a>>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct TotalsJson {
+struct ReportTotalsJson {
     machines: u64,
     protected: u64,
     checked: u64,
@@ -42,7 +42,7 @@ struct TotalsJson {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct MachineJson<'a> {
+struct ReportMachineJson<'a> {
     name: &'a str,
     client: String,
     tags: &'a [String],
@@ -59,42 +59,42 @@ struct MachineJson<'a> {
     has_escrow: bool,
     bytes: u64,
     bytes_added: u64,
-    issues: Vec<IssueJson<'a>>,
-    jobs: Vec<JobJson>,
+    issues: Vec<ReportIssueJson<'a>>,
+    jobs: Vec<ReportJobJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct JobJson {
+struct ReportJobJson {
     name: String,
     backups: u64,
     missed: Option<u64>,
 }
 
-impl From<JobFigures> for JobJson {
+impl From<JobFigures> for ReportJobJson {
     fn from(job: JobFigures) -> Self {
         Self { name: job.name.to_string(), backups: job.backups, missed: job.missed }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct StorageJson<'a> {
+struct ReportStorageJson<'a> {
     name: &'a str,
     bytes_stored: u64,
     bytes_growth: Option<i64>,
     #[serde(flatten)]
     space: SpaceJson,
-    copies: Vec<CopyJson<'a>>,
+    copies: Vec<ReportCopyJson<'a>>,
     locks: Vec<LockJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct CopyJson<'a> {
+struct ReportCopyJson<'a> {
     name: &'a str,
     complete_as_of_ms: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct IssueJson<'a> {
+struct ReportIssueJson<'a> {
     about: &'a str,
     kind: &'a str,
     severity: &'static str,
@@ -103,18 +103,19 @@ struct IssueJson<'a> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ChangeJson<'a> {
+struct ReportChangeJson<'a> {
     at_ms: u64,
     who: &'a str,
     action: &'a str,
     details: &'a str,
 }
 
-impl<'a> ReportJson<'a> {
-    pub(super) fn of(Report { fleet, changes }: &'a Report) -> Self {
-        let Totals { machines, protected, checked, backups, missed, bytes_added, issues } = Totals::of(fleet);
-        let totals = TotalsJson { machines, protected, checked, backups, missed, bytes_added, issues };
-        let mut machines: Vec<_> = fleet.machines.items.iter().map(MachineJson::of).collect();
+impl<'a> PeriodReportJson<'a> {
+    pub(super) fn of(PeriodReport { fleet, changes }: &'a PeriodReport) -> Self {
+        let ReportTotals { machines, protected, checked, backups, missed, bytes_added, issues } =
+            ReportTotals::of(fleet);
+        let totals = ReportTotalsJson { machines, protected, checked, backups, missed, bytes_added, issues };
+        let mut machines: Vec<_> = fleet.machines.items.iter().map(ReportMachineJson::of).collect();
         machines.sort_by_key(|machine| machine.name);
         Self {
             cluster: &fleet.cluster,
@@ -123,14 +124,18 @@ impl<'a> ReportJson<'a> {
             at_ms: fleet.at.0,
             totals,
             machines,
-            storages: fleet.storages.iter().map(StorageJson::of).collect(),
-            issues: fleet.issues.iter().map(|condition| IssueJson::of(&condition.about, &condition.issue)).collect(),
-            changes: changes.as_ref().map(|changes| changes.iter().map(ChangeJson::of).collect()),
+            storages: fleet.storages.iter().map(ReportStorageJson::of).collect(),
+            issues: fleet
+                .issues
+                .iter()
+                .map(|condition| ReportIssueJson::of(&condition.about, &condition.issue))
+                .collect(),
+            changes: changes.as_ref().map(|changes| changes.iter().map(ReportChangeJson::of).collect()),
         }
     }
 }
 
-impl<'a> MachineJson<'a> {
+impl<'a> ReportMachineJson<'a> {
     fn of(machine: &'a MachineReport) -> Self {
         let health = machine.health.as_ref();
         let verdict = MachineVerdict::of_report(machine);
@@ -140,7 +145,7 @@ impl<'a> MachineJson<'a> {
             name: &machine.name,
             client: machine.client.to_string(),
             tags: health.map(|health| health.tags.as_slice()).unwrap_or_default(),
-            health: verdict.word().to_owned(),
+            health: verdict.name().to_owned(),
             protected: verdict.is_protected,
             last_good_ms: verdict.last_good.time().map(|at| at.0),
             backups: machine.backups,
@@ -153,15 +158,16 @@ impl<'a> MachineJson<'a> {
             has_escrow: custody.escrow.is_some(),
             bytes: machine.bytes,
             bytes_added: machine.bytes_added,
-            issues: issues.map(|issue| IssueJson::of(&machine.name, issue)).collect(),
-            jobs: JobFigures::of(machine).into_iter().map(JobJson::from).collect(),
+            issues: issues.map(|issue| ReportIssueJson::of(&machine.name, issue)).collect(),
+            jobs: JobFigures::of(machine).into_iter().map(ReportJobJson::from).collect(),
         }
     }
 }
 
-impl<'a> StorageJson<'a> {
+impl<'a> ReportStorageJson<'a> {
     fn of(StorageReport { health, growth, .. }: &'a StorageReport) -> Self {
-        let copies = health.copies.iter().map(|(name, at)| CopyJson { name, complete_as_of_ms: at.map(|at| at.0) });
+        let copies =
+            health.copies.iter().map(|(name, at)| ReportCopyJson { name, complete_as_of_ms: at.map(|at| at.0) });
         Self {
             name: &health.name,
             bytes_stored: health.stored,
@@ -173,7 +179,7 @@ impl<'a> StorageJson<'a> {
     }
 }
 
-impl<'a> IssueJson<'a> {
+impl<'a> ReportIssueJson<'a> {
     fn of(about: &'a str, issue: &'a HealthIssue) -> Self {
         Self {
             about,
@@ -185,8 +191,8 @@ impl<'a> IssueJson<'a> {
     }
 }
 
-impl<'a> ChangeJson<'a> {
-    fn of(change: &'a Change) -> Self {
+impl<'a> ReportChangeJson<'a> {
+    fn of(change: &'a AdminChange) -> Self {
         Self { at_ms: change.at.0, who: &change.who, action: &change.action, details: &change.details }
     }
 }

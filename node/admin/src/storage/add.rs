@@ -8,15 +8,15 @@ use node_session::{
     options::{args::HomeArgs, value_parsers::label},
     session::OperatorSession,
     storage::{
-        Added, NewStorage,
+        AddedStorage, NewStorage,
         args::{ProvisionArgs, StorageLocationArgs},
         location,
-        location::Keys,
+        location::StorageKeys,
         name_taken,
-        probe::{ProbeResultJson, dangers},
+        probe::{ProbeResultJson, risk_warnings},
         storages,
     },
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     record::{Storage, StorageFlag},
@@ -33,7 +33,7 @@ use serde::Serialize;
 /// The credential must allow put, get and list. Pruning also needs permission to delete, on a storage that delays
 /// deletion: a versioned bucket whose versions the credential cannot delete, or the built-in storage.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<StorageAddReport<'_>>("\
 Examples:
   nuthatch storage add main --endpoint https://s3.example.org \\
     --bucket backups --prefix fleet --region us-east-1 \\
@@ -47,7 +47,7 @@ After the storage's disk has failed and been replaced with an empty one:
   nuthatch storage add main --endpoint https://s3.example.org \\
     --bucket backups --credentials-file ~/.aws/credentials \\
     --start-over --yes"))]
-pub struct Args {
+pub struct StorageAddArgs {
     /// A name for the storage.
     #[arg(value_parser = label)]
     name: String,
@@ -82,7 +82,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct StorageAddReport<'a> {
     name: &'a str,
     repository: String,
     warnings: Vec<String>,
@@ -91,60 +91,61 @@ struct Report<'a> {
 
 /// The keys in the preview of `--start-over`.
 #[derive(Serialize)]
-struct StartOver<'a> {
+struct StartOverPlan<'a> {
     name: &'a str,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliError> {
     let storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
-    let keys = Keys::read(&args.location.options, &args.provision)?;
+    let keys = StorageKeys::read(&args.location.options, &args.provision)?;
     if args.start_over && !confirm_start_over(&storage, args.yes, output) {
         return Ok(());
     }
 
-    let (Added { storage, is_known, findings }, was_pruned) = OperatorSession::with(&args.home, async |session| {
-        let added = add(session, &args, storage, keys, output).await?;
-        let was_pruned = end_pruning_of_archive(session, &added).await?;
-        Ok((added, was_pruned))
-    })
-    .await?;
+    let (AddedStorage { storage, is_renewal: is_known, findings }, was_pruned) =
+        OperatorSession::with(&args.home, async |session| {
+            let added = add_storage(session, &args, storage, keys, output).await?;
+            let was_pruned = end_pruning_of_archive(session, &added).await?;
+            Ok((added, was_pruned))
+        })
+        .await?;
 
-    let report = Report {
+    let report = StorageAddReport {
         name: &storage.name,
         repository: storage.repository.to_string(),
-        warnings: dangers(&findings).collect(),
+        warnings: risk_warnings(&findings).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
     output.result_with_advice(report, || result_text(&args, &storage, is_known));
-    for danger in dangers(&findings) {
+    for danger in risk_warnings(&findings) {
         output.note(&format!("Note: {danger}"));
     }
     if was_pruned {
         output.note("Note: Pruning of this storage is now off, because archived packs cannot be pruned.");
     }
-    if storage.has(StorageFlag::PlainHttp) {
+    if storage.has_flag(StorageFlag::PlainHttp) {
         output.note(&format!("Note: {PLAIN_HTTP_RISK} Clients need nuthatch 0.2.0 or later."));
     }
     Ok(())
 }
 
 /// Returns whether `--start-over` may go ahead. Without `--yes`, it prints a preview instead.
-fn confirm_start_over(storage: &Storage, yes: bool, output: Output) -> bool {
+fn confirm_start_over(storage: &Storage, yes: bool, output: CommandOutput) -> bool {
     let would = [
         format!("restart the storage {:?} as empty, at {}/{}", storage.name, storage.bucket, storage.prefix),
         "make every client upload everything again in its next backup".into(),
         "give up all earlier snapshots, whose data exists only on what is left of the old disk".into(),
     ];
-    choose::decided(output, yes, &would, StartOver { name: &storage.name })
+    choose::proceed_or_preview(output, yes, &would, StartOverPlan { name: &storage.name })
 }
 
-async fn add(
+async fn add_storage(
     session: &OperatorSession,
-    args: &Args,
+    args: &StorageAddArgs,
     mut storage: Storage,
-    keys: Keys,
-    output: Output,
-) -> Result<Added, CliError> {
+    keys: StorageKeys,
+    output: CommandOutput,
+) -> Result<AddedStorage, CliError> {
     // No bucket or key is created for a storage that cannot be added.
     let may_exist = args.adopt || args.start_over || args.refill;
     let existing = storages(session).await?;
@@ -169,8 +170,8 @@ async fn add(
 }
 
 /// Turns pruning off if a known storage now allows archived objects. Returns whether pruning was on.
-async fn end_pruning_of_archive(session: &OperatorSession, added: &Added) -> Result<bool, CliError> {
-    if !added.is_known || !added.storage.has(StorageFlag::Archive) {
+async fn end_pruning_of_archive(session: &OperatorSession, added: &AddedStorage) -> Result<bool, CliError> {
+    if !added.is_renewal || !added.storage.has_flag(StorageFlag::Archive) {
         return Ok(false);
     }
     end_pruning(session, &added.storage).await.map_err(|error| {
@@ -181,7 +182,7 @@ async fn end_pruning_of_archive(session: &OperatorSession, added: &Added) -> Res
     })
 }
 
-fn result_text(args: &Args, storage: &Storage, is_known: bool) -> String {
+fn result_text(args: &StorageAddArgs, storage: &Storage, is_known: bool) -> String {
     if args.start_over {
         return format!(
             "The storage {:?} has started over and is empty.\nEvery client uploads everything again in its next \
@@ -221,7 +222,7 @@ fn refill_text(storage: &Storage) -> String {
 
 /// Waits for the first ledger backup in a refilled primary, and warns if there is none. Copies do not bring one along,
 /// and without it no cluster can be rebuilt from that primary.
-async fn await_ledger_backup(session: &OperatorSession, output: Output) {
+async fn await_ledger_backup(session: &OperatorSession, output: CommandOutput) {
     output.status("Waiting for the first ledger backup in the new primary.");
     if let Err(failure) = session.operator.await_ledger_backup().await {
         output.note(&format!("Warning: For now, a lost server can be rebuilt only from a copy, because {failure}."));
@@ -230,7 +231,7 @@ async fn await_ledger_backup(session: &OperatorSession, output: Output) {
 
 /// Ends a storage's weekly runs and cancels its current one. Returns whether there were any.
 async fn end_pruning(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
-    let state = super::prune::named(session, Some(&storage.repository.to_string())).await?;
+    let state = super::prune::fetch_pruning(session, Some(&storage.repository.to_string())).await?;
     let is_pruned = state.schedule.is_some() || state.domains.iter().any(|domain| domain.is_pruning);
     if is_pruned {
         session.operator.order_prune(storage.repository, PruneAction::Disable).await?;

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use control::prune::max_unused_option;
 use node_host::human;
-use node_session::{error::CliError, session::OperatorSession, settings::Settings, terminal::output::Output};
+use node_session::{
+    error::CliError, session::OperatorSession, settings::NodeSettings, terminal::output::CommandOutput,
+};
 use protocol::{
     ids::ClientId,
     record::{Location, Storage},
@@ -14,13 +16,13 @@ use protocol::{
 };
 
 use super::{
-    copy::{change_settings, local_disk::LocalDisk, run::follow, waive_delay},
-    free::{RUNS_MAX, measure_safely, trash::Trash},
+    copy::{change_settings, local_disk::LocalCopyDisk, run::follow_round, waive_delay},
+    free::{PRUNE_RUNS_MAX, measure_safely, trash::LocalTrash},
     locks, prune,
 };
-use crate::erase::{ErasureOptions, Remainder};
+use crate::erase::{ErasureOptions, UnerasedLocation};
 
-const SWEEP: CopyRequest = CopyRequest { prune: true, read: false };
+const SWEEP_REQUEST: CopyRequest = CopyRequest { prune: true, read: false };
 
 /// The work on one storage and its copies.
 pub(crate) struct StorageEraser<'a> {
@@ -29,8 +31,8 @@ pub(crate) struct StorageEraser<'a> {
     options: &'a ErasureOptions,
     home: PathBuf,
     /// The primary's trash, if it is on this machine.
-    trash: Option<Trash>,
-    output: Output,
+    trash: Option<LocalTrash>,
+    output: CommandOutput,
 }
 
 /// Repacks every pack with unused data at once. The preview has said that this is final.
@@ -40,7 +42,7 @@ fn prune_options() -> PruneOptions {
 
 /// How much of the unneeded data has left the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pruned {
+pub(crate) enum PruneCoverage {
     /// The client's data may remain, for this reason.
     Partly(&'static str),
     /// The client's data is gone, but that of another erasure may remain.
@@ -48,14 +50,14 @@ pub(crate) enum Pruned {
     Everything,
 }
 
-fn usage_of(state: &StoragePruning, client: &Enrollment) -> Usage {
+fn domain_usage(state: &StoragePruning, client: &Enrollment) -> Usage {
     let domain = state.domains.iter().find(|domain| domain.domain == client.domain);
     domain.and_then(|domain| domain.usage.clone()).unwrap_or_default()
 }
 
 /// The reason why a domain with this usage may still have a client's purged data. A fleet is never idle, so the uploads
 /// of other machines' running backups do not count.
-fn obstacle(usage: &Usage, only_others_run: bool) -> Option<&'static str> {
+fn erasure_obstacle(usage: &Usage, only_others_run: bool) -> Option<&'static str> {
     if usage.unreadable > 0 {
         Some("A damaged pack cannot be read, and may hold the data. See docs/damage.md.")
     } else if usage.unused > 0 || usage.freeable > 0 {
@@ -74,30 +76,30 @@ impl<'a> StorageEraser<'a> {
         storage: &'a Storage,
         options: &'a ErasureOptions,
         home: PathBuf,
-        output: Output,
+        output: CommandOutput,
     ) -> Result<Self, CliError> {
         for config in &options.config {
-            Settings::load(config)?;
+            NodeSettings::load(config)?;
         }
         let mut eraser = Self { session, storage, options, home, trash: None, output };
         let primary = storage.primary();
-        let disk = LocalDisk::find(session, &eraser.home, &primary).await?;
+        let disk = LocalCopyDisk::find(session, &eraser.home, &primary).await?;
         eraser.trash = eraser.find_trash(&primary, &disk)?;
         Ok(eraser)
     }
 
-    fn find_trash(&self, location: &Location, disk: &LocalDisk) -> Result<Option<Trash>, CliError> {
+    fn find_trash(&self, location: &Location, disk: &LocalCopyDisk) -> Result<Option<LocalTrash>, CliError> {
         let mut configs = self.options.config.iter();
-        match configs.find_map(|config| Trash::find(location, Some(config), &self.home).ok().flatten()) {
+        match configs.find_map(|config| LocalTrash::find(location, Some(config), &self.home).ok().flatten()) {
             Some(trash) => Ok(Some(trash)),
-            None => Trash::find(location, disk.config(), &self.home),
+            None => LocalTrash::find(location, disk.config(), &self.home),
         }
     }
 
     /// Runs a round of a copy.
     pub async fn update_copy(&self, copy: &Location) -> Result<(), CliError> {
-        let mut disk = LocalDisk::find(self.session, &self.home, copy).await?;
-        let round = follow(self.session, copy, CopyRequest::default(), self.output);
+        let mut disk = LocalCopyDisk::find(self.session, &self.home, copy).await?;
+        let round = follow_round(self.session, copy, CopyRequest::default(), self.output);
         disk.serve(self.session, Box::pin(round)).await.map(drop)
     }
 
@@ -113,7 +115,7 @@ impl<'a> StorageEraser<'a> {
         measured: StoragePruning,
         client: &Enrollment,
         skipped: &[Location],
-    ) -> Result<Pruned, CliError> {
+    ) -> Result<PruneCoverage, CliError> {
         for copy in skipped {
             waive_delay(self.session, copy).await?;
         }
@@ -128,12 +130,12 @@ impl<'a> StorageEraser<'a> {
         let running = clients.iter().filter(|other| other.lease.is_some() && other.enrollment.domain == client.domain);
         let running: Vec<ClientId> = running.map(|other| other.enrollment.client).collect();
         let only_others_run = !running.is_empty() && !running.contains(&client.client);
-        if let Some(reason) = obstacle(&usage_of(&state, client), only_others_run) {
-            return Ok(Pruned::Partly(reason));
+        if let Some(reason) = erasure_obstacle(&domain_usage(&state, client), only_others_run) {
+            return Ok(PruneCoverage::Partly(reason));
         }
         let mut usages = state.domains.iter().filter_map(|domain| domain.usage.as_ref());
-        let are_all_domains_pruned = usages.all(|usage| obstacle(usage, false).is_none());
-        Ok(if are_all_domains_pruned { Pruned::Everything } else { Pruned::ForClient })
+        let are_all_domains_pruned = usages.all(|usage| erasure_obstacle(usage, false).is_none());
+        Ok(if are_all_domains_pruned { PruneCoverage::Everything } else { PruneCoverage::ForClient })
     }
 
     /// Prunes and empties the trash in turn, because a full disk can repack only into the space that it has freed.
@@ -142,7 +144,7 @@ impl<'a> StorageEraser<'a> {
         mut state: StoragePruning,
         client: &Enrollment,
     ) -> Result<StoragePruning, CliError> {
-        for _ in 0..RUNS_MAX {
+        for _ in 0..PRUNE_RUNS_MAX {
             let after = prune::run_once(self.session, state.repository, prune_options(), self.output).await?;
             let has_deleted = prune::work_between(&state, &after).objects > 0;
             state = after;
@@ -153,38 +155,39 @@ impl<'a> StorageEraser<'a> {
                 trash.empty().await?;
             }
 
-            let usage = usage_of(&state, client);
+            let usage = domain_usage(&state, client);
             let is_done = finished.is_ok() && usage.unused == 0 && usage.freeable == 0;
             if is_done || !has_deleted {
                 return finished.map(|()| state);
             }
         }
-        Err(CliError::retry(format!("unused data remains after {RUNS_MAX} prunes")).hint("Run this command again."))
+        Err(CliError::retry(format!("unused data remains after {PRUNE_RUNS_MAX} prunes"))
+            .hint("Run this command again."))
     }
 
     /// Deletes from each copy what the primary has pruned. Returns the locations that may still have data of the
     /// snapshots that were purged up to `purged_at`.
     pub async fn erase_pruned(
         &self,
-        pruned: Pruned,
+        pruned: PruneCoverage,
         purged_at: UnixMillis,
         skipped: &[Location],
-    ) -> Result<Vec<Remainder>, CliError> {
+    ) -> Result<Vec<UnerasedLocation>, CliError> {
         // The mark in a copy's settings vouches for all earlier purges.
-        let erased_through = (pruned == Pruned::Everything).then_some(purged_at);
+        let erased_through = (pruned == PruneCoverage::Everything).then_some(purged_at);
         let mut remainders = Vec::new();
         if self.trash.is_none() {
-            remainders.push(self.in_deleted_objects(&self.storage.primary()).await?);
+            remainders.push(self.unerased_in_old_versions(&self.storage.primary()).await?);
         }
         for copy in &self.storage.copies() {
             // Of two disks in rotation, one is always away.
             let was_erased = copy.settings.erased_through() >= Some(purged_at);
             let erased = if skipped.contains(copy) {
-                Err(Remainder::new(copy, "It was left out. Run this command again when it is available."))
+                Err(UnerasedLocation::new(copy, "It was left out. Run this command again when it is available."))
             } else {
                 Box::pin(self.erase_from_copy(copy, erased_through))
                     .await
-                    .map_err(|error| Remainder::after_failure(copy, &error))
+                    .map_err(|error| UnerasedLocation::after_failure(copy, &error))
             };
             match erased {
                 Ok(remainder) => remainders.extend(remainder),
@@ -199,15 +202,15 @@ impl<'a> StorageEraser<'a> {
         &self,
         copy: &Location,
         erased_through: Option<UnixMillis>,
-    ) -> Result<Option<Remainder>, CliError> {
+    ) -> Result<Option<UnerasedLocation>, CliError> {
         let session = self.session;
-        let mut disk = LocalDisk::find(session, &self.home, copy).await?;
+        let mut disk = LocalCopyDisk::find(session, &self.home, copy).await?;
         let trash = self.find_trash(copy, &disk)?;
         let work = async {
             waive_delay(session, copy).await?;
             // A sweep also runs after a failed round, and must not take an original whose replacement has not arrived.
-            follow(session, copy, CopyRequest::default(), self.output).await?;
-            let state = follow(session, copy, SWEEP, self.output).await?;
+            follow_round(session, copy, CopyRequest::default(), self.output).await?;
+            let state = follow_round(session, copy, SWEEP_REQUEST, self.output).await?;
             if let Some(trash) = &trash {
                 trash.empty().await?;
             }
@@ -223,18 +226,19 @@ impl<'a> StorageEraser<'a> {
             _ => settings.with_waiver(None),
         })
         .await?;
-        disk.warn(self.output);
+        disk.warn_of_write_cache(self.output);
         if kept_packs? > 0 {
             let reason = "It keeps pruned packs that its snapshots need because of damage. See docs/damage.md.";
-            return Ok(Some(Remainder::new(copy, reason)));
+            return Ok(Some(UnerasedLocation::new(copy, reason)));
         }
-        if is_erased { Ok(None) } else { self.in_deleted_objects(copy).await.map(Some) }
+        if is_erased { Ok(None) } else { self.unerased_in_old_versions(copy).await.map(Some) }
     }
 
     /// The remainder in a location whose deleted objects are out of this machine's reach.
-    async fn in_deleted_objects(&self, location: &Location) -> Result<Remainder, CliError> {
-        let Some(status) = locks::status(self.session, self.storage.repository, Some(location.slot)).await? else {
-            return Ok(Remainder::new(
+    async fn unerased_in_old_versions(&self, location: &Location) -> Result<UnerasedLocation, CliError> {
+        let Some(status) = locks::fetch_status(self.session, self.storage.repository, Some(location.slot)).await?
+        else {
+            return Ok(UnerasedLocation::new(
                 location,
                 "The data is deleted, but may stay in its trash or old versions. For a bucket, remove those at the \
                  provider. For a built-in storage, add --config FILE, or empty its trash on its machine.",
@@ -246,7 +250,7 @@ impl<'a> StorageEraser<'a> {
              provider after that.",
             human::time(until)
         );
-        Ok(Remainder { until_ms: Some(until.0), ..Remainder::new(location, reason) })
+        Ok(UnerasedLocation { until_ms: Some(until.0), ..UnerasedLocation::new(location, reason) })
     }
 }
 
@@ -257,14 +261,14 @@ mod tests {
     #[test]
     fn only_the_uploads_of_other_machines_may_stay_unused() {
         let pending = Usage { pending: 1, ..Usage::default() };
-        assert_eq!([obstacle(&Usage::default(), false), obstacle(&pending, true)], [None, None]);
-        assert!(obstacle(&pending, false).is_some());
+        assert_eq!([erasure_obstacle(&Usage::default(), false), erasure_obstacle(&pending, true)], [None, None]);
+        assert!(erasure_obstacle(&pending, false).is_some());
         for usage in [
             Usage { unused: 1, ..Usage::default() },
             Usage { freeable: 1, ..Usage::default() },
             Usage { unreadable: 1, ..Usage::default() },
         ] {
-            assert!(obstacle(&usage, true).is_some(), "{usage:?}");
+            assert!(erasure_obstacle(&usage, true).is_some(), "{usage:?}");
         }
     }
 }

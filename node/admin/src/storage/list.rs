@@ -6,8 +6,8 @@ use node_session::{
     error::CliError,
     options::args::HomeArgs,
     session::OperatorSession,
-    storage::{StorageJson, object, storages},
-    terminal::{json_help, output::Output},
+    storage::{StorageJson, storage_json, storages},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::Storage;
 use schemars::JsonSchema;
@@ -15,22 +15,22 @@ use serde::Serialize;
 
 /// List the storages.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<StorageListReport>("\
 Example:
   nuthatch storage list"))]
-pub struct Args {
+pub struct StorageListArgs {
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct StorageListReport {
     storages: Vec<StorageJson>,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: StorageListArgs, output: CommandOutput) -> Result<(), CliError> {
     let all_storages = OperatorSession::with(&args.home, storages).await?;
-    output.result(Report { storages: all_storages.iter().map(object).collect() }, || {
+    output.result(StorageListReport { storages: all_storages.iter().map(storage_json).collect() }, || {
         if all_storages.is_empty() {
             return format!(
                 "There is no storage yet. To add one, see {}.",
@@ -38,16 +38,16 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             );
         }
         let mut rows = vec![["NAME", "ENDPOINT", "BUCKET", "PREFIX", "REPOSITORY"].map(String::from).to_vec()];
-        rows.extend(all_storages.iter().map(row));
+        rows.extend(all_storages.iter().map(storage_row));
         human::columns(&rows, &[])
     });
-    for warning in &control::cluster_health::shared_storage_names(&all_storages) {
+    for warning in &control::cluster_health::duplicate_storage_warnings(&all_storages) {
         output.note(warning);
     }
     Ok(())
 }
 
-fn row(storage: &Storage) -> Vec<String> {
+fn storage_row(storage: &Storage) -> Vec<String> {
     vec![
         storage.name.clone(),
         storage.endpoint.clone(),

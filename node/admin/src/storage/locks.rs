@@ -14,7 +14,7 @@ use serde::Serialize;
 
 /// The terms of renewal in JSON output.
 #[derive(Serialize, JsonSchema)]
-pub struct TrialJson {
+pub struct LockTrialJson {
     /// `compliance` or `governance`.
     mode: &'static str,
     period_days: u32,
@@ -23,7 +23,7 @@ pub struct TrialJson {
     requests_per_month: u64,
 }
 
-impl TrialJson {
+impl LockTrialJson {
     pub fn new(trial: &LockTrial) -> Self {
         let requests_in_30_periods = trial.objects.saturating_mul(30 * PASSES_PER_PERIOD);
         Self {
@@ -37,8 +37,8 @@ impl TrialJson {
 }
 
 /// The effects and the cost of turning renewal on, as the lines of a preview.
-pub fn preview(name: &str, trial: &LockTrial) -> Vec<String> {
-    let TrialJson { mode, period_days, requests_per_month, .. } = TrialJson::new(trial);
+pub fn describe_renewal(name: &str, trial: &LockTrial) -> Vec<String> {
+    let LockTrialJson { mode, period_days, requests_per_month, .. } = LockTrialJson::new(trial);
     let objects = human::counted(trial.objects, "object");
     let size = human::bytes(trial.bytes);
     let interval = u64::from(period_days) / PASSES_PER_PERIOD;
@@ -57,7 +57,7 @@ pub fn preview(name: &str, trial: &LockTrial) -> Vec<String> {
 }
 
 /// The state of a location's locks in a list, if it renews them.
-pub fn row(location: &LocationStatus, now: UnixMillis) -> Option<String> {
+pub fn status_text(location: &LocationStatus, now: UnixMillis) -> Option<String> {
     location.settings.renews_locks_since()?;
     let Some(status) = location.state.locks() else { return Some("not checked yet".into()) };
     Some(match locked_until(&status, now) {
@@ -67,7 +67,7 @@ pub fn row(location: &LocationStatus, now: UnixMillis) -> Option<String> {
 }
 
 /// The state of a location's locks, or `None` if it renews none. Without a `slot`, the location is the primary.
-pub async fn status(
+pub async fn fetch_status(
     session: &OperatorSession,
     repository: RepositoryId,
     slot: Option<Slot>,

@@ -16,46 +16,46 @@ mod usage;
 
 use clap::Subcommand;
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// Add, check, copy and prune object storage.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
-pub enum Command {
+pub enum StorageCommand {
     #[command(aliases = ["create", "init"])]
-    Add(Box<add::Args>),
+    Add(Box<add::StorageAddArgs>),
     #[command(alias = "ls")]
-    List(list::Args),
+    List(list::StorageListArgs),
     #[command(alias = "test")]
-    Check(check::Args),
+    Check(check::StorageCheckArgs),
     #[command(aliases = ["stats", "du", "df"])]
-    Usage(usage::Args),
+    Usage(usage::StorageUsageArgs),
     #[command(alias = "gc")]
-    Prune(prune::Args),
-    Free(free::Args),
+    Prune(prune::StoragePruneArgs),
+    Free(free::StorageFreeArgs),
     #[command(subcommand, alias = "copies")]
-    Copy(copy::Command),
-    Undelete(undelete::Args),
-    Policy(policy::Args),
+    Copy(copy::CopyCommand),
+    Undelete(undelete::StorageUndeleteArgs),
+    Policy(policy::StoragePolicyArgs),
     #[command(alias = "rm")]
-    Remove(remove::Args),
+    Remove(remove::StorageRemoveArgs),
 }
 
 /// Runs a `storage` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: StorageCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Add(args) => Box::pin(add::run(*args, output)).await?,
-        Command::List(args) => list::run(args, output).await?,
-        Command::Check(args) => return check::run(args, output).await,
-        Command::Usage(args) => usage::run(args, output).await?,
-        Command::Prune(args) => return prune::run(args, output).await,
-        Command::Free(args) => return Box::pin(free::run(args, output)).await,
-        Command::Undelete(args) => return undelete::run(args, output).await,
-        Command::Copy(command) => copy::run(command, output).await?,
-        Command::Policy(args) => policy::run(args, output).await?,
-        Command::Remove(args) => remove::run(args, output).await?,
+        StorageCommand::Add(args) => Box::pin(add::run(*args, output)).await?,
+        StorageCommand::List(args) => list::run(args, output).await?,
+        StorageCommand::Check(args) => return check::run(args, output).await,
+        StorageCommand::Usage(args) => usage::run(args, output).await?,
+        StorageCommand::Prune(args) => return prune::run(args, output).await,
+        StorageCommand::Free(args) => return Box::pin(free::run(args, output)).await,
+        StorageCommand::Undelete(args) => return undelete::run(args, output).await,
+        StorageCommand::Copy(command) => copy::run(command, output).await?,
+        StorageCommand::Policy(args) => policy::run(args, output).await?,
+        StorageCommand::Remove(args) => remove::run(args, output).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

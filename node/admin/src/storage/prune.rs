@@ -4,19 +4,19 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control::{
     policy::percent,
-    prune::{max_unused_option, repack_download},
+    prune::{max_unused_option, repack_download_bytes},
 };
 use node_host::human;
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::choose::choose,
     options::args::HomeArgs,
     session::OperatorSession,
     storage::pruning::{StorageUsageJson, activity},
     terminal::{
         json_help,
-        output::{Output, say},
+        output::{CommandOutput, print_stderr},
     },
 };
 use protocol::{
@@ -34,10 +34,10 @@ use super::{locks, usage};
 const POLL_FIRST: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
 /// The interval between two lines about the same activity.
-const REPEAT: Duration = Duration::from_secs(10);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// A backup that waits for space and a prune that waits for that backup would block each other until its lease ends. The
 /// leader resolves this if the storage or the client reports the lack of space.
-const STUCK_BACKUPS: &str = "  Backups that wait for space are restarted in a moment. To stop the others, press Ctrl-C \
+const STUCK_BACKUPS_NOTE: &str = "  Backups that wait for space are restarted in a moment. To stop the others, press Ctrl-C \
     or run `nuthatch schedule pause --for 1h` on their machines.";
 
 /// Delete the data that no snapshot needs any more.
@@ -46,7 +46,7 @@ const STUCK_BACKUPS: &str = "  Backups that wait for space are restarted in a mo
 /// than seven days ago, repacks mostly unused packs, and deletes the unneeded objects a day later, so that running
 /// restores can finish. You can interrupt this command at any time: the run continues without it.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<StoragePruneReport>("\
 Examples:
   nuthatch storage prune --dry-run
   nuthatch storage prune --enable
@@ -54,7 +54,7 @@ Examples:
 
 With --dry-run, the JSON is that of `storage usage`. With --enable or
 --disable, it has only `storage` and `scheduled`."))]
-pub struct Args {
+pub struct StoragePruneArgs {
     /// The storage. Default: the only one.
     name: Option<String>,
     /// Only show what a run would free and download.
@@ -88,13 +88,13 @@ pub struct Args {
     home: HomeArgs,
 }
 
-fn max_unused(text: &str) -> Result<u8, String> {
+fn parse_max_unused(text: &str) -> Result<u8, String> {
     percent(&format!("{}%", text.trim().trim_end_matches('%')))
 }
 
 /// The result of a prune.
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct StoragePruneReport {
     #[serde(flatten)]
     storage: StorageUsageJson,
     snapshots_purged: u64,
@@ -112,15 +112,15 @@ struct Report {
 
 /// The result of `--enable` and `--disable`.
 #[derive(Serialize, JsonSchema)]
-struct ScheduleReport {
+struct PruneScheduleReport {
     storage: String,
     scheduled: bool,
 }
 
 /// Returns the state of the named storage, or of the only one.
 #[env::boxed]
-pub async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
-    let storages = session.operator.pruning().await?.storages;
+pub async fn fetch_pruning(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
+    let storages = session.operator.pruning_status().await?.storages;
     match (name, &storages[..]) {
         (Some(name), _) => choose(
             &storages,
@@ -140,17 +140,17 @@ pub async fn named(session: &OperatorSession, name: Option<&str>) -> Result<Stor
 }
 
 /// Asks for the state until `is_busy` holds for no domain, and prints the progress meanwhile.
-pub(super) async fn follow(
+pub(super) async fn follow_progress(
     session: &OperatorSession,
     repository: RepositoryId,
-    output: Output,
+    output: CommandOutput,
     is_busy: impl Fn(&DomainPruning) -> bool,
 ) -> Result<StoragePruning, CliError> {
     let clock = &session.env().clock;
     let mut printed = BTreeMap::<DomainId, (String, Duration)>::new();
     let mut poll_interval = POLL_FIRST;
     loop {
-        let storage = named(session, Some(&repository.to_string())).await?;
+        let storage = fetch_pruning(session, Some(&repository.to_string())).await?;
         if !storage.domains.iter().any(&is_busy) {
             return Ok(storage);
         }
@@ -158,14 +158,14 @@ pub(super) async fn follow(
             let Some((activity, count)) = activity(domain) else { continue };
             let now = clock.monotonic();
             let is_due = match printed.get(&domain.domain) {
-                Some((last, at)) if *last == activity => !count.is_empty() && now >= *at + REPEAT,
+                Some((last, at)) if *last == activity => !count.is_empty() && now >= *at + REPEAT_INTERVAL,
                 _ => true,
             };
             if is_due {
-                say(&format!("{}: {activity}{count}", domain.name));
+                print_stderr(&format!("{}: {activity}{count}", domain.name));
                 let waits_for_backups = domain.wait.is_some_and(|wait| wait.until.is_none() && wait.backups > 0);
                 if waits_for_backups {
-                    say(STUCK_BACKUPS);
+                    print_stderr(STUCK_BACKUPS_NOTE);
                 }
                 printed.insert(domain.domain, (activity, now));
             }
@@ -176,29 +176,29 @@ pub(super) async fn follow(
 }
 
 /// Runs `storage prune`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let Args { now, irreversible, ignore_unknown, max_unused, .. } = args;
+pub async fn run(args: StoragePruneArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let StoragePruneArgs { now, irreversible, ignore_unknown, max_unused, .. } = args;
     let options = PruneOptions { now, irreversible, ignore_unknown, max_unused: max_unused_option(max_unused) };
     OperatorSession::with(&args.home, async |session| {
-        let before = named(session, args.name.as_deref()).await?;
+        let before = fetch_pruning(session, args.name.as_deref()).await?;
         if args.dry_run {
-            return usage::show(session, before, Some(options), output).await.map(|()| Exit::Success);
+            return usage::print_usage(session, before, Some(options), output).await.map(|()| CommandExit::Success);
         }
         if args.enable || args.disable {
-            return schedule(session, &args, &before, options, output).await.map(|()| Exit::Success);
+            return change_schedule(session, &args, &before, options, output).await.map(|()| CommandExit::Success);
         }
-        prune(session, &before, options, output).await
+        prune_and_report(session, &before, options, output).await
     })
     .await
 }
 
 /// Runs one prune and reports it. The exit code says whether it has found damage that could not be repaired.
-async fn prune(
+async fn prune_and_report(
     session: &OperatorSession,
     before: &StoragePruning,
     options: PruneOptions,
-    output: Output,
-) -> Result<Exit, CliError> {
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let repository = before.repository;
     let damage_watch = super::damage::DamageWatch::begin(session, repository).await?;
     let records_before = session.operator.record_counts(repository).await?;
@@ -209,11 +209,11 @@ async fn prune(
         .zip(records_after)
         .map(|(before, after)| RecordCounts { dropped: after.dropped.saturating_sub(before.dropped), ..after });
     let locked_until = end_of_locks(session, before, &after).await?;
-    report(before, &after, records, locked_until, options, output)?;
+    print_report(before, &after, records, locked_until, options, output)?;
 
-    let Some(damage_error) = damage_watch.found(session).await? else { return Ok(Exit::Success) };
+    let Some(damage_error) = damage_watch.new_damage(session).await? else { return Ok(CommandExit::Success) };
     output.note(&format!("Warning: The prune has finished, but {damage_error}"));
-    Ok(Exit::FileErrors)
+    Ok(CommandExit::FileErrors)
 }
 
 /// The time until which a run waits before it deletes.
@@ -232,7 +232,7 @@ async fn end_of_locks(
         None if work_between(before, after).objects > 0 => session.env().clock.now(),
         None => return Ok(None),
     };
-    let status = locks::status(session, before.repository, None).await?;
+    let status = locks::fetch_status(session, before.repository, None).await?;
     Ok(status.map(|status| locks::unlocked_by(&status, deleted_at)))
 }
 
@@ -241,7 +241,7 @@ pub(super) async fn run_once(
     session: &OperatorSession,
     repository: RepositoryId,
     options: PruneOptions,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<StoragePruning, CliError> {
     session.operator.order_prune(repository, PruneAction::Run(options)).await?;
     let is_busy = |domain: &DomainPruning| {
@@ -249,7 +249,7 @@ pub(super) async fn run_once(
         let waits_a_day = domain.wait.is_some_and(|wait| wait.until.is_some());
         domain.is_pruning && !has_failed && !waits_a_day
     };
-    follow(session, repository, output, is_busy).await
+    follow_progress(session, repository, output, is_busy).await
 }
 
 /// The work in one domain since an earlier state of its storage.
@@ -292,12 +292,12 @@ pub(super) fn check_finished(after: &StoragePruning, freed: u64) -> Result<(), C
 }
 
 /// Turns the weekly prune on or off, and with `--reindex` waits until the index is rebuilt.
-async fn schedule(
+async fn change_schedule(
     session: &OperatorSession,
-    args: &Args,
+    args: &StoragePruneArgs,
     storage: &StoragePruning,
     options: PruneOptions,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
     let operator = &session.operator;
     let name = &storage.name;
@@ -305,10 +305,10 @@ async fn schedule(
     operator.order_prune(storage.repository, action).await?;
     if args.reindex {
         operator.order_prune(storage.repository, PruneAction::Reindex).await?;
-        follow(session, storage.repository, output, |domain| domain.is_reindexing).await?;
+        follow_progress(session, storage.repository, output, |domain| domain.is_reindexing).await?;
     }
-    let has_retention = operator.pruning().await?.has_retention;
-    output.result_with_advice(ScheduleReport { storage: name.clone(), scheduled: args.enable }, || {
+    let has_retention = operator.pruning_status().await?.has_retention;
+    output.result_with_advice(PruneScheduleReport { storage: name.clone(), scheduled: args.enable }, || {
         match (args.enable, args.reindex) {
             (true, _) => {
                 format!(
@@ -330,24 +330,24 @@ async fn schedule(
 }
 
 /// Says what a run did, what it waits for, and what stays. `records` counts those that this run has dropped.
-fn report(
+fn print_report(
     before: &StoragePruning,
     after: &StoragePruning,
     records: Option<RecordCounts>,
     locked_until: Option<UnixMillis>,
     options: PruneOptions,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
     let work = work_between(before, after);
     check_finished(after, work.bytes_freed())?;
 
-    let report = Report {
+    let report = StoragePruneReport {
         storage: StorageUsageJson::new(after),
         snapshots_purged: work.snapshots,
         objects_deleted: work.objects,
         bytes_deleted: work.bytes_deleted,
         bytes_copied: work.bytes_copied,
-        bytes_downloaded: repack_download(work.bytes_copied),
+        bytes_downloaded: repack_download_bytes(work.bytes_copied),
         bytes_freed: work.bytes_freed(),
         waiting_until_ms: waits_until(after).map(|until| until.0),
         records_dropped: records.map(|records| records.dropped),
@@ -355,11 +355,16 @@ fn report(
         locked_until_ms: locked_until.map(|until| until.0),
     };
     let is_irreversible = options.irreversible || after.schedule.is_some_and(|schedule| schedule.irreversible);
-    output.result_with_advice(&report, || text(&report, before, after, is_irreversible));
+    output.result_with_advice(&report, || report_text(&report, before, after, is_irreversible));
     Ok(())
 }
 
-fn text(report: &Report, before: &StoragePruning, after: &StoragePruning, is_irreversible: bool) -> String {
+fn report_text(
+    report: &StoragePruneReport,
+    before: &StoragePruning,
+    after: &StoragePruning,
+    is_irreversible: bool,
+) -> String {
     let mut lines = Vec::new();
     for domain in &after.domains {
         lines.push(domain_text(domain, work_since(before, domain)));
@@ -411,14 +416,16 @@ fn domain_text(domain: &DomainPruning, work: PruneTotals) -> String {
     };
     if work.bytes_copied > 0 {
         let verb = if domain.is_pruning { "downloads" } else { "downloaded" };
-        text += &format!(" Repacking {verb} about {}.", human::bytes(repack_download(work.bytes_copied)));
+        text += &format!(" Repacking {verb} about {}.", human::bytes(repack_download_bytes(work.bytes_copied)));
     }
     if let Some(usage) = &domain.usage
         && !domain.is_pruning
     {
         text += &format!(" It stores {}.", human::bytes(usage.stored));
         let freeable = (usage.freeable, "can be freed by another run".to_owned());
-        for (bytes, why) in usage::remaining(usage).into_iter().chain([freeable]).filter(|(bytes, _)| *bytes > 0) {
+        for (bytes, why) in
+            usage::bytes_left_by_prune(usage).into_iter().chain([freeable]).filter(|(bytes, _)| *bytes > 0)
+        {
             text += &format!("\n  {} {why}.", human::bytes(bytes));
         }
     }

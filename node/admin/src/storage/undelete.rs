@@ -5,13 +5,13 @@ use node_host::{SystemClock, human};
 use node_s3::client::{S3Storages, UndeleteError, UndeleteStats};
 use node_session::{
     command,
-    error::{CliError, Exit},
-    lookup::{choose, choose::Preview},
+    error::{CliError, CommandExit},
+    lookup::{choose, choose::PreviewJson},
     options::{args::HomeArgs, since::SinceArgs, value_parsers::label},
     render::trash::{amount, reindex_advice},
     session::OperatorSession,
-    storage::{args::BucketArgs, chosen, read_credential, read_location, storages},
-    terminal::{json_help, output::Output},
+    storage::{args::BucketArgs, find_or_only, read_credential, read_location, storages},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
@@ -27,7 +27,7 @@ const ERASURE_NOTE: &str = "Note: An undelete also brings back pruned data, incl
 /// since TIME, and stores the originals of overwritten objects again. This needs the credential of the bucket's owner, which may list and delete
 /// versions. For the built-in storage, use `nuthatch node restore-trash`.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<StorageUndeleteReport>>("\
 Examples:
   nuthatch storage undelete main --since 3d --credentials-file owner
   nuthatch storage undelete main --since 2026-01-31 \\
@@ -37,7 +37,7 @@ Without a cluster:
     --since 3d --credentials-file owner --yes
 
 Exit code 3 if the bucket no longer keeps the originals of some objects."))]
-pub struct Args {
+pub struct StorageUndeleteArgs {
     /// The storage or the copy. Default: the only storage.
     #[arg(value_parser = label)]
     name: Option<String>,
@@ -56,7 +56,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct StorageUndeleteReport {
     name: String,
     acted: bool,
     since_ms: u64,
@@ -67,7 +67,7 @@ struct Report {
     expired: u64,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: StorageUndeleteArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let options = &args.options;
     if let Some(endpoint) = &args.endpoint {
         let (storage, credential) = read_location(endpoint, options, endpoint).await?;
@@ -84,7 +84,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let all_storages = OperatorSession::with(&args.home, storages).await;
     let all_storages =
         all_storages.map_err(|error| error.hint("Without a cluster, give the bucket's address with --endpoint."))?;
-    let storage = match args.name.as_deref().and_then(|name| super::copy::among(&all_storages, name)) {
+    let storage = match args.name.as_deref().and_then(|name| super::copy::find_location(&all_storages, name)) {
         Some((storage, copy)) if copy.slot != storage.primary().slot => {
             let next_step = format!(
                 "Next, bring it up to date: {}",
@@ -94,7 +94,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         }
         // After a promotion, the primary has another name than its storage, and `chosen` would not find it.
         Some((storage, primary)) if primary.storage.name != storage.name => storage,
-        _ => chosen(&all_storages, args.name.as_deref())?,
+        _ => find_or_only(&all_storages, args.name.as_deref())?,
     };
     undelete_in(&storage, &credential, &args, &reindex_advice(&storage.name), output).await
 }
@@ -103,14 +103,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 async fn undelete_in(
     storage: &Storage,
     credential: &StorageCredential,
-    args: &Args,
+    args: &StorageUndeleteArgs,
     next_step: &str,
-    output: Output,
-) -> Result<Exit, CliError> {
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let since = args.since.time.resolve(SystemClock::new().now())?;
     let s3 = S3Storages::standalone()?;
-    let explain_failure = |error| explain(error, &storage.name);
-    let report = |UndeleteStats { markers, objects, bytes, overwritten, expired }| Report {
+    let explain_failure = |error| explain_error(error, &storage.name);
+    let report = |UndeleteStats { markers, objects, bytes, overwritten, expired }| StorageUndeleteReport {
         name: storage.name.clone(),
         acted: args.yes,
         since_ms: since.0,
@@ -146,8 +146,8 @@ async fn undelete_in(
         format!("remove {}", human::counted(preview.markers, "delete marker")),
         format!("restore {}", describe_restored(preview)),
     ];
-    if !choose::decided(output, args.yes, &would, report(preview)) {
-        return Ok(Exit::Success);
+    if !choose::proceed_or_preview(output, args.yes, &would, report(preview)) {
+        return Ok(CommandExit::Success);
     }
 
     let stats = s3.undelete(storage, credential, since, false).await.map_err(explain_failure)?;
@@ -157,10 +157,10 @@ async fn undelete_in(
         output.note(&format!("Warning: {lost} cannot be restored, because the bucket keeps no intact version."));
     }
     output.result_with_advice(report(stats), || format!("Restored {}.\n{next_step}", describe_restored(stats)));
-    Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
+    Ok(if stats.expired == 0 { CommandExit::Success } else { CommandExit::FileErrors })
 }
 
-fn explain(error: UndeleteError, name: &str) -> CliError {
+fn explain_error(error: UndeleteError, name: &str) -> CliError {
     match error {
         UndeleteError::BuiltIn => CliError::invalid(format!(
             "{name:?} is the built-in storage, whose trash cannot be reached over the network"

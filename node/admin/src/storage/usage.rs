@@ -1,6 +1,6 @@
 //! `storage usage`, which shows the space that each domain and client uses.
 
-use control::prune::repack_download;
+use control::prune::repack_download_bytes;
 use node_host::human;
 use node_session::{
     error::{CliError, ErrorCode},
@@ -8,8 +8,8 @@ use node_session::{
     render::space::{self, SpaceJson},
     session::OperatorSession,
     settings::units,
-    storage::{among, pruning::StorageUsageJson, storages},
-    terminal::{json_help, output::Output},
+    storage::{find_among, pruning::StorageUsageJson, storages},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     ids::RepositoryId,
@@ -19,18 +19,18 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::prune::{follow, named};
+use super::prune::{fetch_pruning, follow_progress};
 
 /// Show the space used by each domain and client, and how much a prune would free.
 ///
 /// The leader measures the usage, which reads all directories and the table of each new pack. In a storage with
 /// --allow-archive, it reads the index instead of the tables.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<StorageUsageReport>("\
 Examples:
   nuthatch storage usage
   nuthatch storage usage main --capacity 2TB"))]
-pub struct Args {
+pub struct StorageUsageArgs {
     /// The storage. Default: the only one.
     name: Option<String>,
     /// Show the last measurement instead of making a new one. This is always the case for non-admins.
@@ -38,37 +38,37 @@ pub struct Args {
     cached: bool,
     /// State how much the storage may hold, to get a gauge and warnings for a bucket. `none` withdraws it.
     #[arg(long, value_name = "SIZE", value_parser = capacity)]
-    capacity: Option<Capacity>,
+    capacity: Option<CapacityArg>,
     #[command(flatten)]
     home: HomeArgs,
 }
 
 /// A size in bytes, or `none`.
 #[derive(Debug, Clone, Copy)]
-struct Capacity(Option<u64>);
+struct CapacityArg(Option<u64>);
 
-fn capacity(text: &str) -> Result<Capacity, String> {
-    Ok(Capacity(if text.eq_ignore_ascii_case("none") { None } else { Some(positive_size(text)?) }))
+fn parse_capacity(text: &str) -> Result<CapacityArg, String> {
+    Ok(CapacityArg(if text.eq_ignore_ascii_case("none") { None } else { Some(positive_size(text)?) }))
 }
 
 /// Parses a size that is not zero.
 pub(super) fn positive_size(text: &str) -> Result<u64, String> {
-    match units::size(text)? {
+    match units::parse_size(text)? {
         0 => Err("the size must be greater than zero, such as 500GB".into()),
         bytes => Ok(bytes),
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct StorageUsageReport {
     #[serde(flatten)]
     storage: StorageUsageJson,
-    clients: Vec<ClientReport>,
+    clients: Vec<ClientUsageJson>,
     space: Option<SpaceJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ClientReport {
+struct ClientUsageJson {
     name: String,
     client: String,
     domain: String,
@@ -77,30 +77,30 @@ struct ClientReport {
     quota: Option<u64>,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: StorageUsageArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
-        let storage = named(session, args.name.as_deref()).await?;
-        if let Some(Capacity(bytes)) = args.capacity {
+        let storage = fetch_pruning(session, args.name.as_deref()).await?;
+        if let Some(CapacityArg(bytes)) = args.capacity {
             if current_space(session, storage.repository).await?.is_none() {
                 return Err(
                     CliError::invalid("the orchestrators are too old to watch a capacity").hint("Upgrade them.")
                 );
             }
-            let record = among(&storages(session).await?, &storage.repository.to_string())?.clone();
+            let record = find_among(&storages(session).await?, &storage.repository.to_string())?.clone();
             session.operator.set_capacity(record, bytes).await?;
         }
         let options = (!args.cached).then(|| storage.schedule.unwrap_or_default());
-        show(session, storage, options, output).await
+        print_usage(session, storage, options, output).await
     })
     .await
 }
 
 /// Shows the usage. With `options` it is measured anew, with what a run of those options would free.
-pub(super) async fn show(
+pub(super) async fn print_usage(
     session: &OperatorSession,
     mut storage: StoragePruning,
     options: Option<PruneOptions>,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
     if let Some(options) = options {
         match measure(session, storage.repository, options, output).await {
@@ -113,9 +113,9 @@ pub(super) async fn show(
     let mut clients = session.operator.usage(storage.repository).await?;
     clients.sort_by_key(|client| std::cmp::Reverse(client.usage.own.saturating_add(client.usage.shared)));
     let health = current_space(session, storage.repository).await?;
-    let report = Report {
+    let report = StorageUsageReport {
         storage: StorageUsageJson::new(&storage),
-        clients: clients.iter().map(client_report).collect(),
+        clients: clients.iter().map(client_json).collect(),
         space: health.as_ref().map(SpaceJson::of),
     };
     output.result(report, || {
@@ -135,10 +135,10 @@ pub(super) async fn measure(
     session: &OperatorSession,
     repository: RepositoryId,
     options: PruneOptions,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<StoragePruning, CliError> {
     session.operator.order_prune(repository, PruneAction::Measure(options)).await?;
-    let storage = follow(session, repository, output, |domain| domain.is_measuring).await?;
+    let storage = follow_progress(session, repository, output, |domain| domain.is_measuring).await?;
     let failure = storage.domains.iter().find_map(|domain| Some((&domain.name, domain.measure_error.as_ref()?)));
     if let Some((name, error)) = failure {
         return Err(CliError::invalid(format!("the domain {name:?} could not be measured: {error}")));
@@ -158,7 +158,7 @@ pub(super) async fn current_space(
 }
 
 /// The unneeded bytes that a run leaves, each with the reason.
-pub(super) fn remaining(usage: &Usage) -> [(u64, String); 4] {
+pub(super) fn bytes_left_by_prune(usage: &Usage) -> [(u64, String); 4] {
     let forgotten = human::counted(usage.snapshots_forgotten, "forgotten snapshot");
     [
         (usage.forgotten, format!("stay for {forgotten} that can still be undeleted")),
@@ -186,9 +186,12 @@ fn domain_text(storage: &str, domain: &DomainPruning, clients: &[NamedUsage]) ->
         ),
     ];
     if usage.to_copy > 0 {
-        rows.push((repack_download(usage.to_copy), "would be downloaded to repack and to check the copies".into()));
+        rows.push((
+            repack_download_bytes(usage.to_copy),
+            "would be downloaded to repack and to check the copies".into(),
+        ));
     }
-    rows.extend(remaining(usage).into_iter().filter(|(bytes, _)| *bytes > 0));
+    rows.extend(bytes_left_by_prune(usage).into_iter().filter(|(bytes, _)| *bytes > 0));
     let rows: Vec<_> = rows.into_iter().map(|(bytes, what)| vec![String::new(), human::bytes(bytes), what]).collect();
     let mut text = format!("{head}, measured at {}:\n{}", human::time(usage.at), human::columns(&rows, &[1]));
     text.extend(usage.blocked.iter().map(|why| format!("A prune would stop: {why}.\n")));
@@ -200,8 +203,8 @@ fn domain_text(storage: &str, domain: &DomainPruning, clients: &[NamedUsage]) ->
     format!("{text}\n{}", human::columns(&rows, &[1, 2, 3]))
 }
 
-fn client_report(client: &NamedUsage) -> ClientReport {
-    ClientReport {
+fn client_json(client: &NamedUsage) -> ClientUsageJson {
+    ClientUsageJson {
         name: client.name.clone(),
         client: client.client.to_string(),
         domain: client.domain.to_string(),

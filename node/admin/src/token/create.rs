@@ -8,7 +8,7 @@ use std::{
 use node_host::human;
 use node_session::{
     command,
-    create::tokens::{NewToken, loopback_warning},
+    create::tokens::{TokenSettings, loopback_warning},
     error::CliError,
     lookup::{choose, domain::domains},
     options::{args::HomeArgs, value_parsers},
@@ -16,7 +16,7 @@ use node_session::{
     settings::units,
     terminal::{
         json_help,
-        output::{Output, fill_new, line, new_file},
+        output::{CommandOutput, create_secret_file, fill_secret_file, print_line},
     },
 };
 use protocol::{
@@ -38,12 +38,12 @@ use super::recovery;
 /// decrypts nothing, so it works only on that machine, or with keys from escrow. The command shows the machine's last
 /// contact, its clones and its revocation: check them before you hand the token over.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<TokenCreateReport<'_>>("\
 Examples:
   nuthatch token create --domain laptops | ssh laptop nuthatch enroll
   nuthatch token create --domain laptops --uses 20 --expires 7d --output token
   nuthatch token create --recover laptop --output token"))]
-pub struct Args {
+pub struct TokenCreateArgs {
     /// The domain that the machines join. Default: the only domain.
     #[arg(long, value_name = "NAME")]
     domain: Option<String>,
@@ -73,7 +73,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct TokenCreateReport<'a> {
     id: String,
     name: &'a str,
     domain: &'a str,
@@ -88,7 +88,7 @@ struct Report<'a> {
 }
 
 /// A new token of either kind.
-pub struct Created {
+pub struct CreatedToken {
     /// Its id.
     pub id: TokenId,
     /// The token itself, which is a secret.
@@ -105,21 +105,21 @@ pub struct Created {
     pub notes: Vec<String>,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: TokenCreateArgs, output: CommandOutput) -> Result<(), CliError> {
     // Create the file first, so that no token is issued that cannot be saved.
-    let file = args.output.as_deref().map(new_file).transpose()?;
+    let file = args.output.as_deref().map(create_secret_file).transpose()?;
     let created = OperatorSession::with(&args.home, async |session| {
         let mut created = match &args.recover {
             Some(client) => {
-                let request = recovery::Request {
+                let request = recovery::RecoveryTokenRequest {
                     client,
                     is_read_only: args.read_only,
-                    lasts: args.expires,
+                    lifetime: args.expires,
                     name: args.name.as_deref(),
                 };
                 recovery::create(session, request).await?
             }
-            None => for_enrollment(session, &args, output).await?,
+            None => create_enrollment_token(session, &args, output).await?,
         };
         if !output.is_json() {
             created.notes.extend(loopback_warning(session).map(|warning| format!("Warning: {warning}")));
@@ -135,9 +135,9 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         (created, _) => created?,
     };
     if let (Some(file), Some(path)) = (file, &args.output) {
-        fill_new(file, path, &format!("{}\n", created.text))?;
+        fill_secret_file(file, path, &format!("{}\n", created.text))?;
     }
-    output.object(Report {
+    output.object(TokenCreateReport {
         id: created.id.to_string(),
         name: &created.name,
         domain: &created.domain,
@@ -149,7 +149,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         read_only: args.read_only,
     });
     if !output.is_json() && args.output.is_none() {
-        line(&created.text);
+        print_line(&created.text);
     }
     for note in &created.notes {
         output.note(note);
@@ -157,12 +157,16 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn for_enrollment(session: &OperatorSession, args: &Args, output: Output) -> Result<Created, CliError> {
+async fn create_enrollment_token(
+    session: &OperatorSession,
+    args: &TokenCreateArgs,
+    output: CommandOutput,
+) -> Result<CreatedToken, CliError> {
     let names = async { Ok(domains(session).await?.into_iter().map(|domain| domain.name).collect()) };
     let domain = choose::named_or_only(args.domain.as_deref(), names, "domain", "domain create NAME").await?;
     let name = args.name.as_deref().unwrap_or("token");
-    let new_token = NewToken { domain: &domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name };
-    let (token, expires_ms) = new_token.make(session).await?;
+    let new_token = TokenSettings { domain: &domain, uses: args.uses, lifetime: args.expires, tags: &args.tags, name };
+    let (token, expires_ms) = new_token.create(session).await?;
     let next_step = format!(
         "The token can enroll {} until {}. On the machine, run: {}",
         human::counted(args.uses.into(), "machine"),
@@ -170,5 +174,13 @@ async fn for_enrollment(session: &OperatorSession, args: &Args, output: Output) 
         command!("nuthatch enroll").as_written().line()
     );
     let notes = if output.is_json() { Vec::new() } else { vec![next_step] };
-    Ok(Created { id: token.id(), text: token.to_text(), name: name.into(), domain, expires_ms, client: None, notes })
+    Ok(CreatedToken {
+        id: token.id(),
+        text: token.to_text(),
+        name: name.into(),
+        domain,
+        expires_ms,
+        client: None,
+        notes,
+    })
 }

@@ -3,47 +3,47 @@
 use std::time::Duration;
 
 use actors_operator::NewRecoveryToken;
-use node_host::{human, text::safe};
+use node_host::{human, text::escape_controls};
 use node_session::{
     command,
-    create::tokens::expiry,
+    create::tokens::checked_expiry,
     error::CliError,
     lookup::{clients, domain::domains},
     session::OperatorSession,
 };
 use protocol::wire::ClientStatus;
 
-use super::create::Created;
+use super::create::CreatedToken;
 
 /// The settings of a new recovery token.
-pub struct Request<'a> {
+pub struct RecoveryTokenRequest<'a> {
     /// The client's name or id prefix.
     pub client: &'a str,
     /// Whether the token only reads, and cannot replace the client's keys.
     pub is_read_only: bool,
     /// The time after which it expires.
-    pub lasts: Duration,
+    pub lifetime: Duration,
     /// Its name in lists, unless that is the default.
     pub name: Option<&'a str>,
 }
 
 /// Creates a recovery token.
 #[env::boxed]
-pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<Created, CliError> {
-    let all_clients = session.operator.clients_anywhere().await?;
+pub async fn create(session: &OperatorSession, request: RecoveryTokenRequest<'_>) -> Result<CreatedToken, CliError> {
+    let all_clients = session.operator.clients_with_connections().await?;
     let client = if request.is_read_only {
-        clients::only_among(&all_clients, request.client)?
+        clients::find_unambiguous(&all_clients, request.client)?
     } else {
-        clients::among(&all_clients, request.client)?
+        clients::find_among(&all_clients, request.client)?
     };
     let enrollment = &client.enrollment;
     let domain = domains(session).await?.into_iter().find(|domain| domain.id == enrollment.domain);
     let domain = domain.ok_or_else(|| {
-        CliError::not_found(format!("the domain of {} has been removed", safe(&enrollment.name)))
+        CliError::not_found(format!("the domain of {} has been removed", escape_controls(&enrollment.name)))
             .hint("Its recovery kit can still read its snapshots from the storage, with --from-storage.")
     })?;
-    let secrets = session.secrets(&domain).await?;
-    let expires = expiry(session, request.lasts).await?;
+    let secrets = session.domain_secrets(&domain).await?;
+    let expires = checked_expiry(session, request.lifetime).await?;
     let purpose = if request.is_read_only { "read" } else { "recover" };
     let name = request.name.map_or_else(|| format!("{purpose}-{}", enrollment.name), str::to_owned);
 
@@ -53,7 +53,7 @@ pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<C
     let mut notes = facts_to_check(client, &all_clients);
     notes.push("The machine that uses the token needs Nuthatch 0.4.0 or later.".to_owned());
     notes.push(instructions(client, request.is_read_only, &human::time(expires)));
-    Ok(Created {
+    Ok(CreatedToken {
         id: token.0.id(),
         text: token.to_text(),
         name,
@@ -67,7 +67,7 @@ pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<C
 /// The sentences that an admin should read before handing over a token: the last contact, and any warnings.
 pub fn facts_to_check(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> {
     let mut facts = vec![last_contact(client)];
-    facts.extend(warnings(client, all_clients));
+    facts.extend(theft_warnings(client, all_clients));
     facts
 }
 
@@ -79,13 +79,13 @@ fn last_contact(client: &ClientStatus) -> String {
         Some(at) => format!("was last seen at {}", human::time(at)),
         None => "has not been seen since it enrolled".to_owned(),
     };
-    format!("{} ({}) {contact}.", safe(&client.enrollment.name), client.enrollment.client.short())
+    format!("{} ({}) {contact}.", escape_controls(&client.enrollment.name), client.enrollment.client.short())
 }
 
 /// The signs that the person who asks for the token may be a thief.
-fn warnings(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> {
+fn theft_warnings(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> {
     let mut warnings = Vec::new();
-    if client.is_ended() {
+    if client.is_permanently_revoked() {
         warnings.push("Note: it is revoked permanently.".to_owned());
     } else if client.revoked {
         warnings.push(
@@ -96,8 +96,8 @@ fn warnings(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> 
     }
     if client.machines.len() > 1 {
         let machines = client.machines.iter();
-        let machines =
-            machines.map(|machine| format!("{} (last seen {})", safe(&machine.host), human::time(machine.seen)));
+        let machines = machines
+            .map(|machine| format!("{} (last seen {})", escape_controls(&machine.host), human::time(machine.seen)));
         warnings.push(format!("Warning: several machines use its keys: {}.", machines.collect::<Vec<_>>().join(", ")));
     }
     let is_clone = |other: &&ClientStatus| {
@@ -107,7 +107,7 @@ fn warnings(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> 
         let clone = &clone.enrollment;
         format!(
             "Warning: {} ({}) was cloned from it, and has a copy of its keys.",
-            safe(&clone.name),
+            escape_controls(&clone.name),
             clone.client.short()
         )
     }));
@@ -115,7 +115,7 @@ fn warnings(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> 
 }
 
 fn instructions(client: &ClientStatus, is_read_only: bool, expires: &str) -> String {
-    let name = safe(&client.enrollment.name);
+    let name = escape_controls(&client.enrollment.name);
     if is_read_only {
         return format!(
             "Until {expires}, the token lets the holder of its keys read the snapshots of {name}. Give it to a \

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, io};
 use protocol::{
     format::{
         manifest::Owner,
-        tree::{Entry, What, Xattr},
+        tree::{Entry, EntryContent, Xattr},
     },
     path::{OsStrExt as _, Path},
     time::FileTime,
@@ -14,7 +14,7 @@ use protocol::{
 use repo::{HardLinks, LinkRelation};
 use tar::{EntryType, Header};
 
-use super::{Added, Encoder};
+use super::{AddOutcome, ArchiveEncoder};
 
 const BLOCK_BYTES: usize = 512;
 /// The length of a ustar header's fields for the name and the link target.
@@ -38,9 +38,9 @@ pub(super) struct TarEncoder {
 
 /// The records of one extended header.
 #[derive(Default)]
-struct Records(Vec<u8>);
+struct PaxHeaderBuilder(Vec<u8>);
 
-impl Records {
+impl PaxHeaderBuilder {
     /// Adds `LENGTH KEY=VALUE\n`, where the length counts its own digits.
     fn add(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         let key = key.as_ref();
@@ -53,7 +53,7 @@ impl Records {
     }
 
     /// Returns the value for a numeric field of the header, and adds a record if `value` does not fit there.
-    fn number(&mut self, key: &str, value: u64, max: u64) -> u64 {
+    fn fit_number(&mut self, key: &str, value: u64, max: u64) -> u64 {
         if value > max {
             self.add(key, value.to_string());
         }
@@ -61,7 +61,7 @@ impl Records {
     }
 
     /// Fills a name field of the header, and adds a record unless the field is enough.
-    fn name(&mut self, key: &str, name: &[u8], field: &mut [u8; NAME_FIELD_BYTES]) {
+    fn fit_name(&mut self, key: &str, name: &[u8], field: &mut [u8; NAME_FIELD_BYTES]) {
         let len = name.len().min(field.len());
         field[..len].copy_from_slice(&name[..len]);
         let is_utf8 = str::from_utf8(name).is_ok();
@@ -73,7 +73,7 @@ impl Records {
         }
     }
 
-    fn xattrs(&mut self, xattrs: &[Xattr], mode: u32) {
+    fn add_xattrs(&mut self, xattrs: &[Xattr], mode: u32) {
         let has = |name: &[u8]| xattrs.iter().any(|xattr| xattr.name.0 == name);
         // libarchive 3.8 ignores the header's mode if an entry has any ACL, so a default ACL alone would give mode 0.
         if has(DEFAULT_ACL) && !has(ACCESS_ACL) {
@@ -81,12 +81,12 @@ impl Records {
             self.add("SCHILY.acl.access", format!("user::{user}\ngroup::{group}\nother::{other}\n"));
         }
         for xattr in xattrs {
-            self.xattr(xattr);
+            self.add_xattr(xattr);
         }
     }
 
     /// Adds the record of an extended attribute. A POSIX ACL gets a second record with its text form.
-    fn xattr(&mut self, xattr: &Xattr) {
+    fn add_xattr(&mut self, xattr: &Xattr) {
         let mut key = b"SCHILY.xattr.".to_vec();
         for byte in &xattr.name.0 {
             match byte {
@@ -119,7 +119,7 @@ impl TarEncoder {
         Self { output: Vec::new(), users, groups, links: HardLinks::default(), remaining: 0, padding: 0 }
     }
 
-    fn extended_header(&mut self, len: usize) {
+    fn write_extended_header(&mut self, len: usize) {
         const NAME: &[u8] = b"././@PaxHeader";
         let mut header = Header::new_ustar();
         header.as_old_mut().name[..NAME.len()].copy_from_slice(NAME);
@@ -132,41 +132,41 @@ impl TarEncoder {
         self.output.extend_from_slice(header.as_bytes());
     }
 
-    fn zeros(&mut self, len: usize) {
+    fn write_zeros(&mut self, len: usize) {
         self.output.resize(self.output.len() + len, 0);
     }
 }
 
-impl Encoder for TarEncoder {
-    fn add(&mut self, path: &Path, entry: &Entry) -> io::Result<Added> {
+impl ArchiveEncoder for TarEncoder {
+    fn start_entry(&mut self, path: &Path, entry: &Entry) -> io::Result<AddOutcome> {
         let attributes = &entry.attributes;
         let (mut kind, mut size, mut target, device) = match &entry.what {
-            What::File { len, .. } => (EntryType::Regular, *len, Vec::new(), 0),
-            What::Directory { .. } => (EntryType::Directory, 0, Vec::new(), 0),
-            What::Symlink { target } => (EntryType::Symlink, 0, target.0.clone(), 0),
-            What::Fifo => (EntryType::Fifo, 0, Vec::new(), 0),
-            What::CharDevice { rdev } => (EntryType::Char, 0, Vec::new(), *rdev),
-            What::BlockDevice { rdev } => (EntryType::Block, 0, Vec::new(), *rdev),
-            What::Socket | What::Other => return Ok(Added::Unsupported),
+            EntryContent::File { len, .. } => (EntryType::Regular, *len, Vec::new(), 0),
+            EntryContent::Directory { .. } => (EntryType::Directory, 0, Vec::new(), 0),
+            EntryContent::Symlink { target } => (EntryType::Symlink, 0, target.0.clone(), 0),
+            EntryContent::Fifo => (EntryType::Fifo, 0, Vec::new(), 0),
+            EntryContent::CharDevice { rdev } => (EntryType::Char, 0, Vec::new(), *rdev),
+            EntryContent::BlockDevice { rdev } => (EntryType::Block, 0, Vec::new(), *rdev),
+            EntryContent::Socket | EntryContent::Other => return Ok(AddOutcome::Unsupported),
         };
         let mut name = path.as_os_str().as_bytes().to_vec();
         if kind == EntryType::Directory {
             name.push(b'/');
-        } else if let LinkRelation::Further(first) = self.links.relate(path, attributes, &entry.what) {
+        } else if let LinkRelation::FurtherName(first) = self.links.relate(path, attributes, &entry.what) {
             kind = EntryType::Link;
             size = 0;
             target = first.path().as_os_str().as_bytes().to_vec();
         }
 
         let mut header = Header::new_ustar();
-        let mut records = Records::default();
+        let mut records = PaxHeaderBuilder::default();
         header.set_entry_type(kind);
-        records.name("path", &name, &mut header.as_old_mut().name);
-        records.name("linkpath", &target, &mut header.as_old_mut().linkname);
+        records.fit_name("path", &name, &mut header.as_old_mut().name);
+        records.fit_name("linkpath", &target, &mut header.as_old_mut().linkname);
         header.set_mode(attributes.mode & 0o7777);
-        header.set_size(records.number("size", size, LONG_FIELD_MAX));
-        header.set_uid(records.number("uid", attributes.uid.into(), SHORT_FIELD_MAX));
-        header.set_gid(records.number("gid", attributes.gid.into(), SHORT_FIELD_MAX));
+        header.set_size(records.fit_number("size", size, LONG_FIELD_MAX));
+        header.set_uid(records.fit_number("uid", attributes.uid.into(), SHORT_FIELD_MAX));
+        header.set_gid(records.fit_number("gid", attributes.gid.into(), SHORT_FIELD_MAX));
         if let Some(user) = self.users.get(&attributes.uid)
             && header.set_username(user).is_err()
         {
@@ -186,47 +186,47 @@ impl Encoder for TarEncoder {
         header.set_device_major(major)?;
         header.set_device_minor(minor)?;
         header.set_cksum();
-        records.xattrs(&entry.xattrs, attributes.mode);
+        records.add_xattrs(&entry.xattrs, attributes.mode);
 
         if !records.0.is_empty() {
-            self.extended_header(records.0.len());
+            self.write_extended_header(records.0.len());
             self.output.extend_from_slice(&records.0);
-            self.zeros(padding(records.0.len() as u64));
+            self.write_zeros(padding_len(records.0.len() as u64));
         }
         self.output.extend_from_slice(header.as_bytes());
         self.remaining = size;
-        self.padding = padding(size);
-        Ok(if size > 0 { Added::NeedsContent } else { Added::Whole })
+        self.padding = padding_len(size);
+        Ok(if size > 0 { AddOutcome::NeedsContent } else { AddOutcome::Complete })
     }
 
-    fn write(&mut self, content: &[u8]) -> io::Result<()> {
+    fn write_content(&mut self, content: &[u8]) -> io::Result<()> {
         let remaining = self.remaining.checked_sub(content.len() as u64);
         self.remaining = remaining.ok_or_else(|| io::Error::other("a file is longer than its header says"))?;
         self.output.extend_from_slice(content);
         if self.remaining == 0 {
             let padding = std::mem::take(&mut self.padding);
-            self.zeros(padding);
+            self.write_zeros(padding);
         }
         Ok(())
     }
 
     fn finish(&mut self) -> io::Result<()> {
-        self.zeros(2 * BLOCK_BYTES);
+        self.write_zeros(2 * BLOCK_BYTES);
         Ok(())
     }
 
     /// GNU tar accepts an archive that ends between two entries, so the output ends in a header without its data.
     fn abort(&mut self) {
         if self.remaining == 0 {
-            self.extended_header(BLOCK_BYTES);
+            self.write_extended_header(BLOCK_BYTES);
         }
     }
 
-    fn buffered(&self) -> usize {
+    fn buffered_len(&self) -> usize {
         self.output.len()
     }
 
-    fn take(&mut self) -> Vec<u8> {
+    fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
 }
@@ -239,7 +239,7 @@ pub(super) fn device_numbers(device: u64) -> (u32, u32) {
 }
 
 /// The number of zeros that fill `len` bytes up to a whole block.
-fn padding(len: u64) -> usize {
+fn padding_len(len: u64) -> usize {
     (len.wrapping_neg() % BLOCK_BYTES as u64) as usize
 }
 

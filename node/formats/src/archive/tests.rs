@@ -9,26 +9,26 @@ use std::{
 
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Attributes, Entry, What, Xattr},
+    format::tree::{Entry, EntryAttributes, EntryContent, Xattr},
     system::System,
     time::FileTime,
 };
-use repo::Problems;
+use repo::FileProblems;
 
 use super::{
-    Added, Encoder, Summary, omissions, relative_name,
+    AddOutcome, ArchiveEncoder, ExportSummary, omissions, relative_name,
     tar::{TarEncoder, acl_text, decimal_time, device_numbers},
     zip::ZipEncoder,
 };
 
 fn file(len: u64) -> Entry {
-    let attributes = Attributes { mode: 0o4755, uid: 4_000_000_000, links: 1, ..Attributes::default() };
-    Entry::new(Blob::default(), attributes, What::File { len, content: Vec::new() })
+    let attributes = EntryAttributes { mode: 0o4755, uid: 4_000_000_000, links: 1, ..EntryAttributes::default() };
+    Entry::new(Blob::default(), attributes, EntryContent::File { len, content: Vec::new() })
 }
 
-fn add_hello(encoder: &mut dyn Encoder, name: &[u8]) {
-    assert_eq!(encoder.add(Path::new(OsStr::from_bytes(name)), &file(5)).unwrap(), Added::NeedsContent);
-    encoder.write(b"hello").unwrap();
+fn add_hello(encoder: &mut dyn ArchiveEncoder, name: &[u8]) {
+    assert_eq!(encoder.start_entry(Path::new(OsStr::from_bytes(name)), &file(5)).unwrap(), AddOutcome::NeedsContent);
+    encoder.write_content(b"hello").unwrap();
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn tar_keeps_names_of_every_length_and_large_ids() {
         add_hello(&mut encoder, name);
     }
     encoder.finish().unwrap();
-    let mut archive = ::tar::Archive::new(Cursor::new(encoder.take()));
+    let mut archive = ::tar::Archive::new(Cursor::new(encoder.take_output()));
     let read = archive.entries().unwrap().map(|entry| {
         let entry = entry.unwrap();
         assert_eq!((entry.header().uid().unwrap(), entry.size()), (4_000_000_000, 5));
@@ -54,7 +54,7 @@ fn a_tar_archive_that_fails_between_entries_is_invalid() {
     let mut encoder = TarEncoder::new(&[], &[]);
     add_hello(&mut encoder, b"first");
     encoder.abort();
-    let mut archive = ::tar::Archive::new(Cursor::new(encoder.take()));
+    let mut archive = ::tar::Archive::new(Cursor::new(encoder.take_output()));
     assert!(archive.entries().unwrap().any(|entry| entry.is_err()));
 }
 
@@ -66,9 +66,9 @@ fn only_a_finished_zip_archive_opens() {
     add_hello(&mut aborted, b"caf\xe9");
     finished.finish().unwrap();
     aborted.abort();
-    assert!(::zip::ZipArchive::new(Cursor::new(aborted.take())).is_err());
+    assert!(::zip::ZipArchive::new(Cursor::new(aborted.take_output())).is_err());
 
-    let mut archive = ::zip::ZipArchive::new(Cursor::new(finished.take())).unwrap();
+    let mut archive = ::zip::ZipArchive::new(Cursor::new(finished.take_output())).unwrap();
     let mut member = archive.by_index(0).unwrap();
     let mut text = String::new();
     member.read_to_string(&mut text).unwrap();
@@ -79,10 +79,13 @@ fn only_a_finished_zip_archive_opens() {
 fn zip_keeps_directories_of_any_name() {
     let mut encoder = ZipEncoder::new();
     for name in [&b"plain"[..], b"caf\xe9"] {
-        assert_eq!(encoder.add(Path::new(OsStr::from_bytes(name)), &Entry::default()).unwrap(), Added::Whole);
+        assert_eq!(
+            encoder.start_entry(Path::new(OsStr::from_bytes(name)), &Entry::default()).unwrap(),
+            AddOutcome::Complete
+        );
     }
     encoder.finish().unwrap();
-    let mut archive = ::zip::ZipArchive::new(Cursor::new(encoder.take())).unwrap();
+    let mut archive = ::zip::ZipArchive::new(Cursor::new(encoder.take_output())).unwrap();
     assert_eq!(archive.by_index(0).unwrap().name_raw(), b"plain/");
     assert_eq!(archive.by_index(1).unwrap().name_raw(), b"caf\xe9/");
 }
@@ -121,28 +124,31 @@ fn a_default_acl_comes_with_an_access_acl_that_repeats_the_mode() {
     let value = Blob(vec![2, 0, 0, 0, 1, 0, 6, 0, 255, 255, 255, 255]);
     directory.xattrs.push(Xattr { name: Blob(b"system.posix_acl_default".to_vec()), value });
     directory.attributes.mode = 0o751;
-    encoder.add(Path::new("shared"), &directory).unwrap();
-    assert!(String::from_utf8_lossy(&encoder.take()).contains("SCHILY.acl.access=user::rwx\ngroup::r-x\nother::--x\n"));
+    encoder.start_entry(Path::new("shared"), &directory).unwrap();
+    assert!(
+        String::from_utf8_lossy(&encoder.take_output())
+            .contains("SCHILY.acl.access=user::rwx\ngroup::r-x\nother::--x\n")
+    );
 }
 
 #[test]
 fn backup_errors_count_at_and_below_the_exported_path() {
-    let mut all = Problems::default();
+    let mut all = FileProblems::default();
     for path in ["/home/ann/secret", "/home/anna", "/etc/shadow"] {
         all.add(Path::new(path), "denied");
     }
-    let count = |total, path: &str| omissions::backup_errors(&all.named, total, &[Path::new(path)]).count;
+    let count = |total, path: &str| omissions::backup_errors(&all.listed, total, &[Path::new(path)]).count;
     assert_eq!(["/", "/home/ann", "/etc/shadow", "/srv"].map(|path| count(3, path)), [3, 1, 1, 0]);
     assert_eq!(count(5, "/srv"), 2, "errors that the manifest does not name may be anywhere");
 }
 
 #[test]
 fn list_of_missing_files_has_one_line_for_each() {
-    let mut summary = Summary::default();
-    assert_eq!(omissions::list(&summary), "");
+    let mut summary = ExportSummary::default();
+    assert_eq!(omissions::missing_files_text(&summary), "");
     summary.never_saved.add(Path::new("/src/secret"), "denied");
     summary.skipped.add(Path::new("/src/two\nlines"), "a pipe");
-    let text = omissions::list(&summary);
+    let text = omissions::missing_files_text(&summary);
     assert!(text.starts_with("1 item could not be read") && text.contains("  /src/secret: denied\n"), "{text}");
     assert!(text.lines().count() == 4 && text.ends_with("lines: a pipe\n"), "{text}");
 }

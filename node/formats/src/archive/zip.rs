@@ -7,7 +7,7 @@ use std::{
 
 use jiff::{Timestamp, tz::TimeZone};
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{OsStrExt as _, Path},
     time::FileTime,
 };
@@ -16,7 +16,7 @@ use zip::{
     write::{SimpleFileOptions, StreamWriter},
 };
 
-use super::{Added, Encoder};
+use super::{AddOutcome, ArchiveEncoder};
 
 /// Higher levels cost much more time than they save space.
 const DEFLATE_LEVEL: i64 = 2;
@@ -33,23 +33,23 @@ const UNIX_SYMLINK: u32 = 0o120000;
 
 pub(super) struct ZipEncoder {
     /// `None` once the archive has ended.
-    writer: Option<ZipWriter<StreamWriter<Buffer>>>,
-    output: Buffer,
+    writer: Option<ZipWriter<StreamWriter<SharedZipBuffer>>>,
+    output: SharedZipBuffer,
     /// Zip times are local times.
     zone: TimeZone,
 }
 
 /// The output, shared with the writer that owns its destination.
 #[derive(Clone, Default)]
-struct Buffer(Arc<Mutex<Vec<u8>>>);
+struct SharedZipBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Buffer {
+impl SharedZipBuffer {
     fn lock(&self) -> MutexGuard<'_, Vec<u8>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Write for Buffer {
+impl Write for SharedZipBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.lock().write(bytes)
     }
@@ -61,11 +61,11 @@ impl Write for Buffer {
 
 impl ZipEncoder {
     pub fn new() -> Self {
-        let output = Buffer::default();
+        let output = SharedZipBuffer::default();
         Self { writer: Some(ZipWriter::new_stream(output.clone())), output, zone: TimeZone::system() }
     }
 
-    fn writer(&mut self) -> io::Result<&mut ZipWriter<StreamWriter<Buffer>>> {
+    fn writer(&mut self) -> io::Result<&mut ZipWriter<StreamWriter<SharedZipBuffer>>> {
         self.writer.as_mut().ok_or_else(|| io::Error::other("the archive has ended"))
     }
 
@@ -78,22 +78,22 @@ impl ZipEncoder {
     }
 }
 
-impl Encoder for ZipEncoder {
-    fn add(&mut self, path: &Path, entry: &Entry) -> io::Result<Added> {
+impl ArchiveEncoder for ZipEncoder {
+    fn start_entry(&mut self, path: &Path, entry: &Entry) -> io::Result<AddOutcome> {
         let mut name = path.as_os_str().as_bytes().to_vec();
         let (kind, len) = match &entry.what {
-            What::File { len, .. } => (UNIX_FILE, *len),
-            What::Symlink { .. } => (UNIX_SYMLINK, 0),
-            What::Directory { .. } => {
+            EntryContent::File { len, .. } => (UNIX_FILE, *len),
+            EntryContent::Symlink { .. } => (UNIX_SYMLINK, 0),
+            EntryContent::Directory { .. } => {
                 name.push(b'/');
                 // The writer streams directories only under UTF-8 names. For the others, the slash and the MS-DOS
                 // attribute say what they are, which is enough for readers.
                 (if path.to_str().is_some() { UNIX_DIRECTORY } else { 0 }, 0)
             }
-            _ => return Ok(Added::Unsupported),
+            _ => return Ok(AddOutcome::Unsupported),
         };
         if name.len() > NAME_BYTES_MAX {
-            return Ok(Added::Unsupported);
+            return Ok(AddOutcome::Unsupported);
         }
         let mtime = entry.attributes.mtime;
         // Without the owner, a setuid bit would apply to whoever extracts the archive.
@@ -111,16 +111,16 @@ impl Encoder for ZipEncoder {
         let writer = self.writer()?;
         if kind == UNIX_DIRECTORY {
             writer.add_directory(String::from_utf8_lossy(&name), options)?;
-            return Ok(Added::Whole);
+            return Ok(AddOutcome::Complete);
         }
         writer.start_file_with_options(options.name(&name))?;
-        if let What::Symlink { target } = &entry.what {
+        if let EntryContent::Symlink { target } = &entry.what {
             writer.write_all(&target.0)?;
         }
-        Ok(if len > 0 { Added::NeedsContent } else { Added::Whole })
+        Ok(if len > 0 { AddOutcome::NeedsContent } else { AddOutcome::Complete })
     }
 
-    fn write(&mut self, content: &[u8]) -> io::Result<()> {
+    fn write_content(&mut self, content: &[u8]) -> io::Result<()> {
         self.writer()?.write_all(content)
     }
 
@@ -134,16 +134,16 @@ impl Encoder for ZipEncoder {
     /// A dropped writer completes its archive, so whatever it adds is discarded. Without its table of contents, the
     /// output is not a zip file.
     fn abort(&mut self) {
-        let len = self.buffered();
+        let len = self.buffered_len();
         self.writer = None;
         self.output.lock().truncate(len);
     }
 
-    fn buffered(&self) -> usize {
+    fn buffered_len(&self) -> usize {
         self.output.lock().len()
     }
 
-    fn take(&mut self) -> Vec<u8> {
+    fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut *self.output.lock())
     }
 }

@@ -7,7 +7,7 @@ use protocol::codec::DecodeError;
 use serde::Deserialize;
 
 use super::{
-    keys::Keys,
+    keys::V1Keys,
     object::{decrypt, malformed},
 };
 
@@ -17,7 +17,7 @@ const CHUNK_BYTES_MAX: usize = 8 << 20;
 
 /// The origin of the key that keyed a chunk's message key.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-pub enum KeyedBy {
+pub enum V1KeyOrigin {
     /// The client's own secret.
     Client,
     /// The domain's secret of this generation.
@@ -28,17 +28,17 @@ pub enum KeyedBy {
 
 /// A reference from a tree to a chunk.
 #[derive(Clone, Copy, Deserialize)]
-pub struct ChunkRef {
+pub struct V1ChunkRef {
     pub id: [u8; 32],
     pub key: [u8; 32],
     /// The length of the plaintext.
     pub len: u32,
-    pub keyed_by: KeyedBy,
+    pub keyed_by: V1KeyOrigin,
 }
 
-impl ChunkRef {
+impl V1ChunkRef {
     /// Returns the plaintext, after checking the id, the authentication tag, the message key and the length.
-    pub fn open(&self, keys: &Keys, encrypted: &[u8]) -> Result<Vec<u8>, DecodeError> {
+    pub fn open(&self, keys: &V1Keys, encrypted: &[u8]) -> Result<Vec<u8>, DecodeError> {
         let forged = |reason| DecodeError::Forged { what: WHAT, reason };
         if *blake3::hash(encrypted).as_bytes() != self.id {
             return Err(forged("its bytes do not match its id"));

@@ -7,46 +7,46 @@ use std::collections::BTreeSet;
 
 use protocol::{
     codec::{self, DecodeError, blob::Blob},
-    crypto::sign::{Context, Signed},
+    crypto::sign::{SignatureContext, Signed},
     ids::Sha256,
 };
-use repo::{Kind, RepoError};
+use repo::{RepoError, RepoErrorKind};
 use serde::Deserialize;
 
 use super::{
-    keys::Keys,
-    object::{body, damaged, decrypt, hex, take},
-    storage::{Storage, is_damage},
-    tree::Content,
+    keys::V1Keys,
+    object::{damaged, decrypt, hex, object_body, take_field},
+    storage::{V1Storage, is_damage},
+    tree::V1Content,
 };
 
 const COMMIT: &str = "commit";
 const MANIFEST: &str = "manifest";
-const SIGNATURE: Context = Context("nuthatch 2026 commit");
+const SIGNATURE: SignatureContext = SignatureContext("nuthatch 2026 commit");
 
 /// The incarnation of the ledger, and a position in its log.
-type LeaseId = (u32, u64);
-type ObjectName = (LeaseId, [u8; 32]);
+type V1LeaseId = (u32, u64);
+type V1ObjectName = (V1LeaseId, [u8; 32]);
 
 #[derive(Deserialize)]
-struct Commit {
+struct V1Commit {
     _repository: [u8; 16],
     domain: [u8; 16],
     client: [u8; 16],
-    _lease: LeaseId,
+    _lease: V1LeaseId,
     _sequence: u64,
     previous: Option<[u8; 32]>,
     _series: [u8; 16],
     complete: bool,
-    _reference_list: Option<ObjectName>,
-    _index_segments: Vec<ObjectName>,
+    _reference_list: Option<V1ObjectName>,
+    _index_segments: Vec<V1ObjectName>,
     _bytes_stored: u64,
     manifest: Blob,
 }
 
 /// The description of a snapshot.
 #[derive(Clone, Deserialize)]
-pub struct Manifest {
+pub struct V1Manifest {
     /// The host name.
     pub host: String,
     /// The absolute paths that were backed up.
@@ -61,7 +61,7 @@ pub struct Manifest {
     _excludes: Vec<String>,
     _program: String,
     /// The nodes of the directory `/`.
-    pub(super) root: Content,
+    pub(super) root: V1Content,
     _entry_counts: [u64; 4],
     /// The length of all files.
     pub bytes: u64,
@@ -70,31 +70,31 @@ pub struct Manifest {
 
 /// A snapshot whose commit is authentic.
 #[derive(Clone)]
-pub struct Snapshot {
+pub struct V1Snapshot {
     /// The id, in hexadecimal digits.
     pub id: String,
     /// False for the part of a backup that was committed when its lease ran out.
     pub is_complete: bool,
     /// The manifest.
-    pub manifest: Manifest,
+    pub manifest: V1Manifest,
     previous: Option<String>,
 }
 
 /// The snapshots of one client.
-pub struct Snapshots {
+pub struct V1Snapshots {
     /// The readable snapshots, oldest first.
-    pub readable: Vec<Snapshot>,
+    pub readable: Vec<V1Snapshot>,
     /// One message for each commit that is damaged, or that a later commit names and the storage does not have.
     pub lost: Vec<String>,
 }
 
-impl Snapshots {
+impl V1Snapshots {
     /// Reads all commits of the client. Only the old ledger knew which of them it had accepted, so all of them count.
-    pub async fn read(storage: &Storage, keys: &Keys) -> Result<Self, RepoError> {
+    pub async fn read(storage: &V1Storage, keys: &V1Keys) -> Result<Self, RepoError> {
         let listed = storage.list(&format!("client/{}/snapshot", keys.client_id())).await?;
         if listed.is_empty() {
             return Err(RepoError::new(
-                Kind::NotFound,
+                RepoErrorKind::NotFound,
                 format!(
                     "the storage has no snapshot of the old client {}: check its address and prefix",
                     keys.client_id()
@@ -108,7 +108,7 @@ impl Snapshots {
             let id = path.rsplit('-').next().unwrap_or_default();
             ids.insert(id);
             let bytes = storage.get(path).await;
-            match bytes.and_then(|bytes| open(keys, id, &bytes).map_err(|error| damaged(path, error))) {
+            match bytes.and_then(|bytes| open_commit(keys, id, &bytes).map_err(|error| damaged(path, error))) {
                 Ok(snapshot) => readable.push(snapshot),
                 Err(error) if is_damage(&error) => lost.push(error.full_message()),
                 Err(error) => return Err(error),
@@ -129,21 +129,26 @@ impl Snapshots {
 }
 
 /// Checks the hash, the signature and the owner of a commit, and decrypts its manifest.
-fn open(keys: &Keys, id: &str, bytes: &[u8]) -> Result<Snapshot, DecodeError> {
+fn open_commit(keys: &V1Keys, id: &str, bytes: &[u8]) -> Result<V1Snapshot, DecodeError> {
     let forged = |reason| DecodeError::Forged { what: COMMIT, reason };
     if hex(&Sha256::of(bytes).0) != id {
         return Err(forged("its bytes do not match its name"));
     }
-    let signed: Signed = codec::decode(COMMIT, body(COMMIT, b"nuthcmmt", bytes)?)?;
+    let signed: Signed = codec::decode(COMMIT, object_body(COMMIT, b"nuthcmmt", bytes)?)?;
     if signed.author != keys.commit_key {
         return Err(forged("it was signed by another key"));
     }
-    let commit: Commit = signed.open(COMMIT, SIGNATURE)?;
+    let commit: V1Commit = signed.verify_and_decode(COMMIT, SIGNATURE)?;
     if commit.client != keys.client || commit.domain != keys.domain {
         return Err(forged("it belongs to another client or domain"));
     }
-    let mut encrypted = body(MANIFEST, b"nuthmani", &commit.manifest.0)?;
-    let key = keys.manifest_key(&take(MANIFEST, &mut encrypted)?);
+    let mut encrypted = object_body(MANIFEST, b"nuthmani", &commit.manifest.0)?;
+    let key = keys.manifest_key(&take_field(MANIFEST, &mut encrypted)?);
     let manifest = codec::decode(MANIFEST, &decrypt(MANIFEST, &key, encrypted)?)?;
-    Ok(Snapshot { id: id.into(), is_complete: commit.complete, manifest, previous: commit.previous.map(|id| hex(&id)) })
+    Ok(V1Snapshot {
+        id: id.into(),
+        is_complete: commit.complete,
+        manifest,
+        previous: commit.previous.map(|id| hex(&id)),
+    })
 }

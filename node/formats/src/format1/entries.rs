@@ -14,31 +14,31 @@ use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata, RepoError};
 use tokio::runtime::Handle;
 
 use super::{
-    commit::Snapshot,
-    packs::Chunks,
-    tree::{Entry, Kind},
-    walk::{FileReader, Walk},
+    commit::V1Snapshot,
+    packs::V1ChunkReader,
+    tree::{V1Entry, V1EntryKind},
+    walk::{V1FileReader, V1Walk},
 };
 
 /// The entries of one snapshot. Its methods block, so they must not be called on a thread of the runtime.
-pub struct Entries {
+pub struct V1EntrySource {
     runtime: Handle,
     /// All snapshots of an import share the tables of the packs.
-    chunks: Arc<Mutex<Chunks>>,
-    walk: Walk,
-    /// The first name of each file that has several, by [`identity`]. The importer holds all names in memory anyway.
+    chunks: Arc<Mutex<V1ChunkReader>>,
+    walk: V1Walk,
+    /// The first name of each file that has several, by [`hard_link_identity`]. The importer holds all names in memory anyway.
     first_names: BTreeMap<[u8; 32], PathBuf>,
-    file: Option<FileReader>,
+    file: Option<V1FileReader>,
     chunk: io::Cursor<Vec<u8>>,
 }
 
-impl Entries {
+impl V1EntrySource {
     /// Starts at the snapshot's root. Requests to the storage run on `runtime`.
-    pub fn new(snapshot: &Snapshot, chunks: Arc<Mutex<Chunks>>, runtime: Handle) -> Self {
+    pub fn new(snapshot: &V1Snapshot, chunks: Arc<Mutex<V1ChunkReader>>, runtime: Handle) -> Self {
         Self {
             runtime,
             chunks,
-            walk: Walk::new(snapshot),
+            walk: V1Walk::new(snapshot),
             first_names: BTreeMap::new(),
             file: None,
             chunk: io::Cursor::default(),
@@ -46,25 +46,25 @@ impl Entries {
     }
 
     /// Returns the next entry, and prepares a file's content for `read`. Later names of a file become hard links.
-    async fn next(&mut self, chunks: &mut Chunks) -> Result<Option<ImportEntry>, RepoError> {
+    async fn next(&mut self, chunks: &mut V1ChunkReader) -> Result<Option<ImportEntry>, RepoError> {
         self.file = None;
         self.chunk = io::Cursor::default();
         let Some((path, entry)) = self.walk.next(chunks).await? else { return Ok(None) };
         let first_name =
-            identity(&entry).map(|file| self.first_names.entry(file).or_insert_with(|| path.clone()).clone());
+            hard_link_identity(&entry).map(|file| self.first_names.entry(file).or_insert_with(|| path.clone()).clone());
         let kind = match (first_name, entry.kind) {
             (Some(first), _) if first != path => ImportKind::HardLink(first),
-            (_, Kind::File(len, content)) => {
-                let (file, holes) = FileReader::open(chunks, &path, len, &content).await?;
+            (_, V1EntryKind::File(len, content)) => {
+                let (file, holes) = V1FileReader::open(chunks, &path, len, &content).await?;
                 self.file = Some(file);
                 ImportKind::File { len, holes }
             }
-            (_, Kind::Directory(_)) => ImportKind::Directory,
-            (_, Kind::Symlink(target)) => ImportKind::Symlink(OsString::from_vec(target.0)),
-            (_, Kind::Fifo) => ImportKind::Fifo,
-            (_, Kind::Socket) => ImportKind::Socket,
-            (_, Kind::CharDevice(number)) => ImportKind::CharDevice(number),
-            (_, Kind::BlockDevice(number)) => ImportKind::BlockDevice(number),
+            (_, V1EntryKind::Directory(_)) => ImportKind::Directory,
+            (_, V1EntryKind::Symlink(target)) => ImportKind::Symlink(OsString::from_vec(target.0)),
+            (_, V1EntryKind::Fifo) => ImportKind::Fifo,
+            (_, V1EntryKind::Socket) => ImportKind::Socket,
+            (_, V1EntryKind::CharDevice(number)) => ImportKind::CharDevice(number),
+            (_, V1EntryKind::BlockDevice(number)) => ImportKind::BlockDevice(number),
         };
         let metadata = ImportMetadata {
             mode: entry.mode,
@@ -78,7 +78,7 @@ impl Entries {
     }
 }
 
-impl EntrySource for Entries {
+impl EntrySource for V1EntrySource {
     fn next_entry(&mut self) -> io::Result<Option<ImportEntry>> {
         let runtime = self.runtime.clone();
         let chunks = self.chunks.clone();
@@ -102,22 +102,22 @@ impl EntrySource for Entries {
 /// A hash that is equal for the hard links of one file, or `None` if the entry has no other name.
 ///
 /// It covers the content too, because a file can change, and an inode can be reused, between two of its names.
-fn identity(entry: &Entry) -> Option<[u8; 32]> {
+fn hard_link_identity(entry: &V1Entry) -> Option<[u8; 32]> {
     if entry.links < 2 {
         return None;
     }
     let mut hasher = blake3::Hasher::new();
     hasher.update(&entry.device.to_le_bytes()).update(&entry.inode.to_le_bytes());
     match &entry.kind {
-        Kind::Directory(_) => return None,
-        Kind::File(_, content) => content.refs.iter().fold(hasher.update(b"f"), |hasher, reference| {
+        V1EntryKind::Directory(_) => return None,
+        V1EntryKind::File(_, content) => content.refs.iter().fold(hasher.update(b"f"), |hasher, reference| {
             hasher.update(&reference.id).update(&reference.len.to_le_bytes())
         }),
-        Kind::Symlink(target) => hasher.update(b"l").update(&target.0),
-        Kind::Fifo => hasher.update(b"p"),
-        Kind::Socket => hasher.update(b"s"),
-        Kind::CharDevice(number) => hasher.update(b"c").update(&number.to_le_bytes()),
-        Kind::BlockDevice(number) => hasher.update(b"b").update(&number.to_le_bytes()),
+        V1EntryKind::Symlink(target) => hasher.update(b"l").update(&target.0),
+        V1EntryKind::Fifo => hasher.update(b"p"),
+        V1EntryKind::Socket => hasher.update(b"s"),
+        V1EntryKind::CharDevice(number) => hasher.update(b"c").update(&number.to_le_bytes()),
+        V1EntryKind::BlockDevice(number) => hasher.update(b"b").update(&number.to_le_bytes()),
     };
     Some(*hasher.finalize().as_bytes())
 }

@@ -9,15 +9,15 @@ use repo::RepoError;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::{chunk::KeyedBy, object::hex};
+use super::{chunk::V1KeyOrigin, object::hex};
 
 /// The number of the only cipher suite, which is an input of the chunk keys.
 const SUITE: u8 = 1;
 
-type Secret = Zeroizing<[u8; 32]>;
+type V1Secret = Zeroizing<[u8; 32]>;
 
 #[derive(Deserialize)]
-struct KeyFile {
+struct V1KeyFile {
     _tls_seed: [u8; 32],
     commit_seed: [u8; 32],
     _encryption_seed: [u8; 32],
@@ -26,14 +26,14 @@ struct KeyFile {
     _root_key: [u8; 32],
     _keyset_floor: u64,
     _addresses: Vec<String>,
-    _record_floors: Vec<(Subject, u64)>,
-    enrollment: Option<Enrollment>,
-    welcome: Option<Welcome>,
+    _record_floors: Vec<(V1Subject, u64)>,
+    enrollment: Option<V1Enrollment>,
+    welcome: Option<V1Welcome>,
 }
 
 #[derive(Deserialize)]
 #[allow(dead_code, reason = "it is decoded only to reach the fields behind it")]
-enum Subject {
+enum V1Subject {
     Keyset,
     Domain([u8; 16]),
     Storage([u8; 16]),
@@ -45,7 +45,7 @@ enum Subject {
 }
 
 #[derive(Deserialize)]
-struct Enrollment {
+struct V1Enrollment {
     client: [u8; 16],
     _public_keys: [[u8; 32]; 3],
     _name: String,
@@ -56,24 +56,24 @@ struct Enrollment {
 }
 
 #[derive(Deserialize)]
-struct Welcome {
+struct V1Welcome {
     /// The domain's convergence secret of each generation.
     convergence: Vec<(u32, [u8; 32])>,
     index_key: [u8; 32],
 }
 
 /// The keys of a client of format 1.
-pub struct Keys {
+pub struct V1Keys {
     pub(super) client: [u8; 16],
     pub(super) domain: [u8; 16],
     pub(super) commit_key: PublicKey,
-    secret: Secret,
-    index_key: Secret,
-    tree_key: Secret,
-    chunk_keys: BTreeMap<u32, Secret>,
+    secret: V1Secret,
+    index_key: V1Secret,
+    tree_key: V1Secret,
+    chunk_keys: BTreeMap<u32, V1Secret>,
 }
 
-impl Keys {
+impl V1Keys {
     /// The name of the key file in a data directory.
     pub const FILE: &str = "client";
 
@@ -84,7 +84,7 @@ impl Keys {
         if blake3::hash(content).as_bytes() != sum {
             return Err(damaged());
         }
-        let file: KeyFile = match content {
+        let file: V1KeyFile = match content {
             [1, body @ ..] => codec::decode("key file", body).map_err(|error| damaged().because(error))?,
             _ => {
                 return Err(RepoError::invalid(format!(
@@ -97,14 +97,15 @@ impl Keys {
                 "the client of {name} never finished enrolling, so it has no backups"
             )));
         };
-        let chunk_key = |(number, secret): &(u32, _)| (*number, derive("nuthatch 2026 chunk key", secret, &[SUITE]));
+        let chunk_key =
+            |(number, secret): &(u32, _)| (*number, derive_key("nuthatch 2026 chunk key", secret, &[SUITE]));
         Ok(Self {
             client: enrollment.client,
             domain: enrollment.domain,
             commit_key: Signer::from_seed(&file.commit_seed).public(),
             secret: file.secret.into(),
             index_key: welcome.index_key.into(),
-            tree_key: derive("nuthatch 2026 tree chunk key", &file.secret, &[SUITE]),
+            tree_key: derive_key("nuthatch 2026 tree chunk key", &file.secret, &[SUITE]),
             chunk_keys: welcome.convergence.iter().map(chunk_key).collect(),
         })
     }
@@ -114,24 +115,24 @@ impl Keys {
         hex(&self.client)
     }
 
-    pub(super) fn manifest_key(&self, object_id: &[u8; 32]) -> Secret {
-        derive("nuthatch 2026 manifest key", &self.secret, object_id)
+    pub(super) fn manifest_key(&self, object_id: &[u8; 32]) -> V1Secret {
+        derive_key("nuthatch 2026 manifest key", &self.secret, object_id)
     }
 
-    pub(super) fn pack_table_key(&self, object_id: &[u8; 32]) -> Secret {
-        derive("nuthatch 2026 pack contents key", &self.index_key, object_id)
+    pub(super) fn pack_table_key(&self, object_id: &[u8; 32]) -> V1Secret {
+        derive_key("nuthatch 2026 pack contents key", &self.index_key, object_id)
     }
 
     /// The key under which the message key of a chunk was computed.
-    pub(super) fn chunk_key(&self, keyed_by: KeyedBy) -> Option<&[u8; 32]> {
+    pub(super) fn chunk_key(&self, keyed_by: V1KeyOrigin) -> Option<&[u8; 32]> {
         match keyed_by {
-            KeyedBy::Client => Some(&*self.tree_key),
-            KeyedBy::Generation(number) => self.chunk_keys.get(&number).map(|key| &**key),
-            KeyedBy::Hole => None,
+            V1KeyOrigin::Client => Some(&*self.tree_key),
+            V1KeyOrigin::Generation(number) => self.chunk_keys.get(&number).map(|key| &**key),
+            V1KeyOrigin::Hole => None,
         }
     }
 }
 
-fn derive(context: &'static str, secret: &[u8; 32], more: &[u8]) -> Secret {
+fn derive_key(context: &'static str, secret: &[u8; 32], more: &[u8]) -> V1Secret {
     Zeroizing::new(*blake3::Hasher::new_derive_key(context).update(secret).update(more).finalize().as_bytes())
 }

@@ -19,8 +19,8 @@ mod storage;
 mod tree;
 mod walk;
 
-pub use commit::{Snapshot, Snapshots};
-pub use entries::Entries;
-pub use keys::Keys;
-pub use packs::Chunks;
-pub use storage::Storage;
+pub use commit::{V1Snapshot, V1Snapshots};
+pub use entries::V1EntrySource;
+pub use keys::V1Keys;
+pub use packs::V1ChunkReader;
+pub use storage::V1Storage;

@@ -13,19 +13,19 @@ pub const VERSION: [u8; 4] = [1, 0, 0, 0];
 pub const OBJECT_BYTES_MAX: usize = 64 << 20;
 
 /// Checks the header of a whole object and returns the bytes that follow it.
-pub fn body<'a>(what: &'static str, magic: &[u8; 8], bytes: &'a [u8]) -> Result<&'a [u8], DecodeError> {
+pub fn object_body<'a>(what: &'static str, magic: &[u8; 8], bytes: &'a [u8]) -> Result<&'a [u8], DecodeError> {
     let mut rest = bytes;
-    if take::<8>(what, &mut rest)? != *magic || take::<4>(what, &mut rest)? != VERSION {
+    if take_field::<8>(what, &mut rest)? != *magic || take_field::<4>(what, &mut rest)? != VERSION {
         return Err(malformed(what, "it does not have the header of format 1"));
     }
-    if u32::from_le_bytes(take(what, &mut rest)?) as usize != rest.len() {
+    if u32::from_le_bytes(take_field(what, &mut rest)?) as usize != rest.len() {
         return Err(malformed(what, "its length differs from that in its header"));
     }
     Ok(rest)
 }
 
 /// Removes a field of `N` bytes from the front of `bytes`.
-pub fn take<const N: usize>(what: &'static str, bytes: &mut &[u8]) -> Result<[u8; N], DecodeError> {
+pub fn take_field<const N: usize>(what: &'static str, bytes: &mut &[u8]) -> Result<[u8; N], DecodeError> {
     let (field, rest) = bytes.split_first_chunk().ok_or_else(|| malformed(what, "it ends too early"))?;
     *bytes = rest;
     Ok(*field)

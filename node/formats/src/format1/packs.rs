@@ -11,10 +11,10 @@ use protocol::codec::DecodeError;
 use repo::RepoError;
 
 use super::{
-    chunk::ChunkRef,
-    keys::Keys,
-    object::{HEADER_LEN, OBJECT_BYTES_MAX, VERSION, damaged, decrypt, hex, malformed, take},
-    storage::{Storage, is_damage},
+    chunk::V1ChunkRef,
+    keys::V1Keys,
+    object::{HEADER_LEN, OBJECT_BYTES_MAX, VERSION, damaged, decrypt, hex, malformed, take_field},
+    storage::{V1Storage, is_damage},
 };
 
 const WHAT: &str = "pack";
@@ -31,7 +31,7 @@ const READ_AHEAD_MAX: u64 = 8 << 20;
 /// Enough ranges for the trees and the files of several backups to alternate, in at most about 128 MiB.
 const RANGES_KEPT_MAX: usize = 16;
 
-struct Pack {
+struct V1Pack {
     path: String,
     /// The end of the last chunk.
     chunks_end: u64,
@@ -39,37 +39,37 @@ struct Pack {
 
 /// The location of a chunk.
 #[derive(Clone, Copy)]
-struct Row {
+struct V1TableRow {
     /// The first bytes of the chunk's id.
-    prefix: [u8; 8],
+    id_prefix: [u8; 8],
     pack: u32,
     offset: u32,
     len: u32,
 }
 
 /// Bytes of a pack that were fetched recently.
-struct Fetched {
+struct V1FetchedRange {
     pack: u32,
     range: Range<u64>,
     bytes: Bytes,
 }
 
 /// Reads the chunks of a domain.
-pub struct Chunks {
-    storage: Storage,
-    keys: Arc<Keys>,
-    packs: Vec<Pack>,
+pub struct V1ChunkReader {
+    storage: V1Storage,
+    keys: Arc<V1Keys>,
+    packs: Vec<V1Pack>,
     /// Sorted by prefix.
-    rows: Vec<Row>,
+    rows: Vec<V1TableRow>,
     /// The errors of the packs whose tables cannot be read.
-    unreadable: Vec<String>,
+    table_errors: Vec<String>,
     /// The most recently used range is last.
-    fetched: VecDeque<Fetched>,
+    recent_ranges: VecDeque<V1FetchedRange>,
 }
 
-impl Chunks {
+impl V1ChunkReader {
     /// Reads the tables of all packs of the client's domain. A damaged pack matters only if a snapshot needs it.
-    pub async fn open(storage: Storage, keys: Arc<Keys>) -> Result<Self, RepoError> {
+    pub async fn open(storage: V1Storage, keys: Arc<V1Keys>) -> Result<Self, RepoError> {
         let listed = storage.list(&format!("domain/{}/pack", hex(&keys.domain))).await?;
         let mut tables = stream::iter(listed)
             .map(|(path, len)| read_table(storage.clone(), keys.clone(), path, len))
@@ -81,7 +81,7 @@ impl Chunks {
             match table {
                 Ok((pack, table)) => {
                     let number = packs.len() as u32;
-                    rows.extend(table.into_iter().map(|row| Row { pack: number, ..row }));
+                    rows.extend(table.into_iter().map(|row| V1TableRow { pack: number, ..row }));
                     packs.push(pack);
                 }
                 Err(error) if is_damage(&error) => unreadable.push(error.full_message()),
@@ -94,15 +94,16 @@ impl Chunks {
             }
         }
         drop(tables);
-        rows.sort_unstable_by_key(|row| (row.prefix, row.pack));
-        Ok(Self { storage, keys, packs, rows, unreadable, fetched: VecDeque::new() })
+        rows.sort_unstable_by_key(|row| (row.id_prefix, row.pack));
+        Ok(Self { storage, keys, packs, rows, table_errors: unreadable, recent_ranges: VecDeque::new() })
     }
 
     /// The authenticated plaintext of a chunk, from the first pack that has an intact copy.
-    pub(super) async fn read(&mut self, reference: &ChunkRef) -> Result<Vec<u8>, RepoError> {
+    pub(super) async fn read(&mut self, reference: &V1ChunkRef) -> Result<Vec<u8>, RepoError> {
         let prefix = &reference.id[..8];
-        let first = self.rows.partition_point(|row| row.prefix[..] < *prefix);
-        let copies: Vec<Row> = self.rows[first..].iter().take_while(|row| row.prefix[..] == *prefix).copied().collect();
+        let first = self.rows.partition_point(|row| row.id_prefix[..] < *prefix);
+        let copies: Vec<V1TableRow> =
+            self.rows[first..].iter().take_while(|row| row.id_prefix[..] == *prefix).copied().collect();
         let mut failure = None;
         for row in copies {
             let encrypted = self.fetch(row).await;
@@ -113,38 +114,49 @@ impl Chunks {
             }
         }
         Err(failure.unwrap_or_else(|| {
-            let cause = self.unreadable.first().map(|error| format!(", perhaps because {error}")).unwrap_or_default();
+            let cause = self.table_errors.first().map(|error| format!(", perhaps because {error}")).unwrap_or_default();
             RepoError::corrupt(format!("chunk {} is missing from the old storage{cause}", hex(prefix)))
         }))
     }
 
     /// The encrypted bytes of a chunk. Neighbouring files were stored next to each other, so this reads ahead.
-    async fn fetch(&mut self, row: Row) -> Result<Bytes, RepoError> {
+    async fn fetch(&mut self, row: V1TableRow) -> Result<Bytes, RepoError> {
         let start = u64::from(row.offset);
         let end = u64::from(row.offset) + u64::from(row.len);
-        let starts_in = |kept: &Fetched| kept.pack == row.pack && (kept.range.start..=kept.range.end).contains(&start);
-        let kept = self.fetched.iter().rposition(starts_in).and_then(|position| self.fetched.remove(position));
+        let starts_in =
+            |kept: &V1FetchedRange| kept.pack == row.pack && (kept.range.start..=kept.range.end).contains(&start);
+        let kept =
+            self.recent_ranges.iter().rposition(starts_in).and_then(|position| self.recent_ranges.remove(position));
         let fetched = match kept {
             Some(kept) if end <= kept.range.end => kept,
             kept => {
                 let ahead = kept.map_or(0, |kept| 2 * kept.bytes.len() as u64).clamp(READ_AHEAD_MIN, READ_AHEAD_MAX);
                 let pack = &self.packs[row.pack as usize];
                 let range = start..end.max(start + ahead).min(pack.chunks_end);
-                Fetched { pack: row.pack, bytes: self.storage.get_range(&pack.path, range.clone()).await?, range }
+                V1FetchedRange {
+                    pack: row.pack,
+                    bytes: self.storage.get_range(&pack.path, range.clone()).await?,
+                    range,
+                }
             }
         };
         let bytes = fetched.bytes.slice((start - fetched.range.start) as usize..(end - fetched.range.start) as usize);
-        if self.fetched.len() == RANGES_KEPT_MAX {
-            self.fetched.pop_front();
+        if self.recent_ranges.len() == RANGES_KEPT_MAX {
+            self.recent_ranges.pop_front();
         }
-        self.fetched.push_back(fetched);
+        self.recent_ranges.push_back(fetched);
         Ok(bytes)
     }
 }
 
 /// Reads and decrypts the table of a pack of `len` bytes. A second request is needed only if the table starts before
 /// the fetched tail. The caller sets `pack` in the rows.
-async fn read_table(storage: Storage, keys: Arc<Keys>, path: String, len: u64) -> Result<(Pack, Vec<Row>), RepoError> {
+async fn read_table(
+    storage: V1Storage,
+    keys: Arc<V1Keys>,
+    path: String,
+    len: u64,
+) -> Result<(V1Pack, Vec<V1TableRow>), RepoError> {
     if !((HEADER_LEN + TRAILER_LEN) as u64..=OBJECT_BYTES_MAX as u64).contains(&len) {
         return Err(damaged(&path, malformed(WHAT, "no pack has this length")));
     }
@@ -159,14 +171,14 @@ async fn read_table(storage: Storage, keys: Arc<Keys>, path: String, len: u64) -
     let rows = decrypt(WHAT, &keys.pack_table_key(&object_id), &encrypted)
         .and_then(|plain| decode_table(&plain, table.start))
         .map_err(|error| damaged(&path, error))?;
-    Ok((Pack { path, chunks_end: table.start }, rows))
+    Ok((V1Pack { path, chunks_end: table.start }, rows))
 }
 
 /// Returns the id from which the table's key is derived, and the table's position in the pack.
 fn decode_trailer(mut bytes: &[u8], pack_len: u64) -> Result<([u8; 32], Range<u64>), DecodeError> {
-    let object_id = take(WHAT, &mut bytes)?;
-    let start = u64::from_le_bytes(take(WHAT, &mut bytes)?);
-    let end = start.saturating_add(u32::from_le_bytes(take(WHAT, &mut bytes)?).into());
+    let object_id = take_field(WHAT, &mut bytes)?;
+    let start = u64::from_le_bytes(take_field(WHAT, &mut bytes)?);
+    let end = start.saturating_add(u32::from_le_bytes(take_field(WHAT, &mut bytes)?).into());
     if bytes != [&[0; 8][..], &VERSION, b"kcaphtun"].concat() || end != pack_len - TRAILER_LEN as u64 {
         return Err(malformed(WHAT, "it does not end with a valid trailer"));
     }
@@ -174,14 +186,14 @@ fn decode_trailer(mut bytes: &[u8], pack_len: u64) -> Result<([u8; 32], Range<u6
 }
 
 /// Decodes a pack's table. It stores only ids and lengths, so the offsets are summed up, and must end at `chunks_end`.
-fn decode_table(mut bytes: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
+fn decode_table(mut bytes: &[u8], chunks_end: u64) -> Result<Vec<V1TableRow>, DecodeError> {
     let mut rows = Vec::new();
     let mut offset = HEADER_LEN as u32;
     while !bytes.is_empty() {
-        let prefix = take(WHAT, &mut bytes)?;
-        let _ = take::<24>(WHAT, &mut bytes)?;
-        let len = u32::from_le_bytes(take(WHAT, &mut bytes)?);
-        rows.push(Row { prefix, pack: 0, offset, len });
+        let prefix = take_field(WHAT, &mut bytes)?;
+        let _ = take_field::<24>(WHAT, &mut bytes)?;
+        let len = u32::from_le_bytes(take_field(WHAT, &mut bytes)?);
+        rows.push(V1TableRow { id_prefix: prefix, pack: 0, offset, len });
         offset = offset.saturating_add(len);
     }
     if u64::from(offset) == chunks_end { Ok(rows) } else { Err(malformed(WHAT, "its table does not match its length")) }

@@ -14,12 +14,12 @@ const RETRY_DELAYS_SECS: [u64; 4] = [1, 2, 4, 8];
 
 /// The storage that holds a repository of format 1.
 #[derive(Clone)]
-pub struct Storage {
+pub struct V1Storage {
     store: Arc<dyn ObjectStore>,
     clock: Arc<dyn Clock>,
 }
 
-impl Storage {
+impl V1Storage {
     /// Reads from `store`, and waits between attempts by `clock`.
     pub fn new(store: Arc<dyn ObjectStore>, clock: Arc<dyn Clock>) -> Self {
         Self { store, clock }
@@ -61,5 +61,5 @@ impl Storage {
 
 /// Whether an error concerns one object, so that others may still be readable.
 pub(super) fn is_damage(error: &RepoError) -> bool {
-    matches!(error.kind, repo::Kind::Corrupt | repo::Kind::NotFound)
+    matches!(error.kind, repo::RepoErrorKind::Corrupt | repo::RepoErrorKind::NotFound)
 }

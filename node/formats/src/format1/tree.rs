@@ -7,8 +7,8 @@ use protocol::codec::{self, DecodeError, blob::Blob};
 use serde::Deserialize;
 
 use super::{
-    chunk::ChunkRef,
-    object::{body, malformed},
+    chunk::V1ChunkRef,
+    object::{malformed, object_body},
 };
 
 const NODE: &str = "directory";
@@ -16,15 +16,15 @@ const BLOCK: &str = "list of chunks";
 
 /// The chunks of a file or of a directory, in order.
 #[derive(Clone, Deserialize)]
-pub struct Content {
+pub struct V1Content {
     /// At depth 0 the references are the chunks. Otherwise they are blocks of references that have one level less.
     pub(super) depth: u8,
-    pub(super) refs: Vec<ChunkRef>,
+    pub(super) refs: Vec<V1ChunkRef>,
 }
 
 /// One name in a directory.
 #[derive(Deserialize)]
-pub struct Entry {
+pub struct V1Entry {
     pub(super) name: Blob,
     /// The permission bits, with setuid, setgid and sticky.
     pub mode: u32,
@@ -45,16 +45,16 @@ pub struct Entry {
     /// The names and values of the extended attributes, which include POSIX ACLs and capabilities.
     pub xattrs: Vec<(Blob, Blob)>,
     /// The file type.
-    pub kind: Kind,
+    pub kind: V1EntryKind,
 }
 
 /// The file type of an entry, with the data that belongs to it.
 #[derive(Deserialize)]
-pub enum Kind {
+pub enum V1EntryKind {
     /// A regular file, with its length.
-    File(u64, Content),
+    File(u64, V1Content),
     /// A directory.
-    Directory(Content),
+    Directory(V1Content),
     /// A symbolic link, with its target.
     Symlink(Blob),
     /// A named pipe.
@@ -68,12 +68,12 @@ pub enum Kind {
 }
 
 /// Decodes a node of a directory. Every name must be a single path component, so that no entry can leave its directory.
-pub fn decode_node(bytes: &[u8]) -> Result<Vec<Entry>, DecodeError> {
-    let mut rest = body(NODE, b"nuthtree", bytes)?;
+pub fn decode_node(bytes: &[u8]) -> Result<Vec<V1Entry>, DecodeError> {
+    let mut rest = object_body(NODE, b"nuthtree", bytes)?;
     let mut entries = Vec::new();
     while !rest.is_empty() {
         let (entry, after) =
-            codec::decode_first::<Entry>(rest).ok_or_else(|| malformed(NODE, "an entry cannot be decoded"))?;
+            codec::decode_first::<V1Entry>(rest).ok_or_else(|| malformed(NODE, "an entry cannot be decoded"))?;
         let name = &entry.name.0[..];
         if matches!(name, b"" | b"." | b"..") || name.contains(&b'/') || name.contains(&0) {
             return Err(malformed(NODE, "the name of an entry is not a file name"));
@@ -85,8 +85,8 @@ pub fn decode_node(bytes: &[u8]) -> Result<Vec<Entry>, DecodeError> {
 }
 
 /// Decodes a block of references.
-pub fn decode_block(bytes: &[u8]) -> Result<Vec<ChunkRef>, DecodeError> {
-    codec::decode(BLOCK, body(BLOCK, b"nuthrefl", bytes)?)
+pub fn decode_block(bytes: &[u8]) -> Result<Vec<V1ChunkRef>, DecodeError> {
+    codec::decode(BLOCK, object_body(BLOCK, b"nuthrefl", bytes)?)
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn names_cannot_leave_their_directory() {
         let entries = decode_node(&node("pipe")).unwrap();
-        assert!(matches!(&entries[..], [Entry { name, kind: Kind::Fifo, .. }] if name.0 == b"pipe"));
+        assert!(matches!(&entries[..], [V1Entry { name, kind: V1EntryKind::Fifo, .. }] if name.0 == b"pipe"));
         for name in ["", ".", "..", "a/b", "a\0"] {
             assert!(decode_node(&node(name)).is_err(), "{name:?}");
         }

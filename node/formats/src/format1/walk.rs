@@ -11,24 +11,24 @@ use std::{
 use repo::RepoError;
 
 use super::{
-    chunk::{ChunkRef, KeyedBy},
-    commit::Snapshot,
-    packs::Chunks,
-    tree::{self, Content, Entry, Kind},
+    chunk::{V1ChunkRef, V1KeyOrigin},
+    commit::V1Snapshot,
+    packs::V1ChunkReader,
+    tree::{self, V1Content, V1Entry, V1EntryKind},
 };
 
 /// The writer of format 1 never descended further.
 const TREE_DEPTH_MAX: usize = 4096;
 
-/// Yields the references of a [`Content`] in order.
-struct Cursor(Vec<(u8, vec::IntoIter<ChunkRef>)>);
+/// Yields the references of a [`V1Content`] in order.
+struct V1ChunkCursor(Vec<(u8, vec::IntoIter<V1ChunkRef>)>);
 
-impl Cursor {
-    fn new(content: &Content) -> Self {
+impl V1ChunkCursor {
+    fn new(content: &V1Content) -> Self {
         Self(vec![(content.depth, content.refs.clone().into_iter())])
     }
 
-    async fn next(&mut self, chunks: &mut Chunks) -> Result<Option<ChunkRef>, RepoError> {
+    async fn next(&mut self, chunks: &mut V1ChunkReader) -> Result<Option<V1ChunkRef>, RepoError> {
         while let Some((depth, refs)) = self.0.last_mut() {
             match (refs.next(), *depth) {
                 (Some(chunk), 0) => return Ok(Some(chunk)),
@@ -44,18 +44,18 @@ impl Cursor {
 }
 
 /// A directory that is being listed.
-struct Directory {
+struct V1OpenDirectory {
     path: PathBuf,
-    nodes: Cursor,
-    entries: vec::IntoIter<Entry>,
+    nodes: V1ChunkCursor,
+    entries: vec::IntoIter<V1Entry>,
 }
 
-impl Directory {
-    fn new(path: PathBuf, content: &Content) -> Self {
-        Self { path, nodes: Cursor::new(content), entries: Vec::new().into_iter() }
+impl V1OpenDirectory {
+    fn new(path: PathBuf, content: &V1Content) -> Self {
+        Self { path, nodes: V1ChunkCursor::new(content), entries: Vec::new().into_iter() }
     }
 
-    async fn next(&mut self, chunks: &mut Chunks) -> Result<Option<Entry>, RepoError> {
+    async fn next(&mut self, chunks: &mut V1ChunkReader) -> Result<Option<V1Entry>, RepoError> {
         loop {
             if let Some(entry) = self.entries.next() {
                 return Ok(Some(entry));
@@ -68,28 +68,28 @@ impl Directory {
 }
 
 /// Yields all entries of a snapshot, each directory before its contents.
-pub struct Walk(Vec<Directory>);
+pub struct V1Walk(Vec<V1OpenDirectory>);
 
-impl Walk {
+impl V1Walk {
     /// Starts at the root directory, which has no entry of its own.
-    pub fn new(snapshot: &Snapshot) -> Self {
-        Self(vec![Directory::new("/".into(), &snapshot.manifest.root)])
+    pub fn new(snapshot: &V1Snapshot) -> Self {
+        Self(vec![V1OpenDirectory::new("/".into(), &snapshot.manifest.root)])
     }
 
     /// The next entry, with its absolute path.
-    pub async fn next(&mut self, chunks: &mut Chunks) -> Result<Option<(PathBuf, Entry)>, RepoError> {
+    pub async fn next(&mut self, chunks: &mut V1ChunkReader) -> Result<Option<(PathBuf, V1Entry)>, RepoError> {
         while let Some(directory) = self.0.last_mut() {
-            let entry = directory.next(chunks).await.map_err(|error| about(&directory.path, &error))?;
+            let entry = directory.next(chunks).await.map_err(|error| error_at_path(&directory.path, &error))?;
             let Some(entry) = entry else {
                 self.0.pop();
                 continue;
             };
             let path = directory.path.join(OsStr::from_bytes(&entry.name.0));
-            if let Kind::Directory(content) = &entry.kind {
+            if let V1EntryKind::Directory(content) = &entry.kind {
                 if self.0.len() > TREE_DEPTH_MAX {
-                    return Err(about(&path, &RepoError::corrupt("the directories are nested too deeply")));
+                    return Err(error_at_path(&path, &RepoError::corrupt("the directories are nested too deeply")));
                 }
-                self.0.push(Directory::new(path.clone(), content));
+                self.0.push(V1OpenDirectory::new(path.clone(), content));
             }
             return Ok(Some((path, entry)));
         }
@@ -98,26 +98,26 @@ impl Walk {
 }
 
 /// Yields the stored bytes of a file, without its holes.
-pub struct FileReader {
+pub struct V1FileReader {
     path: PathBuf,
-    cursor: Cursor,
+    cursor: V1ChunkCursor,
 }
 
-impl FileReader {
+impl V1FileReader {
     /// Checks that the file's chunks add up to `len` bytes, and also returns its holes. `path` is for error messages.
     pub async fn open(
-        chunks: &mut Chunks,
+        chunks: &mut V1ChunkReader,
         path: &Path,
         len: u64,
-        content: &Content,
+        content: &V1Content,
     ) -> Result<(Self, Vec<Range<u64>>), RepoError> {
-        let mut cursor = Cursor::new(content);
+        let mut cursor = V1ChunkCursor::new(content);
         let mut holes = Vec::<Range<u64>>::new();
         let mut offset = 0_u64;
-        while let Some(reference) = cursor.next(chunks).await.map_err(|error| about(path, &error))? {
+        while let Some(reference) = cursor.next(chunks).await.map_err(|error| error_at_path(path, &error))? {
             let end = offset.saturating_add(reference.len.into());
             match holes.last_mut() {
-                _ if reference.keyed_by != KeyedBy::Hole => {}
+                _ if reference.keyed_by != V1KeyOrigin::Hole => {}
                 // A hole of more than 2 GiB takes several references.
                 Some(hole) if hole.end == offset => hole.end = end,
                 _ => holes.push(offset..end),
@@ -125,22 +125,22 @@ impl FileReader {
             offset = end;
         }
         if offset != len {
-            return Err(about(path, &RepoError::corrupt("its chunks do not add up to its length")));
+            return Err(error_at_path(path, &RepoError::corrupt("its chunks do not add up to its length")));
         }
-        Ok((Self { path: path.into(), cursor: Cursor::new(content) }, holes))
+        Ok((Self { path: path.into(), cursor: V1ChunkCursor::new(content) }, holes))
     }
 
     /// The plaintext of the next chunk.
-    pub async fn next(&mut self, chunks: &mut Chunks) -> Result<Option<Vec<u8>>, RepoError> {
-        while let Some(reference) = self.cursor.next(chunks).await.map_err(|error| about(&self.path, &error))? {
-            if reference.keyed_by != KeyedBy::Hole {
-                return chunks.read(&reference).await.map(Some).map_err(|error| about(&self.path, &error));
+    pub async fn next(&mut self, chunks: &mut V1ChunkReader) -> Result<Option<Vec<u8>>, RepoError> {
+        while let Some(reference) = self.cursor.next(chunks).await.map_err(|error| error_at_path(&self.path, &error))? {
+            if reference.keyed_by != V1KeyOrigin::Hole {
+                return chunks.read(&reference).await.map(Some).map_err(|error| error_at_path(&self.path, &error));
             }
         }
         Ok(None)
     }
 }
 
-fn about(path: &Path, error: &RepoError) -> RepoError {
+fn error_at_path(path: &Path, error: &RepoError) -> RepoError {
     RepoError::new(error.kind, format!("cannot read {}: {}", path.display(), error.full_message()))
 }

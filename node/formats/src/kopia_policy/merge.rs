@@ -2,9 +2,9 @@
 
 use protocol::record::{Layer, Value};
 
-use super::convert::{Converted, Settings};
+use super::convert::{ConvertedPolicy, SettingsByField};
 
-impl Converted {
+impl ConvertedPolicy {
     /// Takes over the present settings. A converted value wins unless the present one is fixed, and lists are joined.
     pub fn keep_present(&mut self, present: Layer) {
         merge(&mut self.layer.settings, present.settings);
@@ -14,7 +14,7 @@ impl Converted {
     }
 }
 
-fn merge(converted: &mut Settings, present: Settings) {
+fn merge(converted: &mut SettingsByField, present: SettingsByField) {
     for (name, mut setting) in present {
         match (&mut setting.value, converted.remove(&name).map(|converted_setting| converted_setting.value)) {
             (

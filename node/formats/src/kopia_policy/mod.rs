@@ -9,7 +9,7 @@ mod review_notes;
 mod runs;
 
 pub use self::{
-    convert::{Converted, Sources, convert},
-    export::Export,
+    convert::{ConvertedPolicy, SourceGrouping, convert},
+    export::KopiaPolicyExport,
     review_notes::ReviewNote,
 };

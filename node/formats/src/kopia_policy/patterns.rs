@@ -4,13 +4,13 @@
 //! `exclude` anchors it at the root directory.
 
 use control::policy;
-use repo::Rules;
+use repo::BackupRules;
 
-use super::{export::Target, review_notes::ReviewNotes};
+use super::{export::KopiaTarget, review_notes::ReviewNotes};
 
 /// The directory to which a list of rules belongs.
 #[derive(Clone, Copy)]
-pub enum Base<'a> {
+pub enum RuleBase<'a> {
     /// Every source of a machine or of the cluster.
     Unknown,
     /// One source.
@@ -20,7 +20,7 @@ pub enum Base<'a> {
 }
 
 /// Converts a list of rules, and reports those that cannot be converted.
-pub fn convert(rules: &[String], base: Base<'_>, target: &Target, notes: &mut ReviewNotes) -> Vec<String> {
+pub fn convert(rules: &[String], base: RuleBase<'_>, target: &KopiaTarget, notes: &mut ReviewNotes) -> Vec<String> {
     let mut patterns: Vec<String> = Vec::new();
     for rule in rules.iter().filter(|rule| !rule.trim().is_empty()) {
         match convert_rule(rule, base) {
@@ -42,7 +42,7 @@ pub fn convert(rules: &[String], base: Base<'_>, target: &Target, notes: &mut Re
 }
 
 /// Converts one ignore rule to a pattern for `exclude`, or returns the reason why that is not possible.
-fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
+fn convert_rule(rule: &str, base: RuleBase<'_>) -> Result<String, String> {
     let rule = if rule.ends_with("\\ ") { rule.trim_start() } else { rule.trim() };
     let (sign, glob) = rule.strip_prefix('!').map_or(("", rule), |rest| ("!", rest));
     if glob.contains("[:") {
@@ -53,21 +53,23 @@ fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
     let is_anchored = glob.strip_suffix('/').unwrap_or(&glob).trim_start_matches("**/").contains('/');
     let prefix = |path: &str| repo::escape_pattern(path.trim_end_matches('/'));
     let glob = match base {
-        Base::Unknown if is_anchored => {
+        RuleBase::Unknown if is_anchored => {
             return Err("Kopia applies it relative to each source, so it is written only in the [path] section of \
                         each source"
                 .into());
         }
-        Base::Source(path) | Base::Subdirectory(path) if is_anchored => {
+        RuleBase::Source(path) | RuleBase::Subdirectory(path) if is_anchored => {
             format!("{}/{}", prefix(path), glob.trim_start_matches('/'))
         }
         // The rule must not match the directory itself.
-        Base::Subdirectory(path) => format!("{}/**/{}", prefix(path), glob.trim_start_matches("**/")),
+        RuleBase::Subdirectory(path) => format!("{}/**/{}", prefix(path), glob.trim_start_matches("**/")),
         _ if glob.starts_with(['#', '~']) => format!("\\{glob}"),
         _ => glob,
     };
     let pattern = format!("{sign}{glob}");
     policy::field("exclude")?.check(&pattern)?;
-    Rules { patterns: vec![pattern.clone()], ..Rules::default() }.check().map_err(|error| error.message)?;
+    BackupRules { patterns: vec![pattern.clone()], ..BackupRules::default() }
+        .check_patterns()
+        .map_err(|error| error.message)?;
     Ok(pattern)
 }

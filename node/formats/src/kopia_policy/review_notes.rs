@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::export::{Policy, Target};
+use super::export::{KopiaPolicy, KopiaTarget};
 
 /// One setting that the operator has to review.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -22,7 +22,7 @@ pub struct ReviewNote {
 pub struct ReviewNotes(pub Vec<ReviewNote>);
 
 impl ReviewNotes {
-    pub fn add(&mut self, target: &Target, setting: &str, message: impl Into<String>) {
+    pub fn add(&mut self, target: &KopiaTarget, setting: &str, message: impl Into<String>) {
         let note = ReviewNote { target: target.to_string(), setting: setting.into(), message: message.into() };
         if !self.0.contains(&note) {
             self.0.push(note);
@@ -30,7 +30,7 @@ impl ReviewNotes {
     }
 
     /// Adds every setting of a policy that the conversion does not read, unless it has Kopia's default value.
-    pub fn add_unconverted(&mut self, target: &Target, policy: &Policy) {
+    pub fn add_unconverted(&mut self, target: &KopiaTarget, policy: &KopiaPolicy) {
         for (section, other) in [
             ("retention.", &policy.retention.other),
             ("files.", &policy.files.other),
@@ -45,7 +45,7 @@ impl ReviewNotes {
 
     /// Reports a setting, or each setting nested in it, unless its value needs no attention. The JSON parser limits the
     /// depth of this recursion.
-    fn add_value(&mut self, target: &Target, setting: &str, value: &Value) {
+    fn add_value(&mut self, target: &KopiaTarget, setting: &str, value: &Value) {
         match value {
             // A script may hold a password, so an action's text is not repeated.
             Value::Object(_) if setting.starts_with("actions.") => self.add(
@@ -62,7 +62,11 @@ impl ReviewNotes {
             Value::Null => {}
             Value::String(name) if setting.ends_with(".compressorName") && name.starts_with("zstd") => {}
             _ if default_of(setting).as_ref() == Some(value) => {}
-            _ => self.add(target, setting, format!("The value {value} was not converted. {}", reason(setting))),
+            _ => self.add(
+                target,
+                setting,
+                format!("The value {value} was not converted. {}", unconverted_reason(setting)),
+            ),
         }
     }
 }
@@ -83,7 +87,7 @@ fn default_of(setting: &str) -> Option<Value> {
     })
 }
 
-fn reason(setting: &str) -> &'static str {
+fn unconverted_reason(setting: &str) -> &'static str {
     match setting.split_once('.').unwrap_or((setting, "")) {
         ("retention", "ignoreIdenticalSnapshots") => {
             "Every run makes a snapshot, so unchanged snapshots count towards keep_last."

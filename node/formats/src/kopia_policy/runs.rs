@@ -6,46 +6,53 @@ use control::policy::{self, JobKey};
 use protocol::{limits::JOBS_MAX, path::Path, record::Setting};
 
 use super::{
-    convert::{Settings, Sources, is_valid, list, one},
-    export::{Effective, Export, Scheduling, Target},
+    convert::{SettingsByField, SourceGrouping, check_or_report, list_setting, single_setting},
+    export::{EffectiveKopiaPolicy, KopiaPolicyExport, KopiaScheduling, KopiaTarget},
     jobs,
     review_notes::ReviewNotes,
 };
 
-const FIELDS: [&str; 6] = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
+const RETENTION_FIELDS: [&str; 6] =
+    ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
 
 /// The targets of one host's policies.
 pub(super) struct HostPaths<'a> {
-    pub machine: &'a Target,
+    pub machine: &'a KopiaTarget,
     /// The host and its users.
-    pub accounts: &'a [&'a Target],
-    pub sources: &'a [&'a Target],
+    pub accounts: &'a [&'a KopiaTarget],
+    pub sources: &'a [&'a KopiaTarget],
     /// The sources that were read from standard input.
-    pub streams: &'a [&'a Target],
+    pub streams: &'a [&'a KopiaTarget],
     /// The paths inside a source that Kopia may have backed up separately.
-    pub subdirectories: &'a [&'a Target],
+    pub subdirectories: &'a [&'a KopiaTarget],
     /// The cluster's present `keep_within`, which a job with its own retention would not inherit.
     pub keep_within: Option<&'a Setting>,
 }
 
 impl HostPaths<'_> {
     /// The sources, the schedule and the retention of the host, or of each of its jobs.
-    pub(super) fn backup_settings(&self, export: &Export, mode: Sources, notes: &mut ReviewNotes) -> Settings {
-        let groups = jobs::groups(export, self.sources);
+    pub(super) fn backup_settings(
+        &self,
+        export: &KopiaPolicyExport,
+        mode: SourceGrouping,
+        notes: &mut ReviewNotes,
+    ) -> SettingsByField {
+        let groups = jobs::group_by_rules(export, self.sources);
         let count = groups.len();
         let is_divisible = (2..=JOBS_MAX).contains(&count);
         // One group needs a job too if the host would otherwise lose its own schedule.
-        let schedule_of =
-            |target: &Target| schedule(&export.effective(target).scheduling, target, &mut ReviewNotes::default());
+        let schedule_of = |target: &KopiaTarget| {
+            schedule_parts(&export.effective(target).scheduling, target, &mut ReviewNotes::default())
+        };
         let differs_from_host = count == 1 && schedule_of(self.sources[0]) != schedule_of(self.machine);
-        if (is_divisible || differs_from_host) && mode == Sources::AsJobs {
+        if (is_divisible || differs_from_host) && mode == SourceGrouping::AsJobs {
             return self.as_jobs(export, groups, notes);
         }
 
         let differ = format!("The sources have {count} combinations of schedule and retention");
         if is_divisible {
             notes.add(self.machine, "jobs", format!("{differ}. With --jobs, each combination becomes a job."));
-        } else if count > JOBS_MAX && mode == Sources::AsJobs {
+        } else if count > JOBS_MAX && mode == SourceGrouping::AsJobs {
             let message = format!("{differ}, and the limit is {JOBS_MAX} jobs, so all sources are backed up together.");
             notes.add(self.machine, "jobs", message);
         }
@@ -53,14 +60,15 @@ impl HostPaths<'_> {
     }
 
     /// The settings for one run that backs up all sources. Manual sources are left out unless all are manual.
-    fn combined(&self, export: &Export, notes: &mut ReviewNotes) -> Settings {
-        let mut settings = retention(&self.all_targets(export), notes);
+    fn combined(&self, export: &KopiaPolicyExport, notes: &mut ReviewNotes) -> SettingsByField {
+        let mut settings = retention_settings(&self.all_targets(export), notes);
         if self.sources.is_empty() && !self.streams.is_empty() {
-            settings.extend([list("sources", true, Vec::new()), one("schedule", "manual")]);
+            settings.extend([list_setting("sources", true, Vec::new()), single_setting("schedule", "manual")]);
             return settings;
         }
 
-        let mut scheduled = resolve(export, if self.sources.is_empty() { self.accounts } else { self.sources });
+        let mut scheduled =
+            with_effective_policies(export, if self.sources.is_empty() { self.accounts } else { self.sources });
         if scheduled.iter().any(|(_, source)| !source.scheduling.manual) {
             for (target, _) in scheduled.extract_if(.., |(_, source)| source.scheduling.manual) {
                 let message =
@@ -68,7 +76,7 @@ impl HostPaths<'_> {
                 notes.add(target, "scheduling.manual", message);
             }
         }
-        settings.extend(run_settings(&scheduled, notes));
+        settings.extend(schedule_settings(&scheduled, notes));
         if !self.sources.is_empty() {
             settings.extend([self.source_list(&scheduled)]);
         }
@@ -76,18 +84,24 @@ impl HostPaths<'_> {
     }
 
     /// The settings with one job for each group of sources. The job main gets no sources.
-    fn as_jobs(&self, export: &Export, groups: Vec<Vec<&Target>>, notes: &mut ReviewNotes) -> Settings {
+    fn as_jobs(
+        &self,
+        export: &KopiaPolicyExport,
+        groups: Vec<Vec<&KopiaTarget>>,
+        notes: &mut ReviewNotes,
+    ) -> SettingsByField {
         // Snapshots outside of the jobs, such as imported ones, can be of any source.
-        let mut settings = retention(&self.all_targets(export), &mut ReviewNotes::default());
-        settings.extend(run_settings(&resolve(export, &[self.machine]), &mut ReviewNotes::default()));
-        settings.extend([list("sources", true, Vec::new())]);
+        let mut settings = retention_settings(&self.all_targets(export), &mut ReviewNotes::default());
+        settings
+            .extend(schedule_settings(&with_effective_policies(export, &[self.machine]), &mut ReviewNotes::default()));
+        settings.extend([list_setting("sources", true, Vec::new())]);
 
         let mut names = Vec::new();
-        for (job, group) in jobs::named(groups) {
-            let sources = resolve(export, &group);
-            let mut own = retention(&sources, notes);
+        for (job, group) in jobs::name_groups(groups) {
+            let sources = with_effective_policies(export, &group);
+            let mut own = retention_settings(&sources, notes);
             own.extend(self.keep_within.map(|setting| ("keep_within".to_owned(), setting.clone())));
-            own.extend(run_settings(&sources, notes));
+            own.extend(schedule_settings(&sources, notes));
             own.extend([self.source_list(&sources)]);
             settings.extend(own.into_iter().map(|(field, setting)| (JobKey::of(&field, &job), setting)));
             names.push(job.to_string());
@@ -101,41 +115,53 @@ impl HostPaths<'_> {
         settings
     }
 
-    fn all_targets(&self, export: &Export) -> Vec<(&Target, Effective)> {
-        resolve(export, &[self.accounts, self.sources, self.streams].concat())
+    fn all_targets(&self, export: &KopiaPolicyExport) -> Vec<(&KopiaTarget, EffectiveKopiaPolicy)> {
+        with_effective_policies(export, &[self.accounts, self.sources, self.streams].concat())
     }
 
-    fn source_list(&self, sources: &[(&Target, Effective)]) -> (String, Setting) {
+    fn source_list(&self, sources: &[(&KopiaTarget, EffectiveKopiaPolicy)]) -> (String, Setting) {
         let mut paths: BTreeSet<String> = sources.iter().map(|(target, _)| target.path.clone()).collect();
         // Kopia may have backed up a subdirectory separately, for example because it is another file system.
         let inner = self.subdirectories.iter().map(|target| target.path.clone());
         let inner: Vec<_> = inner.filter(|path| paths.iter().any(|outer| Path::new(path).starts_with(outer))).collect();
         paths.extend(inner);
-        list("sources", true, paths.into_iter().collect())
+        list_setting("sources", true, paths.into_iter().collect())
     }
 }
 
-fn resolve<'a>(export: &Export, targets: &[&'a Target]) -> Vec<(&'a Target, Effective)> {
+fn with_effective_policies<'a>(
+    export: &KopiaPolicyExport,
+    targets: &[&'a KopiaTarget],
+) -> Vec<(&'a KopiaTarget, EffectiveKopiaPolicy)> {
     targets.iter().map(|target| (*target, export.effective(target))).collect()
 }
 
 /// The `keep_` fields with the highest count of each rule among the targets. Reports the users and sources that had
 /// lower ones.
-pub(super) fn retention(targets: &[(&Target, Effective)], notes: &mut ReviewNotes) -> Settings {
-    let highest: [u64; 6] =
-        std::array::from_fn(|rule| targets.iter().map(|(_, target)| target.keep[rule]).max().unwrap_or(u64::MAX));
-    for (target, _) in targets.iter().filter(|(target, policy)| policy.keep != highest && !target.user.is_empty()) {
+pub(super) fn retention_settings(
+    targets: &[(&KopiaTarget, EffectiveKopiaPolicy)],
+    notes: &mut ReviewNotes,
+) -> SettingsByField {
+    let highest: [u64; 6] = std::array::from_fn(|rule| {
+        targets.iter().map(|(_, target)| target.keep_counts[rule]).max().unwrap_or(u64::MAX)
+    });
+    for (target, _) in
+        targets.iter().filter(|(target, policy)| policy.keep_counts != highest && !target.user.is_empty())
+    {
         let message = "Retention applies to the whole machine, so the highest counts of all its policies are used.";
         notes.add(target, "retention", message);
     }
     let count = |count: u64| if count >= u64::from(u32::MAX) { "unlimited".into() } else { count.to_string() };
-    FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
+    RETENTION_FIELDS.into_iter().zip(highest).map(|(field, highest)| single_setting(field, count(highest))).collect()
 }
 
 /// The field `schedule` for sources that are backed up in one run.
-pub(super) fn run_settings(sources: &[(&Target, Effective)], notes: &mut ReviewNotes) -> Settings {
+pub(super) fn schedule_settings(
+    sources: &[(&KopiaTarget, EffectiveKopiaPolicy)],
+    notes: &mut ReviewNotes,
+) -> SettingsByField {
     let schedules: Vec<_> =
-        sources.iter().map(|(target, source)| schedule(&source.scheduling, target, notes)).collect();
+        sources.iter().map(|(target, source)| schedule_parts(&source.scheduling, target, notes)).collect();
     let union: BTreeSet<&str> = schedules.iter().flatten().map(String::as_str).collect();
     for ((target, source), own) in sources.iter().zip(&schedules) {
         if own.len() != union.len() {
@@ -153,11 +179,15 @@ pub(super) fn run_settings(sources: &[(&Target, Effective)], notes: &mut ReviewN
         }
     }
     let schedule = if union.is_empty() { "daily".into() } else { Vec::from_iter(union).join("; ") };
-    Settings::from([one("schedule", schedule)])
+    SettingsByField::from([single_setting("schedule", schedule)])
 }
 
 /// The parts of a schedule.
-pub(super) fn schedule(scheduling: &Scheduling, target: &Target, notes: &mut ReviewNotes) -> BTreeSet<String> {
+pub(super) fn schedule_parts(
+    scheduling: &KopiaScheduling,
+    target: &KopiaTarget,
+    notes: &mut ReviewNotes,
+) -> BTreeSet<String> {
     if scheduling.manual {
         return BTreeSet::from(["manual".into()]);
     }
@@ -173,5 +203,5 @@ pub(super) fn schedule(scheduling: &Scheduling, target: &Target, notes: &mut Rev
         .map(|line| if line.starts_with('@') { line.to_owned() } else { format!("cron {line}") });
     let parts = interval.into_iter().chain(times).chain(cron);
     let normalized = parts.map(|part| policy::field("schedule").map(|field| field.normalize(&part)).unwrap_or(part));
-    normalized.filter(|part| is_valid("schedule", part, (target, "scheduling"), notes)).collect()
+    normalized.filter(|part| check_or_report("schedule", part, (target, "scheduling"), notes)).collect()
 }

@@ -7,7 +7,7 @@ use protocol::{codec::blob::Blob, format::tree::Xattr, limits, time::FileTime};
 use repo::ImportMetadata;
 use tar::Header;
 
-use super::{damaged, pax::Records};
+use super::{damaged, pax::PaxRecords};
 
 /// The PAX keys of the two POSIX ACLs as text, and the extended attributes in which Linux keeps them.
 const ACLS: [(&str, &[u8]); 2] =
@@ -19,28 +19,28 @@ const ACL_BASE_ENTRIES: usize = 3;
 
 /// The names that the archive gives to user and group ids.
 #[derive(Default)]
-pub struct Owners {
+pub struct TarOwnerNames {
     pub users: BTreeMap<u32, Blob>,
     pub groups: BTreeMap<u32, Blob>,
 }
 
 /// Decodes an entry's attributes. Those that cannot be imported are described in `problems`.
-pub fn metadata(
+pub fn decode_metadata(
     header: &Header,
-    records: &Records,
-    owners: &mut Owners,
+    records: &PaxRecords,
+    owners: &mut TarOwnerNames,
     problems: &mut Vec<String>,
 ) -> io::Result<ImportMetadata> {
     let old = header.as_old();
-    let uid = number(records, "uid", &old.uid)?;
-    let gid = number(records, "gid", &old.gid)?;
-    remember(&mut owners.users, uid, records.get("uname").or(header.username_bytes()).unwrap_or_default());
-    remember(&mut owners.groups, gid, records.get("gname").or(header.groupname_bytes()).unwrap_or_default());
+    let uid = numeric_field(records, "uid", &old.uid)?;
+    let gid = numeric_field(records, "gid", &old.gid)?;
+    remember_name(&mut owners.users, uid, records.get("uname").or(header.username_bytes()).unwrap_or_default());
+    remember_name(&mut owners.groups, gid, records.get("gname").or(header.groupname_bytes()).unwrap_or_default());
     let mtime = match records.time("mtime")? {
         Some(mtime) => mtime,
         None => FileTime { secs: header.mtime()?.cast_signed(), nanos: 0 },
     };
-    let mut xattrs = xattrs(records)?;
+    let mut xattrs = decode_xattrs(records)?;
     for (key, name) in ACLS {
         // The binary form, where the archive has it too, needs no names resolved.
         if xattrs.iter().any(|xattr| xattr.name.0 == name) {
@@ -48,7 +48,7 @@ pub fn metadata(
         }
         let Some(text) = records.get(key) else { continue };
         let is_access_acl = key == ACLS[0].0;
-        match acl(&String::from_utf8_lossy(text), owners) {
+        match parse_acl(&String::from_utf8_lossy(text), owners) {
             // The mode already says all that such an ACL does.
             Ok(entries) if entries.is_empty() || is_access_acl && entries.len() == ACL_BASE_ENTRIES => {}
             Ok(entries) => xattrs.push(Xattr { name: Blob(name.to_vec()), value: Blob(encode_acl(&entries)) }),
@@ -58,20 +58,23 @@ pub fn metadata(
     if records.get("SCHILY.acl.ace").is_some() {
         problems.push("its NFSv4 ACL was left out".into());
     }
-    Ok(ImportMetadata { mode: number(records, "mode", &old.mode)?, uid, gid, mtime, flags: 0, xattrs })
+    Ok(ImportMetadata { mode: numeric_field(records, "mode", &old.mode)?, uid, gid, mtime, flags: 0, xattrs })
 }
 
 /// Decodes the `st_rdev` of a device.
-pub fn device(header: &Header, records: &Records) -> io::Result<u64> {
+pub fn decode_device(header: &Header, records: &PaxRecords) -> io::Result<u64> {
     let fields = header.as_ustar().map(|variant| (&variant.dev_major, &variant.dev_minor));
     let fields = fields.or(header.as_gnu().map(|variant| (&variant.dev_major, &variant.dev_minor)));
     let (major, minor) = fields.ok_or_else(|| damaged("a device has no numbers"))?;
-    Ok(rustix::fs::makedev(number(records, "SCHILY.devmajor", major)?, number(records, "SCHILY.devminor", minor)?))
+    Ok(rustix::fs::makedev(
+        numeric_field(records, "SCHILY.devmajor", major)?,
+        numeric_field(records, "SCHILY.devminor", minor)?,
+    ))
 }
 
 /// Reads a PAX record, or else a header field. The `tar` crate accepts neither a blank field nor a mode in base 256,
 /// which Kopia writes.
-fn number(records: &Records, key: &str, field: &[u8; 8]) -> io::Result<u32> {
+fn numeric_field(records: &PaxRecords, key: &str, field: &[u8; 8]) -> io::Result<u32> {
     let value = match records.number(key)? {
         Some(value) => Some(value),
         None if field[0] & 0x80 != 0 => Some(u64::from_be_bytes(*field) & (u64::MAX >> 1)),
@@ -83,7 +86,7 @@ fn number(records: &Records, key: &str, field: &[u8; 8]) -> io::Result<u32> {
     value.and_then(|value| u32::try_from(value).ok()).ok_or_else(|| damaged(&format!("its {key} is not valid")))
 }
 
-fn remember(names: &mut BTreeMap<u32, Blob>, id: u32, name: &[u8]) {
+fn remember_name(names: &mut BTreeMap<u32, Blob>, id: u32, name: &[u8]) {
     // A login name has at most 255 bytes.
     if (1..=255).contains(&name.len()) && names.len() < limits::OWNERS_MAX {
         names.entry(id).or_insert_with(|| Blob(name.to_vec()));
@@ -92,7 +95,7 @@ fn remember(names: &mut BTreeMap<u32, Blob>, id: u32, name: &[u8]) {
 
 /// Decodes the extended attributes. GNU tar and Go write `SCHILY.xattr` records. libarchive writes its own and may
 /// repeat them in that form, so its own take precedence.
-fn xattrs(records: &Records) -> io::Result<Vec<Xattr>> {
+fn decode_xattrs(records: &PaxRecords) -> io::Result<Vec<Xattr>> {
     let mut plain = Vec::new();
     let mut encoded = Vec::new();
     let xattr = |name, value| Xattr { name: Blob(name), value: Blob(value) };
@@ -133,7 +136,7 @@ struct AclEntry {
 }
 
 /// Parses entries of the form `user:ann:rw-`, to which some programs append `:1000`.
-fn acl(text: &str, owners: &mut Owners) -> Result<Vec<AclEntry>, String> {
+fn parse_acl(text: &str, owners: &mut TarOwnerNames) -> Result<Vec<AclEntry>, String> {
     let lines = text.lines().flat_map(|line| line.split('#').next().unwrap_or_default().split(','));
     let mut entries = Vec::new();
     for line in lines.map(str::trim).filter(|line| !line.is_empty()) {
@@ -148,9 +151,9 @@ fn acl(text: &str, owners: &mut Owners) -> Result<Vec<AclEntry>, String> {
         let group = |name: &str| Some(Group::from_name(name).ok()??.gid.as_raw());
         let (tag, id) = match (kind, name) {
             ("user" | "u", "") => (0x01, u32::MAX),
-            ("user" | "u", _) => (0x02, resolve(&mut owners.users, name, id, user)?),
+            ("user" | "u", _) => (0x02, resolve_owner_id(&mut owners.users, name, id, user)?),
             ("group" | "g", "") => (0x04, u32::MAX),
-            ("group" | "g", _) => (0x08, resolve(&mut owners.groups, name, id, group)?),
+            ("group" | "g", _) => (0x08, resolve_owner_id(&mut owners.groups, name, id, group)?),
             ("mask" | "m", "") => (0x10, u32::MAX),
             ("other" | "o", "") => (0x20, u32::MAX),
             _ => return Err(format!("{line:?} is not an ACL entry")),
@@ -163,7 +166,7 @@ fn acl(text: &str, owners: &mut Owners) -> Result<Vec<AclEntry>, String> {
 }
 
 /// Finds the id of a name in an ACL: in the ACL itself, among the archive's owners, or else on this machine.
-fn resolve(
+fn resolve_owner_id(
     names: &mut BTreeMap<u32, Blob>,
     name: &str,
     id: Option<u32>,
@@ -176,7 +179,7 @@ fn resolve(
     // In the archive, this machine's id may belong to someone else.
     let id = id.or(known).or_else(|| look_up(name).filter(|id| !names.contains_key(id)));
     let id = id.ok_or_else(|| format!("the id of {name:?} is unknown"))?;
-    remember(names, id, name.as_bytes());
+    remember_name(names, id, name.as_bytes());
     Ok(id)
 }
 

@@ -24,7 +24,7 @@ const COMPRESSORS: [(&[u8], &str); 7] = [
 ];
 
 /// The input of an archive.
-pub struct Blocks {
+pub struct TarBlockReader {
     input: BufReader<Box<dyn Read + Send>>,
     /// The number of bytes read so far.
     position: u64,
@@ -32,19 +32,19 @@ pub struct Blocks {
     content_left: u64,
 }
 
-impl Blocks {
+impl TarBlockReader {
     pub fn new(input: Box<dyn Read + Send>) -> Self {
         Self { input: BufReader::with_capacity(BUFFER_BYTES, input), position: 0, content_left: 0 }
     }
 
     /// Skips the rest of the current entry and reads the next header. Returns `None` at the end of the archive.
-    pub fn header(&mut self) -> io::Result<Option<Header>> {
+    pub fn next_header(&mut self) -> io::Result<Option<Header>> {
         let mut block = [0; BLOCK_BYTES];
         while self.content_left > 0 {
-            self.content(&mut block)?;
+            self.read_content(&mut block)?;
         }
         let padding = self.position.next_multiple_of(BLOCK_BYTES as u64) - self.position;
-        self.exact(&mut block[..padding as usize])?;
+        self.read_exact(&mut block[..padding as usize])?;
         let start = self.position;
         let mut header = Header::new_old();
         let len = self.fill(header.as_mut_bytes())?;
@@ -53,7 +53,7 @@ impl Blocks {
             return Ok(Some(header));
         }
         if len == BLOCK_BYTES && bytes.iter().all(|byte| *byte == 0) {
-            return self.end().map(|()| None);
+            return self.read_end_marker().map(|()| None);
         }
         Err(match (start, decompressor(&header)) {
             (0, Some(program)) => io::Error::other(format!(
@@ -61,13 +61,13 @@ impl Blocks {
             )),
             (0, None) if len == 0 => io::Error::other("the input is empty"),
             (0, None) => io::Error::other("the input is not a tar archive"),
-            _ if len < BLOCK_BYTES => self.truncated(),
+            _ if len < BLOCK_BYTES => self.truncated_error(),
             _ => damaged(&format!("the header at byte {start} has a wrong checksum")),
         })
     }
 
     /// Reads what follows the first block of zeros. Anything but more zeros would be entries that are left out.
-    fn end(&mut self) -> io::Result<()> {
+    fn read_end_marker(&mut self) -> io::Result<()> {
         let marker = self.position - BLOCK_BYTES as u64;
         loop {
             let len = match self.input.fill_buf() {
@@ -83,19 +83,19 @@ impl Blocks {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => Some(0),
                 Err(error) => return Err(error),
             };
-            let len = len.ok_or_else(|| self.truncated())?;
+            let len = len.ok_or_else(|| self.truncated_error())?;
             self.input.consume(len);
             self.position += len as u64;
         }
     }
 
     /// Reads the content of an extended header.
-    pub fn extension(&mut self, len: u64) -> io::Result<Vec<u8>> {
+    pub fn read_extension(&mut self, len: u64) -> io::Result<Vec<u8>> {
         if len > EXTENSION_BYTES_MAX as u64 {
             return Err(damaged(&format!("an extended header has {len} bytes")));
         }
         let mut data = vec![0; len as usize];
-        self.exact(&mut data)?;
+        self.read_exact(&mut data)?;
         Ok(data)
     }
 
@@ -105,16 +105,16 @@ impl Blocks {
     }
 
     /// Reads content of the current entry. Returns 0 at its end.
-    pub fn content(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub fn read_content(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = usize::try_from(self.content_left).unwrap_or(usize::MAX).min(buffer.len());
-        self.exact(&mut buffer[..len])?;
+        self.read_exact(&mut buffer[..len])?;
         self.content_left -= len as u64;
         Ok(len)
     }
 
     /// Fills the buffer, or fails.
-    pub fn exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
-        if self.fill(buffer)? == buffer.len() { Ok(()) } else { Err(self.truncated()) }
+    pub fn read_exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        if self.fill(buffer)? == buffer.len() { Ok(()) } else { Err(self.truncated_error()) }
     }
 
     /// Fills the buffer as far as the input goes.
@@ -132,7 +132,7 @@ impl Blocks {
         Ok(filled)
     }
 
-    fn truncated(&self) -> io::Error {
+    fn truncated_error(&self) -> io::Error {
         io::Error::other(format!("the archive is truncated: it stops after {} bytes, before its end", self.position))
     }
 }

@@ -24,65 +24,68 @@ use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata};
 use tar::Header;
 
 pub use self::blocks::decompressor;
-use self::{attributes::Owners, blocks::Blocks, pax::Records};
+use self::{attributes::TarOwnerNames, blocks::TarBlockReader, pax::PaxRecords};
 
 /// A tar archive that is being read.
-pub struct Archive {
-    blocks: Blocks,
+pub struct TarReader {
+    blocks: TarBlockReader,
     /// The records of global PAX headers, which apply to all later entries.
-    global: Records,
-    owners: Owners,
+    global_records: PaxRecords,
+    owners: TarOwnerNames,
     /// Entries that are decoded and not yet returned, the next one last.
     queued: Vec<ImportEntry>,
     /// The number of entries that were read.
-    count: u64,
+    entries_read: u64,
     /// For an export, the number of entries that its program has listed.
-    listed: Option<u64>,
+    entries_listed: Option<u64>,
     /// Finds in a name the reason why an export may have fewer entries than were listed.
-    find_excuse: fn(&[u8]) -> Option<&'static str>,
+    find_loss_reason: fn(&[u8]) -> Option<&'static str>,
     /// The first such reason.
-    excuse: Option<&'static str>,
+    loss_reason: Option<&'static str>,
     /// Whether the file error for missing entries, which comes last, has been returned.
     has_ended: bool,
 }
 
-impl Archive {
+impl TarReader {
     /// An archive that a user gave. One without entries is an error, because its creation has probably failed.
     pub fn new(input: impl Read + Send + 'static) -> Self {
         Self {
-            blocks: Blocks::new(Box::new(input)),
-            global: Records::default(),
-            owners: Owners::default(),
+            blocks: TarBlockReader::new(Box::new(input)),
+            global_records: PaxRecords::default(),
+            owners: TarOwnerNames::default(),
             queued: Vec::new(),
-            count: 0,
-            listed: None,
-            find_excuse: |_| None,
-            excuse: None,
+            entries_read: 0,
+            entries_listed: None,
+            find_loss_reason: |_| None,
+            loss_reason: None,
             has_ended: false,
         }
     }
 
     /// The export of a snapshot, which must have at least `listed` entries. A program may end its export properly and
     /// exit with 0 although it has stopped early, as restic up to 0.18 does at a directory that it cannot load.
-    pub fn export(input: impl Read + Send + 'static, listed: u64) -> Self {
-        Self { listed: Some(listed), ..Self::new(input) }
+    pub fn of_export(input: impl Read + Send + 'static, listed: u64) -> Self {
+        Self { entries_listed: Some(listed), ..Self::new(input) }
     }
 
     /// Lets an export lack entries if one of its names explains that. The loss is then a file error.
-    pub fn excusing(self, find_excuse: fn(&[u8]) -> Option<&'static str>) -> Self {
-        Self { find_excuse, ..self }
+    pub fn with_loss_reasons(self, find_excuse: fn(&[u8]) -> Option<&'static str>) -> Self {
+        Self { find_loss_reason: find_excuse, ..self }
     }
 
     /// Compares the entries of an export that has ended with its list.
     fn missing_entries(&mut self) -> io::Result<Option<ImportEntry>> {
-        let count = self.count;
-        let Some(listed) = self.listed.filter(|listed| count < *listed) else { return Ok(None) };
-        let Some(excuse) = self.excuse else {
+        let count = self.entries_read;
+        let Some(listed) = self.entries_listed.filter(|listed| count < *listed) else { return Ok(None) };
+        let Some(excuse) = self.loss_reason else {
             let message = format!("the export ends after {count} of {listed} entries (check the old repository)");
             return Err(io::Error::other(message));
         };
         self.has_ended = true;
-        Ok(Some(problem(PathBuf::new(), format!("{excuse}, and lost {} of the entries below it", listed - count))))
+        Ok(Some(problem_entry(
+            PathBuf::new(),
+            format!("{excuse}, and lost {} of the entries below it", listed - count),
+        )))
     }
 
     /// Returns these entries, which have no content, before those of the archive.
@@ -92,14 +95,14 @@ impl Archive {
     }
 
     /// Reads headers up to that of the next entry, and returns it with the records that extend it.
-    fn next_header(&mut self) -> io::Result<Option<(Header, Records)>> {
-        let mut records = self.global.clone();
+    fn next_header(&mut self) -> io::Result<Option<(Header, PaxRecords)>> {
+        let mut records = self.global_records.clone();
         let mut is_extended = false;
         loop {
-            let Some(header) = self.blocks.header()? else {
-                return match (is_extended, self.listed) {
+            let Some(header) = self.blocks.next_header()? else {
+                return match (is_extended, self.entries_listed) {
                     (true, _) => Err(damaged("it ends with an extended header that has no entry")),
-                    (false, None) if self.count == 0 => Err(io::Error::other("the archive has no entries")),
+                    (false, None) if self.entries_read == 0 => Err(io::Error::other("the archive has no entries")),
                     (false, _) => Ok(None),
                 };
             };
@@ -109,13 +112,13 @@ impl Archive {
             }
             // GNU tar leaves the size of a volume label blank.
             let is_blank = flag == b'V' && header.as_old().size == [0; 12];
-            let data = self.blocks.extension(if is_blank { 0 } else { header.entry_size()? })?;
+            let data = self.blocks.read_extension(if is_blank { 0 } else { header.entry_size()? })?;
             let name = data.split(|byte| *byte == 0).next().unwrap_or_default();
             is_extended |= !matches!(flag, b'g' | b'V');
             match flag {
                 b'x' | b'X' => records.parse(&data)?,
                 b'g' => {
-                    self.global.parse_global(&data)?;
+                    self.global_records.parse_global(&data)?;
                     records.parse_global(&data)?;
                 }
                 b'L' => records.push(b"path", name)?,
@@ -127,7 +130,7 @@ impl Archive {
     }
 
     /// Decodes an entry, and leaves the input at the start of its content.
-    fn kind(&mut self, header: &Header, records: &Records, name: &[u8]) -> io::Result<ImportKind> {
+    fn decode_kind(&mut self, header: &Header, records: &PaxRecords, name: &[u8]) -> io::Result<ImportKind> {
         let target = || match records.get("linkpath") {
             Some(target) => OsString::from_vec(target.to_vec()),
             None => OsString::from_vec(header.link_name_bytes().unwrap_or_default().into_owned()),
@@ -136,12 +139,12 @@ impl Archive {
         Ok(match header.as_old().linkflag[0] {
             // Old formats mark a directory only by its name.
             0 | b'0' if name.ends_with(b"/") && size()? == 0 => ImportKind::Directory,
-            0 | b'0' | b'7' | b'S' => sparse::file(&mut self.blocks, header, records, size()?)?,
+            0 | b'0' | b'7' | b'S' => sparse::decode_file(&mut self.blocks, header, records, size()?)?,
             b'1' => ImportKind::HardLink(target().into()),
             b'2' if target().is_empty() => ImportKind::Problem("it is a symbolic link without a target".into()),
             b'2' => ImportKind::Symlink(target()),
-            b'3' => ImportKind::CharDevice(attributes::device(header, records)?),
-            b'4' => ImportKind::BlockDevice(attributes::device(header, records)?),
+            b'3' => ImportKind::CharDevice(attributes::decode_device(header, records)?),
+            b'4' => ImportKind::BlockDevice(attributes::decode_device(header, records)?),
             b'5' => ImportKind::Directory,
             b'6' => ImportKind::Fifo,
             // A directory of an incremental archive. Its content is a list of names, which is skipped.
@@ -155,7 +158,7 @@ impl Archive {
     }
 }
 
-impl EntrySource for Archive {
+impl EntrySource for TarReader {
     fn next_entry(&mut self) -> io::Result<Option<ImportEntry>> {
         if let Some(entry) = self.queued.pop() {
             return Ok(Some(entry));
@@ -168,22 +171,23 @@ impl EntrySource for Archive {
         let name = name.map_or_else(|| header.path_bytes().into_owned(), <[u8]>::to_vec);
         let path = PathBuf::from(OsString::from_vec(name.clone()));
         let in_entry = |error: io::Error| io::Error::other(format!("cannot read the entry {path:?}: {error}"));
-        let kind = self.kind(&header, &records, &name).map_err(in_entry)?;
+        let kind = self.decode_kind(&header, &records, &name).map_err(in_entry)?;
         let mut problems = Vec::new();
-        let metadata = attributes::metadata(&header, &records, &mut self.owners, &mut problems).map_err(in_entry)?;
-        self.count += 1;
-        self.excuse = self.excuse.or_else(|| (self.find_excuse)(&name));
+        let metadata =
+            attributes::decode_metadata(&header, &records, &mut self.owners, &mut problems).map_err(in_entry)?;
+        self.entries_read += 1;
+        self.loss_reason = self.loss_reason.or_else(|| (self.find_loss_reason)(&name));
         self.queued.push(ImportEntry { path: path.clone(), kind, metadata });
-        self.queued.extend(problems.into_iter().map(|reason| problem(path.clone(), reason)));
+        self.queued.extend(problems.into_iter().map(|reason| problem_entry(path.clone(), reason)));
         Ok(self.queued.pop())
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.blocks.content(buffer)
+        self.blocks.read_content(buffer)
     }
 
     fn must_fit_sources(&self) -> bool {
-        self.listed.is_none()
+        self.entries_listed.is_none()
     }
 
     fn user_name(&self, uid: u32) -> Option<Blob> {
@@ -196,7 +200,7 @@ impl EntrySource for Archive {
 }
 
 /// A file error, as an entry.
-pub fn problem(path: PathBuf, reason: String) -> ImportEntry {
+pub fn problem_entry(path: PathBuf, reason: String) -> ImportEntry {
     ImportEntry { path, kind: ImportKind::Problem(reason), metadata: ImportMetadata::default() }
 }
 

@@ -11,12 +11,12 @@ const GLOBAL_KEYS: [&[u8]; 5] = [b"uid", b"gid", b"uname", b"gname", b"mtime"];
 
 /// Records in the order of the archive. A later one overrides an earlier one with the same key.
 #[derive(Clone, Default)]
-pub struct Records {
+pub struct PaxRecords {
     all: Vec<(Vec<u8>, Vec<u8>)>,
     bytes: usize,
 }
 
-impl Records {
+impl PaxRecords {
     /// Adds the records of an extended header.
     pub fn parse(&mut self, mut data: &[u8]) -> io::Result<()> {
         // Some programs pad the records with NULs.
@@ -62,30 +62,30 @@ impl Records {
 
     /// The value of a key, as a decimal number.
     pub fn number(&self, key: &str) -> io::Result<Option<u64>> {
-        self.get(key).map(|value| decimal(value).ok_or_else(|| invalid(key))).transpose()
+        self.get(key).map(|value| parse_decimal(value).ok_or_else(|| invalid(key))).transpose()
     }
 
     /// The value of a key, as seconds with an optional fraction.
     pub fn time(&self, key: &str) -> io::Result<Option<FileTime>> {
-        self.get(key).map(|value| time(value).ok_or_else(|| invalid(key))).transpose()
+        self.get(key).map(|value| parse_time(value).ok_or_else(|| invalid(key))).transpose()
     }
 }
 
 /// Parses a decimal number.
-pub fn decimal(text: &[u8]) -> Option<u64> {
+pub fn parse_decimal(text: &[u8]) -> Option<u64> {
     str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Returns the key and value of the first record, and the bytes after it.
 fn split_record(data: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let space = data.iter().position(|byte| *byte == b' ')?;
-    let (record, rest) = data.split_at_checked(usize::try_from(decimal(&data[..space])?).ok()?)?;
+    let (record, rest) = data.split_at_checked(usize::try_from(parse_decimal(&data[..space])?).ok()?)?;
     let pair = record.get(space + 1..)?.strip_suffix(b"\n")?;
     let equals = pair.iter().position(|byte| *byte == b'=')?;
     Some((&pair[..equals], &pair[equals + 1..], rest))
 }
 
-fn time(text: &[u8]) -> Option<FileTime> {
+fn parse_time(text: &[u8]) -> Option<FileTime> {
     let text = str::from_utf8(text).ok()?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {

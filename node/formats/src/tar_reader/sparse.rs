@@ -8,9 +8,9 @@ use repo::ImportKind;
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::{
-    blocks::{BLOCK_BYTES, Blocks},
+    blocks::{BLOCK_BYTES, TarBlockReader},
     damaged,
-    pax::{Records, decimal},
+    pax::{PaxRecords, parse_decimal},
 };
 
 /// The most numbers in a map, two for each run of data. They take 64 MiB of memory.
@@ -19,7 +19,12 @@ const NUMBERS_MAX: usize = 8 << 20;
 const DIGITS_MAX: usize = 20;
 
 /// Decodes a regular file that takes `stored` bytes in the archive, and leaves the input at the start of its data.
-pub fn file(blocks: &mut Blocks, header: &Header, records: &Records, stored: u64) -> io::Result<ImportKind> {
+pub fn decode_file(
+    blocks: &mut TarBlockReader,
+    header: &Header,
+    records: &PaxRecords,
+    stored: u64,
+) -> io::Result<ImportKind> {
     if header.entry_type().is_gnu_sparse() {
         let (len, map) = gnu_map(blocks, header)?;
         blocks.start_content(stored);
@@ -44,7 +49,7 @@ pub fn file(blocks: &mut Blocks, header: &Header, records: &Records, stored: u64
 }
 
 /// Reads the file's length and map from a GNU header and the blocks that extend it.
-fn gnu_map(blocks: &mut Blocks, header: &Header) -> io::Result<(u64, Vec<u64>)> {
+fn gnu_map(blocks: &mut TarBlockReader, header: &Header) -> io::Result<(u64, Vec<u64>)> {
     let gnu = header.as_gnu().ok_or_else(unsupported)?;
     let mut map = Vec::new();
     let mut add = |runs: &[GnuSparseHeader]| -> io::Result<()> {
@@ -57,7 +62,7 @@ fn gnu_map(blocks: &mut Blocks, header: &Header) -> io::Result<(u64, Vec<u64>)> 
     let mut is_extended = gnu.is_extended();
     while is_extended {
         let mut extension = GnuExtSparseHeader::new();
-        blocks.exact(extension.as_mut_bytes())?;
+        blocks.read_exact(extension.as_mut_bytes())?;
         add(extension.sparse())?;
         is_extended = extension.is_extended();
     }
@@ -65,22 +70,22 @@ fn gnu_map(blocks: &mut Blocks, header: &Header) -> io::Result<(u64, Vec<u64>)> 
 }
 
 /// Format 0.0 has a record for each number, and format 0.1 has one record with all of them.
-fn map_in_records(records: &Records) -> io::Result<Vec<u64>> {
+fn map_in_records(records: &PaxRecords) -> io::Result<Vec<u64>> {
     let is_map = |key: &[u8]| matches!(key, b"GNU.sparse.map" | b"GNU.sparse.offset" | b"GNU.sparse.numbytes");
     let values = records.iter().filter(|(key, value)| is_map(key) && !value.is_empty());
     let numbers = values.flat_map(|(_, value)| value.split(|byte| *byte == b','));
-    numbers.map(|number| decimal(number).ok_or_else(malformed)).collect()
+    numbers.map(|number| parse_decimal(number).ok_or_else(malformed)).collect()
 }
 
 /// Format 1.0 starts the content with the number of runs and then the map, one number on each line, padded to whole
 /// blocks. Returns the map and the bytes that it took.
-fn map_in_content(blocks: &mut Blocks) -> io::Result<(Vec<u64>, u64)> {
+fn map_in_content(blocks: &mut TarBlockReader) -> io::Result<(Vec<u64>, u64)> {
     let mut numbers = Vec::new();
     let mut line = Vec::new();
     let mut bytes = 0;
     loop {
         let mut block = [0; BLOCK_BYTES];
-        if blocks.content(&mut block)? < BLOCK_BYTES {
+        if blocks.read_content(&mut block)? < BLOCK_BYTES {
             return Err(malformed());
         }
         bytes += BLOCK_BYTES as u64;
@@ -93,7 +98,7 @@ fn map_in_content(blocks: &mut Blocks) -> io::Result<(Vec<u64>, u64)> {
             if byte != b'\n' {
                 return Err(malformed());
             }
-            numbers.push(decimal(&line).ok_or_else(malformed)?);
+            numbers.push(parse_decimal(&line).ok_or_else(malformed)?);
             line.clear();
             let run_count = numbers[0];
             if run_count > (NUMBERS_MAX / 2) as u64 {

@@ -33,7 +33,7 @@ fn archive(pairs: &[(&str, &[u8])], data: &[u8]) -> Vec<u8> {
 
 /// Returns each entry with its stored content.
 fn read(bytes: &[u8]) -> Result<Vec<(ImportEntry, Vec<u8>)>, String> {
-    let mut archive = Archive::new(Cursor::new(bytes.to_vec()));
+    let mut archive = TarReader::new(Cursor::new(bytes.to_vec()));
     let mut entries = Vec::new();
     while let Some(entry) = archive.next_entry().map_err(|error| error.to_string())? {
         let mut content = vec![0; if matches!(entry.kind, ImportKind::File { .. }) { 4096 } else { 0 }];

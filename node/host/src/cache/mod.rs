@@ -86,7 +86,7 @@ impl Code for PageKey {
 pub struct PageCache {
     pages: HybridCache<PageKey, Bytes>,
     /// Without it, tree nodes are kept in memory as pages.
-    nodes: Option<Arc<LazyNodes>>,
+    nodes: Option<Arc<LazyNodeCache>>,
     /// The directory for temporary files, which need no lock.
     directory: Option<PathBuf>,
     // Two processes would write over each other's blocks.
@@ -95,16 +95,16 @@ pub struct PageCache {
 
 /// The cache of tree nodes. It is opened at its first use, because many commands read no tree.
 #[derive(Debug)]
-struct LazyNodes {
+struct LazyNodeCache {
     directory: PathBuf,
     bytes_max: u64,
     cache: OnceLock<Option<Mutex<NodeCache>>>,
     thread: ThreadPool,
 }
 
-impl LazyNodes {
+impl LazyNodeCache {
     fn new(directory: &Path, bytes_max: u64) -> io::Result<Arc<Self>> {
-        let thread = ThreadPool::of(1)?;
+        let thread = ThreadPool::with_threads_max(1)?;
         Ok(Arc::new(Self { directory: directory.into(), bytes_max, cache: OnceLock::new(), thread }))
     }
 
@@ -118,7 +118,7 @@ impl LazyNodes {
     }
 
     /// Whether a node is known to be absent without waiting for the disk.
-    fn lacks(&self, id: &[u8; 32]) -> bool {
+    fn is_known_absent(&self, id: &[u8; 32]) -> bool {
         let cache = self.cache.get().and_then(|cache| cache.as_ref()?.try_lock().ok());
         cache.is_some_and(|cache| !cache.contains(id))
     }
@@ -129,7 +129,7 @@ impl PageCache {
     #[env::boxed]
     pub async fn open(settings: &CacheSettings) -> io::Result<Self> {
         if let Some(directory) = &settings.directory {
-            match Self::on_disk(settings, directory).await {
+            match Self::open_on_disk(settings, directory).await {
                 Ok(cache) => return Ok(cache),
                 // Another command of this client holds the lock, which is normal.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => tracing::debug!(
@@ -143,31 +143,31 @@ impl PageCache {
                 ),
             }
         }
-        let pages = memory(settings).storage().build().await.map_err(io::Error::other)?;
+        let pages = memory_cache_builder(settings).storage().build().await.map_err(io::Error::other)?;
         Ok(Self { pages, nodes: None, directory: settings.directory.clone(), _lock: None })
     }
 
     /// Locks the directory and opens the cache in it. With `disk_bytes` of 0, only tree nodes are kept on disk.
-    async fn on_disk(settings: &CacheSettings, directory: &PathBuf) -> io::Result<Self> {
+    async fn open_on_disk(settings: &CacheSettings, directory: &PathBuf) -> io::Result<Self> {
         private_dir(directory)?;
         let lock = lock_file(&directory.join("lock"))?;
         if settings.disk_bytes == 0 {
             let bytes_max = NODES_DISK_BYTES.min(space(directory)?.free / FREE_SPACE_DIVISOR);
-            let pages = memory(settings).storage().build().await.map_err(io::Error::other)?;
-            let nodes = LazyNodes::new(directory, bytes_max)?;
+            let pages = memory_cache_builder(settings).storage().build().await.map_err(io::Error::other)?;
+            let nodes = LazyNodeCache::new(directory, bytes_max)?;
             return Ok(Self { pages, nodes: Some(nodes), directory: None, _lock: Some(lock) });
         }
         let device = FsDeviceBuilder::new(directory)
             .with_capacity(settings.disk_bytes.max(BLOCK_BYTES))
             .build()
             .map_err(io::Error::other)?;
-        let pages = memory(settings)
+        let pages = memory_cache_builder(settings)
             .storage()
             .with_engine_config(BlockEngineConfig::new(device).with_block_size(BLOCK_BYTES))
             .build()
             .await
             .map_err(io::Error::other)?;
-        let nodes = LazyNodes::new(directory, NODES_DISK_BYTES)?;
+        let nodes = LazyNodeCache::new(directory, NODES_DISK_BYTES)?;
         Ok(Self { pages, nodes: Some(nodes), directory: Some(directory.clone()), _lock: Some(lock) })
     }
 
@@ -193,7 +193,9 @@ impl PageCache {
     }
 }
 
-fn memory(settings: &CacheSettings) -> foyer::HybridCacheBuilderPhaseMemory<PageKey, Bytes, foyer::DefaultHasher> {
+fn memory_cache_builder(
+    settings: &CacheSettings,
+) -> foyer::HybridCacheBuilderPhaseMemory<PageKey, Bytes, foyer::DefaultHasher> {
     HybridCacheBuilder::new()
         .with_name("nuthatch-pages")
         // If pages were written on eviction, those that stay in use until the end would never reach the disk.
@@ -221,7 +223,7 @@ impl Cache for PageCache {
 
     async fn node(&self, id: &[u8; 32]) -> Option<Bytes> {
         let Some(nodes) = &self.nodes else { return self.get(id).await };
-        if nodes.lacks(id) {
+        if nodes.is_known_absent(id) {
             return None;
         }
         let shared_nodes = nodes.clone();

@@ -19,20 +19,20 @@ use crate::os;
 const HEADER_BYTES: u64 = 8;
 const ROW_BYTES: usize = 16;
 /// The nodes of one generation, whose locations take about 30 MB of memory.
-const NODES_MAX: u64 = 1 << 20;
+const GENERATION_NODES_MAX: u64 = 1 << 20;
 /// New nodes are written once they have this many bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The two generations. Calls block.
 #[derive(Debug)]
 pub struct NodeCache {
-    newer: Generation,
-    older: Generation,
+    newer: CacheGeneration,
+    older: CacheGeneration,
     generation_bytes: u64,
 }
 
 #[derive(Debug)]
-struct Generation {
+struct CacheGeneration {
     number: u64,
     nodes: AppendedFile,
     table: AppendedFile,
@@ -44,14 +44,14 @@ struct Generation {
 #[derive(Debug)]
 struct AppendedFile {
     file: SharedFile,
-    written: u64,
+    written_bytes: u64,
     buffer: Vec<u8>,
 }
 
 impl NodeCache {
     /// Opens a cache of at most `bytes_max` in a directory that the caller has locked.
     pub fn open(directory: &Path, bytes_max: u64) -> io::Result<Self> {
-        let mut generations = [Generation::open(directory, "a")?, Generation::open(directory, "b")?];
+        let mut generations = [CacheGeneration::open(directory, "a")?, CacheGeneration::open(directory, "b")?];
         generations.sort_by_key(|generation| generation.number);
         let [older, newer] = generations;
         Ok(Self { newer, older, generation_bytes: (bytes_max / 2).min(u32::MAX.into()) })
@@ -59,14 +59,14 @@ impl NodeCache {
 
     /// Whether `get` may find this node. It does not block.
     pub fn contains(&self, id: &[u8; 32]) -> bool {
-        [&self.newer, &self.older].iter().any(|generation| generation.locations.contains_key(&key(id)))
+        [&self.newer, &self.older].iter().any(|generation| generation.locations.contains_key(&location_key(id)))
     }
 
     pub fn get(&mut self, id: &[u8; 32]) -> Option<Vec<u8>> {
-        if let Some(node) = self.newer.get(key(id)) {
+        if let Some(node) = self.newer.get(location_key(id)) {
             return Some(node);
         }
-        let node = self.older.get(key(id))?;
+        let node = self.older.get(location_key(id))?;
         // Move the node to the newer generation. If that fails, it is still returned.
         let _ = self.insert(id, &node);
         Some(node)
@@ -74,22 +74,22 @@ impl NodeCache {
 
     /// Adds a node to the newer generation. If that is full, the older one is emptied first and takes its place.
     pub fn insert(&mut self, id: &[u8; 32], node: &[u8]) -> io::Result<()> {
-        if self.newer.get(key(id)).is_some_and(|cached| cached == node) {
+        if self.newer.get(location_key(id)).is_some_and(|cached| cached == node) {
             return Ok(());
         }
         let is_full = self.newer.nodes.len() + node.len() as u64 > self.generation_bytes
-            || self.newer.table.len() >= NODES_MAX * ROW_BYTES as u64;
+            || self.newer.table.len() >= GENERATION_NODES_MAX * ROW_BYTES as u64;
         if is_full {
             self.flush()?;
-            self.older.restart(self.newer.number.wrapping_add(1))?;
+            self.older.clear_and_renumber(self.newer.number.wrapping_add(1))?;
             std::mem::swap(&mut self.newer, &mut self.older);
         }
         // The buffer does not grow while the disk is full.
         if self.newer.nodes.buffer.len() >= BUFFER_BYTES {
             self.flush()?;
         }
-        self.newer.append(key(id), node);
-        self.older.locations.remove(&key(id));
+        self.newer.append(location_key(id), node);
+        self.older.locations.remove(&location_key(id));
         Ok(())
     }
 
@@ -99,25 +99,26 @@ impl NodeCache {
     }
 }
 
-fn key(id: &[u8; 32]) -> u64 {
+fn location_key(id: &[u8; 32]) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|index| id[index]))
 }
 
-impl Generation {
+impl CacheGeneration {
     fn open(directory: &Path, name: &str) -> io::Result<Self> {
         let nodes = AppendedFile::open(&directory.join(format!("nodes-{name}")))?;
         let table = AppendedFile::open(&directory.join(format!("nodes-{name}-table")))?;
         let mut generation = Self { number: 0, nodes, table, locations: BTreeMap::new() };
 
-        let mut bytes = vec![0; generation.table.len().min(HEADER_BYTES + NODES_MAX * ROW_BYTES as u64) as usize];
+        let mut bytes =
+            vec![0; generation.table.len().min(HEADER_BYTES + GENERATION_NODES_MAX * ROW_BYTES as u64) as usize];
         generation.table.file.read_at(0, &mut bytes)?;
         let Some((number, rows)) = bytes.split_first_chunk() else {
-            generation.restart(0)?;
+            generation.clear_and_renumber(0)?;
             return Ok(generation);
         };
         // The next row overwrites one that a crash has cut short.
         let (rows, _) = rows.as_chunks::<ROW_BYTES>();
-        generation.table.written = HEADER_BYTES + (rows.len() * ROW_BYTES) as u64;
+        generation.table.written_bytes = HEADER_BYTES + (rows.len() * ROW_BYTES) as u64;
         generation.number = u64::from_le_bytes(*number);
         let rows = rows.iter().map(|row| u128::from_le_bytes(*row));
         // From its lowest bits up, a row holds the key, the offset and the length.
@@ -125,7 +126,7 @@ impl Generation {
         Ok(generation)
     }
 
-    fn restart(&mut self, number: u64) -> io::Result<()> {
+    fn clear_and_renumber(&mut self, number: u64) -> io::Result<()> {
         self.locations.clear();
         self.table.clear()?;
         self.nodes.clear()?;
@@ -154,15 +155,15 @@ impl AppendedFile {
     fn open(path: &Path) -> io::Result<Self> {
         // A planted link must not make root truncate another file.
         let file: File = os::open_plain_file(path, true)?.ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Self { written: file.metadata()?.len(), file: SharedFile::new(file), buffer: Vec::new() })
+        Ok(Self { written_bytes: file.metadata()?.len(), file: SharedFile::new(file), buffer: Vec::new() })
     }
 
     fn len(&self) -> u64 {
-        self.written + self.buffer.len() as u64
+        self.written_bytes + self.buffer.len() as u64
     }
 
     fn read(&self, offset: u64, len: usize) -> Option<Vec<u8>> {
-        if let Some(start) = offset.checked_sub(self.written) {
+        if let Some(start) = offset.checked_sub(self.written_bytes) {
             return Some(self.buffer.get(start as usize..)?.get(..len)?.to_vec());
         }
         let mut bytes = vec![0; len];
@@ -170,14 +171,14 @@ impl AppendedFile {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.write_at(self.written, &self.buffer)?;
-        self.written = self.len();
+        self.file.write_at(self.written_bytes, &self.buffer)?;
+        self.written_bytes = self.len();
         self.buffer.clear();
         Ok(())
     }
 
     fn clear(&mut self) -> io::Result<()> {
-        self.written = 0;
+        self.written_bytes = 0;
         self.buffer.clear();
         self.file.truncate()
     }

@@ -25,18 +25,18 @@ impl SharedFile {
     }
 
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.at(offset)?.read_exact(buffer)
+        self.lock_and_seek(offset)?.read_exact(buffer)
     }
 
     pub fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.at(offset)?.write_all(bytes)
+        self.lock_and_seek(offset)?.write_all(bytes)
     }
 
     pub fn truncate(&self) -> io::Result<()> {
-        self.at(0)?.set_len(0)
+        self.lock_and_seek(0)?.set_len(0)
     }
 
-    fn at(&self, offset: u64) -> io::Result<MutexGuard<'_, File>> {
+    fn lock_and_seek(&self, offset: u64) -> io::Result<MutexGuard<'_, File>> {
         let mut file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         file.seek(SeekFrom::Start(offset))?;
         Ok(file)
@@ -79,8 +79,8 @@ impl TemporaryFile for UnnamedFile {
         #[cfg(target_os = "linux")]
         if rustix::fs::statfs(&self.directory)?.f_type == TMPFS_MAGIC {
             // The size of a tmpfs says nothing about the memory that this process may use.
-            let len = self.file.at(0)?.metadata()?.len();
-            return Ok(free.min((crate::host::memory::available() / 4).saturating_sub(len)));
+            let len = self.file.lock_and_seek(0)?.metadata()?.len();
+            return Ok(free.min((crate::host::memory::available_bytes() / 4).saturating_sub(len)));
         }
         Ok(free)
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Machine, inventory::Inventory, script::quote};
+use super::{MachineInspector, inventory::DiskInventory, script::script_word};
 
 /// The usual mount points of the EFI system partition.
 const EFI_PARTITIONS: [&str; 3] = ["/boot/efi", "/efi", "/boot"];
@@ -10,26 +10,26 @@ const EFI_PARTITIONS: [&str; 3] = ["/boot/efi", "/efi", "/boot"];
 const PI_PARTITIONS: [&str; 2] = ["/boot/firmware", "/boot"];
 
 /// Mounts the boot partitions that systemd has unmounted for idleness, so that they appear in the mount table.
-pub fn trigger_automounts(machine: &dyn Machine) {
+pub fn trigger_automounts(machine: &dyn MachineInspector) {
     for point in EFI_PARTITIONS {
         // A lookup below a mount point triggers its automount, but a `stat` of the point itself does not.
         machine.exists(&Path::new(point).join("EFI"));
     }
 }
 
-pub struct Boot {
+pub struct BootSetup {
     pub is_uefi: bool,
     pub loader: &'static str,
-    pub commands: Vec<String>,
+    pub install_commands: Vec<String>,
 }
 
-impl Boot {
+impl BootSetup {
     /// Recognises the boot loader by its files, and returns the commands that install it in the restored system.
     /// `disks` are the shell words for the new disks that hold `/boot`.
-    pub fn find(machine: &dyn Machine, inventory: &Inventory, disks: &[String]) -> Self {
+    pub fn detect(machine: &dyn MachineInspector, inventory: &DiskInventory, disks: &[String]) -> Self {
         let exists = |path: &str| machine.exists(Path::new(path));
         let is_uefi = exists("/sys/firmware/efi");
-        let mounts = inventory.mounts();
+        let mounts = inventory.volume_mounts();
         let is_fat = |point: &&str| {
             mounts.iter().any(|(mount, _)| mount.point == Path::new(point) && mount.file_system == "vfat")
         };
@@ -40,11 +40,12 @@ impl Boot {
         let is_bios = !is_uefi && cfg!(any(target_arch = "x86", target_arch = "x86_64"));
 
         let (loader, commands) = match efi_partition {
-            Some(efi_partition) if exists(&format!("{efi_partition}/EFI/systemd")) => {
-                ("systemd-boot", vec![format!("in_new_system bootctl --esp-path={} install", quote(efi_partition))])
-            }
+            Some(efi_partition) if exists(&format!("{efi_partition}/EFI/systemd")) => (
+                "systemd-boot",
+                vec![format!("in_new_system bootctl --esp-path={} install", script_word(efi_partition))],
+            ),
             Some(efi_partition) if exists("/boot/grub/grub.cfg") => {
-                ("GRUB", vec![format!("in_new_system grub-install --efi-directory={}", quote(efi_partition))])
+                ("GRUB", vec![format!("in_new_system grub-install --efi-directory={}", script_word(efi_partition))])
             }
             // Fedora and its relatives refuse `grub2-install` here. Their fallback loader adds the boot entry.
             // RHEL 8 has this directory too, but keeps `grub.cfg` on the EFI partition.
@@ -60,6 +61,6 @@ impl Boot {
             }
             _ => ("unknown", vec!["incomplete 'The boot loader is unknown. Install it yourself.'".into()]),
         };
-        Self { is_uefi, loader, commands }
+        Self { is_uefi, loader, install_commands: commands }
     }
 }

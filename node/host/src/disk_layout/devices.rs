@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use super::Machine;
+use super::MachineInspector;
 
 /// The `lsblk` of 2014 has all of these.
 const LSBLK_COLUMNS: &str = "NAME,KNAME,PKNAME,MAJ:MIN,TYPE,SIZE,LOG-SEC,FSTYPE,UUID,LABEL";
@@ -11,7 +11,7 @@ const PVS_COLUMNS: &str = "pv_uuid,vg_name,vg_extent_size";
 
 /// A block device.
 #[derive(Debug)]
-pub struct Device {
+pub struct ListedDevice {
     /// The usual path, such as `/dev/mapper/home`.
     pub path: String,
     /// The path under the kernel's name, such as `/dev/dm-1`.
@@ -19,7 +19,7 @@ pub struct Device {
     /// The kernel paths of the devices that it is built on.
     pub parents: Vec<String>,
     /// `MAJOR:MINOR`.
-    pub number: String,
+    pub major_minor: String,
     /// `disk`, `part`, `lvm`, `crypt` and so on.
     pub kind: String,
     pub bytes: u64,
@@ -31,7 +31,7 @@ pub struct Device {
 }
 
 #[derive(Debug)]
-pub struct LogicalVolume {
+pub struct ListedLogicalVolume {
     pub group: String,
     pub name: String,
     pub bytes: u64,
@@ -47,17 +47,17 @@ pub struct LogicalVolume {
 pub struct VolumeGroup {
     pub extent_bytes: u64,
     /// The UUIDs of its physical volumes.
-    pub members: Vec<String>,
+    pub member_uuids: Vec<String>,
 }
 
 /// Lists the devices, each after its first parent.
-pub fn list(machine: &dyn Machine) -> io::Result<Vec<Device>> {
+pub fn list_block_devices(machine: &dyn MachineInspector) -> io::Result<Vec<ListedDevice>> {
     let output =
-        machine.output("lsblk", &["--raw", "--noheadings", "--bytes", "--paths", "--output", LSBLK_COLUMNS])?;
-    let mut devices: Vec<Device> = Vec::new();
+        machine.run_program("lsblk", &["--raw", "--noheadings", "--bytes", "--paths", "--output", LSBLK_COLUMNS])?;
+    let mut devices: Vec<ListedDevice> = Vec::new();
     for line in output.lines() {
         let [path, kernel_path, parent, number, kind, bytes, sector_bytes, format, uuid, label] =
-            fields("lsblk", line, ' ')?.map(unescape);
+            split_fields("lsblk", line, ' ')?.map(unescape);
         let parents = if parent.is_empty() { Vec::new() } else { vec![parent] };
         // A device has one line for each way that leads to it.
         if let Some(listed) = devices.iter_mut().find(|listed| listed.kernel_path == kernel_path) {
@@ -66,51 +66,63 @@ pub fn list(machine: &dyn Machine) -> io::Result<Vec<Device>> {
             listed.parents.extend(new_parents);
             continue;
         }
-        let bytes = size("lsblk", &bytes)?;
-        let sector_bytes = size("lsblk", &sector_bytes)?;
-        devices.push(Device { path, kernel_path, parents, number, kind, bytes, sector_bytes, format, uuid, label });
+        let bytes = parse_size("lsblk", &bytes)?;
+        let sector_bytes = parse_size("lsblk", &sector_bytes)?;
+        devices.push(ListedDevice {
+            path,
+            kernel_path,
+            parents,
+            major_minor: number,
+            kind,
+            bytes,
+            sector_bytes,
+            format,
+            uuid,
+            label,
+        });
     }
     Ok(devices)
 }
 
-pub fn logical_volumes(machine: &dyn Machine) -> io::Result<Vec<LogicalVolume>> {
+pub fn logical_volumes(machine: &dyn MachineInspector) -> io::Result<Vec<ListedLogicalVolume>> {
     let mut volumes = Vec::new();
     for line in lvm_report(machine, "lvs", LVS_COLUMNS)?.lines() {
-        let [group, name, bytes, layout, pool, origin, path] = fields("lvs", line.trim(), '|')?.map(String::from);
-        let bytes = size("lvs", &bytes)?;
-        volumes.push(LogicalVolume { group, name, bytes, layout, pool, is_snapshot: !origin.is_empty(), path });
+        let [group, name, bytes, layout, pool, origin, path] = split_fields("lvs", line.trim(), '|')?.map(String::from);
+        let bytes = parse_size("lvs", &bytes)?;
+        volumes.push(ListedLogicalVolume { group, name, bytes, layout, pool, is_snapshot: !origin.is_empty(), path });
     }
     Ok(volumes)
 }
 
 /// The volume groups by name.
-pub fn volume_groups(machine: &dyn Machine) -> io::Result<BTreeMap<String, VolumeGroup>> {
+pub fn volume_groups(machine: &dyn MachineInspector) -> io::Result<BTreeMap<String, VolumeGroup>> {
     let mut groups = BTreeMap::<String, VolumeGroup>::new();
     for line in lvm_report(machine, "pvs", PVS_COLUMNS)?.lines() {
-        let [uuid, name, extent_bytes] = fields("pvs", line.trim(), '|')?;
+        let [uuid, name, extent_bytes] = split_fields("pvs", line.trim(), '|')?;
         if !name.is_empty() {
             let group = groups.entry(name.into()).or_default();
-            group.extent_bytes = size("pvs", extent_bytes)?;
-            group.members.push(uuid.into());
+            group.extent_bytes = parse_size("pvs", extent_bytes)?;
+            group.member_uuids.push(uuid.into());
         }
     }
     Ok(groups)
 }
 
-fn lvm_report(machine: &dyn Machine, program: &str, columns: &str) -> io::Result<String> {
-    machine.output(program, &["--noheadings", "--units", "b", "--nosuffix", "--separator", "|", "--options", columns])
+fn lvm_report(machine: &dyn MachineInspector, program: &str, columns: &str) -> io::Result<String> {
+    machine
+        .run_program(program, &["--noheadings", "--units", "b", "--nosuffix", "--separator", "|", "--options", columns])
 }
 
-fn fields<'a, const N: usize>(program: &str, line: &'a str, separator: char) -> io::Result<[&'a str; N]> {
-    line.split(separator).collect::<Vec<_>>().try_into().map_err(|_| unexpected(program, line))
+fn split_fields<'a, const N: usize>(program: &str, line: &'a str, separator: char) -> io::Result<[&'a str; N]> {
+    line.split(separator).collect::<Vec<_>>().try_into().map_err(|_| unknown_format_error(program, line))
 }
 
 /// Parses a size in bytes. An empty field counts as 0, because a drive without a medium has no size.
-fn size(program: &str, text: &str) -> io::Result<u64> {
-    if text.is_empty() { Ok(0) } else { text.parse().map_err(|_| unexpected(program, text)) }
+fn parse_size(program: &str, text: &str) -> io::Result<u64> {
+    if text.is_empty() { Ok(0) } else { text.parse().map_err(|_| unknown_format_error(program, text)) }
 }
 
-fn unexpected(program: &str, text: &str) -> io::Error {
+fn unknown_format_error(program: &str, text: &str) -> io::Error {
     io::Error::other(format!("{program} has printed {text:?}, which is in an unknown format"))
 }
 

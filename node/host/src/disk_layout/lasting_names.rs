@@ -5,15 +5,15 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use super::{Machine, inventory::Inventory, script::quote};
+use super::{MachineInspector, inventory::DiskInventory, script::script_word};
 
 /// Each table, with the position of the field that names a device.
-const TABLES: [(&str, usize); 2] = [("/etc/fstab", 0), ("/etc/crypttab", 1)];
+const DEVICE_TABLES: [(&str, usize); 2] = [("/etc/fstab", 0), ("/etc/crypttab", 1)];
 
 /// The body of a shell function that prints the lasting name for the name in `$1`.
-pub fn commands(machine: &dyn Machine, inventory: &Inventory) -> Vec<String> {
+pub fn commands(machine: &dyn MachineInspector, inventory: &DiskInventory) -> Vec<String> {
     let mut names = BTreeSet::new();
-    for (table, field) in TABLES {
+    for (table, field) in DEVICE_TABLES {
         // The script reports a device that it cannot find, so a table that cannot be read does no harm.
         let text = machine.read(Path::new(table)).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -24,19 +24,19 @@ pub fn commands(machine: &dyn Machine, inventory: &Inventory) -> Vec<String> {
 
     let command = |name: &String| {
         let lasting = lasting_name(machine, inventory, name).filter(|lasting| lasting != name)?;
-        Some(format!("[ \"$1\" != {} ] || echo {}", quote(name), quote(&lasting)))
+        Some(format!("[ \"$1\" != {} ] || echo {}", script_word(name), script_word(&lasting)))
     };
     names.iter().filter_map(command).collect()
 }
 
 /// A name for the device `name` that is still valid after a restore: the path of a mapped volume, or else its `UUID=`
 /// or `PARTUUID=`. Returns `None` if the device is unknown or has none of these.
-fn lasting_name(machine: &dyn Machine, inventory: &Inventory, name: &str) -> Option<String> {
+fn lasting_name(machine: &dyn MachineInspector, inventory: &DiskInventory, name: &str) -> Option<String> {
     let arguments = ["--nodeps", "--raw", "--noheadings", "--output", "MAJ:MIN,PARTUUID", name];
-    let answer = machine.output("lsblk", &arguments).ok()?;
+    let answer = machine.run_program("lsblk", &arguments).ok()?;
     let mut fields = answer.split_whitespace();
     let number = fields.next()?;
-    let device = inventory.devices.iter().find(|device| device.number == number)?;
+    let device = inventory.devices.iter().find(|device| device.major_minor == number)?;
     match device.kind.as_str() {
         "lvm" | "crypt" => Some(device.path.clone()),
         _ if !device.uuid.is_empty() => Some(format!("UUID={}", device.uuid)),

@@ -24,24 +24,24 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use self::inventory::Inventory;
+use self::inventory::DiskInventory;
 use crate::{fs_snapshot::linux::programs, mount_table, os};
 
 /// Every backup of the root directory includes `/etc`, even one that stays on one file system.
-const SCRIPT: &str = "/etc/nuthatch/restore-system.sh";
+const SCRIPT_PATH: &str = "/etc/nuthatch/restore-system.sh";
 
 /// The sources of facts about a machine.
-trait Machine {
+trait MachineInspector {
     /// Runs a program, and returns its output.
-    fn output(&self, program: &str, args: &[&str]) -> io::Result<String>;
+    fn run_program(&self, program: &str, args: &[&str]) -> io::Result<String>;
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     fn exists(&self, path: &Path) -> bool;
 }
 
 struct ThisMachine;
 
-impl Machine for ThisMachine {
-    fn output(&self, program: &str, args: &[&str]) -> io::Result<String> {
+impl MachineInspector for ThisMachine {
+    fn run_program(&self, program: &str, args: &[&str]) -> io::Result<String> {
         let output = programs::run(programs::command(program).args(args))?;
         Ok(String::from_utf8_lossy(&output).into_owned())
     }
@@ -61,25 +61,25 @@ pub fn record(sources: &[PathBuf]) -> Result<(), String> {
     if !os::is_elevated() {
         return Ok(());
     }
-    let recorded = describe(&ThisMachine, sources).and_then(|script| match script {
-        Some(script) => save(Path::new(SCRIPT), &script),
+    let recorded = generate_script(&ThisMachine, sources).and_then(|script| match script {
+        Some(script) => save_if_changed(Path::new(SCRIPT_PATH), &script),
         None => Ok(()),
     });
     recorded.map_err(|error| {
         format!(
-            "The disk layout cannot be recorded in {SCRIPT}: {error}. The files are backed up, but a restore onto a \
+            "The disk layout cannot be recorded in {SCRIPT_PATH}: {error}. The files are backed up, but a restore onto a \
              blank disk may need partitioning by hand."
         )
     })
 }
 
 /// Returns the script, or `None` in a container.
-fn describe(machine: &dyn Machine, sources: &[PathBuf]) -> io::Result<Option<String>> {
+fn generate_script(machine: &dyn MachineInspector, sources: &[PathBuf]) -> io::Result<Option<String>> {
     boot::trigger_automounts(machine);
     let mounts = mount_table::parse(&machine.read(Path::new(mount_table::MOUNTINFO))?);
     let mounts = mounts.ok_or_else(|| io::Error::other("the mount table has a line in an unknown format"))?;
     // A container shows the device of its host's file system, but has no node for it.
-    let has_disk = |root: &mount_table::Mount| match root.file_system.as_str() {
+    let has_disk = |root: &mount_table::MountEntry| match root.file_system.as_str() {
         "zfs" => machine.exists(Path::new("/dev/zfs")),
         _ if root.source == "/dev/root" => root.root.as_os_str().is_empty(),
         _ => root.source.starts_with("/dev/") && machine.exists(Path::new(&root.source)),
@@ -87,12 +87,12 @@ fn describe(machine: &dyn Machine, sources: &[PathBuf]) -> io::Result<Option<Str
     if !mounts.get(Path::new("/")).is_some_and(has_disk) {
         return Ok(None);
     }
-    let inventory = Inventory::take(machine, mounts)?;
-    script::write(machine, &inventory, sources).map(Some)
+    let inventory = DiskInventory::collect(machine, mounts)?;
+    script::render(machine, &inventory, sources).map(Some)
 }
 
 /// Replaces the file only if it differs, so that a full or read-only disk is no obstacle while the layout stays.
-fn save(path: &Path, script: &str) -> io::Result<()> {
+fn save_if_changed(path: &Path, script: &str) -> io::Result<()> {
     if ThisMachine.read(path).is_ok_and(|saved| saved == script.as_bytes()) {
         return Ok(());
     }

@@ -7,65 +7,68 @@ use std::{
 };
 
 use super::{
-    Machine,
-    devices::{Device, LogicalVolume},
-    inventory::{Inventory, subvolume, subvolume_id},
-    mount_table::Mount,
-    script::quote,
+    MachineInspector,
+    devices::{ListedDevice, ListedLogicalVolume},
+    inventory::{DiskInventory, subvolume_id, subvolume_path},
+    mount_table::MountEntry,
+    script::script_word,
 };
-use crate::text::safe;
+use crate::text::escape_controls;
 
 /// The size from which FAT32 is possible with every sector size. `mkfs.vfat` would wait until 512 MiB.
 const FAT32_BYTES_MIN: u64 = 260 << 20;
 /// The space that GPT needs behind the last partition, without its header.
 const GPT_ENTRIES_BYTES: u64 = 16 << 10;
 
-pub struct Steps<'a> {
-    machine: &'a dyn Machine,
-    inventory: &'a Inventory,
+pub struct LayoutSteps<'a> {
+    machine: &'a dyn MachineInspector,
+    inventory: &'a DiskInventory,
     /// The commands that check the new disks, before anything is written.
-    pub checks: Vec<String>,
+    pub disk_checks: Vec<String>,
     pub commands: Vec<String>,
     /// The programs that the commands need.
-    pub programs: BTreeSet<String>,
+    pub needed_programs: BTreeSet<String>,
     /// The new device of each file system that is created, as a shell word, by the path of the old one.
     pub file_systems: BTreeMap<&'a str, String>,
     /// The LUKS volumes that are created, each with its name and its new device.
-    pub encrypted: Vec<(String, String)>,
+    pub luks_volumes: Vec<(String, String)>,
     /// The new device of each physical volume, by its UUID.
     physical_volumes: BTreeMap<&'a str, String>,
 }
 
-impl<'a> Steps<'a> {
-    pub fn new(machine: &'a dyn Machine, inventory: &'a Inventory) -> Self {
+impl<'a> LayoutSteps<'a> {
+    pub fn new(machine: &'a dyn MachineInspector, inventory: &'a DiskInventory) -> Self {
         Self {
             machine,
             inventory,
-            checks: Vec::new(),
+            disk_checks: Vec::new(),
             commands: Vec::new(),
-            programs: BTreeSet::new(),
+            needed_programs: BTreeSet::new(),
             file_systems: BTreeMap::new(),
-            encrypted: Vec::new(),
+            luks_volumes: Vec::new(),
             physical_volumes: BTreeMap::new(),
         }
     }
 
     /// Adds the steps for a disk and all that is on it. `new_device` is the shell word for its replacement.
-    pub fn add_disk(&mut self, disk: &'a Device, new_device: &str) -> io::Result<()> {
+    pub fn add_disk(&mut self, disk: &'a ListedDevice, new_device: &str) -> io::Result<()> {
         let partitions = self.inventory.children(disk, "part");
         if partitions.is_empty() {
-            self.checks.push(format!("check_disk {new_device} {} {}", disk.bytes, disk.sector_bytes));
+            self.disk_checks.push(format!("check_disk {new_device} {} {}", disk.bytes, disk.sector_bytes));
             return self.add_content(disk, new_device);
         }
 
-        let dump = self.machine.output("sfdisk", &["--dump", &disk.path])?;
-        let needed_bytes = table_bytes(&dump, disk.sector_bytes);
-        self.checks.push(format!("check_disk {new_device} {needed_bytes} {}", disk.sector_bytes));
+        let dump = self.machine.run_program("sfdisk", &["--dump", &disk.path])?;
+        let needed_bytes = disk_bytes_needed(&dump, disk.sector_bytes);
+        self.disk_checks.push(format!("check_disk {new_device} {needed_bytes} {}", disk.sector_bytes));
         // Without `last-lba`, the table also fits a disk of another size. No line with a colon ends the document.
         let is_kept =
             |line: &&str| line.contains(':') && !line.starts_with("last-lba:") && !line.starts_with("device:");
-        let table: Vec<_> = dump.lines().filter(is_kept).map(safe).collect();
-        self.run("sfdisk", format!("--quiet --wipe-partitions always {new_device} <<'END'\n{}\nEND", table.join("\n")));
+        let table: Vec<_> = dump.lines().filter(is_kept).map(escape_controls).collect();
+        self.add_command(
+            "sfdisk",
+            format!("--quiet --wipe-partitions always {new_device} <<'END'\n{}\nEND", table.join("\n")),
+        );
         self.commands.push(format!("await_partitions {new_device}"));
 
         for partition in partitions {
@@ -75,18 +78,18 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    fn run(&mut self, program: &str, arguments: String) {
-        self.programs.insert(program.into());
+    fn add_command(&mut self, program: &str, arguments: String) {
+        self.needed_programs.insert(program.into());
         self.commands.push(format!("{program} {arguments}"));
     }
 
-    fn note(&mut self, text: &str) {
-        self.commands.push(format!("# {}", safe(text)));
+    fn add_comment(&mut self, text: &str) {
+        self.commands.push(format!("# {}", escape_controls(text)));
     }
 
     /// Adds the steps that recreate the content of `old_device` (a LUKS volume, a physical volume or a file system) on
     /// `new_device`, which is a shell word. For a format that is not supported, the script gets only a comment.
-    fn add_content(&mut self, old_device: &'a Device, new_device: &str) -> io::Result<()> {
+    fn add_content(&mut self, old_device: &'a ListedDevice, new_device: &str) -> io::Result<()> {
         let spans_several_devices =
             || self.inventory.devices.iter().filter(|other| other.uuid == old_device.uuid).count() > 1;
         match old_device.format.as_str() {
@@ -94,19 +97,19 @@ impl<'a> Steps<'a> {
             "crypto_LUKS" => self.add_luks(old_device, new_device)?,
             "LVM2_member" => self.add_physical_volume(old_device, new_device)?,
             "btrfs" if spans_several_devices() => {
-                self.note(&format!("{} is left empty: its Btrfs has several devices.", old_device.path))
+                self.add_comment(&format!("{} is left empty: its Btrfs has several devices.", old_device.path))
             }
             "btrfs" | "ext2" | "ext3" | "ext4" | "swap" | "vfat" | "xfs" if !old_device.uuid.is_empty() => {
                 self.add_file_system(old_device, new_device);
                 self.add_subvolumes(old_device, new_device)?;
             }
-            format => self.note(&format!("{} is left empty: it held {format}.", old_device.path)),
+            format => self.add_comment(&format!("{} is left empty: it held {format}.", old_device.path)),
         }
         Ok(())
     }
 
-    fn add_file_system(&mut self, old_device: &'a Device, new_device: &str) {
-        let uuid = quote(&old_device.uuid);
+    fn add_file_system(&mut self, old_device: &'a ListedDevice, new_device: &str) {
+        let uuid = script_word(&old_device.uuid);
         let options = match old_device.format.as_str() {
             "vfat" if old_device.bytes >= FAT32_BYTES_MIN => format!("-F 32 -i {}", uuid.replace('-', "")),
             "vfat" => format!("-i {}", uuid.replace('-', "")),
@@ -117,37 +120,38 @@ impl<'a> Steps<'a> {
         };
         let label = match old_device.format.as_str() {
             _ if old_device.label.is_empty() => String::new(),
-            "vfat" => format!(" -n {}", quote(&old_device.label)),
-            _ => format!(" -L {}", quote(&old_device.label)),
+            "vfat" => format!(" -n {}", script_word(&old_device.label)),
+            _ => format!(" -L {}", script_word(&old_device.label)),
         };
         let program = if old_device.format == "swap" { "mkswap".into() } else { format!("mkfs.{}", old_device.format) };
-        self.run(&program, format!("{options}{label} {new_device}"));
+        self.add_command(&program, format!("{options}{label} {new_device}"));
         self.file_systems.insert(&old_device.path, new_device.into());
     }
 
     /// Creates the mounted subvolumes of a Btrfs. SUSE's boot loader and `/etc/fstab` rely on the default one.
-    fn add_subvolumes(&mut self, old_device: &Device, new_device: &str) -> io::Result<()> {
-        let mounts = self.inventory.mounts();
+    fn add_subvolumes(&mut self, old_device: &ListedDevice, new_device: &str) -> io::Result<()> {
+        let mounts = self.inventory.volume_mounts();
         let device_mounts = mounts.iter().filter(|(_, device)| device.path == old_device.path);
-        let mut subvolumes: BTreeMap<&str, &Mount> =
-            device_mounts.filter_map(|(mount, _)| Some((subvolume(mount)?, *mount))).collect();
+        let mut subvolumes: BTreeMap<&str, &MountEntry> =
+            device_mounts.filter_map(|(mount, _)| Some((subvolume_path(mount)?, *mount))).collect();
         subvolumes.remove("/");
         let Some(mount) = subvolumes.values().next() else { return Ok(()) };
         let default_id = self.default_subvolume_id(mount)?;
 
-        self.programs.insert("btrfs".into());
-        self.commands.extend(subvolumes.keys().map(|path| format!("create_subvolume {new_device} {}", quote(path))));
-        let is_default = |mount: &Mount| default_id.is_some() && subvolume_id(mount) == default_id.as_deref();
+        self.needed_programs.insert("btrfs".into());
+        self.commands
+            .extend(subvolumes.keys().map(|path| format!("create_subvolume {new_device} {}", script_word(path))));
+        let is_default = |mount: &MountEntry| default_id.is_some() && subvolume_id(mount) == default_id.as_deref();
         if let Some((path, _)) = subvolumes.iter().find(|(_, mount)| is_default(mount)) {
-            self.commands.push(format!("set_default_subvolume {new_device} {}", quote(path)));
+            self.commands.push(format!("set_default_subvolume {new_device} {}", script_word(path)));
         }
         Ok(())
     }
 
     /// The id of the default subvolume, from an answer that starts with `ID 268`. Returns `None` on a machine without
     /// the program `btrfs`.
-    fn default_subvolume_id(&self, mount: &Mount) -> io::Result<Option<String>> {
-        match self.machine.output("btrfs", &["subvolume", "get-default", &mount.point.to_string_lossy()]) {
+    fn default_subvolume_id(&self, mount: &MountEntry) -> io::Result<Option<String>> {
+        match self.machine.run_program("btrfs", &["subvolume", "get-default", &mount.point.to_string_lossy()]) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             answer => Ok(answer?.split_whitespace().nth(1).map(String::from)),
         }
@@ -155,57 +159,61 @@ impl<'a> Steps<'a> {
 
     /// Recreates a LUKS volume and its content. The volume gets a new key, because a saved header would let a reader of
     /// the backup attack the passphrase.
-    fn add_luks(&mut self, old_device: &'a Device, new_device: &str) -> io::Result<()> {
+    fn add_luks(&mut self, old_device: &'a ListedDevice, new_device: &str) -> io::Result<()> {
         let Some(mapped_device) = self.inventory.children(old_device, "crypt").pop() else {
-            self.note(&format!("{} is left empty: it held a LUKS volume that was not open.", old_device.path));
+            self.add_comment(&format!("{} is left empty: it held a LUKS volume that was not open.", old_device.path));
             return Ok(());
         };
         let mapping_uuid =
-            self.machine.read(&Path::new("/sys/dev/block").join(&mapped_device.number).join("dm/uuid"))?;
+            self.machine.read(&Path::new("/sys/dev/block").join(&mapped_device.major_minor).join("dm/uuid"))?;
         let version = if mapping_uuid.starts_with(b"CRYPT-LUKS1") { "luks1" } else { "luks2" };
         // With the same offset, the volume has its old size.
         let offset = old_device.bytes.saturating_sub(mapped_device.bytes) / 512;
         let is_opened_by_grub = self.inventory.boot_device().is_some_and(|boot| self.is_built_on(boot, mapped_device));
         let pbkdf_option = if is_opened_by_grub { " --pbkdf pbkdf2" } else { "" };
-        let name = quote(mapped_device.path.rsplit('/').next().unwrap_or_default());
+        let name = script_word(mapped_device.path.rsplit('/').next().unwrap_or_default());
 
         self.commands.push(format!("echo 'Choose a passphrase for the encrypted volume' {name}"));
-        let uuid = quote(&old_device.uuid);
-        self.run(
+        let uuid = script_word(&old_device.uuid);
+        self.add_command(
             "cryptsetup",
             format!("luksFormat --type {version} --offset {offset} --uuid {uuid}{pbkdf_option} {new_device}"),
         );
-        self.run("cryptsetup", format!("open {new_device} {name}"));
-        self.encrypted.push((name, new_device.into()));
-        self.add_content(mapped_device, &quote(&mapped_device.path))
+        self.add_command("cryptsetup", format!("open {new_device} {name}"));
+        self.luks_volumes.push((name, new_device.into()));
+        self.add_content(mapped_device, &script_word(&mapped_device.path))
     }
 
     /// Whether `upper` is `lower` or is stacked on it. The kernel allows no cycle among block devices, so the recursion
     /// ends.
-    fn is_built_on(&self, upper: &Device, lower: &Device) -> bool {
+    fn is_built_on(&self, upper: &ListedDevice, lower: &ListedDevice) -> bool {
         let mut parents = self.inventory.devices.iter().filter(|device| upper.parents.contains(&device.kernel_path));
         upper.path == lower.path || parents.any(|parent| self.is_built_on(parent, lower))
     }
 
     /// Recreates a physical volume. Once all members of its volume group exist, it also recreates the group and its
     /// logical volumes.
-    fn add_physical_volume(&mut self, old_device: &'a Device, new_device: &str) -> io::Result<()> {
+    fn add_physical_volume(&mut self, old_device: &'a ListedDevice, new_device: &str) -> io::Result<()> {
         let inventory = self.inventory;
-        self.run("pvcreate", format!("--yes --norestorefile --uuid {} {new_device}", quote(&old_device.uuid)));
+        self.add_command(
+            "pvcreate",
+            format!("--yes --norestorefile --uuid {} {new_device}", script_word(&old_device.uuid)),
+        );
         self.physical_volumes.insert(&old_device.uuid, new_device.into());
-        let Some((name, group)) = inventory.group_of(old_device) else { return Ok(()) };
+        let Some((name, group)) = inventory.volume_group_of(old_device) else { return Ok(()) };
         // The group is created together with its last member.
-        let members = group.members.iter().map(|uuid| self.physical_volumes.get(uuid.as_str()).cloned());
+        let members = group.member_uuids.iter().map(|uuid| self.physical_volumes.get(uuid.as_str()).cloned());
         let Some(members) = members.collect::<Option<Vec<String>>>() else { return Ok(()) };
-        self.run(
+        self.add_command(
             "vgcreate",
-            format!("--physicalextentsize {}b {} {}", group.extent_bytes, quote(name), members.join(" ")),
+            format!("--physicalextentsize {}b {} {}", group.extent_bytes, script_word(name), members.join(" ")),
         );
 
-        let mounts = inventory.mounts();
-        let is_mounted = |volume: &LogicalVolume| mounts.iter().any(|(_, device)| device.path == volume.path);
-        let is_wanted = |volume: &&LogicalVolume| volume.group == *name && (!volume.is_snapshot || is_mounted(volume));
-        let mut volumes: Vec<_> = inventory.volumes.iter().filter(is_wanted).collect();
+        let mounts = inventory.volume_mounts();
+        let is_mounted = |volume: &ListedLogicalVolume| mounts.iter().any(|(_, device)| device.path == volume.path);
+        let is_wanted =
+            |volume: &&ListedLogicalVolume| volume.group == *name && (!volume.is_snapshot || is_mounted(volume));
+        let mut volumes: Vec<_> = inventory.logical_volumes.iter().filter(is_wanted).collect();
         // A thin volume needs its pool.
         volumes.sort_by_key(|volume| !volume.pool.is_empty());
         for volume in volumes {
@@ -214,31 +222,34 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    fn add_logical_volume(&mut self, volume: &LogicalVolume) -> io::Result<()> {
+    fn add_logical_volume(&mut self, volume: &ListedLogicalVolume) -> io::Result<()> {
         let path = format!("/dev/{}/{}", volume.group, volume.name);
         let has_layout = |word: &str| volume.layout.split(',').any(|part| part == word);
         let bytes = volume.bytes;
         let size_options = if has_layout("thin") && has_layout("pool") {
             format!("--type thin-pool --size {bytes}b")
         } else if has_layout("thin") {
-            format!("--thinpool {} --virtualsize {bytes}b", quote(&volume.pool))
+            format!("--thinpool {} --virtualsize {bytes}b", script_word(&volume.pool))
         } else {
             if volume.layout != "linear" {
-                self.note(&format!("{path} becomes a linear volume. Its layout was {}.", volume.layout));
+                self.add_comment(&format!("{path} becomes a linear volume. Its layout was {}.", volume.layout));
             }
             format!("--size {bytes}b")
         };
-        self.run("lvcreate", format!("--yes {size_options} --name {} {}", quote(&volume.name), quote(&volume.group)));
+        self.add_command(
+            "lvcreate",
+            format!("--yes {size_options} --name {} {}", script_word(&volume.name), script_word(&volume.group)),
+        );
         let inventory = self.inventory;
         match inventory.devices.iter().find(|device| device.path == volume.path) {
-            Some(device) if !has_layout("pool") => self.add_content(device, &quote(&path)),
+            Some(device) if !has_layout("pool") => self.add_content(device, &script_word(&path)),
             _ => Ok(()),
         }
     }
 }
 
 /// The size of the smallest disk that holds a partition table.
-fn table_bytes(dump: &str, sector_bytes: u64) -> u64 {
+fn disk_bytes_needed(dump: &str, sector_bytes: u64) -> u64 {
     let field = |line: &str, name: &str| line.split_once(name)?.1.split(',').next()?.trim().parse::<u64>().ok();
     let ends = dump.lines().filter_map(|line| Some(field(line, "start=")? + field(line, "size=")?));
     let trailer = if dump.starts_with("label: gpt") { GPT_ENTRIES_BYTES + sector_bytes } else { 0 };

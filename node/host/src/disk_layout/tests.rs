@@ -22,8 +22,8 @@ struct Described {
     links: &'static [(&'static str, &'static str)],
 }
 
-impl Machine for Described {
-    fn output(&self, program: &str, args: &[&str]) -> io::Result<String> {
+impl MachineInspector for Described {
+    fn run_program(&self, program: &str, args: &[&str]) -> io::Result<String> {
         let cell = |(column, cell): (usize, &str)| match cell {
             "-" => String::new(),
             _ if column < 3 => format!("/dev/{cell}"),
@@ -72,7 +72,7 @@ impl Machine for Described {
 impl Described {
     fn script(&self, sources: &[&str]) -> String {
         let sources: Vec<PathBuf> = sources.iter().map(PathBuf::from).collect();
-        let script = describe(self, &sources).unwrap().unwrap();
+        let script = generate_script(self, &sources).unwrap().unwrap();
         assert!(Command::new("sh").args(["-n", "-c", &script]).status().unwrap().success(), "{script}");
         script
     }
@@ -123,9 +123,9 @@ struct Automounting {
     is_mounted: Cell<bool>,
 }
 
-impl Machine for Automounting {
-    fn output(&self, program: &str, args: &[&str]) -> io::Result<String> {
-        self.mounted.output(program, args)
+impl MachineInspector for Automounting {
+    fn run_program(&self, program: &str, args: &[&str]) -> io::Result<String> {
+        self.mounted.run_program(program, args)
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
@@ -153,7 +153,7 @@ fn an_idle_automounted_efi_partition_is_recorded() {
         ..Described::default()
     };
     let machine = Automounting { mounted, is_mounted: Cell::new(false) };
-    let script = describe(&machine, &[PathBuf::from("/")]).unwrap().unwrap();
+    let script = generate_script(&machine, &[PathBuf::from("/")]).unwrap().unwrap();
     assert!(body(&script, "mount_layout").iter().any(|line| line.starts_with("mount_at /efi -t vfat")), "{script}");
     assert!(body(&script, "make_bootable").contains(&"in_new_system bootctl --esp-path=/efi install"), "{script}");
 }
@@ -371,9 +371,9 @@ fn layouts_that_cannot_be_created_stop_the_script_before_it_writes() {
 #[test]
 fn container_has_no_layout_and_a_missing_program_is_an_error() {
     for mounts in ["0:40 / / overlay overlay rw", "8:2 /machines/a / ext4 /dev/hosts rw"] {
-        assert_eq!(describe(&Described { mounts, ..plain() }, &[]).unwrap(), None);
+        assert_eq!(generate_script(&Described { mounts, ..plain() }, &[]).unwrap(), None);
     }
-    let error = describe(&Described { lacks_sfdisk: true, ..plain() }, &[]).unwrap_err();
+    let error = generate_script(&Described { lacks_sfdisk: true, ..plain() }, &[]).unwrap_err();
     assert!(error.to_string().contains("sfdisk is not installed"));
 }
 
@@ -381,7 +381,7 @@ fn container_has_no_layout_and_a_missing_program_is_an_error() {
 fn script_is_private_and_replaced_only_if_it_changes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("nuthatch/script");
-    let saved = |text| save(&path, text).and_then(|()| path.metadata()).unwrap();
+    let saved = |text| save_if_changed(&path, text).and_then(|()| path.metadata()).unwrap();
     let first = saved("one");
     assert_eq!(first.mode() & 0o777, 0o600);
     assert_eq!(saved("one").ino(), first.ino());

@@ -7,7 +7,7 @@ use std::{
     os::fd::{AsRawFd as _, BorrowedFd, OwnedFd},
 };
 
-use ::env::files::{Attributes, Kind, Limitation, Unsupported, Xattr, access_list};
+use ::env::files::{Attributes, Kind, Limitation, UnsupportedMetadata, Xattr, access_list};
 use rustix::fs::{
     AtFlags, CWD, Gid, Mode, OFlags, Stat, Timestamps, Uid, XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr,
     getxattr, listxattr, removexattr, setxattr,
@@ -16,12 +16,12 @@ use rustix::fs::{
 use super::{
     limitations,
     stat::{self, times_of},
-    system::FLAGS,
+    system::CHATTR_FLAGS,
     xattrs,
 };
 
 /// Setuid and setgid, which would grant the wrong user's rights if the owner cannot be set.
-const SET_IDS: u32 = 0o6000;
+const SET_ID_BITS: u32 = 0o6000;
 
 /// No file can have this owner or group, because `chown` reads it as "unchanged".
 const NO_ID: u32 = u32::MAX;
@@ -31,7 +31,7 @@ const TIME_STEP_SECS: u64 = 2;
 
 /// A file whose attributes are read or changed. The variants differ in how system calls address it.
 #[derive(Debug)]
-pub enum Inode<'a> {
+pub enum InodeFd<'a> {
     /// An open file or directory, by its descriptor.
     Open(BorrowedFd<'a>),
     /// An `O_PATH` descriptor, by its path in `/proc/self/fd`.
@@ -43,21 +43,21 @@ pub fn proc_path(fd: BorrowedFd<'_>) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }
 
-impl Inode<'_> {
+impl InodeFd<'_> {
     /// All extended attributes, by name.
     pub fn xattrs(&self) -> io::Result<Vec<Xattr>> {
         xattrs::read(self)
     }
 
     /// Applies restored attributes. If one fails, the others are still set. Attributes that the file system cannot
-    /// store are reported together as `Unsupported`.
-    pub fn set(&self, wanted: &Attributes) -> io::Result<()> {
-        let mut unsupported = Unsupported::default();
+    /// store are reported together as `UnsupportedMetadata`.
+    pub fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
+        let mut unsupported = UnsupportedMetadata::default();
 
         // `chown` clears setuid, setgid and capabilities, so it comes first.
         let owner_result = wanted.owner.map_or(Ok(()), |owner| self.set_owner(owner));
         let has_invalid_id = wanted.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
-        let before = self.try_group(wanted.group)?;
+        let before = self.try_set_group(wanted.group)?;
         let for_actual_group = wanted.for_group(before.st_gid);
 
         // The times precede the ACL and the mode, which remove the mark of an unfinished entry.
@@ -71,7 +71,7 @@ impl Inode<'_> {
         let is_acl_missing = acl_may_have_failed && access_list(&self.xattrs().unwrap_or_default()).is_none();
         let mut mode = if is_acl_missing { for_actual_group.mode_without_access_list() } else { for_actual_group.mode };
         if owner_result.is_err() || has_invalid_id {
-            mode &= !SET_IDS;
+            mode &= !SET_ID_BITS;
         }
         let has_mode = wanted.kind != Kind::Symlink;
         let mode_result = if has_mode { self.chmod(stat::mode_of(mode)) } else { Ok(()) };
@@ -112,7 +112,7 @@ impl Inode<'_> {
     /// target, and no failure.
     fn ignore_refusal(&self, result: rustix::io::Result<()>) -> rustix::io::Result<()> {
         match result {
-            Err(error) if limitations::is_refusal(self.fd(), error) => Ok(()),
+            Err(error) if limitations::is_unsupported(self.fd(), error) => Ok(()),
             other => other,
         }
     }
@@ -123,7 +123,7 @@ impl Inode<'_> {
     }
 
     /// Sets the group if this user may, and returns the resulting state.
-    fn try_group(&self, group: Option<u32>) -> rustix::io::Result<Stat> {
+    fn try_set_group(&self, group: Option<u32>) -> rustix::io::Result<Stat> {
         let current = rustix::fs::fstat(self.fd())?;
         let new_group = group.filter(|gid| ![current.st_gid, NO_ID].contains(gid));
         let is_changed = new_group.is_some_and(|gid| self.chown(None, Some(Gid::from_raw(gid))).is_ok());
@@ -137,19 +137,19 @@ impl Inode<'_> {
         self.chown(uid, gid).or_else(|_| self.chown(None, gid).and(self.chown(uid, None)))
     }
 
-    /// Sets the `chattr` flags in [`FLAGS`].
+    /// Sets the `chattr` flags in [`CHATTR_FLAGS`].
     fn set_flags(&self, wanted: u32) -> io::Result<()> {
         match self {
-            Self::Open(fd) => Ok(stat::set_flags(fd, FLAGS, wanted)?),
-            Self::PathOnly(fd) => Ok(stat::set_flags(reopen(*fd)?, FLAGS, wanted)?),
+            Self::Open(fd) => Ok(stat::set_flags(fd, CHATTR_FLAGS, wanted)?),
+            Self::PathOnly(fd) => Ok(stat::set_flags(reopen_for_flags(*fd)?, CHATTR_FLAGS, wanted)?),
         }
     }
 
     /// Sets the immutable and append-only flags.
-    pub fn lock(&self, wanted: u32) -> io::Result<()> {
+    pub fn set_lock_flags(&self, wanted: u32) -> io::Result<()> {
         match self {
             Self::Open(fd) => stat::lock(fd, wanted),
-            Self::PathOnly(fd) => stat::lock(reopen(*fd)?, wanted),
+            Self::PathOnly(fd) => stat::lock(reopen_for_flags(*fd)?, wanted),
         }
     }
 
@@ -209,12 +209,12 @@ impl Inode<'_> {
 }
 
 /// Opens a file or directory, for its flags.
-fn reopen(fd: BorrowedFd<'_>) -> rustix::io::Result<OwnedFd> {
+fn reopen_for_flags(fd: BorrowedFd<'_>) -> rustix::io::Result<OwnedFd> {
     rustix::fs::open(proc_path(fd), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
 }
 
 /// Refuses attributes of a different file type.
-pub fn expect(actual_kind: Kind, wanted: &Attributes) -> io::Result<()> {
+pub fn check_kind(actual_kind: Kind, wanted: &Attributes) -> io::Result<()> {
     if actual_kind == wanted.kind {
         return Ok(());
     }

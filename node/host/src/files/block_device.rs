@@ -14,7 +14,7 @@ use ::env::files::{Kind, Metadata, Name, SourceFile, TargetDevice, TargetFile as
 use rustix::fs::{Mode, OFlags, SeekFrom};
 
 use super::{
-    regular::{HostTarget, again},
+    regular::{HostTargetFile, retry_on_interrupt},
     stat,
 };
 
@@ -23,12 +23,12 @@ const ALIGNMENT: usize = 64 << 10;
 /// The length of one read. The kernel does not read ahead of direct reads, so they must be long.
 const READ_BYTES: usize = 4 << 20;
 
-fn refusal() -> io::Error {
+fn not_block_device() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "it is not a block device")
 }
 
 /// An open block device.
-pub struct BlockDevice {
+pub struct SourceBlockDevice {
     file: OwnedFd,
     /// The position of the next read.
     offset: u64,
@@ -40,18 +40,18 @@ pub struct BlockDevice {
     metadata: Metadata,
 }
 
-impl BlockDevice {
+impl SourceBlockDevice {
     /// Opens the device at a path, following links.
     pub fn open(path: &Path) -> io::Result<Self> {
         // Opening another kind of device can have effects, such as rewinding a tape.
         if stat::kind_of(rustix::fs::stat(path)?.st_mode)? != Kind::BlockDevice {
-            return Err(refusal());
+            return Err(not_block_device());
         }
         let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = rustix::fs::open(path, flags, Mode::empty())?;
         let node = stat::of(&file)?;
         if node.kind != Kind::BlockDevice {
-            return Err(refusal());
+            return Err(not_block_device());
         }
         let len = rustix::fs::seek(&file, SeekFrom::End(0))?;
         if len == 0 {
@@ -64,25 +64,25 @@ impl BlockDevice {
     }
 
     /// Reads the sectors at `offset` into the buffer. At the end of the device, nothing is unread afterwards.
-    fn fill(&mut self) -> io::Result<()> {
+    fn fill_buffer(&mut self) -> io::Result<()> {
         // A direct read must be aligned both in the buffer (`start`) and on the device (`offset - skipped`).
         let start = self.buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
         let skipped = self.offset % ALIGNMENT as u64;
         let aligned = &mut self.buffer[start..start + READ_BYTES];
-        let len = again(|| rustix::io::pread(&self.file, &mut *aligned, self.offset - skipped))?;
+        let len = retry_on_interrupt(|| rustix::io::pread(&self.file, &mut *aligned, self.offset - skipped))?;
         self.unread = start + len.min(skipped as usize)..start + len;
         Ok(())
     }
 }
 
-impl SourceFile for BlockDevice {
+impl SourceFile for SourceBlockDevice {
     fn metadata(&self) -> io::Result<Metadata> {
         Ok(self.metadata.clone())
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
-            self.fill()?;
+            self.fill_buffer()?;
         }
         let len = self.unread.len().min(buffer.len());
         buffer[..len].copy_from_slice(&self.buffer[self.unread.start..][..len]);
@@ -108,34 +108,34 @@ impl SourceFile for BlockDevice {
 }
 
 /// A block device that is open for writing.
-pub struct HostDevice {
+pub struct TargetBlockDevice {
     device: OwnedFd,
-    writer: HostTarget,
+    writer: HostTargetFile,
     size: u64,
 }
 
-impl HostDevice {
+impl TargetBlockDevice {
     /// Opens a device exclusively. Linux refuses that while the device or one of its partitions is mounted, in any
     /// namespace, or is used for swap, RAID, LVM or encryption.
     pub fn open(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
         let before_open = stat::at(directory, name.as_os())?;
         if before_open.kind != Kind::BlockDevice {
-            return Err(refusal());
+            return Err(not_block_device());
         }
 
         let flags = OFlags::WRONLY | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
         let device = rustix::fs::openat(directory, name.as_os(), flags, Mode::empty())?;
         let after_open = stat::of(&device)?;
         if (after_open.kind, after_open.rdev) != (before_open.kind, before_open.rdev) {
-            return Err(refusal());
+            return Err(not_block_device());
         }
 
         let size = rustix::fs::seek(&device, SeekFrom::End(0))?;
-        Ok(Self { writer: HostTarget::new(device.try_clone()?), device, size })
+        Ok(Self { writer: HostTargetFile::new(device.try_clone()?), device, size })
     }
 }
 
-impl TargetDevice for HostDevice {
+impl TargetDevice for TargetBlockDevice {
     fn size(&self) -> u64 {
         self.size
     }

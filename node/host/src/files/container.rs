@@ -19,12 +19,12 @@ use ::env::{Files, files::Directory};
 use rustix::fs::{Mode, OFlags};
 
 use super::{HostFiles, directory::HostDirectory, in_root};
-use crate::mount_table::{self, Mount, MountTable};
+use crate::mount_table::{self, MountEntry, MountTable};
 
 /// Names the directory at which the host's root is mounted.
-const VARIABLE: &str = "NUTHATCH_HOST_ROOT";
+const HOST_ROOT_VARIABLE: &str = "NUTHATCH_HOST_ROOT";
 /// That directory in our own image, which is recognized by having neither a shell nor an `fstab`.
-const DEFAULT_ROOT: &str = "/host";
+const DEFAULT_HOST_ROOT: &str = "/host";
 /// The size up to which the host's lists of users and groups are read.
 const ACCOUNTS_BYTES_MAX: u64 = 16 << 20;
 /// The inode number of the machine's own namespace of process ids, which Linux has fixed as `PROC_PID_INIT_INO`.
@@ -37,8 +37,8 @@ pub fn is_in_own_image() -> bool {
 
 /// The directory of the host's root, if this process is in a container that backs up its host.
 fn host_root() -> Option<PathBuf> {
-    let named = std::env::var_os(VARIABLE).filter(|root| !root.is_empty());
-    named.map(PathBuf::from).or_else(|| is_in_own_image().then(|| DEFAULT_ROOT.into()))
+    let named = std::env::var_os(HOST_ROOT_VARIABLE).filter(|root| !root.is_empty());
+    named.map(PathBuf::from).or_else(|| is_in_own_image().then(|| DEFAULT_HOST_ROOT.into()))
 }
 
 /// Whether this process reads a host's files, also in a volume, without seeing the memory maps of the host's processes.
@@ -53,7 +53,7 @@ pub fn hides_host_processes() -> bool {
 pub fn missed_mounts_warning() -> Option<String> {
     let root = host_root()?;
     let mounts = mount_table::read().ok()?;
-    let volume = private_volume(&mounts, &root)?;
+    let volume = unpropagated_volume(&mounts, &root)?;
     Some(format!(
         "This container misses any disk or share that its host has mounted or unlocked since the container started. \
          Give its volume {} the propagation rslave, from a mount that is shared on the host.",
@@ -62,14 +62,14 @@ pub fn missed_mounts_warning() -> Option<String> {
 }
 
 /// A volume at or below `root` that receives no mounts. The host's own mounts inside a volume may be private by design.
-fn private_volume<'a>(mounts: &'a MountTable, root: &Path) -> Option<&'a Mount> {
+fn unpropagated_volume<'a>(mounts: &'a MountTable, root: &Path) -> Option<&'a MountEntry> {
     let is_of_host = |point: &Path| point.starts_with(root) && mounts.contains_key(point);
     let is_volume = |point: &Path| is_of_host(point) && !point.ancestors().skip(1).any(is_of_host);
     mounts.values().find(|mount| !mount.receives_mounts && is_volume(&mount.point))
 }
 
 /// The host's files, if this process is in a container and no source names one of the container's own volumes.
-pub fn outside(data_dir: &Path, sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
+pub fn host_files(data_dir: &Path, sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
     let root = host_root()?;
     let is_mounted = |source: &&PathBuf| source.starts_with(&root) || is_on_volume(source);
     if let Some(mounted) = sources.iter().find(is_mounted) {
@@ -82,7 +82,13 @@ pub fn outside(data_dir: &Path, sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
         return None;
     }
     let own = HostFiles::new();
-    Some(Arc::new(Outside { root, data_dir: data_dir.into(), own, users: OnceLock::new(), groups: OnceLock::new() }))
+    Some(Arc::new(ContainerHostFiles {
+        root,
+        data_dir: data_dir.into(),
+        container_files: own,
+        users: OnceLock::new(),
+        groups: OnceLock::new(),
+    }))
 }
 
 /// Whether a path lies in a file system that was mounted into the container, apart from its temporary directories.
@@ -92,26 +98,26 @@ fn is_on_volume(path: &Path) -> bool {
     !is_temporary && path.ancestors().find_map(device) != device(Path::new("/"))
 }
 
-struct Outside {
+struct ContainerHostFiles {
     root: PathBuf,
     /// The client's data directory, which a backup looks up in order to leave it out.
     data_dir: PathBuf,
-    own: HostFiles,
+    container_files: HostFiles,
     users: OnceLock<BTreeMap<u32, OsString>>,
     groups: OnceLock<BTreeMap<u32, OsString>>,
 }
 
-impl Outside {
-    fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+impl ContainerHostFiles {
+    fn open_in_root(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let root = rustix::fs::open(&self.root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let flags = flags | OFlags::RDONLY | OFlags::CLOEXEC;
         Ok(in_root::open(root.as_fd(), path, flags)?)
     }
 
     /// The names in the host's `/etc/passwd` or `/etc/group`, by their ids. Without the file, a snapshot has only ids.
-    fn accounts(&self, list_path: &str) -> BTreeMap<u32, OsString> {
+    fn read_account_names(&self, list_path: &str) -> BTreeMap<u32, OsString> {
         let mut text = Vec::new();
-        if let Ok(file) = self.open(Path::new(list_path), OFlags::NONBLOCK) {
+        if let Ok(file) = self.open_in_root(Path::new(list_path), OFlags::NONBLOCK) {
             let _ = fs::File::from(file).take(ACCOUNTS_BYTES_MAX).read_to_end(&mut text);
         }
         let account = |line: &[u8]| {
@@ -124,33 +130,33 @@ impl Outside {
     }
 }
 
-impl Files for Outside {
+impl Files for ContainerHostFiles {
     fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
         if path == self.data_dir {
-            return self.own.directory(path);
+            return self.container_files.directory(path);
         }
-        let opened = self.open(path, OFlags::DIRECTORY)?;
-        Ok(Arc::new(HostDirectory::start((opened, false), self.own.descriptors.clone())))
+        let opened = self.open_in_root(path, OFlags::DIRECTORY)?;
+        Ok(Arc::new(HostDirectory::without_parent((opened, false), self.container_files.descriptors.clone())))
     }
 
     fn may_set_owner(&self) -> bool {
-        self.own.may_set_owner()
+        self.container_files.may_set_owner()
     }
 
     fn mapped(&self) -> Option<BTreeSet<u64>> {
-        self.own.mapped()
+        self.container_files.mapped()
     }
 
     fn own_user(&self) -> Option<u32> {
-        self.own.own_user()
+        self.container_files.own_user()
     }
 
     fn user(&self, id: u32) -> Option<OsString> {
-        self.users.get_or_init(|| self.accounts("/etc/passwd")).get(&id).cloned()
+        self.users.get_or_init(|| self.read_account_names("/etc/passwd")).get(&id).cloned()
     }
 
     fn group(&self, id: u32) -> Option<OsString> {
-        self.groups.get_or_init(|| self.accounts("/etc/group")).get(&id).cloned()
+        self.groups.get_or_init(|| self.read_account_names("/etc/group")).get(&id).cloned()
     }
 }
 
@@ -173,7 +179,7 @@ mod tests {
                  32 31 0:32 / {point}/inner rw - tmpfs none rw\n"
             );
             let mounts = mount_table::parse(text.as_bytes()).unwrap();
-            let found = private_volume(&mounts, Path::new("/host")).map(|mount| mount.point.as_path());
+            let found = unpropagated_volume(&mounts, Path::new("/host")).map(|mount| mount.point.as_path());
             assert_eq!(found, is_private.then_some(Path::new(point)), "{point}{tags}");
         }
     }

@@ -8,7 +8,7 @@ use std::io;
 use ::env::files::{Handle as _, Kind, Metadata, Name};
 
 use super::{
-    descriptors::Descriptor,
+    descriptors::DirectoryFd,
     stat,
     system::{self, HostHandle},
 };
@@ -17,30 +17,30 @@ use super::{
 const OTHERS_WRITE: u32 = 0o022;
 
 /// Whether somebody else may change names in a directory.
-pub fn is_shared(parent: &Descriptor) -> io::Result<bool> {
+pub fn is_writable_by_others(parent: &DirectoryFd) -> io::Result<bool> {
     let metadata = stat::of(parent.fd())?;
     Ok(metadata.uid != rustix::process::geteuid().as_raw() || metadata.mode & OTHERS_WRITE != 0)
 }
 
 /// Whether an entry has the owner that this process's new files get in the directory.
-pub fn is_ours(parent: &Descriptor, metadata: &Metadata) -> bool {
+pub fn has_our_owner(parent: &DirectoryFd, metadata: &Metadata) -> bool {
     // Some file systems give everything to one owner.
     metadata.uid == rustix::process::geteuid().as_raw() || system::assigns_owner(parent.fd(), metadata.uid)
 }
 
 /// Returns a handle to a newly created entry, after checking that it was not swapped.
-pub fn made(parent: &Descriptor, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<HostHandle> {
+pub fn open_created(parent: &DirectoryFd, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<HostHandle> {
     let handle = HostHandle::new(parent.fd(), name)?;
-    if is_shared(parent)? {
+    if is_writable_by_others(parent)? {
         let metadata = handle.metadata()?;
-        if (metadata.kind, metadata.rdev, metadata.links) != (kind, rdev, 1) || !is_ours(parent, &metadata) {
-            return Err(replaced());
+        if (metadata.kind, metadata.rdev, metadata.links) != (kind, rdev, 1) || !has_our_owner(parent, &metadata) {
+            return Err(swapped_error());
         }
     }
     Ok(handle)
 }
 
 /// The error for a swapped entry.
-pub fn replaced() -> io::Error {
+pub fn swapped_error() -> io::Error {
     io::Error::other("another process replaced it while it was being created")
 }

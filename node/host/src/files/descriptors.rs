@@ -14,35 +14,35 @@ use std::{
 
 use rustix::process::Resource;
 
-use super::{attributes::Inode, directory::Opened};
+use super::{attributes::InodeFd, directory::OpenedDirectory};
 
 /// The most open directories: as many as the waves of a restore can touch.
-const OPEN_MAX: u64 = 8192;
+const OPEN_DIRECTORIES_MAX: u64 = 8192;
 /// Directories may use the process's descriptor limit divided by this.
-const SHARE: u64 = 2;
+const DESCRIPTOR_LIMIT_DIVISOR: u64 = 2;
 
 /// The directories that are open.
 #[derive(Debug)]
-pub struct Descriptors {
-    most: usize,
+pub struct OpenDirectories {
+    count_max: usize,
     count: AtomicUsize,
     /// In the order in which they were opened, with some that are gone by now.
-    open: Mutex<VecDeque<Weak<Opened>>>,
+    oldest_first: Mutex<VecDeque<Weak<OpenedDirectory>>>,
 }
 
 /// A directory's descriptor, which counts towards the limit until it is dropped.
 #[derive(Debug)]
-pub struct Descriptor {
+pub struct DirectoryFd {
     fd: OwnedFd,
     /// Whether it was opened with `O_PATH`, because the directory is not readable.
-    pub only_points: bool,
-    all: Arc<Descriptors>,
+    pub is_path_only: bool,
+    open_directories: Arc<OpenDirectories>,
 }
 
-impl Descriptor {
-    pub fn new(fd: OwnedFd, is_path_only: bool, open_directories: Arc<Descriptors>) -> Arc<Self> {
+impl DirectoryFd {
+    pub fn new(fd: OwnedFd, is_path_only: bool, open_directories: Arc<OpenDirectories>) -> Arc<Self> {
         open_directories.count.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Self { fd, only_points: is_path_only, all: open_directories })
+        Arc::new(Self { fd, is_path_only, open_directories })
     }
 
     pub fn fd(&self) -> BorrowedFd<'_> {
@@ -50,43 +50,43 @@ impl Descriptor {
     }
 
     /// Gives access to its attributes.
-    pub fn inode(&self) -> Inode<'_> {
-        let needs_proc = self.only_points && cfg!(target_os = "linux");
-        if needs_proc { Inode::PathOnly(self.fd()) } else { Inode::Open(self.fd()) }
+    pub fn inode(&self) -> InodeFd<'_> {
+        let needs_proc = self.is_path_only && cfg!(target_os = "linux");
+        if needs_proc { InodeFd::PathOnly(self.fd()) } else { InodeFd::Open(self.fd()) }
     }
 }
 
-impl Drop for Descriptor {
+impl Drop for DirectoryFd {
     fn drop(&mut self) {
-        self.all.count.fetch_sub(1, Ordering::Relaxed);
+        self.open_directories.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Descriptors {
+impl OpenDirectories {
     /// Derives the limit from `RLIMIT_NOFILE`.
     pub fn of_this_process() -> Self {
         let limit = rustix::process::getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        Self::new((limit / SHARE).min(OPEN_MAX) as usize)
+        Self::new((limit / DESCRIPTOR_LIMIT_DIVISOR).min(OPEN_DIRECTORIES_MAX) as usize)
     }
 
     fn new(count_max: usize) -> Self {
-        Self { most: count_max, count: AtomicUsize::new(0), open: Mutex::default() }
+        Self { count_max, count: AtomicUsize::new(0), oldest_first: Mutex::default() }
     }
 
     /// Registers an open directory. Above the limit, closes the oldest ones not recently used (second chance).
-    pub fn add(&self, directory: &Arc<Opened>) {
-        let mut open = lock(&self.open);
+    pub fn register(&self, directory: &Arc<OpenedDirectory>) {
+        let mut open = lock(&self.oldest_first);
         open.push_back(Arc::downgrade(directory));
-        if open.len() > 2 * self.most {
+        if open.len() > 2 * self.count_max {
             open.retain(|directory| directory.strong_count() > 0);
         }
         // A second pass is needed if all were recently used.
         for _ in 0..2 * open.len() {
-            if self.count.load(Ordering::Relaxed) <= self.most {
+            if self.count.load(Ordering::Relaxed) <= self.count_max {
                 return;
             }
             let Some(oldest) = open.pop_front() else { return };
-            let stays_open = oldest.upgrade().is_some_and(|directory| !directory.close());
+            let stays_open = oldest.upgrade().is_some_and(|directory| !directory.try_close());
             if stays_open {
                 open.push_back(oldest);
             }
@@ -110,10 +110,10 @@ mod tests {
         *,
     };
 
-    fn start(most: usize) -> (tempfile::TempDir, Arc<Descriptors>, HostDirectory) {
+    fn start(most: usize) -> (tempfile::TempDir, Arc<OpenDirectories>, HostDirectory) {
         let ground = tempfile::tempdir().unwrap();
-        let all = Arc::new(Descriptors::new(most));
-        let start = HostDirectory::start(open_path::start(ground.path()).unwrap(), all.clone());
+        let all = Arc::new(OpenDirectories::new(most));
+        let start = HostDirectory::without_parent(open_path::open_in_stretches(ground.path()).unwrap(), all.clone());
         (ground, all, start)
     }
 

@@ -28,153 +28,159 @@ use rustix::{
 
 use super::{
     attributes, creation_check,
-    descriptors::{Descriptor, Descriptors, lock},
+    descriptors::{DirectoryFd, OpenDirectories, lock},
     limitations, open_path,
-    regular::{self, HostSource, HostTarget},
+    regular::{self, HostSourceFile, HostTargetFile},
     stat,
     system::{self, HostHandle},
 };
 
 /// A logically open directory, whose descriptor may be closed temporarily.
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedDirectory {
     /// Its parent and its name there. `None` if it was opened by path, in which case it stays open.
-    above: Option<(Arc<Self>, OsString)>,
-    descriptor: Mutex<Slot>,
+    parent_link: Option<(Arc<Self>, OsString)>,
+    descriptor: Mutex<DescriptorSlot>,
     /// Whether it was used since the last attempt to close it.
-    used: AtomicBool,
+    was_used: AtomicBool,
     /// Serializes listings.
     listing: Mutex<()>,
-    all: Arc<Descriptors>,
+    open_directories: Arc<OpenDirectories>,
 }
 
 #[derive(Debug)]
-enum Slot {
-    Open(Arc<Descriptor>),
-    Closed(Identity),
+enum DescriptorSlot {
+    Open(Arc<DirectoryFd>),
+    Closed(DirectoryIdentity),
 }
 
 /// Identifies a directory. The inode number alone is not enough, because it is reused.
 #[derive(Debug, PartialEq, Eq)]
-struct Identity {
+struct DirectoryIdentity {
     device: u64,
     inode: u64,
     owner: u32,
     /// The birth time, if the file system reports one.
-    born: Option<FileTime>,
+    birth_time: Option<FileTime>,
 }
 
-impl Identity {
+impl DirectoryIdentity {
     fn of(fd: BorrowedFd<'_>) -> io::Result<Self> {
         let Metadata { device, inode, uid: owner, birth, .. } = stat::of(fd)?;
         let born = if birth.is_some() && system::has_stable_birth_time(fd) { birth } else { None };
-        Ok(Self { device, inode, owner, born })
+        Ok(Self { device, inode, owner, birth_time: born })
     }
 }
 
-impl Opened {
+impl OpenedDirectory {
     fn new(
         parent_link: Option<(Arc<Self>, OsString)>,
         (fd, is_path_only): (OwnedFd, bool),
-        open_directories: Arc<Descriptors>,
+        open_directories: Arc<OpenDirectories>,
     ) -> Arc<Self> {
-        let descriptor = Descriptor::new(fd, is_path_only, open_directories.clone());
+        let descriptor = DirectoryFd::new(fd, is_path_only, open_directories.clone());
         let can_be_closed = parent_link.is_some();
         let opened = Arc::new(Self {
-            above: parent_link,
-            descriptor: Mutex::new(Slot::Open(descriptor)),
-            used: AtomicBool::new(true),
+            parent_link,
+            descriptor: Mutex::new(DescriptorSlot::Open(descriptor)),
+            was_used: AtomicBool::new(true),
             listing: Mutex::default(),
-            all: open_directories,
+            open_directories,
         });
         if can_be_closed {
-            opened.all.add(&opened);
+            opened.open_directories.register(&opened);
         }
         opened
     }
 
     /// Closes the descriptor until it is needed again, and returns whether it is closed now. A directory stays open if
     /// it was opened by path, is locked, or was used since the last attempt.
-    pub fn close(&self) -> bool {
-        if self.above.is_none() || self.used.swap(false, Ordering::Relaxed) {
+    pub fn try_close(&self) -> bool {
+        if self.parent_link.is_none() || self.was_used.swap(false, Ordering::Relaxed) {
             return false;
         }
         // Blocking could deadlock: the lock's holder may be waiting for the caller.
         let Ok(mut slot) = self.descriptor.try_lock() else { return false };
-        let Slot::Open(descriptor) = &*slot else { return true };
-        let Ok(identity) = Identity::of(descriptor.fd()) else { return false };
-        *slot = Slot::Closed(identity);
+        let DescriptorSlot::Open(descriptor) = &*slot else { return true };
+        let Ok(identity) = DirectoryIdentity::of(descriptor.fd()) else { return false };
+        *slot = DescriptorSlot::Closed(identity);
         true
     }
 
     /// Returns the descriptor. If it was closed, each closed directory below the nearest open ancestor is reopened.
-    fn descriptor(self: &Arc<Self>) -> io::Result<Arc<Descriptor>> {
-        self.used.store(true, Ordering::Relaxed);
+    fn descriptor(self: &Arc<Self>) -> io::Result<Arc<DirectoryFd>> {
+        self.was_used.store(true, Ordering::Relaxed);
         let mut closed = Vec::new();
         let mut directory = self;
         let mut reached = loop {
-            if let Slot::Open(descriptor) = &*lock(&directory.descriptor) {
+            if let DescriptorSlot::Open(descriptor) = &*lock(&directory.descriptor) {
                 break descriptor.clone();
             }
-            let Some((parent_link, name)) = &directory.above else { return Err(moved()) };
+            let Some((parent_link, name)) = &directory.parent_link else { return Err(moved_error()) };
             closed.push((directory, name));
             directory = parent_link;
         };
         while let Some((directory, name)) = closed.pop() {
-            reached = directory.open_again(&reached, name)?;
+            reached = directory.reopen(&reached, name)?;
         }
         Ok(reached)
     }
 
     /// Reopens this directory as `name` in its parent `parent`. Fails if the name now refers to another directory.
-    fn open_again(self: &Arc<Self>, parent: &Descriptor, name: &OsStr) -> io::Result<Arc<Descriptor>> {
+    fn reopen(self: &Arc<Self>, parent: &DirectoryFd, name: &OsStr) -> io::Result<Arc<DirectoryFd>> {
         let descriptor = {
             let mut slot = lock(&self.descriptor);
             let identity_at_close = match &*slot {
-                Slot::Open(descriptor) => return Ok(descriptor.clone()),
-                Slot::Closed(identity_at_close) => identity_at_close,
+                DescriptorSlot::Open(descriptor) => return Ok(descriptor.clone()),
+                DescriptorSlot::Closed(identity_at_close) => identity_at_close,
             };
-            let (fd, is_path_only) = open_path::open(parent.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved())?;
-            if Identity::of(fd.as_fd())? != *identity_at_close {
-                return Err(moved());
+            let (fd, is_path_only) =
+                open_path::open_directory(parent.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved_error())?;
+            if DirectoryIdentity::of(fd.as_fd())? != *identity_at_close {
+                return Err(moved_error());
             }
-            let descriptor = Descriptor::new(fd, is_path_only, self.all.clone());
-            *slot = Slot::Open(descriptor.clone());
+            let descriptor = DirectoryFd::new(fd, is_path_only, self.open_directories.clone());
+            *slot = DescriptorSlot::Open(descriptor.clone());
             descriptor
         };
-        self.all.add(self);
+        self.open_directories.register(self);
         Ok(descriptor)
     }
 }
 
-impl Drop for Opened {
+impl Drop for OpenedDirectory {
     /// Drops the ancestors iteratively, so that a deep tree cannot overflow the stack.
     fn drop(&mut self) {
-        let mut parent_link = self.above.take();
+        let mut parent_link = self.parent_link.take();
         while let Some((directory, _)) = parent_link {
-            parent_link = Arc::into_inner(directory).and_then(|mut directory| directory.above.take());
+            parent_link = Arc::into_inner(directory).and_then(|mut directory| directory.parent_link.take());
         }
     }
 }
 
 /// A directory that is open.
 #[derive(Debug, Clone)]
-pub struct HostDirectory(Arc<Opened>);
+pub struct HostDirectory(Arc<OpenedDirectory>);
 
 impl HostDirectory {
     /// Wraps a directory that was opened by path. The flag in `opened` is true for an `O_PATH` descriptor.
-    pub fn start(opened: (OwnedFd, bool), open_directories: Arc<Descriptors>) -> Self {
-        Self(Opened::new(None, opened, open_directories))
+    pub fn without_parent(opened: (OwnedFd, bool), open_directories: Arc<OpenDirectories>) -> Self {
+        Self(OpenedDirectory::new(None, opened, open_directories))
     }
 
-    fn open(&self, parent: &Descriptor, name: Name<'_>) -> io::Result<Self> {
-        let opened = open_path::open(parent.fd(), name.as_os(), OFlags::NOFOLLOW).map_err(system::read_error)?;
-        Ok(Self(Opened::new(Some((self.0.clone(), name.as_os().to_owned())), opened, self.0.all.clone())))
+    fn open_child(&self, parent: &DirectoryFd, name: Name<'_>) -> io::Result<Self> {
+        let opened =
+            open_path::open_directory(parent.fd(), name.as_os(), OFlags::NOFOLLOW).map_err(system::read_error)?;
+        Ok(Self(OpenedDirectory::new(
+            Some((self.0.clone(), name.as_os().to_owned())),
+            opened,
+            self.0.open_directories.clone(),
+        )))
     }
 }
 
 /// The error for an entry that no longer has its name.
-pub fn moved() -> io::Error {
+pub fn moved_error() -> io::Error {
     io::Error::other("it was moved or replaced while in use")
 }
 
@@ -188,12 +194,12 @@ impl Handle for HostDirectory {
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
-        attributes::expect(Kind::Directory, wanted)?;
-        self.0.descriptor()?.inode().set(wanted)
+        attributes::check_kind(Kind::Directory, wanted)?;
+        self.0.descriptor()?.inode().set_attributes(wanted)
     }
 
     fn lock(&self, flags: u32) -> io::Result<()> {
-        self.0.descriptor()?.inode().lock(flags)
+        self.0.descriptor()?.inode().set_lock_flags(flags)
     }
 }
 
@@ -204,7 +210,7 @@ impl Directory for HostDirectory {
 
     fn names_up_to(&self, count_max: usize) -> io::Result<Names> {
         let descriptor = self.0.descriptor()?;
-        if descriptor.only_points {
+        if descriptor.is_path_only {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let _listing = lock(&self.0.listing);
@@ -249,15 +255,16 @@ impl Directory for HostDirectory {
     fn sync(&self) -> io::Result<()> {
         let descriptor = self.0.descriptor()?;
         // `syncfs` does not accept an `O_PATH` descriptor.
-        if descriptor.only_points { Ok(()) } else { system::sync_volume(descriptor.fd()) }
+        if descriptor.is_path_only { Ok(()) } else { system::sync_volume(descriptor.fd()) }
     }
 
     fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
         let parent = self.0.descriptor()?;
         let metadata =
-            stat::at(parent.fd(), name.as_os()).map_err(|error| limitations::of_lookup(parent.fd(), name, error));
+            stat::at(parent.fd(), name.as_os()).map_err(|error| limitations::lookup_error(parent.fd(), name, error));
         #[cfg(target_os = "linux")]
-        let metadata = metadata.map_err(|error| super::snapshot_mounts::explain(parent.fd(), name.as_os(), error));
+        let metadata =
+            metadata.map_err(|error| super::snapshot_mounts::explain_stat_error(parent.fd(), name.as_os(), error));
         metadata
     }
 
@@ -270,18 +277,18 @@ impl Directory for HostDirectory {
     }
 
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        Ok(Arc::new(self.open(&*self.0.descriptor()?, name)?))
+        Ok(Arc::new(self.open_child(&*self.0.descriptor()?, name)?))
     }
 
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let parent = self.0.descriptor()?;
-        Ok(Box::new(HostSource::new(regular::open(parent.fd(), name)?)))
+        Ok(Box::new(HostSourceFile::new(regular::open(parent.fd(), name)?)))
     }
 
     #[cfg(target_os = "linux")]
     fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let parent = self.0.descriptor()?;
-        Ok(Box::new(super::reflink::Reflink::new(parent.fd(), name)?))
+        Ok(Box::new(super::reflink::ReflinkCopy::new(parent.fd(), name)?))
     }
 
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString> {
@@ -292,13 +299,13 @@ impl Directory for HostDirectory {
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
         let parent = self.0.descriptor()?;
         rustix::fs::mkdirat(parent.fd(), name.as_os(), stat::mode_of(UNFINISHED_DIRECTORY_MODE))
-            .map_err(|error| limitations::of_name(parent.fd(), name, error))?;
-        let created = self.open(&parent, name)?;
+            .map_err(|error| limitations::name_error(parent.fd(), name, error))?;
+        let created = self.open_child(&parent, name)?;
         // Another user may have swapped in a directory between `mkdirat` and the opening.
-        if creation_check::is_shared(&parent)? {
-            let looks_new = created.names()?.is_empty() && creation_check::is_ours(&parent, &created.metadata()?);
+        if creation_check::is_writable_by_others(&parent)? {
+            let looks_new = created.names()?.is_empty() && creation_check::has_our_owner(&parent, &created.metadata()?);
             if !looks_new {
-                return Err(creation_check::replaced());
+                return Err(creation_check::swapped_error());
             }
         }
         #[cfg(target_os = "macos")]
@@ -310,19 +317,19 @@ impl Directory for HostDirectory {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let parent = self.0.descriptor()?;
         let file = rustix::fs::openat(parent.fd(), name.as_os(), flags, stat::mode_of(UNFINISHED_FILE_MODE))
-            .map_err(|error| limitations::of_name(parent.fd(), name, error))?;
+            .map_err(|error| limitations::name_error(parent.fd(), name, error))?;
         #[cfg(target_os = "macos")]
         system::mark_unfinished(file.as_fd(), UNFINISHED_FILE_MODE);
-        Ok(Box::new(HostTarget::new(file)))
+        Ok(Box::new(HostTargetFile::new(file)))
     }
 
     fn reopen_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
-        Ok(Box::new(HostTarget::reopen(self.0.descriptor()?.fd(), name)?))
+        Ok(Box::new(HostTargetFile::reopen(self.0.descriptor()?.fd(), name)?))
     }
 
     #[cfg(target_os = "linux")]
     fn open_device(&self, name: Name<'_>) -> io::Result<Box<dyn ::env::files::TargetDevice>> {
-        Ok(Box::new(super::block_device::HostDevice::open(self.0.descriptor()?.fd(), name)?))
+        Ok(Box::new(super::block_device::TargetBlockDevice::open(self.0.descriptor()?.fd(), name)?))
     }
 
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>> {
@@ -338,22 +345,22 @@ impl Directory for HostDirectory {
             // The FUSE driver of exFAT creates an empty file instead, and the kernel then reports an I/O error.
             let is_empty_file = || self.stat(name).is_ok_and(|created| created.kind == Kind::File && created.len == 0);
             if Errno::from_io_error(&error) == Some(Errno::IO)
-                && limitations::is_foreign(parent.fd())
+                && limitations::is_non_posix(parent.fd())
                 && is_empty_file()
             {
                 self.remove(name)?;
                 return Err(Limitation::SpecialFile.into());
             }
-            return Err(limitations::of_type(parent.fd(), name, error, Limitation::SpecialFile));
+            return Err(limitations::file_type_error(parent.fd(), name, error, Limitation::SpecialFile));
         }
-        Ok(Box::new(creation_check::made(&parent, name, kind, rdev)?))
+        Ok(Box::new(creation_check::open_created(&parent, name, kind, rdev)?))
     }
 
     fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>> {
         let parent = self.0.descriptor()?;
         rustix::fs::symlinkat(target, parent.fd(), name.as_os())
-            .map_err(|error| limitations::of_type(parent.fd(), name, error, Limitation::Symlink))?;
-        Ok(Box::new(creation_check::made(&parent, name, Kind::Symlink, 0)?))
+            .map_err(|error| limitations::file_type_error(parent.fd(), name, error, Limitation::Symlink))?;
+        Ok(Box::new(creation_check::open_created(&parent, name, Kind::Symlink, 0)?))
     }
 
     fn hard_link(&self, name: Name<'_>, existing: &dyn Handle) -> io::Result<()> {
@@ -365,7 +372,7 @@ impl Directory for HostDirectory {
     fn rename(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
         let parent = self.0.descriptor()?;
         rustix::fs::renameat(parent.fd(), from.as_os(), parent.fd(), to.as_os())
-            .map_err(|error| limitations::of_name(parent.fd(), to, error))
+            .map_err(|error| limitations::name_error(parent.fd(), to, error))
     }
 
     fn rename_new(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
@@ -381,7 +388,7 @@ impl Directory for HostDirectory {
                     Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
                 }
             }
-            renamed => renamed.map_err(|error| limitations::of_name(parent.fd(), to, error)),
+            renamed => renamed.map_err(|error| limitations::name_error(parent.fd(), to, error)),
         }
     }
 
@@ -412,8 +419,9 @@ mod tests {
         for name in ["a", "b", "c"] {
             fs::create_dir(ground.path().join(name)).unwrap();
         }
-        let descriptors = Arc::new(Descriptors::of_this_process());
-        let directory = HostDirectory::start(open_path::start(ground.path()).unwrap(), descriptors);
+        let descriptors = Arc::new(OpenDirectories::of_this_process());
+        let directory =
+            HostDirectory::without_parent(open_path::open_in_stretches(ground.path()).unwrap(), descriptors);
         assert_eq!(directory.names_up_to(2).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
         assert_eq!(directory.names_up_to(3).unwrap().len(), 3);
     }
@@ -424,14 +432,15 @@ mod tests {
         let made = || {
             let path = ground.path().join("sub");
             fs::create_dir(&path).unwrap();
-            let identity = Identity::of(rustix::fs::open(&path, OFlags::DIRECTORY, Mode::empty()).unwrap().as_fd());
+            let identity =
+                DirectoryIdentity::of(rustix::fs::open(&path, OFlags::DIRECTORY, Mode::empty()).unwrap().as_fd());
             fs::remove_dir(&path).unwrap();
             identity.unwrap()
         };
         let first = made();
         // Not every file system reuses inodes or reports birth times, which advance in ticks.
-        if made().inode == first.inode && first.born.is_some() {
-            while made().born == first.born {}
+        if made().inode == first.inode && first.birth_time.is_some() {
+            while made().birth_time == first.birth_time {}
             assert_ne!(made(), first);
         }
     }

@@ -11,7 +11,7 @@ use ::env::files::{Attributes, Handle, Kind, Metadata, Name, Xattr};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 
 use super::{
-    attributes::{self, Inode},
+    attributes::{self, InodeFd},
     stat,
 };
 
@@ -39,12 +39,12 @@ impl Handle for HostHandle {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        Inode::PathOnly(self.0.as_fd()).xattrs()
+        InodeFd::PathOnly(self.0.as_fd()).xattrs()
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
-        attributes::expect(self.metadata()?.kind, wanted)?;
-        Inode::PathOnly(self.0.as_fd()).set(wanted)
+        attributes::check_kind(self.metadata()?.kind, wanted)?;
+        InodeFd::PathOnly(self.0.as_fd()).set_attributes(wanted)
     }
 
     fn lock(&self, flags: u32) -> io::Result<()> {
@@ -52,6 +52,6 @@ impl Handle for HostHandle {
         if self.metadata()?.kind != Kind::File {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        Inode::PathOnly(self.0.as_fd()).lock(flags)
+        InodeFd::PathOnly(self.0.as_fd()).set_lock_flags(flags)
     }
 }

@@ -11,8 +11,8 @@ use std::{
     },
 };
 
-pub use ::env::files::FLAGS;
-use ::env::files::{FileTime, LOCKS, Metadata};
+pub use ::env::files::CHATTR_FLAGS;
+use ::env::files::{FileTime, IMMUTABLE_FLAGS, Metadata};
 pub use rustix::fs::fdatasync as sync_data;
 use rustix::{
     fs::{
@@ -48,10 +48,10 @@ const READ_AHEAD_BYTES_MIN: u64 = 1 << 20;
 /// Written pages are released within this distance of the last write, which is more than a disk has in its queue.
 const RELEASE_BYTES: u64 = 128 << 20;
 /// Bytes of directory entries fetched by one system call.
-const DIRECTORY_BYTES: usize = 32 << 10;
+const LISTING_BUFFER_BYTES: usize = 32 << 10;
 /// The `statfs` types of the kernel's virtual file systems: procfs, sysfs, cgroup, cgroup2, debugfs, tracefs,
 /// securityfs, configfs, bpf, pstore, efivarfs and rpc_pipefs.
-const VIRTUAL: [u64; 12] = [
+const VIRTUAL_TYPES: [u64; 12] = [
     0x9fa0,
     0x6265_6572,
     0x0027_e0eb,
@@ -67,12 +67,12 @@ const VIRTUAL: [u64; 12] = [
 ];
 
 /// The `statfs` type of all FUSE file systems.
-const FUSE: u64 = 0x6573_5546;
+const FUSE_TYPE: u64 = 0x6573_5546;
 /// The `statfs` types of the file systems that may invent inode numbers for each mount: FUSE, FAT, exFAT, CIFS, SMB2
 /// and the shared folders of VirtualBox.
-const UNSTABLE_INODES: [u64; 6] = [FUSE, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42, 0x786f_4256];
+const UNSTABLE_INODE_TYPES: [u64; 6] = [FUSE_TYPE, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42, 0x786f_4256];
 /// The `statfs` type of overlayfs, where a copy-up changes a directory's birth time.
-const OVERLAY: rustix::fs::FsWord = 0x794c_7630;
+const OVERLAY_TYPE: rustix::fs::FsWord = 0x794c_7630;
 
 pub fn may_set_owner() -> bool {
     match rustix::thread::capabilities(None) {
@@ -115,7 +115,7 @@ pub fn start_write_back(file: BorrowedFd<'_>, end: u64) {
 /// Passes each name in a directory, with its listed type, to `add`. This moves the descriptor's position.
 pub fn list(directory: BorrowedFd<'_>, mut add: impl FnMut(&OsStr, FileType) -> io::Result<()>) -> io::Result<()> {
     rustix::fs::seek(directory, SeekFrom::Start(0))?;
-    let mut buffer = [MaybeUninit::uninit(); DIRECTORY_BYTES];
+    let mut buffer = [MaybeUninit::uninit(); LISTING_BUFFER_BYTES];
     let mut entries = RawDir::new(directory, &mut buffer);
     while let Some(entry) = entries.next() {
         let entry = entry?;
@@ -132,16 +132,17 @@ fn file_system_type(directory: BorrowedFd<'_>) -> io::Result<u64> {
 }
 
 pub fn has_stable_inodes(directory: BorrowedFd<'_>) -> io::Result<bool> {
-    Ok(!UNSTABLE_INODES.contains(&file_system_type(directory)?))
+    Ok(!UNSTABLE_INODE_TYPES.contains(&file_system_type(directory)?))
 }
 
 pub fn is_virtual(directory: BorrowedFd<'_>) -> io::Result<bool> {
     let kind = file_system_type(directory)?;
-    Ok(VIRTUAL.contains(&kind) || kind == FUSE && snapshot_mounts::contains(directory, "".as_ref()))
+    Ok(VIRTUAL_TYPES.contains(&kind)
+        || kind == FUSE_TYPE && snapshot_mounts::is_on_snapshot_mount(directory, "".as_ref()))
 }
 
 pub fn has_stable_birth_time(directory: BorrowedFd<'_>) -> bool {
-    rustix::fs::fstatfs(directory).is_ok_and(|file_system| file_system.f_type != OVERLAY)
+    rustix::fs::fstatfs(directory).is_ok_and(|file_system| file_system.f_type != OVERLAY_TYPE)
 }
 
 /// Whether the file system gives this process's new files in a directory to `uid`. It tests that with an unnamed file,
@@ -176,12 +177,13 @@ pub fn at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
 /// As [`at`], without asking the server of a network or FUSE file system, and without triggering an automount.
 pub fn cached_at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
-    stat_entry(&directory, name, flags).or_else(|error| private_mount(directory.as_fd(), name, flags).ok_or(error))
+    stat_entry(&directory, name, flags)
+        .or_else(|error| stat_private_fuse_mount(directory.as_fd(), name, flags).ok_or(error))
 }
 
 /// Describes another user's FUSE mount, of which even root learns only the device, and only by asking for nothing else.
 /// It gets the owner of its parent directory.
-fn private_mount(directory: BorrowedFd<'_>, name: &OsStr, flags: AtFlags) -> Option<Metadata> {
+fn stat_private_fuse_mount(directory: BorrowedFd<'_>, name: &OsStr, flags: AtFlags) -> Option<Metadata> {
     let statx = rustix::fs::statx(directory, name, flags, StatxFlags::empty())
         .ok()
         .filter(|statx| statx.stx_mask & StatxFlags::TYPE.bits() == 0)?;
@@ -195,7 +197,7 @@ fn stat_entry(parent: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::R
         Err(Errno::NOSYS | Errno::PERM) => {
             metadata_of(&rustix::fs::statat(parent, name, flags - AtFlags::STATX_DONT_SYNC)?)
         }
-        statx => metadata_of_more(&statx?),
+        statx => metadata_of_statx(&statx?),
     }
 }
 
@@ -225,8 +227,8 @@ pub fn set_flags(fd: impl AsFd, mask: u32, wanted: u32) -> rustix::io::Result<()
 
 /// Sets the immutable and append-only flags, and fails if they do not take effect.
 pub fn lock(fd: impl AsFd, wanted: u32) -> io::Result<()> {
-    set_flags(&fd, LOCKS, wanted)?;
-    if flags(fd) & LOCKS == wanted & LOCKS {
+    set_flags(&fd, IMMUTABLE_FLAGS, wanted)?;
+    if flags(fd) & IMMUTABLE_FLAGS == wanted & IMMUTABLE_FLAGS {
         Ok(())
     } else {
         Err(io::Error::new(io::ErrorKind::Unsupported, "the file system does not support this"))
@@ -234,7 +236,7 @@ pub fn lock(fd: impl AsFd, wanted: u32) -> io::Result<()> {
 }
 
 /// Converts the result of `statx`, which unlike `stat` may include the birth time.
-fn metadata_of_more(statx: &Statx) -> io::Result<Metadata> {
+fn metadata_of_statx(statx: &Statx) -> io::Result<Metadata> {
     let time = |time: StatxTimestamp| FileTime { secs: time.tv_sec, nanos: time.tv_nsec };
     let has_birth_time = statx.stx_mask & StatxFlags::BTIME.bits() != 0;
     Ok(Metadata {

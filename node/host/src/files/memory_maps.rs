@@ -10,13 +10,13 @@ use std::{
 /// Bytes kept of each line: enough for the fields before the path, which may have any length.
 const FIELDS_BYTES_MAX: u64 = 160;
 /// Bytes of lists that are read: that of a busy machine with thousands of processes.
-const LISTS_BYTES_MAX: u64 = 512 << 20;
+const MAPS_BYTES_MAX: u64 = 512 << 20;
 
 /// The inodes of all files with a shared writable mapping, skipping processes that exit or are inaccessible. Returns
 /// `None` if the lists reach `MAPS_BYTES_MAX`.
-pub fn mapped() -> Option<BTreeSet<u64>> {
+pub fn writably_mapped_inodes() -> Option<BTreeSet<u64>> {
     let mut inodes = BTreeSet::new();
-    let mut bytes_left = LISTS_BYTES_MAX;
+    let mut bytes_left = MAPS_BYTES_MAX;
     // Where there is no /proc, nothing is known of maps.
     for process in read_dir("/proc").into_iter().flatten().flatten() {
         if process.file_name().as_bytes().iter().all(u8::is_ascii_digit)
@@ -24,7 +24,7 @@ pub fn mapped() -> Option<BTreeSet<u64>> {
         {
             let mut maps = BufReader::new(file.take(bytes_left));
             // Use the part that could be read.
-            let _ = list_into(&mut maps, &mut inodes);
+            let _ = collect_mapped_inodes(&mut maps, &mut inodes);
             bytes_left = maps.into_inner().limit();
         }
     }
@@ -32,10 +32,10 @@ pub fn mapped() -> Option<BTreeSet<u64>> {
 }
 
 /// Adds the inodes of the shared writable mappings in one process's `maps` file.
-fn list_into(maps: &mut impl BufRead, inodes: &mut BTreeSet<u64>) -> io::Result<()> {
+fn collect_mapped_inodes(maps: &mut impl BufRead, inodes: &mut BTreeSet<u64>) -> io::Result<()> {
     let mut line = Vec::new();
     while maps.by_ref().take(FIELDS_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
-        inodes.extend(written(&line));
+        inodes.extend(writably_mapped_inode(&line));
         if line.last() != Some(&b'\n') {
             maps.skip_until(b'\n')?;
         }
@@ -46,7 +46,7 @@ fn list_into(maps: &mut impl BufRead, inodes: &mut BTreeSet<u64>) -> io::Result<
 
 /// The inode in a line of `maps`, if the mapping is shared and writable, as in `7f07c000-7f07d000 rw-s 00001000 fe:00
 /// 1234 /var/lib/file`.
-fn written(line: &[u8]) -> Option<u64> {
+fn writably_mapped_inode(line: &[u8]) -> Option<u64> {
     let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
     let [_, b'w', _, b's'] = fields.nth(1)? else { return None };
     let inode = std::str::from_utf8(fields.nth(2)?).ok()?.parse().ok()?;
@@ -68,7 +68,7 @@ mod tests {
             ("7f07c000-7f07d000 rw-s 00000000 00:00 0", None),
             ("", None),
         ] {
-            assert_eq!(written(line.as_bytes()), inode, "{line}");
+            assert_eq!(writably_mapped_inode(line.as_bytes()), inode, "{line}");
         }
     }
 
@@ -80,7 +80,7 @@ mod tests {
              7f07c000-7f07d000 rw-s 00001000 fe:00 3"
         );
         let mut inodes = BTreeSet::new();
-        list_into(&mut list.as_bytes(), &mut inodes).unwrap();
+        collect_mapped_inodes(&mut list.as_bytes(), &mut inodes).unwrap();
         assert_eq!(inodes, [1, 2, 3].into());
     }
 }

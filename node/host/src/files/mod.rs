@@ -48,19 +48,19 @@ use protocol::system::System;
 use self::linux as system;
 #[cfg(target_os = "macos")]
 use self::macos as system;
-use self::{descriptors::Descriptors, directory::HostDirectory};
+use self::{descriptors::OpenDirectories, directory::HostDirectory};
 
 /// The source of a `nuthatch mount` in the mount table.
 pub const SNAPSHOT_MOUNT_SOURCE: &str = "nuthatch";
 /// The start of the names of the workspaces of file system snapshots, and of the directories that hold Btrfs snapshots.
 #[cfg(target_os = "linux")]
-pub const DIRECTORY_PREFIX: &str = ".nuthatch-snapshots-";
+pub const FS_SNAPSHOT_DIR_PREFIX: &str = ".nuthatch-snapshots-";
 
 /// All file systems that this process sees.
 #[derive(Debug)]
 pub struct HostFiles {
     may_set_owner: bool,
-    descriptors: Arc<Descriptors>,
+    descriptors: Arc<OpenDirectories>,
 }
 
 impl HostFiles {
@@ -68,7 +68,7 @@ impl HostFiles {
     pub fn new() -> Self {
         #[cfg(target_os = "macos")]
         system::prepare_process();
-        Self { may_set_owner: system::may_set_owner(), descriptors: Arc::new(Descriptors::of_this_process()) }
+        Self { may_set_owner: system::may_set_owner(), descriptors: Arc::new(OpenDirectories::of_this_process()) }
     }
 }
 
@@ -80,8 +80,8 @@ impl Default for HostFiles {
 
 impl Files for HostFiles {
     fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
-        let opened = open_path::start(path).map_err(system::read_error)?;
-        Ok(Arc::new(HostDirectory::start(opened, self.descriptors.clone())))
+        let opened = open_path::open_in_stretches(path).map_err(system::read_error)?;
+        Ok(Arc::new(HostDirectory::without_parent(opened, self.descriptors.clone())))
     }
 
     fn system(&self) -> System {
@@ -90,7 +90,7 @@ impl Files for HostFiles {
 
     #[cfg(target_os = "linux")]
     fn block_device(&self, path: &Path) -> io::Result<Box<dyn ::env::files::SourceFile>> {
-        Ok(Box::new(block_device::BlockDevice::open(path)?))
+        Ok(Box::new(block_device::SourceBlockDevice::open(path)?))
     }
 
     fn may_set_owner(&self) -> bool {
@@ -110,19 +110,19 @@ impl Files for HostFiles {
     }
 
     fn user(&self, id: u32) -> Option<OsString> {
-        Some(known(User::from_uid(Uid::from_raw(id)))?.name.into())
+        Some(account_or_warn(User::from_uid(Uid::from_raw(id)))?.name.into())
     }
 
     fn group(&self, id: u32) -> Option<OsString> {
-        Some(known(Group::from_gid(Gid::from_raw(id)))?.name.into())
+        Some(account_or_warn(Group::from_gid(Gid::from_raw(id)))?.name.into())
     }
 
     fn user_id(&self, name: &OsStr) -> Option<u32> {
-        Some(known(User::from_name(name.to_str()?))?.uid.as_raw())
+        Some(account_or_warn(User::from_name(name.to_str()?))?.uid.as_raw())
     }
 
     fn group_id(&self, name: &OsStr) -> Option<u32> {
-        Some(known(Group::from_name(name.to_str()?))?.gid.as_raw())
+        Some(account_or_warn(Group::from_name(name.to_str()?))?.gid.as_raw())
     }
 
     fn mapped(&self) -> Option<BTreeSet<u64>> {
@@ -130,12 +130,12 @@ impl Files for HostFiles {
         if container::hides_host_processes() {
             return None;
         }
-        memory_maps::mapped()
+        memory_maps::writably_mapped_inodes()
     }
 }
 
 /// Treats a failed user or group lookup as no match, with a warning.
-fn known<T>(lookup: nix::Result<Option<T>>) -> Option<T> {
+fn account_or_warn<T>(lookup: nix::Result<Option<T>>) -> Option<T> {
     lookup.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot look up users and groups; using numeric ids");
         None

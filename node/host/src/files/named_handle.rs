@@ -13,8 +13,8 @@ use ::env::files::{Attributes, Handle, Kind, Metadata, Name, Xattr};
 use rustix::fs::{AtFlags, OFlags};
 
 use super::{
-    attributes::{self, Inode},
-    directory::moved,
+    attributes::{self, InodeFd},
+    directory::moved_error,
     stat, system,
 };
 
@@ -23,7 +23,7 @@ use super::{
 pub struct NamedHandle {
     parent: OwnedFd,
     name: OsString,
-    found: Metadata,
+    initial_metadata: Metadata,
     /// `None` if the entry is special or unreadable.
     opened: Option<OwnedFd>,
 }
@@ -31,7 +31,12 @@ pub struct NamedHandle {
 impl NamedHandle {
     pub fn new(parent: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
         let found = stat::at(parent, name.as_os())?;
-        let mut handle = Self { parent: parent.try_clone_to_owned()?, name: name.as_os().into(), found, opened: None };
+        let mut handle = Self {
+            parent: parent.try_clone_to_owned()?,
+            name: name.as_os().into(),
+            initial_metadata: found,
+            opened: None,
+        };
         if !handle.is_special() {
             handle.opened = handle.open().ok();
         }
@@ -39,7 +44,7 @@ impl NamedHandle {
     }
 
     fn is_special(&self) -> bool {
-        !matches!(self.found.kind, Kind::File | Kind::Directory | Kind::Symlink)
+        !matches!(self.initial_metadata.kind, Kind::File | Kind::Directory | Kind::Symlink)
     }
 
     fn open(&self) -> io::Result<OwnedFd> {
@@ -48,20 +53,20 @@ impl NamedHandle {
         }
         let flags = system::NO_FOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         let opened = system::open(self.parent.as_fd(), &self.name, flags).map_err(system::read_error)?;
-        self.verify(stat::of(&opened)?)?;
+        self.check_same_inode(stat::of(&opened)?)?;
         Ok(opened)
     }
 
     /// Returns `current` if it describes the inode that this handle was made for, and fails otherwise.
-    fn verify(&self, current: Metadata) -> io::Result<Metadata> {
+    fn check_same_inode(&self, current: Metadata) -> io::Result<Metadata> {
         let identity = |metadata: &Metadata| (metadata.device, metadata.inode, metadata.kind);
-        if identity(&current) == identity(&self.found) { Ok(current) } else { Err(moved()) }
+        if identity(&current) == identity(&self.initial_metadata) { Ok(current) } else { Err(moved_error()) }
     }
 
     /// Creates a hard link to it.
     pub fn link(&self, parent: BorrowedFd<'_>, name: Name<'_>) -> io::Result<()> {
         rustix::fs::linkat(&self.parent, &self.name, parent, name.as_os(), AtFlags::empty())?;
-        let linked = self.verify(stat::at(parent, name.as_os())?);
+        let linked = self.check_same_inode(stat::at(parent, name.as_os())?);
         if linked.is_err() {
             rustix::fs::unlinkat(parent, name.as_os(), AtFlags::empty())?;
         }
@@ -73,20 +78,20 @@ impl Handle for NamedHandle {
     fn metadata(&self) -> io::Result<Metadata> {
         match &self.opened {
             Some(opened) => stat::of(opened),
-            None => self.verify(stat::at(&self.parent, &self.name)?),
+            None => self.check_same_inode(stat::at(&self.parent, &self.name)?),
         }
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        if self.is_special() { Ok(Vec::new()) } else { Inode::Open(self.open()?.as_fd()).xattrs() }
+        if self.is_special() { Ok(Vec::new()) } else { InodeFd::Open(self.open()?.as_fd()).xattrs() }
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
-        attributes::expect(self.found.kind, wanted)?;
-        if self.is_special() && self.found.kind != Kind::Fifo {
+        attributes::check_kind(self.initial_metadata.kind, wanted)?;
+        if self.is_special() && self.initial_metadata.kind != Kind::Fifo {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "sockets and devices are not changed on macOS"));
         }
-        Inode::Open(self.open()?.as_fd()).set(wanted)
+        InodeFd::Open(self.open()?.as_fd()).set_attributes(wanted)
     }
 }
 
@@ -102,7 +107,7 @@ mod tests {
     fn handle_never_reaches_the_entry_that_took_its_name() {
         for (kind, file_type) in [(Kind::File, FileType::RegularFile), (Kind::Fifo, FileType::Fifo)] {
             let ground = tempfile::tempdir().unwrap();
-            let (directory, _) = open_path::start(ground.path()).unwrap();
+            let (directory, _) = open_path::open_in_stretches(ground.path()).unwrap();
             let at = directory.as_fd();
             let name = |text: &'static str| Name::new(text).unwrap();
             let mode_of = |text: &str| stat::at(at, text.as_ref()).unwrap().mode;

@@ -26,11 +26,11 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASES_TIMEOUT_MS: u64 = 30 * 60 * 1000;
 
 /// The total wait so far.
-static WAITED_MS: AtomicU64 = AtomicU64::new(0);
+static LEASES_WAITED_MS: AtomicU64 = AtomicU64::new(0);
 
 /// Opens the directory at a path, in pieces of at most `STRETCH_BYTES_MAX` bytes. The flag is true for an `O_PATH`
 /// descriptor.
-pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
+pub fn open_in_stretches(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
     let mut reached: Option<OwnedFd> = None;
     let mut rest = path.as_os_str().as_bytes();
     loop {
@@ -38,7 +38,7 @@ pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
         if rest.len() <= STRETCH_BYTES_MAX {
             // Nothing is left of a path that ends in slashes.
             let rest = if rest.is_empty() { b"." } else { rest };
-            return open(parent, OsStr::from_bytes(rest), OFlags::empty());
+            return open_directory(parent, OsStr::from_bytes(rest), OFlags::empty());
         }
         let end = rest[..STRETCH_BYTES_MAX].iter().rposition(|byte| *byte == b'/').filter(|end| *end > 0);
         let (stretch, after_stretch) = rest.split_at(end.ok_or(Errno::NAMETOOLONG)?);
@@ -49,7 +49,11 @@ pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
 }
 
 /// Opens a directory. One that is searchable but not readable is opened with `O_PATH`, and the flag is then true.
-pub fn open(parent: BorrowedFd<'_>, path: &OsStr, extra_flags: OFlags) -> rustix::io::Result<(OwnedFd, bool)> {
+pub fn open_directory(
+    parent: BorrowedFd<'_>,
+    path: &OsStr,
+    extra_flags: OFlags,
+) -> rustix::io::Result<(OwnedFd, bool)> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | extra_flags;
     match system::open(parent, path, flags) {
         Err(Errno::ACCESS) => Ok((rustix::fs::openat(parent, path, flags | SEARCH_ONLY, Mode::empty())?, true)),
@@ -62,13 +66,13 @@ pub fn retry_while_leased(open: impl Fn() -> rustix::io::Result<OwnedFd>) -> rus
     let mut waited = Duration::ZERO;
     loop {
         match open() {
-            Err(Errno::AGAIN) if waited < LEASE_TIMEOUT && WAITED_MS.load(Relaxed) < LEASES_TIMEOUT_MS => {}
+            Err(Errno::AGAIN) if waited < LEASE_TIMEOUT && LEASES_WAITED_MS.load(Relaxed) < LEASES_TIMEOUT_MS => {}
             opened => return opened,
         }
         let delay = (waited / 4).max(Duration::from_millis(1));
         #[expect(clippy::disallowed_methods, reason = "this is the machine itself, and the caller may block")]
         std::thread::sleep(delay);
         waited += delay;
-        WAITED_MS.fetch_add(delay.as_millis() as u64, Relaxed);
+        LEASES_WAITED_MS.fetch_add(delay.as_millis() as u64, Relaxed);
     }
 }

@@ -13,7 +13,7 @@ use ::env::files::{Metadata, Name, SourceFile, Xattr};
 use rustix::fs::{IFlags, Mode, OFlags};
 
 use super::{
-    regular::{self, HostSource},
+    regular::{self, HostSourceFile},
     stat,
 };
 
@@ -36,13 +36,13 @@ fn is_database_part(directory: BorrowedFd<'_>, name: Name<'_>, file: &OwnedFd) -
 }
 
 /// The content of a copy, with the attributes of its original.
-pub struct Reflink {
-    copy: HostSource,
-    original: HostSource,
+pub struct ReflinkCopy {
+    copy: HostSourceFile,
+    original: HostSourceFile,
     metadata: Metadata,
 }
 
-impl Reflink {
+impl ReflinkCopy {
     /// Clones a file of `directory`. Fails if the file system has no reflinks, or the directory is not writable.
     pub fn new(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
         let original = regular::open(directory, name)?;
@@ -57,11 +57,11 @@ impl Reflink {
         rustix::fs::ioctl_ficlone(&copy, &original)?;
         let Metadata { len, allocated, .. } = stat::of(&copy)?;
         let metadata = Metadata { len, allocated, ..before };
-        Ok(Self { copy: HostSource::new(copy), original: HostSource::new(original), metadata })
+        Ok(Self { copy: HostSourceFile::new(copy), original: HostSourceFile::new(original), metadata })
     }
 }
 
-impl SourceFile for Reflink {
+impl SourceFile for ReflinkCopy {
     fn metadata(&self) -> io::Result<Metadata> {
         Ok(self.metadata.clone())
     }

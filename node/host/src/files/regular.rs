@@ -14,9 +14,9 @@ use rustix::{
 };
 
 use super::{
-    attributes::Inode,
+    attributes::InodeFd,
     limitations, open_path, stat,
-    system::{self, FLAGS},
+    system::{self, CHATTR_FLAGS},
 };
 
 /// Write-back of a large file starts each time that so many bytes were written to it.
@@ -46,25 +46,25 @@ fn not_regular() -> io::Error {
 }
 
 /// A file being read.
-pub struct HostSource {
+pub struct HostSourceFile {
     file: OwnedFd,
     offset: u64,
 }
 
-impl HostSource {
+impl HostSourceFile {
     /// Reads the file from its start.
     pub fn new(file: OwnedFd) -> Self {
         Self { file, offset: 0 }
     }
 }
 
-impl SourceFile for HostSource {
+impl SourceFile for HostSourceFile {
     fn metadata(&self) -> io::Result<Metadata> {
         stat::of(&self.file)
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = again(|| rustix::io::pread(&self.file, &mut *buffer, self.offset))?;
+        let read = retry_on_interrupt(|| rustix::io::pread(&self.file, &mut *buffer, self.offset))?;
         self.offset += read as u64;
         Ok(read)
     }
@@ -106,7 +106,7 @@ impl SourceFile for HostSource {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        Inode::Open(self.file.as_fd()).xattrs()
+        InodeFd::Open(self.file.as_fd()).xattrs()
     }
 
     fn flags(&self) -> u32 {
@@ -115,7 +115,7 @@ impl SourceFile for HostSource {
 }
 
 /// A file being written.
-pub struct HostTarget {
+pub struct HostTargetFile {
     file: OwnedFd,
     /// The offset after the last written byte, which is the file's current length.
     end: u64,
@@ -123,7 +123,7 @@ pub struct HostTarget {
     dirty_bytes: u64,
 }
 
-impl HostTarget {
+impl HostTargetFile {
     /// A file that is empty.
     pub fn new(file: OwnedFd) -> Self {
         Self { file, end: 0, dirty_bytes: 0 }
@@ -140,7 +140,8 @@ impl HostTarget {
     /// Writes zeros up to `offset` if `error` means that the file system has refused to leave a hole there.
     fn fill_hole(&mut self, offset: u64, error: Errno) -> io::Result<()> {
         let fd = self.file.as_fd();
-        let is_refused = limitations::is_refusal(fd, error) || (error == Errno::INVAL && limitations::is_foreign(fd));
+        let is_refused =
+            limitations::is_unsupported(fd, error) || (error == Errno::INVAL && limitations::is_non_posix(fd));
         if offset <= self.end || !is_refused {
             return Err(error.into());
         }
@@ -153,10 +154,10 @@ impl HostTarget {
     }
 }
 
-impl TargetFile for HostTarget {
+impl TargetFile for HostTargetFile {
     fn begin(&mut self, flags: u32) {
         // A failure is reported later, when `set_attributes` sets the flags again.
-        let _ = stat::set_flags(&self.file, FLAGS, flags);
+        let _ = stat::set_flags(&self.file, CHATTR_FLAGS, flags);
     }
 
     fn metadata(&self) -> io::Result<Metadata> {
@@ -166,7 +167,7 @@ impl TargetFile for HostTarget {
     fn write_at(&mut self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
         self.dirty_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
-            let written = match again(|| rustix::io::pwrite(&self.file, bytes, offset)) {
+            let written = match retry_on_interrupt(|| rustix::io::pwrite(&self.file, bytes, offset)) {
                 Ok(written) => written,
                 Err(error) => {
                     self.fill_hole(offset, error)?;
@@ -202,7 +203,7 @@ impl TargetFile for HostTarget {
     #[cfg(target_os = "linux")]
     fn clone_range(&mut self, source: &dyn SourceFile, range: Range<u64>) -> u64 {
         let source: &dyn std::any::Any = source;
-        let Some(source) = source.downcast_ref::<HostSource>() else { return 0 };
+        let Some(source) = source.downcast_ref::<HostSourceFile>() else { return 0 };
         let mut from = range.start;
         let mut to = range.start;
         while to < range.end {
@@ -225,7 +226,7 @@ impl TargetFile for HostTarget {
             rustix::fs::ftruncate(&self.file, len).or_else(|error| self.fill_hole(len, error))?;
         }
         // NFS and others buffer writes, and report a full server only when a descriptor is closed.
-        let attempt = again(|| match self.file.try_clone() {
+        let attempt = retry_on_interrupt(|| match self.file.try_clone() {
             Ok(copy) => nix::unistd::close(copy).map_err(|error| Errno::from_raw_os_error(error as i32)),
             // No descriptor is left for the duplicate.
             Err(_) => system::sync_data(&self.file),
@@ -234,12 +235,11 @@ impl TargetFile for HostTarget {
     }
 
     fn set_attributes(&mut self, attributes: &Attributes) -> io::Result<()> {
-        Inode::Open(self.file.as_fd()).set(attributes)
+        InodeFd::Open(self.file.as_fd()).set_attributes(attributes)
     }
 }
 
-/// Retries a call on `EINTR`.
-pub(super) fn again<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Result<T> {
+pub(super) fn retry_on_interrupt<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Result<T> {
     loop {
         match call() {
             Err(Errno::INTR) => {}

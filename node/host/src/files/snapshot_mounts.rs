@@ -13,11 +13,11 @@ use rustix::{
     io::Errno,
 };
 
-use super::{DIRECTORY_PREFIX, stat};
-use crate::mount_table::{MOUNTINFO, Mount};
+use super::{FS_SNAPSHOT_DIR_PREFIX, stat};
+use crate::mount_table::{MOUNTINFO, MountEntry};
 
 /// Whether `name` in a directory is on a file system of `nuthatch mount`. An empty name means the directory itself.
-pub fn contains(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
+pub fn is_on_snapshot_mount(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
     // File systems without a block device have major number 0.
     let Ok((0, minor)) = device_numbers(directory, name) else { return false };
     let Ok(table) = OpenOptions::new().read(true).open(MOUNTINFO) else { return false };
@@ -41,10 +41,10 @@ fn device_numbers(directory: BorrowedFd<'_>, name: &OsStr) -> rustix::io::Result
 }
 
 /// Replaces the error of a `stat` if the entry is an inaccessible file system of `nuthatch mount`.
-pub fn explain(directory: BorrowedFd<'_>, name: &OsStr, error: io::Error) -> io::Error {
+pub fn explain_stat_error(directory: BorrowedFd<'_>, name: &OsStr, error: io::Error) -> io::Error {
     // Not even root can look at another user's mount, or at one whose process was killed.
     let is_closed = matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotConnected);
-    if is_closed && contains(directory, name) {
+    if is_closed && is_on_snapshot_mount(directory, name) {
         io::Error::new(io::ErrorKind::CrossesDevices, "it is an inaccessible mount of snapshots")
     } else {
         error
@@ -53,13 +53,13 @@ pub fn explain(directory: BorrowedFd<'_>, name: &OsStr, error: io::Error) -> io:
 
 /// Whether `name` in a directory holds the file system snapshots of a backup. Only root can make such an entry.
 pub fn holds_fs_snapshots(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
-    name.as_encoded_bytes().strip_prefix(DIRECTORY_PREFIX.as_bytes()).is_some_and(|id| id.len() == 16)
+    name.as_encoded_bytes().strip_prefix(FS_SNAPSHOT_DIR_PREFIX.as_bytes()).is_some_and(|id| id.len() == 16)
         && stat::at(directory, name).is_ok_and(|metadata| metadata.uid == 0 && metadata.mode & 0o777 == 0o700)
 }
 
 /// Whether a line of `mountinfo` describes a `nuthatch mount` with this `MAJOR:MINOR`.
 fn is_snapshot_mount(line: &[u8], device: &str) -> bool {
-    Mount::parse(line).is_some_and(|mount| mount.device == device && mount.is_snapshot_mount())
+    MountEntry::parse(line).is_some_and(|mount| mount.device == device && mount.is_snapshot_mount())
 }
 
 #[cfg(test)]

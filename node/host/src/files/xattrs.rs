@@ -4,29 +4,29 @@
 
 use std::{collections::BTreeMap, io};
 
-use ::env::files::{Kind, Limitation, Unsupported, Xattr, is_access_list, is_preserved_xattr};
+use ::env::files::{Kind, Limitation, UnsupportedMetadata, Xattr, is_access_list, is_preserved_xattr};
 use protocol::{codec::blob::Blob, limits};
 use rustix::io::Errno;
 
 use super::{
-    attributes::Inode,
+    attributes::InodeFd,
     system::{NO_XATTR, SKIPPED_XATTRS, XATTR_PREFIX},
 };
 
 /// A buffer size that fits most names and values. Files without attributes need no allocation.
-const SMALL_BYTES: usize = 1 << 10;
+const SMALL_BUFFER_BYTES: usize = 1 << 10;
 /// The longest list of names, and the longest value, that Linux hands out.
-const LARGE_BYTES: usize = 64 << 10;
+const LARGE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Reads all extended attributes, sorted by name. Fails if they exceed `XATTRS_BYTES_MAX`, because a file system may
 /// allow any amount.
-pub fn read(inode: &Inode<'_>) -> io::Result<Vec<Xattr>> {
+pub fn read(inode: &InodeFd<'_>) -> io::Result<Vec<Xattr>> {
     let names = match with_growing_buffer(|buffer| inode.list_xattrs(buffer)) {
         Err(Errno::NOTSUP | Errno::NOSYS) => return Ok(Vec::new()),
         // macOS refuses the call for a type of file that has no attributes.
         Err(Errno::PERM) if cfg!(target_os = "macos") => return Ok(Vec::new()),
         // More names than fit into the longest list.
-        Err(Errno::TOOBIG | Errno::RANGE) => return Err(too_many()),
+        Err(Errno::TOOBIG | Errno::RANGE) => return Err(too_large_error()),
         names => names?,
     };
     let mut xattrs: Vec<Xattr> = Vec::new();
@@ -39,7 +39,7 @@ pub fn read(inode: &Inode<'_>) -> io::Result<Vec<Xattr>> {
                 let xattr = Xattr { name: Blob([XATTR_PREFIX, name].concat()), value: Blob(value?) };
                 total_bytes += xattr.len();
                 if total_bytes > limits::XATTRS_BYTES_MAX {
-                    return Err(too_many());
+                    return Err(too_large_error());
                 }
                 xattrs.push(xattr);
             }
@@ -56,7 +56,7 @@ fn host_name(stored: &Blob) -> rustix::io::Result<&[u8]> {
     stored.0.strip_prefix(XATTR_PREFIX).filter(|name| !SKIPPED_XATTRS.contains(name)).ok_or(Errno::NOTSUP)
 }
 
-fn too_many() -> io::Error {
+fn too_large_error() -> io::Error {
     io::Error::new(
         io::ErrorKind::FileTooLarge,
         format!("the extended attributes exceed {} bytes", limits::XATTRS_BYTES_MAX),
@@ -64,12 +64,12 @@ fn too_many() -> io::Error {
 }
 
 fn with_growing_buffer(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix::io::Result<Vec<u8>> {
-    let mut small = [0; SMALL_BYTES];
+    let mut small = [0; SMALL_BUFFER_BYTES];
     match read(&mut small) {
         Err(Errno::RANGE) => {}
         len => return len.map(|len| small[..len].to_vec()),
     }
-    let mut large = vec![0; LARGE_BYTES];
+    let mut large = vec![0; LARGE_BUFFER_BYTES];
     let len = read(&mut large)?;
     large.truncate(len);
     Ok(large)
@@ -79,7 +79,12 @@ fn with_growing_buffer(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usi
 /// afterwards, because this may add the owner's write permission.
 ///
 /// An attribute that can never be stored there is no failure. It is recorded in `unsupported`.
-pub fn write(inode: &Inode<'_>, kind: Kind, wanted: &[Xattr], unsupported: &mut Unsupported) -> io::Result<()> {
+pub fn write(
+    inode: &InodeFd<'_>,
+    kind: Kind,
+    wanted: &[Xattr],
+    unsupported: &mut UnsupportedMetadata,
+) -> io::Result<()> {
     let current = read(inode)?;
     let mut current: BTreeMap<Blob, Blob> = current.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
     let mut first_failure = None;
@@ -88,22 +93,22 @@ pub fn write(inode: &Inode<'_>, kind: Kind, wanted: &[Xattr], unsupported: &mut 
         if current.remove(name).is_some_and(|current_value| current_value == *value) {
             continue;
         }
-        if let Err(error) = as_writer(inode, || inode.set_xattr(host_name(name)?, &value.0)) {
+        if let Err(error) = with_write_permission(inode, || inode.set_xattr(host_name(name)?, &value.0)) {
             if is_unsupported(kind, xattr, error) {
                 unsupported.attribute.get_or_insert_with(|| format!("the extended attribute {name:?}"));
             } else if is_access_list(xattr) && [Errno::NOTSUP, Errno::NOSYS].contains(&error) {
                 is_acl_unsupported = true;
             } else {
-                first_failure.get_or_insert_with(|| describe(name, error));
+                first_failure.get_or_insert_with(|| set_error(name, error));
             }
         }
     }
     for name in current.into_keys().filter(|name| !is_preserved_xattr(name)) {
-        match as_writer(inode, || inode.remove_xattr(host_name(&name)?)) {
+        match with_write_permission(inode, || inode.remove_xattr(host_name(&name)?)) {
             // A label that the system itself keeps is not for us to take away.
             Ok(()) | Err(NO_XATTR | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
             Err(error) => {
-                first_failure.get_or_insert_with(|| describe(&name, error));
+                first_failure.get_or_insert_with(|| set_error(&name, error));
             }
         }
     }
@@ -126,14 +131,14 @@ fn is_unsupported(kind: Kind, xattr: &Xattr, error: Errno) -> bool {
 
 /// Runs `change`, and again with the owner's write permission if it is denied. Linux requires that permission for
 /// `user.*` attributes, and a file lacks it if it is read-only or has just received a read-only ACL.
-fn as_writer(inode: &Inode<'_>, change: impl Fn() -> rustix::io::Result<()>) -> rustix::io::Result<()> {
+fn with_write_permission(inode: &InodeFd<'_>, change: impl Fn() -> rustix::io::Result<()>) -> rustix::io::Result<()> {
     match change() {
         Err(Errno::ACCESS) if inode.allow_owner_write().is_ok() => change(),
         done => done,
     }
 }
 
-fn describe(name: &Blob, error: Errno) -> io::Error {
+fn set_error(name: &Blob, error: Errno) -> io::Error {
     let cause = io::Error::from(error);
     io::Error::new(cause.kind(), format!("its extended attribute {name:?} cannot be set: {cause}"))
 }

@@ -14,7 +14,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const WAITING_CHECKS_MAX: u32 = 10;
 
 /// Holds an inhibitor whenever `may_inhibit` allows it and the operation is working.
-pub async fn keep<I, M: Future<Output = bool>>(
+pub async fn inhibit_while_working<I, M: Future<Output = bool>>(
     clock: &dyn Clock,
     may_inhibit: impl Fn() -> M,
     is_waiting: impl Fn() -> bool,
@@ -101,7 +101,7 @@ mod tests {
         let is_waiting = AtomicBool::new(false);
         let inhibitors = Arc::new(());
         let clock = SystemClock::new();
-        let mut keeping = Box::pin(keep(
+        let mut keeping = Box::pin(inhibit_while_working(
             &clock,
             || std::future::ready(is_on_mains.load(SeqCst)),
             || is_waiting.load(SeqCst),

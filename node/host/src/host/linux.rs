@@ -4,10 +4,10 @@ use std::{fs, path::Path};
 
 use rustix::process::{Pid, setpriority_process};
 
-const SUPPLIES: &str = "/sys/class/power_supply";
+const POWER_SUPPLIES: &str = "/sys/class/power_supply";
 
 pub async fn battery() -> Option<u8> {
-    charge(SUPPLIES.as_ref())
+    battery_charge(POWER_SUPPLIES.as_ref())
 }
 
 pub fn set_nice(nice: u8) {
@@ -22,7 +22,7 @@ pub fn set_nice(nice: u8) {
 }
 
 /// The charge of the fullest battery, if the machine runs on batteries. Peripherals' batteries are ignored.
-fn charge(supplies: &Path) -> Option<u8> {
+fn battery_charge(supplies: &Path) -> Option<u8> {
     let mut is_plugged_in = false;
     let mut is_discharging = false;
     let mut fullest = None;
@@ -55,7 +55,7 @@ mod tests {
             for (what, value) in all {
                 writeln!(fs::File::create(dir.path().join(supply).join(what)).unwrap(), "{value}").unwrap();
             }
-            charge(dir.path())
+            battery_charge(dir.path())
         };
         let draining = |capacity| [("type", "Battery"), ("status", "Discharging"), ("capacity", capacity)];
         assert_eq!(say("mouse", &[&draining("90")[..], &[("scope", "Device")]].concat()), None);

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use rustix::process::{Resource, getrlimit};
 
 /// The machine's memory, or the lowest limit that this process can see.
-pub fn available() -> u64 {
+pub fn available_bytes() -> u64 {
     let system = rustix::system::sysinfo();
     let total = (system.totalram as u128 * u128::from(system.mem_unit)) as u64;
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();

@@ -16,12 +16,12 @@ use std::{convert::Infallible, fs, io, path::PathBuf, time::Duration};
 
 use ::env::{
     Disk, Host,
-    fs_snapshot::{Scope, Snapshots},
+    fs_snapshot::{FsSnapshotScope, Snapshots},
     host::{Hook, HookReport},
 };
 use jiff::tz::TimeZone;
 
-use super::{Hooks, fs_snapshot, os::host_name, private_dir};
+use super::{HookRunner, fs_snapshot, os::host_name, private_dir};
 
 #[cfg(unix)]
 const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
@@ -31,9 +31,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct ThisHost {
     /// The node's data directory, if it has one.
-    pub data: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
     /// Its hooks.
-    pub actions: Hooks,
+    pub hooks: HookRunner,
 }
 
 #[env::boxed]
@@ -48,7 +48,7 @@ impl Host for ThisHost {
 
     #[cfg(target_os = "linux")]
     fn memory_bytes(&self) -> u64 {
-        memory::available()
+        memory::available_bytes()
     }
 
     async fn battery(&self) -> Option<u8> {
@@ -74,20 +74,21 @@ impl Host for ThisHost {
 
     async fn keep_awake(&self, reason: &str, is_waiting: &(dyn Fn() -> bool + Sync)) -> Infallible {
         let may_inhibit = || async { system::battery().await.is_none() && awake::is_needed().await };
-        awake::keep(&crate::SystemClock::new(), may_inhibit, is_waiting, || awake::inhibit(reason)).await
+        awake::inhibit_while_working(&crate::SystemClock::new(), may_inhibit, is_waiting, || awake::inhibit(reason))
+            .await
     }
 
     async fn run(&self, hook: Hook<'_>) -> Result<(), String> {
-        self.actions.run(hook).await
+        self.hooks.run(hook).await
     }
 
     async fn run_before_backup(&self, hook: Hook<'_>) -> Result<HookReport, String> {
-        self.actions.run_with_report(hook).await
+        self.hooks.run_with_report(hook).await
     }
 
     #[cfg(target_os = "linux")]
     fn outside_container(&self, sources: &[protocol::path::PathBuf]) -> Option<std::sync::Arc<dyn ::env::Files>> {
-        crate::files::container::outside(self.data.as_deref()?, sources)
+        crate::files::container::host_files(self.data_dir.as_deref()?, sources)
     }
 
     #[cfg(target_os = "linux")]
@@ -95,7 +96,7 @@ impl Host for ThisHost {
         crate::files::container::missed_mounts_warning()
     }
 
-    fn take_snapshots(&self, disk: &dyn Disk, scope: Scope<'_>) -> Snapshots {
+    fn take_snapshots(&self, disk: &dyn Disk, scope: FsSnapshotScope<'_>) -> Snapshots {
         fs_snapshot::take(disk, scope)
     }
 
@@ -109,7 +110,7 @@ impl Host for ThisHost {
     }
 
     fn scratch(&self) -> io::Result<protocol::path::PathBuf> {
-        let data = self.data.as_ref().ok_or_else(crate::memory_dir::no_directory)?;
+        let data = self.data_dir.as_ref().ok_or_else(crate::memory_dir::no_directory)?;
         let path = data.join(::env::client_files::SCRATCH);
         match fs::remove_dir_all(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -30,18 +30,18 @@ pub fn install_program(path: &Path) -> Result<(), String> {
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
         file.sync_all()
     };
-    finish(install(), &temp_path, path)
+    replace_or_discard(install(), &temp_path, path)
 }
 
 /// Replaces a file with a copy of another, which is first written to `temp_path`.
-pub fn copy(from: &Path, temp_path: &Path, to: &Path) -> Result<(), String> {
+pub fn replace_with_copy(from: &Path, temp_path: &Path, to: &Path) -> Result<(), String> {
     // Windows flushes only a file that is open for writing.
     let sync = |_| File::options().read(true).write(cfg!(windows)).open(temp_path)?.sync_all();
-    finish(fs::copy(from, temp_path).and_then(sync), temp_path, to)
+    replace_or_discard(fs::copy(from, temp_path).and_then(sync), temp_path, to)
 }
 
 /// Renames `temp_path` to `to` if it was written successfully. After any failure, `temp_path` is removed.
-fn finish(written: io::Result<()>, temp_path: &Path, to: &Path) -> Result<(), String> {
+fn replace_or_discard(written: io::Result<()>, temp_path: &Path, to: &Path) -> Result<(), String> {
     written.and_then(|()| replace(temp_path, to)).map_err(|error| {
         let _ = fs::remove_file(temp_path);
         cannot("write", to)(error)

@@ -17,14 +17,14 @@ use std::{
     time::Duration,
 };
 
-use ::env::{Installer, installer::Candidate};
-use protocol::{ids::Hash, release::Form, system::System};
+use ::env::{Installer, installer::UpgradeCandidate};
+use protocol::{ids::Hash, release::InstallForm, system::System};
 use repo::CancellationToken;
 
-use self::{download::Download, executable::copy};
+use self::{download::ReleaseDownload, executable::replace_with_copy};
 pub use self::{
     executable::{install_program, remove_retired},
-    trial::{REPORTED, Unwritten},
+    trial::{TRIAL_REPORTED_PREFIX, TrialDataDir},
 };
 use super::{private_dir, sync_dir};
 
@@ -35,22 +35,22 @@ pub struct ThisProgram {
     pub path: PathBuf,
     /// Cancelled once the executable has been replaced.
     pub replaced: CancellationToken,
-    config: PathBuf,
-    data: PathBuf,
+    config_path: PathBuf,
+    data_dir: PathBuf,
 }
 
 /// A release file that awaits installation.
-struct Staged {
+struct StagedRelease {
     program: ThisProgram,
-    form: Form,
+    form: InstallForm,
     name: String,
-    directory: Arc<Directory>,
+    directory: Arc<StagingDirectory>,
 }
 
 /// A directory that is removed on drop.
-struct Directory(PathBuf);
+struct StagingDirectory(PathBuf);
 
-impl Directory {
+impl StagingDirectory {
     #[cfg(unix)]
     fn create(path: PathBuf) -> Result<Self, String> {
         use std::os::unix::fs::DirBuilderExt as _;
@@ -79,7 +79,7 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
+impl Drop for StagingDirectory {
     fn drop(&mut self) {
         // On failure, the next start removes it.
         let _ = fs::remove_dir_all(&self.0).or_else(|_| fs::remove_file(&self.0));
@@ -91,10 +91,10 @@ impl ThisProgram {
     pub fn new(config: &Path, data: &Path) -> io::Result<Self> {
         let path = std::env::current_exe()?;
         let config = std::path::absolute(config)?;
-        let this = Self { path, replaced: CancellationToken::new(), config, data: data.into() };
-        for form in [Form::Program, Form::Package] {
+        let this = Self { path, replaced: CancellationToken::new(), config_path: config, data_dir: data.into() };
+        for form in [InstallForm::Program, InstallForm::Package] {
             // Dropping a directory removes it.
-            drop(Directory(this.staging(form)));
+            drop(StagingDirectory(this.staging_path(form)));
         }
         if cfg!(windows) {
             remove_retired(&this.path);
@@ -102,19 +102,18 @@ impl ThisProgram {
         Ok(this)
     }
 
-    /// The path of the previously installed program.
-    fn previous(&self) -> PathBuf {
-        self.data.join(::env::client_files::PREVIOUS).join("nuthatch")
+    fn previous_program_path(&self) -> PathBuf {
+        self.data_dir.join(::env::client_files::PREVIOUS).join("nuthatch")
     }
 
     /// Rolls back to the previous program.
     #[env::boxed]
-    pub async fn take_back(&self) -> Result<(), String> {
-        let previous = self.previous();
-        let temp_path = self.staging(Form::Program);
+    pub async fn roll_back(&self) -> Result<(), String> {
+        let previous = self.previous_program_path();
+        let temp_path = self.staging_path(InstallForm::Program);
         match package::find(&self.path).await? {
             Some(_) => package::replace_file(&previous, &temp_path, &self.path).await,
-            None => copy(&previous, &temp_path, &self.path),
+            None => replace_with_copy(&previous, &temp_path, &self.path),
         }
     }
 
@@ -130,63 +129,64 @@ impl ThisProgram {
     }
 
     /// The path at which an upgrade is prepared: in the data directory for a package, and otherwise beside the program.
-    fn staging(&self, form: Form) -> PathBuf {
-        if form == Form::Package {
-            return self.data.join("upgrade");
+    fn staging_path(&self, form: InstallForm) -> PathBuf {
+        if form == InstallForm::Package {
+            return self.data_dir.join("upgrade");
         }
         // A rename needs the same file system. Nodes may share a program but never a data directory, so the hash of
         // that keeps them apart.
-        self.path.with_file_name(format!(".nuthatch-{}", Hash::of(self.data.as_os_str().as_encoded_bytes()).short()))
+        self.path
+            .with_file_name(format!(".nuthatch-{}", Hash::of(self.data_dir.as_os_str().as_encoded_bytes()).short()))
     }
 }
 
 #[env::boxed]
 impl Installer for ThisProgram {
-    async fn prepare(&self, version: &str) -> Result<Box<dyn Candidate>, String> {
+    async fn prepare(&self, version: &str) -> Result<Box<dyn UpgradeCandidate>, String> {
         let program = match System::CURRENT {
-            System::Linux => Form::Program,
-            System::Windows => Form::WindowsProgram,
+            System::Linux => InstallForm::Program,
+            System::Windows => InstallForm::WindowsProgram,
             System::MacOs => {
                 return Err("a new program would lose Full Disk Access: upgrade macOS clients by hand".into());
             }
         };
         let (form, architecture) = match package::find(&self.path).await? {
-            Some(package) => (Form::Package, package.architecture),
+            Some(package) => (InstallForm::Package, package.architecture),
             None => (program, std::env::consts::ARCH.into()),
         };
-        let name = form.name(version, &architecture);
-        let directory = Arc::new(Directory::create(self.staging(form))?);
-        Ok(Box::new(Staged { program: self.clone(), form, name, directory }))
+        let name = form.file_name(version, &architecture);
+        let directory = Arc::new(StagingDirectory::create(self.staging_path(form))?);
+        Ok(Box::new(StagedRelease { program: self.clone(), form, name, directory }))
     }
 
     async fn get(&self, address: &str, len_max: usize) -> Result<Vec<u8>, String> {
-        let mut download = Download::begin(address, len_max as u64).await?;
+        let mut download = ReleaseDownload::begin(address, len_max as u64).await?;
         let mut bytes = Vec::new();
-        while let Some(piece) = download.next().await? {
+        while let Some(piece) = download.next_piece().await? {
             bytes.extend_from_slice(piece);
         }
         Ok(bytes)
     }
 }
 
-impl Staged {
-    fn file(&self) -> PathBuf {
+impl StagedRelease {
+    fn file_path(&self) -> PathBuf {
         self.directory.0.join(&self.name)
     }
 }
 
 #[env::boxed]
-impl Candidate for Staged {
+impl UpgradeCandidate for StagedRelease {
     fn name(&self) -> &str {
         &self.name
     }
 
     async fn fetch(&mut self, address: &str, len: u64) -> Result<Hash, String> {
-        let path = self.file();
+        let path = self.file_path();
         let mut hasher = blake3::Hasher::new();
-        let mut download = Download::begin(address, len).await?;
+        let mut download = ReleaseDownload::begin(address, len).await?;
         let mut file = File::create_new(&path).map_err(cannot("write", &path))?;
-        while let Some(piece) = download.next().await? {
+        while let Some(piece) = download.next_piece().await? {
             hasher.update(piece);
             file.write_all(piece).map_err(cannot("write", &path))?;
         }
@@ -198,12 +198,12 @@ impl Candidate for Staged {
     }
 
     async fn trial_run(&mut self, timeout: Duration) -> Result<String, String> {
-        let file = self.file();
+        let file = self.file_path();
         let directory = &self.directory.0;
         let program = match self.form {
-            Form::Package => package::unpack(&file, directory).await?,
+            InstallForm::Package => package::unpack(&file, directory).await?,
             #[cfg(unix)]
-            Form::Program => {
+            InstallForm::Program => {
                 use std::os::unix::fs::PermissionsExt as _;
 
                 let mode = fs::metadata(&self.program.path).map_or(0o755, |old| old.permissions().mode() & 0o755);
@@ -212,18 +212,18 @@ impl Candidate for Staged {
             }
             _ => file,
         };
-        trial::run(&program, &self.program.config, directory, timeout).await
+        trial::run(&program, &self.program.config_path, directory, timeout).await
     }
 
     async fn install(&mut self) -> Result<(), String> {
-        let file = self.file();
+        let file = self.file_path();
         let ThisProgram { path, replaced, .. } = self.program.clone();
-        let previous = self.program.previous();
+        let previous = self.program.previous_program_path();
         previous.parent().map(private_dir).transpose().map_err(cannot("create the directory for", &previous))?;
         // Copy the running executable, because the file at its path may have been replaced.
         let running = if cfg!(target_os = "linux") { Path::new("/proc/self/exe") } else { &path };
-        copy(running, &previous.with_extension("new"), &previous)?;
-        if self.form != Form::Package {
+        replace_with_copy(running, &previous.with_extension("new"), &previous)?;
+        if self.form != InstallForm::Package {
             executable::replace(&file, &path).map_err(cannot("replace", &path))?;
             // If a crash loses the rename, the old program repeats the upgrade.
             let _ = path.parent().map(sync_dir);

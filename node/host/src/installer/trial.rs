@@ -14,18 +14,18 @@ use std::{
 
 use ::env::{
     Disk,
-    disk::{DiskSpace, Guard, Marker},
+    disk::{CopyFingerprint, DiskLockGuard, DiskSpace},
 };
 use control::units::duration_text;
 use tokio::{process::Command, time};
 
 use super::cannot;
-use crate::process_group::Group;
+use crate::process_group::ProcessGroup;
 
 /// The prefix with which a trial prints its name once orchestrators have received its report.
-pub const REPORTED: &str = "reported ";
+pub const TRIAL_REPORTED_PREFIX: &str = "reported ";
 /// Bytes read from the end of the trial's output.
-const SAID_BYTES: u64 = 4096;
+const OUTPUT_TAIL_BYTES: u64 = 4096;
 
 /// Runs a trial with its output in `directory`, and returns the program name that it reported.
 pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Duration) -> Result<String, String> {
@@ -35,17 +35,17 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Durat
     let mut command = Command::new(program);
     command.args(["node", "run", "--config"]).arg(config).arg("--trial");
     command.stdin(Stdio::null()).stdout(output(&printed)?).stderr(output(&logged)?);
-    let (mut child, mut group) = Group::spawn(&mut command).map_err(cannot("run", program))?;
+    let (mut child, mut group) = ProcessGroup::spawn(&mut command).map_err(cannot("run", program))?;
     let failure = match time::timeout(timeout, child.wait()).await {
         Ok(ended) => {
-            group.has_ended();
+            group.mark_ended();
             let status = ended.map_err(cannot("wait for", program))?;
             if status.success() { None } else { Some(format!("it failed ({status})")) }
         }
         Err(_) => Some(format!("it timed out after {}", duration_text(timeout))),
     };
-    let [printed, logged] = [printed, logged].map(|path| end_of(&path).unwrap_or_default());
-    match (failure, printed.lines().find_map(|line| line.strip_prefix(REPORTED))) {
+    let [printed, logged] = [printed, logged].map(|path| read_tail(&path).unwrap_or_default());
+    match (failure, printed.lines().find_map(|line| line.strip_prefix(TRIAL_REPORTED_PREFIX))) {
         (None, Some(agent)) => Ok(agent.into()),
         (failure, _) => {
             let last_lines: Vec<&str> = logged.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
@@ -55,23 +55,23 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Durat
     }
 }
 
-fn end_of(path: &Path) -> io::Result<String> {
+fn read_tail(path: &Path) -> io::Result<String> {
     let mut file = File::options().read(true).open(path)?;
     let mut bytes = Vec::new();
-    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(SAID_BYTES)))?;
-    file.take(SAID_BYTES).read_to_end(&mut bytes)?;
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(OUTPUT_TAIL_BYTES)))?;
+    file.take(OUTPUT_TAIL_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into())
 }
 
 /// The data directory during a trial: writes are discarded, and locks do nothing.
-pub struct Unwritten(pub Arc<dyn Disk>);
+pub struct TrialDataDir(pub Arc<dyn Disk>);
 
 #[derive(Debug)]
 struct NoLock;
 
-impl Guard for NoLock {}
+impl DiskLockGuard for NoLock {}
 
-impl Disk for Unwritten {
+impl Disk for TrialDataDir {
     fn file(&self, _: &str) -> io::Result<Box<dyn redb::StorageBackend>> {
         Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }
@@ -92,11 +92,11 @@ impl Disk for Unwritten {
         Ok(())
     }
 
-    fn lock(&self, _: &str) -> io::Result<Box<dyn Guard>> {
+    fn lock(&self, _: &str) -> io::Result<Box<dyn DiskLockGuard>> {
         Ok(Box::new(NoLock))
     }
 
-    fn marker(&self, name: &str) -> io::Result<Marker> {
+    fn marker(&self, name: &str) -> io::Result<CopyFingerprint> {
         self.0.marker(name)
     }
 

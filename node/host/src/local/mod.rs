@@ -18,15 +18,15 @@ use ::env::local::{LocalDialer, LocalListener, LocalStream};
 use crate::os;
 
 /// The environment variable that gives an agent, and the commands that call it, another address.
-const VARIABLE: &str = "NUTHATCH_SOCKET";
+const SOCKET_VARIABLE: &str = "NUTHATCH_SOCKET";
 
-fn named_address() -> Option<PathBuf> {
-    std::env::var_os(VARIABLE).filter(|address| !address.is_empty()).map(PathBuf::from)
+fn address_from_variable() -> Option<PathBuf> {
+    std::env::var_os(SOCKET_VARIABLE).filter(|address| !address.is_empty()).map(PathBuf::from)
 }
 
 /// The address on which the agent of this data directory listens, if it has one.
 pub fn address_of(data_dir: &Path) -> Option<PathBuf> {
-    named_address().or_else(|| (data_dir == os::system_data_dir()).then(system::system_address))
+    address_from_variable().or_else(|| (data_dir == os::system_data_dir()).then(system::system_address))
 }
 
 /// Listens for the machine's users. Fails if another agent has the address. Call it within a tokio runtime.
@@ -36,25 +36,25 @@ pub fn listen(address: &Path) -> io::Result<Arc<dyn LocalListener>> {
 
 /// Whether the machine has a client that belongs to the system, as far as an ordinary user can find out.
 pub fn is_system_enrolled() -> bool {
-    named_address().is_some() || system::is_system_enrolled()
+    address_from_variable().is_some() || system::is_system_enrolled()
 }
 
 /// Connects to the machine's agent.
 pub fn dialer() -> Arc<dyn LocalDialer> {
-    dialer_of(named_address().unwrap_or_else(system::system_address))
+    dialer_of(address_from_variable().unwrap_or_else(system::system_address))
 }
 
 /// Connects to the agent at an address.
 pub fn dialer_of(address: PathBuf) -> Arc<dyn LocalDialer> {
-    Arc::new(Dialer { address })
+    Arc::new(AgentDialer { address })
 }
 
-struct Dialer {
+struct AgentDialer {
     address: PathBuf,
 }
 
 #[env::boxed]
-impl LocalDialer for Dialer {
+impl LocalDialer for AgentDialer {
     async fn dial(&self) -> io::Result<Box<dyn LocalStream>> {
         system::dial(&self.address).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {

@@ -25,7 +25,7 @@ use crate::{
 };
 
 const CONNECT_TRIES: u32 = 1000;
-const CONNECT_PAUSE: Duration = Duration::from_millis(5);
+const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The socket has a directory of its own, because users cannot enter the data directory.
 pub(super) fn system_address() -> PathBuf {
@@ -54,7 +54,7 @@ pub(super) fn listen(address: &Path) -> io::Result<Arc<dyn LocalListener>> {
     }
     let socket = UnixListener::bind(address)?;
     fs::set_permissions(address, Permissions::from_mode(0o666))?;
-    Ok(Arc::new(Listener { socket, _lock: lock }))
+    Ok(Arc::new(AgentSocketListener { socket, _lock: lock }))
 }
 
 pub(super) async fn dial(address: &Path) -> io::Result<Box<dyn LocalStream>> {
@@ -65,30 +65,32 @@ pub(super) async fn dial(address: &Path) -> io::Result<Box<dyn LocalStream>> {
         let message = format!("{} is served by the user {server_uid}, and not by root", address.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
-    Ok(Box::new(Stream(socket)))
+    Ok(Box::new(AgentSocketStream(socket)))
 }
 
 /// Connects, and tries again while the listener's queue is full.
 async fn connect(address: &Path) -> io::Result<UnixStream> {
     for _ in 0..CONNECT_TRIES {
         match UnixStream::connect(address).await {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => SystemClock::new().sleep(CONNECT_PAUSE).await,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                SystemClock::new().sleep(CONNECT_RETRY_DELAY).await
+            }
             connected => return connected,
         }
     }
     Err(io::Error::new(io::ErrorKind::TimedOut, "it has too many callers"))
 }
 
-struct Listener {
+struct AgentSocketListener {
     socket: UnixListener,
     _lock: FileLock,
 }
 
 #[env::boxed]
-impl LocalListener for Listener {
+impl LocalListener for AgentSocketListener {
     async fn accept(&self) -> io::Result<Box<dyn LocalStream>> {
         let (socket, _) = self.socket.accept().await?;
-        Ok(Box::new(Stream(socket)))
+        Ok(Box::new(AgentSocketStream(socket)))
     }
 
     fn account(&self, user: &UserId) -> io::Result<Account> {
@@ -105,10 +107,10 @@ fn dynamic_account(uid: u32) -> Option<Account> {
     Some(Account { name: name.trim_end().to_owned(), home: "/".into() })
 }
 
-struct Stream(UnixStream);
+struct AgentSocketStream(UnixStream);
 
 #[env::boxed]
-impl LocalStream for Stream {
+impl LocalStream for AgentSocketStream {
     async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).await
     }

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// An instance takes one caller, and the next must wait until the agent has created another.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
 const BUSY_ATTEMPTS_MAX: u32 = 100;
 const ERROR_PIPE_BUSY: i32 = 231;
 
@@ -75,7 +75,7 @@ pub(super) async fn dial(address: &Path) -> io::Result<Box<dyn LocalStream>> {
     Ok(Box::new(CallerEnd { connection, owner }))
 }
 
-struct Listener {
+struct AgentPipeListener {
     address: PathBuf,
     /// The instance that the next caller connects to.
     waiting: Mutex<NamedPipeServer>,

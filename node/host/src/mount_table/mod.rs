@@ -15,7 +15,7 @@ pub const MOUNTINFO: &str = "/proc/self/mountinfo";
 
 /// One line of the table.
 #[derive(Debug, Clone)]
-pub struct Mount {
+pub struct MountEntry {
     /// Mounts that were made at boot have the lowest ids.
     pub id: u64,
     /// The id of the mount that holds its mount point.
@@ -40,7 +40,7 @@ pub struct Mount {
     pub shared_options: String,
 }
 
-impl Mount {
+impl MountEntry {
     /// Parses `ID PARENT DEVICE ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`.
     pub fn parse(line: &[u8]) -> Option<Self> {
         let fields: Vec<&[u8]> = split_fields(line).collect();
@@ -65,7 +65,7 @@ impl Mount {
     }
 }
 
-/// Every mount point in a table, including hidden ones and those of lines that [`Mount::parse`] would refuse.
+/// Every mount point in a table, including hidden ones and those of lines that [`MountEntry::parse`] would refuse.
 pub fn mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
     const POINT_FIELD: usize = 4;
     split_lines(table).filter_map(|line| split_fields(line).nth(POINT_FIELD)).map(|point| unescape(point).into())

@@ -9,11 +9,11 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-use super::{MOUNTINFO, Mount, split_lines};
+use super::{MOUNTINFO, MountEntry, split_lines};
 use crate::{SNAPSHOT_MOUNT_SOURCE, fs_snapshot::linux::read_kernel_file};
 
 /// The kernel's file systems that hold no data.
-const VIRTUAL: [&str; 14] = [
+const VIRTUAL_FILE_SYSTEMS: [&str; 14] = [
     "bpf",
     "cgroup",
     "cgroup2",
@@ -31,9 +31,9 @@ const VIRTUAL: [&str; 14] = [
 ];
 
 /// Mounts by their mount points.
-pub type MountTable = BTreeMap<PathBuf, Mount>;
+pub type MountTable = BTreeMap<PathBuf, MountEntry>;
 
-impl Mount {
+impl MountEntry {
     /// Returns a descriptor that makes `umount` fail until it is closed.
     pub fn keep_busy(&self) -> io::Result<File> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -42,7 +42,7 @@ impl Mount {
 
     /// Whether a backup stores no file content from it or from the mounts below it.
     pub fn is_virtual(&self) -> bool {
-        VIRTUAL.contains(&self.file_system.as_str()) || self.is_snapshot_mount()
+        VIRTUAL_FILE_SYSTEMS.contains(&self.file_system.as_str()) || self.is_snapshot_mount()
     }
 
     /// Whether `nuthatch mount` has made it.
@@ -68,13 +68,14 @@ pub fn read() -> io::Result<MountTable> {
 
 /// Parses the table, and drops the mounts that others hide. The order of the lines does not show which those are.
 pub fn parse(text: &[u8]) -> Option<MountTable> {
-    let mounts: Vec<Mount> = split_lines(text).map(Mount::parse).collect::<Option<_>>()?;
-    let by_id: BTreeMap<u64, &Mount> = mounts.iter().map(|mount| (mount.id, mount)).collect();
+    let mounts: Vec<MountEntry> = split_lines(text).map(MountEntry::parse).collect::<Option<_>>()?;
+    let by_id: BTreeMap<u64, &MountEntry> = mounts.iter().map(|mount| (mount.id, mount)).collect();
     let children = mounts.iter().filter(|mount| mount.id != mount.parent);
     let points_by_parent: BTreeSet<(u64, &Path)> = children.map(|mount| (mount.parent, &*mount.point)).collect();
     // A sibling is a mount with the same parent.
-    let is_below_sibling =
-        |mount: &Mount| mount.point.ancestors().skip(1).any(|above| points_by_parent.contains(&(mount.parent, above)));
+    let is_below_sibling = |mount: &MountEntry| {
+        mount.point.ancestors().skip(1).any(|above| points_by_parent.contains(&(mount.parent, above)))
+    };
 
     let mut table = MountTable::new();
     for mount in &mounts {

@@ -25,17 +25,17 @@ use rustls::{
 
 use super::{
     message,
-    trust::{self, Trust},
+    trust::{self, CertificateTrust},
 };
 use crate::host_name;
 
 /// The timeout for each of the server's addresses. It leaves time for another one within the sender's timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The replies with which a server rejects a message's size or content (RFC 5321).
-const REFUSALS: [u16; 2] = [552, 554];
+const REFUSAL_CODES: [u16; 2] = [552, 554];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Encryption {
+enum SmtpEncryption {
     Tls,
     StartTls,
     None,
@@ -43,15 +43,15 @@ enum Encryption {
 
 /// A mail server.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Server<'a> {
+pub struct MailServer<'a> {
     address: &'a str,
     host: String,
     port: u16,
-    encryption: Encryption,
+    encryption: SmtpEncryption,
     login: Option<&'a (String, String)>,
 }
 
-impl<'a> Server<'a> {
+impl<'a> MailServer<'a> {
     /// Reads `smtps://host[:465]`, `smtp://host[:587]` or `smtp+plain://host[:25]`.
     pub fn new(address: &'a str, login: Option<&'a (String, String)>) -> Result<Self, String> {
         let invalid_address = || {
@@ -67,13 +67,13 @@ impl<'a> Server<'a> {
         let host = uri.host().ok_or_else(invalid_address)?.trim_matches(['[', ']']);
         let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let (encryption, port) = match uri.scheme_str() {
-            Some("smtps") => (Encryption::Tls, smtp::SUBMISSIONS_PORT),
-            Some("smtp" | "smtp+plain") if is_loopback => (Encryption::None, smtp::SMTP_PORT),
-            Some("smtp") => (Encryption::StartTls, smtp::SUBMISSION_PORT),
+            Some("smtps") => (SmtpEncryption::Tls, smtp::SUBMISSIONS_PORT),
+            Some("smtp" | "smtp+plain") if is_loopback => (SmtpEncryption::None, smtp::SMTP_PORT),
+            Some("smtp") => (SmtpEncryption::StartTls, smtp::SUBMISSION_PORT),
             Some("smtp+plain") if login.is_some() => {
                 return Err("smtp+plain:// would send the password unencrypted: use smtp://, or omit --user".into());
             }
-            Some("smtp+plain") => (Encryption::None, smtp::SMTP_PORT),
+            Some("smtp+plain") => (SmtpEncryption::None, smtp::SMTP_PORT),
             _ => return Err(invalid_address()),
         };
         Ok(Self { address, host: host.into(), port: uri.port_u16().unwrap_or(port), encryption, login })
@@ -81,22 +81,22 @@ impl<'a> Server<'a> {
 
     /// Whether it presents a certificate.
     pub fn uses_tls(&self) -> bool {
-        self.encryption != Encryption::None
+        self.encryption != SmtpEncryption::None
     }
 
     /// Sends one mail to the recipients that the server accepts. `certificates` are those that the target trusts.
     pub async fn send(&self, certificates: Vec<Vec<u8>>, mail: &Message, now: UnixMillis) -> Result<(), SendError> {
         let failed = |reason: String| format!("cannot send email through {}: {reason}", self.address);
-        let mut connection = self.connect().await.map_err(failed)?;
+        let mut connection = self.connect_unverified().await.map_err(failed)?;
         if self.uses_tls() {
-            self.verify(&connection, &Trust::new(certificates), now).map_err(failed)?;
+            self.verify_certificate(&connection, &CertificateTrust::new(certificates), now).map_err(failed)?;
         }
         if let Some((user, password)) = self.login {
             let credentials = Credentials::new(user.clone(), password.clone());
             connection.auth(DEFAULT_MECHANISMS, &credentials).await.map_err(|error| failed(error.to_string()))?;
         }
 
-        let sent = transact(&mut connection, mail).await;
+        let sent = run_transaction(&mut connection, mail).await;
         connection.abort().await;
         sent.map_err(|error| match error {
             SendError::Refused(reason) => SendError::Refused(failed(reason)),
@@ -107,7 +107,7 @@ impl<'a> Server<'a> {
 
     /// Connects and starts TLS, if the server uses it, without verifying the certificate, because lettre cannot be
     /// given a verifier. lettre checks only that the server holds the key. The caller must verify it next.
-    async fn connect(&self) -> Result<AsyncSmtpConnection, String> {
+    async fn connect_unverified(&self) -> Result<AsyncSmtpConnection, String> {
         let tls = TlsParameters::builder(self.host.clone())
             .certificate_store(CertificateStore::None)
             .dangerous_accept_invalid_certs(true)
@@ -116,11 +116,11 @@ impl<'a> Server<'a> {
             .map_err(|error| error.to_string())?;
         let hello = ClientId::Domain(host_name());
         let address = (self.host.as_str(), self.port);
-        let implicit_tls = (self.encryption == Encryption::Tls).then(|| tls.clone());
+        let implicit_tls = (self.encryption == SmtpEncryption::Tls).then(|| tls.clone());
         let connected = AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &hello, implicit_tls, None);
         let mut connection = connected.await.map_err(|error| error.to_string())?;
 
-        if self.encryption == Encryption::StartTls {
+        if self.encryption == SmtpEncryption::StartTls {
             if !connection.can_starttls() {
                 return Err("it does not offer STARTTLS. For a relay in your own network, use smtp+plain://".into());
             }
@@ -129,19 +129,24 @@ impl<'a> Server<'a> {
         Ok(connection)
     }
 
-    fn verify(&self, connection: &AsyncSmtpConnection, trust: &Trust, now: UnixMillis) -> Result<(), String> {
+    fn verify_certificate(
+        &self,
+        connection: &AsyncSmtpConnection,
+        trust: &CertificateTrust,
+        now: UnixMillis,
+    ) -> Result<(), String> {
         let chain = connection.certificate_chain().map_err(|error| error.to_string())?;
         let chain: Vec<CertificateDer<'_>> = chain.into_iter().map(CertificateDer::from).collect();
         let (server_certificate, intermediates) = chain.split_first().ok_or("it presents no certificate")?;
         let name = ServerName::try_from(self.host.as_str()).map_err(|error| error.to_string())?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
         let verified = trust.verify_server_cert(server_certificate, intermediates, &name, &[], now);
-        verified.map(drop).map_err(|error| trust::explain(&error).unwrap_or_else(|| error.to_string()))
+        verified.map(drop).map_err(|error| trust::explain_refusal(&error).unwrap_or_else(|| error.to_string()))
     }
 }
 
 /// Runs one mail transaction. lettre's own would give up at the first recipient that the server rejects.
-async fn transact(connection: &mut AsyncSmtpConnection, mail: &Message) -> Result<(), SendError> {
+async fn run_transaction(connection: &mut AsyncSmtpConnection, mail: &Message) -> Result<(), SendError> {
     let envelope = mail.envelope();
     let body = mail.formatted();
     let parameters = mail_parameters(connection, mail, &body)?;
@@ -187,19 +192,25 @@ fn mail_parameters(
 }
 
 fn send_error(error: smtp::Error) -> SendError {
-    let is_refusal = error.status().is_some_and(|code| REFUSALS.contains(&code.into()));
+    let is_refusal = error.status().is_some_and(|code| REFUSAL_CODES.contains(&code.into()));
     if is_refusal { SendError::Refused(error.to_string()) } else { SendError::Failed(error.to_string()) }
 }
 
 /// The part of a report that a mail carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
+pub enum ReportExtent {
     Whole,
     Summary,
 }
 
 /// The mail of a notice.
-pub fn compose(from: &str, to: &[String], notice: &Notice, extent: Extent, now: UnixMillis) -> Result<Message, String> {
+pub fn compose(
+    from: &str,
+    to: &[String],
+    notice: &Notice,
+    extent: ReportExtent,
+    now: UnixMillis,
+) -> Result<Message, String> {
     let mailbox =
         |text: &str| text.parse::<Mailbox>().map_err(|error| format!("invalid email address {text:?}: {error}"));
     let from = mailbox(from)?;
@@ -212,7 +223,7 @@ pub fn compose(from: &str, to: &[String], notice: &Notice, extent: Extent, now: 
         mail = mail.to(mailbox(recipient)?);
     }
     let mail = match &notice.report {
-        Some(report) if extent == Extent::Whole => {
+        Some(report) if extent == ReportExtent::Whole => {
             mail.multipart(MultiPart::alternative_plain_html(report.text.clone(), report.html.clone()))
         }
         _ => mail.header(ContentType::TEXT_PLAIN).body(message::text(notice)),
@@ -233,13 +244,13 @@ mod tests {
 
     #[test]
     fn another_machine_is_reached_without_tls_only_on_request() {
-        let read = |address| Server::new(address, None).map(|server| (server.encryption, server.port));
-        assert_eq!(read("smtps://relay.example.org"), Ok((Encryption::Tls, 465)));
-        assert_eq!(read("smtp://relay.example.org"), Ok((Encryption::StartTls, 587)));
-        assert_eq!(read("smtp://localhost"), Ok((Encryption::None, 25)));
-        assert_eq!(read("smtp+plain://relay.example.org:2525"), Ok((Encryption::None, 2525)));
+        let read = |address| MailServer::new(address, None).map(|server| (server.encryption, server.port));
+        assert_eq!(read("smtps://relay.example.org"), Ok((SmtpEncryption::Tls, 465)));
+        assert_eq!(read("smtp://relay.example.org"), Ok((SmtpEncryption::StartTls, 587)));
+        assert_eq!(read("smtp://localhost"), Ok((SmtpEncryption::None, 25)));
+        assert_eq!(read("smtp+plain://relay.example.org:2525"), Ok((SmtpEncryption::None, 2525)));
         let login = ("ada".into(), "secret".into());
-        assert!(Server::new("smtp+plain://relay.example.org", Some(&login)).unwrap_err().contains("unencrypted"));
+        assert!(MailServer::new("smtp+plain://relay.example.org", Some(&login)).unwrap_err().contains("unencrypted"));
     }
 
     #[tokio::test]
@@ -247,13 +258,16 @@ mod tests {
         let identity = Identity::self_signed("127.0.0.1");
         let login = ("ada".into(), "secret".into());
         let now = SystemClock::new().now();
-        let mail = compose("n@example.org", &["o@example.org".into()], &message::sample(), Extent::Whole, now).unwrap();
+        let mail =
+            compose("n@example.org", &["o@example.org".into()], &message::sample_notice(), ReportExtent::Whole, now)
+                .unwrap();
         for (trusted, is_sent) in
             [(identity.trusted.clone(), true), (Identity::self_signed("127.0.0.1").trusted, false)]
         {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = format!("smtp://{}", listener.local_addr().unwrap());
-            let server = Server { encryption: Encryption::StartTls, ..Server::new(&address, Some(&login)).unwrap() };
+            let server =
+                MailServer { encryption: SmtpEncryption::StartTls, ..MailServer::new(&address, Some(&login)).unwrap() };
             let serve = async {
                 let mut stream = listener.accept().await.unwrap().0;
                 stream.write_all(b"220 here\r\n").await.unwrap();

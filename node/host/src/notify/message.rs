@@ -1,7 +1,7 @@
 //! The text and JSON of messages, and the rendering of webhook templates.
 
 use ::env::notifier::Notice;
-use control::problem::Problem;
+use control::problem::ProblemText;
 use minijinja::{Environment, UndefinedBehavior, value::Serde};
 use protocol::replicated::{Alert, Severity};
 use schemars::JsonSchema;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::titles;
-use crate::text::safe;
+use crate::text::escape_controls;
 
 /// The most alerts that a message describes, and the most that it only names. Nobody reads more.
 const DESCRIBED_MAX: usize = 10;
@@ -17,15 +17,15 @@ const NAMED_MAX: usize = 40;
 /// The longest title. It leaves most of the smallest service's limit to the text.
 const TITLE_BYTES_MAX: usize = 250;
 /// Steps that a template may take.
-const FUEL: u64 = 1_000_000;
+const TEMPLATE_STEPS_MAX: u64 = 1_000_000;
 
 /// Returns the one-line subject.
 pub fn title(notice: &Notice) -> String {
     let sentence = match &notice.report {
-        Some(report) => safe(&report.title).into_owned(),
+        Some(report) => escape_controls(&report.title).into_owned(),
         None => titles::summary(&notice.alerts),
     };
-    shorten(&format!("[nuthatch {}] {sentence}", safe(&notice.cluster)), TITLE_BYTES_MAX)
+    shorten(&format!("[nuthatch {}] {sentence}", escape_controls(&notice.cluster)), TITLE_BYTES_MAX)
 }
 
 /// Returns the severity of an open alert, or "resolved".
@@ -46,7 +46,7 @@ pub(super) fn text_within(notice: &Notice, budget: usize) -> String {
     let mut described_count = notice.alerts.len().min(DESCRIBED_MAX);
     let mut named_count = (notice.alerts.len() - described_count).min(NAMED_MAX);
     loop {
-        let text = list(&notice.alerts, described_count, named_count);
+        let text = list_alerts(&notice.alerts, described_count, named_count);
         if text.len() <= budget || (described_count <= 1 && named_count == 0) {
             return shorten(&text, budget);
         }
@@ -60,8 +60,8 @@ pub(super) fn text_within(notice: &Notice, budget: usize) -> String {
 }
 
 /// Describes the first alerts, names the next ones, and counts the rest.
-fn list(alerts: &[Alert], described_count: usize, named_count: usize) -> String {
-    let mut paragraphs: Vec<String> = alerts.iter().take(described_count).map(paragraph).collect();
+fn list_alerts(alerts: &[Alert], described_count: usize, named_count: usize) -> String {
+    let mut paragraphs: Vec<String> = alerts.iter().take(described_count).map(alert_paragraph).collect();
     if named_count > 0 {
         let lines: Vec<String> = alerts.iter().skip(described_count).take(named_count).map(titles::headline).collect();
         paragraphs.push(lines.join("\n"));
@@ -74,12 +74,12 @@ fn list(alerts: &[Alert], described_count: usize, named_count: usize) -> String 
 }
 
 /// Describes one alert in a few lines. Times are in UTC, because the time zone of the reader is unknown.
-fn paragraph(alert: &Alert) -> String {
+fn alert_paragraph(alert: &Alert) -> String {
     let headline = titles::headline(alert);
     let issue = &alert.condition.issue;
     let since = alert.since;
     let reference = format!("{}, {}, alert {}", issue.severity.name(), issue.kind, alert.id());
-    let problem = Problem::from(issue);
+    let problem = ProblemText::from(issue);
     let summary = problem.summary();
     let next_step = &problem.next_step;
     let details_hint = if problem.details().is_empty() { "" } else { " For more, run: nuthatch status --verbose" };
@@ -160,36 +160,36 @@ impl AlertJson {
 }
 
 /// Returns the highest severity of the open alerts, or `None` if all are resolved.
-pub(super) fn severity(notice: &Notice) -> Option<Severity> {
+pub(super) fn highest_severity(notice: &Notice) -> Option<Severity> {
     let open = notice.alerts.iter().filter(|alert| alert.over.is_none());
     open.map(|alert| alert.condition.issue.severity).max()
 }
 
 /// Returns the whole notice as JSON, with `text` as its body.
-pub fn object(notice: &Notice, text: &str) -> Value {
+pub fn notice_json(notice: &Notice, text: &str) -> Value {
     json!(NoticeJson {
         id: &notice.id,
         cluster: &notice.cluster,
         title: title(notice),
         text,
-        severity: severity(notice).unwrap_or(Severity::Info).name(),
+        severity: highest_severity(notice).unwrap_or(Severity::Info).name(),
         alerts: notice.alerts.iter().map(AlertJson::new).collect(),
         report: notice.report.as_ref().map(|report| ReportJson { text: &report.text, html: &report.html }),
     })
 }
 
-/// Renders a template. Its variables are the keys of [`object`], and `notice` for the whole object.
-pub fn render(template: &str, notice: &Notice, text: &str) -> Result<String, String> {
-    let mut variables = object(notice, text);
+/// Renders a template. Its variables are the keys of [`notice_json`], and `notice` for the whole object.
+pub fn render_template(template: &str, notice: &Notice, text: &str) -> Result<String, String> {
+    let mut variables = notice_json(notice, text);
     variables["notice"] = variables.clone();
     let mut jinja = Environment::new();
-    jinja.set_fuel(Some(FUEL));
+    jinja.set_fuel(Some(TEMPLATE_STEPS_MAX));
     jinja.set_undefined_behavior(UndefinedBehavior::Strict);
     jinja.render_str(template, Serde(&variables)).map_err(|error| format!("the template is invalid: {error}"))
 }
 
 /// A notice of one alert, to try templates on.
-pub fn sample() -> Notice {
+pub fn sample_notice() -> Notice {
     use protocol::replicated::{Condition, HealthIssue};
     let issue = HealthIssue {
         kind: "late".into(),
@@ -212,7 +212,7 @@ mod tests {
         for wrong in
             ["{{ titel }}", "{% for", "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}"]
         {
-            render(wrong, &sample(), "").unwrap_err();
+            render_template(wrong, &sample_notice(), "").unwrap_err();
         }
     }
 }

@@ -19,32 +19,32 @@ use ::env::{
 };
 use protocol::record::{Channel, Target};
 
-pub use self::trust::Trust;
-use self::{mail::Extent, services::Request};
-use crate::{Hooks, http_client};
+pub use self::trust::CertificateTrust;
+use self::{mail::ReportExtent, services::WebhookRequest};
+use crate::{HookRunner, http_client};
 
 /// The timeout of a command, which is shorter than the sender's own timeout.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// All channels.
-pub struct Notifiers {
+pub struct ChannelNotifier {
     /// The clock for the date of emails.
     pub clock: Arc<dyn Clock>,
     /// The hooks that command channels run.
-    pub actions: Hooks,
+    pub hooks: HookRunner,
 }
 
 #[env::boxed]
-impl Notifier for Notifiers {
+impl Notifier for ChannelNotifier {
     async fn send(&self, target: &Target, notice: &Notice) -> Result<(), SendError> {
         match target.channel.as_ref().ok_or("the target was removed")? {
             Channel::Mail { server, login, from, to } => {
-                let server = mail::Server::new(server, login.as_ref())?;
+                let server = mail::MailServer::new(server, login.as_ref())?;
                 let now = self.clock.now();
-                let whole = mail::compose(from, to, notice, Extent::Whole, now)?;
+                let whole = mail::compose(from, to, notice, ReportExtent::Whole, now)?;
                 match server.send(target.certificates(), &whole, now).await {
                     Err(SendError::Refused(_)) if notice.report.is_some() => {
-                        let summary = mail::compose(from, to, notice, Extent::Summary, now)?;
+                        let summary = mail::compose(from, to, notice, ReportExtent::Summary, now)?;
                         server.send(target.certificates(), &summary, now).await
                     }
                     sent => sent,
@@ -53,18 +53,18 @@ impl Notifier for Notifiers {
             Channel::Webhook { url, headers, template } => {
                 // A custom template can fail for some alerts only.
                 let request = services::request(url, headers, template, notice).map_err(SendError::Refused)?;
-                webhook::send(request, &notice.id, target.certificates(), services::advice(template)).await
+                webhook::send(request, &notice.id, target.certificates(), services::refusal_advice(template)).await
             }
             Channel::Heartbeat { url, .. } => {
-                let request = Request { url: url.clone(), headers: Vec::new(), body: None };
+                let request = WebhookRequest { url: url.clone(), headers: Vec::new(), body: None };
                 webhook::send(request, &notice.id, target.certificates(), "check the address").await
             }
             Channel::Command(name) => {
                 let text = message::text(notice);
-                let input = message::object(notice, &text).to_string();
+                let input = message::notice_json(notice, &text).to_string();
                 let variables = [("NUTHATCH_TITLE", message::title(notice)), ("NUTHATCH_TEXT", text)];
                 let hook = Hook { name, variables: &variables, input: input.as_bytes(), timeout: COMMAND_TIMEOUT };
-                Ok(self.actions.run(hook).await?)
+                Ok(self.hooks.run(hook).await?)
             }
         }
     }
@@ -74,13 +74,13 @@ impl Notifier for Notifiers {
 pub fn describe(channel: &Channel) -> Result<String, String> {
     match channel {
         Channel::Mail { server, login, from, to } => {
-            mail::Server::new(server, login.as_ref())?;
-            mail::compose(from, to, &message::sample(), Extent::Whole, Default::default())?;
+            mail::MailServer::new(server, login.as_ref())?;
+            mail::compose(from, to, &message::sample_notice(), ReportExtent::Whole, Default::default())?;
             Ok(format!("{} via {server}", to.join(", ")))
         }
         Channel::Webhook { url, headers, template } => {
-            services::request(url, headers, template, &message::sample())?;
-            webhook::headers(headers)?;
+            services::request(url, headers, template, &message::sample_notice())?;
+            webhook::parse_headers(headers)?;
             http_client::origin(url)
         }
         Channel::Heartbeat { url, every_secs } => {
@@ -93,7 +93,7 @@ pub fn describe(channel: &Channel) -> Result<String, String> {
 /// Whether the channel's server presents a certificate.
 pub fn uses_tls(channel: &Channel) -> bool {
     match channel {
-        Channel::Mail { server, .. } => mail::Server::new(server, None).is_ok_and(|server| server.uses_tls()),
+        Channel::Mail { server, .. } => mail::MailServer::new(server, None).is_ok_and(|server| server.uses_tls()),
         Channel::Webhook { url, .. } | Channel::Heartbeat { url, .. } => {
             http_client::origin(url).is_ok_and(|origin| origin.starts_with("https:"))
         }

@@ -1,6 +1,6 @@
 //! Delivery to mail servers and webhooks on the loopback interface, with every kind of certificate.
 
-use ::env::notifier::Report;
+use ::env::notifier::RenderedReport;
 use protocol::record::Matcher;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::{ServerConfig, pki_types::PrivateKeyDer};
@@ -92,7 +92,7 @@ async fn send(channel: Channel, trusted: Option<&[u8]>, notice: &Notice) -> Resu
     if let Some(trusted) = trusted {
         target.set_certificates(&[trusted.to_vec()]);
     }
-    Notifiers { clock: Arc::new(SystemClock::new()), actions: Hooks::default() }.send(&target, notice).await
+    ChannelNotifier { clock: Arc::new(SystemClock::new()), hooks: HookRunner::default() }.send(&target, notice).await
 }
 
 fn mail_channel(server: String) -> Channel {
@@ -109,7 +109,7 @@ async fn by_mail(server: &Identity, trusted: Option<&[u8]>) -> (Result<(), SendE
         stream.write_all(b"220 here\r\n").await.unwrap();
         answer_smtp(stream, false).await
     };
-    let notice = message::sample();
+    let notice = message::sample_notice();
     tokio::join!(send(channel, trusted, &notice), serve)
 }
 
@@ -127,7 +127,7 @@ async fn by_webhook(server: &Identity, trusted: Option<&[u8]>, status: u16) -> (
         let _ = stream.read_to_end(&mut request).await;
         String::from_utf8(request).unwrap()
     };
-    let notice = message::sample();
+    let notice = message::sample_notice();
     tokio::join!(send(channel, trusted, &notice), serve)
 }
 
@@ -184,7 +184,7 @@ async fn answered(channel: impl Fn(String) -> Channel, status: u16, body: &str) 
         stream.write_all(answer.as_bytes()).await.unwrap();
         let _ = stream.read_to_end(&mut Vec::new()).await;
     };
-    let notice = message::sample();
+    let notice = message::sample_notice();
     tokio::join!(send(channel(url), None, &notice), serve).0
 }
 
@@ -210,8 +210,12 @@ async fn a_refusal_by_telegram_points_to_the_chat() {
 async fn a_refused_report_is_sent_as_its_summary() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let channel = mail_channel(format!("smtp://{}", listener.local_addr().unwrap()));
-    let report =
-        Report { title: "All is well".into(), summary: "In brief".into(), text: "In full".into(), html: "<p>".into() };
+    let report = RenderedReport {
+        title: "All is well".into(),
+        summary: "In brief".into(),
+        text: "In full".into(),
+        html: "<p>".into(),
+    };
     let notice = Notice::of_report("1".into(), "main".into(), report);
     let session = async || {
         let mut stream = listener.accept().await.unwrap().0;
@@ -236,7 +240,7 @@ async fn to_users(users: &[&str]) -> (Result<(), SendError>, bool) {
         stream.write_all(b"220 here\r\n").await.unwrap();
         answer_smtp(stream, false).await.contains("It is.")
     };
-    let notice = message::sample();
+    let notice = message::sample_notice();
     tokio::join!(send(channel, None, &notice), serve)
 }
 
@@ -259,7 +263,7 @@ async fn an_address_that_is_not_ascii_needs_a_server_that_supports_it() {
 
 #[test]
 fn a_header_may_have_utf8_but_no_line_break() {
-    let headers = |value: &str| super::webhook::headers(&[("title".into(), value.into())]);
+    let headers = |value: &str| super::webhook::parse_headers(&[("title".into(), value.into())]);
     assert_eq!(headers("Büro").unwrap()["title"].as_bytes(), "Büro".as_bytes());
     assert!(headers("one\r\ntwo: 2").is_err());
 }

@@ -3,7 +3,7 @@
 use control::health::table::title;
 use protocol::replicated::{Alert, IssueKind};
 
-use crate::text::safe;
+use crate::text::escape_controls;
 
 /// Says what an alert is about, and whether it is resolved.
 pub fn headline(alert: &Alert) -> String {
@@ -13,7 +13,7 @@ pub fn headline(alert: &Alert) -> String {
         Some((_, location)) if *kind == IssueKind::Repaired => location,
         _ => alert.condition.about.as_str(),
     };
-    let sentence = safe(&title(kind, about)).to_string();
+    let sentence = escape_controls(&title(kind, about)).to_string();
     if alert.over.is_some() { format!("Resolved: {sentence}") } else { sentence }
 }
 
@@ -42,11 +42,11 @@ pub fn summary(alerts: &[Alert]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::notify::message::sample;
+    use crate::notify::message::sample_notice;
 
     #[test]
     fn a_repair_names_its_location_once() {
-        let mut alert = sample().alerts.remove(0);
+        let mut alert = sample_notice().alerts.remove(0);
         alert.condition.issue.kind = IssueKind::Repaired;
         alert.condition.about = "main/main".into();
         assert_eq!(headline(&alert), "The storage location main had damaged data, which was repaired");
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn the_summary_names_the_first_alert_and_counts_the_others() {
-        let mut open = sample().alerts.remove(0);
+        let mut open = sample_notice().alerts.remove(0);
         open.condition.about = "pc\r\nBcc: x".into();
         let over = Alert { over: Some(Default::default()), ..open.clone() };
         let of = |alerts: &[&Alert]| summary(&Vec::from_iter(alerts.iter().copied().cloned()));

@@ -23,14 +23,14 @@ use crate::tunnel::tcp;
 
 /// The certificates that one target trusts.
 #[derive(Debug)]
-pub struct Trust {
+pub struct CertificateTrust {
     certificates: Vec<CertificateDer<'static>>,
     /// Whether an admin has given them for this target. Otherwise they are the machine's trust store.
-    are_given: bool,
+    are_chosen_by_admin: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Trust {
+impl CertificateTrust {
     /// Trusts the given certificates, or the machine's if there are none.
     pub fn new(given: Vec<Vec<u8>>) -> Self {
         let are_given = !given.is_empty();
@@ -40,7 +40,7 @@ impl Trust {
             [&rustls_native_certs::load_native_certs().certs[..], crate::tls_roots::additional()].concat()
         };
         let algorithms = crate::tls::provider().signature_verification_algorithms;
-        Self { certificates, are_given, algorithms }
+        Self { certificates, are_chosen_by_admin: are_given, algorithms }
     }
 
     /// Opens a verified TLS connection to an HTTPS server, through the proxy if there is one.
@@ -62,7 +62,7 @@ impl Trust {
     }
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for CertificateTrust {
     fn verify_server_cert(
         &self,
         server_certificate: &CertificateDer<'_>,
@@ -73,7 +73,7 @@ impl ServerCertVerifier for Trust {
     ) -> Result<ServerCertVerified, Error> {
         let is_listed = self.certificates.iter().any(|trusted| trusted.as_ref() == server_certificate.as_ref());
         // The admin has chosen this certificate for this server, so its names and dates add nothing.
-        if is_listed && self.are_given {
+        if is_listed && self.are_chosen_by_admin {
             return Ok(ServerCertVerified::assertion());
         }
 
@@ -117,7 +117,7 @@ fn is_marked_as_ca(error: &Error) -> bool {
 }
 
 /// Says why a certificate was refused, and what to do. Returns `None` for other errors.
-pub fn explain(error: &Error) -> Option<String> {
+pub fn explain_refusal(error: &Error) -> Option<String> {
     let Error::InvalidCertificate(reason) = error else { return None };
     let problem = match reason {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => "is for another name",
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn a_self_signed_certificate_in_the_trust_store_needs_the_right_name_and_date() {
         let own = CertificateDer::from(Identity::self_signed("mail.example.org").trusted);
-        let trust = Trust { are_given: false, ..Trust::new(vec![own.to_vec()]) };
+        let trust = CertificateTrust { are_chosen_by_admin: false, ..CertificateTrust::new(vec![own.to_vec()]) };
         let is_valid = |name: &'static str, secs| {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(secs));
             trust.verify_server_cert(&own, &[], &name.try_into().unwrap(), &[], now).is_ok()

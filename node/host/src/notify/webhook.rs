@@ -12,13 +12,13 @@ use hyper_util::rt::TokioIo;
 use reqx::prelude::RedirectPolicy;
 
 use super::{
-    services::Request,
-    trust::{self, Trust},
+    services::WebhookRequest,
+    trust::{self, CertificateTrust},
 };
 use crate::http_client;
 
 /// The responses that are about the message itself, and not about the address, the login or the server's load.
-const REFUSALS: [StatusCode; 3] =
+const REFUSAL_STATUSES: [StatusCode; 3] =
     [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
 
 /// The bodies with which healthchecks.io answers HTTP 200 to a ping that it has ignored, each with its explanation.
@@ -30,7 +30,7 @@ const IGNORED_PINGS: [(&str, &str); 2] = [
 const BODY_BYTES_MAX: usize = 64;
 
 /// A request that is ready to be sent.
-struct Outgoing {
+struct PreparedWebhook {
     origin: String,
     method: Method,
     url: String,
@@ -41,24 +41,24 @@ struct Outgoing {
 /// Sends the request for the message `id`. `certificates` are those that the target trusts, and `advice` ends the
 /// message of a refusal.
 pub(super) async fn send(
-    request: Request,
+    request: WebhookRequest,
     id: &str,
     certificates: Vec<Vec<u8>>,
     advice: &str,
 ) -> Result<(), SendError> {
-    let outgoing = Outgoing::new(request, id)?;
+    let outgoing = PreparedWebhook::new(request, id)?;
     let origin = outgoing.origin.clone();
     let status = if certificates.is_empty() {
         outgoing.send().await?
     } else {
-        let sent = outgoing.send_trusting(Trust::new(certificates)).await;
+        let sent = outgoing.send_trusting(CertificateTrust::new(certificates)).await;
         sent.map_err(|error| {
-            untrusted(&origin, &*error).unwrap_or_else(|| format!("no answer from {origin}: {error}"))
+            certificate_message(&origin, &*error).unwrap_or_else(|| format!("no answer from {origin}: {error}"))
         })?
     };
     if status.is_success() {
         Ok(())
-    } else if REFUSALS.contains(&status) {
+    } else if REFUSAL_STATUSES.contains(&status) {
         Err(SendError::Refused(format!("{origin} refused the message with HTTP {status}: {advice}")))
     } else {
         Err(SendError::Failed(format!("{origin} responded with HTTP {status}")))
@@ -66,7 +66,7 @@ pub(super) async fn send(
 }
 
 /// Parses the headers of a target.
-pub(super) fn headers(given: &[(String, String)]) -> Result<HeaderMap, String> {
+pub(super) fn parse_headers(given: &[(String, String)]) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
     for (name, value) in given {
         // Only the conversion from bytes accepts UTF-8, as in the header `Title: Büro`.
@@ -78,20 +78,20 @@ pub(super) fn headers(given: &[(String, String)]) -> Result<HeaderMap, String> {
 }
 
 /// The message for an error whose cause is the server's certificate.
-fn untrusted(origin: &str, error: &(dyn Error + 'static)) -> Option<String> {
-    trust::explain(http_client::tls_error(error)?).map(|reason| format!("cannot send to {origin}: {reason}"))
+fn certificate_message(origin: &str, error: &(dyn Error + 'static)) -> Option<String> {
+    trust::explain_refusal(http_client::tls_error(error)?).map(|reason| format!("cannot send to {origin}: {reason}"))
 }
 
-impl Outgoing {
+impl PreparedWebhook {
     /// Chooses the method: GET without a body, PUT if the URL contains `{id}`, which becomes the id of the message, and
     /// otherwise POST.
-    fn new(request: Request, id: &str) -> Result<Self, String> {
+    fn new(request: WebhookRequest, id: &str) -> Result<Self, String> {
         let method = match &request.body {
             None => Method::GET,
             Some(_) if request.url.contains("{id}") => Method::PUT,
             Some(_) => Method::POST,
         };
-        let mut headers = headers(&request.headers)?;
+        let mut headers = parse_headers(&request.headers)?;
         if let Some(body) = &request.body {
             let is_json = serde_json::from_str::<serde_json::Value>(body).is_ok();
             let kind = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
@@ -113,8 +113,9 @@ impl Outgoing {
             request = request.body(body);
         }
         let response = request.send_response_stream().await;
-        let response = response
-            .map_err(|error| untrusted(origin, &error).unwrap_or_else(|| http_client::failed(origin, &error)))?;
+        let response = response.map_err(|error| {
+            certificate_message(origin, &error).unwrap_or_else(|| http_client::describe_failure(origin, &error))
+        })?;
 
         let status = response.status();
         let length = response.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -128,7 +129,7 @@ impl Outgoing {
     }
 
     /// Sends over a connection of its own, because the usual HTTP client cannot be given a verifier.
-    async fn send_trusting(mut self, trust: Trust) -> Result<StatusCode, Box<dyn Error + Send + Sync>> {
+    async fn send_trusting(mut self, trust: CertificateTrust) -> Result<StatusCode, Box<dyn Error + Send + Sync>> {
         let uri: Uri = self.url.parse()?;
         let authority = uri.authority().ok_or("the address has no host")?;
         self.headers.entry(HOST).or_insert(authority.as_str().try_into()?);

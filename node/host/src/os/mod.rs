@@ -27,7 +27,7 @@ pub struct FileLock {
     _file: File,
 }
 
-impl ::env::disk::Guard for FileLock {}
+impl ::env::disk::DiskLockGuard for FileLock {}
 
 /// Takes the exclusive lock of a file, which is created if it is missing. Fails with `WouldBlock` if it is taken.
 pub fn lock_file(path: &Path) -> io::Result<FileLock> {

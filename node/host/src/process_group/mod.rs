@@ -4,4 +4,4 @@
 #[cfg_attr(windows, path = "windows.rs")]
 mod system;
 
-pub use self::system::Group;
+pub use self::system::ProcessGroup;

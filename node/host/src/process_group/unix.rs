@@ -11,9 +11,9 @@ use tokio::{
 const TERMINATION_POLL: Duration = Duration::from_millis(20);
 
 /// Kills a child's process group on drop, unless it was marked as ended.
-pub struct Group(Option<Pid>);
+pub struct ProcessGroup(Option<Pid>);
 
-impl Group {
+impl ProcessGroup {
     pub fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
         let child = command.process_group(0).spawn()?;
         let group = Self(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
@@ -21,7 +21,7 @@ impl Group {
     }
 
     /// Marks the child as ended, so that dropping the group does not kill the processes that it has left running.
-    pub fn has_ended(&mut self) {
+    pub fn mark_ended(&mut self) {
         self.0 = None;
     }
 
@@ -37,11 +37,11 @@ impl Group {
         while test_kill_process_group(group).is_ok() {
             poll.tick().await;
         }
-        self.has_ended();
+        self.mark_ended();
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             let _ = kill_process_group(group, Signal::KILL);

@@ -6,7 +6,7 @@ use node_sys::windows::job::Job;
 use tokio::process::{Child, Command};
 
 /// Kills a child and its descendants on drop, unless it was marked as ended.
-pub struct Group(Option<Job>);
+pub struct ProcessGroup(Option<Job>);
 
 impl Group {
     pub fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
@@ -16,7 +16,7 @@ impl Group {
     }
 
     /// Marks the child as ended, so that dropping the group does not kill the processes that it has left running.
-    pub fn has_ended(&mut self) {
+    pub fn mark_ended(&mut self) {
         if let Some(Err(error)) = self.0.take().map(Job::release) {
             tracing::warn!(%error, "processes that a hook left running were killed");
         }

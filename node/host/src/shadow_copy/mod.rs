@@ -20,7 +20,7 @@ use std::{
 
 use ::env::{
     Files,
-    fs_snapshot::{Scope, SnapshotGuard, Snapshots, Volume},
+    fs_snapshot::{FsSnapshotScope, SnapshotGuard, Snapshots, VolumeState},
 };
 use protocol::path::{OsStrExt as _, Path, PathBuf};
 use serde::{Deserialize, Serialize};
@@ -39,14 +39,14 @@ const REPLIES_BYTES_MAX: u64 = 64 << 10;
 /// The result for one drive.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Reply {
+enum DriveReply {
     /// The path of the copy's device.
     Copied(String),
     Unsupported(String),
     Failed(String),
 }
 
-type Replies = BTreeMap<char, Reply>;
+type DriveReplies = BTreeMap<char, DriveReply>;
 
 /// The device for which a name in the root directory stands. A copy appears beside the drives, as
 /// `/HarddiskVolumeShadowCopy3:`.
@@ -67,9 +67,9 @@ pub fn drive_of(path: &Path) -> Option<char> {
 
 /// Has the requester that `command` starts copy each drive with a source. A walk follows no mount point, so it stays
 /// on those drives.
-pub fn take(command: Command, files: Arc<dyn Files>, scope: Scope<'_>, timeout: Duration) -> Snapshots {
+pub fn take(command: Command, files: Arc<dyn Files>, scope: FsSnapshotScope<'_>, timeout: Duration) -> Snapshots {
     let drives: BTreeSet<char> = scope.sources.iter().filter_map(|source| drive_of(source)).collect();
-    let elsewhere = Volume::Unsupported("only local drives have shadow copies".into());
+    let elsewhere = VolumeState::Unsupported("only local drives have shadow copies".into());
     let mut snapshots = Snapshots { volumes: [(PathBuf::from("/"), elsewhere)].into(), guard: None };
     if drives.is_empty() {
         return snapshots;
@@ -77,7 +77,7 @@ pub fn take(command: Command, files: Arc<dyn Files>, scope: Scope<'_>, timeout: 
     let copies = ShadowCopies::create(command, files, &drives, timeout);
     for drive in drives {
         let volume =
-            copies.as_ref().map_or_else(|error| Volume::Failed(error.to_string()), |copies| copies.volume(drive));
+            copies.as_ref().map_or_else(|error| VolumeState::Failed(error.to_string()), |copies| copies.volume(drive));
         snapshots.volumes.insert(PathBuf::from(format!("/{drive}:")), volume);
     }
     if let Ok(copies) = copies {
@@ -89,7 +89,7 @@ pub fn take(command: Command, files: Arc<dyn Files>, scope: Scope<'_>, timeout: 
 /// A requester that has replied. Dropping it releases its copies.
 pub struct ShadowCopies {
     requester: Arc<Mutex<Child>>,
-    replies: Replies,
+    replies: DriveReplies,
     files: Arc<dyn Files>,
     /// The drives whose copies could be opened. A backup reads the others live, so their loss does not fail it.
     in_use: BTreeSet<char>,
@@ -109,27 +109,29 @@ impl ShadowCopies {
         let mut child = command.spawn().map_err(|error| failed(format!("cannot be started: {error}")))?;
         let replies = read_replies(&mut child, timeout);
         let requester = Arc::new(Mutex::new(child));
-        let mut copies = Self { requester, replies: Replies::new(), files, in_use: BTreeSet::new() };
+        let mut copies = Self { requester, replies: DriveReplies::new(), files, in_use: BTreeSet::new() };
         copies.replies = replies.inspect_err(|_| copies.kill()).map_err(failed)?;
         copies.in_use = drives.iter().copied().filter(|drive| copies.exists(*drive)).collect();
         Ok(copies)
     }
 
     /// The state in which a backup finds a drive.
-    pub fn volume(&self, drive: char) -> Volume {
+    pub fn volume(&self, drive: char) -> VolumeState {
         match (self.replies.get(&drive), self.location(drive)) {
-            (_, Some(location)) if self.in_use.contains(&drive) => Volume::Snapshot { method: METHOD, location },
-            (Some(Reply::Copied(path)), _) => Volume::Failed(format!("the shadow copy {path} cannot be opened")),
-            (Some(Reply::Unsupported(reason)), _) => Volume::Unsupported(reason.clone()),
-            (Some(Reply::Failed(error)), _) => Volume::Failed(error.clone()),
-            (None, _) => Volume::Failed("the shadow copy process left out this drive".into()),
+            (_, Some(location)) if self.in_use.contains(&drive) => VolumeState::Snapshot { method: METHOD, location },
+            (Some(DriveReply::Copied(path)), _) => {
+                VolumeState::Failed(format!("the shadow copy {path} cannot be opened"))
+            }
+            (Some(DriveReply::Unsupported(reason)), _) => VolumeState::Unsupported(reason.clone()),
+            (Some(DriveReply::Failed(error)), _) => VolumeState::Failed(error.clone()),
+            (None, _) => VolumeState::Failed("the shadow copy process left out this drive".into()),
         }
     }
 
     /// The path under which a drive's copy appears in the root directory. It is `None` if the drive has no copy, or if
     /// the name of the device is not recognised.
     fn location(&self, drive: char) -> Option<PathBuf> {
-        let Reply::Copied(path) = self.replies.get(&drive)? else { return None };
+        let DriveReply::Copied(path) = self.replies.get(&drive)? else { return None };
         let name = format!("{}:", path.strip_prefix(r"\\?\GLOBALROOT\Device\")?);
         device_of(name.as_bytes()).map(|_| PathBuf::from(format!("/{name}")))
     }
@@ -147,14 +149,14 @@ impl ShadowCopies {
 }
 
 /// Reads the requester's line. An error completes a sentence about the process.
-fn read_replies(child: &mut Child, timeout: Duration) -> Result<Replies, String> {
+fn read_replies(child: &mut Child, timeout: Duration) -> Result<DriveReplies, String> {
     let output = child.stdout.take().ok_or("has no output")?;
     let (sender, receiver) = mpsc::sync_channel(1);
     let read = move || sender.send(BufReader::new(output.take(REPLIES_BYTES_MAX)).split(b'\n').next());
     thread::Builder::new().spawn(read).map_err(|error| format!("cannot be monitored: {error}"))?;
     match receiver.recv_timeout(timeout) {
         Ok(Some(Ok(line))) => serde_json::from_slice(&line).map_err(|error| format!("gave an invalid reply: {error}")),
-        Ok(_) => match wait(child, timeout.min(RELEASE_TIMEOUT)) {
+        Ok(_) => match wait_for_exit(child, timeout.min(RELEASE_TIMEOUT)) {
             Ok(status) => Err(format!("ended without a reply ({status})")),
             Err(_) => Err("closed its output without a reply".into()),
         },
@@ -162,7 +164,7 @@ fn read_replies(child: &mut Child, timeout: Duration) -> Result<Replies, String>
     }
 }
 
-fn wait(child: &mut Child, timeout: Duration) -> io::Result<ExitStatus> {
+fn wait_for_exit(child: &mut Child, timeout: Duration) -> io::Result<ExitStatus> {
     retry(timeout, || child.try_wait()?.ok_or_else(|| io::ErrorKind::TimedOut.into()))
 }
 
@@ -189,7 +191,7 @@ impl Drop for ShadowCopies {
         let release = move || {
             let mut child = requester.lock().unwrap_or_else(PoisonError::into_inner);
             drop(child.stdin.take());
-            wait(&mut child, RELEASE_TIMEOUT).or_else(|_| child.kill().and_then(|()| child.wait()))
+            wait_for_exit(&mut child, RELEASE_TIMEOUT).or_else(|_| child.kill().and_then(|()| child.wait()))
         };
         // The last reference may be dropped on a thread that must not block.
         if thread::Builder::new().spawn(release).is_err() {

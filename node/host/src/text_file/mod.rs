@@ -13,7 +13,7 @@ use std::{
 };
 
 use control::policy::abbreviate;
-use protocol::codec::text::Text;
+use protocol::codec::text::TextFormat;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
@@ -45,9 +45,9 @@ pub fn read_pem_or_der(path: &Path, len_max: u64) -> io::Result<Vec<u8>> {
 pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     let text = match bytes {
         // Without a byte order mark, the zero half of a leading ASCII character shows the byte order.
-        [0xff, 0xfe, ..] | [1..0x80, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..0x80, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
+        [0xff, 0xfe, ..] | [1..0x80, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0xfe, 0xff, ..] | [0, 1..0x80, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
+        _ => decode_utf8(bytes)?,
     };
     if text.contains('\0') {
         return Err(invalid("it holds no text in UTF-8 or UTF-16: is it the right file?"));
@@ -62,14 +62,14 @@ pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     })
 }
 
-fn utf8(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
+fn decode_utf8(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     str::from_utf8(bytes).map(|text| Zeroizing::new(text.to_owned())).map_err(|error| {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
         invalid(format!("it holds no text in UTF-8 or UTF-16 (line {line}): if it is the right file, save it as UTF-8"))
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Zeroizing<String>> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Zeroizing<String>> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
     match text.map(Zeroizing::new) {
@@ -91,7 +91,7 @@ pub fn first_line(text: &str) -> Option<&str> {
 ///
 /// Lines are joined until the word's checksum is right. If it never is, the first piece is returned, so that the parser
 /// reports a garbled word.
-pub fn words(kind: Text, text: &str) -> Vec<Zeroizing<String>> {
+pub fn find_encoded_words(kind: TextFormat, text: &str) -> Vec<Zeroizing<String>> {
     let lower = Zeroizing::new(text.to_ascii_lowercase());
     let pieces = lower.split(|c: char| !c.is_alphanumeric() && c != '-').filter(|piece| !piece.is_empty());
     let pieces: Vec<&str> = pieces.collect();
@@ -110,7 +110,7 @@ pub fn words(kind: Text, text: &str) -> Vec<Zeroizing<String>> {
             if !word.starts_with(kind.prefix) {
                 break;
             }
-            if kind.open(&word).is_ok() {
+            if kind.decode_versioned(&word).is_ok() {
                 return Some(word);
             }
             garbled.get_or_insert_with(|| word.clone());
@@ -121,8 +121,11 @@ pub fn words(kind: Text, text: &str) -> Vec<Zeroizing<String>> {
 }
 
 /// Returns the first intact word of a kind, or else the text that makes the parser name what is wrong.
-pub fn word(kind: Text, text: &str) -> Zeroizing<String> {
-    words(kind, text).into_iter().min_by_key(|word| kind.open(word).is_err()).unwrap_or_default()
+pub fn find_encoded_word(kind: TextFormat, text: &str) -> Zeroizing<String> {
+    find_encoded_words(kind, text)
+        .into_iter()
+        .min_by_key(|word| kind.decode_versioned(word).is_err())
+        .unwrap_or_default()
 }
 
 /// Parses TOML. An error names the line, and is short even if that line is very long.

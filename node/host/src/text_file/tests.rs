@@ -36,7 +36,7 @@ fn other_encodings_and_long_input_are_refused_with_the_cause() {
 
 #[test]
 fn a_token_is_found_as_mail_delivers_it() {
-    let token = TEXT.write(1, &vec![7_u8; 120]);
+    let token = TEXT.encode(1, &vec![7_u8; 120]);
     let wrapped = |joint: &str| {
         token.as_bytes().chunks(72).map(|line| str::from_utf8(line).unwrap()).collect::<Vec<_>>().join(joint)
     };
@@ -48,11 +48,15 @@ fn a_token_is_found_as_mail_delivers_it() {
         token.replacen('-', "-\n", 2),
         format!("Save this as nuthatch-token-file and run nuthatch enroll:\n> {}\n> Regards\n> Ada\n", wrapped("\n> ")),
     ] {
-        assert_eq!(*word(TEXT, &text), token, "{text}");
+        assert_eq!(*find_encoded_word(TEXT, &text), token, "{text}");
     }
-    assert_eq!(words(TEXT, &format!("{}\n{token}", wrapped("\n"))).len(), 2);
-    assert!(TEXT.open(&word(TEXT, &token[..100])).unwrap_err().to_string().contains("garbled"));
-    assert!(TEXT.open(&word(TEXT, "hello")).unwrap_err().to_string().contains("not a valid token"));
+    assert_eq!(find_encoded_words(TEXT, &format!("{}\n{token}", wrapped("\n"))).len(), 2);
+    assert!(
+        TEXT.decode_versioned(&find_encoded_word(TEXT, &token[..100])).unwrap_err().to_string().contains("garbled")
+    );
+    assert!(
+        TEXT.decode_versioned(&find_encoded_word(TEXT, "hello")).unwrap_err().to_string().contains("not a valid token")
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The orchestrator's side of tunnels.
 //!
-//! Invariant: a TCP connection holds one of `UNAUTHENTICATED_MAX` slots, which are shared fairly among networks, unless
+//! Invariant: a TCP connection holds one of `UNAUTHENTICATED_PEERS_MAX` slots, which are shared fairly among networks, unless
 //! it carries the QUIC connection of a known key. Only connections in a slot are evicted.
 
 use std::{
@@ -12,12 +12,12 @@ use std::{
 };
 
 use ::env::{Clock, tunnel::TunnelListener};
-use control::network::slots::Slots;
+use control::network::slots::ConnectionSlots;
 use hyper::{
     StatusCode,
     header::{HeaderValue, ORIGIN, SEC_WEBSOCKET_PROTOCOL},
 };
-use protocol::limits::UNAUTHENTICATED_MAX;
+use protocol::limits::UNAUTHENTICATED_PEERS_MAX;
 use quinn::AsyncUdpSocket;
 use repo::CancellationToken;
 use tokio::{
@@ -30,38 +30,38 @@ use tokio_tungstenite::tungstenite::handshake::server::{ErrorResponse, Request, 
 use super::{
     SUBPROTOCOL, lock,
     shared_port::SharedPort,
-    socket::{Queues, Tunnel, TunnelSocket, config},
+    socket::{PacketQueues, TunnelPeer, TunnelSocket, websocket_config},
     tcp,
 };
 
 /// The time for the first byte, and then for the rest of the HTTP request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after `accept` fails for lack of resources.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The first byte of a TLS connection. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Accepts WebSockets on a TCP port, for as long as its socket is in use.
 pub struct WebSocketListener {
     socket: Arc<TunnelSocket>,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<TcpConnectionTable>>,
 }
 
 /// The open TCP connections.
-struct Table {
+struct TcpConnectionTable {
     clock: Arc<dyn Clock>,
-    slots: Slots<CancellationToken>,
-    open: BTreeMap<SocketAddr, Entry>,
+    slots: ConnectionSlots<CancellationToken>,
+    open: BTreeMap<SocketAddr, TcpConnectionEntry>,
 }
 
-struct Entry {
+struct TcpConnectionEntry {
     /// None while it is exempt.
     slot: Option<u64>,
     evict: CancellationToken,
 }
 
 /// Returns a connection to the slots when it is dropped.
-struct Exemption(Arc<Mutex<Table>>, SocketAddr);
+struct SlotExemption(Arc<Mutex<TcpConnectionTable>>, SocketAddr);
 
 impl WebSocketListener {
     /// Listens on `address`. TLS connections are passed on to the built-in storage at `storage`, if that is given.
@@ -69,11 +69,12 @@ impl WebSocketListener {
     pub async fn bind(address: SocketAddr, storage: Option<SocketAddr>, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let listener = crate::sockets::async_tcp_listener(address)?;
         let mut socket = TunnelSocket::new(listener.local_addr()?);
-        let table = Table { clock, slots: Slots::new(UNAUTHENTICATED_MAX), open: BTreeMap::new() };
+        let table =
+            TcpConnectionTable { clock, slots: ConnectionSlots::new(UNAUTHENTICATED_PEERS_MAX), open: BTreeMap::new() };
         let table = Arc::new(Mutex::new(table));
         let server =
-            Server { table: table.clone(), queues: socket.queues.clone(), storage: storage.map(SharedPort::new) };
-        socket.tasks.spawn(Arc::new(server).accept(listener));
+            TunnelServer { table: table.clone(), queues: socket.queues.clone(), storage: storage.map(SharedPort::new) };
+        socket.tasks.spawn(Arc::new(server).accept_forever(listener));
         Ok(Self { socket: Arc::new(socket), table })
     }
 }
@@ -85,17 +86,17 @@ impl TunnelListener for WebSocketListener {
 
     fn exempt(&self, peer: SocketAddr) -> Box<dyn Send> {
         lock(&self.table).free_slot(peer);
-        Box::new(Exemption(self.table.clone(), peer))
+        Box::new(SlotExemption(self.table.clone(), peer))
     }
 }
 
-impl Drop for Exemption {
+impl Drop for SlotExemption {
     fn drop(&mut self) {
         lock(&self.0).take_slot(self.1);
     }
 }
 
-impl Table {
+impl TcpConnectionTable {
     /// Registers a connection, and returns the token that evicts it. It refuses a second one from the same address and
     /// port, which is possible on a machine with several addresses.
     fn add(&mut self, peer: SocketAddr) -> Option<CancellationToken> {
@@ -103,7 +104,7 @@ impl Table {
             return None;
         }
         let evict = CancellationToken::new();
-        self.open.insert(peer, Entry { slot: None, evict: evict.clone() });
+        self.open.insert(peer, TcpConnectionEntry { slot: None, evict: evict.clone() });
         self.take_slot(peer);
         Some(evict)
     }
@@ -111,7 +112,7 @@ impl Table {
     /// Gives a connection a slot. If none is free, it or another connection is evicted.
     fn take_slot(&mut self, peer: SocketAddr) {
         let Some(entry) = self.open.get_mut(&peer).filter(|entry| entry.slot.is_none()) else { return };
-        match self.slots.take(entry.evict.clone(), peer.ip(), self.clock.monotonic()) {
+        match self.slots.acquire(entry.evict.clone(), peer.ip(), self.clock.monotonic()) {
             Some(slot) => {
                 entry.slot = Some(slot.number);
                 slot.evicted.inspect(CancellationToken::cancel);
@@ -122,7 +123,7 @@ impl Table {
 
     fn free_slot(&mut self, peer: SocketAddr) {
         if let Some(slot) = self.open.get_mut(&peer).and_then(|entry| entry.slot.take()) {
-            self.slots.give_back(slot);
+            self.slots.release(slot);
         }
     }
 
@@ -132,14 +133,14 @@ impl Table {
     }
 }
 
-struct Server {
-    table: Arc<Mutex<Table>>,
-    queues: Arc<Queues>,
+struct TunnelServer {
+    table: Arc<Mutex<TcpConnectionTable>>,
+    queues: Arc<PacketQueues>,
     storage: Option<SharedPort>,
 }
 
-impl Server {
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
+impl TunnelServer {
+    async fn accept_forever(self: Arc<Self>, listener: TcpListener) {
         let clock = lock(&self.table).clock.clone();
         let mut connections = JoinSet::new();
         loop {
@@ -147,7 +148,7 @@ impl Server {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a TCP connection");
-                    clock.sleep(PAUSE).await;
+                    clock.sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -166,15 +167,15 @@ impl Server {
     }
 
     async fn serve(&self, stream: TcpStream, peer: SocketAddr) -> io::Result<()> {
-        tcp::prepare(&stream)?;
+        tcp::set_socket_options(&stream)?;
         let mut first = [0];
         timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;
         if let (Some(storage), [TLS_HANDSHAKE]) = (&self.storage, first) {
             return storage.pass_on(stream, peer.ip(), || lock(&self.table).free_slot(peer)).await;
         }
-        let upgrade = tokio_tungstenite::accept_hdr_async_with_config(stream, check_request, Some(config()));
+        let upgrade = tokio_tungstenite::accept_hdr_async_with_config(stream, check_request, Some(websocket_config()));
         let websocket = timeout(HANDSHAKE_TIMEOUT, upgrade).await?.map_err(io::Error::other)?;
-        Tunnel::new(self.queues.clone(), peer).run(websocket).await;
+        TunnelPeer::new(self.queues.clone(), peer).run(websocket).await;
         Ok(())
     }
 }

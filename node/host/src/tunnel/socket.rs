@@ -41,7 +41,7 @@ const BUFFER_BYTES: usize = 4 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// The limits of a WebSocket.
-pub fn config() -> WebSocketConfig {
+pub fn websocket_config() -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
@@ -55,21 +55,21 @@ pub fn config() -> WebSocketConfig {
 pub struct TunnelSocket {
     address: SocketAddr,
     received: Mutex<mpsc::Receiver<(SocketAddr, Bytes)>>,
-    pub queues: Arc<Queues>,
+    pub queues: Arc<PacketQueues>,
     /// The tasks that serve the socket, and end with it.
     pub tasks: JoinSet<()>,
 }
 
 /// The queues between a socket and its tunnels.
 #[derive(Debug)]
-pub struct Queues {
+pub struct PacketQueues {
     incoming: mpsc::Sender<(SocketAddr, Bytes)>,
     outgoing: Mutex<BTreeMap<SocketAddr, mpsc::Sender<Bytes>>>,
 }
 
 /// One peer of a socket, which is removed when this is dropped.
-pub struct Tunnel {
-    queues: Arc<Queues>,
+pub struct TunnelPeer {
+    queues: Arc<PacketQueues>,
     peer: SocketAddr,
     outgoing: mpsc::Receiver<Bytes>,
 }
@@ -77,14 +77,14 @@ pub struct Tunnel {
 impl TunnelSocket {
     pub fn new(address: SocketAddr) -> Self {
         let (incoming, received) = mpsc::channel(QUEUE_PACKETS_MAX);
-        let queues = Arc::new(Queues { incoming, outgoing: Mutex::default() });
+        let queues = Arc::new(PacketQueues { incoming, outgoing: Mutex::default() });
         Self { address, received: Mutex::new(received), queues, tasks: JoinSet::new() }
     }
 }
 
-impl Tunnel {
+impl TunnelPeer {
     /// Adds a peer. Its address must not be in use.
-    pub fn new(queues: Arc<Queues>, peer: SocketAddr) -> Self {
+    pub fn new(queues: Arc<PacketQueues>, peer: SocketAddr) -> Self {
         let (sender, outgoing) = mpsc::channel(QUEUE_PACKETS_MAX);
         lock(&queues.outgoing).insert(peer, sender);
         Self { queues, peer, outgoing }
@@ -123,7 +123,7 @@ impl Tunnel {
     }
 }
 
-impl Drop for Tunnel {
+impl Drop for TunnelPeer {
     fn drop(&mut self) {
         lock(&self.queues.outgoing).remove(&self.peer);
     }

@@ -15,10 +15,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{SystemClock, proxy::Proxy};
+use crate::{SystemClock, proxy::HttpProxy};
 
 /// The head start of each of a name's addresses over the next (RFC 8305).
-const HEAD_START: Duration = Duration::from_millis(250);
+const ADDRESS_HEAD_START: Duration = Duration::from_millis(250);
 /// The head start of a proxy over a direct connection. A proxy is close by, so it needs much less.
 const PROXY_HEAD_START: Duration = Duration::from_millis(500);
 /// Shorter than the dial of a public address, so that its error blames DNS and not the server. A later answer serves the
@@ -31,15 +31,15 @@ const HEAD_BYTES_MAX: usize = 8 << 10;
 /// A connection without acknowledgements for this long is closed, because one side has probably changed its address.
 #[cfg(target_os = "linux")]
 const DEAD_PEER_MS: u32 = 30_000;
-const ALIVE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time that a relay's client gets to read the last response.
-const LINGER: Duration = Duration::from_millis(500);
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The buffer for each direction of a relayed connection.
 const RELAY_BUFFER_BYTES: usize = 64 << 10;
 
 /// A TCP connection to a server.
 #[derive(Debug)]
-pub struct Connected {
+pub struct ServerConnection {
     /// The connection.
     pub stream: TcpStream,
     /// The `host:port` of the proxy through which it leads.
@@ -47,19 +47,20 @@ pub struct Connected {
 }
 
 /// The proxy that the environment chooses for `host:port`.
-pub fn proxy_for(authority: &str) -> Proxy {
-    Proxy::for_origin(&format!("https://{authority}"))
+pub fn proxy_for(authority: &str) -> HttpProxy {
+    HttpProxy::for_origin(&format!("https://{authority}"))
 }
 
 /// Connects to `host:port`. The name is resolved anew each time. The caller sets the timeout.
-pub async fn connect(authority: &str) -> Result<Connected, TunnelError> {
+pub async fn connect(authority: &str) -> Result<ServerConnection, TunnelError> {
     connect_with(proxy_for(authority), authority).await
 }
 
 /// Connects through the proxy, or directly if the proxy accepts no connection. A proxy's refusal is final.
 #[env::boxed]
-pub async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, TunnelError> {
-    let direct_attempt = async { connect_directly(authority).await.map(|stream| Connected { stream, proxy: None }) };
+pub async fn connect_with(proxy: HttpProxy, authority: &str) -> Result<ServerConnection, TunnelError> {
+    let direct_attempt =
+        async { connect_directly(authority).await.map(|stream| ServerConnection { stream, proxy: None }) };
     let (Some(address), Some((_, login))) = (proxy.address(), proxy.0) else {
         return direct_attempt.await.map_err(TunnelError::Unreachable);
     };
@@ -84,8 +85,8 @@ pub async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, Tu
             }
         },
     };
-    let stream = ask_proxy(stream, login, authority).await.map_err(obstructed)?;
-    Ok(Connected { stream, proxy: Some(address.clone()) })
+    let stream = request_connect(stream, login, authority).await.map_err(obstructed)?;
+    Ok(ServerConnection { stream, proxy: Some(address.clone()) })
 }
 
 /// Connects to `host:port` without a proxy. The name's addresses are tried concurrently, each `ADDRESS_HEAD_START`
@@ -100,12 +101,12 @@ pub(crate) async fn connect_directly(authority: &str) -> Result<TcpStream, Strin
     let mut attempts = FuturesUnordered::new();
     for (position, address) in (0..ADDRESSES_MAX).zip(addresses) {
         attempts.push(async move {
-            SystemClock::new().sleep(HEAD_START * position).await;
+            SystemClock::new().sleep(ADDRESS_HEAD_START * position).await;
             TcpStream::connect(address).await
         });
     }
     while let Some(attempt) = attempts.next().await {
-        reason = match attempt.and_then(|stream| prepare(&stream).map(|()| stream)) {
+        reason = match attempt.and_then(|stream| set_socket_options(&stream).map(|()| stream)) {
             Ok(stream) => return Ok(stream),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => "nothing listens on this TCP port".into(),
             Err(error) if error.kind() == io::ErrorKind::NetworkUnreachable => "no network leads there".into(),
@@ -116,7 +117,11 @@ pub(crate) async fn connect_directly(authority: &str) -> Result<TcpStream, Strin
 }
 
 /// Has a proxy connect to `authority`. The error completes a sentence about the proxy.
-async fn ask_proxy(mut stream: TcpStream, login: Option<HeaderValue>, authority: &str) -> Result<TcpStream, String> {
+async fn request_connect(
+    mut stream: TcpStream,
+    login: Option<HeaderValue>,
+    authority: &str,
+) -> Result<TcpStream, String> {
     let login = login.and_then(|login| Some(format!("Proxy-Authorization: {}\r\n", login.to_str().ok()?)));
     let request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{}\r\n", login.unwrap_or_default());
     let broken = |error: io::Error| format!("did not answer: {error}");
@@ -145,11 +150,12 @@ pub async fn read_head(stream: &mut TcpStream) -> io::Result<String> {
 }
 
 /// Sends small messages without delay, and detects a peer that is gone.
-pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
     rustix::net::sockopt::set_tcp_user_timeout(stream, DEAD_PEER_MS)?;
-    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(ALIVE).with_interval(ALIVE))
+    SockRef::from(stream)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL))
 }
 
 /// Limits what the kernel buffers for the loopback connections of a relay's listener, from over 4 MB to about 1 MB each.
@@ -180,5 +186,5 @@ pub async fn relay(mut client: TcpStream, mut server: TcpStream) -> io::Result<(
     // Closing with unread bytes would reset the connection, and discard the response that refuses an upload.
     to_client.shutdown().await?;
     let mut waste = tokio::io::sink();
-    tokio::time::timeout(LINGER, tokio::io::copy_buf(&mut from_client, &mut waste)).await?.map(drop)
+    tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy_buf(&mut from_client, &mut waste)).await?.map(drop)
 }

@@ -3,7 +3,7 @@
 use std::{io::IoSliceMut, net::SocketAddr, sync::Arc, time::Duration};
 
 use ::env::tunnel::{PEER, TunnelDialer as _, TunnelListener as _};
-use protocol::{limits::UNAUTHENTICATED_MAX, record::TunnelUrl};
+use protocol::{limits::UNAUTHENTICATED_PEERS_MAX, record::TunnelUrl};
 use quinn::{
     AsyncUdpSocket,
     udp::{RecvMeta, Transmit},
@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{SUBPROTOCOL, WebSocketDialer, WebSocketListener, socket::PACKET_BYTES_MAX, tcp};
-use crate::{SystemClock, proxy::Proxy};
+use crate::{SystemClock, proxy::HttpProxy};
 
 /// Shorter than a tunnel's idle timeout, which must not be what closes a connection in these tests.
 const TIMEOUT: Duration = Duration::from_secs(25);
@@ -70,7 +70,7 @@ async fn idle_tunnels_evict_each_other_but_not_an_authenticated_one() {
     let (peer, _) = receive(&*server).await;
     let _exemption = listener.exempt(peer);
     let mut idle = Vec::new();
-    for _ in 0..UNAUTHENTICATED_MAX {
+    for _ in 0..UNAUTHENTICATED_PEERS_MAX {
         idle.push(upgrade(address, 1, "").await.0);
     }
     assert!(upgrade(address, 2, "").await.1.starts_with("HTTP/1.1 101"));
@@ -103,8 +103,8 @@ async fn answer(server: &TcpListener, status: u16) -> String {
     answer_with(server, format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).await
 }
 
-fn proxy_at(address: SocketAddr) -> Proxy {
-    Proxy(Some((format!("http://{address}").parse().unwrap(), None)))
+fn proxy_at(address: SocketAddr) -> HttpProxy {
+    HttpProxy(Some((format!("http://{address}").parse().unwrap(), None)))
 }
 
 /// A socket whose port refuses connections.

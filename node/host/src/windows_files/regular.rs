@@ -14,7 +14,7 @@ use super::handle::{self, HostHandle};
 const HOLE_BYTES_MIN: u64 = 64 << 10;
 
 /// A file being read.
-pub struct HostSource {
+pub struct HostSourceFile {
     handle: HostHandle,
     basic: Basic,
     offset: u64,
@@ -92,7 +92,7 @@ impl SourceFile for HostSource {
 }
 
 /// A file being written.
-pub struct HostTarget {
+pub struct HostTargetFile {
     handle: HostHandle,
     len: u64,
     is_sparse: bool,

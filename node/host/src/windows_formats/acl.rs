@@ -87,12 +87,12 @@ impl fmt::Display for Sid {
 pub struct Acl {
     /// The owner, who can always change the DACL.
     pub owner: Sid,
-    grants: Vec<Grant>,
+    grants: Vec<AclGrant>,
 }
 
 #[derive(Debug)]
-struct Grant {
-    to: Sid,
+struct AclGrant {
+    grantee: Sid,
     rights: u32,
     is_inherit_only: bool,
 }
@@ -108,7 +108,7 @@ impl Acl {
         // The descriptor has the offset of the owner at byte 4, and that of the DACL at byte 16.
         let has_dacl = control.is_some_and(|control| control & DACL_PRESENT != 0);
         let list = if has_dacl { part(16) } else { None };
-        let unrestricted = || vec![Grant { to: Sid::everyone(), rights: u32::MAX, is_inherit_only: false }];
+        let unrestricted = || vec![AclGrant { grantee: Sid::everyone(), rights: u32::MAX, is_inherit_only: false }];
         Self {
             owner: part(4).and_then(Sid::parse).unwrap_or_else(Sid::everyone),
             grants: list.and_then(parse_grants).unwrap_or_else(unrestricted),
@@ -120,8 +120,8 @@ impl Acl {
         self.holders_of(|grant| !grant.is_inherit_only && grant.rights & rights != 0)
     }
 
-    fn holders_of(&self, counts: impl Fn(&&Grant) -> bool) -> BTreeSet<&Sid> {
-        let granted = self.grants.iter().filter(counts).map(|grant| &grant.to).filter(|sid| !sid.admits_nobody());
+    fn holders_of(&self, counts: impl Fn(&&AclGrant) -> bool) -> BTreeSet<&Sid> {
+        let granted = self.grants.iter().filter(counts).map(|grant| &grant.grantee).filter(|sid| !sid.admits_nobody());
         granted.chain([&self.owner]).filter(|sid| !sid.is_administrative()).collect()
     }
 
@@ -144,7 +144,7 @@ impl Acl {
 
 /// Parses the entries of a DACL, without its denials. An entry of an unknown type counts as a grant to everyone.
 /// Returns `None` if the list is malformed.
-fn parse_grants(list: &[u8]) -> Option<Vec<Grant>> {
+fn parse_grants(list: &[u8]) -> Option<Vec<AclGrant>> {
     let mut rest = list.get(8..usize::from(u16_at(list, 2)?))?;
     let mut grants = Vec::new();
     for _ in 0..u16_at(list, 4)? {
@@ -158,7 +158,11 @@ fn parse_grants(list: &[u8]) -> Option<Vec<Grant>> {
             1 | 6 | 10 | 12 => continue,
             _ => Sid::everyone(),
         };
-        grants.push(Grant { to, rights: u32::from_le_bytes(rights), is_inherit_only: flags & INHERIT_ONLY != 0 });
+        grants.push(AclGrant {
+            grantee: to,
+            rights: u32::from_le_bytes(rights),
+            is_inherit_only: flags & INHERIT_ONLY != 0,
+        });
     }
     Some(grants)
 }

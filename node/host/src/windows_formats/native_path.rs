@@ -14,7 +14,7 @@ pub(super) const SEPARATOR: u16 = b'\\' as u16;
 
 /// The meaning of an absolute stored path.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Location {
+pub enum NativeLocation {
     /// `/`, `/UNC:` or `/UNC:/host`, which exist only in stored paths.
     Virtual,
     /// A path such as `\??\C:\Users`.
@@ -28,9 +28,9 @@ pub fn name(name: Name<'_>) -> io::Result<Vec<u16>> {
 }
 
 /// Converts an absolute path. As in Windows, `..` removes the name before it, but never the drive or share.
-pub fn locate(path: &Path) -> io::Result<Location> {
+pub fn locate(path: &Path) -> io::Result<NativeLocation> {
     let mut parts = path.components().filter(|part| *part != Component::RootDir).map(|part| part.as_os_str());
-    let Some(first) = parts.next() else { return Ok(Location::Virtual) };
+    let Some(first) = parts.next() else { return Ok(NativeLocation::Virtual) };
     let mut names: Vec<Vec<u16>> = vec![format!(r"\??\{}", device(first)?).encode_utf16().collect()];
     // The root of a share has three names (`UNC`, the server and the share), and that of a drive has one.
     let root_len = if first.as_bytes() == SERVERS.as_bytes() { 3 } else { 1 };
@@ -41,13 +41,13 @@ pub fn locate(path: &Path) -> io::Result<Location> {
         }
     }
     if names.len() < root_len {
-        return Ok(Location::Virtual);
+        return Ok(NativeLocation::Virtual);
     }
     if names.len() == root_len {
         // Without a final separator, the path would open the raw volume.
         names.push(Vec::new());
     }
-    Ok(Location::Native(names.join(&SEPARATOR)))
+    Ok(NativeLocation::Native(names.join(&SEPARATOR)))
 }
 
 /// The device that a name in the virtual root stands for.

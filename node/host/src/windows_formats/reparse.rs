@@ -6,7 +6,7 @@ use ::env::files::{LinkKind, Name};
 use protocol::path::{Component, OsString, OsStringExt as _, Path, from_wide};
 
 use super::{
-    native_path::{self, Location, SEPARATOR},
+    native_path::{self, NativeLocation, SEPARATOR},
     u16_at, u32_at,
 };
 
@@ -46,14 +46,14 @@ pub fn target(data: &[u8]) -> Option<OsString> {
     let path = path.strip_suffix(b"/").unwrap_or(path);
     let (device, rest) = path.split_at(path.iter().position(|byte| *byte == b'/').unwrap_or(path.len()));
     let stored = OsString::from_vec([b"/", device.strip_suffix(b":").unwrap_or(device), b":", rest].concat());
-    matches!(native_path::locate(Path::new(&stored)), Ok(Location::Native(_))).then_some(stored)
+    matches!(native_path::locate(Path::new(&stored)), Ok(NativeLocation::Native(_))).then_some(stored)
 }
 
 /// Builds the data of a link. An absolute Unix target becomes relative to the root of the link's drive.
 pub fn encode(target: &Path, kind: LinkKind) -> io::Result<Vec<u8>> {
     let refused = |reason: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("the link's target {reason}"));
     let (substitute, shown, flags) = match native_path::locate(target) {
-        Ok(Location::Native(native)) if target.is_absolute() => (native.clone(), print_name(&native), 0),
+        Ok(NativeLocation::Native(native)) if target.is_absolute() => (native.clone(), print_name(&native), 0),
         _ if kind == LinkKind::Junction => return Err(refused("is not on a drive")),
         _ => {
             let relative = relative(target).map_err(|_| refused("has a name that Windows does not allow"))?;

@@ -6,7 +6,7 @@ use protocol::path::Path;
 
 use super::{
     acl::{self, Acl, Sid},
-    native_path::{self, Location},
+    native_path::{self, NativeLocation},
     reparse,
 };
 
@@ -127,7 +127,7 @@ fn names_and_paths_cannot_reach_streams_or_devices() {
         assert!(native_path::locate(Path::new(path)).is_err(), "{path}");
     }
     for path in ["/", "/UNC:", "/UNC:/host"] {
-        assert_eq!(native_path::locate(Path::new(path)).unwrap(), Location::Virtual);
+        assert_eq!(native_path::locate(Path::new(path)).unwrap(), NativeLocation::Virtual);
     }
     for (path, native) in [
         ("/C:", r"\??\C:\"),
@@ -135,7 +135,10 @@ fn names_and_paths_cannot_reach_streams_or_devices() {
         ("/UNC:/host/share/..", r"\??\UNC\host\share\"),
         ("/HarddiskVolumeShadowCopy3:", r"\??\GLOBALROOT\Device\HarddiskVolumeShadowCopy3\"),
     ] {
-        assert_eq!(native_path::locate(Path::new(path)).unwrap(), Location::Native(native.encode_utf16().collect()));
+        assert_eq!(
+            native_path::locate(Path::new(path)).unwrap(),
+            NativeLocation::Native(native.encode_utf16().collect())
+        );
     }
 }
 

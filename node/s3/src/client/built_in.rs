@@ -17,7 +17,7 @@ pub const FREE_HEADER: &str = "x-nuthatch-free";
 
 /// The longest part of a key that the trash puts into one file name, which an object's name fits. With the time of
 /// deletion it stays below the 143 bytes that eCryptfs and rclone's encryption allow.
-pub const NAME_BYTES_MAX: usize = 96;
+pub const TRASH_NAME_BYTES_MAX: usize = 96;
 
 /// The size of a test's large upload: a pack, with a last chunk that overfills it.
-pub const LARGE_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);
+pub const LARGE_UPLOAD_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);

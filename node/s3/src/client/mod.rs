@@ -24,7 +24,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-pub(crate) use self::versioning::deletion::PROBES;
+pub(crate) use self::versioning::deletion::PROBE_DIRECTORY;
 use self::{
     location::BucketLocation,
     stores::{
@@ -42,13 +42,13 @@ use self::{
 pub use self::{
     location::{
         PLAIN_HTTP_RISK,
-        address::{Address, Bucket},
-        ca::certificates,
-        is_bucket, is_remote_http, region,
+        address::{BucketAddress, StorageAddress},
+        ca::parse_certificates,
+        is_bucket_name, is_remote_http, region,
     },
-    probe::{ProbeResult, Verdict},
+    probe::{ProbeResult, ProbeVerdict},
     provision::{
-        Provisioned,
+        ProvisionOutcome,
         policy::{bucket_policy, user_policy},
     },
     stores::directory_store::directory_storage,
@@ -93,7 +93,7 @@ impl S3Storages {
     #[env::boxed]
     pub async fn discover_region(&self, storage: &mut Storage, credential: &StorageCredential) {
         let Ok(store) = self.s3_store(storage, credential) else { return };
-        if let Some(region) = Box::pin(region::ask(&store)).await {
+        if let Some(region) = Box::pin(region::ask_server(&store)).await {
             region::apply(storage, region);
         }
     }
@@ -104,7 +104,7 @@ impl S3Storages {
         storage: &Storage,
         administrator: &StorageCredential,
         with_key: bool,
-    ) -> Result<Provisioned, StoreError> {
+    ) -> Result<ProvisionOutcome, StoreError> {
         Box::pin(provision::run(self, storage, administrator, with_key)).await
     }
 
@@ -118,9 +118,9 @@ impl S3Storages {
         Box::pin(upload_form::detect(self, storage, credential)).await?.write_to(storage);
         let findings = self.probe(storage, credential, random).await?;
         let obeys_unsigned_copy = |finding: &ProbeResult| {
-            finding.verdict == Verdict::Bad && finding.found.contains(probe::writes::COPY_SOURCE)
+            finding.verdict == ProbeVerdict::Bad && finding.observation.contains(probe::writes::COPY_SOURCE_HEADER)
         };
-        storage.set(StorageFlag::CopiesUnsigned, findings.iter().any(obeys_unsigned_copy));
+        storage.set_flag(StorageFlag::CopiesUnsigned, findings.iter().any(obeys_unsigned_copy));
         Ok(findings)
     }
 
@@ -138,8 +138,8 @@ impl S3Storages {
         credential: &StorageCredential,
         random: [u8; 16],
     ) -> Result<Vec<ProbeResult>, StoreError> {
-        let store = self.s3_store(storage, credential)?.retrying();
-        Box::pin(probe::Probe::new(&store, &*self.clock, random).run()).await
+        let store = self.s3_store(storage, credential)?.with_retries();
+        Box::pin(probe::StorageProbe::new(&store, &*self.clock, random).run()).await
     }
 
     /// Removes the delete markers of the repository's objects that were made at or after `since`, and brings back the
@@ -153,7 +153,7 @@ impl S3Storages {
         since: UnixMillis,
         dry_run: bool,
     ) -> Result<UndeleteStats, UndeleteError> {
-        undelete::undelete(&self.s3_store(storage, credential)?.retrying(), since, dry_run).await
+        undelete::undelete(&self.s3_store(storage, credential)?.with_retries(), since, dry_run).await
     }
 
     fn s3_store(&self, storage: &Storage, credential: &StorageCredential) -> Result<S3ObjectStore, StoreError> {
@@ -174,7 +174,7 @@ impl Storages for S3Storages {
         let store = S3TicketedStore(Arc::new(connection));
         match storage.public_address() {
             // Only a certificate shows that both addresses lead to the same server.
-            Some(public) if store.0.location.tls => {
+            Some(public) if store.0.location.uses_tls => {
                 Ok(Arc::new(roaming::RoamingStore::new(store, public, self.clock.clone())))
             }
             _ => Ok(Arc::new(store)),

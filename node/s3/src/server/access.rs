@@ -21,17 +21,17 @@ use zeroize::Zeroizing;
 
 use super::TlsFiles;
 
-const CREDENTIALS: &str = "credentials";
-const CA: &str = "ca.pem";
-const CA_KEY: &str = "ca-key.pem";
+const CREDENTIALS_FILE: &str = "credentials";
+const CA_CERTIFICATE_FILE: &str = "ca.pem";
+const CA_KEY_FILE: &str = "ca-key.pem";
 /// The server's certificate and key, after a line with the names that it was made for.
-const SERVER: &str = "server.pem";
+const SERVER_PEM_FILE: &str = "server.pem";
 
 /// The `access` directory of one storage. All its functions block.
 #[derive(Debug)]
-pub struct Access(PathBuf);
+pub struct AccessFiles(PathBuf);
 
-impl Access {
+impl AccessFiles {
     /// The `access` directory of this storage directory. Nothing is created yet.
     pub fn of(storage: &Path) -> Self {
         Self(storage.join("access"))
@@ -39,17 +39,17 @@ impl Access {
 
     /// The credential, in the format of the AWS tools.
     pub fn credentials_file(&self) -> PathBuf {
-        self.0.join(CREDENTIALS)
+        self.0.join(CREDENTIALS_FILE)
     }
 
     /// The certificate of the storage's CA.
     pub fn ca_file(&self) -> PathBuf {
-        self.0.join(CA)
+        self.0.join(CA_CERTIFICATE_FILE)
     }
 
     /// Reads the credential, or makes it.
     pub fn credential(&self, rng: &dyn Rng) -> io::Result<StorageCredential> {
-        let text = self.read_or_make(CREDENTIALS, || {
+        let text = self.read_or_make(CREDENTIALS_FILE, || {
             let access = HEXLOWER.encode(&rng.array::<10>());
             let secret = HEXLOWER.encode(&rng.array::<20>());
             Ok(format!("[default]\naws_access_key_id = {access}\naws_secret_access_key = {secret}\n"))
@@ -60,31 +60,31 @@ impl Access {
         };
         match value("aws_access_key_id").zip(value("aws_secret_access_key")) {
             Some((access, secret)) => Ok(StorageCredential::new(access, secret)),
-            None => Err(self.damaged(CREDENTIALS, "a key is missing")),
+            None => Err(self.damaged_error(CREDENTIALS_FILE, "a key is missing")),
         }
     }
 
     /// Returns a certificate for these names and for loopback. It makes a new one only if the names have changed.
     pub fn certificate(&self, names: &[String]) -> io::Result<TlsFiles> {
         let heading = format!("# For {}\n", names.join(" "));
-        let has_same_names = self.read(SERVER)?.is_some_and(|text| text.starts_with(&heading));
-        if !has_same_names || self.read(CA)?.is_none() {
-            let pem = self.issue(names)?;
-            DataDir::open(&self.0)?.replace(SERVER, Zeroizing::new(heading + &pem).as_bytes())?;
+        let has_same_names = self.read(SERVER_PEM_FILE)?.is_some_and(|text| text.starts_with(&heading));
+        if !has_same_names || self.read(CA_CERTIFICATE_FILE)?.is_none() {
+            let pem = self.issue_certificate(names)?;
+            DataDir::open(&self.0)?.replace(SERVER_PEM_FILE, Zeroizing::new(heading + &pem).as_bytes())?;
         }
-        Ok(TlsFiles { certificate: self.0.join(SERVER), key: self.0.join(SERVER) })
+        Ok(TlsFiles { certificate: self.0.join(SERVER_PEM_FILE), key: self.0.join(SERVER_PEM_FILE) })
     }
 
     /// Issues a server certificate for these names and for loopback, and returns it with its key in PEM. The CA is
     /// created on first use.
-    fn issue(&self, names: &[String]) -> io::Result<Zeroizing<String>> {
-        let ca_key = self.read_or_make(CA_KEY, || Ok(KeyPair::generate()?.serialize_pem()))?;
-        let ca_key = KeyPair::from_pem(&ca_key).map_err(|error| self.damaged(CA_KEY, &error.to_string()))?;
+    fn issue_certificate(&self, names: &[String]) -> io::Result<Zeroizing<String>> {
+        let ca_key = self.read_or_make(CA_KEY_FILE, || Ok(KeyPair::generate()?.serialize_pem()))?;
+        let ca_key = KeyPair::from_pem(&ca_key).map_err(|error| self.damaged_error(CA_KEY_FILE, &error.to_string()))?;
         let mut ca = CertificateParams::default();
         ca.distinguished_name = common_name("Nuthatch storage CA");
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        self.read_or_make(CA, || Ok(ca.self_signed(&ca_key)?.pem()))?;
+        self.read_or_make(CA_CERTIFICATE_FILE, || Ok(ca.self_signed(&ca_key)?.pem()))?;
         let issue = || {
             let mut server = CertificateParams::new([names, &["localhost".into(), "127.0.0.1".into()]].concat())?;
             server.distinguished_name = common_name("Nuthatch storage");
@@ -116,7 +116,7 @@ impl Access {
         Ok(text)
     }
 
-    fn damaged(&self, name: &str, why: &str) -> io::Error {
+    fn damaged_error(&self, name: &str, why: &str) -> io::Error {
         let file = self.0.join(name);
         let directory = self.0.display();
         let advice = "start the storage again, and run `nuthatch storage add --adopt` with the new files";
@@ -140,11 +140,11 @@ mod tests {
     #[test]
     fn new_names_get_a_new_certificate_from_the_same_ca() {
         let root = tempfile::TempDir::new().unwrap();
-        let access = Access::of(root.path());
+        let access = AccessFiles::of(root.path());
         assert_eq!(access.credential(&OsRandom).unwrap(), access.credential(&OsRandom).unwrap());
         let issue = |name: &str| {
             access.certificate(&[name.into()]).unwrap().acceptor().unwrap();
-            [CA, SERVER].map(|file| access.read(file).unwrap().unwrap())
+            [CA_CERTIFICATE_FILE, SERVER_PEM_FILE].map(|file| access.read(file).unwrap().unwrap())
         };
         let first = issue("nas.lan");
         let same = issue("nas.lan");

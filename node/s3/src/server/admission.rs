@@ -13,14 +13,15 @@ use s3s::{S3Error, S3Result, s3_error};
 
 /// The headers of S3 that this storage acts upon, or may leave alone without
 /// promising anything.
-const KNOWN: &[&str] = &["x-amz-date", "x-amz-content-sha256", "x-amz-acl", "x-amz-checksum-mode", CHECKSUM];
+const KNOWN_AMZ_HEADERS: &[&str] =
+    &["x-amz-date", "x-amz-content-sha256", "x-amz-acl", "x-amz-checksum-mode", CHECKSUM_HEADER];
 /// A storage that was copied here from a bucket with Object Lock still has tickets with this header.
-const CHECKSUM: &str = "x-amz-checksum-sha256";
+const CHECKSUM_HEADER: &str = "x-amz-checksum-sha256";
 
 /// Checks a request's head.
 pub fn check(parts: &Parts) -> S3Result<()> {
     check_parameter_names(parts.uri.query().unwrap_or(""))?;
-    let signed = signed_names(signed_headers(parts)?)?;
+    let signed = split_signed_headers(signed_header_list(parts)?)?;
     for name in parts.headers.keys().map(hyper::header::HeaderName::as_str) {
         if !name.starts_with("x-amz-") {
             continue;
@@ -28,11 +29,11 @@ pub fn check(parts: &Parts) -> S3Result<()> {
         if !signed.contains(name) {
             return Err(s3_error!(AccessDenied, "the header {name} is not signed"));
         }
-        if !KNOWN.contains(&name) {
+        if !KNOWN_AMZ_HEADERS.contains(&name) {
             return Err(s3_error!(NotImplemented, "this storage does not support the header {name}"));
         }
     }
-    if !matches!(only(&parts.headers, "x-amz-acl")?, None | Some("private")) {
+    if !matches!(single_header(&parts.headers, "x-amz-acl")?, None | Some("private")) {
         return Err(s3_error!(NotImplemented, "this storage supports only private objects"));
     }
     match &parts.method {
@@ -61,7 +62,7 @@ fn check_parameter_names(query: &str) -> S3Result<()> {
 
 /// Splits a list of signed headers. `s3s` copies a header once for each mention before it checks the signature, so
 /// repeated names would let a small request take gigabytes.
-fn signed_names(list: &str) -> S3Result<BTreeSet<&str>> {
+fn split_signed_headers(list: &str) -> S3Result<BTreeSet<&str>> {
     let mut names = BTreeSet::new();
     for name in list.split(';') {
         if !names.insert(name) {
@@ -72,13 +73,13 @@ fn signed_names(list: &str) -> S3Result<BTreeSet<&str>> {
 }
 
 /// The names of a request's signed headers, separated by `;`.
-fn signed_headers(parts: &Parts) -> S3Result<&str> {
+fn signed_header_list(parts: &Parts) -> S3Result<&str> {
     let denied = |reason: &'static str| Err(S3Error::with_message(s3s::S3ErrorCode::AccessDenied, reason));
     let query = parts.uri.query().unwrap_or("");
     let parameter = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-    match (only(&parts.headers, "authorization")?, parameter("X-Amz-SignedHeaders")) {
+    match (single_header(&parts.headers, "authorization")?, parameter("X-Amz-SignedHeaders")) {
         // Without it, a body might be awaited before anything is checked.
-        (Some(_), None) if only(&parts.headers, "x-amz-content-sha256")?.is_none() => {
+        (Some(_), None) if single_header(&parts.headers, "x-amz-content-sha256")?.is_none() => {
             denied("a signed request must state the SHA-256 of its body")
         }
         (Some(authorization), None) if authorization.matches("SignedHeaders=").count() > 1 => {
@@ -105,25 +106,25 @@ fn signed_headers(parts: &Parts) -> S3Result<&str> {
 /// Checks that an upload states the SHA-256 of its body and a length within the limits, has no encoding, and sends
 /// `If-None-Match: *`.
 fn check_upload(headers: &HeaderMap) -> S3Result<()> {
-    let hash = only(headers, "x-amz-content-sha256")?;
+    let hash = single_header(headers, "x-amz-content-sha256")?;
     if !hash.is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit())) {
         return Err(s3_error!(AccessDenied, "an upload must sign the SHA-256 of its body"));
     }
     let signed = hash.and_then(|hash| data_encoding::HEXLOWER_PERMISSIVE.decode(hash.as_bytes()).ok());
-    let checksum = only(headers, CHECKSUM)?;
+    let checksum = single_header(headers, CHECKSUM_HEADER)?;
     if checksum.is_some_and(|checksum| data_encoding::BASE64.decode(checksum.as_bytes()).ok() != signed) {
         return Err(s3_error!(BadDigest, "the checksum is not the SHA-256 that was signed"));
     }
     if headers.contains_key("transfer-encoding") || headers.contains_key("content-encoding") {
         return Err(s3_error!(NotImplemented, "a body must be sent in one piece, without an encoding"));
     }
-    match only(headers, "content-length")?.and_then(|len| len.parse::<u64>().ok()) {
+    match single_header(headers, "content-length")?.and_then(|len| len.parse::<u64>().ok()) {
         None => Err(s3_error!(MissingContentLength, "an upload must state its length")),
         Some(0) => Err(s3_error!(InvalidRequest, "this storage holds no empty objects")),
         Some(len) if len > OBJECT_BYTES_MAX as u64 => {
             Err(s3_error!(EntityTooLarge, "an object can have at most {OBJECT_BYTES_MAX} bytes"))
         }
-        Some(_) if only(headers, "if-none-match")? != Some("*") => {
+        Some(_) if single_header(headers, "if-none-match")? != Some("*") => {
             Err(s3_error!(NotImplemented, "this storage never overwrites: send If-None-Match: *"))
         }
         Some(_) => Ok(()),
@@ -131,7 +132,7 @@ fn check_upload(headers: &HeaderMap) -> S3Result<()> {
 }
 
 /// The value of a header that may stand in a request once.
-fn only<'a>(headers: &'a HeaderMap, name: &'static str) -> S3Result<Option<&'a str>> {
+fn single_header<'a>(headers: &'a HeaderMap, name: &'static str) -> S3Result<Option<&'a str>> {
     let mut values = headers.get_all(name).iter();
     match (values.next(), values.next()) {
         (None, _) => Ok(None),

@@ -16,9 +16,9 @@ use s3s::{
 
 /// An extension of a request, which `RequireSignature` sets.
 #[derive(Clone, Default)]
-pub struct Authorized(Arc<AtomicBool>);
+pub struct AuthorizedFlag(Arc<AtomicBool>);
 
-impl Authorized {
+impl AuthorizedFlag {
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -33,7 +33,7 @@ impl S3Access for RequireSignature {
         if request.credentials().is_none() {
             return Err(s3_error!(AccessDenied, "the request is not signed"));
         }
-        if let Some(authorized) = request.extensions_mut().get::<Authorized>() {
+        if let Some(authorized) = request.extensions_mut().get::<AuthorizedFlag>() {
             authorized.0.store(true, Ordering::Relaxed);
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::{
 };
 
 use ::env::Clock;
-use control::network::slots::Slots;
+use control::network::slots::ConnectionSlots;
 use protocol::limits::STORAGE_CONNECTIONS_MAX;
 use repo::CancellationToken;
 use tokio::sync::watch;
@@ -17,85 +17,85 @@ use tokio::sync::watch;
 const UNAUTHENTICATED_MAX: usize = STORAGE_CONNECTIONS_MAX / 4;
 
 /// All connections that are open.
-pub struct Connections {
+pub struct ConnectionLimiter {
     clock: Arc<dyn Clock>,
-    unauthenticated: Mutex<Slots<CancellationToken>>,
+    unauthenticated: Mutex<ConnectionSlots<CancellationToken>>,
     /// The number of connections that are authorized or have a request in progress.
-    others: watch::Sender<usize>,
+    active_count: watch::Sender<usize>,
 }
 
 /// A connection, which is counted until it is dropped.
-pub struct Connection {
-    all: Arc<Connections>,
-    from: IpAddr,
-    state: Mutex<State>,
+pub struct AdmittedConnection {
+    limiter: Arc<ConnectionLimiter>,
+    peer: IpAddr,
+    state: Mutex<AdmissionState>,
     /// Cancelled to evict the connection.
-    pub leave: CancellationToken,
+    pub evict: CancellationToken,
 }
 
-struct State {
+struct AdmissionState {
     /// Its unauthenticated slot, if it holds one.
     slot: Option<u64>,
     /// Whether its last request was allowed.
-    is_known: bool,
+    is_authorized: bool,
 }
 
-impl Connections {
+impl ConnectionLimiter {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        let unauthenticated = Mutex::new(Slots::new(UNAUTHENTICATED_MAX));
+        let unauthenticated = Mutex::new(ConnectionSlots::new(UNAUTHENTICATED_MAX));
         let others = watch::Sender::new(0);
-        Arc::new(Self { clock, unauthenticated, others })
+        Arc::new(Self { clock, unauthenticated, active_count: others })
     }
 
     /// Waits until fewer than `STORAGE_CONNECTIONS_MAX` connections are authorized or have a request in progress.
     pub async fn wait_for_capacity(&self) {
         // `self` holds the sender, so the wait cannot fail.
-        let _ = self.others.subscribe().wait_for(|others| *others < STORAGE_CONNECTIONS_MAX).await;
+        let _ = self.active_count.subscribe().wait_for(|others| *others < STORAGE_CONNECTIONS_MAX).await;
     }
 
     /// Registers a connection that was just accepted. Returns `None` if it gets no unauthenticated slot.
-    pub fn open(self: &Arc<Self>, peer: IpAddr) -> Option<Connection> {
+    pub fn admit(self: &Arc<Self>, peer: IpAddr) -> Option<AdmittedConnection> {
         let evict = CancellationToken::new();
-        let state = State { slot: Some(self.take_slot(peer, &evict)?), is_known: false };
-        Some(Connection { all: self.clone(), from: peer, state: Mutex::new(state), leave: evict })
+        let state = AdmissionState { slot: Some(self.take_slot(peer, &evict)?), is_authorized: false };
+        Some(AdmittedConnection { limiter: self.clone(), peer, state: Mutex::new(state), evict })
     }
 
     /// Takes an unauthenticated slot, possibly by evicting its holder.
     fn take_slot(&self, peer: IpAddr, evict: &CancellationToken) -> Option<u64> {
-        let slot = lock(&self.unauthenticated).take(evict.clone(), peer, self.clock.monotonic())?;
+        let slot = lock(&self.unauthenticated).acquire(evict.clone(), peer, self.clock.monotonic())?;
         slot.evicted.inspect(CancellationToken::cancel);
         Some(slot.number)
     }
 }
 
-impl Connection {
+impl AdmittedConnection {
     /// Marks the start of a request, during which the connection cannot be evicted.
-    pub fn begin(&self) {
+    pub fn begin_request(&self) {
         if let Some(number) = lock(&self.state).slot.take() {
-            lock(&self.all.unauthenticated).give_back(number);
-            self.all.others.send_modify(|others| *others += 1);
+            lock(&self.limiter.unauthenticated).release(number);
+            self.limiter.active_count.send_modify(|others| *others += 1);
         }
     }
 
     /// Marks the end of a request. After a refusal, the connection needs an unauthenticated slot again.
-    pub fn end(&self, is_allowed: bool) {
+    pub fn end_request(&self, is_allowed: bool) {
         let mut state = lock(&self.state);
-        state.is_known = is_allowed;
-        if !state.is_known {
-            state.slot = self.all.take_slot(self.from, &self.leave);
+        state.is_authorized = is_allowed;
+        if !state.is_authorized {
+            state.slot = self.limiter.take_slot(self.peer, &self.evict);
             match state.slot {
-                Some(_) => self.all.others.send_modify(|others| *others -= 1),
-                None => self.leave.cancel(),
+                Some(_) => self.limiter.active_count.send_modify(|others| *others -= 1),
+                None => self.evict.cancel(),
             }
         }
     }
 }
 
-impl Drop for Connection {
+impl Drop for AdmittedConnection {
     fn drop(&mut self) {
         match lock(&self.state).slot {
-            Some(number) => drop(lock(&self.all.unauthenticated).give_back(number)),
-            None => self.all.others.send_modify(|others| *others -= 1),
+            Some(number) => drop(lock(&self.limiter.unauthenticated).release(number)),
+            None => self.limiter.active_count.send_modify(|others| *others -= 1),
         }
     }
 }

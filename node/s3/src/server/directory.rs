@@ -19,7 +19,7 @@ use std::{
 use node_host::{FileLock, lock_file, private_dir, remote_fs, sync_dir};
 use protocol::{
     limits::{OBJECT_PATH_BYTES_MAX, STORAGE_PATH_DEPTH_MAX},
-    names::is_path,
+    names::is_safe_object_path,
 };
 use rustix::{
     fs::{Mode, OFlags},
@@ -28,29 +28,29 @@ use rustix::{
 
 use super::{
     remote::{self, READ_AHEAD_DIRECTORIES},
-    reserve::Reserve,
+    reserve::PruningReserve,
     served_disk::ServedDisk,
     temp_file::TempFile,
-    trash::Trash,
+    trash::StorageTrash,
 };
-use crate::client::is_bucket;
+use crate::client::is_bucket_name;
 
 /// The directory of the buckets.
-pub const BUCKETS: &str = "buckets";
+pub const BUCKETS_DIRECTORY: &str = "buckets";
 /// Ends the name of every object's file.
-const OBJECT: &str = "=";
+const OBJECT_SUFFIX: &str = "=";
 /// Longest segment of a key, in bytes: what a file name holds beside the `=`.
 const SEGMENT_BYTES_MAX: usize = 254;
 
 /// The key of an object that this storage can hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Key(String);
+pub struct BucketKey(String);
 
-impl Key {
+impl BucketKey {
     /// Checks a key; None if it cannot be kept here.
     pub fn parse(text: &str) -> Option<Self> {
         let fits = text.len() <= OBJECT_PATH_BYTES_MAX
-            && is_path(text)
+            && is_safe_object_path(text)
             && text.split('/').count() <= STORAGE_PATH_DEPTH_MAX
             && text.split('/').all(|segment| segment.len() <= SEGMENT_BYTES_MAX);
         fits.then(|| Self(text.to_string()))
@@ -63,7 +63,7 @@ impl Key {
 
     /// The object's file, below the directory of its bucket.
     pub fn file_in(&self, bucket: &Path) -> PathBuf {
-        bucket.join(format!("{}{OBJECT}", self.0))
+        bucket.join(format!("{}{OBJECT_SUFFIX}", self.0))
     }
 }
 
@@ -72,59 +72,59 @@ const YEAR_9999: Duration = Duration::from_secs(253_402_300_799);
 
 /// An object's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Facts {
+pub struct ObjectMetadata {
     /// Its length in bytes.
     pub len: u64,
     /// Its modification time.
-    pub written: SystemTime,
+    pub modified_at: SystemTime,
 }
 
-impl Facts {
+impl ObjectMetadata {
     fn of(metadata: &fs::Metadata) -> io::Result<Self> {
-        Ok(Self { len: metadata.len(), written: metadata.modified()?.clamp(UNIX_EPOCH, UNIX_EPOCH + YEAR_9999) })
+        Ok(Self { len: metadata.len(), modified_at: metadata.modified()?.clamp(UNIX_EPOCH, UNIX_EPOCH + YEAR_9999) })
     }
 
     /// An ETag that distinguishes it from earlier objects with the same key.
-    pub fn tag(&self) -> String {
-        let written = self.written.duration_since(UNIX_EPOCH).unwrap_or_default();
+    pub fn etag(&self) -> String {
+        let written = self.modified_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         format!("{:x}-{:x}", written.as_nanos(), self.len)
     }
 }
 
 /// The parameters of a listing.
 #[derive(Debug, Clone, Default)]
-pub struct Query {
+pub struct ListingQuery {
     /// The required key prefix.
     pub prefix: String,
     /// Only keys that sort after this one are listed.
-    pub after: String,
+    pub start_after: String,
     /// The maximum number of keys.
-    pub max: usize,
+    pub keys_max: usize,
 }
 
-impl Query {
+impl ListingQuery {
     /// Whether the listing includes this key. For a directory, whose key ends with a slash, whether it may include an
     /// object below it.
     fn may_list(&self, key: &str) -> bool {
         let is_directory = key.ends_with('/');
         let matches = key.starts_with(&self.prefix) || (is_directory && self.prefix.starts_with(key));
-        let is_after_start = key > self.after.as_str() || (is_directory && self.after.starts_with(key));
+        let is_after_start = key > self.start_after.as_str() || (is_directory && self.start_after.starts_with(key));
         matches && is_after_start
     }
 }
 
 /// One page of a listing, in the order of the keys' bytes.
 #[derive(Debug, Default)]
-pub struct Page {
+pub struct ObjectPage {
     /// Keys and facts.
-    pub objects: Vec<(String, Facts)>,
+    pub objects: Vec<(String, ObjectMetadata)>,
     /// Whether there are more behind the last one.
-    pub more: bool,
+    pub is_truncated: bool,
 }
 
 /// The directory of one storage. All its functions block.
 #[derive(Debug)]
-pub struct Directory {
+pub struct StorageDirectory {
     buckets: PathBuf,
     /// The directories that temporary files take in turn.
     temp_directories: Vec<PathBuf>,
@@ -132,20 +132,20 @@ pub struct Directory {
     /// Whether it is on a mount of sshfs or rclone.
     is_remote: bool,
     /// The free space that backups may not use.
-    pub reserve: Reserve,
+    pub reserve: PruningReserve,
     /// The disk that it was opened on.
     pub disk: ServedDisk,
     // Opening the directory removes all temporary files, so access must be exclusive.
     _lock: FileLock,
 }
 
-impl Directory {
+impl StorageDirectory {
     /// Opens a directory and removes what a crash left unfinished. `WouldBlock` if
     /// someone else has it open.
     pub fn open(path: &Path) -> io::Result<Self> {
         private_dir(path)?;
         let lock = lock_file(&path.join("lock"))?;
-        let buckets = path.join(BUCKETS);
+        let buckets = path.join(BUCKETS_DIRECTORY);
         let temp_root = path.join("drafts");
         private_dir(&buckets)?;
         private_dir(&temp_root)?;
@@ -158,7 +158,7 @@ impl Directory {
             temp_directories,
             next_temp_number,
             is_remote,
-            reserve: Reserve::of(path),
+            reserve: PruningReserve::of(path),
             disk,
             _lock: lock,
         })
@@ -166,7 +166,7 @@ impl Directory {
 
     /// Makes a bucket; false if it exists.
     pub fn create_bucket(&self, bucket: &str) -> io::Result<bool> {
-        let path = self.bucket(bucket)?;
+        let path = self.bucket_path(bucket)?;
         if path.is_dir() {
             return Ok(false);
         }
@@ -176,7 +176,7 @@ impl Directory {
 
     /// Whether a bucket exists.
     pub fn has_bucket(&self, bucket: &str) -> bool {
-        self.bucket(bucket).is_ok_and(|path| path.is_dir())
+        self.bucket_path(bucket).is_ok_and(|path| path.is_dir())
     }
 
     /// Creates the temporary file for an upload.
@@ -188,22 +188,22 @@ impl Directory {
 
     /// Whether an object exists. If so, syncs its directory: the caller will treat it as durable, but its uploader may
     /// not have synced yet.
-    pub fn has(&self, bucket: &str, key: &Key) -> io::Result<bool> {
-        let mut metadata = self.facts(bucket, key);
+    pub fn has_durable_object(&self, bucket: &str, key: &BucketKey) -> io::Result<bool> {
+        let mut metadata = self.object_metadata(bucket, key);
         if self.is_remote && metadata.is_ok() {
             // The mount's cache may remember a file that somebody has deleted. Opening it asks the remote.
             metadata = self.open_object(bucket, key).map(|(_, object_metadata)| object_metadata);
         }
         match metadata {
-            Ok(_) => sync_dir(parent(&self.object(bucket, key)?)?).map(|()| true),
+            Ok(_) => sync_dir(parent(&self.object_path(bucket, key)?)?).map(|()| true),
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
     /// Publishes a temporary file as an object. Fails with `AlreadyExists` instead of overwriting.
-    pub fn publish(&self, mut temp_file: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
-        let path = self.object(bucket, key)?;
+    pub fn publish(&self, mut temp_file: TempFile, bucket: &str, key: &BucketKey) -> io::Result<()> {
+        let path = self.object_path(bucket, key)?;
         let directory = parent(&path)?;
         temp_file.finish()?;
         // Uploads that were admitted together may have used the reserve between them.
@@ -226,40 +226,40 @@ impl Directory {
     }
 
     /// An object's metadata, or `NotFound`.
-    pub fn facts(&self, bucket: &str, key: &Key) -> io::Result<Facts> {
-        Facts::of(&fs::symlink_metadata(self.object(bucket, key)?)?)
+    pub fn object_metadata(&self, bucket: &str, key: &BucketKey) -> io::Result<ObjectMetadata> {
+        ObjectMetadata::of(&fs::symlink_metadata(self.object_path(bucket, key)?)?)
     }
 
     /// Opens an object for reading; `NotFound` if there is none.
-    pub fn open_object(&self, bucket: &str, key: &Key) -> io::Result<(File, Facts)> {
-        let file = open_without_atime(&self.object(bucket, key)?)?;
-        let object_metadata = Facts::of(&file.metadata()?)?;
+    pub fn open_object(&self, bucket: &str, key: &BucketKey) -> io::Result<(File, ObjectMetadata)> {
+        let file = open_without_atime(&self.object_path(bucket, key)?)?;
+        let object_metadata = ObjectMetadata::of(&file.metadata()?)?;
         Ok((file, object_metadata))
     }
 
     /// Moves an object to the trash, durably. It is no error if there is none.
-    pub fn delete(&self, bucket: &str, key: &Key, trash: &Trash) -> io::Result<()> {
-        let path = self.object(bucket, key)?;
-        if trash.take(&path, bucket, key)? { sync_dir(parent(&path)?) } else { Ok(()) }
+    pub fn delete(&self, bucket: &str, key: &BucketKey, trash: &StorageTrash) -> io::Result<()> {
+        let path = self.object_path(bucket, key)?;
+        if trash.move_in(&path, bucket, key)? { sync_dir(parent(&path)?) } else { Ok(()) }
     }
 
     /// Lists objects.
-    pub fn list(&self, bucket: &str, query: &Query) -> io::Result<Page> {
-        let mut page = Page::default();
-        walk(&self.bucket(bucket)?, "", query, self.is_remote, &mut page)?;
+    pub fn list(&self, bucket: &str, query: &ListingQuery) -> io::Result<ObjectPage> {
+        let mut page = ObjectPage::default();
+        fill_page(&self.bucket_path(bucket)?, "", query, self.is_remote, &mut page)?;
         Ok(page)
     }
 
-    fn bucket(&self, bucket: &str) -> io::Result<PathBuf> {
-        if is_bucket(bucket) {
+    fn bucket_path(&self, bucket: &str) -> io::Result<PathBuf> {
+        if is_bucket_name(bucket) {
             Ok(self.buckets.join(bucket))
         } else {
             Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{bucket:?} is not a bucket name")))
         }
     }
 
-    fn object(&self, bucket: &str, key: &Key) -> io::Result<PathBuf> {
-        Ok(key.file_in(&self.bucket(bucket)?))
+    fn object_path(&self, bucket: &str, key: &BucketKey) -> io::Result<PathBuf> {
+        Ok(key.file_in(&self.bucket_path(bucket)?))
     }
 }
 
@@ -287,7 +287,13 @@ pub fn parent(path: &Path) -> io::Result<&Path> {
 
 /// Adds the matching objects below `path`, whose keys start with `key_prefix`, to `page` in key order until it is full.
 /// With `reads_ahead`, subdirectories are fetched in concurrent batches, for a remote mount.
-fn walk(path: &Path, key_prefix: &str, query: &Query, reads_ahead: bool, page: &mut Page) -> io::Result<()> {
+fn fill_page(
+    path: &Path,
+    key_prefix: &str,
+    query: &ListingQuery,
+    reads_ahead: bool,
+    page: &mut ObjectPage,
+) -> io::Result<()> {
     // With a slash behind each directory, the order of these is the order of the keys.
     let mut entries: Vec<Reverse<String>> = Vec::new();
     for entry in fs::read_dir(path)? {
@@ -298,7 +304,7 @@ fn walk(path: &Path, key_prefix: &str, query: &Query, reads_ahead: bool, page: &
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             kind => kind?.is_dir(),
         };
-        let key = match name.strip_suffix(OBJECT) {
+        let key = match name.strip_suffix(OBJECT_SUFFIX) {
             _ if is_dir => format!("{key_prefix}{name}/"),
             Some(name) => format!("{key_prefix}{name}"),
             None => continue,
@@ -319,7 +325,7 @@ fn walk(path: &Path, key_prefix: &str, query: &Query, reads_ahead: bool, page: &
     // Each page rereads its directories and needs few of their entries, so a heap avoids a full sort.
     let mut entries = BinaryHeap::from(entries);
     while let Some(Reverse(entry)) = entries.pop()
-        && !page.more
+        && !page.is_truncated
     {
         let name = &entry[key_prefix.len()..];
         if let Some(name) = name.strip_suffix('/') {
@@ -329,21 +335,21 @@ fn walk(path: &Path, key_prefix: &str, query: &Query, reads_ahead: bool, page: &
                 remote::read_ahead(batch);
             }
             visited_count += 1;
-            walk(&path.join(name), &entry, query, reads_ahead, page)?;
+            fill_page(&path.join(name), &entry, query, reads_ahead, page)?;
             continue;
         }
-        if page.objects.len() == query.max {
-            page.more = true;
+        if page.objects.len() == query.keys_max {
+            page.is_truncated = true;
             break;
         }
-        match fs::symlink_metadata(path.join(format!("{name}{OBJECT}"))) {
-            Ok(metadata) => page.objects.push((entry, Facts::of(&metadata)?)),
+        match fs::symlink_metadata(path.join(format!("{name}{OBJECT_SUFFIX}"))) {
+            Ok(metadata) => page.objects.push((entry, ObjectMetadata::of(&metadata)?)),
             // Deleted since its directory was read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             // List an unreadable object as empty, so that it does not hide the others.
             Err(error) => {
                 tracing::error!(target: "node::s3_server::directory", key = entry, %error, "cannot stat an object's file: check the disk");
-                page.objects.push((entry, Facts { len: 0, written: UNIX_EPOCH }));
+                page.objects.push((entry, ObjectMetadata { len: 0, modified_at: UNIX_EPOCH }));
             }
         }
     }
@@ -366,10 +372,10 @@ pub(super) fn open_without_atime(path: &Path) -> io::Result<File> {
 mod tests {
     use super::*;
 
-    fn put(directory: &Directory, key: &str) -> io::Result<()> {
+    fn put(directory: &StorageDirectory, key: &str) -> io::Result<()> {
         let mut temp_file = directory.create_temp_file()?;
         temp_file.write(&[bytes::Bytes::copy_from_slice(key.as_bytes())])?;
-        directory.publish(temp_file, "bucket", &Key::parse(key).unwrap())
+        directory.publish(temp_file, "bucket", &BucketKey::parse(key).unwrap())
     }
 
     #[test]
@@ -380,11 +386,11 @@ mod tests {
             "", "/", "a/", "/a", "a//b", ".", "..", "a/../b", "a/.", "a\0b", "a=", "a b", "ä", "a\\b", "a%2fb", &long,
             &deep,
         ] {
-            assert_eq!(Key::parse(key), None, "{key:?}");
+            assert_eq!(BucketKey::parse(key), None, "{key:?}");
         }
-        assert!(Key::parse(".hidden/..two/three...").is_some());
+        assert!(BucketKey::parse(".hidden/..two/three...").is_some());
         let root = tempfile::TempDir::new().unwrap();
-        let directory = Directory::open(root.path()).unwrap();
+        let directory = StorageDirectory::open(root.path()).unwrap();
         for bucket in ["", "..", "../a", "a/b", "A", "ab", ".abc"] {
             assert!(directory.create_bucket(bucket).is_err(), "{bucket:?}");
             assert!(!directory.has_bucket(bucket));
@@ -394,11 +400,11 @@ mod tests {
     #[test]
     fn a_disk_that_is_exchanged_while_an_object_comes_is_trouble_of_the_storage() {
         let root = tempfile::TempDir::new().unwrap();
-        let directory = Directory::open(root.path()).unwrap();
+        let directory = StorageDirectory::open(root.path()).unwrap();
         directory.create_bucket("bucket").unwrap();
         let temp_file = directory.create_temp_file().unwrap();
         fs::remove_file(directory.temp_directories[0].join("0")).unwrap();
-        let error = directory.publish(temp_file, "bucket", &Key::parse("a").unwrap()).unwrap_err();
+        let error = directory.publish(temp_file, "bucket", &BucketKey::parse("a").unwrap()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Other, "{error}");
     }
 
@@ -407,14 +413,14 @@ mod tests {
         let root = tempfile::TempDir::new().unwrap();
         let leftover = remote::temp_directories(&root.path().join("drafts")).unwrap()[1].join("5");
         std::mem::forget(TempFile::create(leftover.clone()).unwrap());
-        Directory::open(root.path()).unwrap();
+        StorageDirectory::open(root.path()).unwrap();
         assert!(!leftover.exists());
     }
 
     #[test]
     fn every_page_size_lists_the_same_in_order() {
         let root = tempfile::TempDir::new().unwrap();
-        let directory = Directory::open(root.path()).unwrap();
+        let directory = StorageDirectory::open(root.path()).unwrap();
         assert!(directory.create_bucket("bucket").unwrap());
         let mut keys = ["a", "a-", "a/b", "a/b/c", "a/b0", "a0", "b/x/y/z", "b/x/y0", "c"];
         for key in keys.iter().rev() {
@@ -424,22 +430,22 @@ mod tests {
         // Directories stay when what was in them is deleted, and are no reason to end a page.
         for gone in ["a/a/b", "a/b/a/a", "b/w/z"] {
             put(&directory, gone).unwrap();
-            fs::remove_file(directory.object("bucket", &Key::parse(gone).unwrap()).unwrap()).unwrap();
+            fs::remove_file(directory.object_path("bucket", &BucketKey::parse(gone).unwrap()).unwrap()).unwrap();
         }
         keys.sort_unstable();
         for prefix in ["", "a", "a/", "a/b", "b/x", "b/x/y/", "z"] {
             let expected: Vec<&str> = keys.iter().copied().filter(|key| key.starts_with(prefix)).collect();
             for max in 1..=keys.len() {
-                let mut query = Query { prefix: prefix.into(), after: String::new(), max };
+                let mut query = ListingQuery { prefix: prefix.into(), start_after: String::new(), keys_max: max };
                 let mut listed = Vec::new();
                 loop {
                     let page = directory.list("bucket", &query).unwrap();
                     assert!(page.objects.len() <= max);
                     listed.extend(page.objects.into_iter().map(|(key, _)| key));
-                    if !page.more {
+                    if !page.is_truncated {
                         break;
                     }
-                    query.after = listed.last().unwrap().clone();
+                    query.start_after = listed.last().unwrap().clone();
                 }
                 assert_eq!(listed, expected, "{prefix:?} in pages of {max}");
             }

@@ -30,66 +30,75 @@ use tokio::time::timeout;
 
 use super::{
     authorization::RequireSignature,
-    directory::{Directory, Facts, Key, Query},
-    reading::{Reads, send},
+    directory::{BucketKey, ListingQuery, ObjectMetadata, StorageDirectory},
+    reading::{ReadLimiter, stream_range},
     temp_file::TempFile,
-    trash::Trash,
+    trash::StorageTrash,
 };
 use crate::client::built_in::{CAPACITY_HEADER, FREE_HEADER, FULL_HEADER};
 
 /// Bytes gathered before they are written, and read at once: few enough hops
 /// between threads that their cost vanishes beside the disk.
 pub const BUFFER_BYTES: usize = 1 << 20;
-const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
+const STALL_TIMEOUT: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
 
 /// Builds the S3 service for a directory, authenticated by `credential`.
 pub fn service(
-    directory: Arc<Directory>,
-    trash: Arc<Trash>,
+    directory: Arc<StorageDirectory>,
+    trash: Arc<StorageTrash>,
     blocking: Arc<dyn Blocking>,
     reading: Arc<dyn Blocking>,
     credential: &StorageCredential,
 ) -> S3Service {
-    let mut builder = S3ServiceBuilder::new(Handlers { directory, trash, blocking, reading, reads: Reads::default() });
+    let mut builder = S3ServiceBuilder::new(S3Handlers {
+        directory,
+        trash,
+        blocking,
+        read_threads: reading,
+        read_limiter: ReadLimiter::default(),
+    });
     builder.set_auth(SimpleAuth::from_single(&*credential.access_key, &*credential.secret_key));
     builder.set_access(RequireSignature);
     builder.build()
 }
 
-struct Handlers {
-    directory: Arc<Directory>,
-    trash: Arc<Trash>,
+struct S3Handlers {
+    directory: Arc<StorageDirectory>,
+    trash: Arc<StorageTrash>,
     blocking: Arc<dyn Blocking>,
     /// The threads that read objects.
-    reading: Arc<dyn Blocking>,
-    reads: Reads,
+    read_threads: Arc<dyn Blocking>,
+    read_limiter: ReadLimiter,
 }
 
-type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type PendingWork<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-impl Handlers {
+impl S3Handlers {
     /// Starts work on the directory at once; the result can be awaited later.
-    fn start<T: Send + 'static>(&self, work: impl FnOnce(&Directory) -> T + Send + 'static) -> Pending<T> {
+    fn start_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&StorageDirectory) -> T + Send + 'static,
+    ) -> PendingWork<T> {
         let directory = self.directory.clone();
         run_blocking(&*self.blocking, move || work(&directory))
     }
 
     /// Runs blocking work on the directory for one bucket, and converts its error into an S3 error.
-    async fn with<T: Send + 'static>(
+    async fn in_bucket<T: Send + 'static>(
         &self,
         bucket: &str,
-        work: impl FnOnce(&Directory, &str) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&StorageDirectory, &str) -> io::Result<T> + Send + 'static,
     ) -> S3Result<T> {
-        self.with_on(&*self.blocking, bucket, work).await
+        self.in_bucket_on(&*self.blocking, bucket, work).await
     }
 
     /// Runs blocking work for one bucket on `threads`, and converts its error into an S3 error. It refuses the work if
     /// another disk has been mounted at the directory.
-    async fn with_on<T: Send + 'static>(
+    async fn in_bucket_on<T: Send + 'static>(
         &self,
         threads: &dyn Blocking,
         bucket: &str,
-        work: impl FnOnce(&Directory, &str) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&StorageDirectory, &str) -> io::Result<T> + Send + 'static,
     ) -> S3Result<T> {
         let directory = self.directory.clone();
         let bucket = bucket.to_string();
@@ -104,7 +113,7 @@ impl Handlers {
                 Err(error) if error.kind() == io::ErrorKind::NotFound && !directory.has_bucket(&bucket) => {
                     Err(s3_error!(NoSuchBucket, "there is no bucket {bucket}"))
                 }
-                done => done.map_err(failure),
+                done => done.map_err(disk_error),
             }
         })
         .await
@@ -112,9 +121,9 @@ impl Handlers {
 }
 
 #[async_trait]
-impl S3 for Handlers {
+impl S3 for S3Handlers {
     async fn create_bucket(&self, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
-        let created = self.with(&request.input.bucket, Directory::create_bucket).await?;
+        let created = self.in_bucket(&request.input.bucket, StorageDirectory::create_bucket).await?;
         if created {
             Ok(S3Response::new(CreateBucketOutput::default()))
         } else {
@@ -123,28 +132,29 @@ impl S3 for Handlers {
     }
 
     async fn head_bucket(&self, request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
-        let exists = self.with(&request.input.bucket, |directory, bucket| Ok(directory.has_bucket(bucket))).await?;
+        let exists =
+            self.in_bucket(&request.input.bucket, |directory, bucket| Ok(directory.has_bucket(bucket))).await?;
         if exists { Ok(S3Response::new(HeadBucketOutput::default())) } else { Err(s3_error!(NoSuchBucket)) }
     }
 
     async fn put_object(&self, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
         let input = request.input;
-        let key = key_of(&input.key)?;
+        let key = parse_key(&input.key)?;
         let body = input.body.ok_or_else(|| s3_error!(IncompleteBody))?;
         self.trash.note_write();
         // An existing object or a full disk is refused before the body is read, so that the body need not be sent.
         let key_to_admit = key.clone();
         let len = input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0);
-        let admit = move |directory: &Directory, bucket: &str| {
-            if directory.has(bucket, &key_to_admit)? {
+        let admit = move |directory: &StorageDirectory, bucket: &str| {
+            if directory.has_durable_object(bucket, &key_to_admit)? {
                 Err(io::ErrorKind::AlreadyExists.into())
             } else {
                 directory.reserve.admit(&key_to_admit, len)
             }
         };
-        self.with(&input.bucket, admit).await?;
-        let temp_file = self.receive(body).await?;
-        self.with(&input.bucket, move |directory, bucket| directory.publish(temp_file, bucket, &key)).await?;
+        self.in_bucket(&input.bucket, admit).await?;
+        let temp_file = self.receive_body(body).await?;
+        self.in_bucket(&input.bucket, move |directory, bucket| directory.publish(temp_file, bucket, &key)).await?;
         Ok(S3Response::new(PutObjectOutput::default()))
     }
 
@@ -158,12 +168,14 @@ impl S3 for Handlers {
             input.part_number.is_some(),
             input.version_id.is_some(),
         ];
-        refuse_any(&conditions)?;
-        let key = key_of(&input.key)?;
-        let read = self.reads.begin(format!("{}/{}", input.bucket, input.key))?;
+        refuse_unsupported(&conditions)?;
+        let key = parse_key(&input.key)?;
+        let read = self.read_limiter.begin(format!("{}/{}", input.bucket, input.key))?;
         let opening = read.clone();
-        let open = move |directory: &Directory, bucket: &str| opening.during(|| directory.open_object(bucket, &key));
-        let (file, metadata) = self.with_on(&*self.reading, &input.bucket, open).await?;
+        let open = move |directory: &StorageDirectory, bucket: &str| {
+            opening.run_counted(|| directory.open_object(bucket, &key))
+        };
+        let (file, metadata) = self.in_bucket_on(&*self.read_threads, &input.bucket, open).await?;
         let range = match input.range {
             None => 0..metadata.len,
             // An empty object has no valid range.
@@ -173,11 +185,11 @@ impl S3 for Handlers {
         let content_range = input.range.map(|_| format!("bytes {}-{}/{}", range.start, range.end - 1, metadata.len));
         Ok(S3Response::new(GetObjectOutput {
             accept_ranges: Some("bytes".into()),
-            content_length: Some(signed(range.end - range.start)),
+            content_length: Some(signed_len(range.end - range.start)),
             content_range,
-            e_tag: Some(ETag::Strong(metadata.tag())),
-            last_modified: Some(metadata.written.into()),
-            body: Some(send(self.reading.clone(), read, file, range).await?),
+            e_tag: Some(ETag::Strong(metadata.etag())),
+            last_modified: Some(metadata.modified_at.into()),
+            body: Some(stream_range(self.read_threads.clone(), read, file, range).await?),
             ..Default::default()
         }))
     }
@@ -193,17 +205,17 @@ impl S3 for Handlers {
             input.range.is_some(),
             input.version_id.is_some(),
         ];
-        refuse_any(&conditions)?;
-        let key = key_of(&input.key)?;
-        let stat = move |directory: &Directory, bucket: &str| {
-            Ok((directory.facts(bucket, &key)?, directory.reserve.is_reached(), directory.reserve.space()))
+        refuse_unsupported(&conditions)?;
+        let key = parse_key(&input.key)?;
+        let stat = move |directory: &StorageDirectory, bucket: &str| {
+            Ok((directory.object_metadata(bucket, &key)?, directory.reserve.is_reached(), directory.reserve.space()))
         };
-        let (metadata, is_full, space) = self.with(&input.bucket, stat).await?;
+        let (metadata, is_full, space) = self.in_bucket(&input.bucket, stat).await?;
         let mut response = S3Response::new(HeadObjectOutput {
             accept_ranges: Some("bytes".into()),
-            content_length: Some(signed(metadata.len)),
-            e_tag: Some(ETag::Strong(metadata.tag())),
-            last_modified: Some(metadata.written.into()),
+            content_length: Some(signed_len(metadata.len)),
+            e_tag: Some(ETag::Strong(metadata.etag())),
+            last_modified: Some(metadata.modified_at.into()),
             ..Default::default()
         });
         if let Some(space) = space {
@@ -218,10 +230,10 @@ impl S3 for Handlers {
 
     async fn delete_object(&self, request: S3Request<DeleteObjectInput>) -> S3Result<S3Response<DeleteObjectOutput>> {
         let input = request.input;
-        refuse_any(&[input.version_id.is_some(), input.if_match.is_some()])?;
-        let key = key_of(&input.key)?;
+        refuse_unsupported(&[input.version_id.is_some(), input.if_match.is_some()])?;
+        let key = parse_key(&input.key)?;
         let trash = self.trash.clone();
-        self.with(&input.bucket, move |directory, bucket| directory.delete(bucket, &key, &trash)).await?;
+        self.in_bucket(&input.bucket, move |directory, bucket| directory.delete(bucket, &key, &trash)).await?;
         Ok(S3Response::new(DeleteObjectOutput::default()))
     }
 
@@ -231,18 +243,18 @@ impl S3 for Handlers {
     ) -> S3Result<S3Response<ListObjectsV2Output>> {
         let input = request.input;
         // An empty delimiter means none. `rclone --fast-list` sends one.
-        refuse_any(&[input.delimiter.is_some_and(|delimiter| !delimiter.is_empty())])?;
+        refuse_unsupported(&[input.delimiter.is_some_and(|delimiter| !delimiter.is_empty())])?;
         let max = input.max_keys.map_or(STORAGE_LIST_PAGE_MAX, |max| usize::try_from(max).unwrap_or(0));
-        let query = Query {
+        let query = ListingQuery {
             prefix: input.prefix.clone().unwrap_or_default(),
             // A page goes on behind the last key of the one before, which is its token.
-            after: input.continuation_token.clone().or(input.start_after).unwrap_or_default(),
-            max: max.min(STORAGE_LIST_PAGE_MAX),
+            start_after: input.continuation_token.clone().or(input.start_after).unwrap_or_default(),
+            keys_max: max.min(STORAGE_LIST_PAGE_MAX),
         };
-        let max_keys = i32::try_from(query.max).ok();
-        let page = self.with(&input.bucket, move |directory, bucket| directory.list(bucket, &query)).await?;
-        let next_token = if page.more { page.objects.last().map(|(key, _)| key.clone()) } else { None };
-        let contents: Vec<Object> = page.objects.into_iter().map(listed).collect();
+        let max_keys = i32::try_from(query.keys_max).ok();
+        let page = self.in_bucket(&input.bucket, move |directory, bucket| directory.list(bucket, &query)).await?;
+        let next_token = if page.is_truncated { page.objects.last().map(|(key, _)| key.clone()) } else { None };
+        let contents: Vec<Object> = page.objects.into_iter().map(listing_entry).collect();
         Ok(S3Response::new(ListObjectsV2Output {
             name: Some(input.bucket),
             prefix: input.prefix,
@@ -258,28 +270,28 @@ impl S3 for Handlers {
     }
 }
 
-impl Handlers {
+impl S3Handlers {
     /// Writes a body to a temporary file, receiving the next bytes during each write.
-    async fn receive(&self, mut body: StreamingBlob) -> S3Result<TempFile> {
-        let mut writing: Pending<io::Result<TempFile>> = self.start(Directory::create_temp_file);
+    async fn receive_body(&self, mut body: StreamingBlob) -> S3Result<TempFile> {
+        let mut writing: PendingWork<io::Result<TempFile>> = self.start_blocking(StorageDirectory::create_temp_file);
         loop {
-            let pieces = gather(&mut body).await?;
-            let mut temp_file = writing.await.map_err(failure)?;
+            let pieces = read_pieces(&mut body).await?;
+            let mut temp_file = writing.await.map_err(disk_error)?;
             if pieces.is_empty() {
                 return Ok(temp_file);
             }
-            writing = self.start(move |_| temp_file.write(&pieces).map(|()| temp_file));
+            writing = self.start_blocking(move |_| temp_file.write(&pieces).map(|()| temp_file));
         }
     }
 }
 
 /// Reads about `BUFFER_BYTES` of a body. The result is empty at the end of the body, which is reached only if its
 /// length and hash are those that were signed.
-async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
+async fn read_pieces(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
     let mut pieces = Vec::new();
     let mut len = 0;
     while len < BUFFER_BYTES {
-        match timeout(STALL, body.next()).await {
+        match timeout(STALL_TIMEOUT, body.next()).await {
             Ok(Some(Ok(piece))) => {
                 len += piece.len();
                 pieces.push(piece);
@@ -294,18 +306,18 @@ async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
     Ok(pieces)
 }
 
-fn listed((key, metadata): (String, Facts)) -> Object {
+fn listing_entry((key, metadata): (String, ObjectMetadata)) -> Object {
     Object {
-        e_tag: Some(ETag::Strong(metadata.tag())),
-        last_modified: Some(metadata.written.into()),
-        size: Some(signed(metadata.len)),
+        e_tag: Some(ETag::Strong(metadata.etag())),
+        last_modified: Some(metadata.modified_at.into()),
+        size: Some(signed_len(metadata.len)),
         key: Some(key),
         ..Default::default()
     }
 }
 
-fn key_of(text: &str) -> S3Result<Key> {
-    Key::parse(text).ok_or_else(|| {
+fn parse_key(text: &str) -> S3Result<BucketKey> {
+    BucketKey::parse(text).ok_or_else(|| {
         s3_error!(
             InvalidArgument,
             "an object key may contain only letters, digits, '-', '.', '_', '~', and single slashes between them"
@@ -314,7 +326,7 @@ fn key_of(text: &str) -> S3Result<Key> {
 }
 
 /// Fails with `NotImplemented` if any flag is true. Each flag says that the request uses an unsupported option.
-fn refuse_any(uses_option: &[bool]) -> S3Result<()> {
+fn refuse_unsupported(uses_option: &[bool]) -> S3Result<()> {
     if uses_option.contains(&true) {
         Err(s3_error!(NotImplemented, "this storage does not support the request"))
     } else {
@@ -323,7 +335,7 @@ fn refuse_any(uses_option: &[bool]) -> S3Result<()> {
 }
 
 /// S3 writes lengths as signed numbers; no file is longer than those reach.
-fn signed(len: u64) -> i64 {
+fn signed_len(len: u64) -> i64 {
     i64::try_from(len).unwrap_or(i64::MAX)
 }
 
@@ -332,7 +344,7 @@ fn exists_already() -> S3Error {
 }
 
 /// Converts a disk error to an S3 error without revealing paths.
-fn failure(error: io::Error) -> S3Error {
+fn disk_error(error: io::Error) -> S3Error {
     match error.kind() {
         io::ErrorKind::NotFound => s3_error!(NoSuchKey, "the object does not exist"),
         io::ErrorKind::AlreadyExists => exists_already(),
@@ -359,17 +371,17 @@ mod tests {
     #[test]
     fn disk_failure_has_the_words_of_the_system() {
         let unplugged = || io::Error::from_raw_os_error(5);
-        assert_eq!(failure(unplugged()).message().unwrap(), format!("the storage's disk failed: {}", unplugged()));
+        assert_eq!(disk_error(unplugged()).message().unwrap(), format!("the storage's disk failed: {}", unplugged()));
     }
 
     #[test]
     fn a_full_disk_has_a_status_of_its_own() {
-        let error = failure(io::Error::from(rustix::io::Errno::NOSPC));
+        let error = disk_error(io::Error::from(rustix::io::Errno::NOSPC));
         assert_eq!(error.status_code(), Some(StatusCode::INSUFFICIENT_STORAGE));
         assert_eq!(
-            failure(io::Error::from(rustix::io::Errno::DQUOT)).status_code(),
+            disk_error(io::Error::from(rustix::io::Errno::DQUOT)).status_code(),
             Some(StatusCode::INSUFFICIENT_STORAGE)
         );
-        assert_eq!(failure(io::Error::from(rustix::io::Errno::IO)).code().as_str(), "InternalError");
+        assert_eq!(disk_error(io::Error::from(rustix::io::Errno::IO)).code().as_str(), "InternalError");
     }
 }

@@ -26,23 +26,23 @@ use tokio::{
 
 use super::{
     TlsAcceptor, admission,
-    authorization::Authorized,
-    connections::{Connection, Connections},
+    authorization::AuthorizedFlag,
+    connections::{AdmittedConnection, ConnectionLimiter},
     trash,
 };
 use crate::client::built_in::TRASH_HEADER;
 
 /// The timeout for the next request's headers. It exceeds the clients' idle timeout, so that they close first.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for draining a refused body, so that the refusal reaches the client.
-const LINGER: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The TLS handshake timeout.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after `accept` fails for lack of resources.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Owns the listening socket.
-pub struct Listener {
+pub struct StorageListener {
     /// The socket.
     pub listener: TcpListener,
     /// `None` for plain HTTP.
@@ -55,12 +55,12 @@ pub struct Listener {
     pub stopping: watch::Receiver<bool>,
 }
 
-impl Listener {
+impl StorageListener {
     /// Serves until it is to stop, then lets the connections finish for `grace`.
     #[env::boxed]
     pub async fn serve(self, grace: Duration) {
         let Self { listener, tls, service, clock, mut stopping } = self;
-        let limiter = Connections::new(clock.clone());
+        let limiter = ConnectionLimiter::new(clock.clone());
         let mut tasks = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -73,7 +73,7 @@ impl Listener {
             while tasks.try_join_next().is_some() {}
             match accepted {
                 Ok((stream, peer)) => {
-                    let Some(connection) = limiter.open(peer.ip()) else { continue };
+                    let Some(connection) = limiter.admit(peer.ip()) else { continue };
                     let tls = tls.clone();
                     let service = service.clone();
                     let stopping = stopping.clone();
@@ -81,14 +81,14 @@ impl Listener {
                         // It counts until its socket is closed.
                         let connection = Arc::new(connection);
                         tokio::select! {
-                            () = connection.leave.cancelled() => tracing::debug!(target: "node::s3_server::listener", "evicted a connection for a new one"),
-                            () = welcome(stream, tls, service, stopping, connection.clone()) => {}
+                            () = connection.evict.cancelled() => tracing::debug!(target: "node::s3_server::listener", "evicted a connection for a new one"),
+                            () = handshake_and_serve(stream, tls, service, stopping, connection.clone()) => {}
                         }
                     });
                 }
                 Err(error) => {
                     tracing::warn!(target: "node::s3_server::listener", %error, "a connection could not be accepted");
-                    clock.sleep(PAUSE).await;
+                    clock.sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -100,37 +100,41 @@ impl Listener {
 }
 
 /// Sets the socket options of a new connection, performs the TLS handshake if the storage uses TLS, and serves it.
-async fn welcome(
+async fn handshake_and_serve(
     stream: TcpStream,
     tls: Option<TlsAcceptor>,
     service: S3Service,
     mut stopping: watch::Receiver<bool>,
-    connection: Arc<Connection>,
+    connection: Arc<AdmittedConnection>,
 ) {
-    if let Err(error) = prepare(&stream) {
+    if let Err(error) = set_socket_options(&stream) {
         tracing::debug!(target: "node::s3_server::listener", %error, "cannot set the socket options of a connection");
     }
-    let Some(tls) = tls else { return serve_one(stream, service, stopping, connection).await };
+    let Some(tls) = tls else { return serve_connection(stream, service, stopping, connection).await };
     let handshake = tokio::select! {
         _ = stopping.wait_for(|stop| *stop) => return,
-        handshake = timeout(HANDSHAKE, tls.accept(stream)) => handshake,
+        handshake = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)) => handshake,
     };
     match handshake {
-        Ok(Ok(stream)) => serve_one(stream, service, stopping, connection).await,
+        Ok(Ok(stream)) => serve_connection(stream, service, stopping, connection).await,
         Ok(Err(error)) => tracing::debug!(target: "node::s3_server::listener", %error, "a TLS handshake failed"),
         Err(_) => tracing::debug!(target: "node::s3_server::listener", "a TLS handshake timed out"),
     }
 }
 
 /// Serves the HTTP requests of one connection. When the storage stops, the current request may still finish.
-async fn serve_one<S>(stream: S, service: S3Service, mut stopping: watch::Receiver<bool>, connection: Arc<Connection>)
-where
+async fn serve_connection<S>(
+    stream: S,
+    service: S3Service,
+    mut stopping: watch::Receiver<bool>,
+    connection: Arc<AdmittedConnection>,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let answer = service_fn(move |request| Box::pin(answer(service.clone(), request, connection.clone())));
+    let answer = service_fn(move |request| Box::pin(answer_request(service.clone(), request, connection.clone())));
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(IDLE)
+        .header_read_timeout(IDLE_TIMEOUT)
         .serve_connection(TokioIo::new(stream), answer);
     let served = {
         let mut stopped = pin!(stopping.wait_for(|stop| *stop));
@@ -157,28 +161,28 @@ where
 }
 
 /// Sends small responses without delay, and times out a peer that stops receiving.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let millis = u32::try_from(STORE_STALL_SECS_MAX * 1000).unwrap_or(u32::MAX);
     Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, millis)?)
 }
 
 /// Answers one request, and records on the connection whether it was authorized.
-async fn answer(
+async fn answer_request(
     service: S3Service,
     request: hyper::Request<Incoming>,
-    connection: Arc<Connection>,
+    connection: Arc<AdmittedConnection>,
 ) -> Result<HttpResponse, HttpError> {
     let (mut parts, body) = request.into_parts();
     let is_upload = parts.method == Method::PUT;
     let mut response = match admission::check(&parts) {
         Ok(()) => {
-            connection.begin();
-            let authorized = Authorized::default();
+            connection.begin_request();
+            let authorized = AuthorizedFlag::default();
             parts.extensions.insert(authorized.clone());
             let answered = service.call(hyper::Request::from_parts(parts, s3s::Body::from(body))).await;
             let is_authorized = authorized.is_set();
-            connection.end(is_authorized);
+            connection.end_request(is_authorized);
             let mut response = answered?;
             if is_authorized {
                 response.headers_mut().insert(TRASH_HEADER, HeaderValue::from(trash::RETENTION_DAYS));
@@ -187,8 +191,8 @@ async fn answer(
         }
         // A refusal returns even an authorized connection to the unauthenticated slots.
         Err(refusal) => {
-            connection.begin();
-            connection.end(false);
+            connection.begin_request();
+            connection.end_request(false);
             refusal.to_http_response().map_err(|error| HttpError::new(Box::new(error)))?
         }
     };
@@ -208,5 +212,5 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         io::Result::Ok(())
     };
     // The connection is over, so neither an error nor the timeout matters.
-    let _ = timeout(LINGER, rest).await;
+    let _ = timeout(LINGER_TIMEOUT, rest).await;
 }

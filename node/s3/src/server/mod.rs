@@ -36,19 +36,19 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 #[cfg(fuzzing)]
 pub use self::admission::check as check_request;
 pub use self::{
-    access::Access,
+    access::AccessFiles,
     capacity::capacity,
-    directory_id::recognise,
+    directory_id::check_directory_id,
     remote::test_large_upload,
     tls::{TlsAcceptor, TlsFiles},
 };
-use self::{directory::Directory, listener::Listener, trash::Trash};
+use self::{directory::StorageDirectory, listener::StorageListener, trash::StorageTrash};
 
 /// The time that running requests get to finish at shutdown.
-const GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The attempts to open a locked directory, and the delay between them.
 const OPEN_TRIES: usize = 10;
-const OPEN_PAUSE: Duration = Duration::from_millis(100);
+const OPEN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The settings of the built-in storage.
 #[derive(Debug, Clone)]
@@ -79,7 +79,7 @@ pub enum StorageMessage {
     /// Requests the address that clients connect to.
     Address(RpcReplyPort<SocketAddr>),
     /// The listener ended by itself: the actor fails, for its supervisor to see.
-    Ended,
+    ListenerEnded,
 }
 
 /// The state of a `StorageActor`.
@@ -88,7 +88,7 @@ pub struct StorageState {
     stop: watch::Sender<bool>,
     // Ends the listener, and with it all connections, when it is dropped.
     listener: JoinSet<()>,
-    expiry: JoinSet<()>,
+    trash_expiry: JoinSet<()>,
 }
 
 /// Serves one directory. Startup completes once it listens. Stopping it lets requests finish; killing it aborts them.
@@ -114,14 +114,14 @@ impl Actor for StorageActor {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason).into());
         }
         // The disk may hang for a minute per bad sector, or forever, so reads and writes get dedicated pools.
-        let blocking: Arc<dyn Blocking> = Arc::new(ThreadPool::of(STORAGE_CONNECTIONS_MAX)?);
-        let reading = Arc::new(ThreadPool::of(reading::READING_THREADS)?);
+        let blocking: Arc<dyn Blocking> = Arc::new(ThreadPool::with_threads_max(STORAGE_CONNECTIONS_MAX)?);
+        let reading = Arc::new(ThreadPool::with_threads_max(reading::READING_THREADS)?);
         let files = settings.tls.clone();
         let tls = run_blocking(&*blocking, move || files.map(|files| files.acceptor()).transpose()).await?;
         let directory = open_with_retries(&settings, &*blocking, &*clock).await?;
         let path = settings.directory.clone();
         let trash_clock = clock.clone();
-        let trash = Arc::new(run_blocking(&*blocking, move || Trash::open(&path, trash_clock)).await?);
+        let trash = Arc::new(run_blocking(&*blocking, move || StorageTrash::open(&path, trash_clock)).await?);
         let listener = node_host::sockets::async_tcp_listener(settings.listen).map_err(|error| {
             io::Error::new(error.kind(), format!("it cannot listen on {}: {error}", settings.listen))
         })?;
@@ -129,7 +129,7 @@ impl Actor for StorageActor {
         let (stop, stopping) = watch::channel(false);
         let mut expiry = JoinSet::new();
         expiry.spawn(trash.clone().expire_until_stopped(blocking.clone(), stopping.clone()));
-        let listener = Listener {
+        let listener = StorageListener {
             listener,
             tls,
             service: handlers::service(Arc::new(directory), trash, blocking, reading, &settings.credential),
@@ -138,12 +138,12 @@ impl Actor for StorageActor {
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
-            listener.serve(GRACE).await;
+            listener.serve(SHUTDOWN_GRACE).await;
             // The actor may already have stopped.
-            let _ = myself.send_message(StorageMessage::Ended);
+            let _ = myself.send_message(StorageMessage::ListenerEnded);
         });
         tracing::info!(target: "node::s3_server", %address, directory = %settings.directory.display(), "the storage is serving");
-        Ok(StorageState { address, stop, listener: tasks, expiry })
+        Ok(StorageState { address, stop, listener: tasks, trash_expiry: expiry })
     }
 
     async fn handle(
@@ -158,17 +158,17 @@ impl Actor for StorageActor {
                 let _ = reply.send(state.address);
                 Ok(())
             }
-            StorageMessage::Ended => Err("the storage's listener has ended".into()),
+            StorageMessage::ListenerEnded => Err("the storage's listener has ended".into()),
         }
     }
 
     async fn post_stop(&self, _: ActorRef<StorageMessage>, state: &mut StorageState) -> Result<(), ActorProcessingErr> {
         let _ = state.stop.send(true);
-        if timeout(GRACE * 2, state.listener.join_next()).await.is_err() {
+        if timeout(SHUTDOWN_GRACE * 2, state.listener.join_next()).await.is_err() {
             tracing::warn!(target: "node::s3_server", "closing the storage's remaining connections after the shutdown timeout");
         }
         // Running time that is not saved only keeps the trash for longer.
-        let _ = timeout(GRACE, state.expiry.join_next()).await;
+        let _ = timeout(SHUTDOWN_GRACE, state.trash_expiry.join_next()).await;
         Ok(())
     }
 }
@@ -179,13 +179,13 @@ async fn open_with_retries(
     settings: &StorageSettings,
     blocking: &dyn Blocking,
     clock: &dyn Clock,
-) -> io::Result<Directory> {
+) -> io::Result<StorageDirectory> {
     let mut tries = 0;
     loop {
         let path = settings.directory.clone();
         let bucket = settings.bucket.clone();
         let opened = run_blocking(blocking, move || {
-            let directory = Directory::open(&path)?;
+            let directory = StorageDirectory::open(&path)?;
             directory.create_bucket(&bucket)?;
             if remote_fs::has_write_cache(&path).unwrap_or(false) {
                 tracing::warn!(target: "node::s3_server", "{}", remote_fs::write_cache_warning(&path.to_string_lossy()));
@@ -201,7 +201,7 @@ async fn open_with_retries(
             Err(error) if tries == OPEN_TRIES => {
                 return Err(io::Error::new(error.kind(), format!("another process serves {shown_path} already")));
             }
-            Err(_) => clock.sleep(OPEN_PAUSE).await,
+            Err(_) => clock.sleep(OPEN_RETRY_DELAY).await,
             Ok(directory) => return Ok(directory),
         }
     }

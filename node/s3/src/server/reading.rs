@@ -28,7 +28,7 @@ use super::handlers::BUFFER_BYTES;
 /// Threads that read objects: most are only there when some hang.
 pub const READING_THREADS: usize = 4 * STORAGE_CONNECTIONS_MAX;
 /// The most threads that one object may occupy.
-const READS_MAX: usize = STORAGE_CONNECTIONS_MAX / 2;
+const READS_PER_OBJECT_MAX: usize = STORAGE_CONNECTIONS_MAX / 2;
 const READ_FAILED: &str = "read error on the storage's disk";
 /// The failed pieces that are remembered. A client repeats its request within seconds.
 const FAILED_PIECES_MAX: usize = 256;
@@ -39,48 +39,48 @@ type FailedPieces = Arc<Mutex<VecDeque<(String, Range<u64>)>>>;
 /// Counts the threads that read each object. A read can hang for a minute on a bad sector, or forever on a network file
 /// system, and each retry by the client would occupy another thread.
 #[derive(Default)]
-pub struct Reads {
-    threads: Mutex<HashMap<String, Arc<AtomicUsize>>>,
-    failed: FailedPieces,
+pub struct ReadLimiter {
+    threads_by_object: Mutex<HashMap<String, Arc<AtomicUsize>>>,
+    failed_pieces: FailedPieces,
 }
 
 /// One object, and how many threads read it.
 #[derive(Clone)]
-pub struct Read {
+pub struct CountedRead {
     object: String,
-    threads: Arc<AtomicUsize>,
-    failed: FailedPieces,
+    thread_count: Arc<AtomicUsize>,
+    failed_pieces: FailedPieces,
 }
 
-impl Reads {
+impl ReadLimiter {
     /// Starts a read of an object. Fails with `SlowDown` if `READS_PER_OBJECT_MAX` threads are reading it already, so
     /// that threads remain for other objects.
-    pub fn begin(&self, object: String) -> S3Result<Read> {
-        let mut reads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn begin(&self, object: String) -> S3Result<CountedRead> {
+        let mut reads = self.threads_by_object.lock().unwrap_or_else(PoisonError::into_inner);
         if reads.len() >= 2 * STORAGE_CONNECTIONS_MAX {
             reads.retain(|_, threads| Arc::strong_count(threads) > 1);
         }
         let threads = reads.entry(object.clone()).or_default().clone();
-        if threads.load(Relaxed) < READS_MAX {
-            Ok(Read { object, threads, failed: self.failed.clone() })
+        if threads.load(Relaxed) < READS_PER_OBJECT_MAX {
+            Ok(CountedRead { object, thread_count: threads, failed_pieces: self.failed_pieces.clone() })
         } else {
             Err(s3_error!(SlowDown, "too many concurrent reads of this object"))
         }
     }
 }
 
-impl Read {
+impl CountedRead {
     /// Runs `work`, and meanwhile counts this thread as a reader of the object.
-    pub fn during<T>(self, work: impl FnOnce() -> T) -> T {
-        self.threads.fetch_add(1, Relaxed);
+    pub fn run_counted<T>(self, work: impl FnOnce() -> T) -> T {
+        self.thread_count.fetch_add(1, Relaxed);
         let done = work();
-        self.threads.fetch_sub(1, Relaxed);
+        self.thread_count.fetch_sub(1, Relaxed);
         done
     }
 
     /// The part of `range` in which this object has failed last.
     fn failed_piece(&self, range: &Range<u64>) -> Option<Range<u64>> {
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = self.failed_pieces.lock().unwrap_or_else(PoisonError::into_inner);
         let pieces = failed.iter().rev().filter(|(object, _)| *object == self.object);
         let mut overlaps = pieces.map(|(_, piece)| piece.start.max(range.start)..piece.end.min(range.end));
         overlaps.find(|overlap| !overlap.is_empty())
@@ -89,7 +89,7 @@ impl Read {
     /// Remembers a piece that could not be read as the newest failure. It is logged unless it is remembered already.
     fn record_failure(&self, piece: Range<u64>, error: &io::Error) {
         let failure = (self.object.clone(), piece);
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.failed_pieces.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(index) = failed.iter().position(|earlier| *earlier == failure) {
             failed.remove(index);
         } else {
@@ -105,31 +105,37 @@ impl Read {
 
 /// An open object.
 #[derive(Clone)]
-struct Source {
+struct OpenObject {
     blocking: Arc<dyn Blocking>,
-    read: Read,
+    read: CountedRead,
     file: Arc<File>,
 }
 
-impl Source {
+impl OpenObject {
     /// Reads the start of a range, up to `BUFFER_BYTES`.
-    async fn piece(&self, range: Range<u64>) -> io::Result<Bytes> {
+    async fn read_piece(&self, range: Range<u64>) -> io::Result<Bytes> {
         let piece = range.start..range.end.min(range.start + BUFFER_BYTES as u64);
         let Range { start, end } = piece;
         let read = self.read.clone();
         let file = self.file.clone();
-        let bytes = run_blocking(&*self.blocking, move || read.during(|| read_at(&file, start, end - start))).await;
+        let bytes =
+            run_blocking(&*self.blocking, move || read.run_counted(|| read_at(&file, start, end - start))).await;
         bytes.inspect_err(|error| self.read.record_failure(piece, error))
     }
 }
 
 /// The bytes `range` of a file, read as they are taken.
-pub async fn send(blocking: Arc<dyn Blocking>, read: Read, file: File, range: Range<u64>) -> S3Result<StreamingBlob> {
-    let source = Source { blocking, read, file: Arc::new(file) };
+pub async fn stream_range(
+    blocking: Arc<dyn Blocking>,
+    read: CountedRead,
+    file: File,
+    range: Range<u64>,
+) -> S3Result<StreamingBlob> {
+    let source = OpenObject { blocking, read, file: Arc::new(file) };
     if let Some(piece) = source.read.failed_piece(&range) {
-        source.piece(piece).await.map_err(|error| read_failure(&error))?;
+        source.read_piece(piece).await.map_err(|error| read_failure(&error))?;
     }
-    let first = source.piece(range.clone()).await.map_err(|error| read_failure(&error))?;
+    let first = source.read_piece(range.clone()).await.map_err(|error| read_failure(&error))?;
 
     let rest = stream::try_unfold(range.start + first.len() as u64..range.end, move |rest| {
         let source = source.clone();
@@ -137,7 +143,7 @@ pub async fn send(blocking: Arc<dyn Blocking>, read: Read, file: File, range: Ra
             if rest.is_empty() {
                 return Ok::<_, io::Error>(None);
             }
-            let bytes = source.piece(rest.clone()).await?;
+            let bytes = source.read_piece(rest.clone()).await?;
             let start = rest.start + bytes.len() as u64;
             Ok(Some((Frame::data(bytes), start..rest.end)))
         }
@@ -171,12 +177,12 @@ mod tests {
         // Reads beyond the end of this file fail, as those of a bad sector do.
         let file = tempfile::tempfile().unwrap();
         file.set_len(PIECE + 10).unwrap();
-        let reads = Reads::default();
-        let pool: Arc<dyn Blocking> = Arc::new(ThreadPool::of(1).unwrap());
+        let reads = ReadLimiter::default();
+        let pool: Arc<dyn Blocking> = Arc::new(ThreadPool::with_threads_max(1).unwrap());
         // The inner error is a closed connection.
         let get = async |range| {
             let read = reads.begin("object".into()).unwrap();
-            let body = send(pool.clone(), read, file.try_clone().unwrap(), range).await?;
+            let body = stream_range(pool.clone(), read, file.try_clone().unwrap(), range).await?;
             let len = body.try_fold(0, |len, bytes| ready(Ok(len + bytes.len() as u64))).await;
             Ok::<_, S3Error>(len.map_err(drop))
         };
@@ -193,14 +199,14 @@ mod tests {
 
     #[test]
     fn no_object_takes_all_threads() {
-        let reads = Reads::default();
+        let reads = ReadLimiter::default();
         let one = reads.begin("one".into()).unwrap();
-        let pool = ThreadPool::of(READS_MAX).unwrap();
-        let hanging = Arc::new(Barrier::new(READS_MAX + 1));
-        for _ in 0..READS_MAX {
+        let pool = ThreadPool::with_threads_max(READS_PER_OBJECT_MAX).unwrap();
+        let hanging = Arc::new(Barrier::new(READS_PER_OBJECT_MAX + 1));
+        for _ in 0..READS_PER_OBJECT_MAX {
             let read = one.clone();
             let hanging = hanging.clone();
-            pool.start(Box::new(move || _ = read.during(|| hanging.wait())));
+            pool.start(Box::new(move || _ = read.run_counted(|| hanging.wait())));
         }
         while reads.begin("one".into()).is_ok() {
             std::thread::yield_now();

@@ -12,7 +12,7 @@ use ::env::Clock as _;
 use node_host::{SystemClock, private_dir};
 
 use super::temp_file::TempFile;
-use crate::client::built_in::{LARGE_BYTES, NAME_BYTES_MAX};
+use crate::client::built_in::{LARGE_UPLOAD_BYTES, TRASH_NAME_BYTES_MAX};
 
 /// The directories that are read at once ahead of a listing. It is more than the threads of sshfs.
 pub const READ_AHEAD_DIRECTORIES: usize = 32;
@@ -24,28 +24,30 @@ const TEMP_DIRECTORIES: usize = 4;
 /// The start of their names.
 pub const TEMP_DIRECTORY_PREFIX: &str = "part-";
 /// The time for which an answer of the remote is reused.
-const REUSE: Duration = Duration::from_secs(5);
+const REUSE_PERIOD: Duration = Duration::from_secs(5);
 
 /// An answer that is reused for a few seconds on a remote, and never on a local disk.
 #[derive(Debug)]
-pub struct Recent<T> {
+pub struct RecentAnswer<T> {
     clock: Option<SystemClock>,
     last: Mutex<Option<(Duration, T)>>,
 }
 
-impl<T: Clone> Recent<T> {
+impl<T: Clone> RecentAnswer<T> {
     /// No answer yet.
     pub fn new(is_remote: bool) -> Self {
         Self { clock: is_remote.then(SystemClock::new), last: Mutex::new(None) }
     }
 
     /// Returns the last answer if it is recent and reusable, and otherwise asks.
-    pub fn get(&self, is_reusable: impl FnOnce(&T) -> bool, ask: impl FnOnce() -> T) -> T {
+    pub fn reuse_or_ask(&self, is_reusable: impl FnOnce(&T) -> bool, ask: impl FnOnce() -> T) -> T {
         let Some(clock) = &self.clock else { return ask() };
         let lock = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let now = clock.monotonic();
         let last = lock().clone();
-        if let Some((_, answer)) = last.filter(|(at, answer)| now.saturating_sub(*at) < REUSE && is_reusable(answer)) {
+        if let Some((_, answer)) =
+            last.filter(|(at, answer)| now.saturating_sub(*at) < REUSE_PERIOD && is_reusable(answer))
+        {
             return answer;
         }
         let answer = ask();
@@ -58,9 +60,9 @@ impl<T: Clone> Recent<T> {
 /// server before the remote may limit either. It blocks.
 pub fn test_large_upload(directory: &Path) -> io::Result<()> {
     let time = SystemClock::new().now().0;
-    let stored = directory.join(format!("{:-<NAME_BYTES_MAX$}={time}", "upload-test"));
+    let stored = directory.join(format!("{:-<TRASH_NAME_BYTES_MAX$}={time}", "upload-test"));
     let mut temp_file = TempFile::create(directory.join(format!("upload-test-{time}")))?;
-    temp_file.write(&[vec![0; LARGE_BYTES].into()])?;
+    temp_file.write(&[vec![0; LARGE_UPLOAD_BYTES].into()])?;
     temp_file.finish()?;
     temp_file.link(&stored)?;
     fs::remove_file(stored)
@@ -83,21 +85,22 @@ pub fn temp_directories(temp_root: &Path) -> io::Result<Vec<PathBuf>> {
 pub fn read_ahead(directories: &[PathBuf]) {
     thread::scope(|scope| {
         for directory in directories {
-            let _ = thread::Builder::new().spawn_scoped(scope, move || touch(directory, READ_AHEAD_DEPTH_MAX));
+            let _ =
+                thread::Builder::new().spawn_scoped(scope, move || prefetch_directory(directory, READ_AHEAD_DEPTH_MAX));
         }
     });
 }
 
 /// Reads the start of a directory, which makes the mount fetch all of it. If it has at most `FEW_ENTRIES`, its
 /// subdirectories follow, down to `depth` levels.
-fn touch(directory: &Path, depth: usize) {
+fn prefetch_directory(directory: &Path, depth: usize) {
     let Ok(entries) = fs::read_dir(directory) else { return };
     let first: Vec<_> = entries.take(FEW_ENTRIES + 1).flatten().collect();
     if depth == 0 || first.len() > FEW_ENTRIES {
         return;
     }
     for entry in first.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
-        touch(&entry.path(), depth - 1);
+        prefetch_directory(&entry.path(), depth - 1);
     }
 }
 
@@ -108,8 +111,8 @@ mod tests {
     #[test]
     fn local_disks_and_unusable_answers_are_always_asked_again() {
         for (is_remote, is_reusable) in [(false, true), (true, false)] {
-            let recent = Recent::new(is_remote);
-            assert_eq!([1, 2].map(|answer| recent.get(|_| is_reusable, || answer)), [1, 2]);
+            let recent = RecentAnswer::new(is_remote);
+            assert_eq!([1, 2].map(|answer| recent.reuse_or_ask(|_| is_reusable, || answer)), [1, 2]);
         }
     }
 }

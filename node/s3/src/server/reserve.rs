@@ -22,7 +22,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{directory::Key, remote::Recent};
+use super::{directory::BucketKey, remote::RecentAnswer};
 
 /// The largest reserve. Half of it holds a rewritten index of ten million chunks.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
@@ -33,28 +33,28 @@ const RESERVE_DIVISOR: u64 = 20;
 /// With this much free space, the uploads of a few seconds cannot reach the reserve.
 const AMPLE_BYTES: u64 = 4 * RESERVE_BYTES_MAX;
 /// The file that tests whether a file system really has no inode left.
-const INODE_TEST: &str = "inode-test";
+const INODE_TEST_FILE: &str = "inode-test";
 
 /// The reserve of one storage directory. All its functions block.
-pub struct Reserve {
+pub struct PruningReserve {
     directory: PathBuf,
     /// The size of the last refused upload, or 0 once that would fit.
     refused_bytes: AtomicU64,
     /// Whether a file could be created although the file system has reported no free inode ever since.
     hides_free_inodes: AtomicBool,
-    statistics: Recent<Option<Arc<StatVfs>>>,
+    statistics: RecentAnswer<Option<Arc<StatVfs>>>,
 }
 
-impl fmt::Debug for Reserve {
+impl fmt::Debug for PruningReserve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reserve").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 
-impl Reserve {
+impl PruningReserve {
     /// The reserve on the file system of `directory`.
     pub fn of(directory: &Path) -> Self {
-        let statistics = Recent::new(remote_fs::is_remote(directory));
+        let statistics = RecentAnswer::new(remote_fs::is_remote(directory));
         let hides_free_inodes = AtomicBool::new(false);
         Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0), hides_free_inodes, statistics }
     }
@@ -64,18 +64,18 @@ impl Reserve {
     fn statistics(&self) -> Option<Arc<StatVfs>> {
         let is_ample = |space: &StatVfs| space.f_bavail.saturating_mul(space.f_frsize) >= AMPLE_BYTES;
         let ask = || rustix::fs::statvfs(&self.directory).ok().map(Arc::new);
-        self.statistics.get(|last| last.as_deref().is_some_and(is_ample), ask)
+        self.statistics.reuse_or_ask(|last| last.as_deref().is_some_and(is_ample), ask)
     }
 
     /// Fails with `StorageFull` if `len` more bytes would reach into a part of the reserve that `key` may not use.
-    pub fn admit(&self, key: &Key, len: u64) -> io::Result<()> {
-        let usable = usable_by(key.as_str());
+    pub fn admit(&self, key: &BucketKey, len: u64) -> io::Result<()> {
+        let usable = reserve_share_of(key.as_str());
         if !self.fits(len, usable) {
             self.refused_bytes.store(len, Relaxed);
             return Err(io::ErrorKind::StorageFull.into());
         }
         // The refused upload would fit now. It may be this one, which then takes that space.
-        if usable == Usable::Nothing && len >= self.refused_bytes.load(Relaxed) {
+        if usable == ReserveShare::Nothing && len >= self.refused_bytes.load(Relaxed) {
             self.refused_bytes.store(0, Relaxed);
         }
         Ok(())
@@ -83,7 +83,7 @@ impl Reserve {
 
     /// Whether backups are being refused: the reserve is in use, or the last refused upload still does not fit.
     pub fn is_reached(&self) -> bool {
-        let fits = self.fits(self.refused_bytes.load(Relaxed), Usable::Nothing);
+        let fits = self.fits(self.refused_bytes.load(Relaxed), ReserveShare::Nothing);
         if fits {
             self.refused_bytes.store(0, Relaxed);
         }
@@ -104,11 +104,11 @@ impl Reserve {
 
     /// Whether `len` more bytes and one more file fit, if only the `usable` part of the reserve may be used. A file
     /// system that does not report its size has no reserve.
-    fn fits(&self, len: u64, usable: Usable) -> bool {
+    fn fits(&self, len: u64, usable: ReserveShare) -> bool {
         let Some(space) = self.statistics() else { return true };
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-        let kept_free = |reserve: u64| if usable == Usable::Half { reserve / 2 } else { reserve };
-        if usable == Usable::All {
+        let kept_free = |reserve: u64| if usable == ReserveShare::Half { reserve / 2 } else { reserve };
+        if usable == ReserveShare::All {
             return true;
         }
 
@@ -133,7 +133,7 @@ impl Reserve {
         if self.hides_free_inodes.load(Relaxed) {
             return true;
         }
-        let path = self.directory.join(INODE_TEST);
+        let path = self.directory.join(INODE_TEST_FILE);
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let created = rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR).map(drop);
         // A concurrent test may have removed it.
@@ -149,7 +149,7 @@ pub(super) fn reserve_bytes(file_system_bytes: u64) -> u64 {
 
 /// The part of the reserve that an upload may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Usable {
+enum ReserveShare {
     /// For clients' packs, commits and index segments.
     Nothing,
     /// For repacked packs. Their run must still rewrite the index before it can delete.
@@ -160,13 +160,13 @@ enum Usable {
 
 /// The part of the reserve that an upload of this key may use. The repository prefix is unknown, so the key is parsed
 /// from each of its segments on.
-fn usable_by(key: &str) -> Usable {
+fn reserve_share_of(key: &str) -> ReserveShare {
     let mut starts = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
     let object = starts.find_map(|start| key[start..].parse::<ObjectKey>().ok());
     match object.map(|object| (object.prefix, object.name.lease.is_claim())) {
-        None | Some((ObjectPrefix::Index(_), true)) => Usable::All,
-        Some((ObjectPrefix::Pack(_), true)) => Usable::Half,
-        Some(_) => Usable::Nothing,
+        None | Some((ObjectPrefix::Index(_), true)) => ReserveShare::All,
+        Some((ObjectPrefix::Pack(_), true)) => ReserveShare::Half,
+        Some(_) => ReserveShare::Nothing,
     }
 }
 
@@ -191,17 +191,17 @@ mod tests {
         let own = ObjectName { lease, hash: Sha256([2; 32]) };
         let claimed = ObjectName { lease: lease.of_claim(), ..own };
         for (path, expected) in [
-            (ObjectPrefix::Pack(domain).object(own).to_string(), Usable::Nothing),
-            (ObjectPrefix::Pack(domain).object(claimed).to_string(), Usable::Half),
-            (ObjectPrefix::Index(domain).object(own).to_string(), Usable::Nothing),
-            (ObjectPrefix::Snapshot(ClientId([3; 16])).object(own).to_string(), Usable::Nothing),
-            (ObjectPrefix::Index(domain).object(claimed).to_string(), Usable::All),
-            (format!("domain/{domain}/pruned/{own}"), Usable::All),
-            (format!("cluster/ledger/{own}"), Usable::All),
-            ("cluster/probe/0".into(), Usable::All),
+            (ObjectPrefix::Pack(domain).object(own).to_string(), ReserveShare::Nothing),
+            (ObjectPrefix::Pack(domain).object(claimed).to_string(), ReserveShare::Half),
+            (ObjectPrefix::Index(domain).object(own).to_string(), ReserveShare::Nothing),
+            (ObjectPrefix::Snapshot(ClientId([3; 16])).object(own).to_string(), ReserveShare::Nothing),
+            (ObjectPrefix::Index(domain).object(claimed).to_string(), ReserveShare::All),
+            (format!("domain/{domain}/pruned/{own}"), ReserveShare::All),
+            (format!("cluster/ledger/{own}"), ReserveShare::All),
+            ("cluster/probe/0".into(), ReserveShare::All),
         ] {
             for prefix in ["", "fleet/", "cluster/", "domain/client/"] {
-                assert_eq!(usable_by(&format!("{prefix}{path}")), expected, "{prefix}{path}");
+                assert_eq!(reserve_share_of(&format!("{prefix}{path}")), expected, "{prefix}{path}");
             }
         }
     }

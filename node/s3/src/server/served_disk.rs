@@ -11,32 +11,32 @@ use std::{
 
 use node_host::remote_fs;
 
-use super::{directory::open_without_atime, directory_id::FILE, remote::Recent};
+use super::{directory::open_without_atime, directory_id::ID_FILE, remote::RecentAnswer};
 
 /// The identity of the directory at the time when the storage started.
 #[derive(Debug)]
 pub struct ServedDisk {
-    file: PathBuf,
+    id_file: PathBuf,
     id: Option<Vec<u8>>,
-    is_swapped: Recent<bool>,
+    is_swapped: RecentAnswer<bool>,
 }
 
 impl ServedDisk {
     /// Reads the id of the storage directory `root`.
     pub fn of(root: &Path) -> Self {
-        let file = root.join(FILE);
-        Self { id: read(&file), file, is_swapped: Recent::new(remote_fs::is_remote(root)) }
+        let file = root.join(ID_FILE);
+        Self { id: read_id(&file), id_file: file, is_swapped: RecentAnswer::new(remote_fs::is_remote(root)) }
     }
 
     /// Whether the directory now has another id. An empty mount point has none, and the missing marker reveals it.
     pub fn is_swapped(&self) -> bool {
         let compare =
-            || self.id.as_ref().is_some_and(|id| read(&self.file).is_some_and(|current_id| current_id != *id));
-        self.is_swapped.get(|is_swapped| !is_swapped, compare)
+            || self.id.as_ref().is_some_and(|id| read_id(&self.id_file).is_some_and(|current_id| current_id != *id));
+        self.is_swapped.reuse_or_ask(|is_swapped| !is_swapped, compare)
     }
 }
 
-fn read(file: &Path) -> Option<Vec<u8>> {
+fn read_id(file: &Path) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     open_without_atime(file).ok()?.read_to_end(&mut bytes).ok()?;
     Some(bytes)

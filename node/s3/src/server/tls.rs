@@ -30,13 +30,13 @@ pub struct TlsFiles {
 impl TlsFiles {
     /// Reads the files. The error says which cannot be used, and why.
     pub fn acceptor(&self) -> io::Result<TlsAcceptor> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(&self.certificate)?).collect();
-        let chain = chain.map_err(|error| wrong(&self.certificate, &error.to_string()))?;
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(&self.certificate)?).collect();
+        let chain = chain.map_err(|error| unusable_file(&self.certificate, &error.to_string()))?;
         if chain.is_empty() {
-            return Err(wrong(&self.certificate, "it holds no certificate in PEM"));
+            return Err(unusable_file(&self.certificate, "it holds no certificate in PEM"));
         }
-        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
-            .map_err(|error| wrong(&self.key, &format!("it holds no private key in PEM: {error}")))?;
+        let key = PrivateKeyDer::from_pem_slice(&read_pem(&self.key)?)
+            .map_err(|error| unusable_file(&self.key, &format!("it holds no private key in PEM: {error}")))?;
         let configure = |provider| {
             let config = ServerConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
@@ -44,7 +44,7 @@ impl TlsFiles {
                 .with_no_client_auth()
                 .with_single_cert(chain.clone(), key.clone_key());
             let mut config = config.map_err(|error| {
-                wrong(&self.certificate, &format!("it does not match the key {}: {error}", self.key.display()))
+                unusable_file(&self.certificate, &format!("it does not match the key {}: {error}", self.key.display()))
             })?;
             config.alpn_protocols = vec![b"http/1.1".to_vec()];
             io::Result::Ok(Arc::new(config))
@@ -73,10 +73,10 @@ impl TlsAcceptor {
     }
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    text_file::read_pem_or_der(path, PEM_BYTES_MAX).map_err(|error| wrong(path, &error.to_string()))
+fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    text_file::read_pem_or_der(path, PEM_BYTES_MAX).map_err(|error| unusable_file(path, &error.to_string()))
 }
 
-fn wrong(path: &Path, reason: &str) -> io::Error {
+fn unusable_file(path: &Path, reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, format!("{} cannot be used: {reason}", path.display()))
 }

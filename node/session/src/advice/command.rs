@@ -6,61 +6,61 @@ use node_host::text::{self, PathBytes};
 
 use super::{
     INVOCATION,
-    invocation::{Invocation, Scope},
+    invocation::{AdviceScope, ThisInvocation},
     sentences,
 };
 
-/// Makes a [`Command`](crate::advice::Command), as in `command!("nuthatch token revoke {} --yes", name)`.
+/// Makes a [`AdvisedCommand`](crate::advice::AdvisedCommand), as in `command!("nuthatch token revoke {} --yes", name)`.
 ///
-/// Each `{}` takes the next value, which the caller does not quote. A value is a [`Word`](crate::advice::Word), or
-/// anything that is `Display`.
+/// Each `{}` takes the next value, which the caller does not quote. A value is a [`ShellWord`](crate::advice::ShellWord), or
+/// anything that is `ActivityPrinter`.
 #[macro_export]
 macro_rules! command {
     ($template:literal $(, $value:expr)* $(,)?) => {{
         const _: () = assert!(
-            $crate::advice::Command::is_template($template, <[&str]>::len(&[$(stringify!($value)),*])),
+            $crate::advice::AdvisedCommand::is_template($template, <[&str]>::len(&[$(stringify!($value)),*])),
             "a command needs one empty pair of braces for each value"
         );
-        $crate::advice::Command::from_template($template, &[$($crate::advice::Word::from(&$value)),*])
+        $crate::advice::AdvisedCommand::from_template($template, &[$($crate::advice::ShellWord::from(&$value)),*])
     }};
 }
 
 /// A value in a command, quoted for the shells of this system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Word(String);
+pub struct ShellWord(String);
 
-impl Word {
+impl ShellWord {
     /// A path in the form that users type. Unlike `Path::display`, it keeps bytes that are not UTF-8.
     pub fn path(path: &(impl PathBytes + ?Sized)) -> Self {
         Self(text::path_word(path))
     }
 }
 
-impl<T: fmt::Display> From<T> for Word {
+impl<T: fmt::Display> From<T> for ShellWord {
     fn from(value: T) -> Self {
-        Self(text::word(&value.to_string()).into_owned())
+        Self(text::shell_word(&value.to_string()).into_owned())
     }
 }
 
-impl From<&Word> for Word {
-    fn from(word: &Word) -> Self {
+impl From<&ShellWord> for ShellWord {
+    fn from(word: &ShellWord) -> Self {
         word.clone()
     }
 }
 
-/// A `nuthatch` command that a message advises. `Display` writes it in backticks.
+/// A `nuthatch` command that a message advises. `ActivityPrinter` writes it in backticks.
 ///
 /// It is completed for the reader: it gets `sudo` and those options of this run that it needs too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub struct Command {
+pub struct AdvisedCommand {
     /// The program's name and its arguments, with their quotes.
     words: Vec<String>,
     /// None if the command is not completed.
-    scope: Option<Scope>,
+    scope: Option<AdviceScope>,
 }
 
-impl Command {
+impl AdvisedCommand {
     /// Whether a template has exactly this many `{}`, and no other opening brace.
     #[doc(hidden)]
     pub const fn is_template(template: &str, value_count: usize) -> bool {
@@ -81,14 +81,14 @@ impl Command {
 
     /// The implementation of `command!`.
     #[doc(hidden)]
-    pub fn from_template(template: &str, values: &[Word]) -> Self {
+    pub fn from_template(template: &str, values: &[ShellWord]) -> Self {
         let mut values = values.iter();
         let mut words = Vec::new();
         for template_word in sentences::split_words(template) {
             let mut word = String::new();
             let mut rest = template_word;
             while let Some((before, after)) = rest.split_once("{}")
-                && let Some(Word(value)) = values.next()
+                && let Some(ShellWord(value)) = values.next()
             {
                 word += before;
                 word += value;
@@ -96,18 +96,18 @@ impl Command {
             }
             words.push(word + rest);
         }
-        Self { words, scope: Some(Scope::ThisMachine) }
+        Self { words, scope: Some(AdviceScope::ThisMachine) }
     }
 
     /// Appends a value.
-    pub fn arg(mut self, value: impl Into<Word>) -> Self {
-        let Word(word) = value.into();
+    pub fn arg(mut self, value: impl Into<ShellWord>) -> Self {
+        let ShellWord(word) = value.into();
         self.words.push(word);
         self
     }
 
     /// Appends several values.
-    pub fn args(self, values: impl IntoIterator<Item = impl Into<Word>>) -> Self {
+    pub fn args(self, values: impl IntoIterator<Item = impl Into<ShellWord>>) -> Self {
         values.into_iter().fold(self, |command, value| command.arg(value))
     }
 
@@ -119,7 +119,7 @@ impl Command {
 
     /// Marks it as advice about the fleet. A command for a client is then for another machine, and is not completed.
     pub fn for_fleet(self) -> Self {
-        Self { scope: Some(Scope::Fleet), ..self }
+        Self { scope: Some(AdviceScope::Fleet), ..self }
     }
 
     /// Turns the completion off, for a text that is stored, or that is read by a script or on another machine.
@@ -132,14 +132,14 @@ impl Command {
         self.line_for(INVOCATION.get())
     }
 
-    pub(super) fn line_for(&self, invocation: Option<&Invocation>) -> String {
+    pub(super) fn line_for(&self, invocation: Option<&ThisInvocation>) -> String {
         let completed = invocation.and_then(|invocation| self.complete(invocation));
         completed.unwrap_or_else(|| self.words.join(" "))
     }
 
     /// The command line with `sudo` and the options of this run, which go before any pipe or redirection. Returns
     /// `None` if the command stays as it is written.
-    fn complete(&self, invocation: &Invocation) -> Option<String> {
+    fn complete(&self, invocation: &ThisInvocation) -> Option<String> {
         let arguments: Vec<&str> = self.words.iter().skip(1).map(String::as_str).collect();
         let terminator = arguments.iter().position(|word| sentences::TERMINATORS.contains(word));
         let (own_arguments, rest) = arguments.split_at(terminator.unwrap_or(arguments.len()));
@@ -153,7 +153,7 @@ impl Command {
     }
 }
 
-impl fmt::Display for Command {
+impl fmt::Display for AdvisedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{}`", self.line())
     }

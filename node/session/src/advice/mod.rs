@@ -1,6 +1,6 @@
 //! Adapts advice to its reader, so that a printed command works when it is pasted after the one that printed it.
 //!
-//! A command gets this run's options, `sudo` and the quoting of this system. Our own messages make a [`Command`] with
+//! A command gets this run's options, `sudo` and the quoting of this system. Our own messages make a [`AdvisedCommand`] with
 //! `command!`. Advice from orchestrators and from the ledger is text, in which [`render`] finds the commands.
 //! Rendering a text again changes nothing.
 
@@ -15,8 +15,8 @@ use std::{path::Path, sync::OnceLock};
 
 use node_host::os;
 
-pub use self::command::{Command, Word};
-use self::invocation::{Invocation, Scope};
+pub use self::command::{AdvisedCommand, ShellWord};
+use self::invocation::{AdviceScope, ThisInvocation};
 use crate::command;
 
 /// The agent's configuration in the data directory. Only the systemd unit has its configuration elsewhere.
@@ -25,31 +25,31 @@ pub const AGENT_CONFIG: &str = "client.toml";
 const UNIT_DIRECTORIES: [&str; 4] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-static INVOCATION: OnceLock<Invocation> = OnceLock::new();
+static INVOCATION: OnceLock<ThisInvocation> = OnceLock::new();
 
 /// Records the command line of this process. Until then, advice is rendered as it is written.
 ///
 /// `parsed` needs to define only the running command. `all_commands` is called when the first command is advised.
-pub fn remember(parsed: &clap::Command, matches: &clap::ArgMatches, all_commands: fn() -> clap::Command) {
-    INVOCATION.get_or_init(|| Invocation::new(parsed, matches, all_commands, has_sudo()));
+pub fn remember_invocation(parsed: &clap::Command, matches: &clap::ArgMatches, all_commands: fn() -> clap::Command) {
+    INVOCATION.get_or_init(|| ThisInvocation::new(parsed, matches, all_commands, has_sudo()));
 }
 
 /// Renders advice about this command or this machine.
 pub fn render(text: &str) -> String {
-    render_in(Scope::ThisMachine, text)
+    render_in(AdviceScope::ThisMachine, text)
 }
 
 /// Renders advice about the fleet. Its commands for clients are for other machines, and stay as they are.
 pub fn render_for_fleet(text: &str) -> String {
-    render_in(Scope::Fleet, text)
+    render_in(AdviceScope::Fleet, text)
 }
 
-fn render_in(scope: Scope, text: &str) -> String {
+fn render_in(scope: AdviceScope, text: &str) -> String {
     INVOCATION.get().map_or_else(|| text.to_owned(), |invocation| invocation.render(scope, text))
 }
 
 /// The command that starts the agent of a data directory. A service exists only for that of the machine.
-pub fn start_agent(data_dir: &Path) -> String {
+pub fn start_agent_command(data_dir: &Path) -> String {
     let sudo = if has_sudo() { "sudo " } else { "" };
     let is_of_machine = data_dir == os::system_data_dir();
     if is_of_machine && !cfg!(target_os = "linux") {
@@ -57,14 +57,14 @@ pub fn start_agent(data_dir: &Path) -> String {
     } else if is_of_machine && has_agent_unit() {
         format!("{sudo}systemctl enable --now nuthatch-client")
     } else {
-        let run = command!("nuthatch node run --config {}", Word::path(&data_dir.join(AGENT_CONFIG)));
+        let run = command!("nuthatch node run --config {}", ShellWord::path(&data_dir.join(AGENT_CONFIG)));
         format!("{sudo}{}", run.as_written().line())
     }
 }
 
 /// The command that starts the machine's agent, as a phrase that completes "run" for an ordinary user.
-pub fn start_machine_agent() -> String {
-    format!("`{}` {}", start_agent(&os::system_data_dir()), crate::platform::AS_ADMIN)
+pub fn start_machine_agent_phrase() -> String {
+    format!("`{}` {}", start_agent_command(&os::system_data_dir()), crate::platform::AS_ADMIN)
 }
 
 fn has_agent_unit() -> bool {

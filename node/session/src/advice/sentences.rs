@@ -4,25 +4,25 @@
 
 use std::ops::Range;
 
-const PROGRAM: &str = "nuthatch ";
+const PROGRAM_PREFIX: &str = "nuthatch ";
 /// The words after which no option can be added.
 pub(super) const TERMINATORS: [&str; 5] = ["--", "|", "<", ">", "&&"];
 
 /// A command in a text, up to the last position at which it can take an option.
-pub(super) struct Found<'a> {
+pub(super) struct CommandInText<'a> {
     pub range: Range<usize>,
     /// The words after the program's name, with their quotes.
     pub words: Vec<&'a str>,
 }
 
 /// The first command in a text.
-pub(super) fn find(text: &str) -> Option<Found<'_>> {
-    text.match_indices(PROGRAM).find_map(|(start, _)| read(text, start))
+pub(super) fn find_command(text: &str) -> Option<CommandInText<'_>> {
+    text.match_indices(PROGRAM_PREFIX).find_map(|(start, _)| read_command(text, start))
 }
 
 /// Reads the command whose program name begins at `start`. Returns `None` unless it follows a backtick, a colon or
 /// `&&`, or if its end is uncertain.
-fn read(text: &str, start: usize) -> Option<Found<'_>> {
+fn read_command(text: &str, start: usize) -> Option<CommandInText<'_>> {
     let before = &text[..start];
     let is_enclosed = before.ends_with('`');
     if !(is_enclosed || before.ends_with(": ") || before.ends_with(" && ")) {
@@ -30,7 +30,7 @@ fn read(text: &str, start: usize) -> Option<Found<'_>> {
     }
 
     let mut words = Vec::new();
-    let mut end = start + PROGRAM.trim_end().len();
+    let mut end = start + PROGRAM_PREFIX.trim_end().len();
     while let Some(rest) = text[end..].strip_prefix(' ') {
         let word = first_word(rest)?;
         if word.is_empty() || TERMINATORS.contains(&word) {
@@ -43,7 +43,7 @@ fn read(text: &str, start: usize) -> Option<Found<'_>> {
         words.push(word);
         end += 1 + word.len();
     }
-    Some(Found { range: start..end, words })
+    Some(CommandInText { range: start..end, words })
 }
 
 /// The words of a command line, with their quotes. If a quote stays open, the rest is one word.
@@ -81,7 +81,7 @@ fn first_word(text: &str) -> Option<&str> {
     quote.is_none().then_some(text)
 }
 
-/// The value of a word that `control::advice::word` has put in quotes.
+/// The value of a word that `control::raise_quota_advice::word` has put in quotes.
 pub(super) fn unquote(word: &str) -> Option<String> {
     let value = word.strip_prefix('\'')?.strip_suffix('\'')?.replace(r"'\''", "'");
     (control::advice::word(&value) == word).then_some(value)

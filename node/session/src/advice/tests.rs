@@ -2,7 +2,7 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
 use clap::{Arg, Command};
 
-use super::{Invocation, Scope, Word};
+use super::{AdviceScope, ShellWord, ThisInvocation};
 use crate::command;
 
 fn program() -> Command {
@@ -19,16 +19,16 @@ fn program() -> Command {
     ])
 }
 
-fn invoked(args: &[&str], has_sudo: bool) -> Invocation {
+fn invoked(args: &[&str], has_sudo: bool) -> ThisInvocation {
     let mut parsed = program();
     let matches = parsed.try_get_matches_from_mut(args).unwrap();
-    Invocation::new(&parsed, &matches, program, has_sudo)
+    ThisInvocation::new(&parsed, &matches, program, has_sudo)
 }
 
 #[track_caller]
-fn assert_renders(invocation: &Invocation, text: &str, expected: &str) {
-    assert_eq!(invocation.render(Scope::ThisMachine, text), expected);
-    assert_eq!(invocation.render(Scope::ThisMachine, expected), expected, "it is rendered twice");
+fn assert_renders(invocation: &ThisInvocation, text: &str, expected: &str) {
+    assert_eq!(invocation.render(AdviceScope::ThisMachine, text), expected);
+    assert_eq!(invocation.render(AdviceScope::ThisMachine, expected), expected, "it is rendered twice");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn commands_for_other_machines_get_neither_sudo_nor_the_data_directory() {
     let invocation = invoked(&["web", "--home", "h", "--data-dir", "d"], true);
     let text = "`nuthatch status` `nuthatch recover`";
     assert_renders(&invocation, text, "`sudo nuthatch status --home h` `sudo nuthatch recover --data-dir d`");
-    assert_eq!(invocation.render(Scope::Fleet, text), "`sudo nuthatch status --home h` `nuthatch recover`");
+    assert_eq!(invocation.render(AdviceScope::Fleet, text), "`sudo nuthatch status --home h` `nuthatch recover`");
 }
 
 #[test]
@@ -83,16 +83,16 @@ fn each_value_of_a_command_is_quoted_as_one_word() {
     let command = command!("nuthatch restore {} --tag={} client:{} {}", "a b", "it's", 7, "{}");
     assert_eq!(command.to_string(), r"`nuthatch restore 'a b' --tag='it'\''s' client:7 '{}'`");
 
-    let path = Word::path(OsStr::from_bytes(b"caf\xe9"));
+    let path = ShellWord::path(OsStr::from_bytes(b"caf\xe9"));
     let command = command!("nuthatch restore {}", path).words("--tag 'a  b'").arg("").args(["x", "$y"]);
     assert_eq!(command.line(), r"nuthatch restore $'caf\xe9' --tag 'a  b' '' x '$y'");
 }
 
 #[test]
 fn a_template_needs_one_placeholder_for_each_value() {
-    assert!(super::Command::is_template("nuthatch restore {} --tag={}", 2));
-    assert!(!super::Command::is_template("nuthatch restore {}", 2));
-    assert!(!super::Command::is_template("nuthatch restore {id}", 0));
+    assert!(super::AdvisedCommand::is_template("nuthatch restore {} --tag={}", 2));
+    assert!(!super::AdvisedCommand::is_template("nuthatch restore {}", 2));
+    assert!(!super::AdvisedCommand::is_template("nuthatch restore {id}", 0));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_command_is_completed_like_the_same_command_in_a_sentence() {
             assert_renders(&invocation, &sentence, &format!("`{}`", command.line_for(Some(&invocation))));
 
             let for_fleet = command.for_fleet().line_for(Some(&invocation));
-            assert_eq!(format!("`{for_fleet}`"), invocation.render(Scope::Fleet, &sentence));
+            assert_eq!(format!("`{for_fleet}`"), invocation.render(AdviceScope::Fleet, &sentence));
         }
     }
 }

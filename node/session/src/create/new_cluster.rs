@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use actors_net::Trust;
-use actors_operator::Candidate;
+use actors_net::TrustAnchors;
+use actors_operator::AdoptionCandidate;
 use node_host::passphrase::Passphrase;
 use protocol::{
     failure::Failure,
@@ -11,16 +11,16 @@ use protocol::{
     record::{Keyset, Payload},
 };
 
-use crate::{error::CliError, home::Home, session::operator_env};
+use crate::{error::CliError, home::OperatorHome, session::operator_env};
 
 /// The settings of a new cluster.
 pub struct NewCluster<'a> {
     /// The cluster's name.
     pub name: &'a str,
     /// The nodes that become its orchestrators.
-    pub candidates: &'a [Candidate],
+    pub candidates: &'a [AdoptionCandidate],
     /// The name of the first admin.
-    pub admin: &'a str,
+    pub admin_name: &'a str,
     /// The passphrase that encrypts the root key.
     pub passphrase: &'a Passphrase,
 }
@@ -28,27 +28,27 @@ pub struct NewCluster<'a> {
 impl NewCluster<'_> {
     /// Creates the keys in `home` and adopts the nodes. After an interruption, it resumes with the same keys.
     #[env::boxed]
-    pub async fn make(&self, home: &Path) -> Result<(PublicKey, Keyset), CliError> {
+    pub async fn create(&self, home: &Path) -> Result<(PublicKey, Keyset), CliError> {
         let real = operator_env(home).await?;
-        let created = self.make_in(&real, home).await;
+        let created = self.create_in(&real, home).await;
         real.close().await;
         created
     }
 
-    async fn make_in(&self, real: &crate::real_env::RealEnv, path: &Path) -> Result<(PublicKey, Keyset), CliError> {
+    async fn create_in(&self, real: &crate::real_env::RealEnv, path: &Path) -> Result<(PublicKey, Keyset), CliError> {
         let env = real.env();
-        let home = Home::of(env);
+        let home = OperatorHome::of(env);
         let _guard = home.lock()?;
         home.check_vacant()?;
-        home.protect(path)?;
-        let root = home.root_key(self.passphrase, &*env.rng)?;
-        let admin = home.create_admin_key(self.admin, &*env.rng)?;
-        let record = actors_operator::init(env, self.name, self.candidates, &root, *admin, self.admin).await?;
+        home.make_private(path)?;
+        let root = home.open_or_create_root_key(self.passphrase, &*env.rng)?;
+        let admin = home.create_admin_key(self.admin_name, &*env.rng)?;
+        let record = actors_operator::init(env, self.name, self.candidates, &root, *admin, self.admin_name).await?;
         let Payload::Keyset(keyset) = record.payload().clone() else {
             return Err(Failure::internal("the cluster's first record is not a keyset").into());
         };
         let addresses = keyset.orchestrators.iter().map(|orchestrator| orchestrator.address.clone()).collect();
-        let trust = Trust::new(root.public(), record.version().keyset, addresses);
+        let trust = TrustAnchors::new(root.public(), record.version().keyset, addresses);
         home.save_cluster(self.name, &trust)?;
         Ok((root.public(), keyset))
     }

@@ -20,34 +20,34 @@ pub const LOOPBACK_ONLY: &str = "Only this machine can reach the server, which l
 /// cluster that `setup` has made.
 pub fn loopback_warning(session: &OperatorSession) -> Option<&'static str> {
     let address_lists = session.operator.trust().addresses;
-    let is_local = address_lists.iter().flat_map(|list| addresses::each(list)).all(addresses::is_loopback);
+    let is_local = address_lists.iter().flat_map(|list| addresses::split_list(list)).all(addresses::is_loopback);
     let is_from_setup = Path::new(&session.home.location()).join("setup.json").exists();
     let warning = if is_from_setup { LOOPBACK_ONLY } else { first_sentence(LOOPBACK_ONLY).0 };
     is_local.then_some(warning)
 }
 
 /// The settings of a new token.
-pub struct NewToken<'a> {
+pub struct TokenSettings<'a> {
     /// The domain that its clients join.
     pub domain: &'a str,
     /// How many clients may redeem it.
     pub uses: u32,
     /// How long it is valid.
-    pub lasts: Duration,
+    pub lifetime: Duration,
     /// Tags that its clients get.
     pub tags: &'a [String],
     /// The token's name.
     pub name: &'a str,
 }
 
-impl NewToken<'_> {
+impl TokenSettings<'_> {
     /// Creates the token. Also returns its expiry, in milliseconds since 1970.
     #[env::boxed]
-    pub async fn make(&self, session: &OperatorSession) -> Result<(Token, u64), CliError> {
-        let domain = session.domain(self.domain).await?;
-        let secrets = session.secrets(&domain).await?;
-        let expires = expiry(session, self.lasts).await?;
-        let new_token = actors_operator::NewToken {
+    pub async fn create(&self, session: &OperatorSession) -> Result<(Token, u64), CliError> {
+        let domain = session.find_domain(self.domain).await?;
+        let secrets = session.domain_secrets(&domain).await?;
+        let expires = checked_expiry(session, self.lifetime).await?;
+        let new_token = actors_operator::NewEnrollmentToken {
             name: self.name.into(),
             uses: self.uses,
             expires,
@@ -60,7 +60,7 @@ impl NewToken<'_> {
 
 /// The time at which a new token with this lifetime expires. Fails if that has passed in the cluster.
 #[env::boxed]
-pub async fn expiry(session: &OperatorSession, lifetime: Duration) -> Result<UnixMillis, CliError> {
+pub async fn checked_expiry(session: &OperatorSession, lifetime: Duration) -> Result<UnixMillis, CliError> {
     let now = session.env().clock.now();
     let expires = UnixMillis(now.0.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)));
     let cluster_time = session.operator.call(wire::Status {}).await?.decided;
@@ -76,11 +76,11 @@ pub async fn expiry(session: &OperatorSession, lifetime: Duration) -> Result<Uni
 }
 
 /// A token's name, and the start of its id.
-pub fn called(token: &TokenStatus) -> String {
-    format!("{} ({})", text::safe(&token.name), token.token.short())
+pub fn name_with_id(token: &TokenStatus) -> String {
+    format!("{} ({})", text::escape_controls(&token.name), token.token.short())
 }
 
 /// How many more machines may join with it.
-pub fn left(token: &TokenStatus, now: UnixMillis) -> u32 {
+pub fn uses_left(token: &TokenStatus, now: UnixMillis) -> u32 {
     if token.revoked || token.expires <= now { 0 } else { token.uses.saturating_sub(token.redeemed) }
 }

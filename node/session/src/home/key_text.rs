@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::EncryptedKeyFile;
 use crate::{
     error::CliError,
-    terminal::{input, output::say},
+    terminal::{input, output::print_stderr},
 };
 
 const LINE_BYTES: usize = 15;
@@ -23,8 +23,8 @@ const GROUP_CHARS: usize = 4;
 const PASSPHRASE_CHARS: usize = 20;
 const LINE_CHARS: usize = DATA_CHARS + GROUP_CHARS;
 /// The alphabets of RFC 4648 and of Crockford, who leaves out the letters that look like digits.
-const STANDARD: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-const PRINTED: &str = "0123456789abcdefghjkmnpqrstvwxyz";
+const STANDARD_ALPHABET: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+const PRINTED_ALPHABET: &str = "0123456789abcdefghjkmnpqrstvwxyz";
 const CHECKSUM_CONTEXT: &str = "nuthatch 2026 root key text checksum";
 const CONFIRMATION_CONTEXT: &str = "nuthatch 2026 recovery sheet confirmation";
 
@@ -33,7 +33,7 @@ pub(super) fn lines(key: &EncryptedKeyFile) -> Result<String, Failure> {
     let mut bytes = key.to_bytes()?;
     bytes.resize(bytes.len().next_multiple_of(LINE_BYTES), 0);
     let line = |(data, number): (&[u8], usize)| {
-        format!("{number}: {}\n", grouped(&(encode(data) + &checksum(&bytes[..number * LINE_BYTES]))))
+        format!("{number}: {}\n", in_groups(&(encode(data) + &checksum(&bytes[..number * LINE_BYTES]))))
     };
     Ok(bytes.chunks(LINE_BYTES).zip(1..).map(line).collect())
 }
@@ -41,21 +41,22 @@ pub(super) fn lines(key: &EncryptedKeyFile) -> Result<String, Failure> {
 /// The code that shows that somebody has a sheet of this key and these locations in front of them.
 pub(super) fn confirmation_code(key: &EncryptedKeyFile, locations: &str) -> Result<String, Failure> {
     let hash = blake3::derive_key(CONFIRMATION_CONTEXT, &[&key.to_bytes()?[..], locations.as_bytes()].concat());
-    Ok(grouped(&encode(&hash[..5])).replace(' ', "-"))
+    Ok(in_groups(&encode(&hash[..5])).replace(' ', "-"))
 }
 
 /// A random passphrase of 100 bits, in the letters and groups of the key's lines.
 pub(super) fn new_passphrase(rng: &dyn Rng) -> Passphrase {
     let letters: String = encode(&rng.array::<LINE_BYTES>()).chars().take(PASSPHRASE_CHARS).collect();
-    Passphrase::new(&grouped(&letters).replace(' ', "-"))
+    Passphrase::new(&in_groups(&letters).replace(' ', "-"))
 }
 
 /// The passphrase that a sheet prints, if `typed` is one in other letter case, with other separators or with letters
 /// for digits.
 pub(super) fn printed_passphrase(typed: &str) -> Option<Zeroizing<String>> {
     let letters = Zeroizing::new(normalize(typed));
-    let is_generated = letters.len() == PASSPHRASE_CHARS && letters.chars().all(|letter| PRINTED.contains(letter));
-    is_generated.then(|| Zeroizing::new(grouped(&letters).replace(' ', "-")))
+    let is_generated =
+        letters.len() == PASSPHRASE_CHARS && letters.chars().all(|letter| PRINTED_ALPHABET.contains(letter));
+    is_generated.then(|| Zeroizing::new(in_groups(&letters).replace(' ', "-")))
 }
 
 /// Removes separators, and corrects the letters that people type for digits.
@@ -74,36 +75,37 @@ fn translate(text: &str, from: &str, to: &str) -> Option<String> {
 }
 
 fn encode(bytes: &[u8]) -> String {
-    translate(&BASE32_NOPAD.encode(bytes), STANDARD, PRINTED).unwrap_or_default()
+    translate(&BASE32_NOPAD.encode(bytes), STANDARD_ALPHABET, PRINTED_ALPHABET).unwrap_or_default()
 }
 
 fn checksum(bytes: &[u8]) -> String {
     encode(&blake3::derive_key(CHECKSUM_CONTEXT, bytes)).chars().take(GROUP_CHARS).collect()
 }
 
-fn grouped(text: &str) -> String {
+fn in_groups(text: &str) -> String {
     let groups: Vec<_> = text.as_bytes().chunks(GROUP_CHARS).map(String::from_utf8_lossy).collect();
     groups.join(" ")
 }
 
 /// The lines that have been accepted so far.
 #[derive(Default)]
-struct KeyReader {
+struct KeyLineReader {
     bytes: Vec<u8>,
 }
 
-impl KeyReader {
-    fn next_number(&self) -> usize {
+impl KeyLineReader {
+    fn next_line_number(&self) -> usize {
         self.bytes.len() / LINE_BYTES + 1
     }
 
     /// Accepts the next line, without its number, and returns the key once it is complete.
-    fn push(&mut self, line: &str) -> Result<Option<EncryptedKeyFile>, CliError> {
-        let number = self.next_number();
+    fn push_line(&mut self, line: &str) -> Result<Option<EncryptedKeyFile>, CliError> {
+        let number = self.next_line_number();
         let mistake = || CliError::invalid(format!("line {number} of the root key does not match its checksum"));
         let line = normalize(line);
         let (data, sum) = line.split_at_checked(DATA_CHARS).ok_or_else(mistake)?;
-        let data = translate(data, PRINTED, STANDARD).and_then(|data| BASE32_NOPAD.decode(data.as_bytes()).ok());
+        let data = translate(data, PRINTED_ALPHABET, STANDARD_ALPHABET)
+            .and_then(|data| BASE32_NOPAD.decode(data.as_bytes()).ok());
         let bytes = [&self.bytes[..], &data.ok_or_else(mistake)?].concat();
         if checksum(&bytes) != sum {
             return Err(mistake());
@@ -122,9 +124,9 @@ fn parse(text: &str) -> Result<Option<EncryptedKeyFile>, CliError> {
     if words.peek().is_none() {
         return Ok(None);
     }
-    let mut reader = KeyReader::default();
+    let mut reader = KeyLineReader::default();
     loop {
-        let number = reader.next_number();
+        let number = reader.next_line_number();
         if words.next() != Some(&format!("{number}:")) {
             return Err(CliError::invalid(format!("line {number} of the root key is missing")));
         }
@@ -132,7 +134,7 @@ fn parse(text: &str) -> Result<Option<EncryptedKeyFile>, CliError> {
         while let Some(word) = words.next_if(|word| line.len() < LINE_CHARS && !word.ends_with(':')) {
             line += &normalize(word);
         }
-        if let Some(key) = reader.push(&line)? {
+        if let Some(key) = reader.push_line(&line)? {
             return Ok(Some(key));
         }
     }
@@ -142,9 +144,9 @@ fn parse(text: &str) -> Result<Option<EncryptedKeyFile>, CliError> {
 pub fn read(file: &Path) -> Result<EncryptedKeyFile, CliError> {
     let is_stdin = file == Path::new("-");
     if is_stdin && std::io::stdin().is_terminal() {
-        return ask();
+        return prompt_for_lines();
     }
-    let content = if is_stdin { input::read_stdin("")? } else { input::read_long(file)? };
+    let content = if is_stdin { input::read_stdin("")? } else { input::read_long_file(file)? };
     let key = parse(&content).map_err(|error| error.hint("Compare it with the recovery sheet."))?;
     key.ok_or_else(|| {
         CliError::invalid(format!("{} is not a root key file", text::safe_path(file)))
@@ -153,20 +155,22 @@ pub fn read(file: &Path) -> Result<EncryptedKeyFile, CliError> {
 }
 
 /// Asks for the lines of the key at the terminal. A line with a mistake is asked for again.
-fn ask() -> Result<EncryptedKeyFile, CliError> {
-    say("Type the numbered lines of the root key from the recovery sheet.");
-    let mut reader = KeyReader::default();
+fn prompt_for_lines() -> Result<EncryptedKeyFile, CliError> {
+    print_stderr("Type the numbered lines of the root key from the recovery sheet.");
+    let mut reader = KeyLineReader::default();
     loop {
-        let typed = input::ask(&format!("Line {}:", reader.next_number()), None)?;
+        let typed = input::ask(&format!("Line {}:", reader.next_line_number()), None)?;
         // A scanner may paste the whole QR code as one line.
         if let Ok(Some(key)) = parse(&typed) {
             return Ok(key);
         }
-        let number = reader.next_number();
-        match reader.push(typed.split_once(':').map_or(typed.as_str(), |(_, line)| line)) {
+        let number = reader.next_line_number();
+        match reader.push_line(typed.split_once(':').map_or(typed.as_str(), |(_, line)| line)) {
             Ok(Some(key)) => return Ok(key),
             Ok(None) => {}
-            Err(error) if reader.next_number() == number => say(&format!("nuthatch: {error}. Type it again.")),
+            Err(error) if reader.next_line_number() == number => {
+                print_stderr(&format!("nuthatch: {error}. Type it again."))
+            }
             Err(error) => return Err(error),
         }
     }
@@ -181,7 +185,7 @@ mod tests {
     use crate::home::KeyKind;
 
     fn key(first: Option<PublicKey>) -> EncryptedKeyFile {
-        EncryptedKeyFile::seal(KeyKind::Root, &[7; 32], first, &Passphrase::new("horse"), &OsRandom).unwrap()
+        EncryptedKeyFile::encrypt(KeyKind::Root, &[7; 32], first, &Passphrase::new("horse"), &OsRandom).unwrap()
     }
 
     fn json(key: &EncryptedKeyFile) -> String {

@@ -4,29 +4,29 @@ use env::Rng;
 use node_host::passphrase::Passphrase;
 use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
 
-use super::{EncryptedKeyFile, Home, KeyKind};
+use super::{EncryptedKeyFile, KeyKind, OperatorHome};
 
-pub(super) const ROOT: &str = "root.json";
-const NEXT: &str = "root-next.json";
+pub(super) const ROOT_FILE: &str = "root.json";
+const NEXT_ROOT_FILE: &str = "root-next.json";
 
-impl Home {
+impl OperatorHome {
     /// Creates and encrypts the root key, or decrypts the one that an interrupted attempt left.
-    pub fn root_key(&self, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
-        self.key_in(ROOT, None, passphrase, rng)
+    pub fn open_or_create_root_key(&self, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
+        self.open_or_create_key(ROOT_FILE, None, passphrase, rng)
     }
 
     /// Creates or decrypts the next root key of the cluster whose first root key is `first_root`.
-    pub fn next_root_key(
+    pub fn open_or_create_next_root(
         &self,
         first_root: PublicKey,
         passphrase: &Passphrase,
         rng: &dyn Rng,
     ) -> Result<Signer, Failure> {
-        self.key_in(NEXT, Some(first_root), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
+        self.open_or_create_key(NEXT_ROOT_FILE, Some(first_root), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT_ROOT_FILE) {
             Ok(true) => Failure::new(
                 failure.code,
                 format!(
-                    "{NEXT} is left from an interrupted rotation, and needs the passphrase chosen then: {failure}. \
+                    "{NEXT_ROOT_FILE} is left from an interrupted rotation, and needs the passphrase chosen then: {failure}. \
                          If you have forgotten it, and `admin list` still shows the old key, delete the file"
                 ),
             ),
@@ -36,64 +36,64 @@ impl Home {
 
     /// Whether the directory has a root key, or cannot be shown to lack one.
     pub fn has_root_key(&self) -> bool {
-        self.disk.exists(ROOT).unwrap_or(true)
+        self.disk.exists(ROOT_FILE).unwrap_or(true)
     }
 
     /// The root key as it is stored, if the directory has it.
     pub fn encrypted_root_key(&self) -> Result<Option<EncryptedKeyFile>, Failure> {
-        self.read(ROOT)
+        self.read_json(ROOT_FILE)
     }
 
     /// Whether an interrupted rotation has left a next root key.
     pub fn has_next_root_key(&self) -> bool {
-        self.disk.exists(NEXT).unwrap_or(false)
+        self.disk.exists(NEXT_ROOT_FILE).unwrap_or(false)
     }
 
     /// Decrypts the root key in the file `name`, or creates it there if the file is missing. `first_root` is the
     /// cluster's first root key, if the new one is a later one.
-    fn key_in(
+    fn open_or_create_key(
         &self,
         name: &str,
         first_root: Option<PublicKey>,
         passphrase: &Passphrase,
         rng: &dyn Rng,
     ) -> Result<Signer, Failure> {
-        if let Some(encrypted) = self.read::<EncryptedKeyFile>(name)? {
-            return encrypted.open(KeyKind::Root, passphrase);
+        if let Some(encrypted) = self.read_json::<EncryptedKeyFile>(name)? {
+            return encrypted.decrypt(KeyKind::Root, passphrase);
         }
         let seed = zeroize::Zeroizing::new(rng.array::<32>());
-        self.write(name, &EncryptedKeyFile::seal(KeyKind::Root, &seed, first_root, passphrase, rng)?)?;
+        self.write_json(name, &EncryptedKeyFile::encrypt(KeyKind::Root, &seed, first_root, passphrase, rng)?)?;
         Ok(Signer::from_seed(&seed))
     }
 
     /// Decrypts the existing root key.
     pub fn open_root_key(&self, passphrase: &Passphrase) -> Result<Signer, Failure> {
-        let encrypted = self.read::<EncryptedKeyFile>(ROOT)?.ok_or_else(|| {
+        let encrypted = self.read_json::<EncryptedKeyFile>(ROOT_FILE)?.ok_or_else(|| {
             Failure::not_found(format!(
-                "the root key is not in {}: run this where the cluster was created, or copy its {ROOT} there",
+                "the root key is not in {}: run this where the cluster was created, or copy its {ROOT_FILE} there",
                 self.location()
             ))
         })?;
-        encrypted.open(KeyKind::Root, passphrase)
+        encrypted.decrypt(KeyKind::Root, passphrase)
     }
 
     /// Installs a root key, and keeps the previous one in a separate file.
     pub fn put_root_key(&self, encrypted: &EncryptedKeyFile) -> Result<(), Failure> {
-        if let Some(previous) = self.read::<EncryptedKeyFile>(ROOT)?
+        if let Some(previous) = self.read_json::<EncryptedKeyFile>(ROOT_FILE)?
             && previous.public()? != encrypted.public()?
         {
-            self.write(&format!("root-{}.json", previous.public()?.short()), &previous)?;
+            self.write_json(&format!("root-{}.json", previous.public()?.short()), &previous)?;
         }
-        self.write(ROOT, encrypted)
+        self.write_json(ROOT_FILE, encrypted)
     }
 
     /// Completes a rotation by making the next root key current.
     pub fn advance_root_key(&self) -> Result<(), Failure> {
-        if let Some(next) = self.read::<EncryptedKeyFile>(NEXT)? {
+        if let Some(next) = self.read_json::<EncryptedKeyFile>(NEXT_ROOT_FILE)? {
             self.put_root_key(&next)?;
             // A household's first sheet has the passphrase of the former key.
-            self.disk.remove(super::sheet::HOUSEHOLD).map_err(|error| self.failure("write", &error))?;
+            self.disk.remove(super::sheet::HOUSEHOLD_FILE).map_err(|error| self.io_failure("write", &error))?;
         }
-        self.disk.remove(NEXT).map_err(|error| self.failure("write", &error))
+        self.disk.remove(NEXT_ROOT_FILE).map_err(|error| self.io_failure("write", &error))
     }
 }

@@ -1,13 +1,13 @@
 //! Warnings about clones: several machines that use the keys of one client.
 
-use actors_client::Reader;
+use actors_client::SnapshotReader;
 use node_host::{host_name, human, text};
 use protocol::replicated::{Clones, Machine};
 
 use crate::command;
 
 /// Finds the other machines that use this client's keys, and logs a warning if there are any.
-pub async fn warn(reader: &dyn Reader) -> Clones {
+pub async fn detect_and_warn(reader: &dyn SnapshotReader) -> Clones {
     let clones = reader.detect_clones(&host_name()).await;
     if let Some(warning) = warning(&clones) {
         tracing::warn!("{warning}");
@@ -16,7 +16,7 @@ pub async fn warn(reader: &dyn Reader) -> Clones {
 }
 
 fn warning(clones: &Clones) -> Option<String> {
-    let others: Vec<String> = clones.others.iter().map(machine).collect();
+    let others: Vec<String> = clones.others.iter().map(describe_machine).collect();
     let others = others.join(", ");
     match (clones.others.is_empty(), clones.are_concurrent) {
         (true, _) => None,
@@ -33,8 +33,8 @@ fn warning(clones: &Clones) -> Option<String> {
     }
 }
 
-fn machine(machine: &Machine) -> String {
-    format!("{} (last seen {})", text::safe(&machine.host), human::time(machine.seen))
+fn describe_machine(machine: &Machine) -> String {
+    format!("{} (last seen {})", text::escape_controls(&machine.host), human::time(machine.seen))
 }
 
 #[cfg(test)]

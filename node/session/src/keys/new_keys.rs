@@ -5,9 +5,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{custody, retired};
-use crate::terminal::output::Output;
+use crate::terminal::output::CommandOutput;
 
-const NEW_KIT: &str =
+const NEW_KIT_NOTE: &str =
     "This machine has a new recovery kit, which exists only on its disk. Save it now: nuthatch key export";
 
 /// A client that has new keys, in JSON output.
@@ -26,11 +26,11 @@ pub struct NewKeysReport {
 
 /// Uploads the new key ring, which puts it in escrow if the machine consents, and points out an unsaved recovery kit.
 /// With `uses_recovery_key`, the new kit is only a side effect of a recovery by that key, and nobody needs to save it.
-pub async fn finish(client: &mut Client, uses_recovery_key: bool, output: Output) -> NewKeysReport {
+pub async fn finish(client: &mut Client, uses_recovery_key: bool, output: CommandOutput) -> NewKeysReport {
     let custody = custody::deposit(client, output).await.unwrap_or_default();
-    let has_kit = client.profile().present().is_kit_kept();
+    let has_kit = client.profile().current_keys().is_kit_confirmed();
     let mut old_kit_only = Vec::new();
-    if client.profile().present().has_new_kit() && !has_kit {
+    if client.profile().current_keys().has_new_kit() && !has_kit {
         let (names, note) = old_kit_locations(client, custody.escrow.is_some()).await;
         old_kit_only = names;
         let is_recovery_key_enough = uses_recovery_key && custody.escrow.is_some();
@@ -38,7 +38,7 @@ pub async fn finish(client: &mut Client, uses_recovery_key: bool, output: Output
             if let Some(note) = note {
                 output.note(&note);
             }
-            output.note(NEW_KIT);
+            output.note(NEW_KIT_NOTE);
         }
     }
     let enrollment = client.current_enrollment().await;

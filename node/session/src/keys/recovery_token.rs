@@ -19,11 +19,13 @@ pub fn read(path: &Path) -> Result<RecoveryToken, CliError> {
 
 /// Finds the recovery token in a text.
 pub fn parse(text: &str) -> Result<RecoveryToken, CliError> {
-    if recovery_token::TEXT.find(text).next().is_none() && token::TEXT.find(text).next().is_some() {
+    if recovery_token::TEXT.find_in(text).next().is_none() && token::TEXT.find_in(text).next().is_some() {
         return Err(CliError::invalid("this token only enrolls new machines").hint(format!(
             "Ask an admin for a recovery token: {}",
             command!("nuthatch token create --recover NAME").line()
         )));
     }
-    text_file::word(recovery_token::TEXT, text).parse().map_err(|error| CliError::invalid(format!("{error}")))
+    text_file::find_encoded_word(recovery_token::TEXT, text)
+        .parse()
+        .map_err(|error| CliError::invalid(format!("{error}")))
 }

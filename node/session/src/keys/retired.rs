@@ -6,7 +6,7 @@
 //! A round is one run in which the leader brings a copy up to date.
 
 use actors_client::UsedStorages;
-use node_host::text::safe;
+use node_host::text::escape_controls;
 use protocol::record::Storage;
 
 use crate::{command, error::CliError, session::OperatorSession, storage::storages};
@@ -14,7 +14,7 @@ use crate::{command, error::CliError, session::OperatorSession, storage::storage
 const OTHER_COPIES: &str = "every copy that was removed, or was made by another program";
 
 /// A location that the new recovery kit does not open yet.
-pub struct OldKitOnly {
+pub struct OldKitLocation {
     /// The name of the storage or copy.
     pub name: String,
     /// Its description, and how long it needs the old kit.
@@ -22,14 +22,14 @@ pub struct OldKitOnly {
 }
 
 /// Lists the locations in which a client's snapshots need its previous kit.
-pub fn old_kit_only(used: &UsedStorages) -> Vec<OldKitOnly> {
+pub fn old_kit_only(used: &UsedStorages) -> Vec<OldKitLocation> {
     let of_storage = |storage: &Storage| {
         let is_current = storage.repository == used.current;
         let permanently = "permanently, because this machine no longer backs up to that storage";
-        let name = safe(&storage.name);
+        let name = escape_controls(&storage.name);
         let until = if is_current { "until this machine's next backup" } else { permanently };
         let mut locations =
-            vec![OldKitOnly { name: storage.name.clone(), text: format!("the storage {name}, {until}") }];
+            vec![OldKitLocation { name: storage.name.clone(), text: format!("the storage {name}, {until}") }];
         for copy in storage.copies() {
             let until = if !is_current {
                 permanently
@@ -38,8 +38,8 @@ pub fn old_kit_only(used: &UsedStorages) -> Vec<OldKitOnly> {
             } else {
                 "until it has received that backup"
             };
-            let text = format!("its copy {}, {until}", safe(&copy.storage.name));
-            locations.push(OldKitOnly { name: copy.storage.name, text });
+            let text = format!("its copy {}, {until}", escape_controls(&copy.storage.name));
+            locations.push(OldKitLocation { name: copy.storage.name, text });
         }
         locations
     };
@@ -47,7 +47,7 @@ pub fn old_kit_only(used: &UsedStorages) -> Vec<OldKitOnly> {
 }
 
 /// The note about these locations. `has_escrow` says that the machine has accepted a recovery key or an escrow key.
-pub fn old_kit_note(locations: &[OldKitOnly], has_escrow: bool) -> String {
+pub fn old_kit_note(locations: &[OldKitLocation], has_escrow: bool) -> String {
     let lines: String = locations.iter().map(|location| format!("  - {};\n", location.text)).collect();
     let unaffected = if has_escrow { "\nA recovery key or escrow that opens them is not affected." } else { "" };
     format!(
@@ -72,7 +72,7 @@ pub fn lagging_copies(names: &[String]) -> String {
     let noun = if names.len() == 1 { "copy" } else { "copies" };
     format!(
         "the {noun} {} until the next round ({storage_copy_run}), and in {OTHER_COPIES}",
-        safe(&names.join(", ")),
+        escape_controls(&names.join(", ")),
         storage_copy_run = command!("nuthatch storage copy run NAME")
     )
 }

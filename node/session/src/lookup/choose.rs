@@ -8,16 +8,16 @@ use crate::{
     error::CliError,
     terminal::{
         input,
-        output::{Output, say},
+        output::{CommandOutput, print_stderr},
     },
 };
 
 /// The shortest prefix that selects an id.
-const DIGITS_MIN: usize = 4;
+const ID_DIGITS_MIN: usize = 4;
 /// The most ids that a message lists.
-const LISTED_MAX: usize = 5;
+const LISTED_IDS_MAX: usize = 5;
 /// The digits of an id that a message shows.
-const DIGITS_SHOWN: usize = 12;
+const ID_DIGITS_SHOWN: usize = 12;
 
 /// Returns the one item with this name, id or id prefix. `kind` is the item's noun in messages, and `list_command` is
 /// the command that lists all items.
@@ -33,16 +33,16 @@ pub fn choose<'a, T>(
     if let Some(one) = items.iter().find(|item| id(item) == wanted) {
         return Ok(one);
     }
-    let is_meant = |item: &&T| name(item) == wanted || wanted.len() >= DIGITS_MIN && id(item).starts_with(wanted);
+    let is_meant = |item: &&T| name(item) == wanted || wanted.len() >= ID_DIGITS_MIN && id(item).starts_with(wanted);
     let matching: Vec<&T> = items.iter().filter(is_meant).collect();
     match matching.as_slice() {
         [one] => Ok(one),
         [] => Err(CliError::not_found(format!("there is no {kind} {wanted:?}")).hint(format!(
-            "Run `{list_command}` to see them all. Give a name, or at least {DIGITS_MIN} digits of an id."
+            "Run `{list_command}` to see them all. Give a name, or at least {ID_DIGITS_MIN} digits of an id."
         ))),
         several => {
             let ids: Vec<String> =
-                several.iter().take(LISTED_MAX).map(|item| id(item)[..DIGITS_SHOWN].to_owned()).collect();
+                several.iter().take(LISTED_IDS_MAX).map(|item| id(item)[..ID_DIGITS_SHOWN].to_owned()).collect();
             Err(CliError::invalid(format!("{wanted:?} matches {} {kind}s", several.len()))
                 .hint(format!("Use one of these ids: {}.", ids.join(", "))))
         }
@@ -51,7 +51,7 @@ pub fn choose<'a, T>(
 
 /// The JSON of a preview. Its `acted` replaces a field of that name in `T`.
 #[derive(Serialize, JsonSchema)]
-pub struct Preview<T> {
+pub struct PreviewJson<T> {
     #[serde(flatten)]
     object: T,
     acted: bool,
@@ -59,29 +59,29 @@ pub struct Preview<T> {
 }
 
 /// Returns true if `yes` is set. Otherwise prints a preview of the steps in `steps`.
-pub fn decided(output: Output, yes: bool, steps: &[String], object: impl Serialize) -> bool {
+pub fn proceed_or_preview(output: CommandOutput, yes: bool, steps: &[String], object: impl Serialize) -> bool {
     if yes {
         return true;
     }
-    let preview = Preview { object, acted: false, would: steps.to_vec() };
-    output.result(preview, || format!("{}\nNothing was changed. Add --yes to do it.", listed(steps)));
+    let preview = PreviewJson { object, acted: false, would: steps.to_vec() };
+    output.result(preview, || format!("{}\nNothing was changed. Add --yes to do it.", list_steps(steps)));
     false
 }
 
-/// Like [`decided`], but asks at a terminal. This suits commands whose input is tedious to type again.
-pub fn confirmed(output: Output, yes: bool, steps: &[String], object: impl Serialize) -> bool {
+/// Like [`proceed_or_preview`], but asks at a terminal. This suits commands whose input is tedious to type again.
+pub fn confirm_or_preview(output: CommandOutput, yes: bool, steps: &[String], object: impl Serialize) -> bool {
     if yes || !input::can_ask(output) {
-        return decided(output, yes, steps, object);
+        return proceed_or_preview(output, yes, steps, object);
     }
-    say(&listed(steps));
-    let agrees = input::agrees("Continue?");
+    print_stderr(&list_steps(steps));
+    let agrees = input::ask_yes_no("Continue?");
     if !agrees {
-        say("Nothing was changed.");
+        print_stderr("Nothing was changed.");
     }
     agrees
 }
 
-fn listed(steps: &[String]) -> String {
+fn list_steps(steps: &[String]) -> String {
     let lines: Vec<String> = steps.iter().map(|line| format!("  - {line}")).collect();
     format!("This would:\n{}", lines.join("\n"))
 }
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_preview_never_claims_to_have_acted() {
-        let preview = Preview {
+        let preview = PreviewJson {
             object: std::collections::BTreeMap::from([("acted", true)]),
             acted: false,
             would: vec!["x".into()],
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn only_shared_names_are_warned_of() {
         let all = [("ada", "aaaa00000000ff"), ("bob", "abcd00000000ff"), ("bob", "abce00000000ff")];
-        let warnings = control::cluster_health::shared_names(
+        let warnings = control::cluster_health::duplicate_name_warnings(
             "domain",
             all.into_iter().map(|(name, id)| (name, id.into())),
             "Use an id.",

@@ -11,14 +11,14 @@ use super::{clients, domain, domain::domains};
 use crate::{error::CliError, session::OperatorSession};
 
 /// The names of domains and clients. They are fetched on first use, because listing clients needs a quorum.
-pub struct Names<'a> {
+pub struct SelectorNames<'a> {
     session: &'a OperatorSession,
     domains: OnceCell<Vec<Domain>>,
     /// A failure is kept, too: each takes long.
     clients: OnceCell<Result<Vec<ClientStatus>, Failure>>,
 }
 
-impl<'a> Names<'a> {
+impl<'a> SelectorNames<'a> {
     /// Creates a resolver for the connected cluster.
     pub fn new(session: &'a OperatorSession) -> Self {
         Self { session, domains: OnceCell::new(), clients: OnceCell::new() }
@@ -41,19 +41,19 @@ impl<'a> Names<'a> {
             None if text == "cluster" => Ok(Selector::Cluster),
             Some(("tag", tag)) if !tag.is_empty() => Ok(Selector::Tag(tag.into())),
             Some(("client", name)) => {
-                Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
+                Ok(Selector::Client(clients::find_among(self.clients().await?, name)?.enrollment.client))
             }
-            Some(("domain", name)) => Ok(Selector::Domain(domain::among(self.domains().await?, name)?.id)),
-            None => self.machine(text).await,
-            Some(_) => Err(invalid(text)),
+            Some(("domain", name)) => Ok(Selector::Domain(domain::find_among(self.domains().await?, name)?.id)),
+            None => self.parse_bare_name(text).await,
+            Some(_) => Err(invalid_selector(text)),
         }
     }
 
     /// The machine with exactly this name, unless a tag or a domain has it too.
-    async fn machine(&self, name: &str) -> Result<Selector, CliError> {
+    async fn parse_bare_name(&self, name: &str) -> Result<Selector, CliError> {
         let all_clients = self.clients().await?;
         if !all_clients.iter().any(|client| client.enrollment.name == name) {
-            return Err(invalid(name));
+            return Err(invalid_selector(name));
         }
         let tags = |client: &ClientStatus| client.health().map(|health| health.tags).unwrap_or_default();
         let other_kind = if all_clients.iter().flat_map(tags).any(|tag| tag == name) {
@@ -61,7 +61,7 @@ impl<'a> Names<'a> {
         } else if self.domains().await?.iter().any(|domain| domain.name == name) {
             "domain"
         } else {
-            return Ok(Selector::Client(clients::among(all_clients, name)?.enrollment.client));
+            return Ok(Selector::Client(clients::find_among(all_clients, name)?.enrollment.client));
         };
         Err(CliError::usage(format!("{name:?} is the name of a machine and of a {other_kind}"))
             .hint(format!("Write client:NAME or {other_kind}:NAME.")))
@@ -69,14 +69,14 @@ impl<'a> Names<'a> {
 
     /// Formats a selector as `parse` reads it, with an id if the name is ambiguous or unknown.
     #[env::boxed]
-    pub async fn show(&self, selector: &Selector) -> String {
+    pub async fn format(&self, selector: &Selector) -> String {
         match selector {
             Selector::Cluster => "cluster".into(),
             Selector::Tag(tag) => format!("tag:{tag}"),
             Selector::Domain(id) => {
                 let all = self.domains().await.unwrap_or_default();
                 match all.iter().find(|domain| domain.id == *id) {
-                    Some(named) if domain::among(all, &named.name).is_ok() => format!("domain:{}", named.name),
+                    Some(named) if domain::find_among(all, &named.name).is_ok() => format!("domain:{}", named.name),
                     _ => format!("domain:{id}"),
                 }
             }
@@ -84,7 +84,7 @@ impl<'a> Names<'a> {
                 let all = self.clients().await.unwrap_or_default();
                 let client = all.iter().find(|client| client.enrollment.client == *id);
                 let selects_it =
-                    |name: &str| clients::among(all, name).is_ok_and(|selected| selected.enrollment.client == *id);
+                    |name: &str| clients::find_among(all, name).is_ok_and(|selected| selected.enrollment.client == *id);
                 match client {
                     Some(client) if selects_it(&client.enrollment.name) => format!("client:{}", client.enrollment.name),
                     _ => format!("client:{id}"),
@@ -94,7 +94,7 @@ impl<'a> Names<'a> {
     }
 }
 
-fn invalid(text: &str) -> CliError {
+fn invalid_selector(text: &str) -> CliError {
     CliError::usage(format!("{text:?} is not a valid selector"))
         .hint("Write a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.")
 }

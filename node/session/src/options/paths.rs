@@ -10,7 +10,7 @@ use node_host::{os, text::safe_path};
 use protocol::path::{StoredPath, StoredPathBuf, from_host, from_typed, is_windows, to_host};
 
 use super::windows_shells;
-use crate::{error::CliError, session::absolute, storage::location::expand_home};
+use crate::{error::CliError, session::absolute_path, storage::location::expand_home};
 
 /// The parser of a path in a snapshot. It accepts `C:\Users` on every system.
 pub fn parser() -> impl TypedValueParser<Value = StoredPathBuf> {
@@ -32,7 +32,7 @@ pub fn in_snapshot(path: &StoredPath) -> Result<StoredPathBuf, CliError> {
     if is_windows(path) || cfg!(windows) && path.is_absolute() {
         return Ok(path.to_path_buf());
     }
-    local(&to_host(path))
+    stored_local_path(&to_host(path))
 }
 
 /// Completes the path of a snapshot address. A relative one starts at the working directory, as in [`in_snapshot`].
@@ -51,12 +51,12 @@ pub fn in_address(path: StoredPathBuf) -> Result<StoredPathBuf, CliError> {
 }
 
 /// The absolute, stored form of a source or a restore target on this machine.
-pub fn local(typed: &Path) -> Result<StoredPathBuf, CliError> {
-    Ok(from_host(&on_host(typed)?))
+pub fn stored_local_path(typed: &Path) -> Result<StoredPathBuf, CliError> {
+    Ok(from_host(&host_path(typed)?))
 }
 
-/// Like [`local`], in the form that the operating system takes.
-pub fn on_host(typed: &Path) -> Result<PathBuf, CliError> {
+/// Like [`stored_local_path`], in the form that the operating system takes.
+pub fn host_path(typed: &Path) -> Result<PathBuf, CliError> {
     let typed = match typed.to_str() {
         Some(text) if cfg!(windows) => Path::new(windows_shells::unquoted(text)),
         _ => typed,
@@ -69,7 +69,7 @@ pub fn on_host(typed: &Path) -> Result<PathBuf, CliError> {
         if names_drive && text.contains('\\') && !typed.exists() {
             return Err(refuse("is a Windows path").hint("Give a path on this machine."));
         }
-        return absolute(typed);
+        return absolute_path(typed);
     }
     if text.contains('"') {
         return Err(refuse("contains a quotation mark")
@@ -79,7 +79,7 @@ pub fn on_host(typed: &Path) -> Result<PathBuf, CliError> {
         return Err(refuse("contains a wildcard").hint("Give each path by its name."));
     }
     // To Windows, `D:` is the last working directory on that drive, and its shells do not expand `~`.
-    absolute(&if names_drive { to_host(&stored) } else { expand_home(typed.into()) })
+    absolute_path(&if names_drive { to_host(&stored) } else { expand_home(typed.into()) })
 }
 
 #[cfg(test)]
@@ -90,7 +90,7 @@ mod tests {
     fn windows_path_names_a_file_in_a_snapshot_but_not_on_linux() {
         let typed = Path::new(r"c:\Users\ann");
         assert_eq!(in_snapshot(&from_typed(typed.as_os_str())).unwrap(), Path::new("/C:/Users/ann"));
-        assert!(local(typed).unwrap_err().message.contains("is a Windows path"));
-        assert_eq!(local(Path::new(r"/srv/a\b")).unwrap(), Path::new(r"/srv/a\b"));
+        assert!(stored_local_path(typed).unwrap_err().message.contains("is a Windows path"));
+        assert_eq!(stored_local_path(Path::new(r"/srv/a\b")).unwrap(), Path::new(r"/srv/a\b"));
     }
 }

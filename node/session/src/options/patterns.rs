@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use control::policy::{Field, JobKey};
+use control::policy::{JobKey, PolicyField};
 use node_host::os;
 use protocol::{
     path::{Path, PathBuf, from_host, to_host},
@@ -19,7 +19,8 @@ use crate::error::CliError;
 /// Expands patterns. `roots` are the absolute paths that the command works on: its sources, or its target.
 pub fn expand(patterns: &[String], roots: &[&Path]) -> Result<Vec<String>, CliError> {
     let home = os::home_dir().map(|home| from_host(&home));
-    let shell = Shell { home, directory: std::env::current_dir().ok().map(|directory| from_host(&directory)) };
+    let shell =
+        ShellContext { home, working_directory: std::env::current_dir().ok().map(|directory| from_host(&directory)) };
     let refuse = |pattern: &str, reason| CliError::usage(format!("the pattern {pattern:?} cannot be used: {reason}"));
     let expand = |pattern: &str| shell.expand(&with_slashes(pattern, System::CURRENT), roots);
     patterns.iter().map(|pattern| expand(pattern).map_err(|reason| refuse(pattern, reason))).collect()
@@ -57,7 +58,7 @@ fn policy_patterns(layer: &Layer) -> BTreeSet<(&str, &str)> {
     let mut patterns = BTreeSet::new();
     for (field, setting) in [&layer.settings].into_iter().chain(layer.paths.values()).flatten() {
         if let Value::List { add, .. } = &setting.value
-            && Field::has_patterns(JobKey::field_of(field))
+            && PolicyField::has_patterns(JobKey::field_of(field))
         {
             patterns.extend(add.iter().map(|text| (field.as_str(), text.as_str())));
         }
@@ -65,13 +66,13 @@ fn policy_patterns(layer: &Layer) -> BTreeSet<(&str, &str)> {
     patterns
 }
 
-struct Shell {
+struct ShellContext {
     home: Option<PathBuf>,
     /// The working directory, with symbolic links resolved.
-    directory: Option<PathBuf>,
+    working_directory: Option<PathBuf>,
 }
 
-impl Shell {
+impl ShellContext {
     /// Makes a pattern absolute if it starts at the home directory, the working directory or `/`, and resolves its `.`
     /// and `..`. A leading `!` and a final slash are kept. Any other pattern is returned as it is.
     fn expand(&self, pattern: &str, roots: &[&Path]) -> Result<String, &'static str> {
@@ -106,7 +107,7 @@ impl Shell {
     /// Splits `./rest` or `../rest` into a directory and the rest. The directory is relative to the working directory,
     /// except that `./rest` is relative to the roots if it would otherwise be outside all of them.
     fn resolve_relative<'a>(&self, body: &'a str, roots: &[&Path]) -> Result<(PathBuf, &'a str), &'static str> {
-        let mut base = self.directory.clone().ok_or("the working directory is unknown; write the full path")?;
+        let mut base = self.working_directory.clone().ok_or("the working directory is unknown; write the full path")?;
         let mut rest = body;
         let mut has_parent_step = false;
         while let Some((dots @ ("." | ".."), after)) = rest.split_once('/') {
@@ -148,7 +149,7 @@ mod tests {
 
     #[test]
     fn shell_spellings_become_rooted_patterns() {
-        let shell = Shell { home: Some("/home/ann [1]/".into()), directory: Some("/srv/here".into()) };
+        let shell = ShellContext { home: Some("/home/ann [1]/".into()), working_directory: Some("/srv/here".into()) };
         for (pattern, root, expected) in [
             ("~/Downloads", "/home", "/home/ann\\ \\[1\\]/Downloads"),
             ("!$HOME/a/", "/home", "!/home/ann\\ \\[1\\]/a/"),
@@ -165,6 +166,6 @@ mod tests {
         ] {
             assert_eq!(shell.expand(pattern, &[root.as_ref()]).as_deref(), Ok(expected), "{pattern}");
         }
-        assert!(Shell { home: None, ..shell }.expand("~/a", &[]).unwrap_err().contains("HOME"));
+        assert!(ShellContext { home: None, ..shell }.expand("~/a", &[]).unwrap_err().contains("HOME"));
     }
 }

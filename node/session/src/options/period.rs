@@ -9,34 +9,34 @@ use jiff::{
 };
 use protocol::time::UnixMillis;
 
-use crate::settings::units::duration;
+use crate::settings::units::parse_duration;
 
 /// A time as a user writes it. It stands for its whole last unit, so that a time that was copied from a list includes
 /// the snapshot beside it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Period {
+pub(crate) enum TypedTime {
     Ago(Duration),
-    Day(Day),
+    Day(TypedDay),
     /// A local time, and its precision in milliseconds.
-    Local(Day, Time, u64),
+    Local(TypedDay, Time, u64),
     /// A time with an offset, and its precision in milliseconds.
     Exact(Timestamp, u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Day {
+pub(crate) enum TypedDay {
     Ago(i64),
     On(Date),
 }
 
-impl Period {
+impl TypedTime {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         // In lower case, the ambiguous `6M` would be accepted as six minutes.
         let ago = text.trim().trim_end_matches(" ago");
-        if let (Err(ambiguous), Ok(_)) = (duration(ago), duration(&ago.to_ascii_lowercase())) {
+        if let (Err(ambiguous), Ok(_)) = (parse_duration(ago), parse_duration(&ago.to_ascii_lowercase())) {
             return Err(ambiguous);
         }
-        Self::recognize(&text.trim().to_ascii_lowercase()).ok_or_else(|| {
+        Self::parse_lowercase(&text.trim().to_ascii_lowercase()).ok_or_else(|| {
             "write a date (2026-01-31), a date and time (\"2026-01-31 14:30\"), a time of today (14:30), yesterday, \
              or a duration ago (12h, 3d, 2w)"
                 .into()
@@ -45,8 +45,8 @@ impl Period {
 
     /// Parses lower-case text as a duration ago, a timestamp, a local date with an optional time, or a time of today or
     /// yesterday, in that order.
-    fn recognize(text: &str) -> Option<Self> {
-        if let Some(ago) = Self::ago(text.strip_suffix(" ago").unwrap_or(text)) {
+    fn parse_lowercase(text: &str) -> Option<Self> {
+        if let Some(ago) = Self::parse_duration(text.strip_suffix(" ago").unwrap_or(text)) {
             return Some(Self::Ago(ago));
         }
 
@@ -60,17 +60,17 @@ impl Period {
             return Some(Self::Exact(exact, precision_ms));
         }
         if let Ok(local) = text.parse::<DateTime>() {
-            let day = Day::On(local.date());
+            let day = TypedDay::On(local.date());
             let is_only_date = !text.contains(':') && text.len() <= "2026-01-31".len();
             return Some(if is_only_date { Self::Day(day) } else { Self::Local(day, local.time(), precision_ms) });
         }
 
         let (first_word, rest) = text.split_once(' ').unwrap_or((&text, ""));
         let (day, time) = match first_word {
-            "today" => (Day::Ago(0), rest),
-            "yesterday" => (Day::Ago(1), rest),
+            "today" => (TypedDay::Ago(0), rest),
+            "yesterday" => (TypedDay::Ago(1), rest),
             _ if text.is_empty() => return None,
-            _ => (Day::Ago(0), &*text),
+            _ => (TypedDay::Ago(0), &*text),
         };
         if time.is_empty() {
             return Some(Self::Day(day));
@@ -80,23 +80,23 @@ impl Period {
     }
 
     /// Parses a duration such as `3d`, `2w` or `5 minutes`.
-    fn ago(text: &str) -> Option<Duration> {
+    fn parse_duration(text: &str) -> Option<Duration> {
         let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
         let unit = match unit.trim().trim_end_matches('s') {
             "minute" => 60,
             "hour" => 3600,
             "day" => 86_400,
             "w" | "week" => 7 * 86_400,
-            _ => return duration(text).ok(),
+            _ => return parse_duration(text).ok(),
         };
         Some(Duration::from_secs(number.parse::<u64>().ok()?.checked_mul(unit)?))
     }
 
     /// The first and the last millisecond.
     pub(crate) fn bounds(self, now: UnixMillis, zone: &TimeZone) -> Option<(UnixMillis, UnixMillis)> {
-        let date = |day: Day| match day {
-            Day::On(date) => Some(date),
-            Day::Ago(days) => {
+        let date = |day: TypedDay| match day {
+            TypedDay::On(date) => Some(date),
+            TypedDay::Ago(days) => {
                 let now = Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
                 zone.to_datetime(now).date().checked_sub(days.days()).ok()
             }
@@ -144,11 +144,11 @@ mod tests {
             ("3 days ago", "2025-12-29 00:00:00Z", "2025-12-29 00:00:00Z"),
             ("2w", "2025-12-18 00:00:00Z", "2025-12-18 00:00:00Z"),
         ] {
-            let (from, to) = Period::parse(text).expect(text).bounds(now, &zone).unwrap();
+            let (from, to) = TypedTime::parse(text).expect(text).bounds(now, &zone).unwrap();
             assert_eq!((&*from.to_string(), &*to.to_string()), (first, last), "{text}");
         }
         for text in ["", "3", "soon", "2025-02-30", "25:00", "-3d", "yesterday noon", "6M", "6M ago"] {
-            assert!(Period::parse(text).is_err(), "{text}");
+            assert!(TypedTime::parse(text).is_err(), "{text}");
         }
     }
 }

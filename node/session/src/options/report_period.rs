@@ -3,11 +3,11 @@
 use jiff::tz::TimeZone;
 use protocol::{time::UnixMillis, wire::ReportPeriod};
 
-use super::period::Period;
+use super::period::TypedTime;
 use crate::error::CliError;
 
 /// The length of a period without a given start.
-const DEFAULT_MS: u64 = 7 * 86_400_000;
+const DEFAULT_PERIOD_MS: u64 = 7 * 86_400_000;
 
 /// The period from the start of `since` to the end of `until`. It ends now at the latest.
 pub fn resolve(
@@ -17,7 +17,7 @@ pub fn resolve(
     zone: &TimeZone,
 ) -> Result<ReportPeriod, CliError> {
     let bounds = |text: &str| {
-        let period = Period::parse(text).map_err(|why| CliError::usage(format!("invalid time {text:?}: {why}")))?;
+        let period = TypedTime::parse(text).map_err(|why| CliError::usage(format!("invalid time {text:?}: {why}")))?;
         period.bounds(now, zone).ok_or_else(|| CliError::usage(format!("the time {text:?} is out of range")))
     };
     let until = match until.map(bounds).transpose()? {
@@ -26,7 +26,7 @@ pub fn resolve(
     };
     let from = match since.map(bounds).transpose()? {
         Some((first, _)) => first,
-        None => UnixMillis(until.0.saturating_sub(DEFAULT_MS)),
+        None => UnixMillis(until.0.saturating_sub(DEFAULT_PERIOD_MS)),
     };
     if from >= until {
         return Err(CliError::usage(format!("the period is empty: it would start at {from} and end at {until}"))

@@ -3,7 +3,7 @@
 use jiff::tz::TimeZone;
 use protocol::time::UnixMillis;
 
-use super::period::Period;
+use super::period::TypedTime;
 use crate::error::CliError;
 
 /// The time from which deletes are undone.
@@ -13,17 +13,17 @@ pub struct SinceArgs {
     ///
     /// A time is local unless it ends with Z or an offset.
     #[arg(long = "since", value_name = "TIME", value_parser = Since::parse)]
-    pub time: Since,
+    pub time: SinceTime,
 }
 
 /// The value of `--since`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Since(Period);
+pub struct SinceTime(TypedTime);
 
-impl Since {
+impl SinceTime {
     /// Parses the option.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Period::parse(text).map(Self)
+        TypedTime::parse(text).map(Self)
     }
 
     /// The time that is meant. A day means its start, and a time without an offset is in this machine's time zone.
@@ -53,7 +53,7 @@ mod tests {
         let zone = TimeZone::fixed(jiff::tz::offset(2));
         // This is 2026-01-01 00:00:00Z.
         let now = UnixMillis(1_767_225_600_000);
-        let resolve = |text: &str| Since::parse(text).expect(text).resolve_in(now, &zone);
+        let resolve = |text: &str| SinceTime::parse(text).expect(text).resolve_in(now, &zone);
         for (text, expected) in [
             ("2025-12-30", "2025-12-29 22:00:00Z"),
             ("2025-12-30 14:30", "2025-12-30 12:30:00Z"),
@@ -75,7 +75,7 @@ mod tests {
             assert_eq!(resolve(text).unwrap().to_string(), expected, "{text}");
         }
         for text in ["", "3", "soon", "2025-02-30", "25:00", "-3d", "6M"] {
-            assert!(Since::parse(text).is_err(), "{text}");
+            assert!(SinceTime::parse(text).is_err(), "{text}");
         }
         for text in ["2026-01-02", "14:30"] {
             assert!(resolve(text).unwrap_err().message.contains("future"), "{text}");

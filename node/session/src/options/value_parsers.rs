@@ -1,9 +1,9 @@
 //! Value parsers for the arguments that several commands share.
 
-use actors_operator::Candidate;
+use actors_operator::AdoptionCandidate;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use protocol::{
-    crypto::adoption::NotACode,
+    crypto::adoption::InvalidAdoptionCode,
     job::JobName,
     limits::LABEL_BYTES_MAX,
     record::{TunnelUrl, is_address},
@@ -36,11 +36,11 @@ pub fn reason(text: &str) -> Result<String, String> {
 }
 
 /// `[NAME=]HOST:PORT#CODE`.
-pub fn candidate(text: &str) -> Result<Candidate, String> {
-    let (rest, code) = text.split_once('#').ok_or_else(|| format!("{text:?} lacks #CODE: {NotACode}"))?;
+pub fn candidate(text: &str) -> Result<AdoptionCandidate, String> {
+    let (rest, code) = text.split_once('#').ok_or_else(|| format!("{text:?} lacks #CODE: {InvalidAdoptionCode}"))?;
     let code = code.parse().map_err(|error| format!("{code:?} after # is not a valid code: {error}"))?;
     let (name, host) = rest.split_once('=').unwrap_or((rest, rest));
-    Ok(Candidate { name: label(name)?, address: address(host)?, code })
+    Ok(AdoptionCandidate { name: label(name)?, address: address(host)?, code })
 }
 
 /// A public address: `HOST:PORT` or a URL.
@@ -73,7 +73,7 @@ mod tests {
     fn orchestrators_are_named_in_two_ways() {
         let code = "k7qm-2xpa-nd4e-w6zt";
         let named = |text: &str| {
-            let Candidate { name, address, code } = candidate(&format!("{text}#{code}")).unwrap();
+            let AdoptionCandidate { name, address, code } = candidate(&format!("{text}#{code}")).unwrap();
             (name, address, code.to_string())
         };
         assert_eq!(named("a=host:7300"), ("a".into(), "host:7300".into(), code.into()));

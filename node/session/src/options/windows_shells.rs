@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use control::policy::unexpanded_variable;
-use node_host::text::safe;
+use node_host::text::escape_controls;
 
 use crate::error::CliError;
 
@@ -14,7 +14,7 @@ pub fn repair_quotes(args: &mut [OsString]) -> Result<(), CliError> {
     for arg in args.iter_mut().take_while(|arg| *arg != "--") {
         let Some((path, rest)) = arg.to_str().and_then(split_at_escaped_quote) else { continue };
         if !rest.is_empty() {
-            return Err(CliError::usage(format!("the quoted path {}\\ ends with a backslash", safe(path)))
+            return Err(CliError::usage(format!("the quoted path {}\\ ends with a backslash", escape_controls(path)))
                 .hint("Remove that backslash. Windows takes it for an escape of the closing quotation mark."));
         }
         *arg = format!("{path}\\").into();

@@ -5,16 +5,16 @@ use std::{
     sync::Arc,
 };
 
-use actors_client::{Guest, LocalLink, StorageReader};
+use actors_client::{LocalLink, ShareReader, StorageReader};
 use env::Env;
 use node_host::{text::path_word, text_file};
 use node_s3::client::S3Storages;
 use protocol::share::{self, ShareToken};
 
 use super::{
-    ChainGaps, KitArgs, ReaderSession, Source,
+    ChainGaps, KitArgs, ReaderSession, ReaderSource,
     from_storage::{FromStorageArgs, find_repository, open_with_keys},
-    source::Workspace,
+    source::ReaderEnv,
 };
 use crate::{
     error::CliError,
@@ -22,10 +22,10 @@ use crate::{
     local,
     options::args::DataArgs,
     remote::{OpenRemote, RemoteAddress},
-    selection::{FilterArgs, Reporter, require_job},
+    selection::{CautionReporter, FilterArgs, require_job},
     session::{ClientSession, reader_env},
     storage::{args::BucketArgs, location::read_source},
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
 
 /// The options that select whose snapshots are read, and from where.
@@ -52,7 +52,7 @@ pub struct ReadArgs {
 
 /// The kind of command that a reader is opened for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum ReaderPurpose {
     Read,
     Serve,
     Verify,
@@ -75,7 +75,7 @@ impl ReadArgs {
     }
 
     /// The options with which another command reads the same snapshots, quoted and each after a space.
-    pub fn options(&self) -> String {
+    pub fn typed_options(&self) -> String {
         let inherited = std::env::var_os("NUTHATCH_DATA_DIR");
         let data_dir = self.data.data_dir.clone().filter(|path| Some(path.as_os_str()) != inherited.as_deref());
         let mut options = Vec::new();
@@ -101,23 +101,23 @@ impl ReadArgs {
     }
 
     /// Opens the reader that the options select.
-    pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
-        Box::pin(self.open_with(Purpose::Read, output)).await
+    pub async fn open(&self, output: CommandOutput) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(ReaderPurpose::Read, output)).await
     }
 
     /// Like [`Self::open`], for a command that runs for hours. It leaves the cache directory to backups.
-    pub async fn open_without_disk_cache(&self, output: Output) -> Result<ReaderSession, CliError> {
-        Box::pin(self.open_with(Purpose::Serve, output)).await
+    pub async fn open_without_disk_cache(&self, output: CommandOutput) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(ReaderPurpose::Serve, output)).await
     }
 
     /// Like [`Self::open`]. Directly from a storage, it also reads the commits of purged snapshots, to check the chain.
-    pub async fn open_to_verify(&self, output: Output) -> Result<ReaderSession, CliError> {
-        Box::pin(self.open_with(Purpose::Verify, output)).await
+    pub async fn open_to_verify(&self, output: CommandOutput) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(ReaderPurpose::Verify, output)).await
     }
 
     /// Opens the first source that applies: the machine's agent, a share, a storage, a recovery kit, or this machine's
     /// client.
-    async fn open_with(&self, purpose: Purpose, output: Output) -> Result<ReaderSession, CliError> {
+    async fn open_with(&self, purpose: ReaderPurpose, output: CommandOutput) -> Result<ReaderSession, CliError> {
         let filter = self.filter.resolve()?;
         let location = self.storage.location()?;
         let mut source = if let Some(agent) = self.agent() {
@@ -131,41 +131,41 @@ impl ReadArgs {
                 Some(name) => source.reader.read_from_copy(name).await,
                 None => Ok(()),
             };
-            source.erased().unless_failed(copy_selected).await?
+            source.erase_type().close_if_failed(copy_selected).await?
         } else {
             Box::pin(self.open_client(purpose)).await?
         };
         let job_checked = require_job(&mut *source.reader, filter.job.as_ref()).await;
-        let source = source.unless_failed(job_checked).await?;
-        Ok(ReaderSession::new(source, filter, Reporter::new(output, self.options())))
+        let source = source.close_if_failed(job_checked).await?;
+        Ok(ReaderSession::new(source, filter, CautionReporter::new(output, self.typed_options())))
     }
 
-    async fn open_agent(&self, agent: &LocalLink) -> Result<Source, CliError> {
+    async fn open_agent(&self, agent: &LocalLink) -> Result<ReaderSource, CliError> {
         if self.from_copy.is_some() {
-            return Err(local::needs_keys());
+            return Err(local::needs_keys_error());
         }
-        let source = Source::of_agent(agent).await?;
+        let source = ReaderSource::of_agent(agent).await?;
         let listed = source.reader.snapshots().await;
-        source.unless_failed(listed.map(drop)).await.map_err(local::explain)
+        source.close_if_failed(listed.map(drop)).await.map_err(local::agent_error)
     }
 
-    async fn open_client(&self, purpose: Purpose) -> Result<Source, CliError> {
+    async fn open_client(&self, purpose: ReaderPurpose) -> Result<ReaderSource, CliError> {
         let path = self.data.path()?;
         // For a missing directory, `ClientSession::open` has the right error: the machine is not enrolled.
-        let mut session = if purpose != Purpose::Serve || !path.is_dir() {
+        let mut session = if purpose != ReaderPurpose::Serve || !path.is_dir() {
             ClientSession::open(&path).await?
         } else {
             ClientSession::of(reader_env(&path).await?)?
         };
         // A verification vouches for all snapshots and reports damage, so it needs the current ledger.
-        if purpose != Purpose::Verify {
+        if purpose != ReaderPurpose::Verify {
             session.client.link().accept_isolated();
         }
         let copy_selected = match &self.from_copy {
             Some(name) => session.client.read_from_copy(name).await,
             None => Ok(()),
         };
-        Ok(Source::of_client(session).unless_failed(copy_selected).await?)
+        Ok(ReaderSource::of_client(session).close_if_failed(copy_selected).await?)
     }
 
     /// Opens a reader directly on a bucket, a directory or a remote, with the keys of `--kit-file` or else those in the
@@ -174,10 +174,10 @@ impl ReadArgs {
         &self,
         address: &str,
         options: &BucketArgs,
-        purpose: Purpose,
-        output: Output,
-    ) -> Result<Source, CliError> {
-        let (storage, credential, remote) = if RemoteAddress::is_meant(address) {
+        purpose: ReaderPurpose,
+        output: CommandOutput,
+    ) -> Result<ReaderSource, CliError> {
+        let (storage, credential, remote) = if RemoteAddress::has_remote_scheme(address) {
             let remote = Box::pin(OpenRemote::open(&RemoteAddress::parse(address)?)).await?;
             let located = read_source(&remote.repository_parent().to_string_lossy(), options).await;
             let (storage, credential) = located.map_err(|_| remote.not_a_copy())?;
@@ -188,8 +188,8 @@ impl ReadArgs {
         };
         let kits = self.kit.kit_file.as_deref().map(kit::read_openers).transpose()?;
         let workspace = match kits {
-            Some(_) => Workspace::scratch().await?,
-            None => Workspace::of(reader_env(&self.data.path()?).await?),
+            Some(_) => ReaderEnv::in_memory().await?,
+            None => ReaderEnv::of(reader_env(&self.data.path()?).await?),
         };
         let workspace = workspace.with_remote(remote);
         let storages = S3Storages::new(workspace.env().clock.clone(), workspace.env().blocking.clone());
@@ -203,7 +203,7 @@ impl ReadArgs {
                 }
                 None => StorageReader::open(&env, &storage, &credential).await?,
             };
-            if purpose == Purpose::Verify {
+            if purpose == ReaderPurpose::Verify {
                 reader.read_all_commits().await?;
             }
             Ok::<_, CliError>(reader)
@@ -213,19 +213,19 @@ impl ReadArgs {
         let mut source = workspace.with_reader(opened).await?;
         source.gaps = ChainGaps::of(&source.reader);
         source.gaps.report(output);
-        Ok(source.erased())
+        Ok(source.erase_type())
     }
 }
 
-async fn open_share(file: &Path) -> Result<Source, CliError> {
+async fn open_share(file: &Path) -> Result<ReaderSource, CliError> {
     let share = read_share(file)?;
-    let workspace = Workspace::scratch().await?;
-    let opened = Guest::open(workspace.env(), &share).await;
-    Ok(workspace.with_reader(opened).await?.erased())
+    let workspace = ReaderEnv::in_memory().await?;
+    let opened = ShareReader::open(workspace.env(), &share).await;
+    Ok(workspace.with_reader(opened).await?.erase_type())
 }
 
 /// Reads a share from a file that may hold other text too, or from standard input if the path is `-`.
 fn read_share(path: &Path) -> Result<ShareToken, CliError> {
     let text = if path.as_os_str() == "-" { input::read_stdin("Share: ")? } else { input::read_file(path)? };
-    text_file::word(share::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
+    text_file::find_encoded_word(share::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
 }

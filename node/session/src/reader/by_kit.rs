@@ -6,17 +6,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors_client::{KitReader, Profile, RingOpener};
+use actors_client::{ClientProfile, KitReader, RingOpener};
 use protocol::{kit_words::KitWords, recovery_token::RecoveryToken};
 
-use super::{Source, source::Workspace};
+use super::{ReaderSource, source::ReaderEnv};
 use crate::{
     command,
     error::CliError,
     keys::{kit, recovery_token},
     options::{args::DataArgs, value_parsers::address_or_url},
     session::reader_env,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 
 /// The options for reading with other keys than those in the data directory.
@@ -43,7 +43,7 @@ pub struct KitArgs {
 const HEADING: &str = "Reading another machine's snapshots";
 
 /// The secrets with which a reader is opened.
-enum Access {
+enum KitSecrets {
     Kit { words: KitWords, addresses: Vec<String> },
     Token { token: RecoveryToken, opener: RingOpener },
 }
@@ -65,46 +65,50 @@ impl KitArgs {
 
     /// Opens the reader, or returns `None` without --kit-file. `data` supplies only the default addresses.
     #[env::boxed]
-    pub async fn open(&self, data: &DataArgs, output: Output) -> Result<Option<Source<KitReader>>, CliError> {
+    pub async fn open(
+        &self,
+        data: &DataArgs,
+        output: CommandOutput,
+    ) -> Result<Option<ReaderSource<KitReader>>, CliError> {
         let Some(kit_file) = &self.kit_file else { return Ok(None) };
         let access = match &self.token_file {
-            Some(token_file) => self.token_access(kit_file, token_file)?,
-            None => self.kit_access(kit_file, data).await?,
+            Some(token_file) => self.token_secrets(kit_file, token_file)?,
+            None => self.kit_secrets(kit_file, data).await?,
         };
-        let workspace = Workspace::scratch().await?;
+        let workspace = ReaderEnv::in_memory().await?;
         let env = workspace.env();
         let opened = match access {
-            Access::Kit { words, addresses } => Box::pin(KitReader::with_kit(env, &words, &addresses)).await,
-            Access::Token { token, opener } => Box::pin(KitReader::with_token(env, &token, opener)).await,
+            KitSecrets::Kit { words, addresses } => Box::pin(KitReader::with_kit(env, &words, &addresses)).await,
+            KitSecrets::Token { token, opener } => Box::pin(KitReader::with_token(env, &token, opener)).await,
         };
         let source = workspace.with_reader(opened).await?;
         output.status(&format!("Reading the snapshots of {:?}. The audit log records this.", source.reader.name()));
         Ok(Some(source))
     }
 
-    fn token_access(&self, kit_file: &Path, token_file: &Path) -> Result<Access, CliError> {
+    fn token_secrets(&self, kit_file: &Path, token_file: &Path) -> Result<KitSecrets, CliError> {
         let stdin = Path::new("-");
         if kit_file == stdin && token_file == stdin && !std::io::stdin().is_terminal() {
             return Err(CliError::usage("only one of --kit-file and --token-file can be `-`: put the token in a file"));
         }
         let mut token = recovery_token::read(token_file)?;
         token.0.addresses.splice(0..0, self.orchestrators.iter().cloned());
-        Ok(Access::Token { token, opener: kit::read_for_token(kit_file)? })
+        Ok(KitSecrets::Token { token, opener: kit::read_for_token(kit_file)? })
     }
 
-    async fn kit_access(&self, kit_file: &Path, data: &DataArgs) -> Result<Access, CliError> {
+    async fn kit_secrets(&self, kit_file: &Path, data: &DataArgs) -> Result<KitSecrets, CliError> {
         // Fail before the user has typed the words.
         let addresses =
-            if self.orchestrators.is_empty() { own_addresses(data).await? } else { self.orchestrators.clone() };
+            if self.orchestrators.is_empty() { own_cluster_addresses(data).await? } else { self.orchestrators.clone() };
         match kit::read_openers(kit_file)?.swap_remove(0) {
-            RingOpener::Kit(words) if words.escrow_key().is_none() => Ok(Access::Kit { words, addresses }),
-            RingOpener::Kit(_) => Err(needs_token("a recovery key")),
-            RingOpener::Escrow(_) => Err(needs_token("a key file from escrow")),
+            RingOpener::Kit(words) if words.escrow_key().is_none() => Ok(KitSecrets::Kit { words, addresses }),
+            RingOpener::Kit(_) => Err(needs_token_error("a recovery key")),
+            RingOpener::Escrow(_) => Err(needs_token_error("a key file from escrow")),
         }
     }
 }
 
-fn needs_token(what: &str) -> CliError {
+fn needs_token_error(what: &str) -> CliError {
     CliError::invalid(format!("this is {what}, which reads through the cluster only with an admin's approval")).hint(
         format!(
             "Ask an admin to run {}, and give that token with --token-file. Without the cluster, read a backup disk or \
@@ -115,7 +119,7 @@ fn needs_token(what: &str) -> CliError {
 }
 
 /// The addresses of the cluster in which this machine is enrolled.
-async fn own_addresses(data: &DataArgs) -> Result<Vec<String>, CliError> {
+async fn own_cluster_addresses(data: &DataArgs) -> Result<Vec<String>, CliError> {
     let unknown = || {
         CliError::usage("this machine does not know the cluster's address").hint(
             "Add --orchestrator HOST:PORT, as shown on the recovery kit's page, or --token-file with an admin's \
@@ -124,7 +128,7 @@ async fn own_addresses(data: &DataArgs) -> Result<Vec<String>, CliError> {
     };
     let path = data.path().ok().filter(|path| path.join(::env::client_files::KEYS).is_file()).ok_or_else(unknown)?;
     let real = reader_env(&path).await?;
-    let profile = Profile::load(&*real.env().disk);
+    let profile = ClientProfile::load(&*real.env().disk);
     real.close().await;
     Ok(profile?.ok_or_else(unknown)?.trust().addresses)
 }

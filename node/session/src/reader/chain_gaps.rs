@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use actors_client::StorageReader;
 use node_host::human;
-use repo::{Cost, Damage};
+use repo::{DamageImpact, ReportedDamage};
 
-use crate::{error::CliError, terminal::output::Output};
+use crate::{error::CliError, terminal::output::CommandOutput};
 
 /// The most sequence numbers of missing snapshots that JSON output lists.
 const MISSING_LISTED_MAX: usize = 1000;
@@ -17,19 +17,19 @@ pub struct ChainGaps {
     missing: Vec<RangeInclusive<u64>>,
     damaged: Vec<(String, CliError)>,
     /// Those of `damaged` that are unreadable only because they need newer keys. A caution reports them.
-    newer: BTreeSet<String>,
+    under_newer_keys: BTreeSet<String>,
     /// The number of commits that the cluster has lost together with their keys.
-    orphaned: usize,
+    orphaned_count: usize,
 }
 
 impl ChainGaps {
     pub(super) fn of(reader: &StorageReader) -> Self {
         let damaged = reader.damaged().iter().map(|(key, error)| (key.to_string(), CliError::from(error.clone())));
         Self {
-            missing: reader.chain().missing.clone(),
+            missing: reader.chain().missing_sequences.clone(),
             damaged: damaged.collect(),
-            newer: reader.newer().map(ToString::to_string).collect(),
-            orphaned: reader.orphaned().len(),
+            under_newer_keys: reader.needing_newer_keys().map(ToString::to_string).collect(),
+            orphaned_count: reader.orphaned().len(),
         }
     }
 
@@ -45,17 +45,18 @@ impl ChainGaps {
 
     /// The number of snapshots that only newer keys open. They are not damaged.
     pub fn needing_newer_keys(&self) -> u64 {
-        self.newer.len() as u64
+        self.under_newer_keys.len() as u64
     }
 
     /// The commit objects that newer keys would not open either.
     fn corrupt(&self) -> impl Iterator<Item = (&str, &CliError)> {
-        self.damaged().filter(|(object, _)| !self.newer.contains(*object))
+        self.damaged().filter(|(object, _)| !self.under_newer_keys.contains(*object))
     }
 
     /// The missing and the damaged snapshots, as findings of a verification.
-    pub fn lost(&self) -> impl Iterator<Item = Damage> {
-        let damage = |object, reason| Damage { object, reason, cost: Cost::Snapshot, files: Vec::new() };
+    pub fn as_damage(&self) -> impl Iterator<Item = ReportedDamage> {
+        let damage =
+            |object, reason| ReportedDamage { object, reason, impact: DamageImpact::Snapshot, files: Vec::new() };
         // The sequence number of a damaged commit is unknown, so it also counts as missing.
         let missing = self.missing_text().filter(|(count, _)| *count > self.damaged.len() as u64);
         let missing = missing
@@ -63,15 +64,15 @@ impl ChainGaps {
         self.corrupt().map(move |(object, error)| damage(object.to_owned(), error.message.clone())).chain(missing)
     }
 
-    pub(super) fn report(&self, output: Output) {
+    pub(super) fn report(&self, output: CommandOutput) {
         for (object, error) in self.corrupt() {
             output.note(&format!("Note: a snapshot cannot be read: {object}: {}", error.message));
         }
-        if self.orphaned > 0 {
+        if self.orphaned_count > 0 {
             output.note(&format!(
                 "Note: these keys do not open {} that the cluster lost in a rebuild or a rollback. Only the recovery \
                  kit of that time does. The other snapshots are not affected.",
-                human::counted(self.orphaned as u64, "backup")
+                human::counted(self.orphaned_count as u64, "backup")
             ));
         }
         if let Some((count, numbers)) = self.missing_text() {
@@ -81,7 +82,7 @@ impl ChainGaps {
                 if count == 1 { "is" } else { "are" },
             ));
         }
-        if self.damaged.len() > self.newer.len() || !self.missing.is_empty() {
+        if self.damaged.len() > self.under_newer_keys.len() || !self.missing.is_empty() {
             output.note(&control::damage::Rescue::OtherLocation.to_string());
         }
     }

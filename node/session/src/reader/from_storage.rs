@@ -8,7 +8,7 @@ use protocol::{
     names::MARKER,
     record::{Storage, StorageCredential},
 };
-use repo::{Kind, RepoError};
+use repo::{RepoError, RepoErrorKind};
 
 use super::by_recovery_key;
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
         args::{BucketArgs, CredentialArgs},
         recovery::SETUP_SUBDIRECTORY,
     },
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 
 /// The options for reading directly from a storage.
@@ -126,7 +126,7 @@ pub(super) async fn open_with_keys(
     (storage, credential): (&Storage, &StorageCredential),
     kits: &[RingOpener],
     client: Option<&str>,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<StorageReader, CliError> {
     let recovery_key = kits.iter().find_map(|opener| match opener {
         RingOpener::Kit(words) if words.escrow_key().is_some() => Some(words),
@@ -152,7 +152,7 @@ async fn open_with_kit(
     storage: &Storage,
     credential: &StorageCredential,
     kits: &[RingOpener],
-    output: Output,
+    output: CommandOutput,
 ) -> Result<StorageReader, RepoError> {
     let mut not_found = None;
     for (index, kit) in kits.iter().enumerate() {
@@ -163,13 +163,13 @@ async fn open_with_kit(
                     output.note(&format!(
                         "Note: these are the snapshots of client {}. The file has another recovery kit, for earlier \
                          snapshots. If those are missing here, put that kit in a separate file.",
-                        kit.client()
+                        kit.client_prefix()
                     ));
                 }
                 return Ok(reader);
             }
             // The newest kit may have no snapshot yet. If no kit has any, the error is about the newest.
-            Err(error) if error.kind == Kind::NotFound => not_found = not_found.or(Some(error)),
+            Err(error) if error.kind == RepoErrorKind::NotFound => not_found = not_found.or(Some(error)),
             Err(error) => return Err(error),
         }
     }

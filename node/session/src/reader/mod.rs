@@ -16,8 +16,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use actors_client::snapshots::{self, Catalog, Listing};
-use control::snapshots::{Caution, SnapshotAddress, SnapshotFilter, SnapshotRef};
+use actors_client::snapshots::{self, SnapshotCatalog, SnapshotListing};
+use control::snapshots::{SnapshotAddress, SnapshotCaution, SnapshotFilter, SnapshotRef};
 use env::Env;
 use protocol::{
     ids::SnapshotId,
@@ -27,34 +27,34 @@ use protocol::{
 use repo::RepoError;
 use tokio::sync::OnceCell;
 
-use self::source::Workspace;
-pub use self::{args::ReadArgs, by_kit::KitArgs, chain_gaps::ChainGaps, source::Source};
+use self::source::ReaderEnv;
+pub use self::{args::ReadArgs, by_kit::KitArgs, chain_gaps::ChainGaps, source::ReaderSource};
 use crate::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     keys::clones,
-    selection::{self, Reporter},
+    selection::{self, CautionReporter},
 };
 
 /// An open reader of a client's snapshots. All methods can be called concurrently.
 pub struct ReaderSession {
     /// The snapshots, with their reader.
-    pub catalog: Arc<Catalog>,
+    pub catalog: Arc<SnapshotCatalog>,
     /// The cautions that have been shown.
-    pub cautions: Reporter,
+    pub cautions: CautionReporter,
     /// The commits that a storage lacks, or that cannot be read there.
     pub gaps: ChainGaps,
     clones: OnceCell<Clones>,
     env: Env,
     /// `None` after [`ReaderSession::close`].
-    workspace: Mutex<Option<Workspace>>,
+    workspace: Mutex<Option<ReaderEnv>>,
 }
 
 impl ReaderSession {
     /// Starts a session without reading anything.
-    pub fn new(source: Source, filter: SnapshotFilter, cautions: Reporter) -> Self {
-        let Source { workspace, reader, gaps } = source;
+    pub fn new(source: ReaderSource, filter: SnapshotFilter, cautions: CautionReporter) -> Self {
+        let ReaderSource { workspace, reader, gaps } = source;
         let env = workspace.env().clone();
-        let catalog = Arc::new(Catalog::new(reader, filter, env.clock.clone()));
+        let catalog = Arc::new(SnapshotCatalog::new(reader, filter, env.clock.clone()));
         Self { catalog, cautions, gaps, clones: OnceCell::new(), env, workspace: Mutex::new(Some(workspace)) }
     }
 
@@ -65,8 +65,8 @@ impl ReaderSession {
 
     /// The other machines that use this client's keys. The first call detects them, and warns if there are any.
     pub async fn clones(&self) -> Result<&Clones, RepoError> {
-        let reader = self.catalog.reader().await?;
-        Ok(self.clones.get_or_init(|| clones::warn(&**reader)).await)
+        let reader = self.catalog.lock_reader().await?;
+        Ok(self.clones.get_or_init(|| clones::detect_and_warn(&**reader)).await)
     }
 
     /// Selects the snapshot that `SNAPSHOT[:PATH]` names, and shows its cautions.
@@ -82,7 +82,7 @@ impl ReaderSession {
         match self.catalog.select(address, paths).await {
             Ok(selection) => Ok(self.cautions.accept(selection, &address.snapshot)),
             Err(error) => {
-                let mut reader = self.catalog.reader().await?;
+                let mut reader = self.catalog.lock_reader().await?;
                 Err(selection::explain(error, &mut **reader, self.catalog.filter()).await)
             }
         }
@@ -90,7 +90,7 @@ impl ReaderSession {
 
     /// Lists the snapshots that match the options. The cautions of the newest ones are shown when the session closes,
     /// because a long list would push them off the screen.
-    pub async fn list(&self, focus: Option<&Path>) -> Result<Listing, RepoError> {
+    pub async fn list(&self, focus: Option<&Path>) -> Result<SnapshotListing, RepoError> {
         let listing = self.refresh().await?;
         self.cautions.postpone(self.catalog.overview(focus).await?.cautions);
         Ok(listing)
@@ -105,7 +105,7 @@ impl ReaderSession {
 
     /// Like [`Self::list`], for a command that keeps running and offers `latest`. New cautions are shown at once.
     #[env::boxed]
-    pub async fn list_with_latest(&self) -> Result<(Listing, Option<SnapshotId>), RepoError> {
+    pub async fn list_with_latest(&self) -> Result<(SnapshotListing, Option<SnapshotId>), RepoError> {
         let listing = self.refresh().await?;
         let overview = self.catalog.overview(None).await?;
         Ok((listing, self.cautions.accept_latest(&overview)))
@@ -113,19 +113,19 @@ impl ReaderSession {
 
     /// Lists the snapshots anew, and detects clones. The listing is repeated if that detection changes whether the
     /// reader counts as shared.
-    async fn refresh(&self) -> Result<Listing, RepoError> {
+    async fn refresh(&self) -> Result<SnapshotListing, RepoError> {
         // The listing comes first, because it shows whether there is a quorum to detect clones with.
         let listing = self.catalog.refresh().await?;
-        let was_shared = self.catalog.reader().await?.is_shared();
+        let was_shared = self.catalog.lock_reader().await?.has_clone();
         self.clones().await?;
-        let is_shared = self.catalog.reader().await?.is_shared();
+        let is_shared = self.catalog.lock_reader().await?.has_clone();
         if is_shared == was_shared { Ok(listing) } else { self.catalog.refresh().await }
     }
 
     /// Those of `records` that match the options, or that may match them and cannot be read.
     pub async fn narrow(&self, mut records: Vec<SnapshotRecord>) -> Result<Vec<SnapshotRecord>, CliError> {
         if !self.catalog.filter().is_empty() {
-            let mut reader = self.catalog.reader().await?;
+            let mut reader = self.catalog.lock_reader().await?;
             let listed = snapshots::list(&mut **reader, &records, &[], self.catalog.filter()).await?;
             let ids: BTreeSet<_> = listed.iter().map(|listed| listed.record.id).collect();
             records.retain(|record| ids.contains(&record.id));
@@ -136,11 +136,11 @@ impl ReaderSession {
     /// Closes the session, and returns the command's result as its cautions affect it. An error in `result` takes
     /// precedence over an error in closing.
     #[env::boxed]
-    pub async fn close(&self, result: Result<Exit, CliError>) -> Result<Exit, CliError> {
+    pub async fn close(&self, result: Result<CommandExit, CliError>) -> Result<CommandExit, CliError> {
         // A command that has found no snapshot has not shown this caution yet, and it may be the reason.
-        let is_isolated = self.catalog.reader().await.is_ok_and(|reader| reader.is_isolated());
+        let is_isolated = self.catalog.lock_reader().await.is_ok_and(|reader| reader.is_isolated());
         if is_isolated {
-            self.cautions.postpone(vec![Caution::NoQuorum]);
+            self.cautions.postpone(vec![SnapshotCaution::NoQuorum]);
         }
 
         let closed = self.catalog.close().await;

@@ -1,6 +1,6 @@
 //! A reader that has been opened, with the environment that must outlive it.
 
-use actors_client::{LocalLink, LocalReader, Reader};
+use actors_client::{LocalLink, LocalReader, SnapshotReader};
 use env::Env;
 
 use super::ChainGaps;
@@ -12,13 +12,13 @@ use crate::{
 };
 
 /// The environment of a reader.
-pub(super) struct Workspace {
+pub(super) struct ReaderEnv {
     real: RealEnv,
     /// The mount that the reader reads from.
     _remote: Option<OpenRemote>,
 }
 
-impl Workspace {
+impl ReaderEnv {
     pub fn of(real: RealEnv) -> Self {
         Self { real, _remote: None }
     }
@@ -29,7 +29,7 @@ impl Workspace {
     }
 
     /// An environment without a data directory.
-    pub async fn scratch() -> Result<Self, CliError> {
+    pub async fn in_memory() -> Result<Self, CliError> {
         Ok(Self::of(memory_env().await?))
     }
 
@@ -38,9 +38,9 @@ impl Workspace {
     }
 
     /// Joins the environment to its reader, or closes it if the reader could not be opened.
-    pub async fn with_reader<R>(self, opened: Result<R, impl Into<CliError>>) -> Result<Source<R>, CliError> {
+    pub async fn with_reader<R>(self, opened: Result<R, impl Into<CliError>>) -> Result<ReaderSource<R>, CliError> {
         match opened {
-            Ok(reader) => Ok(Source::new(self, Box::new(reader))),
+            Ok(reader) => Ok(ReaderSource::new(self, Box::new(reader))),
             Err(error) => {
                 self.close().await;
                 Err(error.into())
@@ -55,37 +55,37 @@ impl Workspace {
 }
 
 /// The source of a [`ReaderSession`](super::ReaderSession).
-pub struct Source<R: ?Sized = dyn Reader> {
-    pub(super) workspace: Workspace,
+pub struct ReaderSource<R: ?Sized = dyn SnapshotReader> {
+    pub(super) workspace: ReaderEnv,
     /// The reader.
     pub reader: Box<R>,
     pub(super) gaps: ChainGaps,
 }
 
-impl<R: ?Sized> Source<R> {
-    fn new(workspace: Workspace, reader: Box<R>) -> Self {
+impl<R: ?Sized> ReaderSource<R> {
+    fn new(workspace: ReaderEnv, reader: Box<R>) -> Self {
         Self { workspace, reader, gaps: ChainGaps::default() }
     }
 }
 
-impl<R: Reader + 'static> Source<R> {
+impl<R: SnapshotReader + 'static> ReaderSource<R> {
     /// Hides the type of the reader, once that has been configured.
-    pub fn erased(self) -> Source {
-        Source { workspace: self.workspace, reader: self.reader, gaps: self.gaps }
+    pub fn erase_type(self) -> ReaderSource {
+        ReaderSource { workspace: self.workspace, reader: self.reader, gaps: self.gaps }
     }
 }
 
-impl Source {
+impl ReaderSource {
     /// This machine's snapshots, through the orchestrators.
     pub fn of_client(session: ClientSession) -> Self {
         let (real, client) = session.into_parts();
-        Self::new(Workspace::of(real), Box::new(client))
+        Self::new(ReaderEnv::of(real), Box::new(client))
     }
 
     /// The user's own files. The agent is not contacted yet.
     #[env::boxed]
     pub async fn of_agent(agent: &LocalLink) -> Result<Self, CliError> {
-        let workspace = Workspace::scratch().await?;
+        let workspace = ReaderEnv::in_memory().await?;
         let reader = LocalReader::new(workspace.env(), agent);
         Ok(Self::new(workspace, Box::new(reader)))
     }
@@ -93,13 +93,13 @@ impl Source {
     /// The folders that were granted to this account. The agent is not contacted yet.
     #[env::boxed]
     pub async fn of_grant(agent: &LocalLink) -> Result<Self, CliError> {
-        let workspace = Workspace::scratch().await?;
+        let workspace = ReaderEnv::in_memory().await?;
         let reader = LocalReader::of_grant(workspace.env(), agent);
         Ok(Self::new(workspace, Box::new(reader)))
     }
 
     /// Returns the source, or closes it if its preparation has failed.
-    pub(super) async fn unless_failed<E>(self, prepared: Result<(), E>) -> Result<Self, E> {
+    pub(super) async fn close_if_failed<E>(self, prepared: Result<(), E>) -> Result<Self, E> {
         let Err(failure) = prepared else { return Ok(self) };
         // The first failure is the one to report.
         let _ = self.reader.close().await;

@@ -4,23 +4,23 @@ use std::{fmt, net::Ipv6Addr};
 
 use crate::error::CliError;
 
-const SFTP: &str = "sftp:";
-pub(super) const RCLONE: &str = "rclone:";
+const SFTP_SCHEME: &str = "sftp:";
+pub(super) const RCLONE_SCHEME: &str = "rclone:";
 /// The address is part of the storage's record, which is bounded.
-const BYTES_MAX: usize = 512;
-const FORMS: &str = "Write sftp://USER@HOST[:PORT]/DIRECTORY, or rclone:REMOTE:DIRECTORY.";
+const ADDRESS_BYTES_MAX: usize = 512;
+const FORMS_HINT: &str = "Write sftp://USER@HOST[:PORT]/DIRECTORY, or rclone:REMOTE:DIRECTORY.";
 
 /// A validated address. Its text is the canonical form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteAddress {
-    pub(super) account: Account,
+    pub(super) account: RemoteAccount,
     /// Without a leading slash, it starts at the account's own directory.
     path: String,
 }
 
 /// The part of an address that needs a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Account {
+pub(super) enum RemoteAccount {
     /// `host` has brackets if it is an IPv6 address. It keeps its case, which matters in an alias of ssh.
     Sftp {
         user: Option<String>,
@@ -34,18 +34,18 @@ pub(super) enum Account {
 
 impl RemoteAddress {
     /// Whether a text starts with `sftp:` or `rclone:`. It need not be a valid address.
-    pub fn is_meant(text: &str) -> bool {
-        [SFTP, RCLONE].iter().any(|scheme| text.trim().starts_with(scheme))
+    pub fn has_remote_scheme(text: &str) -> bool {
+        [SFTP_SCHEME, RCLONE_SCHEME].iter().any(|scheme| text.trim().starts_with(scheme))
     }
 
     /// Parses an address. The error does not repeat it, because it may hold a password.
     pub fn parse(text: &str) -> Result<Self, CliError> {
-        parse(text.trim()).map_err(|why| CliError::usage(format!("the remote's address {why}")).hint(FORMS))
+        parse(text.trim()).map_err(|why| CliError::usage(format!("the remote's address {why}")).hint(FORMS_HINT))
     }
 
     /// Whether rclone reaches it.
     pub fn is_rclone(&self) -> bool {
-        matches!(self.account, Account::Rclone { .. })
+        matches!(self.account, RemoteAccount::Rclone { .. })
     }
 }
 
@@ -53,7 +53,7 @@ impl RemoteAddress {
 impl RemoteAddress {
     /// The directories that the address may mean. OpenSSH and restic start the path of a URL at the home directory, and
     /// most other programs at the root.
-    pub fn readings(&self) -> Vec<Self> {
+    pub fn interpretations(&self) -> Vec<Self> {
         let mut readings = vec![self.clone()];
         if !self.is_rclone() && !self.path.is_empty() && !self.path.starts_with('/') {
             readings.push(Self { path: format!("/{}", self.path), ..self.clone() });
@@ -64,14 +64,14 @@ impl RemoteAddress {
     /// Splits the address into that of the parent directory and the last name. Returns `None` if the path has no name.
     pub(super) fn split_last(&self) -> Option<(Self, &str)> {
         let (above, name) = self.path.split_at(self.path.rfind('/').map_or(0, |slash| slash + 1));
-        (!name.is_empty()).then(|| (Self { path: trim_path(above), ..self.clone() }, name))
+        (!name.is_empty()).then(|| (Self { path: normalize_path(above), ..self.clone() }, name))
     }
 
     /// The argument for sshfs or rclone.
-    pub(super) fn argument(&self) -> String {
+    pub(super) fn program_argument(&self) -> String {
         match &self.account {
-            Account::Sftp { user: Some(user), host, .. } => format!("{user}@{host}:{}", self.path),
-            Account::Sftp { host: name, .. } | Account::Rclone { name } => format!("{name}:{}", self.path),
+            RemoteAccount::Sftp { user: Some(user), host, .. } => format!("{user}@{host}:{}", self.path),
+            RemoteAccount::Sftp { host: name, .. } | RemoteAccount::Rclone { name } => format!("{name}:{}", self.path),
         }
     }
 
@@ -92,15 +92,15 @@ fn short_hash(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }
 
-impl fmt::Display for Account {
+impl fmt::Display for RemoteAccount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sftp { user, host, port } => {
                 let user = user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
                 let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-                write!(f, "{SFTP}//{user}{}{port}", host.to_ascii_lowercase())
+                write!(f, "{SFTP_SCHEME}//{user}{}{port}", host.to_ascii_lowercase())
             }
-            Self::Rclone { name } => write!(f, "{RCLONE}{name}"),
+            Self::Rclone { name } => write!(f, "{RCLONE_SCHEME}{name}"),
         }
     }
 }
@@ -115,23 +115,23 @@ impl fmt::Display for RemoteAddress {
 /// Parses `rclone:REMOTE:PATH`, `sftp://HOST/PATH` or `sftp:HOST:PATH`. The error is the end of a sentence that begins
 /// with "the remote's address".
 fn parse(text: &str) -> Result<RemoteAddress, &'static str> {
-    if text.len() > BYTES_MAX {
+    if text.len() > ADDRESS_BYTES_MAX {
         return Err("is too long");
     }
     // sshfs copies the address into a list of options, in which a backslash is an escape.
     if text.contains(|c: char| c.is_control() || c == '\\') {
         return Err("has a backslash or a control character");
     }
-    let (account, path) = if let Some(rest) = text.strip_prefix(RCLONE) {
+    let (account, path) = if let Some(rest) = text.strip_prefix(RCLONE_SCHEME) {
         let (name, path) = rest.split_once(':').ok_or("has no colon after the name of rclone's remote")?;
         if !is_name(name, "._-+@ ") {
             return Err("does not name a remote of rclone's configuration");
         }
-        (Account::Rclone { name: name.into() }, path)
+        (RemoteAccount::Rclone { name: name.into() }, path)
     } else if let Some(rest) = text.strip_prefix("sftp://") {
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         (sftp_account(authority)?, path)
-    } else if let Some(rest) = text.strip_prefix(SFTP) {
+    } else if let Some(rest) = text.strip_prefix(SFTP_SCHEME) {
         let host_end = rest.find("]:").map(|bracket| bracket + 1).or_else(|| rest.find(':'));
         let (authority, path) = rest.split_at(host_end.ok_or("has no directory")?);
         (sftp_account(authority)?, &path[1..])
@@ -141,11 +141,11 @@ fn parse(text: &str) -> Result<RemoteAddress, &'static str> {
     if path.split('/').any(|name| name == "..") {
         return Err("has `..` in its path");
     }
-    Ok(RemoteAddress { account, path: trim_path(path.strip_prefix("~/").unwrap_or(path)) })
+    Ok(RemoteAddress { account, path: normalize_path(path.strip_prefix("~/").unwrap_or(path)) })
 }
 
 /// Parses `[USER@]HOST[:PORT]`.
-fn sftp_account(authority: &str) -> Result<Account, &'static str> {
+fn sftp_account(authority: &str) -> Result<RemoteAccount, &'static str> {
     let (user, socket) = match authority.rsplit_once('@') {
         Some((user, socket)) => (Some(user), socket),
         None => (None, authority),
@@ -163,7 +163,7 @@ fn sftp_account(authority: &str) -> Result<Account, &'static str> {
     if !is_host(host) {
         return Err("has an invalid host name");
     }
-    Ok(Account::Sftp { user: user.map(str::to_owned), host: host.to_owned(), port })
+    Ok(RemoteAccount::Sftp { user: user.map(str::to_owned), host: host.to_owned(), port })
 }
 
 /// Splits `HOST` or `HOST:PORT`.
@@ -194,7 +194,7 @@ fn is_name(text: &str, punctuation: &str) -> bool {
 }
 
 /// Removes empty and `.` components, so that one directory has one address.
-fn trim_path(path: &str) -> String {
+fn normalize_path(path: &str) -> String {
     let names: Vec<&str> = path.split('/').filter(|name| !["", "."].contains(name)).collect();
     let root = if path.starts_with('/') { "/" } else { "" };
     format!("{root}{}", names.join("/"))
@@ -220,7 +220,7 @@ mod tests {
             (" rclone:next cloud:a:b/ ", "rclone:next cloud:a:b", "next cloud:a:b"),
         ] {
             let address = RemoteAddress::parse(text).unwrap();
-            assert_eq!([address.to_string(), address.argument()], [canonical, argument]);
+            assert_eq!([address.to_string(), address.program_argument()], [canonical, argument]);
             assert_eq!(RemoteAddress::parse(canonical).unwrap().to_string(), canonical);
         }
     }
@@ -250,10 +250,10 @@ mod tests {
 
     #[test]
     fn relative_path_is_tried_at_home_and_then_at_the_root() {
-        let readings = RemoteAddress::parse("sftp://nas/new").unwrap().readings();
-        let above: Vec<String> = readings.iter().map(|it| it.split_last().unwrap().0.argument()).collect();
+        let readings = RemoteAddress::parse("sftp://nas/new").unwrap().interpretations();
+        let above: Vec<String> = readings.iter().map(|it| it.split_last().unwrap().0.program_argument()).collect();
         assert_eq!(above, ["nas:", "nas:/"]);
         assert_eq!(readings[0].login_name(), readings[1].login_name());
-        assert_eq!(RemoteAddress::parse("sftp://nas//new").unwrap().readings().len(), 1);
+        assert_eq!(RemoteAddress::parse("sftp://nas//new").unwrap().interpretations().len(), 1);
     }
 }

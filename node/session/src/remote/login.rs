@@ -9,17 +9,19 @@ use std::{
 };
 
 use env::Disk as _;
-use node_host::{DataDir, host_name, text::word, text_file};
+use node_host::{DataDir, host_name, text::shell_word, text_file};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
-use super::{LoginOptions, Mount, Remote, RemoteAddress, Supervisor, address::Account, programs};
+use super::{
+    LoginOptions, MountSupervisor, RemoteAddress, RemoteMount, RemoteWithLogin, address::RemoteAccount, programs,
+};
 use crate::{
     error::CliError,
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
 
-const ACCOUNT: &str = "remote-account";
+const ACCOUNT_FILE: &str = "remote-account";
 const SSH_CONFIG: &str = "ssh_config";
 const SSH_KEY: &str = "ssh_key";
 const KNOWN_HOSTS: &str = "known_hosts";
@@ -52,29 +54,33 @@ LogLevel ERROR
 
 /// The login of a remote.
 #[derive(Clone, Copy)]
-pub struct Login<'a>(pub &'a Remote);
+pub struct RemoteLogin<'a>(pub &'a RemoteWithLogin);
 
 /// The configuration of rclone that a copy had before a command replaced it.
 pub struct SavedLogin {
-    remote: Remote,
+    remote: RemoteWithLogin,
     config: Zeroizing<Vec<u8>>,
 }
 
 impl SavedLogin {
     /// Returns None for an SFTP login, whose key is never replaced.
-    pub fn of(remote: &Remote) -> Option<Self> {
-        let config = read(&Login(remote).file(RCLONE_CONFIG)).ok()?;
+    pub fn of(remote: &RemoteWithLogin) -> Option<Self> {
+        let config = read_login_file(&RemoteLogin(remote).file(RCLONE_CONFIG)).ok()?;
         Some(Self { remote: remote.clone(), config })
     }
 
     /// Puts it back, unless the login has been removed.
     pub fn restore(self) -> Result<(), CliError> {
-        if self.remote.login_dir.exists() { Login(&self.remote).write(RCLONE_CONFIG, &self.config) } else { Ok(()) }
+        if self.remote.login_dir.exists() {
+            RemoteLogin(&self.remote).write(RCLONE_CONFIG, &self.config)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// The reason why a login has failed.
-enum Refusal {
+enum LoginFailure {
     HostKeyChanged,
     KeyNotAccepted,
     Other(String),
@@ -83,10 +89,10 @@ enum Refusal {
 /// The key that an SFTP server presents.
 struct HostKey {
     /// Its line for `known_hosts`.
-    line: Zeroizing<Vec<u8>>,
+    known_hosts_line: Zeroizing<Vec<u8>>,
     fingerprint: String,
     /// The algorithm, in parentheses.
-    kind: String,
+    algorithm: String,
 }
 
 impl LoginOptions {
@@ -99,55 +105,55 @@ impl LoginOptions {
         if !address.is_rclone() && self.rclone_config.is_some() {
             return Err(CliError::usage("--rclone-config does not apply to an sftp: address"));
         }
-        programs::require(address)
+        programs::require_installed(address)
     }
 }
 
-impl Login<'_> {
+impl RemoteLogin<'_> {
     /// Creates or renews a login below `logins`, and finds or creates the remote's directory.
     #[env::boxed]
     pub async fn set_up(
         address: &RemoteAddress,
         logins: &Path,
         options: &LoginOptions,
-        output: Output,
-    ) -> Result<Remote, CliError> {
-        let remote = Remote { address: address.clone(), login_dir: logins.join(address.login_name()) };
-        let login = Login(&remote);
+        output: CommandOutput,
+    ) -> Result<RemoteWithLogin, CliError> {
+        let remote = RemoteWithLogin { address: address.clone(), login_dir: logins.join(address.login_name()) };
+        let login = RemoteLogin(&remote);
         if let Some(config) = &options.rclone_config {
             login.set_up_rclone(config).await?;
             return Ok(remote);
         }
         login.set_up_ssh(options.host_key.as_deref(), output).await?;
-        let address = login.locate().await?;
-        Ok(Remote { address, ..remote })
+        let address = login.locate_directory().await?;
+        Ok(RemoteWithLogin { address, ..remote })
     }
 
     /// Tries the login, and fails with advice if it does not work. `adopt_command` is the command that renews the
     /// login.
     pub async fn check(self, adopt_command: &str) -> Result<(), CliError> {
         // Another user cannot try the login, and must not be told that it fails.
-        if !self.file(ACCOUNT).exists() {
+        if !self.file(ACCOUNT_FILE).exists() {
             return Ok(());
         }
         let account = &self.0.address.account;
-        Err(match self.attempt(&[]).await {
+        Err(match self.try_login(&[]).await {
             Ok(()) => return Ok(()),
-            Err(Refusal::HostKeyChanged) => {
+            Err(LoginFailure::HostKeyChanged) => {
                 CliError::denied(format!("the host key of {account} has changed")).hint(format!(
                     "Somebody may be impersonating that server. If its owner has replaced the key, run {adopt_command}, which \
                      shows the new fingerprint."
                 ))
             }
-            Err(Refusal::KeyNotAccepted) => self.key_not_accepted()?,
-            Err(Refusal::Other(why)) => CliError::retry(format!("cannot reach {account}: {why}")).hint(format!(
+            Err(LoginFailure::KeyNotAccepted) => self.key_not_accepted()?,
+            Err(LoginFailure::Other(why)) => CliError::retry(format!("cannot reach {account}: {why}")).hint(format!(
                 "Run this command again when it is back. If its address or login has changed, use {adopt_command}."
             )),
         })
     }
 
     /// The configuration for ssh or rclone.
-    pub(super) fn config(self) -> PathBuf {
+    pub(super) fn config_path(self) -> PathBuf {
         self.file(if self.0.address.is_rclone() { RCLONE_CONFIG } else { SSH_CONFIG })
     }
 
@@ -158,13 +164,13 @@ impl Login<'_> {
 
     /// The last error that a command's mount has had from the remote. The file system reports each as an I/O error.
     pub fn mount_error(self) -> Option<String> {
-        programs::last_mount_error(&String::from_utf8_lossy(&read(&self.mount_log()).ok()?))
+        programs::last_mount_error(&String::from_utf8_lossy(&read_login_file(&self.mount_log()).ok()?))
     }
 
     /// The option with which SSH sessions share one connection, because `ufw limit` refuses the sixth in 30 seconds. A
     /// service does not depend on a command's connection. Returns `None` if ssh or sshfs cannot take the socket's path.
-    pub(super) fn shared_connection(self, supervisor: Supervisor) -> Option<String> {
-        let socket = self.file(if supervisor == Supervisor::Command { "command.sock" } else { "service.sock" });
+    pub(super) fn control_path_option(self, supervisor: MountSupervisor) -> Option<String> {
+        let socket = self.file(if supervisor == MountSupervisor::Command { "command.sock" } else { "service.sock" });
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
         let path = socket.to_str().filter(|path| path.len() <= SOCKET_PATH_BYTES_MAX && path.chars().all(is_plain))?;
         Some(format!("-oControlPath={path}"))
@@ -180,20 +186,20 @@ impl Login<'_> {
     }
 
     /// Tries the login once. For ssh, the error output distinguishes a changed host key from a rejected key.
-    async fn attempt(self, ssh_options: &[&str]) -> Result<(), Refusal> {
+    async fn try_login(self, ssh_options: &[&str]) -> Result<(), LoginFailure> {
         let address = &self.0.address;
         if address.is_rclone() {
-            return list_with_rclone(address, Some(&self.config())).await.map(drop).map_err(Refusal::Other);
+            return exists_on_rclone(address, Some(&self.config_path())).await.map(drop).map_err(LoginFailure::Other);
         }
-        let answer = programs::sftp_errors(&mut ssh(address, &self.config(), ssh_options)).await;
-        let Some(stderr) = answer.map_err(Refusal::Other)? else { return Ok(()) };
+        let answer = programs::sftp_errors(&mut ssh_command(address, &self.config_path(), ssh_options)).await;
+        let Some(stderr) = answer.map_err(LoginFailure::Other)? else { return Ok(()) };
         let errors = String::from_utf8_lossy(&stderr);
         if errors.contains("Host key verification failed") {
-            Err(Refusal::HostKeyChanged)
+            Err(LoginFailure::HostKeyChanged)
         } else if errors.contains("Permission denied (") {
-            Err(Refusal::KeyNotAccepted)
+            Err(LoginFailure::KeyNotAccepted)
         } else {
-            Err(Refusal::Other(programs::reason(&stderr)))
+            Err(LoginFailure::Other(programs::failure_reason(&stderr)))
         }
     }
 
@@ -202,32 +208,33 @@ impl Login<'_> {
     async fn set_up_rclone(self, config: &Path) -> Result<(), CliError> {
         let address = &self.0.address;
         // rclone goes on without a configuration that it cannot find.
-        let is_encrypted =
-            read(config)?.split(|byte| *byte == b'\n').any(|line| line.starts_with(RCLONE_ENCRYPTED.as_bytes()));
+        let is_encrypted = read_login_file(config)?
+            .split(|byte| *byte == b'\n')
+            .any(|line| line.starts_with(RCLONE_ENCRYPTED.as_bytes()));
         if is_encrypted {
             let message = format!("{} is encrypted, and nobody can type its password for a round", config.display());
             return Err(CliError::invalid(message).hint(
                 "Save the output of `rclone config show` to a private file, and give that with --rclone-config.",
             ));
         }
-        let exists = list_with_rclone(address, Some(config)).await.map_err(|why| unreachable_remote(address, &why))?;
+        let exists = exists_on_rclone(address, Some(config)).await.map_err(|why| unreachable_remote(address, &why))?;
         if !exists {
-            let created = programs::output_of(&mut rclone("mkdir", address, Some(config))).await;
+            let created = programs::output_of(&mut rclone_command("mkdir", address, Some(config))).await;
             created.map_err(|why| unreachable_remote(address, &why))?;
         }
         // It is read again, because rclone may have renewed a token in it.
-        let text = read(config)?;
-        self.write(ACCOUNT, format!("{address}\n").as_bytes())?;
+        let text = read_login_file(config)?;
+        self.write(ACCOUNT_FILE, format!("{address}\n").as_bytes())?;
         self.write(MOUNT_LOG, b"")?;
         self.write(RCLONE_CONFIG, &text)
     }
 
     /// Creates an SSH key if there is none, pins the host key, and tests the login. `expected_fingerprint` is the
     /// fingerprint from `--host-key`. On a terminal, it retries while the user adds the key to the account.
-    async fn set_up_ssh(self, expected_fingerprint: Option<&str>, output: Output) -> Result<(), CliError> {
+    async fn set_up_ssh(self, expected_fingerprint: Option<&str>, output: CommandOutput) -> Result<(), CliError> {
         let address = &self.0.address;
         let host_key = HostKey::fetch(address).await?;
-        self.write(ACCOUNT, format!("{}\n", address.account).as_bytes())?;
+        self.write(ACCOUNT_FILE, format!("{}\n", address.account).as_bytes())?;
         self.write(SSH_CONFIG, ssh_config(&self.0.login_dir)?.as_bytes())?;
         if !self.file(SSH_KEY).exists() {
             let mut keygen = Command::new("ssh-keygen");
@@ -236,40 +243,48 @@ impl Login<'_> {
             created.map_err(|why| CliError::internal(format!("cannot create an SSH key: {why}")))?;
         }
 
-        let is_pinned = read(&self.file(KNOWN_HOSTS)).is_ok_and(|pinned| *pinned == *host_key.line);
+        let is_pinned =
+            read_login_file(&self.file(KNOWN_HOSTS)).is_ok_and(|pinned| *pinned == *host_key.known_hosts_line);
         if !is_pinned || expected_fingerprint.is_some() {
-            self.confirm(&host_key, expected_fingerprint, output)?;
-            self.write(KNOWN_HOSTS, &host_key.line)?;
+            self.confirm_host_key(&host_key, expected_fingerprint, output)?;
+            self.write(KNOWN_HOSTS, &host_key.known_hosts_line)?;
         }
         // This is always a new connection. It stays open for the mounts that follow.
-        let socket = self.shared_connection(Supervisor::Command);
+        let socket = self.control_path_option(MountSupervisor::Command);
         let options = socket
             .as_deref()
             .map_or(Vec::new(), |control_path| vec![control_path, "-oControlMaster=yes", "-oControlPersist=10"]);
         let mut has_asked = false;
         loop {
-            match self.attempt(&options).await {
+            match self.try_login(&options).await {
                 Ok(()) => return Ok(()),
-                Err(Refusal::KeyNotAccepted) if input::can_ask(output) => {
-                    output.note_verbatim(&self.key_request()?);
+                Err(LoginFailure::KeyNotAccepted) if input::can_ask(output) => {
+                    output.note_verbatim(&self.authorized_keys_advice()?);
                     if has_asked {
-                        output.note_verbatim(&self.other_key_format());
+                        output.note_verbatim(&self.other_key_format_advice());
                     }
                     has_asked = true;
-                    if !input::agrees("Have you added it?") {
+                    if !input::ask_yes_no("Have you added it?") {
                         return Err(CliError::cancelled("the SSH key was not added. Nothing was changed"));
                     }
                 }
-                Err(Refusal::KeyNotAccepted) => return Err(self.key_not_accepted()?),
-                Err(Refusal::HostKeyChanged) => return Err(unreachable_remote(address, "its host key keeps changing")),
-                Err(Refusal::Other(why)) => return Err(unreachable_remote(address, &why)),
+                Err(LoginFailure::KeyNotAccepted) => return Err(self.key_not_accepted()?),
+                Err(LoginFailure::HostKeyChanged) => {
+                    return Err(unreachable_remote(address, "its host key keeps changing"));
+                }
+                Err(LoginFailure::Other(why)) => return Err(unreachable_remote(address, &why)),
             }
         }
     }
 
     /// Fails unless the user vouches for the host's key.
-    fn confirm(self, key: &HostKey, expected_fingerprint: Option<&str>, output: Output) -> Result<(), CliError> {
-        let HostKey { fingerprint, kind, .. } = key;
+    fn confirm_host_key(
+        self,
+        key: &HostKey,
+        expected_fingerprint: Option<&str>,
+        output: CommandOutput,
+    ) -> Result<(), CliError> {
+        let HostKey { fingerprint, algorithm: kind, .. } = key;
         let presented = format!("{} has the host key {fingerprint} {kind}", self.0.address.account);
         let compare = "Compare it with the fingerprint that the server's owner gives you.";
         match expected_fingerprint.map(|typed| typed.trim().trim_end_matches('=')) {
@@ -278,7 +293,7 @@ impl Login<'_> {
                 .hint("Give the fingerprint for that algorithm. If it differs too, this is not the server you mean.")),
             None if input::can_ask(output) => {
                 output.note(&format!("{presented}. {compare}"));
-                if input::agrees("Is it the same?") {
+                if input::ask_yes_no("Is it the same?") {
                     Ok(())
                 } else {
                     Err(CliError::cancelled("the host key was not confirmed"))
@@ -286,21 +301,21 @@ impl Login<'_> {
             }
             None => Err(CliError::denied(format!("{presented}, which you have not confirmed")).hint(format!(
                 "{compare} If it is the same, repeat this command with --host-key {fingerprint}\n{}",
-                self.key_request()?
+                self.authorized_keys_advice()?
             ))),
         }
     }
 
-    fn key_request(self) -> Result<String, CliError> {
+    fn authorized_keys_advice(self) -> Result<String, CliError> {
         let key = input::read_file(&self.file(SSH_KEY).with_extension("pub"))?;
         Ok(format!("This line must be in .ssh/authorized_keys of that account:\n{}", key.trim()))
     }
 
-    fn other_key_format(self) -> String {
+    fn other_key_format_advice(self) -> String {
         let file = self.file(SSH_KEY).with_extension("pub");
         format!(
             "ProFTPD, and a Storage Box on port 22, need the output of `ssh-keygen -e -f {}` instead.",
-            word(&file.to_string_lossy())
+            shell_word(&file.to_string_lossy())
         )
     }
 
@@ -308,20 +323,20 @@ impl Login<'_> {
         let message = format!("{} does not accept this machine's SSH key", self.0.address.account);
         Ok(CliError::denied(message).hint(format!(
             "Check the user name, add the key, and run this command again. {}\n{}",
-            self.key_request()?,
-            self.other_key_format()
+            self.authorized_keys_advice()?,
+            self.other_key_format_advice()
         )))
     }
 
     /// Finds the directory that an SFTP address means. Only its last component is created, so that a mistyped path fails.
-    async fn locate(self) -> Result<RemoteAddress, CliError> {
-        let candidates = self.0.address.readings();
-        if let Some((existing, _)) = Mount::first_existing(candidates.clone(), Some(self)).await? {
+    async fn locate_directory(self) -> Result<RemoteAddress, CliError> {
+        let candidates = self.0.address.interpretations();
+        if let Some((existing, _)) = RemoteMount::of_first_existing(candidates.clone(), Some(self)).await? {
             return Ok(existing);
         }
         for candidate in &candidates {
             let Some((parent, name)) = candidate.split_last() else { continue };
-            let Some((_, mount)) = Mount::first_existing(vec![parent], Some(self)).await? else { continue };
+            let Some((_, mount)) = RemoteMount::of_first_existing(vec![parent], Some(self)).await? else { continue };
             fs::create_dir(mount.point().join(name)).map_err(|error| {
                 CliError::denied(format!("cannot create {candidate}: {error}"))
                     .hint("Choose a directory in which that account may write.")
@@ -338,27 +353,30 @@ impl HostKey {
     async fn fetch(address: &RemoteAddress) -> Result<Self, CliError> {
         let unwritable = |error| CliError::file("write to", &std::env::temp_dir(), &error);
         let scratch = tempfile::tempdir().map_err(unwritable)?;
-        let remote = Remote { address: address.clone(), login_dir: scratch.path().into() };
-        let login = Login(&remote);
+        let remote = RemoteWithLogin { address: address.clone(), login_dir: scratch.path().into() };
+        let login = RemoteLogin(&remote);
         login.write(SSH_CONFIG, ssh_config(scratch.path())?.as_bytes())?;
 
         let options = ["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"];
-        let answer = programs::run(&mut ssh(address, &login.config(), &options)).await;
+        let answer = programs::run(&mut ssh_command(address, &login.config_path(), &options)).await;
         let answer = answer.map_err(|why| unreachable_remote(address, &why))?;
         let file = login.file(KNOWN_HOSTS);
-        let line = read(&file).map_err(|_| unreachable_remote(address, &programs::reason(&answer.stderr)))?;
+        let line = read_login_file(&file)
+            .map_err(|_| unreachable_remote(address, &programs::failure_reason(&answer.stderr)))?;
 
         let listed =
             programs::output_of(Command::new("ssh-keygen").args(["-l", "-E", "sha256", "-f"]).arg(&file)).await;
         let listed = listed.map_err(|why| unreachable_remote(address, &why))?;
         match listed.split_whitespace().collect::<Vec<_>>()[..] {
-            [_, fingerprint, .., kind] => Ok(Self { line, fingerprint: fingerprint.into(), kind: kind.into() }),
+            [_, fingerprint, .., kind] => {
+                Ok(Self { known_hosts_line: line, fingerprint: fingerprint.into(), algorithm: kind.into() })
+            }
             _ => Err(unreachable_remote(address, "its host key has no fingerprint")),
         }
     }
 }
 
-fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
+fn read_login_file(file: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
     text_file::read_bytes(file, FILE_BYTES_MAX).map_err(|error| CliError::file("read", file, &error))
 }
 
@@ -380,10 +398,10 @@ fn ssh_config(directory: &Path) -> Result<String, CliError> {
 }
 
 /// A command that starts the SFTP subsystem.
-fn ssh(address: &RemoteAddress, config: &Path, options: &[&str]) -> Command {
+fn ssh_command(address: &RemoteAddress, config: &Path, options: &[&str]) -> Command {
     let mut command = Command::new("ssh");
     command.arg("-F").arg(config).args(options);
-    if let Account::Sftp { user, host, port } = &address.account {
+    if let RemoteAccount::Sftp { user, host, port } = &address.account {
         command.args(user.as_ref().map(|user| format!("-l{user}")));
         command.args(port.map(|port| format!("-p{port}")));
         command.args(["-s", "--", host.trim_matches(['[', ']']), "sftp"]);
@@ -391,22 +409,22 @@ fn ssh(address: &RemoteAddress, config: &Path, options: &[&str]) -> Command {
     command
 }
 
-fn rclone(verb: &str, address: &RemoteAddress, config: Option<&Path>) -> Command {
+fn rclone_command(verb: &str, address: &RemoteAddress, config: Option<&Path>) -> Command {
     let mut command = Command::new("rclone");
     command.args([verb, "--retries=1", "--low-level-retries=2", "--contimeout=15s"]);
     if let Some(config) = config {
         command.arg("--ask-password=false").arg("--config").arg(config);
     }
-    command.arg("--").arg(address.argument());
+    command.arg("--").arg(address.program_argument());
     command
 }
 
 /// Returns whether the directory exists. This check is needed because rclone also mounts a remote that it cannot read.
-pub(super) async fn list_with_rclone(address: &RemoteAddress, config: Option<&Path>) -> Result<bool, String> {
-    let answer = programs::run(&mut rclone("lsf", address, config)).await?;
+pub(super) async fn exists_on_rclone(address: &RemoteAddress, config: Option<&Path>) -> Result<bool, String> {
+    let answer = programs::run(&mut rclone_command("lsf", address, config)).await?;
     match answer.status.code() {
         Some(0) => Ok(true),
         Some(RCLONE_NO_DIRECTORY) => Ok(false),
-        _ => Err(programs::reason(&answer.stderr)),
+        _ => Err(programs::failure_reason(&answer.stderr)),
     }
 }

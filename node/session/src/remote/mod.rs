@@ -15,16 +15,16 @@ use std::path::PathBuf;
 pub use self::address::RemoteAddress;
 #[cfg(target_os = "linux")]
 pub use self::{
-    login::{Login, SavedLogin},
-    mount::{Mount, Supervisor},
+    login::{RemoteLogin, SavedLogin},
+    mount::{MountSupervisor, RemoteMount},
 };
 use crate::{error::CliError, storage::recovery::COPY_SUBDIRECTORY};
 
-const COMPARE: &str = "Compare the address with the recovery sheet or the kit.";
+const COMPARE_HINT: &str = "Compare the address with the recovery sheet or the kit.";
 
 /// A remote that this machine has a login for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remote {
+pub struct RemoteWithLogin {
     /// Its address.
     pub address: RemoteAddress,
     /// The private directory with the login.
@@ -49,15 +49,15 @@ pub struct OpenRemote {
     /// The mount point.
     pub directory: PathBuf,
     #[cfg(target_os = "linux")]
-    _mount: Mount,
+    _mount: RemoteMount,
 }
 
 impl OpenRemote {
     /// Mounts a remote. ssh may ask for a password, or about the host's key.
     #[cfg(target_os = "linux")]
     pub async fn open(address: &RemoteAddress) -> Result<Self, CliError> {
-        let Some((address, mount)) = Mount::first_existing(address.readings(), None).await? else {
-            return Err(CliError::not_found(format!("there is no directory {address}")).hint(COMPARE));
+        let Some((address, mount)) = RemoteMount::of_first_existing(address.interpretations(), None).await? else {
+            return Err(CliError::not_found(format!("there is no directory {address}")).hint(COMPARE_HINT));
         };
         Ok(Self { address, directory: mount.point().into(), _mount: mount })
     }
@@ -78,7 +78,7 @@ impl OpenRemote {
     /// The error for a search that has found no repository, or several. It names the address, because the mount point
     /// would mean nothing to the user.
     pub fn not_a_copy(&self) -> CliError {
-        CliError::not_found(format!("{} is not the directory of a copy", self.address)).hint(COMPARE)
+        CliError::not_found(format!("{} is not the directory of a copy", self.address)).hint(COMPARE_HINT)
     }
 }
 

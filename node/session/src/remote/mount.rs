@@ -17,16 +17,16 @@ use node_host::{SystemClock, ThreadPool, os, private_dir, remote_fs};
 use tokio::time::timeout;
 
 use super::{
-    Login, Remote, RemoteAddress,
-    address::Account,
-    login::{list_with_rclone, unreachable_remote},
+    RemoteAddress, RemoteLogin, RemoteWithLogin,
+    address::RemoteAccount,
+    login::{exists_on_rclone, unreachable_remote},
     programs::{self, LOGIN_TIMEOUT},
 };
 use crate::error::CliError;
 
 /// The time for a login at which a person may have to type.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(600);
-const POLL: Duration = Duration::from_millis(20);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Waits until its input is closed, and then unmounts and removes its arguments. sshfs and rclone end by themselves after
 /// that. AppArmor may forbid `fusermount3` to unmount, but root does not need it.
 const UNMOUNT_AT_EOF: &str = r#"trap '' HUP INT TERM; read -r _
@@ -45,7 +45,7 @@ const RCLONE_OPTIONS: [&str; 5] =
 
 /// The process that keeps a copy's remote mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Supervisor {
+pub enum MountSupervisor {
     /// A command, which keeps the mount's errors out of its output.
     Command,
     /// The node that serves the copy, which logs them.
@@ -58,21 +58,25 @@ pub enum Supervisor {
 }
 
 /// A mounted remote. Dropping it unmounts.
-pub struct Mount {
+pub struct RemoteMount {
     point: PathBuf,
     program: Child,
     unmounter: Child,
 }
 
-impl Mount {
+impl RemoteMount {
     /// Mounts a copy's remote at `point`. Returns `None` if another process already has a live mount there. A dead
     /// mount is replaced, and the systemd service replaces any mount.
     #[env::boxed]
-    pub async fn of_copy(remote: &Remote, point: &Path, supervisor: Supervisor) -> Result<Option<Self>, CliError> {
-        let is_service = matches!(supervisor, Supervisor::Service { .. });
+    pub async fn of_copy(
+        remote: &RemoteWithLogin,
+        point: &Path,
+        supervisor: MountSupervisor,
+    ) -> Result<Option<Self>, CliError> {
+        let is_service = matches!(supervisor, MountSupervisor::Service { .. });
         if remote_fs::is_mounted(point) {
             // A program that was killed leaves a mount that fails every call.
-            let answer = timeout(LOGIN_TIMEOUT, stat(point)).await;
+            let answer = timeout(LOGIN_TIMEOUT, stat_on_thread(point)).await;
             let answer = answer.map_err(|_| unreachable_remote(&remote.address, &programs::no_answer()))?;
             let is_dead = answer.is_err_and(|error| error.kind() == io::ErrorKind::NotConnected);
             if !is_dead && !is_service {
@@ -81,30 +85,30 @@ impl Mount {
             let unmounted = unmount(point).await;
             unmounted.map_err(|why| CliError::busy(format!("cannot unmount {}: {why}", point.display())))?;
         }
-        programs::require(&remote.address)?;
+        programs::require_installed(&remote.address)?;
         private_dir(point).map_err(|error| CliError::file("create", point, &error))?;
-        if let (Supervisor::Service { group }, Some(above)) = (supervisor, point.parent()) {
+        if let (MountSupervisor::Service { group }, Some(above)) = (supervisor, point.parent()) {
             open_to_group(above, group).map_err(|error| CliError::file("change the owner of", above, &error))?;
         }
-        let mount = Self::start(&remote.address, Some(Login(remote)), point, supervisor).await?;
+        let mount = Self::start(&remote.address, Some(RemoteLogin(remote)), point, supervisor).await?;
         mount.map(Some).ok_or_else(|| CliError::not_found(format!("there is no directory {}", remote.address)))
     }
 
     /// Mounts the first of these directories that exists, at a temporary place. Without a login, the mount is read-only
     /// and uses the user's own.
-    pub(super) async fn first_existing(
+    pub(super) async fn of_first_existing(
         addresses: Vec<RemoteAddress>,
-        login: Option<Login<'_>>,
+        login: Option<RemoteLogin<'_>>,
     ) -> Result<Option<(RemoteAddress, Self)>, CliError> {
         for address in addresses {
-            programs::require(&address)?;
+            programs::require_installed(&address)?;
             // A `TempDir` would delete the remote's files if it were still mounted.
             let point = tempfile::Builder::new()
                 .prefix("nuthatch-remote-")
                 .tempdir()
                 .and_then(|directory| directory.keep().canonicalize());
             let point = point.map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error))?;
-            match Self::start(&address, login, &point, Supervisor::Command).await {
+            match Self::start(&address, login, &point, MountSupervisor::Command).await {
                 Ok(Some(mount)) => return Ok(Some((address, mount))),
                 failed => {
                     let _ = fs::remove_dir(&point);
@@ -118,21 +122,21 @@ impl Mount {
     /// Runs sshfs or rclone, and waits until the mount answers. Returns `None` if the remote has no such directory.
     async fn start(
         address: &RemoteAddress,
-        login: Option<Login<'_>>,
+        login: Option<RemoteLogin<'_>>,
         point: &Path,
-        supervisor: Supervisor,
+        supervisor: MountSupervisor,
     ) -> Result<Option<Self>, CliError> {
-        let config = login.map(Login::config);
+        let config = login.map(RemoteLogin::config_path);
         if address.is_rclone() {
-            let exists = list_with_rclone(address, config.as_deref()).await;
+            let exists = exists_on_rclone(address, config.as_deref()).await;
             if !exists.map_err(|why| unreachable_remote(address, &why))? {
                 return Ok(None);
             }
         }
-        let staging = Staging::for_point(point);
+        let staging = StagingPoint::for_point(point);
         let first_point = staging.as_ref().map_or(point, |staging| &staging.point);
         let mut command = mount_command(address, login, first_point, supervisor);
-        let log = (supervisor == Supervisor::Command).then(|| open_log(login)).transpose()?;
+        let log = (supervisor == MountSupervisor::Command).then(|| open_log(login)).transpose()?;
         let mut mount = Self::spawn(&mut command, point, staging.as_ref(), log.as_ref())
             .map_err(|error| CliError::file("run", Path::new(command.get_program()), &error))?;
 
@@ -150,14 +154,19 @@ impl Mount {
         if let Some(mut log) = log {
             let _ = log.rewind().and_then(|()| log.read_to_end(&mut errors));
         }
-        let why = programs::reason(&errors);
+        let why = programs::failure_reason(&errors);
         let is_missing =
             !address.is_rclone() && why.ends_with(": No such file or directory") && !why.starts_with("fuse");
         if is_missing { Ok(None) } else { Err(unreachable_remote(address, &why)) }
     }
 
     /// Starts the mount program, and before it a shell that unmounts `point` when this process closes its pipe or dies.
-    fn spawn(command: &mut Command, point: &Path, staging: Option<&Staging>, log: Option<&File>) -> io::Result<Self> {
+    fn spawn(
+        command: &mut Command,
+        point: &Path,
+        staging: Option<&StagingPoint>,
+        log: Option<&File>,
+    ) -> io::Result<Self> {
         if let Some(log) = log {
             command.stderr(log.try_clone()?);
         }
@@ -179,10 +188,10 @@ impl Mount {
         let clock = SystemClock::new();
         while self.is_running() {
             // `stat` also succeeds on the bare mount point, so the mount is checked on both sides of it.
-            if remote_fs::is_mounted(point) && stat(point).await.is_ok() && remote_fs::is_mounted(point) {
+            if remote_fs::is_mounted(point) && stat_on_thread(point).await.is_ok() && remote_fs::is_mounted(point) {
                 return true;
             }
-            clock.sleep(POLL).await;
+            clock.sleep(READY_POLL_INTERVAL).await;
         }
         false
     }
@@ -209,7 +218,7 @@ impl Mount {
     }
 
     /// Waits until the program has crashed, or somebody else has unmounted the remote.
-    pub async fn ended(&mut self) -> CliError {
+    pub async fn wait_until_lost(&mut self) -> CliError {
         let clock = SystemClock::new();
         while self.is_running() {
             clock.sleep(Duration::from_secs(1)).await;
@@ -218,7 +227,7 @@ impl Mount {
     }
 }
 
-impl Drop for Mount {
+impl Drop for RemoteMount {
     fn drop(&mut self) {
         // `wait` closes its input. No data is pending, because there is no write cache.
         let _ = self.unmounter.wait();
@@ -228,13 +237,13 @@ impl Drop for Mount {
 }
 
 /// A place where root makes a mount that AppArmor would forbid at its own point, and from which it is then moved.
-struct Staging {
+struct StagingPoint {
     /// It is private, because a service's mount admits every user who can reach it.
     directory: PathBuf,
     point: PathBuf,
 }
 
-impl Staging {
+impl StagingPoint {
     /// Returns `None` if `point` needs none, or if none can be created.
     fn for_point(point: &Path) -> Option<Self> {
         if !point.starts_with("/run") || !os::is_elevated() {
@@ -263,16 +272,21 @@ async fn unmount(point: &Path) -> Result<(), String> {
 }
 
 /// Without a login, the mount is read-only, and stays in the terminal's process group so that ssh can ask.
-fn mount_command(address: &RemoteAddress, login: Option<Login<'_>>, point: &Path, supervisor: Supervisor) -> Command {
-    let config = login.map(Login::config);
-    let is_shared = matches!(supervisor, Supervisor::Service { .. });
+fn mount_command(
+    address: &RemoteAddress,
+    login: Option<RemoteLogin<'_>>,
+    point: &Path,
+    supervisor: MountSupervisor,
+) -> Command {
+    let config = login.map(RemoteLogin::config_path);
+    let is_shared = matches!(supervisor, MountSupervisor::Service { .. });
     let mut command = Command::new(if address.is_rclone() { "rclone" } else { "sshfs" });
-    if let Account::Sftp { port, .. } = address.account {
+    if let RemoteAccount::Sftp { port, .. } = address.account {
         let (uid, gid) = os::user_ids();
         command.args(["-f", "-o", SSHFS_OPTIONS, "-o", &format!("uid={uid},gid={gid}")]);
         command.args(port.map(|port| format!("-oport={port}")));
         command.args(is_shared.then_some("-oallow_other"));
-        if let Some(socket) = login.and_then(|login| login.shared_connection(supervisor)) {
+        if let Some(socket) = login.and_then(|login| login.control_path_option(supervisor)) {
             command.arg(SSHFS_SESSIONS).arg(socket);
         }
         match &config {
@@ -291,13 +305,13 @@ fn mount_command(address: &RemoteAddress, login: Option<Login<'_>>, point: &Path
     if config.is_some() {
         command.process_group(0);
     }
-    command.arg(address.argument()).arg(point);
+    command.arg(address.program_argument()).arg(point);
     command
 }
 
 /// Opens an empty file for the mount's errors: the login's log, or a temporary file if there is no login.
-fn open_log(login: Option<Login<'_>>) -> Result<File, CliError> {
-    let Some(path) = login.map(Login::mount_log) else {
+fn open_log(login: Option<RemoteLogin<'_>>) -> Result<File, CliError> {
+    let Some(path) = login.map(RemoteLogin::mount_log) else {
         return tempfile::tempfile().map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error));
     };
     let opened = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path);
@@ -310,8 +324,8 @@ fn open_to_group(directory: &Path, group: u32) -> io::Result<()> {
 }
 
 /// Runs on a thread of its own, because it blocks for as long as the remote hangs.
-async fn stat(point: &Path) -> io::Result<()> {
-    let thread = ThreadPool::of(1)?;
+async fn stat_on_thread(point: &Path) -> io::Result<()> {
+    let thread = ThreadPool::with_threads_max(1)?;
     let point = point.to_path_buf();
     run_blocking(&thread, move || fs::metadata(point).map(drop)).await
 }

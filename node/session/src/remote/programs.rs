@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use node_host::text::safe;
+use node_host::text::escape_controls;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     process::Command,
@@ -25,7 +25,7 @@ const SFTP_INIT: [u8; 9] = [0, 0, 0, 5, 1, 0, 0, 0, 3];
 const FUSE_DEVICE: &str = "/dev/fuse";
 
 /// Fails unless this machine can mount the remote.
-pub fn require(address: &RemoteAddress) -> Result<(), CliError> {
+pub fn require_installed(address: &RemoteAddress) -> Result<(), CliError> {
     let programs: &[(&str, &str)] = if address.is_rclone() {
         &[("rclone", "rclone"), ("fusermount3", "fuse3")]
     } else {
@@ -85,7 +85,7 @@ pub async fn output_of(command: &mut Command) -> Result<String, String> {
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into())
     } else {
-        Err(reason(&output.stderr))
+        Err(failure_reason(&output.stderr))
     }
 }
 
@@ -94,7 +94,7 @@ pub fn no_answer() -> String {
 }
 
 /// The last line of a program's errors that says why it failed. It may come from the remote.
-pub fn reason(errors: &[u8]) -> String {
+pub fn failure_reason(errors: &[u8]) -> String {
     let text = String::from_utf8_lossy(errors);
     // sshfs adds one of these lines to every error of ssh.
     let is_informative =
@@ -104,7 +104,7 @@ pub fn reason(errors: &[u8]) -> String {
     let levels = ["CRITICAL: ", "ERROR : ", "NOTICE: "];
     let line = levels.iter().find_map(|level| line.split_once(level)).map_or(line, |(_, rest)| rest);
     let line: String = line.trim_end_matches('.').chars().take(REASON_CHARS_MAX).collect();
-    safe(&line).to_string()
+    escape_controls(&line).to_string()
 }
 
 /// The last line of a running mount's log that tells of a fault of the remote.
@@ -114,7 +114,7 @@ pub fn last_mount_error(log: &str) -> Option<String> {
     let line =
         log.lines().rfind(|line| !line.trim().is_empty() && !harmless.iter().any(|phrase| line.contains(phrase)))?;
     // It quotes a web server's error page before the status.
-    Some(reason(line.trim_start_matches("</html>: ").as_bytes()))
+    Some(failure_reason(line.trim_start_matches("</html>: ").as_bytes()))
 }
 
 #[cfg(test)]

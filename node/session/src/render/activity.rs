@@ -1,6 +1,6 @@
 //! A machine's current activity and its next backup, in text and in JSON.
 
-use control::{health::verdict::MachineVerdict, next_run::NextRun, pace::Completion};
+use control::{health::verdict::MachineVerdict, next_run::NextRun, pace::ProgressEstimate};
 use node_host::human;
 use protocol::{
     replicated::Cause,
@@ -33,7 +33,7 @@ impl RunningJson {
             files: backup.files,
             bytes: backup.bytes,
             bytes_expected: backup.bytes_expected,
-            seconds_left: seconds_left(Completion::of_backup(&backup, rate)),
+            seconds_left: seconds_left(ProgressEstimate::of_backup(&backup, rate)),
             bytes_uploaded: backup.uploaded,
             waits: backup.waits.map(|(cause, _)| CauseText(cause)),
             waiting_since_ms: backup.waits.map(|(_, since)| since.0),
@@ -58,55 +58,55 @@ impl From<RunningRestore> for RestoringJson {
             files: restore.files,
             bytes: restore.bytes,
             bytes_expected: restore.bytes_expected,
-            seconds_left: seconds_left(Completion::of_restore(&restore)),
+            seconds_left: seconds_left(ProgressEstimate::of_restore(&restore)),
         }
     }
 }
 
-fn seconds_left(completion: Option<Completion>) -> Option<u64> {
+fn seconds_left(completion: Option<ProgressEstimate>) -> Option<u64> {
     Some(completion?.ms_left? / 1000)
 }
 
 /// `42% of about 310 GB, about 5 hours left`.
-pub fn share(completion: Completion) -> String {
-    let Completion { percent, bytes_expected, ms_left } = completion;
-    let left = ms_left.map(|ms| format!(", about {} left", human::roughly(ms))).unwrap_or_default();
+pub fn share_text(completion: ProgressEstimate) -> String {
+    let ProgressEstimate { percent, bytes_expected, ms_left } = completion;
+    let left = ms_left.map(|ms| format!(", about {} left", human::rough_duration(ms))).unwrap_or_default();
     format!("{percent}% of about {}{left}", human::bytes(bytes_expected))
 }
 
 /// Describes progress as a share of the total, or as the files and bytes so far while the total is unknown.
-pub fn amount(completion: Option<Completion>, files: u64, bytes: u64) -> String {
-    completion.map_or_else(|| format!("{}, {} so far", human::counted(files, "file"), human::bytes(bytes)), share)
+pub fn progress_text(completion: Option<ProgressEstimate>, files: u64, bytes: u64) -> String {
+    completion.map_or_else(|| format!("{}, {} so far", human::counted(files, "file"), human::bytes(bytes)), share_text)
 }
 
 /// The progress of a backup that advances by so many bytes per second, or the reason why it waits.
 pub fn of_backup(backup: &RunningBackup, rate: Option<u64>, now: UnixMillis) -> String {
-    let amount = amount(Completion::of_backup(backup, rate), backup.files, backup.bytes);
+    let amount = progress_text(ProgressEstimate::of_backup(backup, rate), backup.files, backup.bytes);
     let done = format!("{amount}; {} uploaded", human::bytes(backup.uploaded));
     match backup.waits {
-        Some((cause, since)) => format!("{} ({done})", waiting(cause, Some(since), now)),
-        None => format!("backing up for {}: {done}", human::roughly(now.since(backup.started))),
+        Some((cause, since)) => format!("{} ({done})", waiting_text(cause, Some(since), now)),
+        None => format!("backing up for {}: {done}", human::rough_duration(now.millis_since(backup.started))),
     }
 }
 
 /// The progress of a running restore.
 pub fn of_restore(restore: &RunningRestore, now: UnixMillis) -> String {
-    let amount = amount(Completion::of_restore(restore), restore.files, restore.bytes);
-    format!("restoring for {}: {amount}", human::roughly(now.since(restore.started)))
+    let amount = progress_text(ProgressEstimate::of_restore(restore), restore.files, restore.bytes);
+    format!("restoring for {}: {amount}", human::rough_duration(now.millis_since(restore.started)))
 }
 
 /// The share of the running backup, or else of the running restore, for a progress bar.
 pub fn percent(backup: Option<RunningBackup>, restore: Option<RunningRestore>) -> Option<u64> {
     match backup {
         Some(backup) => backup.percent(),
-        None => Some(Completion::of_restore(&restore?)?.percent),
+        None => Some(ProgressEstimate::of_restore(&restore?)?.percent),
     }
 }
 
 /// Says why a backup waits. `at` is the time at which it was due, or at which a window or a pause lets it start.
-pub fn waiting(cause: Cause, at: Option<UnixMillis>, now: UnixMillis) -> String {
+pub fn waiting_text(cause: Cause, at: Option<UnixMillis>, now: UnixMillis) -> String {
     // Only a window and a pause have a known end. Any other time in the future comes from a clock that is ahead.
-    let word = if matches!(cause, Cause::WINDOW | Cause::PAUSED) && at > Some(now) { "until" } else { "since" };
+    let word = if matches!(cause, Cause::OUTSIDE_WINDOW | Cause::PAUSED) && at > Some(now) { "until" } else { "since" };
     let time = at.map(|at| format!(" {word} {}", human::time(at))).unwrap_or_default();
     format!("waiting{time}, because {}", CauseText(cause))
 }
@@ -120,7 +120,7 @@ pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
         (None, None) if client.lease.is_some() => Some("backing up; no progress was reported".into()),
         (None, None) => {
             let next = NextRun::of_health(&health);
-            Some(waiting(next.waits?, next.at, now))
+            Some(waiting_text(next.waits?, next.at, now))
         }
     }
 }
@@ -156,7 +156,7 @@ pub(super) fn next_run(run: NextRun, paused: Option<UnixMillis>, now: UnixMillis
     match run.at {
         None => "not scheduled".into(),
         Some(at) if paused.is_some_and(|until| until > now && until >= at) => "paused".into(),
-        Some(at) if at > now => format!("in {}", human::roughly(at.since(now))),
+        Some(at) if at > now => format!("in {}", human::rough_duration(at.millis_since(now))),
         Some(_) if run.waits.is_some() => "waiting".into(),
         Some(_) => "due".into(),
     }

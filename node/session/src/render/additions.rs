@@ -1,6 +1,6 @@
 //! The words for what a snapshot has added, which `snapshot show` and the Restore pages share.
 
-use repo::Addition;
+use repo::AddedPath;
 
 /// Says where the patterns of the additions can be used.
 pub const EXCLUSION_ADVICE: &str = "To leave a path out of future backups, pass its pattern to `--exclude`, or as an \
@@ -9,7 +9,7 @@ pub const EXCLUSION_ADVICE: &str = "To leave a path out of future backups, pass 
      policy stays for 30 days.";
 
 /// The kind of change at the path.
-pub fn change(addition: &Addition) -> &'static str {
+pub fn change(addition: &AddedPath) -> &'static str {
     match (addition.is_new, addition.is_directory) {
         (true, true) => "new directory",
         (true, false) => "new file",

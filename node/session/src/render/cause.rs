@@ -13,7 +13,7 @@ pub struct CauseText(pub Cause);
 
 impl fmt::Display for CauseText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(control::health::words(self.0).0)
+        f.write_str(control::health::describe_cause(self.0).0)
     }
 }
 
@@ -25,13 +25,13 @@ impl Serialize for CauseText {
             Cause::DAMAGED => "something that is stored is damaged or missing",
             Cause::SOURCE_MISSING => "a source is not there",
             Cause::FILE_ERRORS => "files could not be read",
-            Cause::BEFORE => "an action before it failed",
-            Cause::AFTER => "an action after it failed",
+            Cause::BEFORE_HOOK => "an action before it failed",
+            Cause::AFTER_HOOK => "an action after it failed",
             Cause::INTERRUPTED => "it was interrupted",
             Cause::OUTDATED => "the program is older than the policy allows",
             Cause::NO_SNAPSHOT => "there is no snapshot yet",
             Cause::PAUSED => "it is paused",
-            Cause::WINDOW => "it is outside the policy's windows",
+            Cause::OUTSIDE_WINDOW => "it is outside the policy's windows",
             Cause::BATTERY => "the machine runs on its battery",
             Cause::METERED => "its network is metered",
             Cause::BUSY => "another backup of the machine is under way",
@@ -40,7 +40,7 @@ impl Serialize for CauseText {
             Cause::NOT_ALLOWED => "the machine does not let policies install programs",
             Cause::NOT_FETCHED => "the release could not be fetched, or has nothing for this machine",
             Cause::NOT_SIGNED => "the cluster's release key has not signed what is served",
-            Cause::TAKEN_BACK => "the new program did not work, and was taken back",
+            Cause::ROLLED_BACK => "the new program did not work, and was taken back",
             Cause::NOT_INSTALLED => "the new program could not be installed",
             Cause::NO_RESTORE_DIRECTORY
             | Cause::SNAPSHOT_NOT_FOUND
@@ -51,7 +51,7 @@ impl Serialize for CauseText {
             | Cause::ORIGINAL_DIFFERS
             | Cause::WAITS_FOR_PATH
             | Cause::NO_SUCH_JOB
-            | Cause::FS_SNAPSHOT => control::health::words(self.0).0,
+            | Cause::FS_SNAPSHOT => control::health::describe_cause(self.0).0,
             _ => "something went wrong on the machine",
         })
     }

@@ -43,7 +43,7 @@ pub fn placeholder(client: &ClientStatus) -> &'static str {
 
 /// The age of a check and the share that it read, for a table.
 pub fn cell(check: &PassedCheck, now: UnixMillis) -> String {
-    let age = format!("{} ago", human::roughly(now.since(check.at)));
+    let age = format!("{} ago", human::rough_duration(now.millis_since(check.at)));
     match share_text(check) {
         Some(share) => format!("{age}, {share}"),
         None => age,
@@ -71,7 +71,7 @@ pub fn line(check: &PassedCheck) -> String {
 pub fn scope_text(check: &PassedCheck) -> String {
     let Some(scope) = &check.scope else { return "an older version ran it, without reporting how much it read".into() };
     let CheckScope { location, is_copy, bytes_read, bytes_total, files_restored } = scope;
-    let location = format!("{} {}", if *is_copy { "the copy" } else { "the storage" }, text::safe(location));
+    let location = format!("{} {}", if *is_copy { "the copy" } else { "the storage" }, text::escape_controls(location));
     let restored = match files_restored {
         0 => "no file".into(),
         count => human::counted(*count, "file"),

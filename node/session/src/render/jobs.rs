@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::{activity, cause::CauseText};
 
 /// Explains the label of a job whose name an admin cannot know.
-pub const UNNAMED: &str = "A job that is shown as # and digits is no longer in the policy. `nuthatch snapshot list` on \
+pub const UNNAMED_JOB_NOTE: &str = "A job that is shown as # and digits is no longer in the policy. `nuthatch snapshot list` on \
                            the machine shows its name.";
 
 /// One job in a table.
@@ -25,9 +25,9 @@ pub struct JobRow {
     /// Its name.
     pub name: String,
     /// The age of its last good backup.
-    pub last: String,
+    pub last_backup: String,
     /// Its next run.
-    pub next: String,
+    pub next_run: String,
     /// Its verdict, as `client list` words that of a machine.
     pub state: String,
     /// The colour of the verdict.
@@ -47,7 +47,7 @@ impl JobRow {
         for job in health.jobs() {
             let mut row = Self::new(&job, activity::paused_until(health), now);
             if is_report_lost && !job.is_manual {
-                row.next = "unknown".into();
+                row.next_run = "unknown".into();
             }
             rows.push(row);
         }
@@ -57,7 +57,7 @@ impl JobRow {
     fn new(job: &JobHealth, paused: Option<UnixMillis>, now: UnixMillis) -> Self {
         let verdict = MachineVerdict::of_job(job);
         let last = match verdict.last_good.time() {
-            Some(at) => format!("{} ago", human::roughly(now.since(at))),
+            Some(at) => format!("{} ago", human::rough_duration(now.millis_since(at))),
             None => verdict.last_good.placeholder("never").into(),
         };
         let next = if job.is_manual {
@@ -67,7 +67,13 @@ impl JobRow {
         } else {
             activity::next_run(NextRun::of_job(job), paused, now)
         };
-        Self { name: job.name.to_string(), last, next, state: verdict.word().replace('_', " "), tone: verdict.tone() }
+        Self {
+            name: job.name.to_string(),
+            last_backup: last,
+            next_run: next,
+            state: verdict.name().replace('_', " "),
+            tone: verdict.tone(),
+        }
     }
 }
 
@@ -86,13 +92,13 @@ fn table_of_rows(jobs: Vec<JobRow>) -> String {
         return String::new();
     }
     let mut rows = vec![["JOB", "LAST BACKUP", "NEXT RUN", "STATE"].map(String::from).to_vec()];
-    rows.extend(jobs.into_iter().map(|job| vec![job.name, job.last, job.next, job.state]));
+    rows.extend(jobs.into_iter().map(|job| vec![job.name, job.last_backup, job.next_run, job.state]));
     format!("\n{}", human::columns(&rows, &[]))
 }
 
 /// The names of the jobs that need attention, and whose state is this word.
-pub fn in_state<'a>(jobs: &'a [JobHealth], word: &str) -> Vec<&'a str> {
-    let is_in_state = |verdict: MachineVerdict| verdict.needs_attention() && verdict.word() == word;
+pub fn names_in_state<'a>(jobs: &'a [JobHealth], word: &str) -> Vec<&'a str> {
+    let is_in_state = |verdict: MachineVerdict| verdict.needs_attention() && verdict.name() == word;
     jobs.iter().filter(|job| is_in_state(MachineVerdict::of_job(job))).map(|job| job.name.as_str()).collect()
 }
 
@@ -129,7 +135,7 @@ impl From<&JobHealth> for JobJson {
         let verdict = MachineVerdict::of_job(job);
         Self {
             name: job.name.to_string(),
-            health: verdict.word().to_owned(),
+            health: verdict.name().to_owned(),
             issue_kinds: verdict.issues.iter().map(ToString::to_string).collect(),
             last_good_ms: verdict.last_good.time().map(|at| at.0),
             overdue_secs: job.overdue_secs,
@@ -171,14 +177,14 @@ mod tests {
         let text = table(&jobs, None, NOW).split_whitespace().collect::<Vec<_>>().join(" ");
         let rows = "main 3 hours ago in 2 hours good db never manual late usb never waiting for its disk new";
         assert_eq!(text, format!("JOB LAST BACKUP NEXT RUN STATE {rows}"));
-        assert_eq!(in_state(&jobs, "late"), ["db"]);
-        assert!(in_state(&jobs, "failing").is_empty());
+        assert_eq!(names_in_state(&jobs, "late"), ["db"]);
+        assert!(names_in_state(&jobs, "failing").is_empty());
         assert_eq!(table(&[], None, NOW), "");
     }
 
     #[test]
     fn next_run_is_unknown_after_a_rebuild() {
         let health = Health { newest: Some(NOW), ..Health::default() }.with_jobs(&[JobHealth::default()]);
-        assert_eq!(JobRow::of_health(&health, NOW)[0].next, "unknown");
+        assert_eq!(JobRow::of_health(&health, NOW)[0].next_run, "unknown");
     }
 }

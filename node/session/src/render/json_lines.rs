@@ -4,12 +4,12 @@ use std::io;
 
 use serde::Serialize;
 
-use crate::terminal::output::{line, record_write};
+use crate::terminal::output::{print_line, record_write};
 
 /// Prints one object, with its keys sorted as in a result. Returns false if the listing should stop.
 pub fn json_line(object: impl Serialize) -> bool {
     match serde_json::to_value(object) {
-        Ok(object) => line(&object.to_string()),
+        Ok(object) => print_line(&object.to_string()),
         Err(error) => {
             record_write(Err(io::Error::other(error)));
             false

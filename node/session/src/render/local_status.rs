@@ -2,11 +2,11 @@
 
 use control::{
     health::{
-        table::describe,
-        verdict::{Headline, HomeCoverage, Knowledge, LastGood, LocalVerdict},
+        table::describe_kind,
+        verdict::{AssessmentAge, HomeCoverage, LastGoodBackup, LocalHeadline, LocalVerdict},
     },
     next_run::NextRun,
-    pace::Completion,
+    pace::ProgressEstimate,
     run_outcome::RunOutcome,
 };
 use node_host::human;
@@ -16,24 +16,24 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{activity::amount, cause::CauseText};
+use super::{activity::progress_text, cause::CauseText};
 
 /// The verdict as a heading.
 pub fn title(verdict: &LocalVerdict) -> &'static str {
     match verdict.headline {
-        Headline::Late => "Backups are late",
-        Headline::Unprotected => "This computer is not protected",
-        Headline::Failed => "The last backup did not succeed",
-        Headline::NeedsAttention => "The backups of this computer need attention",
+        LocalHeadline::Late => "Backups are late",
+        LocalHeadline::Unprotected => "This computer is not protected",
+        LocalHeadline::Failed => "The last backup did not succeed",
+        LocalHeadline::NeedsAttention => "The backups of this computer need attention",
         // The machine's own records omit backups of named paths, and those from before a recovery.
-        Headline::NotYet if verdict.knowledge == Knowledge::Absent => "No backup of this computer is known",
-        Headline::NotYet => "This computer has no backup yet",
-        Headline::Home(HomeCoverage::Outside) => "Your home folder is not backed up",
-        Headline::Home(HomeCoverage::Pending) => "Your home folder is not backed up yet",
-        Headline::Home(HomeCoverage::Partial) => "Only a part of your home folder is backed up",
-        Headline::Old => "The last backup is more than 30 days old",
-        Headline::Unconfirmed => "This computer was backed up, as far as it knows",
-        Headline::BackedUp | Headline::Home(HomeCoverage::Covered) => "This computer is backed up",
+        LocalHeadline::NotYet if verdict.knowledge == AssessmentAge::Absent => "No backup of this computer is known",
+        LocalHeadline::NotYet => "This computer has no backup yet",
+        LocalHeadline::Home(HomeCoverage::Outside) => "Your home folder is not backed up",
+        LocalHeadline::Home(HomeCoverage::Pending) => "Your home folder is not backed up yet",
+        LocalHeadline::Home(HomeCoverage::Partial) => "Only a part of your home folder is backed up",
+        LocalHeadline::Old => "The last backup is more than 30 days old",
+        LocalHeadline::Unconfirmed => "This computer was backed up, as far as it knows",
+        LocalHeadline::BackedUp | LocalHeadline::Home(HomeCoverage::Covered) => "This computer is backed up",
     }
 }
 
@@ -44,7 +44,7 @@ pub fn facts(verdict: &LocalVerdict, now: UnixMillis) -> Vec<(&'static str, Stri
         facts.push(("Last good backup", human::time(at)));
     }
     facts.extend(verdict.home.map(|home| ("Your home folder", home_text(home).to_owned())));
-    facts.extend(knowledge(verdict, now).map(|text| ("Backup server", text)));
+    facts.extend(knowledge_caveat(verdict, now).map(|text| ("Backup server", text)));
     facts
 }
 
@@ -58,29 +58,31 @@ fn home_text(home: HomeCoverage) -> &'static str {
 }
 
 /// Says how old the knowledge behind a verdict is, unless it is current.
-pub fn knowledge(verdict: &LocalVerdict, now: UnixMillis) -> Option<String> {
+pub fn knowledge_caveat(verdict: &LocalVerdict, now: UnixMillis) -> Option<String> {
     match verdict.knowledge {
-        Knowledge::Current => None,
-        Knowledge::Limited => Some("The server runs an older version, which does not report every problem.".into()),
-        Knowledge::AsOf(at) => Some(format!(
+        AssessmentAge::Current => None,
+        AssessmentAge::Limited => Some("The server runs an older version, which does not report every problem.".into()),
+        AssessmentAge::AsOf(at) => Some(format!(
             "The server last reported on the backups {} ago. Later problems may not be shown.",
-            length(now.since(at))
+            duration_text(now.millis_since(at))
         )),
-        Knowledge::Absent => Some("The server has not reported on the backups, so problems may not be shown.".into()),
+        AssessmentAge::Absent => {
+            Some("The server has not reported on the backups, so problems may not be shown.".into())
+        }
     }
 }
 
 /// A length of time in its largest unit, such as `3 hours`.
-fn length(ms: u64) -> String {
-    if ms < 60_000 { "less than a minute".into() } else { human::roughly(ms) }
+fn duration_text(ms: u64) -> String {
+    if ms < 60_000 { "less than a minute".into() } else { human::rough_duration(ms) }
 }
 
 /// Words a cause without the terms that only an admin knows.
-fn reason(cause: Cause) -> String {
+fn plain_cause(cause: Cause) -> String {
     match cause {
         Cause::UNREACHABLE => "the backup server cannot be reached".into(),
         Cause::PAUSED => "backups are paused".into(),
-        Cause::WINDOW => "backups are not allowed at this time".into(),
+        Cause::OUTSIDE_WINDOW => "backups are not allowed at this time".into(),
         Cause::BATTERY => "the computer is on battery power".into(),
         Cause::SOURCE_MISSING => "a folder that should be backed up is missing".into(),
         Cause::WAITS_FOR_PATH => "the disk that it backs up is not connected".into(),
@@ -91,21 +93,23 @@ fn reason(cause: Cause) -> String {
 /// The age of the last good backup, as a sentence.
 pub fn last_backup(verdict: &LocalVerdict, now: UnixMillis) -> String {
     match verdict.machine.last_good {
-        LastGood::Newest(at) => format!("The last complete backup of this computer was {} ago.", length(now.since(at))),
-        LastGood::BeforeChange(Some(at)) | LastGood::BeforeFailures(Some(at)) => {
-            format!("The last good backup of this computer was {} ago.", length(now.since(at)))
+        LastGoodBackup::Newest(at) => {
+            format!("The last complete backup of this computer was {} ago.", duration_text(now.millis_since(at)))
         }
-        LastGood::BeforeChange(None) => "The newest backup lacks data that an older one has.".into(),
-        LastGood::BeforeFailures(None) => "No recent backup has succeeded.".into(),
-        LastGood::Empty => "The last backup contains no files.".into(),
-        LastGood::Never => "There is no complete backup.".into(),
+        LastGoodBackup::BeforeChange(Some(at)) | LastGoodBackup::BeforeFailures(Some(at)) => {
+            format!("The last good backup of this computer was {} ago.", duration_text(now.millis_since(at)))
+        }
+        LastGoodBackup::BeforeChange(None) => "The newest backup lacks data that an older one has.".into(),
+        LastGoodBackup::BeforeFailures(None) => "No recent backup has succeeded.".into(),
+        LastGoodBackup::Empty => "The last backup contains no files.".into(),
+        LastGoodBackup::Never => "There is no complete backup.".into(),
     }
 }
 
 /// Describes each of the machine's issues, the worst first.
 pub fn issues(verdict: &LocalVerdict) -> Vec<&'static str> {
     let for_admin = "There is an issue that only your admin can fix.";
-    let each = verdict.machine.issues.iter().map(|kind| describe(kind.clone()).for_user.unwrap_or(for_admin));
+    let each = verdict.machine.issues.iter().map(|kind| describe_kind(kind.clone()).for_user.unwrap_or(for_admin));
     let mut issues: Vec<&str> = each.collect();
     issues.dedup();
     issues
@@ -127,7 +131,7 @@ pub fn problems(verdict: &LocalVerdict, status: &Status) -> Vec<String> {
 fn backup_problem(run: Run) -> Option<String> {
     let time = human::time(run.at);
     match RunOutcome::of(&run) {
-        RunOutcome::Failed(cause) => Some(format!("The backup of {time} failed, because {}.", reason(cause))),
+        RunOutcome::Failed(cause) => Some(format!("The backup of {time} failed, because {}.", plain_cause(cause))),
         RunOutcome::Interrupted => Some(format!("The backup of {time} was interrupted.")),
         RunOutcome::Empty => Some(format!("The backup of {time} found no files.")),
         RunOutcome::Incomplete => {
@@ -140,14 +144,18 @@ fn backup_problem(run: Run) -> Option<String> {
 /// Describes the agent's activity, or the reason for its wait, in a sentence.
 pub fn activity(status: &Status, now: UnixMillis) -> String {
     if let Some(backup) = status.running {
-        let done = amount(Completion::of_backup(&backup, status.backup_rate()), backup.files, backup.bytes);
+        let done =
+            progress_text(ProgressEstimate::of_backup(&backup, status.backup_rate()), backup.files, backup.bytes);
         return match backup.waits {
-            Some((cause, _)) => format!("The backup is waiting, because {} ({done}).", reason(cause)),
+            Some((cause, _)) => format!("The backup is waiting, because {} ({done}).", plain_cause(cause)),
             None => format!("Backing up: {done}."),
         };
     }
     if let Some(restore) = status.restoring() {
-        return format!("Restoring: {}.", amount(Completion::of_restore(&restore), restore.files, restore.bytes));
+        return format!(
+            "Restoring: {}.",
+            progress_text(ProgressEstimate::of_restore(&restore), restore.files, restore.bytes)
+        );
     }
     if status.is_requested {
         return "A backup is starting.".into();
@@ -164,9 +172,9 @@ pub fn activity(status: &Status, now: UnixMillis) -> String {
     // The scheduler notices the end of a pause a few seconds later.
     let next = NextRun::of_status(status).with_pause(None, now);
     match (next.at, next.waits) {
-        (Some(_), Some(cause)) => format!("The next backup is waiting, because {}.", reason(cause)),
+        (Some(_), Some(cause)) => format!("The next backup is waiting, because {}.", plain_cause(cause)),
         (Some(at), None) if at <= now => "A backup is starting.".into(),
-        (Some(at), None) => format!("The next backup starts in {}.", length(at.since(now))),
+        (Some(at), None) => format!("The next backup starts in {}.", duration_text(at.millis_since(now))),
         (None, _) => "No backup is scheduled.".into(),
     }
 }

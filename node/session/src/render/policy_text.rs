@@ -18,7 +18,7 @@ use toml::{Table, Value as Toml};
 
 use crate::command;
 
-type Settings = BTreeMap<String, Setting>;
+type FieldSettings = BTreeMap<String, Setting>;
 
 /// The ready-made policies.
 pub const PRESETS: [(&str, &str); 7] = [
@@ -39,10 +39,11 @@ pub fn read(text: &str) -> Result<Layer, String> {
 /// Converts a TOML document into a layer: its `[path.PATH]` sections, its `[job.NAME]` sections and its plain settings.
 fn read_layer(mut table: Table) -> Result<Layer, String> {
     let mut paths = BTreeMap::new();
-    for (path, settings) in table.remove("path").map(|paths| section("path", paths)).transpose()?.unwrap_or_default() {
-        paths.insert(path.clone(), read_settings(section(&path, settings)?)?);
+    for (path, settings) in table.remove("path").map(|paths| as_section("path", paths)).transpose()?.unwrap_or_default()
+    {
+        paths.insert(path.clone(), read_settings(as_section(&path, settings)?)?);
     }
-    paths.retain(|_, settings: &mut Settings| !settings.is_empty());
+    paths.retain(|_, settings: &mut FieldSettings| !settings.is_empty());
 
     let jobs = table.remove("job");
     let mut settings = read_settings(table)?;
@@ -55,10 +56,10 @@ fn read_layer(mut table: Table) -> Result<Layer, String> {
 }
 
 /// Reads the `[job.NAME]` sections, and returns their settings under the keys that a layer has for them.
-fn read_jobs(jobs: Toml) -> Result<Settings, String> {
+fn read_jobs(jobs: Toml) -> Result<FieldSettings, String> {
     const FORM: &str = "each job needs a section with its name, such as [job.db]";
     let Toml::Table(jobs) = jobs else { return Err(FORM.into()) };
-    let mut settings = Settings::new();
+    let mut settings = FieldSettings::new();
     for (name, section) in jobs {
         let Toml::Table(section) = section else { return Err(FORM.into()) };
         let job: JobName = name.parse().map_err(|why| format!("{name:?} cannot be a job: {why}"))?;
@@ -71,21 +72,22 @@ fn read_jobs(jobs: Toml) -> Result<Settings, String> {
     Ok(settings)
 }
 
-fn section(name: &str, value: Toml) -> Result<Table, String> {
+fn as_section(name: &str, value: Toml) -> Result<Table, String> {
     value.try_into().map_err(|_| format!("{name} must be a section such as [path.\"/srv\"]"))
 }
 
 fn is_same_field(one: &str, other: &str) -> bool {
-    policy::Field::stored_name(one) == policy::Field::stored_name(other)
+    policy::PolicyField::stored_name(one) == policy::PolicyField::stored_name(other)
 }
 
 /// Whether a table groups fields, as `[retention]` would, instead of changing a list.
 fn is_unknown_section(name: &str, table: &Table) -> bool {
-    policy::Field::spelled(name).is_none() && !["only", "add", "remove"].iter().any(|key| table.contains_key(*key))
+    policy::PolicyField::by_any_spelling(name).is_none()
+        && !["only", "add", "remove"].iter().any(|key| table.contains_key(*key))
 }
 
 /// Reads the settings of one section. The key `fixed` is not a setting: it lists the fields to mark as fixed.
-fn read_settings(mut table: Table) -> Result<Settings, String> {
+fn read_settings(mut table: Table) -> Result<FieldSettings, String> {
     let fixed_names = BTreeSet::from_iter(read_strings("fixed", table.remove("fixed"))?);
     for name in &fixed_names {
         if !table.keys().any(|key| is_same_field(key, name)) {
@@ -93,7 +95,7 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
         }
     }
 
-    let mut settings = Settings::new();
+    let mut settings = FieldSettings::new();
     for (name, value) in table {
         let value = read_value(&name, value)?;
         let fixed = fixed_names.iter().any(|fixed_name| is_same_field(fixed_name, &name));
@@ -104,7 +106,7 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
 
 /// Reads the value of the field `name`. A bare array is refused, because it does not say whether it adds or replaces.
 fn read_value(name: &str, value: Toml) -> Result<Value, String> {
-    let takes_one_value = policy::Field::spelled(name).is_some_and(|field| !field.is_list);
+    let takes_one_value = policy::PolicyField::by_any_spelling(name).is_some_and(|field| !field.is_list);
     match value {
         Toml::String(text) => Ok(Value::One(text)),
         Toml::Array(_) | Toml::Table(_) if takes_one_value => {
@@ -146,21 +148,21 @@ fn read_strings(name: &str, value: Option<Toml>) -> Result<Vec<String>, String> 
 
 /// Writes TOML.
 pub fn write(layer: &Layer) -> String {
-    let (plain, jobs) = divide(layer);
+    let (plain, jobs) = split_by_job(layer);
     let mut text = write_settings(&plain);
     for (job, settings) in &jobs {
         // Writing into a string does not fail.
         let _ = write!(text, "\n[job.{job}]\n{}", write_settings(settings));
     }
     for (path, settings) in &layer.paths {
-        let _ = write!(text, "\n[path.{}]\n{}", quoted(path), write_settings(settings));
+        let _ = write!(text, "\n[path.{}]\n{}", toml_string(path), write_settings(settings));
     }
     text.trim_start().into()
 }
 
 /// Returns the plain settings of a layer, and those of each named job.
-fn divide(layer: &Layer) -> (Settings, BTreeMap<JobName, Settings>) {
-    let mut jobs = BTreeMap::<JobName, Settings>::new();
+fn split_by_job(layer: &Layer) -> (FieldSettings, BTreeMap<JobName, FieldSettings>) {
+    let mut jobs = BTreeMap::<JobName, FieldSettings>::new();
     for (key, setting) in &layer.settings {
         // A key that this release cannot read stays as it is.
         let JobKey { field, job } = JobKey::parse(key).unwrap_or(JobKey { field: key, job: JobName::main() });
@@ -169,12 +171,12 @@ fn divide(layer: &Layer) -> (Settings, BTreeMap<JobName, Settings>) {
     (jobs.remove(&JobName::main()).unwrap_or_default(), jobs)
 }
 
-fn quoted(text: &str) -> String {
+fn toml_string(text: &str) -> String {
     // JSON's strings are TOML's, and stay on one line.
     serde_json::Value::from(text).to_string().replace('\u{7f}', "\\u007f")
 }
 
-fn write_settings(settings: &Settings) -> String {
+fn write_settings(settings: &FieldSettings) -> String {
     let mut text = String::new();
     let mut fixed_names = Vec::new();
     for (name, setting) in settings {
@@ -203,24 +205,24 @@ fn write_value(key: &str, value: &Value) -> String {
 
 fn toml_key(name: &str) -> String {
     let is_bare = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if is_bare { name.to_owned() } else { quoted(name) }
+    if is_bare { name.to_owned() } else { toml_string(name) }
 }
 
 /// Booleans and small numbers need no quotes, because they are read back as the same text.
 fn toml_scalar(text: &str) -> String {
     let is_boolean = text == "true" || text == "false";
     let is_small_number = text.parse::<u8>().is_ok_and(|number| number.to_string() == text);
-    if is_boolean || is_small_number { text.to_owned() } else { quoted(text) }
+    if is_boolean || is_small_number { text.to_owned() } else { toml_string(text) }
 }
 
 fn toml_list(texts: &[String]) -> String {
-    let items: Vec<String> = texts.iter().map(|text| quoted(text)).collect();
+    let items: Vec<String> = texts.iter().map(|text| toml_string(text)).collect();
     if items.len() <= 2 { format!("[{}]", items.join(", ")) } else { format!("[\n    {},\n]", items.join(",\n    ")) }
 }
 
 /// A line for each value and item, as `policy set` would take it.
 pub fn lines(layer: &Layer) -> Vec<String> {
-    let (plain, jobs) = divide(layer);
+    let (plain, jobs) = split_by_job(layer);
     let mut lines = setting_lines("", &plain);
     for (job, settings) in &jobs {
         lines.extend(setting_lines(&format!("job {job}: "), settings));
@@ -231,7 +233,7 @@ pub fn lines(layer: &Layer) -> Vec<String> {
     lines
 }
 
-fn setting_lines(prefix: &str, settings: &Settings) -> Vec<String> {
+fn setting_lines(prefix: &str, settings: &FieldSettings) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, setting) in settings {
         let suffix = if setting.fixed { " (fixed)" } else { "" };
@@ -314,7 +316,7 @@ mod tests {
         let odd = "nice = 5\nwindows.only = []\nfixed = ['nice']\n[path.'/a \"b\"']\nexclude = { add = ['\\#x'], remove = ['y'] }";
         for text in PRESETS.map(|(_, text)| text).into_iter().chain([odd]) {
             let layer = read(text).unwrap();
-            policy::check(&Selector::Cluster, &layer, None).unwrap();
+            policy::check_layer(&Selector::Cluster, &layer, None).unwrap();
             assert_eq!(read(&write(&layer)).as_ref(), Ok(&layer), "{}", write(&layer));
         }
         assert_eq!(

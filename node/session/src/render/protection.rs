@@ -3,9 +3,9 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use control::{
-    advice::sentences::fold,
-    health::{is_of_storage, verdict::MachineVerdict},
-    problem::Problem,
+    advice::sentences::with_details,
+    health::{is_storage_issue, verdict::MachineVerdict},
+    problem::ProblemText,
 };
 use node_host::{human, text};
 use protocol::{
@@ -22,7 +22,7 @@ const LISTED_MAX: usize = 20;
 pub const FOLD_HINT: &str = "Add --verbose for other causes and further steps.";
 
 /// A health issue, escaped for a terminal.
-pub struct Issue {
+pub struct IssueText {
     /// Its label, its headline and its cause.
     pub text: String,
     /// The next step, which may be empty.
@@ -31,13 +31,13 @@ pub struct Issue {
     pub details: String,
 }
 
-impl Issue {
+impl IssueText {
     /// A problem after a label, such as `Warning: ` or a client's name.
-    pub fn new(label: &str, problem: &Problem) -> Self {
+    pub fn new(label: &str, problem: &ProblemText) -> Self {
         Self {
-            text: text::safe(&format!("{label}{}", problem.summary())).into(),
-            next_step: text::safe(&problem.next_step).into(),
-            details: text::safe(&problem.details()).into(),
+            text: text::escape_controls(&format!("{label}{}", problem.summary())).into(),
+            next_step: text::escape_controls(&problem.next_step).into(),
+            details: text::escape_controls(&problem.details()).into(),
         }
     }
 
@@ -47,13 +47,13 @@ impl Issue {
     }
 
     /// The issue, its next step and its details, for scripts.
-    pub fn whole_line(&self) -> String {
-        fold(&self.line(), &self.details)
+    pub fn line_with_details(&self) -> String {
+        with_details(&self.line(), &self.details)
     }
 
     /// The issue, and indented below it the next step and perhaps the details.
     pub fn paragraph(&self, has_details: bool) -> String {
-        let details = if has_details { fold("", &self.details) } else { String::new() };
+        let details = if has_details { with_details("", &self.details) } else { String::new() };
         let below = [&self.next_step, &details].into_iter().filter(|line| !line.is_empty());
         below.fold(self.text.clone(), |text, line| format!("{text}\n  {line}"))
     }
@@ -61,7 +61,7 @@ impl Issue {
 
 /// The health issues that need attention, the worst first, and then the silences, so that none is forgotten. If there
 /// are many, the last item counts the rest.
-pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
+pub fn issues(clients: &[ClientStatus]) -> Vec<IssueText> {
     let (mut client_issues, repetitions) = without_repeated_storage_issues(notable_issues(clients));
     client_issues.sort_by_key(|(_, issue)| Reverse(issue.severity));
 
@@ -71,10 +71,10 @@ pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
             Some(&count) if count > 0 => format!("{name} (and {} more): ", human::count(count)),
             _ => format!("{name}: "),
         };
-        listed.push(Issue::new(&label, &Problem::from(issue)));
+        listed.push(IssueText::new(&label, &ProblemText::from(issue)));
     }
     if client_issues.len() > LISTED_MAX {
-        listed.push(Issue {
+        listed.push(IssueText {
             text: format!("{} not shown.", human::counted((client_issues.len() - LISTED_MAX) as u64, "more issue")),
             next_step: format!(
                 "Run {} to see all issues of a client.",
@@ -107,7 +107,7 @@ fn without_repeated_storage_issues(all: Vec<ClientIssue<'_>>) -> (Vec<ClientIssu
     let mut kept = Vec::new();
     let mut repetitions = BTreeMap::new();
     for (name, issue) in all {
-        if is_of_storage(&issue) {
+        if is_storage_issue(&issue) {
             if let Some(count) = repetitions.get_mut(&issue.text) {
                 *count += 1;
                 continue;
@@ -120,17 +120,19 @@ fn without_repeated_storage_issues(all: Vec<ClientIssue<'_>>) -> (Vec<ClientIssu
 }
 
 /// The number of clients with each verdict.
-pub fn counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
+pub fn verdict_counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for health in clients.iter().filter_map(ClientStatus::health) {
-        *counts.entry(MachineVerdict::of(&health).word().to_owned()).or_default() += 1;
+        *counts.entry(MachineVerdict::of(&health).name().to_owned()).or_default() += 1;
     }
     counts
 }
 
 /// Formats the number of clients with each verdict as one line.
 pub fn summary(counts: &BTreeMap<String, u64>) -> String {
-    let each: Vec<String> =
-        counts.iter().map(|(verdict, count)| format!("{} {}", human::count(*count), text::safe(verdict))).collect();
+    let each: Vec<String> = counts
+        .iter()
+        .map(|(verdict, count)| format!("{} {}", human::count(*count), text::escape_controls(verdict)))
+        .collect();
     if each.is_empty() { "No client is expected to back up.".into() } else { format!("Clients: {}.", each.join(", ")) }
 }

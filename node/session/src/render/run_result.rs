@@ -3,17 +3,17 @@
 use control::run_outcome::RunOutcome;
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
-use protocol::{format::manifest::Problem, limits::PROBLEMS_NAMED_MAX};
-use repo::{Kind, Problems, RepoError};
+use protocol::{format::manifest::PathProblem, limits::PROBLEMS_NAMED_MAX};
+use repo::{FileProblems, RepoError, RepoErrorKind};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
     command,
-    error::{CliError, ErrorCode, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit, ErrorCode},
+    terminal::output::CommandOutput,
 };
 
 /// The number of file errors that are printed as text. The rest are counted.
@@ -28,28 +28,28 @@ pub struct FileError {
 
 impl FileError {
     /// The JSON form of a run's file errors.
-    pub fn list(problems: &[Problem]) -> Vec<Self> {
+    pub fn list(problems: &[PathProblem]) -> Vec<Self> {
         problems.iter().map(|problem| Self { path: problem.path.clone(), reason: problem.reason.clone() }).collect()
     }
 }
 
 /// The keys that a result gains when its job ran to the end and still counts as failed.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct JobFailure {
+pub struct RunFailureJson {
     ok: bool,
     #[schemars(with = "String")]
     code: ErrorCode,
     message: String,
 }
 
-impl JobFailure {
+impl RunFailureJson {
     /// A failure with a stable code for scripts.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { ok: false, code, message: message.into() }
     }
 }
 
-impl From<RunOutcome> for Exit {
+impl From<RunOutcome> for CommandExit {
     fn from(outcome: RunOutcome) -> Self {
         match outcome {
             RunOutcome::Complete => Self::Success,
@@ -60,21 +60,21 @@ impl From<RunOutcome> for Exit {
 }
 
 /// Converts a run's error. If the user interrupted the run, `hint` says how to continue.
-pub fn stopped(operation: &'static str, hint: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
+pub fn stopped_error(operation: &'static str, hint: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
     move |error| match error.kind {
-        Kind::Cancelled => CliError::cancelled(format!("the {operation} was stopped")).hint(hint),
+        RepoErrorKind::Cancelled => CliError::cancelled(format!("the {operation} was stopped")).hint(hint),
         _ => error.into(),
     }
 }
 
 /// Lists the file errors under the heading "N files `what`", and returns the exit code.
-pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
+pub fn report_file_errors(problems: &FileProblems, what: &str, output: CommandOutput) -> CommandExit {
     if problems.count == 0 {
-        return Exit::Success;
+        return CommandExit::Success;
     }
     output.note(&format!("\n{} {what}:", human::counted(problems.count, "file")));
-    for problem in problems.named.iter().take(PROBLEMS_PRINTED_MAX) {
-        output.note_verbatim(&safe(&format!("  {}: {}", safe_path(&problem.path), problem.reason)));
+    for problem in problems.listed.iter().take(PROBLEMS_PRINTED_MAX) {
+        output.note_verbatim(&escape_controls(&format!("  {}: {}", safe_path(&problem.path), problem.reason)));
     }
     if problems.count > PROBLEMS_PRINTED_MAX as u64 {
         output.note(&format!(
@@ -83,11 +83,11 @@ pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
             human::count(PROBLEMS_NAMED_MAX as u64)
         ));
     }
-    Exit::FileErrors
+    CommandExit::FileErrors
 }
 
 /// Notes that `count` items were unreadable or changed during the backup, if there were any.
-pub fn note_never_saved(count: u64, output: Output) {
+pub fn note_never_saved(count: u64, output: CommandOutput) {
     if count > 0 {
         output.note(&format!(
             "Note: {} changed during the backup or could not be read, and may be missing or inconsistent in this \

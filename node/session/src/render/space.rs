@@ -1,7 +1,7 @@
 //! The space of a storage and the age of its copies, in text and in JSON.
 
-use control::{cluster_health::space::forecast, locks};
-use node_host::{human, text::safe};
+use control::{cluster_health::space::forecast_phrase, locks};
+use node_host::{human, text::escape_controls};
 use protocol::{time::UnixMillis, wire::StorageHealth};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -60,7 +60,7 @@ pub fn summary(storage: &StorageHealth) -> String {
     if space.free == 0 {
         return format!("full, with a capacity of {capacity}");
     }
-    let forecast = forecast(&space).map(|phrase| format!("; {phrase}")).unwrap_or_default();
+    let forecast = forecast_phrase(&space).map(|phrase| format!("; {phrase}")).unwrap_or_default();
     format!("{}% of {capacity} used, {free} free{forecast}", space.percent_used())
 }
 
@@ -70,25 +70,25 @@ pub fn line(storage: &StorageHealth) -> String {
         let used = space.percent_used() as usize * GAUGE_WIDTH / 100;
         format!("[{}{}] ", "#".repeat(used), ".".repeat(GAUGE_WIDTH - used))
     });
-    format!("Storage {}: {}{}.", safe(&storage.name), gauge.unwrap_or_default(), summary(storage))
+    format!("Storage {}: {}{}.", escape_controls(&storage.name), gauge.unwrap_or_default(), summary(storage))
 }
 
 /// One line for each copy of the storage, with its age, and one for each location that renews its locks.
 pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
-    let age = |at: &UnixMillis| human::roughly(now.since(*at));
+    let age = |at: &UnixMillis| human::rough_duration(now.millis_since(*at));
     let line = |(name, complete): &(String, Option<UnixMillis>)| match (complete, storage.incomplete_copy(name)) {
-        (Some(at), _) => format!("  The copy {} has all backups until {} ago.", safe(name), age(at)),
+        (Some(at), _) => format!("  The copy {} has all backups until {} ago.", escape_controls(name), age(at)),
         (None, Some(shortfall)) => format!(
             "  The copy {} is not complete. Its last round was {} ago, and it cannot restore {} from before then.",
-            safe(name),
+            escape_controls(name),
             age(&shortfall.began),
             human::counted(shortfall.snapshots, "snapshot")
         ),
-        (None, None) => format!("  The copy {} is not complete.", safe(name)),
+        (None, None) => format!("  The copy {} is not complete.", escape_controls(name)),
     };
     let mut lines: Vec<String> = storage.copies.iter().map(line).collect();
     for (name, status) in storage.locks() {
-        lines.push(format!("  {}", locks::sentence(&safe(&name), &status, now, human::time)));
+        lines.push(format!("  {}", locks::sentence(&escape_controls(&name), &status, now, human::time)));
     }
     lines
 }

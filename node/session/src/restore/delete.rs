@@ -2,27 +2,30 @@
 
 use std::collections::BTreeSet;
 
-use actors_client::{Reader, RestoreRequest};
+use actors_client::{RestoreRequest, SnapshotReader};
 use node_host::{
     human,
     mount_table::{self, MOUNTINFO},
-    text::{listed_path, safe, safe_path},
+    text::{escape_controls, listed_path, safe_path},
     text_file,
 };
 use protocol::path::{Path, PathBuf, from_host, to_host};
-use repo::{CancellationToken, Context, DeletionOutcome, DeletionPlan, Problems, Progress, RestoreJob, RestoreOutcome};
+use repo::{
+    CancellationToken, DeletionOutcome, DeletionPlan, FileProblems, RepoContext, RestoreOutcome, RestoreRun,
+    RunProgress,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     render::{
-        run_result::{FileError, finish, stopped},
         json_lines::json_line,
+        run_result::{FileError, report_file_errors, stopped_error},
     },
     terminal::{
-        output::{Output, line},
-        progress::{Shown, follow},
+        output::{CommandOutput, print_line},
+        progress::{ProgressLabel, run_cancellable},
     },
 };
 
@@ -30,8 +33,8 @@ use crate::{
 const MOUNT_TABLE_BYTES_MAX: u64 = 64 << 20;
 
 /// A deletion that has been planned.
-pub struct Deletion {
-    context: Context,
+pub struct RestoreDeletion {
+    context: RepoContext,
     plan: DeletionPlan,
 }
 
@@ -59,12 +62,16 @@ struct PlannedDeletion<'a> {
     reason: Option<&'a str>,
 }
 
-impl Deletion {
+impl RestoreDeletion {
     /// Examines the target of a restore that has not started yet.
-    pub async fn plan(reader: &mut dyn Reader, request: &RestoreRequest, output: Output) -> Result<Self, CliError> {
-        let context = reader.reading(&request.snapshot).await?;
+    pub async fn plan(
+        reader: &mut dyn SnapshotReader,
+        request: &RestoreRequest,
+        output: CommandOutput,
+    ) -> Result<Self, CliError> {
+        let context = reader.context_to_read(&request.snapshot).await?;
         let cancel = CancellationToken::new();
-        let run = RestoreJob {
+        let run = RestoreRun {
             snapshot: request.snapshot.commit.object,
             segments: reader.segments(&request.snapshot).await?,
             path: request.path.clone(),
@@ -74,16 +81,17 @@ impl Deletion {
             downloads: request.limits.transfers,
             cancel: cancel.clone(),
         };
-        let planning = Box::pin(repo::plan_deletion(context.clone(), run, mount_points(&request.target)?));
-        let label = Shown { verb: "looking for files to delete", moved: "fetched", bytes_total: None };
-        let planned = follow(output, context.clock.clone(), label, &Progress::default(), &cancel, planning).await?;
-        Ok(Self { context, plan: planned.map_err(stopped("restore", "Nothing was changed."))? })
+        let planning = Box::pin(repo::plan_deletion(context.clone(), run, mount_points_below(&request.target)?));
+        let label = ProgressLabel { verb: "looking for files to delete", transfer_verb: "fetched", bytes_total: None };
+        let planned =
+            run_cancellable(output, context.clock.clone(), label, &RunProgress::default(), &cancel, planning).await?;
+        Ok(Self { context, plan: planned.map_err(stopped_error("restore", "Nothing was changed."))? })
     }
 
     /// Lists the paths that would be deleted, and those that would be spared. Stale journals that would be deleted are
     /// taken out of the restore's problems.
-    pub fn preview(self, restored: &mut RestoreOutcome, output: Output) -> DeletionReport {
-        if self.plan.resolves(restored) {
+    pub fn preview(self, restored: &mut RestoreOutcome, output: CommandOutput) -> DeletionReport {
+        if self.plan.resolves_all_problems(restored) {
             clear_stale_journals(restored);
         }
         let print = |deed: &'static str, path: &Path, reason: Option<&str>, text: String| {
@@ -91,30 +99,36 @@ impl Deletion {
             let _ = if output.is_json() {
                 json_line(PlannedDeletion { deed, path: path.to_string_lossy().into_owned(), reason })
             } else {
-                line(&text)
+                print_line(&text)
             };
         };
         let outcome = self.plan.preview(|path, is_directory| {
             print("delete", path, None, format!("- {}", listed_path(path, is_directory)));
         });
-        for (path, reason) in &self.plan.spared_named {
-            print("spare", path, Some(reason), format!("! {} is spared: {}", safe_path(path), safe(reason)));
+        for (path, reason) in &self.plan.spared_paths {
+            print("spare", path, Some(reason), format!("! {} is spared: {}", safe_path(path), escape_controls(reason)));
         }
         let outcome = DeletionOutcome { problems: self.plan.problems, ..outcome };
-        DeletionReport { is_preview: true, ..DeletionReport::new(false, outcome, self.plan.spared) }
+        DeletionReport { is_preview: true, ..DeletionReport::new(false, outcome, self.plan.spared_count) }
     }
 
     /// Deletes the planned paths, unless the restore had errors. Stale journals that it deletes are taken out of the
     /// restore's problems.
-    pub async fn execute(self, restored: &mut RestoreOutcome, output: Output) -> Result<DeletionReport, CliError> {
-        let spared = self.plan.spared;
+    pub async fn execute(
+        self,
+        restored: &mut RestoreOutcome,
+        output: CommandOutput,
+    ) -> Result<DeletionReport, CliError> {
+        let spared = self.plan.spared_count;
         let cancel = CancellationToken::new();
         let journals = self.plan.stale_journals(restored);
         let deleting = Box::pin(self.plan.execute(&self.context, restored, cancel.clone()));
-        let label = Shown { verb: "deleting", moved: "fetched", bytes_total: None };
-        let done = follow(output, self.context.clock.clone(), label, &Progress::default(), &cancel, deleting).await?;
+        let label = ProgressLabel { verb: "deleting", transfer_verb: "fetched", bytes_total: None };
+        let done =
+            run_cancellable(output, self.context.clock.clone(), label, &RunProgress::default(), &cancel, deleting)
+                .await?;
         let hint = "All files were restored, and some were deleted. Run the command again to delete the rest.";
-        let outcome = done.map_err(stopped("deletion", hint))?;
+        let outcome = done.map_err(stopped_error("deletion", hint))?;
         if outcome.as_ref().is_some_and(|deleted| has_deleted_journals(deleted, &journals)) {
             clear_stale_journals(restored);
         }
@@ -126,14 +140,14 @@ impl Deletion {
 /// directory above one.
 fn has_deleted_journals(deleted: &DeletionOutcome, journals: &BTreeSet<PathBuf>) -> bool {
     let covers_journal = |path: &str| journals.iter().any(|journal| journal.starts_with(path));
-    let are_all_named = deleted.problems.count == deleted.problems.named.len() as u64;
-    are_all_named && !deleted.problems.named.iter().any(|problem| covers_journal(&problem.path))
+    let are_all_named = deleted.problems.count == deleted.problems.listed.len() as u64;
+    are_all_named && !deleted.problems.listed.iter().any(|problem| covers_journal(&problem.path))
 }
 
 /// Clears the problems of a restore that has no others than stale journals.
 fn clear_stale_journals(restored: &mut RestoreOutcome) {
     restored.stale_journals.clear();
-    restored.problems = Problems::default();
+    restored.problems = FileProblems::default();
 }
 
 impl DeletionReport {
@@ -141,7 +155,7 @@ impl DeletionReport {
         let deleted = outcome.deleted;
         let bytes = outcome.bytes;
         let problems = outcome.problems.count;
-        let problem_list = FileError::list(&outcome.problems.named);
+        let problem_list = FileError::list(&outcome.problems.listed);
         Self { acted, deleted, bytes, spared, problems, problem_list, is_preview: false, outcome }
     }
 
@@ -158,13 +172,13 @@ impl DeletionReport {
     }
 
     /// Lists the paths that could not be deleted, and returns the exit code.
-    pub fn finish(&self, output: Output) -> Exit {
-        finish(&self.outcome.problems, "could not be deleted", output)
+    pub fn finish(&self, output: CommandOutput) -> CommandExit {
+        report_file_errors(&self.outcome.problems, "could not be deleted", output)
     }
 }
 
 /// The mount points below a directory, relative to it.
-fn mount_points(target: &Path) -> Result<BTreeSet<PathBuf>, CliError> {
+fn mount_points_below(target: &Path) -> Result<BTreeSet<PathBuf>, CliError> {
     // Only bind mounts share a device with their parent, and other systems have none.
     if !cfg!(target_os = "linux") {
         return Ok(BTreeSet::new());

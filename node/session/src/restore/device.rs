@@ -2,7 +2,7 @@
 
 use node_host::{human, text::safe_path};
 use protocol::{path::Path, replicated::SnapshotRecord};
-use repo::{CancellationToken, DeviceRestore, Kind, Progress, RestoreOutcome};
+use repo::{CancellationToken, DeviceRestore, RepoErrorKind, RestoreOutcome, RunProgress};
 
 use super::summary;
 use crate::{
@@ -11,8 +11,8 @@ use crate::{
     render::run_result::note_never_saved,
     terminal::{
         input,
-        output::Output,
-        progress::{Shown, follow},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_cancellable},
     },
 };
 
@@ -51,15 +51,15 @@ pub async fn restore(
     session: &ReaderSession,
     snapshot: &SnapshotRecord,
     request: &DeviceRequest<'_>,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<RestoreOutcome, CliError> {
     let view = session.catalog.view(snapshot).await?;
     let commit = snapshot.commit.object;
     let opening = DeviceRestore::open(view, commit, request.image, request.device, request.trusts_directories);
     let device_restore = Box::pin(opening).await?;
     // These may be a reason not to overwrite the device.
-    summary::left(device_restore.preview(), output);
-    note_never_saved(device_restore.preview().never_saved, output);
+    summary::print_notes(device_restore.preview(), output);
+    note_never_saved(device_restore.preview().backup_problems, output);
     if request.is_dry_run {
         return Ok(device_restore.preview().clone());
     }
@@ -76,14 +76,14 @@ pub async fn restore(
         confirm(&warning, snapshot, output)?;
     }
 
-    let progress = Progress::default();
+    let progress = RunProgress::default();
     let cancel = CancellationToken::new();
-    let label = Shown { verb: "writing the device", moved: "fetched", bytes_total: Some(image_bytes) };
+    let label = ProgressLabel { verb: "writing the device", transfer_verb: "fetched", bytes_total: Some(image_bytes) };
     let writing = Box::pin(device_restore.run(&progress, &cancel));
-    let done = follow(output, session.env().clock.clone(), label, &progress, &cancel, writing).await?;
+    let done = run_cancellable(output, session.env().clock.clone(), label, &progress, &cancel, writing).await?;
     done.map_err(|error| {
         let advice = match error.kind {
-            Kind::Corrupt | Kind::NotFound => {
+            RepoErrorKind::Corrupt | RepoErrorKind::NotFound => {
                 "Use an older snapshot, or restore to a directory to get the intact parts"
             }
             _ => "Run the command again to write all of it",
@@ -92,13 +92,13 @@ pub async fn restore(
     })
 }
 
-fn confirm(warning: &str, snapshot: &SnapshotRecord, output: Output) -> Result<(), CliError> {
+fn confirm(warning: &str, snapshot: &SnapshotRecord, output: CommandOutput) -> Result<(), CliError> {
     if !input::can_ask(output) {
         // The advice names the id, because `latest` may be another snapshot by then.
         let hint = format!("Nothing was written. To write it, name snapshot {} and add --yes.", snapshot.id.short());
         return Err(CliError::invalid(warning).hint(hint));
     }
-    if input::agrees(&format!("{warning}. Stop any virtual machine that uses it. Overwrite the device?")) {
+    if input::ask_yes_no(&format!("{warning}. Stop any virtual machine that uses it. Overwrite the device?")) {
         Ok(())
     } else {
         Err(CliError::cancelled("nothing was written to the device"))

@@ -3,18 +3,18 @@
 use env::files::Limitation;
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use protocol::path::Path;
-use repo::{Affected, RestoreOutcome};
+use repo::{AffectedEntries, RestoreOutcome};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
     command,
-    error::Exit,
+    error::CommandExit,
     render::run_result::{self, FileError},
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 
 /// The number of older entries that get a note each. The rest are counted.
@@ -30,7 +30,7 @@ struct OlderEntry {
 
 /// The statistics of a restore.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct RestoreStats {
+pub struct RestoreStatsJson {
     files: u64,
     unchanged: u64,
     kept: u64,
@@ -59,33 +59,33 @@ pub struct RestoreStats {
 }
 
 /// The statistics for scripts.
-pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStats {
-    RestoreStats {
+pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStatsJson {
+    RestoreStatsJson {
         files: outcome.files,
         unchanged: outcome.unchanged,
         kept: outcome.kept,
         directories: outcome.directories,
         others: outcome.others,
-        copied: outcome.copied,
+        copied: outcome.links_copied,
         bytes: outcome.bytes,
         bytes_fetched: outcome.bytes_fetched,
         seconds,
-        renumbered: outcome.renumbered,
-        mistaken: outcome.mistaken,
-        owners_left: outcome.left.owners,
-        set_ids_left: outcome.left.set_ids,
-        xattrs_left: outcome.left.xattrs,
-        locks_left: outcome.left.locks,
+        renumbered: outcome.owners_renumbered,
+        mistaken: outcome.owners_mistaken,
+        owners_left: outcome.skipped_attributes.owners,
+        set_ids_left: outcome.skipped_attributes.set_ids,
+        xattrs_left: outcome.skipped_attributes.xattrs,
+        locks_left: outcome.skipped_attributes.locks,
         attributes_unsupported: outcome.unsupported,
         problems: outcome.problems.count,
-        problem_list: FileError::list(&outcome.problems.named),
-        no_room: outcome.no_room,
-        never_saved: outcome.never_saved,
+        problem_list: FileError::list(&outcome.problems.listed),
+        no_room: outcome.no_space_problems,
+        never_saved: outcome.backup_problems,
         cloud_only: outcome.cloud_only.count,
-        older_files: outcome.older.files,
+        older_files: outcome.older_entries.files,
         older: outcome
-            .older
-            .named
+            .older_entries
+            .listed
             .iter()
             .map(|(path, from)| OlderEntry { path: path.to_string_lossy().into_owned(), from_ms: from.0 })
             .collect(),
@@ -96,38 +96,38 @@ pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStats {
 
 /// The totals in a few words, such as `1 file (2 unchanged)`. Links and other entries without content count as files.
 pub fn text(outcome: &RestoreOutcome) -> String {
-    format!("{}{}", restored(outcome), untouched(outcome))
+    format!("{}{}", restored_text(outcome), untouched_text(outcome))
 }
 
 /// The totals with the target directory, such as `1 file to /tmp/out (2 unchanged)`.
 pub fn text_with_target(outcome: &RestoreOutcome, target: &Path) -> String {
-    format!("{} to {}{}", restored(outcome), safe_path(target), untouched(outcome))
+    format!("{} to {}{}", restored_text(outcome), safe_path(target), untouched_text(outcome))
 }
 
-fn restored(outcome: &RestoreOutcome) -> String {
+fn restored_text(outcome: &RestoreOutcome) -> String {
     human::counted(outcome.files + outcome.others, "file")
 }
 
-fn untouched(outcome: &RestoreOutcome) -> String {
+fn untouched_text(outcome: &RestoreOutcome) -> String {
     let counts = [(outcome.unchanged, "unchanged"), (outcome.kept, "kept")].into_iter().filter(|(count, _)| *count > 0);
     let parts: Vec<_> = counts.map(|(count, word)| format!("{} {word}", human::count(count))).collect();
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }
 
 /// Lists the file errors that no note explains. The exit code reflects all file errors, including the explained ones.
-pub fn finish(outcome: &RestoreOutcome, output: Output) -> Exit {
+pub fn finish(outcome: &RestoreOutcome, output: CommandOutput) -> CommandExit {
     let mut limitations = outcome.limitations.affected.iter();
     let has_unlisted_paths =
         limitations.any(|(kind, affected)| kind.is_error() && affected.count > affected.examples.len() as u64);
     if has_unlisted_paths {
         output.status("With --json, a restore lists the paths that it could not restore completely.");
     }
-    run_result::finish(&outcome.other_problems(), "could not be restored completely", output);
-    if outcome.problems.count == 0 { Exit::Success } else { Exit::FileErrors }
+    run_result::report_file_errors(&outcome.other_problems(), "could not be restored completely", output);
+    if outcome.problems.count == 0 { CommandExit::Success } else { CommandExit::FileErrors }
 }
 
 /// The one sentence for everything that a limitation of the destination affects.
-fn limitation_note(limitation: Limitation, affected: &Affected) -> String {
+fn limitation_note(limitation: Limitation, affected: &AffectedEntries) -> String {
     let text = match limitation {
         Limitation::Name => "Not restored, because the destination does not allow such names",
         Limitation::Symlink => "Not restored, because the destination cannot store symbolic links",
@@ -162,7 +162,7 @@ fn limitation_note(limitation: Limitation, affected: &Affected) -> String {
 }
 
 /// Prints one note for each kind of path or metadata that the restore skipped or changed.
-pub fn left(outcome: &RestoreOutcome, output: Output) {
+pub fn print_notes(outcome: &RestoreOutcome, output: CommandOutput) {
     for note in notes(outcome) {
         output.note(&note);
     }
@@ -177,15 +177,15 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             safe_path(path)
         ));
     }
-    for (path, from) in outcome.older.named.iter().take(OLDER_NOTED_MAX) {
+    for (path, from) in outcome.older_entries.listed.iter().take(OLDER_NOTED_MAX) {
         notes.push(format!(
             "Warning: {} is as it was on {}, because later backups could not read it.",
             safe_path(path),
             human::time(*from)
         ));
     }
-    if outcome.older.named.len() > OLDER_NOTED_MAX {
-        let files = human::counted(outcome.older.files, "file");
+    if outcome.older_entries.listed.len() > OLDER_NOTED_MAX {
+        let files = human::counted(outcome.older_entries.files, "file");
         notes.push(format!("Warning: {files} in all are older than the snapshot. --json lists more paths."));
     }
     if outcome.cloud_only.count > 0 {
@@ -207,7 +207,7 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             safe_path(path)
         ));
     }
-    let omitted = &outcome.left;
+    let omitted = &outcome.skipped_attributes;
     let restriction = if outcome.stores_no_owners { "the destination does not accept" } else { "only root may set" };
     if omitted.owners > 0 {
         let set_ids = match omitted.set_ids {
@@ -219,11 +219,11 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             human::counted(omitted.owners, "item")
         ));
     }
-    if outcome.renumbered > 0 {
+    if outcome.owners_renumbered > 0 {
         notes.push(format!(
             "Ownership was restored by name for {} with a different numeric id on this machine. To keep the numeric \
              ids, use --numeric-owners.",
-            human::counted(outcome.renumbered, "owner")
+            human::counted(outcome.owners_renumbered, "owner")
         ));
     }
     if outcome.ids_kept > 0 {
@@ -233,17 +233,17 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             human::counted(outcome.ids_kept, "owner")
         ));
     }
-    if outcome.mistaken > 0 {
+    if outcome.owners_mistaken > 0 {
         notes.push(format!(
             "The snapshot has {} unknown on this machine, where other users or groups have the same numeric ids. \
              Those now own the files, without setuid and setgid bits and without the permissions of those groups.",
-            human::counted(outcome.mistaken, "owner")
+            human::counted(outcome.owners_mistaken, "owner")
         ));
     }
-    if outcome.copied > 0 {
+    if outcome.links_copied > 0 {
         notes.push(format!(
             "Copies were made in place of {}, which the destination does not support.",
-            human::counted(outcome.copied, "hard link")
+            human::counted(outcome.links_copied, "hard link")
         ));
     }
     if omitted.xattrs > 0 {
@@ -256,7 +256,7 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
         notes.push(format!(
             "The destination cannot store some attributes of {}, such as {} of {}. They remain in the snapshot.",
             human::counted(outcome.unsupported, "item"),
-            safe(attribute),
+            escape_controls(attribute),
             safe_path(path)
         ));
     }

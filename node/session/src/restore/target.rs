@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use actors_client::{Reader, RestoreRequest};
+use actors_client::{RestoreRequest, SnapshotReader};
 use env::{Env, run_blocking};
 use node_host::text::safe_path;
 use protocol::{
@@ -10,14 +10,14 @@ use protocol::{
     path::{Path, PathBuf, from_host},
     replicated::SnapshotRecord,
 };
-use repo::{CancellationToken, DataDirGuard, Listing, Overwrite, Progress, RestoreAction};
+use repo::{CancellationToken, DataDirGuard, OverwritePolicy, RestoreAction, RestoreListener, RunProgress};
 
 use crate::{
     error::CliError,
     options::args::DataArgs,
     terminal::{
-        output::Output,
-        progress::{Shown, watch},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_with_progress},
     },
 };
 
@@ -37,7 +37,7 @@ pub enum OverwriteMode {
     Never,
 }
 
-impl From<OverwriteMode> for Overwrite {
+impl From<OverwriteMode> for OverwritePolicy {
     fn from(mode: OverwriteMode) -> Self {
         match mode {
             OverwriteMode::IfChanged => Self::IfChanged,
@@ -70,7 +70,11 @@ pub fn is_all_drives(typed: &std::path::Path) -> bool {
 }
 
 /// The directory to restore into so that `path` returns to its place: the parent of a file, or a directory itself.
-pub async fn original_place<'a>(reader: &mut dyn Reader, snapshot: &SnapshotRecord, path: &'a Path) -> &'a Path {
+pub async fn original_directory<'a>(
+    reader: &mut dyn SnapshotReader,
+    snapshot: &SnapshotRecord,
+    path: &'a Path,
+) -> &'a Path {
     // The listing of anything but a directory is the path itself.
     let mut is_directory = true;
     let mut visit = |listed: &Path, _: &Entry| {
@@ -92,20 +96,20 @@ pub async fn is_occupied(env: &Env, target: &Path) -> bool {
 }
 
 /// Fails if a dry run finds that a path to restore already exists. Directories that exist on both sides do not collide.
-/// The restore that follows should use `Overwrite::Never`, so that a file that appears meanwhile is kept too.
+/// The restore that follows should use `OverwritePolicy::Never`, so that a file that appears meanwhile is kept too.
 pub async fn refuse_collisions(
     env: &Env,
-    reader: &mut dyn Reader,
+    reader: &mut dyn SnapshotReader,
     mut request: RestoreRequest,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
     let collisions = Arc::new(Mutex::new(Vec::new()));
     let cancel = CancellationToken::new();
     let recorded = collisions.clone();
     let stop_search = cancel.clone();
-    request.options.overwrite = Overwrite::Never;
-    request.options.dry_run = Some(Listing::new(move |action, path| {
-        // Under `Overwrite::Never`, only entries that an interrupted restore has created are adjusted.
+    request.options.overwrite = OverwritePolicy::Never;
+    request.options.dry_run = Some(RestoreListener::new(move |action, path| {
+        // Under `OverwritePolicy::Never`, only entries that an interrupted restore has created are adjusted.
         if matches!(action, RestoreAction::Made | RestoreAction::Adjusted) {
             return;
         }
@@ -113,10 +117,10 @@ pub async fn refuse_collisions(
         if recorded.len() < COLLISIONS_NAMED_MAX { recorded.push(safe_path(path)) } else { stop_search.cancel() }
     }));
     let target = safe_path(&request.target);
-    let progress = Arc::new(Progress::default());
-    let label = Shown { verb: "checking the target", moved: "fetched", bytes_total: None };
+    let progress = Arc::new(RunProgress::default());
+    let label = ProgressLabel { verb: "checking the target", transfer_verb: "fetched", bytes_total: None };
     let dry_run = reader.restore(request, progress.clone(), cancel.clone());
-    let done = watch(output, env.clock.clone(), label, &progress, dry_run).await;
+    let done = run_with_progress(output, env.clock.clone(), label, &progress, dry_run).await;
     let collisions = collisions.lock().unwrap_or_else(PoisonError::into_inner).join(", ");
     if collisions.is_empty() {
         return Ok(done.map(drop)?);

@@ -7,7 +7,7 @@ use protocol::{job::JobName, path::PathBuf, time::UnixMillis};
 
 use crate::{
     error::CliError,
-    options::{paths, period::Period, value_parsers::job_name},
+    options::{paths, period::TypedTime, value_parsers::job_name},
 };
 
 /// The options that narrow the snapshots of a command.
@@ -18,10 +18,10 @@ pub struct FilterArgs {
     ///
     /// A date means the end of that day. A time is local unless it ends with Z or an offset.
     #[arg(long = "at", value_name = "TIME", value_parser = Period::parse, help_heading = HEADING)]
-    taken_until: Option<Period>,
+    taken_until: Option<TypedTime>,
     /// Use only snapshots taken at or after this time. A date means the start of that day.
     #[arg(long = "since", value_name = "TIME", value_parser = Period::parse, help_heading = HEADING)]
-    taken_since: Option<Period>,
+    taken_since: Option<TypedTime>,
     /// Use only snapshots of this job. `main` is the job of the machine's plain settings.
     #[arg(long = "job", value_name = "NAME", help_heading = HEADING, value_parser = job_name)]
     of_job: Option<JobName>,
@@ -42,7 +42,7 @@ impl FilterArgs {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         let now = UnixMillis(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
         let zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
-        let bounds = |period: Period, option: &str| {
+        let bounds = |period: TypedTime, option: &str| {
             period.bounds(now, &zone).ok_or_else(|| CliError::usage(format!("the time of {option} is out of range")))
         };
         let mut since = None;

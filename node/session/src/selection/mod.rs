@@ -8,20 +8,20 @@ mod wording;
 use std::collections::BTreeSet;
 
 use actors_client::{
-    Reader,
+    SnapshotReader,
     snapshots::{SelectError, jobs_instead_of},
 };
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotFilter};
 use node_host::{human, text::safe_path};
 use protocol::{ids::SnapshotId, job::JobName, path::PathBuf, time::UnixMillis};
-use repo::{Kind, RepoError};
+use repo::{RepoError, RepoErrorKind};
 
 use self::filter::given_options;
 pub use self::{
     filter::FilterArgs,
-    reporter::{NextStep, Reporter},
-    wording::{Level, Wording},
+    reporter::{CautionReporter, NextStep},
+    wording::{CautionLevel, CautionWording},
 };
 use crate::{command, error::CliError, options::paths};
 
@@ -50,21 +50,21 @@ pub fn either_path(address: &SnapshotAddress, separate: Option<PathBuf>) -> Resu
 }
 
 /// The error of a selection, with the advice that depends on the reader and the filter.
-pub async fn explain(error: SelectError, reader: &mut dyn Reader, filter: &SnapshotFilter) -> CliError {
+pub async fn explain(error: SelectError, reader: &mut dyn SnapshotReader, filter: &SnapshotFilter) -> CliError {
     match error {
-        SelectError::NoMatch(NoMatch::Purged { id, at }) => purged::error(reader, id, at).await,
+        SelectError::NoMatch(NoMatch::Purged { id, at }) => purged::read_error(reader, id, at).await,
         SelectError::NoMatch(NoMatch::PathNotFound(path)) if !filter.is_empty() => CliError::not_found(format!(
             "{} is not in any complete snapshot that matches the options",
             safe_path(&path)
         ))
         .hint(format!("{} shows the snapshots that contain a path.", command!("nuthatch versions PATH"))),
-        SelectError::NoMatch(NoMatch::FilteredOut) if !filter.is_empty() => no_match_of(filter),
+        SelectError::NoMatch(NoMatch::FilteredOut) if !filter.is_empty() => no_match_error(filter),
         error => error.into(),
     }
 }
 
 /// The error for a filter that no snapshot matches. It names the options that were given.
-pub fn no_match_of(filter: &SnapshotFilter) -> CliError {
+pub fn no_match_error(filter: &SnapshotFilter) -> CliError {
     filtered_out(&given_options(filter))
 }
 
@@ -77,7 +77,7 @@ fn filtered_out(options: &str) -> CliError {
 }
 
 /// Refuses a job that has no snapshot, so that a typing error does not look like a lack of backups.
-pub async fn require_job(reader: &mut dyn Reader, job: Option<&JobName>) -> Result<(), CliError> {
+pub async fn require_job(reader: &mut dyn SnapshotReader, job: Option<&JobName>) -> Result<(), CliError> {
     let Some(job) = job else { return Ok(()) };
     match jobs_instead_of(reader, job).await? {
         Some(existing) => Err(unknown_job(job, &existing, "")),
@@ -98,7 +98,7 @@ pub fn unknown_job(job: &JobName, existing: &BTreeSet<String>, note: &str) -> Cl
 
 /// The error for a `latest~N` that goes back further than the `available` snapshots. `older` is an earlier snapshot
 /// that `latest~N` does not count.
-fn too_few(available: usize, older: Option<(SnapshotId, UnixMillis)>) -> CliError {
+fn too_few_snapshots(available: usize, older: Option<(SnapshotId, UnixMillis)>) -> CliError {
     let error = CliError::not_found(match available {
         0 | 1 => "there is only one matching snapshot, and it is `latest`".to_owned(),
         _ => format!("there are only {available} matching snapshots, and the oldest is latest~{}", available - 1),
@@ -117,14 +117,14 @@ impl From<SelectError> for CliError {
         match error {
             SelectError::NoMatch(reason) => reason.into(),
             SelectError::Access(error) => error.into(),
-            SelectError::Search(error) => unreadable(error),
+            SelectError::Search(error) => unreadable_snapshot(error),
         }
     }
 }
 
 /// Adds the advice to try another snapshot if this one is damaged or missing.
-pub fn unreadable(error: RepoError) -> CliError {
-    if !matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
+pub fn unreadable_snapshot(error: RepoError) -> CliError {
+    if !matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) {
         return error.into();
     }
     CliError::from(error).hint(format!(
@@ -163,7 +163,7 @@ impl From<NoMatch> for CliError {
                     .hint(hint)
             }
             NoMatch::FilteredOut => filtered_out("the options"),
-            NoMatch::TooFewSnapshots { available, older } => too_few(available, older),
+            NoMatch::TooFewSnapshots { available, older } => too_few_snapshots(available, older),
             NoMatch::PathNotFound(path) => {
                 Self::not_found(format!("{} is not in any complete snapshot", safe_path(&path))).hint(format!(
                     "{snapshot_list} shows the paths that were backed up, and {find} searches them.",

@@ -1,6 +1,6 @@
 //! The errors for purged snapshots, which name the copies that still keep their data.
 
-use actors_client::Reader;
+use actors_client::SnapshotReader;
 use control::{copies::RetainingCopy, snapshots::NoMatch};
 use env::Clock as _;
 use node_host::{SystemClock, human};
@@ -23,7 +23,7 @@ pub fn retention_text(copy: &RetainingCopy, now: UnixMillis) -> String {
 }
 
 /// The error for reading a snapshot that was purged `purged_at`.
-pub(super) async fn error(reader: &mut dyn Reader, id: SnapshotId, purged_at: UnixMillis) -> CliError {
+pub(super) async fn read_error(reader: &mut dyn SnapshotReader, id: SnapshotId, purged_at: UnixMillis) -> CliError {
     let now = SystemClock::new().now();
     let copies: Vec<_> =
         reader.copies().await.iter().filter_map(|copy| RetainingCopy::of(copy, purged_at, now)).collect();
@@ -46,7 +46,7 @@ pub(crate) fn explain_missing_data(error: CliError, id: SnapshotId) -> CliError 
 
 /// The error for undeleting or pinning a snapshot that was purged `purged_at`.
 #[env::boxed]
-pub async fn refusal(session: &OperatorSession, snapshot: &SnapshotRecord, purged_at: UnixMillis) -> CliError {
+pub async fn undelete_refusal(session: &OperatorSession, snapshot: &SnapshotRecord, purged_at: UnixMillis) -> CliError {
     let now = session.env().clock.now();
     let copies = retaining_copies(session, snapshot, purged_at, now).await.unwrap_or_default();
     let id = snapshot.id;
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn missing_data_of_a_purged_snapshot_is_not_blamed_on_the_disk() {
         let id = SnapshotId([1; 32]);
-        let missing = crate::selection::unreadable(RepoError::corrupt("a chunk is in no index segment"));
+        let missing = crate::selection::unreadable_snapshot(RepoError::corrupt("a chunk is in no index segment"));
         let text = explain_missing_data(missing, id).to_string();
         assert!(text.contains("was purged") && !text.contains("mounted"), "{text}");
         assert_eq!(explain_missing_data(CliError::usage("two paths were given"), id).hint, None);

@@ -4,18 +4,18 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use actors_client::snapshots::{Overview, Selection};
-use control::snapshots::{Caution, Loss, SnapshotRef};
-use node_host::text::safe;
+use actors_client::snapshots::{SelectedSnapshot, SnapshotOverview};
+use control::snapshots::{DataLoss, SnapshotCaution, SnapshotRef};
+use node_host::text::escape_controls;
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
 use repo::Snapshot;
 use serde_json::{Value, json};
 
-use super::{Level, Wording, purged};
+use super::{CautionLevel, CautionWording, purged};
 use crate::{
     command,
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// The way in which the user of a command gets the files of another snapshot.
@@ -30,34 +30,34 @@ pub enum NextStep {
 }
 
 /// The cautions that one command has shown.
-pub struct Reporter {
-    output: Output,
+pub struct CautionReporter {
+    output: CommandOutput,
     /// The options with which another command reads the same snapshots, each after a space.
-    options: String,
+    reader_options: String,
     /// The advice for the cautions of a selected snapshot.
     pub next_step: NextStep,
-    shown: Mutex<Shown>,
+    shown: Mutex<ShownCautions>,
 }
 
 #[derive(Default)]
-struct Shown {
-    cautions: Vec<Caution>,
+struct ShownCautions {
+    cautions: Vec<SnapshotCaution>,
     /// The wording of those, and of the command's own cautions.
-    worded: Vec<Wording>,
-    postponed: Vec<Caution>,
+    wordings: Vec<CautionWording>,
+    postponed: Vec<SnapshotCaution>,
     /// Whether the user has not got the files that they asked for.
-    has_fallen_short: bool,
+    lacks_requested_files: bool,
 }
 
-impl Reporter {
+impl CautionReporter {
     /// Starts without cautions. `options` are appended to the commands in its advice.
-    pub fn new(output: Output, options: String) -> Self {
+    pub fn new(output: CommandOutput, options: String) -> Self {
         output.attach("cautions", json!([]));
-        Self { output, options, next_step: NextStep::Restore, shown: Mutex::default() }
+        Self { output, reader_options: options, next_step: NextStep::Restore, shown: Mutex::default() }
     }
 
     /// Shows the cautions of the selection for `reference`, and returns its snapshot.
-    pub fn accept(&self, selection: Selection, reference: &SnapshotRef) -> SnapshotRecord {
+    pub fn accept(&self, selection: SelectedSnapshot, reference: &SnapshotRef) -> SnapshotRecord {
         let replaced = match reference {
             SnapshotRef::Latest => "`latest`".to_owned(),
             SnapshotRef::BeforeLatest(steps) => format!("`latest~{steps}`"),
@@ -73,49 +73,49 @@ impl Reporter {
         for caution in &selection.cautions {
             self.show_with(caution, advice);
         }
-        self.shown().has_fallen_short |= selection.is_outdated;
+        self.shown().lacks_requested_files |= selection.is_outdated;
         selection.snapshot
     }
 
     /// Shows the cautions of all series, and returns the snapshot that `latest` means.
-    pub(crate) fn accept_latest(&self, overview: &Overview) -> Option<SnapshotId> {
+    pub(crate) fn accept_latest(&self, overview: &SnapshotOverview) -> Option<SnapshotId> {
         for caution in &overview.cautions {
             self.show(caution);
         }
-        self.shown().has_fallen_short |= overview.is_outdated && overview.latest.is_some();
+        self.shown().lacks_requested_files |= overview.is_outdated && overview.latest.is_some();
         overview.latest
     }
 
     /// Keeps cautions until the command concludes.
-    pub(crate) fn postpone(&self, cautions: Vec<Caution>) {
+    pub(crate) fn postpone(&self, cautions: Vec<SnapshotCaution>) {
         self.shown().postponed.extend(cautions);
     }
 
     /// Shows a caution of a command that names no snapshot.
-    pub fn show(&self, caution: &Caution) {
+    pub fn show(&self, caution: &SnapshotCaution) {
         self.show_with(caution, |id| self.restore_advice(id));
     }
 
     fn restore_advice(&self, id: SnapshotId) -> String {
-        let restore = command!("nuthatch restore {} DIRECTORY", id.short()).words(&self.options).as_written();
+        let restore = command!("nuthatch restore {} DIRECTORY", id.short()).words(&self.reader_options).as_written();
         format!("run {restore} with an empty directory")
     }
 
     /// Shows a caution unless it repeats an earlier one. `advice` says how to get the files of an alternative snapshot.
-    fn show_with(&self, caution: &Caution, advice: impl Fn(SnapshotId) -> String) {
+    fn show_with(&self, caution: &SnapshotCaution, advice: impl Fn(SnapshotId) -> String) {
         {
             let mut shown = self.shown();
             if shown.cautions.iter().any(|earlier| repeats(earlier, caution)) {
                 return;
             }
             shown.cautions.push(caution.clone());
-            shown.has_fallen_short |= *caution == Caution::Withheld;
+            shown.lacks_requested_files |= *caution == SnapshotCaution::Withheld;
         }
-        self.print(Wording::of(caution), advice);
+        self.print(CautionWording::of(caution), advice);
     }
 
     /// Shows a caution that only one command has.
-    pub fn show_worded(&self, wording: Wording) {
+    pub fn show_worded(&self, wording: CautionWording) {
         self.print(wording, |id| self.restore_advice(id));
     }
 
@@ -125,69 +125,70 @@ impl Reporter {
         let text = format!(
             "A dump failed before snapshot {} was made, so it has an older dump of that database, or none: {}",
             snapshot.id.short(),
-            safe(reasons)
+            escape_controls(reasons)
         );
-        self.show_worded(Wording { kind: "failed_dump", level: Level::Warning, text, alternative: None });
+        self.show_worded(CautionWording { kind: "failed_dump", level: CautionLevel::Warning, text, alternative: None });
     }
 
-    fn print(&self, wording: Wording, advice: impl Fn(SnapshotId) -> String) {
-        self.shown().worded.push(wording.clone());
+    fn print(&self, wording: CautionWording, advice: impl Fn(SnapshotId) -> String) {
+        self.shown().wordings.push(wording.clone());
         self.output.attach("cautions", self.json());
 
-        let Wording { level, mut text, alternative, .. } = wording;
+        let CautionWording { level, mut text, alternative, .. } = wording;
         text.extend(alternative.map(|id| format!(" To get its files, {}.", advice(id))));
         match level {
-            Level::Standing => self.output.status(&text),
-            Level::Note => self.output.note(&format!("Note: {text}")),
-            Level::Warning => self.output.note(&format!("Warning: {text}")),
+            CautionLevel::Standing => self.output.status(&text),
+            CautionLevel::Note => self.output.note(&format!("Note: {text}")),
+            CautionLevel::Warning => self.output.note(&format!("Warning: {text}")),
         }
     }
 
     /// The cautions so far, as the value of the JSON key `cautions`.
     pub fn json(&self) -> Value {
-        let item = |Wording { kind, text, alternative, .. }: &Wording| json!({ "kind": kind, "message": text, "alternative": alternative.map(|id| id.to_string()) });
-        self.shown().worded.iter().map(item).collect()
+        let item = |CautionWording { kind, text, alternative, .. }: &CautionWording| json!({ "kind": kind, "message": text, "alternative": alternative.map(|id| id.to_string()) });
+        self.shown().wordings.iter().map(item).collect()
     }
 
     /// The earlier snapshots that the cautions have named for having more data.
     pub fn larger_snapshots(&self) -> Vec<SnapshotId> {
-        self.shown().cautions.iter().filter_map(Caution::loss).map(|loss| loss.earlier.id).collect()
+        self.shown().cautions.iter().filter_map(SnapshotCaution::loss).map(|loss| loss.earlier.id).collect()
     }
 
     /// The losses that a listing has found, the oldest first.
-    pub fn listed_losses(&self) -> Vec<Loss> {
-        let mut losses: Vec<Loss> = self.shown().postponed.iter().filter_map(Caution::loss).cloned().collect();
+    pub fn listed_losses(&self) -> Vec<DataLoss> {
+        let mut losses: Vec<DataLoss> =
+            self.shown().postponed.iter().filter_map(SnapshotCaution::loss).cloned().collect();
         losses.sort_by_key(|loss| loss.earlier.taken_at());
         losses
     }
 
-    /// Shows the postponed cautions. A success becomes `Exit::FileErrors` if the user has not got the requested files,
+    /// Shows the postponed cautions. A success becomes `CommandExit::FileErrors` if the user has not got the requested files,
     /// and an error about missing data gets other advice if the snapshot was purged.
-    pub fn conclude(&self, result: Result<Exit, CliError>) -> Result<Exit, CliError> {
+    pub fn conclude(&self, result: Result<CommandExit, CliError>) -> Result<CommandExit, CliError> {
         let postponed = std::mem::take(&mut self.shown().postponed);
         for caution in &postponed {
             self.show(caution);
         }
 
         let shown = self.shown();
-        let explain = |error, caution: &Caution| match caution {
-            Caution::Purged(id) => purged::explain_missing_data(error, *id),
+        let explain = |error, caution: &SnapshotCaution| match caution {
+            SnapshotCaution::Purged(id) => purged::explain_missing_data(error, *id),
             _ => error,
         };
         match result {
-            Ok(Exit::Success) if shown.has_fallen_short => Ok(Exit::FileErrors),
+            Ok(CommandExit::Success) if shown.lacks_requested_files => Ok(CommandExit::FileErrors),
             Ok(exit) => Ok(exit),
             Err(error) => Err(shown.cautions.iter().fold(error, explain)),
         }
     }
 
-    fn shown(&self) -> MutexGuard<'_, Shown> {
+    fn shown(&self) -> MutexGuard<'_, ShownCautions> {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Whether a caution says nothing new. Every snapshot after a loss names the same earlier one.
-fn repeats(shown: &Caution, new: &Caution) -> bool {
+fn repeats(shown: &SnapshotCaution, new: &SnapshotCaution) -> bool {
     match shown.loss().zip(new.loss()) {
         Some((shown, new)) => shown.earlier.id == new.earlier.id,
         None => shown == new,

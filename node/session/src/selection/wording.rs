@@ -1,9 +1,9 @@
 //! The wording of each caution, which standard error, JSON output and the pages share.
 
-use control::snapshots::{Caution, Contents, Loss, LossKind, Obstacle, OlderForPath};
+use control::snapshots::{DataLoss, LossKind, OlderForPath, SnapshotCaution, SnapshotContents, UnreadableReason};
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use protocol::ids::SnapshotId;
 
@@ -11,7 +11,7 @@ use crate::platform::AS_ADMIN;
 
 /// The prominence of a caution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
+pub enum CautionLevel {
     /// It holds for everything that this user reads.
     Standing,
     /// It explains the choice of the snapshot.
@@ -22,33 +22,33 @@ pub enum Level {
 
 /// A caution as people and scripts receive it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wording {
+pub struct CautionWording {
     /// The stable name that scripts match on.
     pub kind: &'static str,
     /// The prominence.
-    pub level: Level,
+    pub level: CautionLevel,
     /// Whole sentences that are true on a terminal and on a page.
     pub text: String,
     /// Another snapshot that may have the wanted files. Each interface says in its own way how to read it.
     pub alternative: Option<SnapshotId>,
 }
 
-impl Wording {
+impl CautionWording {
     /// Words a caution.
-    pub fn of(caution: &Caution) -> Self {
-        let note = |kind, text| Self { kind, level: Level::Note, text, alternative: None };
-        let warning = |kind, text| Self { level: Level::Warning, ..note(kind, text) };
+    pub fn of(caution: &SnapshotCaution) -> Self {
+        let note = |kind, text| Self { kind, level: CautionLevel::Note, text, alternative: None };
+        let warning = |kind, text| Self { level: CautionLevel::Warning, ..note(kind, text) };
         match caution {
-            Caution::Loss(loss) => Self::of_loss(loss),
-            Caution::Uncompared { snapshot, error } => warning(
+            SnapshotCaution::Loss(loss) => Self::of_loss(loss),
+            SnapshotCaution::Uncompared { snapshot, error } => warning(
                 "uncompared",
                 format!(
                     "Snapshot {} cannot be compared with earlier ones, which may have more files: {}",
                     snapshot.short(),
-                    safe(error)
+                    escape_controls(error)
                 ),
             ),
-            Caution::NewerUnreadable { count, obstacle } => warning(
+            SnapshotCaution::NewerUnreadable { count, obstacle } => warning(
                 "newer_unreadable",
                 format!(
                     "These may not be the newest files: {}. {}.",
@@ -56,21 +56,21 @@ impl Wording {
                     way_around(obstacle)
                 ),
             ),
-            Caution::NoQuorum => {
+            SnapshotCaution::NoQuorum => {
                 let text = "The orchestrator that answered cannot reach a quorum, so newer snapshots may exist that it \
                             does not know. Backups through it are blocked until the quorum returns.";
                 warning("no_quorum", text.into())
             }
-            Caution::OwnFilesOnly => {
+            SnapshotCaution::OwnFilesOnly => {
                 let text = "You see only your own files in your home folder. An admin can restore the others.";
-                Self { level: Level::Standing, ..note("own_files_only", text.into()) }
+                Self { level: CautionLevel::Standing, ..note("own_files_only", text.into()) }
             }
-            Caution::ShareStopped => warning(
+            SnapshotCaution::ShareStopped => warning(
                 "share_stopped",
                 "This share no longer follows new backups, so its files may be outdated. Ask its owner for a new one."
                     .into(),
             ),
-            Caution::Withheld => warning(
+            SnapshotCaution::Withheld => warning(
                 "withheld",
                 format!(
                     "Files and folders that belong to other accounts{} were left out, with everything inside those \
@@ -78,7 +78,7 @@ impl Wording {
                     if cfg!(target_os = "macos") { ", or that macOS protects," } else { "" }
                 ),
             ),
-            Caution::Partial(id) => warning(
+            SnapshotCaution::Partial(id) => warning(
                 "partial",
                 format!(
                     "Snapshot {} is partial. It is a checkpoint of a longer backup, and has only the files that were \
@@ -86,18 +86,18 @@ impl Wording {
                     id.short()
                 ),
             ),
-            Caution::Purged(id) => {
+            SnapshotCaution::Purged(id) => {
                 note("purged", format!("Snapshot {} was purged, so its data may be gone.", id.short()))
             }
-            Caution::OfClone(id) => {
+            SnapshotCaution::OfClone(id) => {
                 warning("of_clone", format!("Another machine with this machine's keys made snapshot {}.", id.short()))
             }
-            Caution::SkippedClone(id) => {
+            SnapshotCaution::SkippedClone(id) => {
                 let text =
                     format!("Snapshot {} is newer, but was skipped because another machine made it.", id.short());
                 Self { alternative: Some(*id), ..warning("skipped_clone", text) }
             }
-            Caution::UnknownOrigin(id) => warning(
+            SnapshotCaution::UnknownOrigin(id) => warning(
                 "unknown_origin",
                 format!(
                     "This machine has no record of making snapshot {}: either its data directory was restored from an \
@@ -105,14 +105,14 @@ impl Wording {
                     id.short()
                 ),
             ),
-            Caution::FilterIgnored(id) => note(
+            SnapshotCaution::FilterIgnored(id) => note(
                 "filter_ignored",
                 format!(
                     "--at, --since, --job, --tag and --source apply only to `latest`, and not to the id {}.",
                     id.short()
                 ),
             ),
-            Caution::PathOnlyInOlder(OlderForPath { path, newer, selected, at }) => note(
+            SnapshotCaution::PathOnlyInOlder(OlderForPath { path, newer, selected, at }) => note(
                 "path_only_in_older",
                 format!(
                     "{} is not in the newest snapshot, {}. The newest snapshot that contains it is {} from {}.",
@@ -122,7 +122,7 @@ impl Wording {
                     human::time(*at)
                 ),
             ),
-            Caution::PathPartlyInNewer(OlderForPath { path, newer, selected, at }) => {
+            SnapshotCaution::PathPartlyInNewer(OlderForPath { path, newer, selected, at }) => {
                 let text = format!(
                     "Snapshot {} from {} is the newest that backed up all of {}. The newer snapshot {} holds only a \
                      part of it.",
@@ -137,7 +137,7 @@ impl Wording {
     }
 
     /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative.
-    fn of_loss(loss: &Loss) -> Self {
+    fn of_loss(loss: &DataLoss) -> Self {
         let (kind, reason) = match loss.kind {
             LossKind::Held => ("held", "is held, because it has data that later ones lack"),
             LossKind::Shrank => ("shrank", "is much larger"),
@@ -150,7 +150,7 @@ impl Wording {
 
         // A user's part of a snapshot has no statistics, so it seems to have no files.
         let has_figures = loss.before.iter().chain(&loss.after).any(|contents| contents.files > 0);
-        let size = |contents: Option<&Contents>| match contents {
+        let size = |contents: Option<&SnapshotContents>| match contents {
             Some(contents) if has_figures => {
                 format!(" ({}, {})", human::counted(contents.files, "file"), human::bytes(contents.bytes))
             }
@@ -175,31 +175,33 @@ impl Wording {
         if loss.follows_loss {
             text += " It follows an earlier loss, so its own files may already be encrypted or incomplete.";
         }
-        Self { kind, level: Level::Warning, text, alternative: Some(loss.earlier.id) }
+        Self { kind, level: CautionLevel::Warning, text, alternative: Some(loss.earlier.id) }
     }
 }
 
 /// The clause that says why so many newer snapshots cannot be read.
-pub(super) fn obstacle_text(count: u64, obstacle: &Obstacle) -> String {
+pub(super) fn obstacle_text(count: u64, obstacle: &UnreadableReason) -> String {
     let newer = human::counted(count, "newer snapshot");
     match obstacle {
-        Obstacle::ReplacedKit => format!("this recovery kit was replaced, and cannot open {newer}"),
-        Obstacle::LaterKeys => format!("these keys cannot open {newer}"),
-        Obstacle::Damaged => format!("at least {newer} cannot be read from this location"),
-        Obstacle::NotInCopy(name) => format!("the copy {name:?} lacks {newer}"),
-        Obstacle::NotReplicated => format!("the orchestrator that answered lacks at least {newer} of this machine"),
+        UnreadableReason::ReplacedKit => format!("this recovery kit was replaced, and cannot open {newer}"),
+        UnreadableReason::LaterKeys => format!("these keys cannot open {newer}"),
+        UnreadableReason::Damaged => format!("at least {newer} cannot be read from this location"),
+        UnreadableReason::NotInCopy(name) => format!("the copy {name:?} lacks {newer}"),
+        UnreadableReason::NotReplicated => {
+            format!("the orchestrator that answered lacks at least {newer} of this machine")
+        }
     }
 }
 
 /// The sentence, without its full stop, that says how to read the newer snapshots in spite of the obstacle.
-pub(super) fn way_around(obstacle: &Obstacle) -> &'static str {
+pub(super) fn way_around(obstacle: &UnreadableReason) -> &'static str {
     match obstacle {
-        Obstacle::ReplacedKit => "Use the new kit",
-        Obstacle::LaterKeys => {
+        UnreadableReason::ReplacedKit => "Use the new kit",
+        UnreadableReason::LaterKeys => {
             "Use the machine's current recovery kit, or get its keys from escrow again if it still uses escrow"
         }
-        Obstacle::Damaged => "If the storage has a copy, or this is one, read the other location",
-        Obstacle::NotInCopy(_) => "If the primary still works, leave out --from-copy",
-        Obstacle::NotReplicated => "Try again when the quorum is back, or read the storage with --from-storage",
+        UnreadableReason::Damaged => "If the storage has a copy, or this is one, read the other location",
+        UnreadableReason::NotInCopy(_) => "If the primary still works, leave out --from-copy",
+        UnreadableReason::NotReplicated => "Try again when the quorum is back, or read the storage with --from-storage",
     }
 }

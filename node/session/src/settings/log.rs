@@ -4,7 +4,7 @@ use tracing::level_filters::LevelFilter;
 
 /// Modules that have been renamed or split since the program of format 1, with the modules that now write their
 /// messages. Log directives name modules, so old configuration files still use the old names.
-const RENAMED: &[(&str, &[&str])] = &[
+const RENAMED_MODULES: &[(&str, &[&str])] = &[
     ("actors::client", &["actors_client"]),
     ("actors::consensus", &["actors_orchestrator::consensus"]),
     ("actors::damage", &["actors_orchestrator::damage"]),
@@ -87,7 +87,7 @@ impl LogLevel {
         let mut unknown_word = None;
         for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
             let (target, name) = directive.rsplit_once('=').unwrap_or(("", directive));
-            directives.push(match (target.trim(), level(name.trim())) {
+            directives.push(match (target.trim(), tracing_level(name.trim())) {
                 ("", Some(level)) => {
                     has_level = true;
                     level
@@ -102,8 +102,11 @@ impl LogLevel {
             });
         }
         // The directives derived from old module names come first, so that a directive for the current name wins.
-        let mut directives: Vec<String> =
-            directives.iter().flat_map(|directive| renamed(directive)).chain(directives.iter().cloned()).collect();
+        let mut directives: Vec<String> = directives
+            .iter()
+            .flat_map(|directive| renamed_directives(directive))
+            .chain(directives.iter().cloned())
+            .collect();
         // Beside a level, an unknown word silences nothing, and may well be the name of a module.
         if has_level {
             unknown_word = None;
@@ -121,9 +124,9 @@ impl LogLevel {
 }
 
 /// Returns the same directive for each current name of its module, if the module has been renamed.
-fn renamed(directive: &str) -> Vec<String> {
+fn renamed_directives(directive: &str) -> Vec<String> {
     // Submodules follow their parents in the table, so the last match is the most specific.
-    let directives = RENAMED.iter().rev().find_map(|(old, current)| {
+    let directives = RENAMED_MODULES.iter().rev().find_map(|(old, current)| {
         let rest = directive.strip_prefix(old).filter(|rest| rest.is_empty() || rest.starts_with([':', '=', '[']))?;
         Some(current.iter().map(|name| format!("{name}{rest}")).collect())
     });
@@ -131,7 +134,7 @@ fn renamed(directive: &str) -> Vec<String> {
 }
 
 /// Returns the name in `tracing` of a level, which may be written as in syslog and other programs.
-fn level(name: &str) -> Option<String> {
+fn tracing_level(name: &str) -> Option<String> {
     let name = name.to_lowercase();
     let name = match name.as_str() {
         "none" => "off",
@@ -180,7 +183,7 @@ mod tests {
     #[test]
     fn renamed_modules_point_to_modules_that_exist() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        for name in RENAMED.iter().flat_map(|(_, current)| *current) {
+        for name in RENAMED_MODULES.iter().flat_map(|(_, current)| *current) {
             let name = name.replace("node::s3_server", "node_s3::server");
             let (package, module) = name.split_once("::").unwrap_or((&name, "lib"));
             let package = if package == "repo" { "actors/repo".into() } else { package.replace('_', "/") };

@@ -22,7 +22,7 @@ use serde::{
 pub use self::log::LogLevel;
 use crate::{
     error::CliError,
-    remote::{Remote, RemoteAddress},
+    remote::{RemoteAddress, RemoteWithLogin},
     terminal::input::read_file,
 };
 
@@ -51,7 +51,7 @@ pub enum LogFormat {
 
 /// A node's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct NodeSettings {
     /// The node's data directory.
     pub data_dir: PathBuf,
     /// The node's roles, without duplicates.
@@ -100,13 +100,13 @@ pub struct StorageRole {
     /// The files with the access key id and the secret key. Without them it makes its own credential.
     pub key_files: Option<(PathBuf, PathBuf)>,
     /// The remote that is mounted at the directory above `dir`.
-    pub remote: Option<Remote>,
+    pub remote: Option<RemoteWithLogin>,
 }
 
 /// The default port of orchestrators.
-const PORT: u16 = 7300;
-const STORAGE_LISTEN: ([u8; 4], u16) = ([127, 0, 0, 1], 9300);
-const CLIENT_REFRESH: Duration = Duration::from_secs(60);
+const DEFAULT_PORT: u16 = 7300;
+const DEFAULT_STORAGE_LISTEN: ([u8; 4], u16) = ([127, 0, 0, 1], 9300);
+const DEFAULT_CLIENT_REFRESH: Duration = Duration::from_secs(60);
 /// Asking more often than this would only be noise.
 const CLIENT_REFRESH_MIN: Duration = Duration::from_secs(1);
 
@@ -147,9 +147,9 @@ struct StorageFile {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClientFile {
-    refresh: Option<Span>,
-    schedule: Option<Switch>,
-    upgrade: Option<Switch>,
+    refresh: Option<TomlDuration>,
+    schedule: Option<TomlSwitch>,
+    upgrade: Option<TomlSwitch>,
     restore_dir: Option<PathBuf>,
 }
 
@@ -161,12 +161,12 @@ struct LogFile {
     format: AnyCase<LogFormat>,
 }
 
-struct Span(Duration);
+struct TomlDuration(Duration);
 
-impl<'de> Deserialize<'de> for Span {
+impl<'de> Deserialize<'de> for TomlDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        units::duration(&text).map(Self).map_err(D::Error::custom)
+        units::parse_duration(&text).map(Self).map_err(D::Error::custom)
     }
 }
 
@@ -181,19 +181,19 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for AnyCase<T> {
 }
 
 /// A boolean of TOML, or a word such as `"yes"`.
-struct Switch(bool);
+struct TomlSwitch(bool);
 
-impl<'de> Deserialize<'de> for Switch {
+impl<'de> Deserialize<'de> for TomlSwitch {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = match toml::Value::deserialize(deserializer)? {
             toml::Value::String(text) => text,
             other => other.to_string(),
         };
-        units::switch(&text).map(Self).map_err(D::Error::custom)
+        units::parse_switch(&text).map(Self).map_err(D::Error::custom)
     }
 }
 
-impl Settings {
+impl NodeSettings {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, CliError> {
         let text = read_file(path)?;
@@ -217,7 +217,7 @@ impl Settings {
             (false, Some(_)) => return Err("there is a section [storage], but storage is not among the roles".into()),
             (false, None) => None,
         };
-        let client_refresh = file.client.refresh.map_or(CLIENT_REFRESH, |span| span.0);
+        let client_refresh = file.client.refresh.map_or(DEFAULT_CLIENT_REFRESH, |span| span.0);
         if client_refresh < CLIENT_REFRESH_MIN {
             return Err(format!("client.refresh is shorter than {CLIENT_REFRESH_MIN:?}"));
         }
@@ -248,7 +248,7 @@ impl Settings {
             address: file.address,
             data_dir: file.data_dir,
             roles,
-            listen: file.listen.unwrap_or_else(|| ([0, 0, 0, 0], PORT).into()),
+            listen: file.listen.unwrap_or_else(|| ([0, 0, 0, 0], DEFAULT_PORT).into()),
             log_level: file.log.level.unwrap_or_else(|| "info".into()),
             log_format: file.log.format.0,
         })
@@ -291,7 +291,7 @@ fn check_tcp(listen: Option<SocketAddr>, storage: Option<SocketAddr>, roles: &[R
 impl StorageFile {
     /// Validates the `[storage]` section and fills in its defaults. Plain HTTP is allowed only on a loopback address.
     fn check(self, data_dir: &Path) -> Result<StorageRole, String> {
-        let listen = self.listen.unwrap_or_else(|| STORAGE_LISTEN.into());
+        let listen = self.listen.unwrap_or_else(|| DEFAULT_STORAGE_LISTEN.into());
         let tls = match (self.certificate_file, self.certificate_key_file) {
             (Some(certificate), Some(key)) => Some(TlsFiles { certificate, key }),
             (None, None) => None,
@@ -317,9 +317,10 @@ impl StorageFile {
         }
         let remote = match (self.remote, self.remote_login_dir, &self.dir) {
             (None, None, _) => None,
-            (Some(address), Some(login_dir), Some(_)) => {
-                Some(Remote { address: RemoteAddress::parse(&address).map_err(|error| error.message)?, login_dir })
-            }
+            (Some(address), Some(login_dir), Some(_)) => Some(RemoteWithLogin {
+                address: RemoteAddress::parse(&address).map_err(|error| error.message)?,
+                login_dir,
+            }),
             _ => return Err("storage.remote, storage.remote_login_dir and storage.dir must be set together".into()),
         };
         Ok(StorageRole {
@@ -353,7 +354,7 @@ mod tests {
     #[test]
     fn the_examples_load_and_show_every_setting() {
         for (name, text, role) in EXAMPLES {
-            let settings = Settings::parse(text).unwrap_or_else(|reason| panic!("{name}: {reason}"));
+            let settings = NodeSettings::parse(text).unwrap_or_else(|reason| panic!("{name}: {reason}"));
             assert_eq!(settings.roles, [role], "{name}");
         }
         let all: String = EXAMPLES.iter().map(|(_, text, _)| *text).collect();
@@ -391,7 +392,7 @@ mod tests {
     fn values_are_read_in_everyday_spellings() {
         let parse = |role: &str, refresh: &str, schedule: &str, format: &str| {
             let client = format!("[client]\nrefresh = '{refresh}'\nschedule = {schedule}");
-            Settings::parse(&format!("data_dir = '/x'\nroles = ['{role}']\n{client}\n[log]\nformat = '{format}'"))
+            NodeSettings::parse(&format!("data_dir = '/x'\nroles = ['{role}']\n{client}\n[log]\nformat = '{format}'"))
         };
         assert_eq!(
             parse("Client", "1m 30s", "'No'", "JSON").unwrap(),
@@ -427,7 +428,7 @@ mod tests {
                 "secret_key",
             ),
         ] {
-            let reason = Settings::parse(text).unwrap_err();
+            let reason = NodeSettings::parse(text).unwrap_err();
             assert!(reason.contains(word), "{text:?}: {reason}");
         }
     }

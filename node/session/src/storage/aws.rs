@@ -9,7 +9,7 @@ use protocol::record::StorageCredential;
 use crate::{error::CliError, terminal::input};
 
 /// Looks up an environment variable. An empty one counts as not set.
-pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub type VariableLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Finds the credential in the order of the AWS tools: flags, key variables, profile variables.
 ///
@@ -18,7 +18,7 @@ pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub fn find(
     file: Option<&Path>,
     profile: Option<&str>,
-    variable: Variables<'_>,
+    variable: VariableLookup<'_>,
 ) -> Result<Option<StorageCredential>, CliError> {
     if file.is_none()
         && profile.is_none()
@@ -38,17 +38,17 @@ pub fn find(
     };
 
     let text = input::read_file(&path)?;
-    input::warn_if_open(&path);
-    let profiles = profiles(&text);
+    input::warn_if_not_private(&path);
+    let profiles = parse_profiles(&text);
     // A file with one credential, named on the command line, is meant whatever profile the shell has exported.
-    let names_single_credential = file.is_some() && profiles.iter().filter_map(Profile::credential).count() == 1;
+    let names_single_credential = file.is_some() && profiles.iter().filter_map(AwsProfile::credential).count() == 1;
     let is_in_file = |name: &str| profiles.iter().any(|profile| profile.name == name);
     let exported_profile = exported_profile.filter(|name| !names_single_credential || is_in_file(name));
-    let chosen = choose(&profiles, profile.or(exported_profile.as_deref()));
+    let chosen = choose_profile(&profiles, profile.or(exported_profile.as_deref()));
     chosen.map(Some).map_err(|why| CliError::invalid(format!("{} {why}", path.display())))
 }
 
-fn default_file(variable: Variables<'_>) -> Result<PathBuf, CliError> {
+fn default_file(variable: VariableLookup<'_>) -> Result<PathBuf, CliError> {
     let Some(home) = variable(if cfg!(windows) { "USERPROFILE" } else { "HOME" }) else {
         return Err(
             CliError::usage("cannot find ~/.aws/credentials: HOME is not set").hint("Add --credentials-file FILE.")
@@ -58,7 +58,7 @@ fn default_file(variable: Variables<'_>) -> Result<PathBuf, CliError> {
 }
 
 /// Reads the credential from the key variables. Returns `None` if neither key is set, and fails if only one is.
-fn from_variables(variable: Variables<'_>) -> Result<Option<StorageCredential>, CliError> {
+fn from_variables(variable: VariableLookup<'_>) -> Result<Option<StorageCredential>, CliError> {
     let value = |name| variable(name).map(|value| unquoted(&value).to_owned());
     match (value("AWS_ACCESS_KEY_ID"), value("AWS_SECRET_ACCESS_KEY")) {
         (Some(access_key), Some(secret_key)) => {
@@ -71,12 +71,12 @@ fn from_variables(variable: Variables<'_>) -> Result<Option<StorageCredential>, 
 
 /// Returns the credential of the `wanted` profile. Without one, it takes `default`, or else the first profile that has
 /// keys. The error is a phrase that follows the file's name.
-fn choose(profiles: &[Profile<'_>], wanted: Option<&str>) -> Result<StorageCredential, String> {
+fn choose_profile(profiles: &[AwsProfile<'_>], wanted: Option<&str>) -> Result<StorageCredential, String> {
     const EXPECTED: &str = "expected lines aws_access_key_id = ... and aws_secret_access_key = ... (single sign-on, roles \
                             and credential_process are not supported)";
     let named = |name| profiles.iter().filter(move |profile| profile.name == name);
     let complete: Vec<_> = profiles.iter().filter_map(|profile| Some((profile.name, profile.credential()?))).collect();
-    if let Some(credential) = named(wanted.unwrap_or("default")).find_map(Profile::credential) {
+    if let Some(credential) = named(wanted.unwrap_or("default")).find_map(AwsProfile::credential) {
         return Ok(credential);
     }
     match (wanted, complete.first()) {
@@ -98,12 +98,12 @@ fn choose(profiles: &[Profile<'_>], wanted: Option<&str>) -> Result<StorageCrede
 }
 
 /// One section of a credentials file.
-struct Profile<'a> {
+struct AwsProfile<'a> {
     name: &'a str,
     values: Vec<(&'a str, &'a str)>,
 }
 
-impl Profile<'_> {
+impl AwsProfile<'_> {
     fn credential(&self) -> Option<StorageCredential> {
         let value = |key: &str| {
             let pair = self.values.iter().find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_empty());
@@ -118,13 +118,13 @@ impl Profile<'_> {
 }
 
 /// Splits a file into its profiles. Lines above the first heading, as in a file of shell variables, are the default.
-fn profiles(text: &str) -> Vec<Profile<'_>> {
-    let mut sections = vec![Profile { name: "default", values: Vec::new() }];
+fn parse_profiles(text: &str) -> Vec<AwsProfile<'_>> {
+    let mut sections = vec![AwsProfile { name: "default", values: Vec::new() }];
     for line in text.lines().map(str::trim) {
         if let Some((heading, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             // In ~/.aws/config a heading is `[profile NAME]`.
             let name = unquoted(heading.trim().trim_start_matches("profile "));
-            sections.push(Profile { name, values: Vec::new() });
+            sections.push(AwsProfile { name, values: Vec::new() });
         } else if let Some(((key, value), profile)) = line.split_once('=').zip(sections.last_mut()) {
             profile.values.push((key.trim_start_matches("export ").trim(), unquoted(value)));
         }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use node_s3::client::certificates;
+use node_s3::client::parse_certificates;
 use protocol::record::StorageCredential;
 
 use super::{args::CredentialArgs, aws};
@@ -30,6 +30,6 @@ pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliEr
 
 /// The CA certificates in a file.
 pub fn read_ca_certificates(path: &Path) -> Result<Vec<Vec<u8>>, CliError> {
-    certificates(&input::read_bytes(path)?)
+    parse_certificates(&input::read_certificate_file(path)?)
         .map_err(|reason| CliError::invalid(format!("{} cannot be used: {reason}", path.display())))
 }

@@ -5,27 +5,27 @@ use std::path::PathBuf;
 use node_host::os;
 use node_s3::{
     client as s3,
-    client::{Address, S3Storages},
+    client::{S3Storages, StorageAddress},
 };
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
 use super::{
     args::{BucketArgs, CredentialArgs, ProvisionArgs},
-    probe::about,
+    probe::error_at,
     read_ca_certificates, read_credential,
 };
-use crate::{command, error::CliError, terminal::output::Output};
+use crate::{command, error::CliError, terminal::output::CommandOutput};
 
 /// Parses an address. `s3://BUCKET` is at the endpoint that the variables of the AWS tools name, or else at AWS.
-pub fn parse(address: &str) -> Result<Address, CliError> {
+pub fn parse(address: &str) -> Result<StorageAddress, CliError> {
     // Only a look at the disk tells `backups/home` from a host name with a bucket.
     if !address.contains(':') && std::path::Path::new(address).is_dir() {
-        return Ok(Address::Directory(address.into()));
+        return Ok(StorageAddress::Directory(address.into()));
     }
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
-    Ok(match Address::parse(address, endpoint.as_deref()).map_err(CliError::usage)? {
-        Address::Directory(path) => Address::Directory(expand_home(path)),
+    Ok(match StorageAddress::parse(address, endpoint.as_deref()).map_err(CliError::usage)? {
+        StorageAddress::Directory(path) => StorageAddress::Directory(expand_home(path)),
         bucket => bucket,
     })
 }
@@ -41,10 +41,10 @@ pub fn expand_home(path: PathBuf) -> PathBuf {
 /// Builds the record of the bucket at `address`, without a repository id and without a request. A directory is refused.
 pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<Storage, CliError> {
     let bucket = match parse(address)? {
-        Address::Bucket(bucket) => {
+        StorageAddress::Bucket(bucket) => {
             bucket.with_options(options.bucket.as_deref(), &options.prefix).map_err(CliError::usage)?
         }
-        Address::Directory(path) => {
+        StorageAddress::Directory(path) => {
             let path = path.to_string_lossy();
             return Err(CliError::invalid(format!(
                 "{path} is a directory, which other machines cannot reach by themselves"
@@ -56,11 +56,11 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
             )));
         }
     };
-    let mut storage = bucket.storage(name);
+    let mut storage = bucket.into_storage(name);
     storage.virtual_host |= options.virtual_host;
     s3::region::choose(&mut storage, options.region.clone(), s3::region::of_environment());
     storage.ca_certificates = options.ca_file.as_deref().map(read_ca_certificates).transpose()?.unwrap_or_default();
-    storage.set(StorageFlag::PlainHttp, options.allow_http && s3::is_remote_http(&storage.endpoint));
+    storage.set_flag(StorageFlag::PlainHttp, options.allow_http && s3::is_remote_http(&storage.endpoint));
     Ok(storage)
 }
 
@@ -81,10 +81,10 @@ pub async fn read_location(
 pub async fn read_source(address: &str, options: &BucketArgs) -> Result<(Storage, StorageCredential), CliError> {
     const NAME: &str = "the storage";
     match parse(address)? {
-        Address::Directory(path) => {
+        StorageAddress::Directory(path) => {
             Ok((s3::directory_storage(&path, NAME).map_err(CliError::not_found)?, StorageCredential::new("", "")))
         }
-        Address::Bucket(_) => read_location(address, options, NAME).await,
+        StorageAddress::Bucket(_) => read_location(address, options, NAME).await,
     }
 }
 
@@ -100,14 +100,14 @@ async fn discover_region(
 }
 
 /// The credentials with which a storage is added.
-pub enum Keys {
+pub enum StorageKeys {
     /// The cluster's own.
     Cluster(StorageCredential),
     /// An administrator's, and the cluster's own unless that is to be created.
     Administrator(StorageCredential, Option<StorageCredential>),
 }
 
-impl Keys {
+impl StorageKeys {
     /// Reads those that the options name.
     pub fn read(options: &BucketArgs, provision: &ProvisionArgs) -> Result<Self, CliError> {
         let Some(file) = &provision.admin_credentials_file else {
@@ -126,7 +126,7 @@ impl Keys {
         self,
         storage: &mut Storage,
         options: &BucketArgs,
-        output: Output,
+        output: CommandOutput,
     ) -> Result<StorageCredential, CliError> {
         let (Self::Cluster(first) | Self::Administrator(first, _)) = &self;
         discover_region(storage, options, first).await?;
@@ -135,7 +135,7 @@ impl Keys {
             Self::Administrator(administrator, cluster_credential) => {
                 let provisioned =
                     S3Storages::standalone()?.provision(storage, &administrator, cluster_credential.is_none()).await;
-                let provisioned = provisioned.map_err(|error| about(storage, error))?;
+                let provisioned = provisioned.map_err(|error| error_at(storage, error))?;
                 for note in &provisioned.notes {
                     output.note(note);
                 }

@@ -20,13 +20,13 @@ use serde::Serialize;
 pub use self::{
     credential::{read_ca_certificates, read_credential},
     location::read_location,
-    new_storage::{Added, NewStorage, is_reachable, name_taken},
+    new_storage::{AddedStorage, NewStorage, is_reachable, name_taken},
 };
 use super::session::OperatorSession;
 use crate::{command, error::CliError, lookup::choose};
 
 /// The names of a storage's flags in JSON.
-const FLAGS: [(StorageFlag, &str); 6] = [
+const FLAG_NAMES: [(StorageFlag, &str); 6] = [
     (StorageFlag::NoCondition, "no_if_none_match"),
     (StorageFlag::NoAcl, "no_acl"),
     (StorageFlag::Checksum, "checksum"),
@@ -40,14 +40,14 @@ const FLAGS: [(StorageFlag, &str); 6] = [
 pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let storage = |record: &Record| match record.payload() {
-        Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage.clone()),
+        Payload::Storage(storage) if !storage.has_flag(StorageFlag::Removed) => Some(storage.clone()),
         _ => None,
     };
     Ok(records.iter().filter_map(storage).collect())
 }
 
 /// Returns the one storage that a person means by a name or a repository id.
-pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, CliError> {
+pub fn find_among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, CliError> {
     choose::choose(
         storages,
         wanted,
@@ -59,9 +59,9 @@ pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, C
 }
 
 /// Returns the named storage, or the only one if no name is given.
-pub fn chosen(storages: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
+pub fn find_or_only(storages: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
     match (name, storages) {
-        (Some(name), _) => among(storages, name).cloned(),
+        (Some(name), _) => find_among(storages, name).cloned(),
         (None, [one]) => Ok(one.clone()),
         (None, []) => Err(CliError::not_found("there is no storage yet")
             .hint(format!("Add one: {}", command!("nuthatch storage add").line()))),
@@ -102,7 +102,7 @@ pub struct StorageJson {
 }
 
 /// Describes a storage for JSON output.
-pub fn object(storage: &Storage) -> StorageJson {
+pub fn storage_json(storage: &Storage) -> StorageJson {
     StorageJson {
         name: storage.name.clone(),
         repository: storage.repository.to_string(),
@@ -112,6 +112,6 @@ pub fn object(storage: &Storage) -> StorageJson {
         prefix: storage.prefix.clone(),
         virtual_host: storage.virtual_host,
         authorities: storage.ca_certificates.len(),
-        flags: FLAGS.iter().filter(|(flag, _)| storage.has(*flag)).map(|(_, name)| *name).collect(),
+        flags: FLAG_NAMES.iter().filter(|(flag, _)| storage.has_flag(*flag)).map(|(_, name)| *name).collect(),
     }
 }

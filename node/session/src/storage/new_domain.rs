@@ -5,7 +5,7 @@ use protocol::{
     record::{Domain, Trust},
 };
 
-use super::{among, storages};
+use super::{find_among, storages};
 use crate::{error::CliError, lookup::domain::domains, session::OperatorSession};
 
 impl OperatorSession {
@@ -20,7 +20,7 @@ impl OperatorSession {
     ) -> Result<Domain, CliError> {
         let _guard = self.home.lock()?;
         let all_storages = storages(self).await?;
-        let storage = among(&all_storages, storage)?;
+        let storage = find_among(&all_storages, storage)?;
         if domains(self).await?.iter().any(|domain| domain.name == name) {
             return Err(CliError::invalid(format!("the domain {name:?} already exists: choose another name")));
         }

@@ -1,15 +1,15 @@
 //! The steps that add a storage to the cluster, or update a known one.
 
-use actors_operator::Expect;
+use actors_operator::ExpectedMarker;
 use env::Env;
-use node_s3::client::{ProbeResult, Verdict};
+use node_s3::client::{ProbeResult, ProbeVerdict};
 use protocol::{
     ids::RepositoryId,
     record::{Storage, StorageCredential, StorageFlag},
     wire,
 };
 
-use super::{among, probe, storages};
+use super::{find_among, probe, storages};
 use crate::{
     command,
     error::{CliError, ErrorCode},
@@ -33,11 +33,11 @@ pub struct NewStorage {
 }
 
 /// A storage that was added.
-pub struct Added {
+pub struct AddedStorage {
     /// As it is in the cluster's records.
     pub storage: Storage,
     /// Whether there was one of that name, which this renews.
-    pub is_known: bool,
+    pub is_renewal: bool,
     /// The results of the probe.
     pub findings: Vec<ProbeResult>,
 }
@@ -49,11 +49,11 @@ impl NewStorage {
     }
 
     /// Returns the known storage that is meant, if there is one. A renewal may name it by its id.
-    fn existing<'a>(&self, all_storages: &'a [Storage]) -> Result<Option<&'a Storage>, CliError> {
+    fn find_existing<'a>(&self, all_storages: &'a [Storage]) -> Result<Option<&'a Storage>, CliError> {
         if !self.adopt && !self.start_over {
             return Ok(all_storages.iter().find(|storage| storage.name == self.storage.name));
         }
-        match among(all_storages, &self.storage.name) {
+        match find_among(all_storages, &self.storage.name) {
             Err(error) if error.code == ErrorCode::NotFound => Ok(None),
             selected => selected.map(Some),
         }
@@ -62,7 +62,8 @@ impl NewStorage {
     /// Refuses a name, a location or an option that conflicts with a copy. `existing` is the storage that is updated.
     fn check_copies(&self, all_storages: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
         let name = &self.storage.name;
-        if let Some(copy) = all_storages.iter().flat_map(Storage::copies).find(|copy| copy.storage.is_at(&self.storage))
+        if let Some(copy) =
+            all_storages.iter().flat_map(Storage::copies).find(|copy| copy.storage.has_same_address(&self.storage))
         {
             return Err(CliError::invalid(format!("the copy {:?} already uses this location", copy.storage.name))
                 .hint(format!("To store backups there, run {}.", command!("nuthatch storage copy promote"))));
@@ -94,10 +95,10 @@ impl NewStorage {
     }
 
     /// Tries the storage, and adds it.
-    pub async fn add(mut self, session: &OperatorSession) -> Result<Added, CliError> {
+    pub async fn add(mut self, session: &OperatorSession) -> Result<AddedStorage, CliError> {
         let _guard = session.home.lock()?;
         let all_storages = storages(session).await?;
-        let existing = self.existing(&all_storages)?;
+        let existing = self.find_existing(&all_storages)?;
         match existing {
             Some(existing) => self.inherit(existing),
             None => self.initialize(session.env()),
@@ -110,7 +111,7 @@ impl NewStorage {
         check_consistency(&findings)?;
 
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
-        Ok(Added { storage, is_known: existing.is_some(), findings })
+        Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings })
     }
 
     /// Takes over the identity and the settings of the storage that is updated.
@@ -118,7 +119,8 @@ impl NewStorage {
         self.storage.name.clone_from(&existing.name);
         self.storage.repository = existing.repository;
         self.storage.set_capacity(existing.capacity());
-        self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(existing.has(StorageFlag::Archive)));
+        self.storage
+            .set_flag(StorageFlag::Archive, self.allow_archive.unwrap_or(existing.has_flag(StorageFlag::Archive)));
     }
 
     /// Gives a new storage its settings, and a random id unless the caller has chosen one.
@@ -127,13 +129,13 @@ impl NewStorage {
             self.storage.repository = RepositoryId(env.rng.array());
         }
         self.storage.set_capacity(None);
-        self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(false));
+        self.storage.set_flag(StorageFlag::Archive, self.allow_archive.unwrap_or(false));
     }
 
     fn check_location_is_free(&self, all_storages: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
         for other in all_storages {
             let is_updated = existing.is_some_and(|existing| existing.repository == other.repository);
-            if other.is_at(&self.storage) && !is_updated {
+            if other.has_same_address(&self.storage) && !is_updated {
                 return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))
                     .hint("Choose another prefix. To update that storage instead, give its name and add --adopt."));
             }
@@ -142,21 +144,25 @@ impl NewStorage {
     }
 
     /// The repository marker that the options allow at the location.
-    async fn expected_marker(&self, session: &OperatorSession, existing: Option<&Storage>) -> Result<Expect, CliError> {
+    async fn expected_marker(
+        &self,
+        session: &OperatorSession,
+        existing: Option<&Storage>,
+    ) -> Result<ExpectedMarker, CliError> {
         match existing {
             Some(existing) if self.start_over => {
                 refuse_if_alive(session, existing).await?;
-                Ok(Expect::ItselfOrNothing)
+                Ok(ExpectedMarker::KnownOrNothing)
             }
-            Some(_) if self.adopt && self.refill => Ok(Expect::ItselfOrNothing),
-            Some(_) if self.adopt => Ok(Expect::Itself),
+            Some(_) if self.adopt && self.refill => Ok(ExpectedMarker::KnownOrNothing),
+            Some(_) if self.adopt => Ok(ExpectedMarker::KnownRepository),
             Some(existing) => Err(name_taken(existing)),
             None if self.start_over => {
                 Err(CliError::not_found(format!("there is no storage {:?} to start over", self.storage.name))
                     .hint(format!("{} lists the storages.", command!("nuthatch storage list"))))
             }
-            None if self.adopt => Ok(Expect::Another),
-            None => Ok(Expect::Nothing),
+            None if self.adopt => Ok(ExpectedMarker::AnyRepository),
+            None => Ok(ExpectedMarker::Nothing),
         }
     }
 
@@ -166,7 +172,7 @@ impl NewStorage {
         let mut has_inherited_ca = false;
         if let Some(existing) = existing {
             has_inherited_ca = self.inherit_ca(existing);
-            actors_operator::refuse_foreign(env, &self.storage, &self.credential).await?;
+            actors_operator::refuse_foreign_repository(env, &self.storage, &self.credential).await?;
         }
 
         let mut findings = probe::adapt(env, &mut self.storage, &self.credential).await;
@@ -194,8 +200,10 @@ impl NewStorage {
 
 /// Refuses a storage that does not return an object right after it was written.
 fn check_consistency(findings: &[ProbeResult]) -> Result<(), CliError> {
-    match findings.iter().find(|finding| finding.check == "read_after_write" && finding.verdict == Verdict::Bad) {
-        Some(broken) => Err(CliError::denied(format!("{} {} Nothing was added.", broken.found, broken.follows))),
+    match findings.iter().find(|finding| finding.check == "read_after_write" && finding.verdict == ProbeVerdict::Bad) {
+        Some(broken) => {
+            Err(CliError::denied(format!("{} {} Nothing was added.", broken.observation, broken.consequence)))
+        }
         None => Ok(()),
     }
 }
@@ -210,7 +218,7 @@ pub fn name_taken(storage: &Storage) -> CliError {
 #[env::boxed]
 pub async fn is_reachable(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
     let roster = session.operator.roster().await?;
-    let diagnostics = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;
+    let diagnostics = session.operator.call_each_node(&roster, wire::GetDiagnostics {}).await;
     let reaches = |diagnostics: &wire::NodeDiagnostics| {
         diagnostics.unreachable.iter().all(|unreachable| unreachable.storage != storage.name)
     };

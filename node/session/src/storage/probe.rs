@@ -1,7 +1,7 @@
 //! Probes of what a storage enforces, and their findings in JSON.
 
 use env::{Env, store::StoreError};
-use node_s3::client::{ProbeResult, S3Storages, Verdict};
+use node_s3::client::{ProbeResult, ProbeVerdict, S3Storages};
 use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -14,12 +14,12 @@ pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential)
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     match s3.probe(storage, credential, env.rng.array()).await {
         Err(error @ StoreError::Refused { .. }) if s3.needs_other_headers(storage, credential).await => {
-            Err(about(storage, error).hint(format!(
+            Err(error_at(storage, error).hint(format!(
                 "The storage now needs different upload headers, so backups fail. Run {} again with --adopt.",
                 command!("nuthatch storage add")
             )))
         }
-        Err(error) => Err(about(storage, error)),
+        Err(error) => Err(error_at(storage, error)),
         Ok(findings) => Ok(with_credential_finding(findings, credential)),
     }
 }
@@ -32,7 +32,7 @@ pub async fn adapt(
     credential: &StorageCredential,
 ) -> Result<Vec<ProbeResult>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
-    let findings = s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| about(storage, error))?;
+    let findings = s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| error_at(storage, error))?;
     Ok(with_credential_finding(findings, credential))
 }
 
@@ -49,18 +49,18 @@ fn with_credential_finding(mut findings: Vec<ProbeResult>, credential: &StorageC
 }
 
 /// An error that names the storage's location.
-pub fn about(storage: &Storage, error: StoreError) -> CliError {
+pub fn error_at(storage: &Storage, error: StoreError) -> CliError {
     let error = CliError::from(error);
     let location = format!("{} bucket {}", storage.endpoint, storage.bucket);
     CliError { message: format!("{location}: {}", error.message), ..error }
 }
 
 /// Returns a warning for each finding that is a risk.
-pub fn dangers(findings: &[ProbeResult]) -> impl Iterator<Item = String> {
+pub fn risk_warnings(findings: &[ProbeResult]) -> impl Iterator<Item = String> {
     let has_weaker_headers =
-        |finding: &ProbeResult| finding.check == "upload_headers" && finding.verdict > Verdict::Good;
-    let is_risk = move |finding: &&ProbeResult| finding.verdict >= Verdict::Warning || has_weaker_headers(finding);
-    findings.iter().filter(is_risk).map(|finding| format!("{} {}", finding.found, finding.follows))
+        |finding: &ProbeResult| finding.check == "upload_headers" && finding.verdict > ProbeVerdict::Good;
+    let is_risk = move |finding: &&ProbeResult| finding.verdict >= ProbeVerdict::Warning || has_weaker_headers(finding);
+    findings.iter().filter(is_risk).map(|finding| format!("{} {}", finding.observation, finding.consequence))
 }
 
 /// A finding in JSON output.
@@ -75,7 +75,7 @@ pub struct ProbeResultJson {
 impl ProbeResultJson {
     /// Converts a finding.
     pub fn new(finding: &ProbeResult) -> Self {
-        let ProbeResult { check, verdict, found, follows } = finding;
+        let ProbeResult { check, verdict, observation: found, consequence: follows } = finding;
         Self { check, verdict: verdict.to_string(), found: found.clone(), follows: follows.clone() }
     }
 }

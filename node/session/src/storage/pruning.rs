@@ -85,7 +85,7 @@ fn domain_json(domain: &DomainPruning) -> DomainUsageJson {
         bytes_forgotten: figure(|usage| usage.forgotten),
         bytes_freeable: figure(|usage| usage.freeable),
         bytes_to_copy: figure(|usage| usage.to_copy),
-        bytes_to_download: figure(|usage| control::prune::repack_download(usage.to_copy)),
+        bytes_to_download: figure(|usage| control::prune::repack_download_bytes(usage.to_copy)),
         bytes_unused: figure(|usage| usage.unused),
         bytes_pending: figure(|usage| usage.pending),
         bytes_unreadable: figure(|usage| usage.unreadable),
@@ -120,7 +120,7 @@ pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
     }
     for StoragePruning { repository, name, schedule, domains, .. } in &status.storages {
         let is_archive =
-            storages.iter().any(|storage| storage.repository == *repository && storage.has(StorageFlag::Archive));
+            storages.iter().any(|storage| storage.repository == *repository && storage.has_flag(StorageFlag::Archive));
         if status.has_retention && is_archive {
             lines.push(format!("{name:?} is an archive storage, which is never pruned, so no space is freed."));
         } else if status.has_retention && schedule.is_none() && !domains.is_empty() {

@@ -1,6 +1,6 @@
 //! The parts of printed recovery sheets that say how to reach a storage and its copies.
 
-use node_host::text::{OPTION_BREAK, safe, word};
+use node_host::text::{OPTION_BREAK, escape_controls, shell_word};
 use protocol::record::{Location, Storage, StorageFlag};
 
 use crate::remote::RemoteAddress;
@@ -21,18 +21,19 @@ pub fn is_built_in(storage: &Storage) -> bool {
 }
 
 /// The options that locate a storage, one for each line. `flag` is the option that takes the endpoint.
-pub fn options(flag: &str, storage: &Storage) -> Vec<String> {
-    let mut lines = vec![format!("{flag} {}", word(&storage.endpoint)), format!("--bucket {}", word(&storage.bucket))];
+pub fn location_options(flag: &str, storage: &Storage) -> Vec<String> {
+    let mut lines =
+        vec![format!("{flag} {}", shell_word(&storage.endpoint)), format!("--bucket {}", shell_word(&storage.bucket))];
     if !storage.prefix.is_empty() {
-        lines.push(format!("--prefix {}", word(&storage.prefix)));
+        lines.push(format!("--prefix {}", shell_word(&storage.prefix)));
     }
     if storage.region != "us-east-1" {
-        lines.push(format!("--region {}", word(&storage.region)));
+        lines.push(format!("--region {}", shell_word(&storage.region)));
     }
     if storage.virtual_host {
         lines.push("--virtual-host".into());
     }
-    if storage.has(StorageFlag::PlainHttp) {
+    if storage.has_flag(StorageFlag::PlainHttp) {
         lines.push("--allow-http".into());
     }
     if !storage.ca_certificates.is_empty() {
@@ -52,7 +53,7 @@ pub fn certificates(storage: &Storage) -> Vec<String> {
 
 /// A command that begins with `start` and uses a storage, followed by the CA certificates that it needs.
 pub fn command(start: &str, flag: &str, storage: &Storage) -> String {
-    let options = options(flag, storage).join(OPTION_BREAK);
+    let options = location_options(flag, storage).join(OPTION_BREAK);
     let mut text = format!("  {start}{OPTION_BREAK}{options}{OPTION_BREAK}--credentials-file CREDENTIAL\n");
     if !storage.ca_certificates.is_empty() {
         text += &format!("\nFor this command, CA_FILE is a file with:\n\n{}", certificates(storage).join("\n"));
@@ -61,7 +62,7 @@ pub fn command(start: &str, flag: &str, storage: &Storage) -> String {
 }
 
 /// Says which programs and which login a new machine needs to read a remote.
-pub fn remote_needs(address: &str) -> &'static str {
+pub fn remote_requirements(address: &str) -> &'static str {
     if RemoteAddress::parse(address).is_ok_and(|address| address.is_rclone()) {
         "On Linux, install rclone, and define that remote with `rclone config`."
     } else {
@@ -73,12 +74,12 @@ pub fn remote_needs(address: &str) -> &'static str {
 pub fn restore_from_copies(storage: &Storage) -> String {
     const RESTORE: &str = "nuthatch restore latest DIRECTORY --kit-file -";
     let section = |copy: &Location| {
-        let name = safe(&copy.storage.name);
+        let name = escape_controls(&copy.storage.name);
         if let Some(address) = copy.settings.remote() {
             format!(
                 "\nIf the storage is lost, use the copy \"{name}\".\n{}\n\n  {RESTORE}{OPTION_BREAK}--from-storage {}\n",
-                remote_needs(&address),
-                word(&address)
+                remote_requirements(&address),
+                shell_word(&address)
             )
         } else if copy.settings.is_removable {
             format!(

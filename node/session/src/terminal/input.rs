@@ -10,13 +10,13 @@ use node_host::{os, passphrase::Passphrase, text, text_file};
 use protocol::limits::EXCLUDES_BYTES_MAX;
 use zeroize::Zeroizing;
 
-use super::output::{Output, say};
+use super::output::{CommandOutput, print_stderr};
 use crate::error::CliError;
 
 /// The size limit for tokens, passphrases, credentials and configurations, which are read whole.
 const INPUT_BYTES_MAX: u64 = 64 << 10;
 /// The size limit for escrow files, which have about two kilobytes for each client of a cluster.
-const LONG_BYTES_MAX: u64 = 256 << 20;
+const LONG_FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// A whole small file.
 pub fn read_file(path: &Path) -> Result<Zeroizing<String>, CliError> {
@@ -24,18 +24,18 @@ pub fn read_file(path: &Path) -> Result<Zeroizing<String>, CliError> {
 }
 
 /// A whole file of certificates, in PEM or DER.
-pub fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
+pub fn read_certificate_file(path: &Path) -> Result<Vec<u8>, CliError> {
     text_file::read_pem_or_der(path, INPUT_BYTES_MAX).map_err(|error| CliError::file("read", path, &error))
 }
 
 /// A whole list of patterns.
-pub fn read_list(path: &Path) -> Result<String, CliError> {
+pub fn read_pattern_file(path: &Path) -> Result<String, CliError> {
     read_text(path, EXCLUDES_BYTES_MAX as u64).map(|text| text.to_string())
 }
 
 /// A whole file that may have a line for each client of a fleet.
-pub fn read_long(path: &Path) -> Result<Zeroizing<String>, CliError> {
-    read_text(path, LONG_BYTES_MAX)
+pub fn read_long_file(path: &Path) -> Result<Zeroizing<String>, CliError> {
+    read_text(path, LONG_FILE_BYTES_MAX)
 }
 
 fn read_text(path: &Path, len_max: u64) -> Result<Zeroizing<String>, CliError> {
@@ -44,19 +44,19 @@ fn read_text(path: &Path, len_max: u64) -> Result<Zeroizing<String>, CliError> {
 }
 
 /// Whether a person is there to be asked.
-pub fn can_ask(output: Output) -> bool {
+pub fn can_ask(output: CommandOutput) -> bool {
     output.is_watched() && io::stdin().is_terminal()
 }
 
 /// Asks a yes-or-no question on the terminal. Any answer but yes counts as no.
-pub fn agrees(question: &str) -> bool {
-    say(&format!("{question} [y/N]"));
+pub fn ask_yes_no(question: &str) -> bool {
+    print_stderr(&format!("{question} [y/N]"));
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).is_ok() && is_yes(&answer)
 }
 
 /// Asks a yes-or-no question that has no default, until it gets one of the two. The end of the input counts as no.
-pub fn decides(question: &str) -> bool {
+pub fn ask_until_yes_no(question: &str) -> bool {
     let mut question = format!("{question} [y/n]");
     while let Ok(answer) = ask(&question, None) {
         if is_yes(&answer) || is_no(&answer) {
@@ -81,7 +81,7 @@ pub(super) fn is_yes(answer: &str) -> bool {
 /// none.
 pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
     loop {
-        say(&default.map_or_else(|| question.to_owned(), |default| format!("{question} [{default}]")));
+        print_stderr(&default.map_or_else(|| question.to_owned(), |default| format!("{question} [{default}]")));
         let mut answer = String::new();
         if !io::stdin().read_line(&mut answer).is_ok_and(|len| len > 0) {
             return Err(CliError::cancelled("the input ended before the question was answered"));
@@ -97,30 +97,30 @@ pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
 /// Reads a secret from the first line of a file that is not blank.
 pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, CliError> {
     let text = read_file(path)?;
-    warn_if_open(path);
-    text_file::first_line(&text).map(|secret| Zeroizing::new(secret.to_owned())).ok_or_else(|| empty(path))
+    warn_if_not_private(path);
+    text_file::first_line(&text).map(|secret| Zeroizing::new(secret.to_owned())).ok_or_else(|| empty_secret_error(path))
 }
 
 /// Reads a file that holds a token among other text, such as a saved mail.
 pub fn read_secret_text(path: &Path) -> Result<Zeroizing<String>, CliError> {
     let text = read_file(path)?;
-    warn_if_open(path);
-    if text_file::first_line(&text).is_some() { Ok(text) } else { Err(empty(path)) }
+    warn_if_not_private(path);
+    if text_file::first_line(&text).is_some() { Ok(text) } else { Err(empty_secret_error(path)) }
 }
 
 fn read_passphrase(path: &Path) -> Result<Passphrase, CliError> {
     let read = text_file::read_bytes(path, INPUT_BYTES_MAX).and_then(|bytes| Passphrase::from_file(&bytes));
     let passphrase = read.map_err(|error| CliError::file("read", path, &error))?;
-    warn_if_open(path);
-    passphrase.ok_or_else(|| empty(path))
+    warn_if_not_private(path);
+    passphrase.ok_or_else(|| empty_secret_error(path))
 }
 
-fn empty(path: &Path) -> CliError {
+fn empty_secret_error(path: &Path) -> CliError {
     CliError::invalid(format!("{} is empty: it should hold a secret on its first line", path.display()))
 }
 
 /// Warns if other users can read a file that holds a secret. The secret is used all the same.
-pub fn warn_if_open(path: &Path) {
+pub fn warn_if_not_private(path: &Path) {
     if os::is_private(path).is_ok_and(|is_private| !is_private) {
         let path = text::safe_path(path);
         tracing::warn!("{path} holds a secret, but other users can read it; run: {}", os::make_private_command(&path));

@@ -6,7 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value};
 
 /// The width at which the list is wrapped.
-const COLUMNS: usize = 78;
+const WRAP_COLUMNS: usize = 78;
 /// The deepest level of nested objects whose keys are listed.
 const DEPTH_MAX: usize = 2;
 
@@ -35,8 +35,8 @@ fn with_keys_of(help: &str, derive_schema: fn(&mut SchemaGenerator) -> Schema) -
     let schema = derive_schema(&mut settings.into_generator());
     let mut text = format!("{help}\n\nJSON:");
     let mut column = "JSON:".len();
-    for word in keys(schema.as_value(), 0).split(' ') {
-        if column + 1 + word.len() > COLUMNS {
+    for word in list_keys(schema.as_value(), 0).split(' ') {
+        if column + 1 + word.len() > WRAP_COLUMNS {
             text.push_str("\n ");
             column = 1;
         }
@@ -48,14 +48,14 @@ fn with_keys_of(help: &str, derive_schema: fn(&mut SchemaGenerator) -> Schema) -
 }
 
 /// Lists the keys of a schema, with those of nested objects down to `DEPTH_MAX`. The text is empty if it has no keys.
-fn keys(schema: &Value, depth: usize) -> String {
+fn list_keys(schema: &Value, depth: usize) -> String {
     let mut properties = Map::new();
     collect_properties(schema, &mut properties);
     let describe = |(name, schema): (&String, &Value)| {
         if depth == DEPTH_MAX {
             return name.clone();
         }
-        match (keys(schema, depth + 1), keys(&schema["items"], depth + 1)) {
+        match (list_keys(schema, depth + 1), list_keys(&schema["items"], depth + 1)) {
             (object, _) if !object.is_empty() => format!("{name}: {{{object}}}"),
             (_, items) if !items.is_empty() => format!("{name}: [{items}]"),
             _ => name.clone(),

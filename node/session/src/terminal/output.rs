@@ -19,38 +19,39 @@ use serde_json::{Value, json};
 
 use crate::{
     advice,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
 };
 
 /// The most notes that one JSON object lists. Further notes go to stderr.
 const NOTES_MAX: usize = 1000;
 
 /// The state of the process's standard output.
-struct Stdout {
+struct StdoutState {
     /// The most recent JSON object, not yet printed.
-    held: Option<Value>,
+    deferred: Option<Value>,
     /// The notes for the last JSON object.
     notes: Vec<String>,
     /// Further keys for the last JSON object.
-    attached: Vec<(&'static str, Value)>,
+    attached_keys: Vec<(&'static str, Value)>,
     /// The first failed write.
     error: Option<io::Error>,
 }
 
-static STDOUT: Mutex<Stdout> = Mutex::new(Stdout { held: None, notes: Vec::new(), attached: Vec::new(), error: None });
+static STDOUT: Mutex<StdoutState> =
+    Mutex::new(StdoutState { deferred: None, notes: Vec::new(), attached_keys: Vec::new(), error: None });
 
-impl Stdout {
+impl StdoutState {
     fn lock() -> MutexGuard<'static, Self> {
         STDOUT.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn hold(&mut self, object: Value) {
-        self.print_held();
-        self.held = Some(object);
+    fn defer(&mut self, object: Value) {
+        self.print_deferred();
+        self.deferred = Some(object);
     }
 
-    fn print_held(&mut self) {
-        if let Some(object) = self.held.take() {
+    fn print_deferred(&mut self) {
+        if let Some(object) = self.deferred.take() {
             self.print(&object.to_string());
         }
     }
@@ -58,11 +59,11 @@ impl Stdout {
     fn print(&mut self, text: &str) -> bool {
         let mut out = io::stdout().lock();
         let written = writeln!(out, "{}", printable(text.trim_end_matches('\n'))).and_then(|()| out.flush());
-        written.map_err(|error| self.failed(error)).is_ok()
+        written.map_err(|error| self.record_error(error)).is_ok()
     }
 
     /// Records the first failed write. A closed pipe is not a failure, because a reader such as `head` may stop early.
-    fn failed(&mut self, error: io::Error) {
+    fn record_error(&mut self, error: io::Error) {
         if error.kind() != io::ErrorKind::BrokenPipe {
             self.error.get_or_insert(error);
         }
@@ -71,11 +72,11 @@ impl Stdout {
 
 /// The destination of a command's results.
 #[derive(Debug, Clone, Copy)]
-pub struct Output {
+pub struct CommandOutput {
     json: bool,
 }
 
-impl Output {
+impl CommandOutput {
     /// Creates the output of a command: JSON if `json` is set, and text otherwise.
     pub fn new(json: bool) -> Self {
         Self { json }
@@ -96,7 +97,7 @@ impl Output {
         if self.json {
             self.object(object);
         } else {
-            line(&text());
+            print_line(&text());
         }
     }
 
@@ -120,9 +121,9 @@ impl Output {
                 if let (Value::Object(result), Value::Object(object)) = (&mut result, object) {
                     result.extend(object);
                 }
-                Stdout::lock().hold(result);
+                StdoutState::lock().defer(result);
             }
-            Err(error) => Stdout::lock().failed(io::Error::other(error)),
+            Err(error) => StdoutState::lock().record_error(io::Error::other(error)),
         }
     }
 
@@ -133,49 +134,49 @@ impl Output {
 
     /// A note that lists a user's file. Its name stays as it is, even if it looks like an advised command.
     pub fn note_verbatim(&self, text: &str) {
-        let mut stdout = Stdout::lock();
+        let mut stdout = StdoutState::lock();
         if self.json && stdout.notes.len() < NOTES_MAX {
             stdout.notes.push(text.trim().into());
         } else {
-            say(text);
+            print_stderr(text);
         }
     }
 
     /// Sets a key of the last JSON object, whether that is the result or an error.
     pub fn attach(&self, key: &'static str, value: Value) {
-        let mut stdout = Stdout::lock();
-        stdout.attached.retain(|(other, _)| *other != key);
-        stdout.attached.push((key, value));
+        let mut stdout = StdoutState::lock();
+        stdout.attached_keys.retain(|(other, _)| *other != key);
+        stdout.attached_keys.push((key, value));
     }
 
     /// A line on stderr that says what the command is doing. Scripts do not get it.
     pub fn status(&self, text: &str) {
         if !self.json {
-            say(text);
+            print_stderr(text);
         }
     }
 
     /// Prints a command's error.
     pub fn error(&self, error: &CliError) {
-        let error = error.rendered();
+        let error = error.with_rendered_advice();
         if self.json {
-            Stdout::lock().hold(error.json());
+            StdoutState::lock().defer(error.json());
         } else {
-            say(&format!("nuthatch: {error}"));
+            print_stderr(&format!("nuthatch: {error}"));
         }
     }
 
     /// Prints what was deferred. Returns `exit`, or a failure if any output could not be written.
-    pub fn finish(&self, exit: Exit) -> Exit {
-        let mut stdout = Stdout::lock();
-        let attached = std::mem::take(&mut stdout.attached);
-        if let Some(object) = &mut stdout.held {
+    pub fn finish(&self, exit: CommandExit) -> CommandExit {
+        let mut stdout = StdoutState::lock();
+        let attached = std::mem::take(&mut stdout.attached_keys);
+        if let Some(object) = &mut stdout.deferred {
             for (key, value) in attached {
                 object[key] = value;
             }
         }
         let notes = std::mem::take(&mut stdout.notes);
-        match &mut stdout.held {
+        match &mut stdout.deferred {
             Some(object) => match object["notes"].as_array_mut() {
                 Some(listed) => listed.extend(notes.into_iter().map(Value::from)),
                 None => object["notes"] = notes.into(),
@@ -183,21 +184,21 @@ impl Output {
             // A listing of one object for each file has no last object that could carry them.
             None => {
                 for note in &notes {
-                    say(note);
+                    print_stderr(note);
                 }
             }
         }
-        stdout.print_held();
+        stdout.print_deferred();
         let Some(error) = stdout.error.take() else { return exit };
-        say(&format!(
+        print_stderr(&format!(
             "nuthatch: cannot write to standard output: {error}\n  The output is incomplete. Any change that the command made remains in effect."
         ));
-        if exit == Exit::Usage { exit } else { Exit::Failed }
+        if exit == CommandExit::Usage { exit } else { CommandExit::Failed }
     }
 }
 
 /// A new file for a secret, which only its owner can read.
-pub fn new_file(path: &Path) -> Result<File, CliError> {
+pub fn create_secret_file(path: &Path) -> Result<File, CliError> {
     os::create_private_file(path).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             CliError::invalid(format!("{} already exists: choose another name", path.display()))
@@ -207,13 +208,13 @@ pub fn new_file(path: &Path) -> Result<File, CliError> {
 }
 
 /// Writes a secret to a new file that only its owner can read.
-pub fn write_new(path: &Path, text: &str) -> Result<(), CliError> {
-    fill_new(new_file(path)?, path, text)
+pub fn write_secret_file(path: &Path, text: &str) -> Result<(), CliError> {
+    fill_secret_file(create_secret_file(path)?, path, text)
 }
 
-/// Writes to the file that [`new_file`] created at `path`. If that fails, it removes the file, which would otherwise
+/// Writes to the file that [`create_secret_file`] created at `path`. If that fails, it removes the file, which would otherwise
 /// look like a saved secret and block the next attempt.
-pub fn fill_new(mut file: File, path: &Path, text: &str) -> Result<(), CliError> {
+pub fn fill_secret_file(mut file: File, path: &Path, text: &str) -> Result<(), CliError> {
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
     drop(file);
     if written.is_err() {
@@ -223,21 +224,21 @@ pub fn fill_new(mut file: File, path: &Path, text: &str) -> Result<(), CliError>
 }
 
 /// A line on stdout. False if it could not be written, so that a listing can stop.
-pub fn line(text: &str) -> bool {
-    let mut stdout = Stdout::lock();
-    stdout.print_held();
+pub fn print_line(text: &str) -> bool {
+    let mut stdout = StdoutState::lock();
+    stdout.print_deferred();
     stdout.print(text)
 }
 
-/// Records the outcome of a write to stdout that did not go through [`line()`].
+/// Records the outcome of a write to stdout that did not go through [`print_line()`].
 pub fn record_write(written: io::Result<()>) {
     if let Err(error) = written.and_then(|()| io::stdout().flush()) {
-        Stdout::lock().failed(error);
+        StdoutState::lock().record_error(error);
     }
 }
 
 /// A line on stderr.
-pub fn say(text: &str) {
+pub fn print_stderr(text: &str) {
     // A failure to write to stderr cannot be reported anywhere.
     let _ = writeln!(io::stderr().lock(), "{}", printable(text.trim_end_matches('\n')));
 }
@@ -256,12 +257,12 @@ mod tests {
     fn failed_write_leaves_no_file_that_blocks_the_next_attempt() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("kit");
-        drop(new_file(&path).unwrap());
+        drop(create_secret_file(&path).unwrap());
         let read_only = File::open(&path).unwrap();
-        assert!(fill_new(read_only, &path, "words").is_err());
+        assert!(fill_secret_file(read_only, &path, "words").is_err());
 
-        write_new(&path, "words").unwrap();
-        assert!(write_new(&path, "other words").is_err());
+        write_secret_file(&path, "words").unwrap();
+        assert!(write_secret_file(&path, "other words").is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "words");
     }
 }

@@ -12,14 +12,14 @@ use std::{
 
 use super::{
     input,
-    output::{Output, say},
+    output::{CommandOutput, print_stderr},
 };
 
-const NOT_RUN: &str = "That line was not run. Please answer y or n.";
+const LINE_NOT_RUN_NOTE: &str = "That line was not run. Please answer y or n.";
 
 /// The way to the person who has started a command.
 #[derive(Debug)]
-pub enum Person {
+pub enum TerminalPrompter {
     /// There is nobody to ask.
     Absent,
     /// Standard input is a terminal.
@@ -28,15 +28,15 @@ pub enum Person {
     AtTerminal(File),
 }
 
-impl Person {
+impl TerminalPrompter {
     /// The person at standard input, if there is one.
-    pub fn at_stdin(output: Output) -> Self {
+    pub fn at_stdin(output: CommandOutput) -> Self {
         if input::can_ask(output) { Self::AtStdin } else { Self::Absent }
     }
 
     /// Finds the person for a command that has read its secret from standard input. If that is a pipe, questions go to
     /// the controlling terminal.
-    pub fn behind_pipe(output: Output) -> Self {
+    pub fn behind_pipe(output: CommandOutput) -> Self {
         if input::can_ask(output) || !output.is_watched() {
             return Self::at_stdin(output);
         }
@@ -45,19 +45,19 @@ impl Person {
 
     /// Asks a question. Any answer but yes is no. Without an answer in time, the result is `unattended`, and later
     /// questions are not asked.
-    pub fn agrees(&mut self, question: &str, unattended: bool, timeout: Duration) -> bool {
+    pub fn ask_yes_no(&mut self, question: &str, unattended: bool, timeout: Duration) -> bool {
         let terminal = match self {
             Self::Absent => return unattended,
-            Self::AtStdin => return input::agrees(question),
+            Self::AtStdin => return input::ask_yes_no(question),
             Self::AtTerminal(terminal) => &*terminal,
         };
         let default = if unattended { "yes" } else { "no" };
-        say(&format!("{question} [y/N; {default} if nobody answers in {} seconds]", timeout.as_secs()));
+        print_stderr(&format!("{question} [y/N; {default} if nobody answers in {} seconds]", timeout.as_secs()));
         let read = || terminal.try_clone().and_then(|terminal| read_line(terminal, timeout)).ok().flatten();
         let mut answer = read();
         // The line may be a command that was pasted with this one.
         if answer.as_deref().is_some_and(|answer| !is_answer(answer)) {
-            say(NOT_RUN);
+            print_stderr(LINE_NOT_RUN_NOTE);
             answer = read();
         }
         match answer {
@@ -66,26 +66,26 @@ impl Person {
         }
     }
 
-    /// Like [`Self::agrees`], for a question that Enter must not decide: it is repeated until the answer is yes or no.
-    pub fn decides(&mut self, question: &str, unattended: bool, timeout: Duration) -> bool {
+    /// Like [`Self::ask_yes_no`], for a question that Enter must not decide: it is repeated until the answer is yes or no.
+    pub fn ask_until_yes_no(&mut self, question: &str, unattended: bool, timeout: Duration) -> bool {
         let terminal = match self {
             Self::Absent => return unattended,
-            Self::AtStdin => return input::decides(question),
+            Self::AtStdin => return input::ask_until_yes_no(question),
             Self::AtTerminal(terminal) => &*terminal,
         };
         let default = if unattended { "yes" } else { "no" };
-        say(&format!("{question} [y/n; {default} if nobody answers in {} seconds]", timeout.as_secs()));
+        print_stderr(&format!("{question} [y/n; {default} if nobody answers in {} seconds]", timeout.as_secs()));
         while let Ok(Some(answer)) = terminal.try_clone().and_then(|terminal| read_line(terminal, timeout)) {
             if input::is_yes(&answer) || input::is_no(&answer) {
                 return input::is_yes(&answer);
             }
-            say(if answer.trim().is_empty() { "Please answer y or n." } else { NOT_RUN });
+            print_stderr(if answer.trim().is_empty() { "Please answer y or n." } else { LINE_NOT_RUN_NOTE });
         }
         self.give_up(unattended)
     }
 
     fn give_up(&mut self, unattended: bool) -> bool {
-        say("Nobody has answered, so this continues as it does in a script.");
+        print_stderr("Nobody has answered, so this continues as it does in a script.");
         *self = Self::Absent;
         unattended
     }

@@ -8,48 +8,48 @@ use std::{
     time::Duration,
 };
 
-use control::pace::{Completion, RateWindow};
+use control::pace::{ProgressEstimate, RateWindow};
 use env::Clock;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use node_host::{human, text};
-use repo::{CancellationToken, Progress};
+use repo::{CancellationToken, RunProgress};
 
 use super::{
-    output::{Output, say},
+    output::{CommandOutput, print_stderr},
     signals::StopSignals,
 };
 use crate::{error::CliError, render::activity};
 
 /// The interval at which the progress bar is redrawn.
-const GLANCE: Duration = Duration::from_millis(120);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(120);
 /// The interval between two progress lines in a pipe.
-const LINE: Duration = Duration::from_secs(5);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between two lines in a pipe that say why the run waits.
-const WAITING_LINE: Duration = Duration::from_secs(30);
+const WAITING_LINE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A run's label and total size.
 #[derive(Debug, Clone, Copy)]
-pub struct Shown {
+pub struct ProgressLabel {
     /// `backing up`, `restoring`.
     pub verb: &'static str,
     /// The verb for transferred bytes: `stored` or `fetched`.
-    pub moved: &'static str,
+    pub transfer_verb: &'static str,
     /// Bytes in all, if that is known from the start. A long backup or restore finds it by itself.
     pub bytes_total: Option<u64>,
 }
 
 /// Awaits an operation: shows how far it is, and cancels it on Ctrl-C. A second Ctrl-C does not wait for it to end.
-pub async fn follow<F: Future>(
-    output: Output,
+pub async fn run_cancellable<F: Future>(
+    output: CommandOutput,
     clock: Arc<dyn Clock>,
-    label: Shown,
-    progress: &Progress,
+    label: ProgressLabel,
+    progress: &RunProgress,
     cancel: &CancellationToken,
     operation: F,
 ) -> Result<F::Output, CliError> {
     let mut signals =
         StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
-    let mut watched = pin!(watch(output, clock, label, progress, operation));
+    let mut watched = pin!(run_with_progress(output, clock, label, progress, operation));
     loop {
         tokio::select! {
             done = &mut watched => return Ok(done),
@@ -65,64 +65,64 @@ pub async fn follow<F: Future>(
 }
 
 /// Awaits an operation, and shows how far it is.
-pub async fn watch<F: Future>(
-    output: Output,
+pub async fn run_with_progress<F: Future>(
+    output: CommandOutput,
     clock: Arc<dyn Clock>,
-    label: Shown,
-    progress: &Progress,
+    label: ProgressLabel,
+    progress: &RunProgress,
     operation: F,
 ) -> F::Output {
-    let view = View::new(output, label, clock.monotonic());
+    let view = ProgressView::new(output, label, clock.monotonic());
     let mut operation = pin!(operation);
     loop {
         tokio::select! {
             done = &mut operation => return done,
-            () = clock.sleep(view.pause()) => view.show(progress, clock.monotonic()),
+            () = clock.sleep(view.update_interval()) => view.show(progress, clock.monotonic()),
         }
     }
 }
 
-struct View {
-    output: Output,
-    shown: Shown,
+struct ProgressView {
+    output: CommandOutput,
+    label: ProgressLabel,
     started: Duration,
     bar: Option<ProgressBar>,
     /// The time of the last message about waiting.
-    waiting_shown: Cell<Option<Duration>>,
-    window: RefCell<RateWindow>,
+    waiting_shown_at: Cell<Option<Duration>>,
+    rate_window: RefCell<RateWindow>,
 }
 
-impl View {
-    fn new(output: Output, label: Shown, started: Duration) -> Self {
+impl ProgressView {
+    fn new(output: CommandOutput, label: ProgressLabel, started: Duration) -> Self {
         let watched = output.is_watched() && std::io::stderr().is_terminal();
         let bar = watched
             .then(|| ProgressBar::with_draw_target(Some(100), ProgressDrawTarget::stderr()).with_style(style(false)));
         if bar.is_none() {
             output.status(label.verb);
         }
-        Self { output, shown: label, started, bar, waiting_shown: Cell::new(None), window: RefCell::default() }
+        Self { output, label, started, bar, waiting_shown_at: Cell::new(None), rate_window: RefCell::default() }
     }
 
-    fn pause(&self) -> Duration {
-        if self.bar.is_some() { GLANCE } else { LINE }
+    fn update_interval(&self) -> Duration {
+        if self.bar.is_some() { REDRAW_INTERVAL } else { LINE_INTERVAL }
     }
 
-    fn show(&self, progress: &Progress, now: Duration) {
+    fn show(&self, progress: &RunProgress, now: Duration) {
         if self.output.is_json() {
             return;
         }
         let bytes_done = progress.bytes_done();
-        let waiting = progress.waiting();
-        let rate = self.window.borrow_mut().measure(now, bytes_done, waiting.is_some());
+        let waiting = progress.wait_reason();
+        let rate = self.rate_window.borrow_mut().measure(now, bytes_done, waiting.is_some());
         if let Some(waiting) = waiting {
             return self.show_waiting(&waiting, now);
         }
-        self.waiting_shown.set(None);
+        self.waiting_shown_at.set(None);
 
-        let Shown { verb, moved, bytes_total } = self.shown;
-        let completion = Completion::new(bytes_done, bytes_total.or(progress.bytes_expected()), rate);
+        let ProgressLabel { verb, transfer_verb: moved, bytes_total } = self.label;
+        let completion = ProgressEstimate::new(bytes_done, bytes_total.or(progress.bytes_expected()), rate);
         // The share comes first, because a narrow terminal cuts the line.
-        let share = completion.map(|completion| format!("{}; ", activity::share(completion))).unwrap_or_default();
+        let share = completion.map(|completion| format!("{}; ", activity::share_text(completion))).unwrap_or_default();
         let mut text = format!(
             "{verb}: {share}{}, {}, {}, {moved} {}",
             human::counted(progress.files.get(), "file"),
@@ -141,21 +141,21 @@ impl View {
                 bar.set_position(completion.map_or(0, |completion| completion.percent));
                 bar.tick();
             }
-            None => say(&text),
+            None => print_stderr(&text),
         }
     }
 }
 
-impl View {
+impl ProgressView {
     /// Says what the run waits for, to a person who can stop it.
     fn show_waiting(&self, what: &str, now: Duration) {
-        let what = text::safe(what);
+        let what = text::escape_controls(what);
         if let Some(bar) = &self.bar {
             bar.set_message(format!("waiting: {what} (Ctrl-C to stop)"));
             bar.tick();
-        } else if self.waiting_shown.get().is_none_or(|last_shown| now - last_shown >= WAITING_LINE) {
-            self.waiting_shown.set(Some(now));
-            say(&format!("waiting: {what}"));
+        } else if self.waiting_shown_at.get().is_none_or(|last_shown| now - last_shown >= WAITING_LINE_INTERVAL) {
+            self.waiting_shown_at.set(Some(now));
+            print_stderr(&format!("waiting: {what}"));
         }
     }
 }
@@ -165,7 +165,7 @@ fn style(has_total: bool) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 
-impl Drop for View {
+impl Drop for ProgressView {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();

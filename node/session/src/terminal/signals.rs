@@ -71,7 +71,7 @@ impl StopSignals {
     }
 
     /// Runs `work` to its end; None if a signal came first, and `work` is dropped.
-    pub async fn guard<F: Future>(&mut self, work: F) -> Option<F::Output> {
+    pub async fn run_until_signal<F: Future>(&mut self, work: F) -> Option<F::Output> {
         let work = pin!(work);
         tokio::select! {
             done = work => Some(done),

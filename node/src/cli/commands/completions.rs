@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 use crate::cli::Cli;
@@ -18,13 +18,13 @@ Examples:
   nuthatch completions bash > /etc/bash_completion.d/nuthatch
   nuthatch completions zsh > /usr/share/zsh/site-functions/_nuthatch
   nuthatch completions fish > ~/.config/fish/completions/nuthatch.fish")]
-pub struct Args {
+pub struct CompletionsArgs {
     /// The shell to generate the script for.
     shell: Shell,
 }
 
 /// Runs `completions`.
-pub async fn run(args: Args, _output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: CompletionsArgs, _output: CommandOutput) -> Result<CommandExit, CliError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "nuthatch", &mut script);
     match io::stdout().lock().write_all(&script) {
@@ -32,6 +32,6 @@ pub async fn run(args: Args, _output: Output) -> Result<Exit, CliError> {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(CliError::internal(format!("cannot print the script: {error}")))
         }
-        _ => Ok(Exit::Success),
+        _ => Ok(CommandExit::Success),
     }
 }

@@ -6,20 +6,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control::snapshots::{Caution, SnapshotAddress};
-use node_formats::archive::{Export, Format};
+use control::snapshots::{SnapshotAddress, SnapshotCaution};
+use node_formats::archive::{ArchiveFormat, SnapshotExport};
 use node_host::{human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::paths,
     reader::{ReadArgs, ReaderSession},
     render::{run_result, run_result::FileError},
     restore::other_jobs,
     selection::{self, NextStep},
-    terminal::{json_help, output, output::Output, signals::StopSignals},
+    terminal::{json_help, output, output::CommandOutput, signals::StopSignals},
 };
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{StoredPath, StoredPathBuf},
     replicated::SnapshotRecord,
 };
@@ -37,7 +37,7 @@ const REDIRECT_HINT: &str = "Redirect the output to a file or a program, or use 
 /// code 1, and tar and unzip reject the output. The exit code is 3 if entries were left out because the format cannot
 /// hold them or they belong to other accounts, or if `latest` had to pass over a snapshot that cannot be read.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<DumpReport>("\
 Examples:
   nuthatch dump latest:/etc/hosts
   nuthatch dump latest:/db.sql | psql
@@ -45,7 +45,7 @@ Examples:
   nuthatch dump latest:/home/ada/photos --target photos.zip
 
 --json needs --target, because standard output carries the data otherwise."))]
-pub struct Args {
+pub struct DumpArgs {
     /// The snapshot, and the path in it, which may be relative or start with `~`. Without a path, the whole snapshot is written.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     address: SnapshotAddress,
@@ -54,7 +54,7 @@ pub struct Args {
     path: Option<StoredPathBuf>,
     /// Write an archive. Default for a directory: tar, or zip if the target's name ends in `.zip`.
     #[arg(long, short, value_name = "FORMAT")]
-    archive: Option<Format>,
+    archive: Option<ArchiveFormat>,
     /// Write to this new file instead of standard output. It appears only when it is complete.
     #[arg(long, short, value_name = "FILE")]
     target: Option<PathBuf>,
@@ -63,7 +63,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct DumpReport {
     snapshot: String,
     path: String,
     target: String,
@@ -76,7 +76,7 @@ struct Report {
 }
 
 /// Runs `dump`.
-pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(mut args: DumpArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     args.address.path = selection::either_path(&args.address, args.path.take())?;
     match &args.target {
         None if output.is_json() => {
@@ -93,43 +93,43 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     session.close(done).await
 }
 
-async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Exit, CliError> {
+async fn dump(args: &DumpArgs, session: &ReaderSession, output: CommandOutput) -> Result<CommandExit, CliError> {
     let record = session.resolve(&args.address, &[]).await?;
     let view = session.catalog.view(&record).await?;
     let path = args.address.path.as_deref().unwrap_or(StoredPath::new("/"));
-    let snapshot = view.snapshot(record.commit.object).await.map_err(selection::unreadable)?;
+    let snapshot = view.open_snapshot(record.commit.object).await.map_err(selection::unreadable_snapshot)?;
     session.cautions.show_failed_dumps(&snapshot);
-    let entry = view.lookup(&snapshot, path).await?;
+    let entry = view.require_entry(&snapshot, path).await?;
     let format = choose_format(args, path, &entry)?;
-    if let (Some(Format::Tar), Some(target)) = (format, &args.target) {
+    if let (Some(ArchiveFormat::Tar), Some(target)) = (format, &args.target) {
         refuse_compressed_name(target)?;
     }
     let is_shown = args.target.is_none() && io::stdout().is_terminal();
     if is_shown {
         check_for_terminal(path, &entry, format)?;
     }
-    let mut export = Export::of_entry(view, &snapshot, path, entry, format)?;
+    let mut export = SnapshotExport::of_entry(view, &snapshot, path, entry, format)?;
     match &args.target {
         Some(target) => write_file(&mut export, target).await?,
-        None if is_shown => show(&mut export, path).await?,
+        None if is_shown => show_on_terminal(&mut export, path).await?,
         None => {
             if !write_stdout(&mut export).await? {
-                return Ok(Exit::Failed);
+                return Ok(CommandExit::Failed);
             }
         }
     }
 
     let summary = export.summary();
     if let Some(target) = &args.target {
-        let report = Report {
+        let report = DumpReport {
             snapshot: record.id.to_string(),
             path: path.to_string_lossy().into_owned(),
             target: target.to_string_lossy().into_owned(),
-            archive: format.map(Format::extension),
+            archive: format.map(ArchiveFormat::extension),
             entries: summary.entries,
             bytes: summary.bytes,
             skipped: summary.skipped.count + summary.sockets,
-            problems: FileError::list(&summary.skipped.named),
+            problems: FileError::list(&summary.skipped.listed),
             never_saved: summary.never_saved.count,
         };
         output.result(report, || {
@@ -142,7 +142,7 @@ async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Ex
         });
     }
     if summary.withheld.count > 0 {
-        session.cautions.show(&Caution::Withheld);
+        session.cautions.show(&SnapshotCaution::Withheld);
     }
     run_result::note_never_saved(summary.never_saved.count, output);
     if summary.sockets > 0 {
@@ -151,33 +151,44 @@ async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Ex
             human::counted(summary.sockets, "socket")
         ));
     }
-    let exit = run_result::finish(&summary.skipped, "left out", output);
+    let exit = run_result::report_file_errors(&summary.skipped, "left out", output);
     let lacks_part = Box::pin(warn_of_other_jobs(args, session, &record)).await?;
-    Ok(if lacks_part { Exit::FileErrors } else { exit })
+    Ok(if lacks_part { CommandExit::FileErrors } else { exit })
 }
 
 /// Warns of the parts of the folder that other jobs hold, because an archive has one snapshot. Returns whether it did.
-async fn warn_of_other_jobs(args: &Args, session: &ReaderSession, record: &SnapshotRecord) -> Result<bool, CliError> {
+async fn warn_of_other_jobs(
+    args: &DumpArgs,
+    session: &ReaderSession,
+    record: &SnapshotRecord,
+) -> Result<bool, CliError> {
     let folders = args.address.path.as_slice();
     if !other_jobs::wants_whole_folders(&session.catalog, &args.address, folders) {
         return Ok(false);
     }
     let parts = other_jobs::find(&session.catalog, record, folders, false).await?;
-    for warning in parts.found.iter().map(other_jobs::lacking).chain(parts.error.as_ref().map(other_jobs::unchecked)) {
+    for warning in parts
+        .found
+        .iter()
+        .map(other_jobs::lacking_warning)
+        .chain(parts.error.as_ref().map(other_jobs::unchecked_warning))
+    {
         session.cautions.show_worded(warning);
     }
     Ok(!parts.found.is_empty() || parts.error.is_some())
 }
 
 /// Returns the archive format, or `None` for the content of a file.
-fn choose_format(args: &Args, path: &StoredPath, entry: &Entry) -> Result<Option<Format>, CliError> {
+fn choose_format(args: &DumpArgs, path: &StoredPath, entry: &Entry) -> Result<Option<ArchiveFormat>, CliError> {
     let extension = args.target.as_deref().and_then(Path::extension);
     let is_zip = extension.is_some_and(|extension| extension.eq_ignore_ascii_case("zip"));
     match (&entry.what, args.archive) {
         (_, Some(format)) => Ok(Some(format)),
-        (What::File { .. }, None) => Ok(None),
-        (What::Directory { .. }, None) => Ok(Some(if is_zip { Format::Zip } else { Format::Tar })),
-        (What::Symlink { target }, None) => Err(CliError::invalid(format!(
+        (EntryContent::File { .. }, None) => Ok(None),
+        (EntryContent::Directory { .. }, None) => {
+            Ok(Some(if is_zip { ArchiveFormat::Zip } else { ArchiveFormat::Tar }))
+        }
+        (EntryContent::Symlink { target }, None) => Err(CliError::invalid(format!(
             "{} is a symbolic link to {}",
             safe_path(path),
             safe_path(&*String::from_utf8_lossy(&target.0))
@@ -202,10 +213,10 @@ fn refuse_compressed_name(target: &Path) -> Result<(), CliError> {
         .hint(format!("Choose a name that ends in .tar or .zip, or replace --target FILE with `| {program} > FILE`.")))
 }
 
-fn check_for_terminal(path: &StoredPath, entry: &Entry, format: Option<Format>) -> Result<(), CliError> {
+fn check_for_terminal(path: &StoredPath, entry: &Entry, format: Option<ArchiveFormat>) -> Result<(), CliError> {
     let reason = match (format, &entry.what) {
         (Some(format), _) => format!("a {} archive cannot be written to a terminal", format.extension()),
-        (None, What::File { len, .. }) if *len > TERMINAL_BYTES_MAX => {
+        (None, EntryContent::File { len, .. }) if *len > TERMINAL_BYTES_MAX => {
             format!("{} has {}, which is too much for a terminal", safe_path(path), human::bytes(*len))
         }
         _ => return Ok(()),
@@ -214,7 +225,7 @@ fn check_for_terminal(path: &StoredPath, entry: &Entry, format: Option<Format>) 
 }
 
 /// Prints a text file on the terminal, with its control characters escaped.
-async fn show(export: &mut Export, path: &StoredPath) -> Result<(), CliError> {
+async fn show_on_terminal(export: &mut SnapshotExport, path: &StoredPath) -> Result<(), CliError> {
     let mut content = Vec::new();
     while let Some(bytes) = export.next().await? {
         content.extend_from_slice(&bytes);
@@ -223,21 +234,21 @@ async fn show(export: &mut Export, path: &StoredPath) -> Result<(), CliError> {
         return Err(CliError::usage(format!("{} is a binary file", safe_path(path))).hint(REDIRECT_HINT));
     }
     if !content.is_empty() {
-        output::line(&String::from_utf8_lossy(&content).replace("\r\n", "\n"));
+        output::print_line(&String::from_utf8_lossy(&content).replace("\r\n", "\n"));
     }
     Ok(())
 }
 
 /// Returns false if the reader closed the pipe. As with `cat`, that is a failure without a message.
-async fn write_stdout(export: &mut Export) -> Result<bool, CliError> {
+async fn write_stdout(export: &mut SnapshotExport) -> Result<bool, CliError> {
     let failed = |error| CliError::file("write to", Path::new("standard output"), &error);
-    // `Stdout` would search the data for line ends.
+    // `StdoutState` would search the data for line ends.
     #[cfg(unix)]
     let duplicate = std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned();
     #[cfg(windows)]
     let duplicate = std::os::windows::io::AsHandle::as_handle(&io::stdout()).try_clone_to_owned();
     let mut stdout = File::from(duplicate.map_err(failed)?);
-    while let Some(bytes) = export.next().await.map_err(incomplete)? {
+    while let Some(bytes) = export.next().await.map_err(incomplete_output_error)? {
         // Blocking is harmless here: the runtime's workers keep reading ahead.
         match stdout.write_all(&bytes) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(false),
@@ -248,20 +259,20 @@ async fn write_stdout(export: &mut Export) -> Result<bool, CliError> {
 }
 
 /// Writes to a temporary file, which gets the target's name once it is complete and is removed otherwise.
-async fn write_file(export: &mut Export, target: &Path) -> Result<(), CliError> {
+async fn write_file(export: &mut SnapshotExport, target: &Path) -> Result<(), CliError> {
     let failed = |error| CliError::file("write", target, &error);
     let mut signals = StopSignals::listen().map_err(failed)?;
     let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::Builder::new().prefix(".nuthatch-dump-").tempfile_in(directory).map_err(failed)?;
     let stopped = || CliError::cancelled("the dump was stopped, and no file was written");
-    while let Some(bytes) = signals.guard(export.next()).await.ok_or_else(stopped)?? {
+    while let Some(bytes) = signals.run_until_signal(export.next()).await.ok_or_else(stopped)?? {
         file.as_file_mut().write_all(&bytes).map_err(failed)?;
     }
     file.as_file().sync_all().map_err(failed)?;
     file.persist_noclobber(target).map(drop).map_err(|error| failed(error.error))
 }
 
-fn incomplete(error: RepoError) -> CliError {
+fn incomplete_output_error(error: RepoError) -> CliError {
     let error = CliError::from(error);
     let hint = format!("The output is incomplete. {}", error.hint.as_deref().unwrap_or_default());
     error.hint(hint.trim_end())

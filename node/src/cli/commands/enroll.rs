@@ -6,18 +6,18 @@ use std::{
     time::Duration,
 };
 
-use actors_client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
-use control::escrow::Consent;
+use actors_client::{Client, ClientProfile, identity::enroll::join_cluster, is_scheduled};
+use control::escrow::EscrowConsent;
 use env::Env;
 use node_host::{host_name, human, os, text_file};
 use node_session::{
     advice, command,
-    error::{CliError, Exit},
-    keys::{custody, custody::Owner, kit},
+    error::{CliError, CommandExit},
+    keys::{custody, custody::MachineOwner, kit},
     options::{args::DataArgs, value_parsers::label},
     platform::AS_ADMIN,
-    session::{ClientSession, again, client_env},
-    terminal::{input, json_help, output::Output, person::Person},
+    session::{ClientSession, client_env, resumable_error},
+    terminal::{input, json_help, output::CommandOutput, person::TerminalPrompter},
 };
 use protocol::{
     failure::Code,
@@ -31,8 +31,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::{
-    go_on_as,
     manager::{self, CONFIG},
+    replace_process,
 };
 
 /// The time for which the question about the domain's key waits for a person who may not be there.
@@ -53,11 +53,11 @@ const CONSENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// On a machine that is already enrolled in the token's cluster, the command succeeds with `"acted": false`, even if
 /// the token has been revoked or replaced. It keeps the name and the owner, and does not start the service.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<EnrollReport<'_>>("\
 Examples:
   nuthatch enroll --token-file token
   ssh operator nuthatch token create --domain laptops | nuthatch enroll"))]
-pub struct Args {
+pub struct EnrollArgs {
     /// Read the token from this file instead of standard input.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -66,7 +66,7 @@ pub struct Args {
     name: Option<String>,
     /// The owner of this machine. Default: personal.
     #[arg(long, value_enum, ignore_case = true)]
-    owner: Option<Owner>,
+    owner: Option<MachineOwner>,
     /// Do not accept the domain's recovery key or escrow key. Only the machine's own kit can then recover it.
     #[arg(long)]
     no_escrow: bool,
@@ -88,7 +88,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct EnrollReport<'a> {
     acted: bool,
     ignored: &'a [&'static str],
     client: String,
@@ -103,7 +103,7 @@ struct Report<'a> {
 }
 
 /// The outcome of a first or a repeated enrollment.
-struct Outcome {
+struct EnrollOutcome {
     is_new: bool,
     /// The options that ask for something other than the existing enrollment.
     ignored: Vec<&'static str>,
@@ -113,7 +113,7 @@ struct Outcome {
     is_recovery_key: bool,
 }
 
-impl Outcome {
+impl EnrollOutcome {
     /// Whether the machine uses a recovery key, whose words replace those of its own kit.
     fn has_recovery_key(&self) -> bool {
         self.escrow.is_some() && self.is_recovery_key
@@ -121,16 +121,16 @@ impl Outcome {
 }
 
 /// Runs `enroll`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: EnrollArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     #[cfg(windows)]
     if let Some(pipe) = args.link_pipe {
         return super::enroll_elevated::serve(pipe).await.map(|()| Exit::Success);
     }
     if args.web {
-        return super::enroll_page::run(&args.data, output).await.map(|()| Exit::Success);
+        return super::enroll_page::run(&args.data, output).await.map(|()| CommandExit::Success);
     }
     refuse_second_client(&args.data)?;
-    if args.no_escrow && args.owner == Some(Owner::Company) {
+    if args.no_escrow && args.owner == Some(MachineOwner::Company) {
         return Err(CliError::usage("a company machine always uses its domain's escrow key")
             .hint("Leave out --no-escrow or --owner company."));
     }
@@ -139,8 +139,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let name = args.name.clone().unwrap_or_else(host_name);
     let real_env = client_env(&path).await?;
     // `join_cluster` refuses the token of another cluster.
-    let is_repeat =
-        Profile::enrolled(&*real_env.env().disk).is_ok_and(|(profile, ..)| profile.trust().root == token.root);
+    let is_repeat = ClientProfile::load_enrolled(&*real_env.env().disk)
+        .is_ok_and(|(profile, ..)| profile.trust().root == token.root);
     let ownership = args.owner.map(Ownership::from).unwrap_or_default();
     let joined =
         if is_repeat { Ok(None) } else { join_cluster(real_env.env(), &token, &name, ownership).await.map(Some) };
@@ -155,14 +155,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut session = ClientSession::of(real_env)?;
     // A company's machines are enrolled by scripts, as are those that repeat their enrollment.
     let may_be_pasted = args.token_file.is_none() && ownership == Ownership::Personal && !is_repeat;
-    let mut person = if may_be_pasted { Person::behind_pipe(output) } else { Person::at_stdin(output) };
+    let mut person =
+        if may_be_pasted { TerminalPrompter::behind_pipe(output) } else { TerminalPrompter::at_stdin(output) };
     let done = async {
         let outcome = if is_repeat {
-            confirm(&mut session.client, &token, &args, output).await?
+            confirm_enrollment(&mut session.client, &token, &args, output).await?
         } else {
             accept_escrow(&mut session.client, &args, &mut person, output).await?
         };
-        let started = finish(&env, &session.client, &args, &path, &outcome, output).await?;
+        let started = start_agent_and_report(&env, &session.client, &args, &path, &outcome, output).await?;
         if let Some(joined) = joined.filter(|joined| joined.is_name_in_use) {
             output.note(&format!(
                 "Note: Another client has the same name, so commands need an id to distinguish the two. An admin can \
@@ -180,11 +181,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let done = Box::pin(done).await;
     let started = session.close(done).await?;
     if args.run && !started {
-        let _ = output.finish(Exit::Success);
+        let _ = output.finish(CommandExit::Success);
         let program = std::env::current_exe().map_err(|error| CliError::file("find", Path::new("nuthatch"), &error))?;
-        return Err(go_on_as(Command::new(program).args(["node", "run", "--config"]).arg(path.join(CONFIG))));
+        return Err(replace_process(Command::new(program).args(["node", "run", "--config"]).arg(path.join(CONFIG))));
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// Refuses to enroll an ordinary user of a Windows machine that is enrolled already. No service would run that client.
@@ -207,8 +208,8 @@ fn read_token(file: Option<&Path>) -> Result<Token, CliError> {
         Some(path) => input::read_secret_text(path)?,
         None => input::read_stdin("Token: ")?,
     };
-    let word = text_file::word(token::TEXT, &text);
-    if word.is_empty() && !text_file::word(recovery_token::TEXT, &text).is_empty() {
+    let word = text_file::find_encoded_word(token::TEXT, &text);
+    if word.is_empty() && !text_file::find_encoded_word(recovery_token::TEXT, &text).is_empty() {
         return Err(CliError::invalid("this is a recovery token, which cannot enroll a machine").hint(format!(
             "To replace a lost machine, run {recover}. If only its kit is lost, run {key_rotate} on it.",
             recover = command!("nuthatch recover --token-file FILE"),
@@ -222,23 +223,23 @@ fn read_token(file: Option<&Path>) -> Result<Token, CliError> {
 /// accepts without a question, and so does any machine at which nobody answers.
 async fn accept_escrow(
     client: &mut Client,
-    args: &Args,
-    person: &mut Person,
-    output: Output,
-) -> Result<Outcome, CliError> {
-    let terms = client.escrow_terms().await.map_err(again)?;
+    args: &EnrollArgs,
+    person: &mut TerminalPrompter,
+    output: CommandOutput,
+) -> Result<EnrollOutcome, CliError> {
+    let terms = client.escrow_terms().await.map_err(resumable_error)?;
     let is_company = client.profile().consent.ownership == Ownership::Company;
     let is_accepted = |terms: &Escrow| !args.no_escrow && (is_company || ask_consent(terms, person));
     let terms = terms.filter(is_accepted);
     let escrow = terms.as_ref().map(|terms| terms.key);
-    let consent = Consent { escrow, ..client.profile().consent };
-    client.consent(consent).await?;
+    let consent = EscrowConsent { escrow, ..client.profile().consent };
+    client.save_consent(consent).await?;
     custody::deposit(client, output).await;
     let is_recovery_key = terms.is_some_and(|terms| terms.binding().is_some());
-    Ok(Outcome { is_new: true, ignored: Vec::new(), escrow, is_recovery_key })
+    Ok(EnrollOutcome { is_new: true, ignored: Vec::new(), escrow, is_recovery_key })
 }
 
-fn ask_consent(terms: &Escrow, person: &mut Person) -> bool {
+fn ask_consent(terms: &Escrow, person: &mut TerminalPrompter) -> bool {
     let key = terms.key;
     if terms.binding().is_some() {
         let question = format!(
@@ -247,21 +248,26 @@ fn ask_consent(terms: &Escrow, person: &mut Person) -> bool {
              read all of its backups, and no log records that. If you decline, the backups stay private, and you must \
              keep fifteen words of your own. Accept it?"
         );
-        return person.decides(&question, true, CONSENT_TIMEOUT);
+        return person.ask_until_yes_no(&question, true, CONSENT_TIMEOUT);
     }
     let question = format!(
         "This cluster has a recovery key or escrow key:\n  {key}\n\
          Its holders could recover this machine without its kit, and could read all of its backups. The audit log \
          does not record a read from the storage itself. Accept it?"
     );
-    person.agrees(&question, true, CONSENT_TIMEOUT)
+    person.ask_yes_no(&question, true, CONSENT_TIMEOUT)
 }
 
 /// Checks an existing enrollment. It fails if the cluster refuses the client, but not if the cluster is unreachable.
-async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output) -> Result<Outcome, CliError> {
+async fn confirm_enrollment(
+    client: &mut Client,
+    token: &Token,
+    args: &EnrollArgs,
+    output: CommandOutput,
+) -> Result<EnrollOutcome, CliError> {
     let consent = client.profile().consent;
     let own_token = *client.profile().token();
-    client.link().try_for(kit::ORCHESTRATOR_TIMEOUT);
+    client.link().limit_retry_budget(kit::ORCHESTRATOR_TIMEOUT);
     let (escrow, is_recovery_key) = match client.escrow_terms().await {
         Ok(terms) => {
             // An interrupted run may have missed these steps. An unacknowledged secret is erased when it expires.
@@ -301,17 +307,17 @@ async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output
             command!("nuthatch escrow consent --withdraw")
         ));
     }
-    Ok(Outcome { is_new: false, ignored, escrow, is_recovery_key })
+    Ok(EnrollOutcome { is_new: false, ignored, escrow, is_recovery_key })
 }
 
 /// Sets up the agent and prints the result. Returns whether the service was started.
-async fn finish(
+async fn start_agent_and_report(
     env: &Env,
     client: &Client,
-    args: &Args,
+    args: &EnrollArgs,
     path: &Path,
-    outcome: &Outcome,
-    output: Output,
+    outcome: &EnrollOutcome,
+    output: CommandOutput,
 ) -> Result<bool, CliError> {
     let is_new = outcome.is_new;
     let escrow = outcome.escrow;
@@ -326,9 +332,9 @@ async fn finish(
     }
 
     let next = next_step(path, is_running, args.run);
-    let others = other_readers(outcome, ownership);
+    let others = other_readers_text(outcome, ownership);
     let headline = if is_new { "Enrolled this machine" } else { "This machine is already enrolled" };
-    let has_kit = client.profile().present().is_kit_kept();
+    let has_kit = client.profile().current_keys().is_kit_confirmed();
     let or_kit = if outcome.has_recovery_key() { "" } else { " or with its recovery kit" };
     let save_kit = if has_kit || outcome.has_recovery_key() {
         String::new()
@@ -336,7 +342,7 @@ async fn finish(
         let when = if is_running || args.run { "Next" } else { "Then" };
         format!("\n{when}, save the recovery kit: {}", command!("nuthatch key export").line())
     };
-    let report = Report {
+    let report = EnrollReport {
         acted: is_new,
         ignored: &outcome.ignored,
         client: enrollment.client.to_string(),
@@ -377,7 +383,7 @@ fn next_step(data_dir: &Path, is_running: bool, will_run_here: bool) -> String {
         let restart = command!("nuthatch node run --config {}", data_dir.join(CONFIG).display()).line();
         return format!("The agent backs up according to the policy until you press Ctrl-C. To restart it: {restart}");
     }
-    let mut start = advice::start_agent(data_dir);
+    let mut start = advice::start_agent_command(data_dir);
     if data_dir != os::system_data_dir() {
         start += &format!("\nFor a service that does this, enroll {AS_ADMIN}, without --data-dir.");
     }
@@ -388,7 +394,7 @@ fn next_step(data_dir: &Path, is_running: bool, will_run_here: bool) -> String {
 }
 
 /// Says who else can decrypt the machine's backups.
-fn other_readers(outcome: &Outcome, ownership: Ownership) -> String {
+fn other_readers_text(outcome: &EnrollOutcome, ownership: Ownership) -> String {
     match (outcome.escrow, ownership) {
         (Some(_), _) if outcome.is_recovery_key => {
             "The recovery key can also decrypt them, from any backup disk and without an entry in the audit log.".into()
@@ -411,7 +417,7 @@ async fn start_service(env: &Env, data: &Path) -> Result<bool, CliError> {
         Err(error) => Err(error.hint(format!(
             "The machine is enrolled, but makes no backups until `{}` succeeds. Then save its recovery kit with \
              {key_export}.",
-            advice::start_agent(&os::system_data_dir()),
+            advice::start_agent_command(&os::system_data_dir()),
             key_export = command!("nuthatch key export")
         ))),
     }

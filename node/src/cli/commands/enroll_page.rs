@@ -3,12 +3,12 @@
 use node_session::{
     error::CliError,
     options::args::DataArgs,
-    terminal::output::{self, Output},
+    terminal::output::{self, CommandOutput},
 };
 use node_web::EnrollServer;
 
 /// Serves the page until the user has finished.
-pub async fn run(data: &DataArgs, output: Output) -> Result<(), CliError> {
+pub async fn run(data: &DataArgs, output: CommandOutput) -> Result<(), CliError> {
     #[cfg(windows)]
     if data.data_dir.is_none() && !output.is_json() {
         return super::enroll_elevated::open(output).await;
@@ -16,10 +16,10 @@ pub async fn run(data: &DataArgs, output: Output) -> Result<(), CliError> {
     super::enroll::refuse_second_client(data)?;
     let server = EnrollServer::start(data.path()?).await?;
     if output.is_json() {
-        // `Output` would hold the object back until the command ends.
-        output::line(&serde_json::json!({ "ok": true, "url": server.link() }).to_string());
+        // `CommandOutput` would hold the object back until the command ends.
+        output::print_line(&serde_json::json!({ "ok": true, "url": server.link() }).to_string());
     } else {
-        output::line(&format!("Open {}", server.link()));
+        output::print_line(&format!("Open {}", server.link()));
     }
     server.run().await
 }

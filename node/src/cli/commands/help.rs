@@ -2,8 +2,8 @@
 
 use clap::CommandFactory as _;
 use node_session::{
-    error::{CliError, Exit},
-    terminal::{output, output::Output},
+    error::{CliError, CommandExit},
+    terminal::{output, output::CommandOutput},
 };
 use protocol::system::System;
 
@@ -31,17 +31,17 @@ const COLUMNS: usize = 78;
 Examples:
   nuthatch help
   nuthatch help snapshot create")]
-pub struct Args {
+pub struct HelpArgs {
     /// The command, and its subcommand if it has any.
     command: Vec<String>,
 }
 
 /// Prints the long help of the named command.
-pub async fn run(args: Args, _: Output) -> Result<Exit, CliError> {
+pub async fn run(args: HelpArgs, _: CommandOutput) -> Result<CommandExit, CliError> {
     if let Some(refusal) = linux_only::refusal(System::CURRENT, &args.command) {
         return Err(refusal);
     }
-    let mut root = grouped();
+    let mut root = with_grouped_help();
     root.build();
     let mut command = &mut root;
     for name in &args.command {
@@ -52,11 +52,11 @@ pub async fn run(args: Args, _: Output) -> Result<Exit, CliError> {
         })?;
     }
     output::record_write(command.print_long_help());
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// Returns the whole command line, with the commands of its top-level help in groups.
-pub fn grouped() -> clap::Command {
+pub fn with_grouped_help() -> clap::Command {
     let root = Cli::command();
     let header = *root.get_styles().get_header();
     let literal = *root.get_styles().get_literal();
@@ -69,25 +69,25 @@ pub fn grouped() -> clap::Command {
         }
     }
     template += &format!("\n{header}Less common commands, each with its own --help:{header:#}\n");
-    template += &paragraph(&less_common(&root));
+    template += &wrap_names(&less_common_commands(&root));
     root.help_template(format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}"))
 }
 
 /// Returns the top-level command with a help of one screen, which only names the commands.
-pub fn overview() -> clap::Command {
+pub fn with_overview_help() -> clap::Command {
     let root = Cli::command();
     let header = *root.get_styles().get_header();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         let present: Vec<&str> = names.iter().copied().filter(|name| root.find_subcommand(name).is_some()).collect();
-        template += &format!("\n{header}{heading}:{header:#}\n{}", paragraph(&present));
+        template += &format!("\n{header}{heading}:{header:#}\n{}", wrap_names(&present));
     }
-    template += &format!("\n{header}Less common commands:{header:#}\n{}", paragraph(&less_common(&root)));
+    template += &format!("\n{header}Less common commands:{header:#}\n{}", wrap_names(&less_common_commands(&root)));
     root.help_template(template + "\n`nuthatch --help` describes them, and each has its own -h and --help.\n")
 }
 
 /// Returns the names of the commands that are in no group, in alphabetical order.
-fn less_common(root: &clap::Command) -> Vec<&str> {
+fn less_common_commands(root: &clap::Command) -> Vec<&str> {
     let is_grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
     let mut names: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
     names.retain(|name| !is_grouped(name));
@@ -96,7 +96,7 @@ fn less_common(root: &clap::Command) -> Vec<&str> {
 }
 
 /// Fills indented lines with the names.
-fn paragraph(names: &[&str]) -> String {
+fn wrap_names(names: &[&str]) -> String {
     let mut text = String::new();
     let mut line = String::from(" ");
     for word in names.join(", ").split(' ') {
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn rare_commands_are_named_after_the_groups_without_a_description() {
-        let help = grouped().render_help().to_string();
+        let help = with_grouped_help().render_help().to_string();
         let (groups, rest) = help.split_once("Less common commands").unwrap();
         let (paragraph, _) = rest.split_once("Options:").unwrap();
         assert!(groups.contains("\n  restore ") && !groups.contains("\n  separate "), "{help}");
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_top_level_help_fits_in_80_columns() {
-        let help = grouped().term_width(80).render_help().to_string();
+        let help = with_grouped_help().term_width(80).render_help().to_string();
         assert_eq!(help.lines().find(|line| line.chars().count() > 80), None);
     }
 }

@@ -12,27 +12,27 @@ use std::{
 
 use clap::builder::PossibleValuesParser;
 use node_host::{
-    Hooks,
+    HookRunner,
     built_in_hooks::{self, BuiltInHook},
     os, text_file,
 };
 use node_session::{
     command,
-    error::{CliError, Exit},
-    session::absolute,
-    terminal::{json_help, output::Output},
+    error::{CliError, CommandExit},
+    session::absolute_path,
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-const MODE: u32 = 0o755;
+const STUB_MODE: u32 = 0o755;
 
 /// Allow the hooks for containers and databases on this machine.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each command's help is at its arguments")]
-pub enum Command {
-    Install(InstallArgs),
-    Run(RunArgs),
+pub enum HookCommand {
+    Install(HookInstallArgs),
+    Run(HookRunArgs),
 }
 
 /// Allow policies to run the hooks for containers or for databases.
@@ -40,11 +40,11 @@ pub enum Command {
 /// Run it as root on each machine. It writes stubs to /etc/nuthatch/actions. Their scripts are part of this program, so
 /// an upgrade renews them. It never replaces a hook that you have written or edited.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<HookInstallReport<'_>>("\
 Examples:
   sudo nuthatch hook install containers
   sudo nuthatch hook install databases"))]
-pub struct InstallArgs {
+pub struct HookInstallArgs {
     /// The hooks of the preset `containers`, or that of the preset `database`.
     #[arg(value_parser = ["containers", "databases"])]
     set: String,
@@ -57,14 +57,14 @@ pub struct InstallArgs {
 #[command(after_long_help = "\
 Example:
   sudo nuthatch hook run dump-containers")]
-pub struct RunArgs {
+pub struct HookRunArgs {
     /// The hook.
     #[arg(value_parser = PossibleValuesParser::new(built_in_hooks::ALL.map(|hook| hook.name)))]
     name: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct HookInstallReport<'a> {
     directory: &'a Path,
     hooks: Vec<&'static str>,
     /// Those that were not installed yet.
@@ -72,10 +72,10 @@ struct Report<'a> {
 }
 
 /// Runs a `hook` command.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: HookCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Install(args) => install(&args.set, output),
-        Command::Run(RunArgs { name }) => {
+        HookCommand::Install(args) => install(&args.set, output),
+        HookCommand::Run(HookRunArgs { name }) => {
             let hook = BuiltInHook::named(&name).ok_or_else(|| CliError::usage(format!("there is no hook {name}")))?;
             let error = hook.command().exec();
             Err(CliError::file("run", Path::new("/bin/sh"), &error))
@@ -84,8 +84,8 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
 }
 
 /// Writes the missing stubs of a set of hooks. A stub is a small file that runs the script built into this program.
-fn install(set: &str, output: Output) -> Result<Exit, CliError> {
-    let directory = absolute(&Hooks::default().0)?;
+fn install(set: &str, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let directory = absolute_path(&HookRunner::default().0)?;
     let hooks: Vec<BuiltInHook> = built_in_hooks::ALL.into_iter().filter(|hook| hook.set == set).collect();
     let failed = |verb: &str, path: &Path, error: io::Error| {
         let failure = CliError::file(verb, path, &error);
@@ -96,7 +96,7 @@ fn install(set: &str, output: Output) -> Result<Exit, CliError> {
         }
     };
 
-    let created = DirBuilder::new().recursive(true).mode(MODE).create(&directory);
+    let created = DirBuilder::new().recursive(true).mode(STUB_MODE).create(&directory);
     created.map_err(|error| failed("create", &directory, error))?;
     let trusted = os::canonical(&directory).and_then(|directory| os::check_trusted(&directory));
     trusted.map_err(|error| CliError::invalid(format!("no hook can run from {}: {error}", directory.display())))?;
@@ -105,10 +105,10 @@ fn install(set: &str, output: Output) -> Result<Exit, CliError> {
     let mut missing = Vec::new();
     for hook in &hooks {
         let path = directory.join(hook.name);
-        match inspect(*hook, &path).map_err(|error| failed("read", &path, error))? {
-            Found::Stub => {}
-            Found::Replaceable => missing.push(*hook),
-            Found::Other => {
+        match inspect_stub(*hook, &path).map_err(|error| failed("read", &path, error))? {
+            StubState::Installed => {}
+            StubState::Replaceable => missing.push(*hook),
+            StubState::Foreign => {
                 let cause = format!("{} is your own hook, or a copy from another release", path.display());
                 return Err(CliError::invalid(cause).hint("To replace it, rename it and run this command again."));
             }
@@ -119,7 +119,7 @@ fn install(set: &str, output: Output) -> Result<Exit, CliError> {
     }
 
     let names = |hooks: &[BuiltInHook]| hooks.iter().map(|hook| hook.name).collect::<Vec<_>>();
-    output.result(Report { directory: &directory, hooks: names(&hooks), written: names(&missing) }, || {
+    output.result(HookInstallReport { directory: &directory, hooks: names(&hooks), written: names(&missing) }, || {
         let preset = if set == "databases" { "database" } else { set };
         format!(
             "{} in {}: {}.\nAn administrator puts them to use with {policy_set}.",
@@ -129,36 +129,36 @@ fn install(set: &str, output: Output) -> Result<Exit, CliError> {
             policy_set = command!("nuthatch policy set client:NAME --preset {}", preset).as_written()
         )
     });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// The entry at the path of a stub.
-enum Found {
+enum StubState {
     /// The stub, ready to run.
-    Stub,
+    Installed,
     /// Nothing, the stub with other permissions, or an exact copy of the script that the stub runs.
     Replaceable,
     /// Something that would be lost.
-    Other,
+    Foreign,
 }
 
-fn inspect(hook: BuiltInHook, path: &Path) -> io::Result<Found> {
+fn inspect_stub(hook: BuiltInHook, path: &Path) -> io::Result<StubState> {
     let metadata = match path.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Replaceable),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StubState::Replaceable),
         found => found?,
     };
     if !metadata.is_file() || metadata.len() > hook.script.len() as u64 {
-        return Ok(Found::Other);
+        return Ok(StubState::Foreign);
     }
     let content = text_file::read_bytes(path, metadata.len())?;
     let is_stub = *content == hook.stub().as_bytes();
     let can_run = metadata.permissions().mode() & 0o100 != 0 && os::check_trusted(&os::canonical(path)?).is_ok();
     Ok(if is_stub && can_run {
-        Found::Stub
+        StubState::Installed
     } else if is_stub || *content == hook.script.as_bytes() {
-        Found::Replaceable
+        StubState::Replaceable
     } else {
-        Found::Other
+        StubState::Foreign
     })
 }
 
@@ -166,7 +166,7 @@ fn inspect(hook: BuiltInHook, path: &Path) -> io::Result<Found> {
 fn write_stub(hook: BuiltInHook, directory: &Path) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(hook.stub().as_bytes())?;
-    file.as_file().set_permissions(Permissions::from_mode(MODE))?;
+    file.as_file().set_permissions(Permissions::from_mode(STUB_MODE))?;
     file.as_file().sync_all()?;
     file.into_temp_path().persist(directory.join(hook.name))?;
     node_host::sync_dir(directory)

@@ -4,15 +4,15 @@ use std::{path::Path, time::Duration};
 
 use actors_client::LocalLink;
 use control::{
-    health::verdict::{Grade, LocalVerdict},
+    health::verdict::{HealthGrade, LocalVerdict},
     local_users,
 };
 use env::Clock as _;
 use node_host::{SystemClock, desktop, human, os};
 use node_session::{
     command,
-    error::{CliError, Exit},
-    local::{self, ask, explain},
+    error::{CliError, CommandExit},
+    local::{self, agent_error, call_agent},
     platform::AS_ADMIN,
     render::{
         activity::{RestoringJson, RunningJson},
@@ -20,11 +20,11 @@ use node_session::{
         jobs::{self, JobJson},
         local_status,
     },
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     failure::Code,
-    local::{Request, Right},
+    local::{LocalRight, Request},
     time::UnixMillis,
 };
 use schemars::JsonSchema;
@@ -37,7 +37,7 @@ const NOTIFIED_FILE: &str = "nuthatch-notified";
 
 /// A key that the root user's report also has means the same here.
 #[derive(Serialize)]
-pub(super) struct StatusReport {
+pub(super) struct UserStatusReport {
     resident: bool,
     connected: bool,
     late: bool,
@@ -48,14 +48,14 @@ pub(super) struct StatusReport {
     next_run_ms: Option<u64>,
     waits: Option<CauseText>,
     paused_ms: Option<u64>,
-    backup: Option<RunReport>,
+    backup: Option<UserRunReport>,
     folders: Vec<String>,
     allowed: Vec<&'static str>,
     jobs: Vec<JobJson>,
 }
 
 #[derive(Serialize)]
-struct RunReport {
+struct UserRunReport {
     at_ms: u64,
     failed: Option<CauseText>,
     files: u64,
@@ -64,7 +64,7 @@ struct RunReport {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct StartReport {
+pub struct BackupStartReport {
     started: bool,
 }
 
@@ -74,22 +74,22 @@ struct NotifyReport {
 }
 
 /// Asks the agent for the state of the machine's backups.
-pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusReport>, CliError> {
-    let status = local::status(agent).await.map_err(explain)?;
+pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<UserStatusReport>, CliError> {
+    let status = local::status(agent).await.map_err(agent_error)?;
     let now = SystemClock::new().now();
     let verdict = LocalVerdict::of(&status, now);
-    let report = StatusReport {
+    let report = UserStatusReport {
         resident: status.is_scheduled,
         connected: status.is_connected,
-        late: status.is_late(now) || verdict.machine.grade == Grade::Late,
-        concern: local_users::Concern::of(&status).map(|concern| concern.kind().to_string()),
+        late: status.is_late(now) || verdict.machine.grade == HealthGrade::Late,
+        concern: local_users::LegacyConcern::of(&status).map(|concern| concern.kind().to_string()),
         last_complete_ms: status.last_complete.map(|at| at.0),
         running: status.running.map(|backup| RunningJson::new(backup, status.backup_rate())),
         restoring: status.restoring().map(RestoringJson::from),
         next_run_ms: status.next_run.map(|at| at.0),
         waits: status.waits.map(CauseText),
-        paused_ms: status.paused().map(|until| until.0),
-        backup: status.backup.map(|run| RunReport {
+        paused_ms: status.paused_until().map(|until| until.0),
+        backup: status.backup.map(|run| UserRunReport {
             at_ms: run.at.0,
             failed: run.failed.map(CauseText),
             files: run.files,
@@ -97,7 +97,11 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusRepo
             missed: run.missed,
         }),
         folders: status.folders.clone(),
-        allowed: Right::ALL.into_iter().filter(|right| status.rights.allows(*right)).map(Right::name).collect(),
+        allowed: LocalRight::ALL
+            .into_iter()
+            .filter(|right| status.rights.allows(*right))
+            .map(LocalRight::name)
+            .collect(),
         jobs: status.jobs().iter().map(JobJson::from).collect(),
     };
 
@@ -108,14 +112,14 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusRepo
         rows.push(vec!["Folders".into(), status.folders.join(", ")]);
     }
     let problems = local_status::problems(&verdict, &status);
-    let jobs = jobs::table(&status.jobs(), status.paused(), now);
-    Ok(MachineStatus { verdict, problems, report, rows, jobs, now })
+    let jobs = jobs::table(&status.jobs(), status.paused_until(), now);
+    Ok(MachineStatus { verdict, problems, report, rows, jobs_table: jobs, now })
 }
 
 /// Has the agent start the policy's backup.
-pub async fn back_up(agent: &LocalLink, output: Output) -> Result<(), CliError> {
-    ask::<()>(agent, &Request::BackUp).await.map_err(explain)?;
-    output.result(StartReport { started: true }, || {
+pub async fn back_up(agent: &LocalLink, output: CommandOutput) -> Result<(), CliError> {
+    call_agent::<()>(agent, &Request::BackUp).await.map_err(agent_error)?;
+    output.result(BackupStartReport { started: true }, || {
         format!("A backup is starting. {} shows its progress.", command!("nuthatch status"))
     });
     Ok(())
@@ -124,9 +128,9 @@ pub async fn back_up(agent: &LocalLink, output: Output) -> Result<(), CliError> 
 /// Pauses scheduled runs for this long, or resumes them. Returns the end of the pause.
 pub async fn pause(agent: &LocalLink, lasts: Option<Duration>) -> Result<Option<UnixMillis>, CliError> {
     if let Some(lasts) = lasts {
-        return ask(agent, &Request::Pause { secs: lasts.as_secs() }).await.map(Some).map_err(explain);
+        return call_agent(agent, &Request::Pause { secs: lasts.as_secs() }).await.map(Some).map_err(agent_error);
     }
-    let admins_pause: Option<UnixMillis> = ask(agent, &Request::Resume).await.map_err(explain)?;
+    let admins_pause: Option<UnixMillis> = call_agent(agent, &Request::Resume).await.map_err(agent_error)?;
     match admins_pause.map(human::time) {
         Some(until) => Err(CliError::denied(format!("an admin has paused backups until {until}"))
             .hint(format!("Ask your admin, or run the command {AS_ADMIN}."))),
@@ -135,14 +139,14 @@ pub async fn pause(agent: &LocalLink, lasts: Option<Duration>) -> Result<Option<
 }
 
 /// Shows a desktop notification if the machine is not protected or the agent is absent, at most once a day.
-pub async fn notify(output: Output) -> Result<Exit, CliError> {
+pub async fn notify(output: CommandOutput) -> Result<CommandExit, CliError> {
     let now = SystemClock::new().now();
     let record = os::user_data_dir().map(|directory| directory.with_file_name(NOTIFIED_FILE));
     let last = record.as_ref().and_then(|path| std::fs::read_to_string(path).ok()?.trim().parse().ok());
     let is_allowed = local::is_system_enrolled() && local_users::may_notify(last.map(UnixMillis), now);
-    let warning = if is_allowed { warning(now).await? } else { None };
+    let warning = if is_allowed { urgent_warning(now).await? } else { None };
 
-    if let Some(Warning { title, text }) = &warning {
+    if let Some(DesktopWarning { title, text }) = &warning {
         let shown = desktop::notify(title, text).await;
         shown.map_err(|error| CliError::internal(format!("cannot show the notification \"{title}\": {error}")))?;
         if let Some(path) = &record {
@@ -150,32 +154,34 @@ pub async fn notify(output: Output) -> Result<Exit, CliError> {
         }
     }
     output.object(NotifyReport { notified: warning.is_some() });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
-struct Warning {
+struct DesktopWarning {
     title: &'static str,
     text: String,
 }
 
 /// The notification to show, or `None` if nothing is urgent or the agent does not tell users its state.
-async fn warning(now: UnixMillis) -> Result<Option<Warning>, CliError> {
+async fn urgent_warning(now: UnixMillis) -> Result<Option<DesktopWarning>, CliError> {
     match local::status(&LocalLink::new(node_host::local::dialer())).await {
         Ok(status) => {
             let verdict = LocalVerdict::of(&status, now);
             let mut sentences = vec![local_status::last_backup(&verdict, now)];
             sentences.extend(local_status::problems(&verdict, &status));
             sentences.push(local_status::activity(&status, now));
-            sentences.extend(local_status::knowledge(&verdict, now));
-            Ok(verdict.is_urgent.then(|| Warning { title: local_status::title(&verdict), text: sentences.join(" ") }))
+            sentences.extend(local_status::knowledge_caveat(&verdict, now));
+            Ok(verdict
+                .is_urgent
+                .then(|| DesktopWarning { title: local_status::title(&verdict), text: sentences.join(" ") }))
         }
-        Err(failure) if failure.code == Code::Unavailable => Ok(Some(Warning {
+        Err(failure) if failure.code == Code::Unavailable => Ok(Some(DesktopWarning {
             title: "Backups have stopped",
             text: "The backup service is not running. Restart the computer, and tell your admin if this stays.".into(),
         })),
         // The admin has chosen to keep the state of backups from users.
         Err(failure) if failure.code == Code::Denied => Ok(None),
-        Err(failure) => Err(explain(failure)),
+        Err(failure) => Err(agent_error(failure)),
     }
 }
 

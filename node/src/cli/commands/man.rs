@@ -9,9 +9,9 @@ use std::{
 use clap::CommandFactory as _;
 use node_host::human;
 use node_session::{
-    error::{CliError, Exit},
-    session::absolute,
-    terminal::{json_help, output::Output},
+    error::{CliError, CommandExit},
+    session::absolute_path,
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,34 +20,34 @@ use crate::cli::Cli;
 
 /// Write a manual page for each command.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<ManReport<'_>>("\
 Example:
   nuthatch man /usr/local/share/man/man1"))]
-pub struct Args {
+pub struct ManArgs {
     /// The directory for the pages. It is created if it does not exist.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ManReport<'a> {
     directory: &'a Path,
     pages: u64,
 }
 
 /// Runs `man`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let directory = absolute(&args.directory)?;
+pub async fn run(args: ManArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let directory = absolute_path(&args.directory)?;
     fs::create_dir_all(&directory).map_err(|error| CliError::file("create", &directory, &error))?;
     let mut command = Cli::command();
     // Building gives each subcommand its full name.
     command.build();
     let mut pages = 0;
     write_pages(&command, "nuthatch", &directory, &mut pages)?;
-    output.result(Report { directory: &directory, pages }, || {
+    output.result(ManReport { directory: &directory, pages }, || {
         format!("Wrote {} to {}.", human::counted(pages, "page"), directory.display())
     });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// Writes the pages of a command and of its subcommands.

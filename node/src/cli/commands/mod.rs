@@ -43,8 +43,8 @@ use node_admin::{
     storage, token,
 };
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// Declares the enum of the commands, and a function that defines only one of them. clap's own `defer` would leave the
@@ -76,98 +76,98 @@ macro_rules! commands {
 
 commands! {
     #[cfg(target_os = "linux")]
-    Demo(demo::Args),
+    Demo(demo::DemoArgs),
     #[cfg(target_os = "linux")]
-    Setup(Box<setup::Args>),
-    Enroll(enroll::Args),
-    Web(node_web::Args),
+    Setup(Box<setup::SetupArgs>),
+    Enroll(enroll::EnrollArgs),
+    Web(node_web::WebPageArgs),
     #[command(about = "Back up now. Short for `snapshot create`")]
-    Backup(snapshot::create::Args),
+    Backup(snapshot::create::SnapshotCreateArgs),
     #[command(about = "List this machine's snapshots. Short for `snapshot list`")]
-    Snapshots(snapshot::list::Args),
+    Snapshots(snapshot::list::SnapshotListArgs),
     #[command(about = "List the files in a snapshot. Short for `snapshot ls`")]
-    Ls(snapshot::ls::Args),
+    Ls(snapshot::ls::SnapshotLsArgs),
     #[command(about = "Show what changed between two snapshots. Short for `snapshot diff`")]
-    Diff(snapshot::diff::Args),
-    Find(find::Args),
-    Versions(versions::Args),
-    Restore(restore::Args),
-    Dump(dump::Args),
+    Diff(snapshot::diff::SnapshotDiffArgs),
+    Find(find::FindArgs),
+    Versions(versions::VersionsArgs),
+    Restore(restore::RestoreArgs),
+    Dump(dump::DumpArgs),
     #[cfg(target_os = "linux")]
-    Mount(mount::Args),
+    Mount(mount::MountArgs),
     #[command(alias = "check")]
-    Verify(verify::Args),
+    Verify(verify::VerifyCommandArgs),
     #[command(about = "Forget snapshots. Short for `snapshot forget`")]
-    Forget(snapshot::forget::Args),
+    Forget(snapshot::forget::SnapshotForgetArgs),
     #[command(subcommand)]
-    Snapshot(snapshot::Command),
-    #[command(subcommand)]
-    #[cfg(target_os = "linux")]
-    Import(import::Command),
-    #[command(subcommand)]
-    Schedule(schedule::Command),
+    Snapshot(snapshot::SnapshotCommand),
     #[command(subcommand)]
     #[cfg(target_os = "linux")]
-    Hook(hook::Command),
+    Import(import::ImportCommand),
     #[command(subcommand)]
-    Share(share::Command),
+    Schedule(schedule::ScheduleCommand),
     #[command(subcommand)]
-    Key(key::Command),
-    Recover(recover::Args),
-    Reconnect(reconnect::Args),
-    Separate(separate::Args),
+    #[cfg(target_os = "linux")]
+    Hook(hook::HookCommand),
+    #[command(subcommand)]
+    Share(share::ShareCommand),
+    #[command(subcommand)]
+    Key(key::KeyCommand),
+    Recover(recover::RecoverArgs),
+    Reconnect(reconnect::ReconnectArgs),
+    Separate(separate::SeparateArgs),
     #[command(about = "Show what needs attention. Short for `cluster status`")]
     Status {
         #[command(flatten)]
-        args: cluster::status::Args,
+        args: cluster::status::ClusterStatusArgs,
         /// Print nothing, and show a desktop notification if this machine has a critical issue or its agent is not
         /// running. It notifies once a day at most.
         #[arg(long)]
         notify: bool,
     },
     #[command(subcommand)]
-    Client(client::Command),
+    Client(client::ClientSubcommand),
     #[command(subcommand)]
-    Token(token::Command),
+    Token(token::TokenCommand),
     #[command(subcommand)]
-    Policy(policy::Command),
+    Policy(policy::PolicyCommand),
     #[command(subcommand)]
-    Order(order::Command),
+    Order(order::OrderCommand),
     #[command(subcommand)]
-    Alert(alert::Command),
+    Alert(alert::AlertCommand),
     #[command(subcommand)]
-    Storage(storage::Command),
+    Storage(storage::StorageCommand),
     #[command(about = "Free unneeded space. Short for `storage prune`")]
-    Prune(storage::prune::Args),
-    Sheet(sheet::Args),
+    Prune(storage::prune::StoragePruneArgs),
+    Sheet(sheet::SheetArgs),
     #[command(subcommand)]
-    Domain(domain::Command),
+    Domain(domain::DomainCommand),
     #[command(subcommand)]
-    Cluster(cluster::Command),
+    Cluster(cluster::ClusterCommand),
     #[command(subcommand)]
-    Orchestrator(orchestrator::Command),
+    Orchestrator(orchestrator::OrchestratorCommand),
     #[command(subcommand)]
-    Node(node::Command),
+    Node(node::NodeCommand),
     #[command(subcommand)]
-    Admin(admin::Command),
+    Admin(admin::AdminCommand),
     #[command(subcommand)]
-    Person(person::Command),
-    Audit(audit::Args),
-    Report(report::Args),
+    Person(person::PersonCommand),
+    Audit(audit::AuditArgs),
+    Report(report::PeriodReportArgs),
     #[command(subcommand)]
-    Release(release::Command),
+    Release(release::ReleaseCommand),
     #[command(subcommand)]
-    Escrow(escrow::Command),
-    SelfTest(self_test::Args),
-    Help(help::Args),
-    Version(version::Args),
-    Completions(completions::Args),
-    Man(man::Args),
+    Escrow(escrow::EscrowCommand),
+    SelfTest(self_test::SelfTestArgs),
+    Help(help::HelpArgs),
+    Version(version::VersionArgs),
+    Completions(completions::CompletionsArgs),
+    Man(man::ManArgs),
 }
 
 impl Command {
     /// Runs the command.
-    pub async fn run(self, output: Output) -> Result<Exit, CliError> {
+    pub async fn run(self, output: CommandOutput) -> Result<CommandExit, CliError> {
         match self {
             #[cfg(target_os = "linux")]
             Self::Demo(args) => Box::pin(demo::run(args, output)).await,

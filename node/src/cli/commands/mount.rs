@@ -7,12 +7,12 @@ use std::{
 };
 
 use node_host::{human, text::safe_path};
-use node_mount::{Layout, Mount};
+use node_mount::{MountLayout, SnapshotMount};
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     reader::{ReadArgs, ReaderSession},
-    terminal::{json_help, output, output::Output, signals::StopSignals},
+    terminal::{json_help, output, output::CommandOutput, signals::StopSignals},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -25,14 +25,14 @@ use serde::Serialize;
 ///
 /// New snapshots appear by themselves. With --from-storage, mount again to see them.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<MountReport>("\
 Examples:
   nuthatch mount /mnt/snapshots
   nuthatch mount /mnt/snapshots --tag nightly
   nuthatch mount /mnt/snapshots --from-storage /mnt/backup --kit-file kit.txt
 
 With --json, one object is printed as soon as the mount is ready."))]
-pub struct Args {
+pub struct MountArgs {
     /// An empty directory on which to mount.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
@@ -46,13 +46,13 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct MountReport {
     directory: String,
     snapshots: usize,
 }
 
 /// Runs `mount`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: MountArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let directory = node_mount::check_mount_point(&args.directory)?;
     let session = Arc::new(Box::pin(args.read.open_without_disk_cache(output)).await?);
     let served = Box::pin(serve(&session, &directory, args.allow_other, output)).await;
@@ -63,13 +63,13 @@ async fn serve(
     session: &Arc<ReaderSession>,
     directory: &Path,
     allow_other: bool,
-    output: Output,
-) -> Result<Exit, CliError> {
-    let layout = Layout::open(session.clone()).await?;
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let layout = MountLayout::open(session.clone()).await?;
     let no_signals = |error: io::Error| CliError::internal(format!("cannot handle signals: {error}"));
     let mut signals = StopSignals::listen().map_err(no_signals)?;
-    let mut mount = Mount::new(layout, directory, allow_other)?;
-    announce(directory, session, output);
+    let mut mount = SnapshotMount::new(layout, directory, allow_other)?;
+    announce_mount(directory, session, output);
     tokio::select! {
         () = signals.next() => {}
         ended = mount.ended() => ended?,
@@ -80,25 +80,30 @@ async fn serve(
         output.note("Note: the mount was still in use. Files that programs had open there can no longer be read.");
     }
     if unmounted.failed_requests == 0 {
-        return Ok(Exit::Success);
+        return Ok(CommandExit::Success);
     }
     output.note(&format!(
         "Some reads failed; see the warnings above. {} lists damaged files.",
         command!("nuthatch verify --read-data")
     ));
-    Ok(Exit::FileErrors)
+    Ok(CommandExit::FileErrors)
 }
 
-fn announce(directory: &Path, session: &ReaderSession, output: Output) {
+fn announce_mount(directory: &Path, session: &ReaderSession, output: CommandOutput) {
     let snapshots = session.catalog.snapshots().len();
     if output.is_json() {
-        // `Output` would hold the object back until the command ends.
-        let mut object = serde_json::json!(Report { directory: directory.to_string_lossy().into_owned(), snapshots });
+        // `CommandOutput` would hold the object back until the command ends.
+        let mut object =
+            serde_json::json!(MountReport { directory: directory.to_string_lossy().into_owned(), snapshots });
         object["ok"] = true.into();
         object["cautions"] = session.cautions.json();
-        output::line(&object.to_string());
+        output::print_line(&object.to_string());
         return;
     }
-    output::line(&format!("Mounted {} on {}.", human::counted(snapshots as u64, "snapshot"), safe_path(directory)));
+    output::print_line(&format!(
+        "Mounted {} on {}.",
+        human::counted(snapshots as u64, "snapshot"),
+        safe_path(directory)
+    ));
     output.status("Browse it from another terminal. Press Ctrl-C to unmount.");
 }

@@ -5,9 +5,9 @@ use env::Env;
 use node_host::text;
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::{args::DataArgs, value_parsers::address_or_url},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::record::Orchestrator;
 use schemars::JsonSchema;
@@ -22,11 +22,11 @@ use serde::Serialize;
 /// A machine refuses a cluster that was rebuilt from a backup with a root key that has since been replaced, because a
 /// thief of that key would look the same. If an admin confirms the rebuild and the address, add --accept-rebuild.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<ReconnectReport<'_>>("\
 Examples:
   nuthatch reconnect one.example.org:7300
   nuthatch reconnect one.example.org:7300 --accept-rebuild"))]
-pub struct Args {
+pub struct ReconnectArgs {
     /// The new address of an orchestrator.
     #[arg(value_name = "HOST:PORT", value_parser = address_or_url)]
     address: String,
@@ -38,14 +38,14 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ReconnectReport<'a> {
     name: &'a str,
     address: &'a str,
     node: String,
 }
 
 /// Runs `reconnect`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: ReconnectArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let session = args.data.open().await?;
     let orchestrator = if args.accept_rebuild {
         accept_rebuild(session.env(), &args.address, output).await
@@ -54,20 +54,24 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     };
     let orchestrator = session.close(orchestrator).await?;
     output.result(
-        Report { name: &orchestrator.name, address: &orchestrator.address, node: orchestrator.id().to_string() },
+        ReconnectReport {
+            name: &orchestrator.name,
+            address: &orchestrator.address,
+            node: orchestrator.id().to_string(),
+        },
         || {
             format!(
                 "Reached the orchestrator {} at {}. This machine will learn the other addresses from it.",
-                text::safe(&orchestrator.name),
+                text::escape_controls(&orchestrator.name),
                 orchestrator.address
             )
         },
     );
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
-async fn accept_rebuild(env: &Env, address: &str, output: Output) -> Result<Orchestrator, CliError> {
-    let rebuilt::Accepted { orchestrator, before, after } = rebuilt::accept(env, address).await?;
+async fn accept_rebuild(env: &Env, address: &str, output: CommandOutput) -> Result<Orchestrator, CliError> {
+    let rebuilt::AcceptedRebuild { orchestrator, before, after } = rebuilt::accept(env, address).await?;
     if after.newest_root() != before.newest_root() {
         output.note(&format!(
             "This machine now trusts root key {} instead of {}. If the earlier rotation had a reason, an admin must \

@@ -1,6 +1,6 @@
 //! Warns before a restore to `/` replaces the configuration of the system that is running.
 
-use node_session::{restore::target::OverwriteMode, terminal::output::Output};
+use node_session::{restore::target::OverwriteMode, terminal::output::CommandOutput};
 use protocol::path::Path;
 
 /// The default sources include this file, and a new installation has other UUIDs than the old one.
@@ -13,7 +13,7 @@ pub(super) fn is_at_risk(target: &Path, overwrite: Option<OverwriteMode>, exclud
 }
 
 /// Warns if such a restore includes that file.
-pub(super) fn warn(is_restored: impl Fn(&Path) -> bool, output: Output) {
+pub(super) fn warn(is_restored: impl Fn(&Path) -> bool, output: CommandOutput) {
     if is_restored(Path::new(FSTAB)) {
         output.note(
             "Warning: this replaces files in /etc of the running system. If the system was installed anew, it may not \

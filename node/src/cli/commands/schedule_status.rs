@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use actors_client::{
-    LocalBackup, is_scheduled, running_restore,
-    runs::{self, Finished, JobRuns, Outlook, RunLog, check_log},
+    LocalBackupProgress, is_scheduled, running_restore,
+    runs::{self, FinishedRun, JobRuns, NextRunOutlook, RunLog, check_log},
 };
 use actors_net::link::LastRoute;
-use control::{run_outcome::RunOutcome, upgrade::Upgrades};
+use control::{run_outcome::RunOutcome, upgrade::UpgradeState};
 use env::Env;
 use node_host::{human, text};
 use node_session::{
@@ -29,7 +29,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct StatusReport {
+pub(super) struct ScheduleStatusReport {
     /// Whether the agent is running.
     resident: bool,
     running: Option<RunningJson>,
@@ -37,30 +37,30 @@ pub(super) struct StatusReport {
     next_run_ms: Option<u64>,
     waits: Option<CauseText>,
     paused_ms: Option<u64>,
-    backup: Option<RunReport>,
-    check: Option<RunReport>,
+    backup: Option<ScheduledRunReport>,
+    check: Option<ScheduledRunReport>,
     /// The last passed check of each location, newest first.
     passed_checks: Vec<CheckJson>,
     /// A copy whose last check has found damage.
     damaged_copy: Option<String>,
-    upgrade: Option<UpgradeReport>,
+    upgrade: Option<PendingUpgradeReport>,
     route: RouteJson,
     /// The reason why the agent cannot reach the cluster.
     unreachable: Option<String>,
     /// The jobs of a machine that has named ones. The keys above describe the job `main`.
-    jobs: Vec<JobReport>,
+    jobs: Vec<ScheduledJobReport>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct JobReport {
+struct ScheduledJobReport {
     name: String,
     next_run_ms: Option<u64>,
     waits: Option<CauseText>,
-    backup: Option<RunReport>,
+    backup: Option<ScheduledRunReport>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct RunReport {
+struct ScheduledRunReport {
     at_ms: u64,
     /// The outcome of a backup. A check has none.
     outcome: Option<&'static str>,
@@ -72,28 +72,28 @@ struct RunReport {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct UpgradeReport {
+struct PendingUpgradeReport {
     version: String,
     due_ms: u64,
     failed: Option<CauseText>,
     details: Option<String>,
 }
 
-impl JobReport {
+impl ScheduledJobReport {
     fn new(name: &JobName, runs: &JobRuns) -> Self {
         Self {
             name: name.to_string(),
             next_run_ms: runs.outlook.next_run.map(|at| at.0),
             waits: runs.outlook.waits.map(CauseText),
-            backup: runs.backup.as_ref().map(RunReport::of_backup),
+            backup: runs.last_backup.as_ref().map(ScheduledRunReport::of_backup),
         }
     }
 }
 
-impl UpgradeReport {
+impl PendingUpgradeReport {
     /// None if no upgrade is pending.
-    fn new(upgrades: &Upgrades) -> Option<Self> {
-        let (version, due) = upgrades.next()?;
+    fn new(upgrades: &UpgradeState) -> Option<Self> {
+        let (version, due) = upgrades.next_attempt()?;
         Some(Self {
             version: version.to_owned(),
             due_ms: due.0,
@@ -103,8 +103,8 @@ impl UpgradeReport {
     }
 }
 
-impl RunReport {
-    fn new(Finished { run, details }: &Finished) -> Self {
+impl ScheduledRunReport {
+    fn new(FinishedRun { run, details }: &FinishedRun) -> Self {
         Self {
             at_ms: run.at.0,
             outcome: None,
@@ -116,7 +116,7 @@ impl RunReport {
         }
     }
 
-    fn of_backup(finished: &Finished) -> Self {
+    fn of_backup(finished: &FinishedRun) -> Self {
         Self { outcome: Some(RunOutcome::of(&finished.run).name()), ..Self::new(finished) }
     }
 
@@ -125,7 +125,7 @@ impl RunReport {
         let outcome = self.failed.map_or_else(|| human::counted(self.files, "file"), |why| format!("failed: {why}"));
         let mut line = format!("{}, {outcome}", human::time(UnixMillis(self.at_ms)));
         // Only a failed dump lets a backup go on after that.
-        if self.files > 0 && self.failed.is_some_and(|why| why.0 == Cause::BEFORE) {
+        if self.files > 0 && self.failed.is_some_and(|why| why.0 == Cause::BEFORE_HOOK) {
             line += &format!(", but the snapshot has {}", human::counted(self.files, "file"));
         }
         if self.problems > 0 {
@@ -147,7 +147,7 @@ pub(super) enum JobRows {
 }
 
 /// The state of the scheduled runs, for scripts and as the rows of a table.
-pub(super) fn status(env: &Env, data_dir: &Path, job_rows: JobRows) -> (StatusReport, Vec<Vec<String>>) {
+pub(super) fn status(env: &Env, data_dir: &Path, job_rows: JobRows) -> (ScheduleStatusReport, Vec<Vec<String>>) {
     let state = ScheduleState::load(env);
     let mut rows = state.activity_rows();
     rows.extend(state.backup_rows(data_dir, job_rows));
@@ -163,30 +163,30 @@ struct ScheduleState {
     has_agent: bool,
     log: RunLog,
     paused_until: Option<UnixMillis>,
-    running: Option<LocalBackup>,
+    running: Option<LocalBackupProgress>,
     bytes_per_sec: Option<u64>,
     restoring: Option<RunningRestore>,
     /// The next backup of any job.
-    outlook: Outlook,
+    outlook: NextRunOutlook,
     /// Empty if the machine has only its main job.
     jobs: Vec<(JobName, JobRuns)>,
     passed_checks: Vec<PassedCheck>,
     damaged_copy: Option<String>,
     last_route: LastRoute,
-    upgrades: Upgrades,
+    upgrades: UpgradeState,
 }
 
 impl ScheduleState {
     fn load(env: &Env) -> Self {
         let log = RunLog::load(env);
         let has_agent = is_scheduled(env);
-        let running = LocalBackup::load(env);
+        let running = LocalBackupProgress::load(env);
 
         let checks = check_log::load(env);
-        let mut passed_checks = checks.passed();
+        let mut passed_checks = checks.passed_checks();
         // An earlier version has recorded only the time.
         if passed_checks.is_empty()
-            && let Some(check) = &log.check
+            && let Some(check) = &log.last_check
             && check.run.failed.is_none()
         {
             passed_checks.push(PassedCheck { at: check.run.at, scope: None });
@@ -196,10 +196,10 @@ impl ScheduleState {
         let mut jobs = JobRuns::load_all(env);
         if !has_agent {
             for (_, runs) in &mut jobs {
-                runs.outlook = Outlook::default();
+                runs.outlook = NextRunOutlook::default();
             }
         }
-        let outlook = Outlook::of_machine(&jobs);
+        let outlook = NextRunOutlook::of_machine(&jobs);
         if jobs.iter().all(|(name, _)| name.is_main()) {
             jobs.clear();
         }
@@ -209,7 +209,7 @@ impl ScheduleState {
             has_agent,
             paused_until: runs::paused_until(env, &log),
             log,
-            bytes_per_sec: running.as_ref().and_then(|backup| backup.rate(env)),
+            bytes_per_sec: running.as_ref().and_then(|backup| backup.bytes_per_sec(env)),
             running,
             restoring: running_restore(env),
             outlook,
@@ -217,26 +217,26 @@ impl ScheduleState {
             passed_checks,
             damaged_copy: checks.damaged_copy().map(String::from),
             last_route: LastRoute::load(env),
-            upgrades: runs::upgrades(&*env.disk),
+            upgrades: runs::load_upgrades(&*env.disk),
         }
     }
 
-    fn report(&self) -> StatusReport {
-        StatusReport {
+    fn report(&self) -> ScheduleStatusReport {
+        ScheduleStatusReport {
             resident: self.has_agent,
             running: self.running.as_ref().map(|backup| RunningJson::new(backup.progress, self.bytes_per_sec)),
             restoring: self.restoring.map(RestoringJson::from),
             next_run_ms: self.outlook.next_run.map(|at| at.0),
             waits: self.outlook.waits.map(CauseText),
             paused_ms: self.paused_until.map(|until| until.0),
-            backup: self.log.backup.as_ref().map(RunReport::of_backup),
-            check: self.log.check.as_ref().map(RunReport::new),
+            backup: self.log.last_backup.as_ref().map(ScheduledRunReport::of_backup),
+            check: self.log.last_check.as_ref().map(ScheduledRunReport::new),
             passed_checks: self.passed_checks.iter().map(CheckJson::from).collect(),
             damaged_copy: self.damaged_copy.clone(),
-            upgrade: UpgradeReport::new(&self.upgrades),
+            upgrade: PendingUpgradeReport::new(&self.upgrades),
             route: self.last_route.route().into(),
             unreachable: self.connection_problem().map(String::from),
-            jobs: self.jobs.iter().map(|(name, runs)| JobReport::new(name, runs)).collect(),
+            jobs: self.jobs.iter().map(|(name, runs)| ScheduledJobReport::new(name, runs)).collect(),
         }
     }
 
@@ -245,9 +245,9 @@ impl ScheduleState {
         if self.has_agent { self.last_route.problem.as_deref() } else { None }
     }
 
-    fn activity_rows(&self) -> Vec<Row> {
+    fn activity_rows(&self) -> Vec<StatusRow> {
         let mut rows = Vec::new();
-        if let Some(LocalBackup { progress, error }) = &self.running {
+        if let Some(LocalBackupProgress { progress, error }) = &self.running {
             rows.push(row("Current backup", activity::of_backup(progress, self.bytes_per_sec, self.now)));
             if let Some(error) = error {
                 rows.push(row("", error));
@@ -259,12 +259,12 @@ impl ScheduleState {
         rows
     }
 
-    fn backup_rows(&self, data_dir: &Path, job_rows: JobRows) -> Vec<Row> {
+    fn backup_rows(&self, data_dir: &Path, job_rows: JobRows) -> Vec<StatusRow> {
         let mut rows = Vec::new();
         if !self.has_agent {
             rows.push(row(
                 "Next backup",
-                format!("none: the agent is not running ({})", advice::start_agent(data_dir)),
+                format!("none: the agent is not running ({})", advice::start_agent_command(data_dir)),
             ));
         } else if self.jobs.is_empty() {
             rows.push(row("Next backup", self.next_run_text(self.outlook)));
@@ -276,24 +276,24 @@ impl ScheduleState {
             rows.extend(self.rows_of_job(name, runs, job_rows));
         }
         if self.jobs.is_empty()
-            && let Some(backup) = &self.log.backup
+            && let Some(backup) = &self.log.last_backup
         {
-            rows.push(row("Last backup", RunReport::of_backup(backup).summary()));
+            rows.push(row("Last backup", ScheduledRunReport::of_backup(backup).summary()));
             rows.extend(detail_rows(backup));
         }
         rows
     }
 
-    fn rows_of_job(&self, name: &JobName, runs: &JobRuns, job_rows: JobRows) -> Vec<Row> {
-        let has_errors = runs.backup.as_ref().is_some_and(|backup| !backup.details.is_empty());
+    fn rows_of_job(&self, name: &JobName, runs: &JobRuns, job_rows: JobRows) -> Vec<StatusRow> {
+        let has_errors = runs.last_backup.as_ref().is_some_and(|backup| !backup.details.is_empty());
         if job_rows == JobRows::WithErrors && !has_errors {
             return Vec::new();
         }
 
         let label = format!("Job {name}");
         let mut rows = Vec::new();
-        if let Some(backup) = &runs.backup {
-            rows.push(row(&label, format!("last: {}", RunReport::of_backup(backup).summary())));
+        if let Some(backup) = &runs.last_backup {
+            rows.push(row(&label, format!("last: {}", ScheduledRunReport::of_backup(backup).summary())));
             rows.extend(detail_rows(backup));
         } else {
             rows.push(row(&label, "last: none yet"));
@@ -304,7 +304,7 @@ impl ScheduleState {
         rows
     }
 
-    fn next_run_text(&self, outlook: Outlook) -> String {
+    fn next_run_text(&self, outlook: NextRunOutlook) -> String {
         let Some(at) = outlook.next_run else {
             let reason = if self.jobs.is_empty() {
                 "the policy has no schedule, or has not been received yet"
@@ -317,24 +317,24 @@ impl ScheduleState {
         if is_due && self.running.is_some() {
             "scheduled when this one has ended".into()
         } else if let Some(cause) = outlook.waits {
-            activity::waiting(cause, Some(at), self.now)
+            activity::waiting_text(cause, Some(at), self.now)
         } else if is_due {
             "due now".into()
         } else {
-            format!("{}, in {}", human::time(at), human::roughly(at.since(self.now)))
+            format!("{}, in {}", human::time(at), human::rough_duration(at.millis_since(self.now)))
         }
     }
 
-    fn check_rows(&self) -> Vec<Row> {
+    fn check_rows(&self) -> Vec<StatusRow> {
         let mut rows = Vec::new();
-        if let Some(last_check) = &self.log.check
+        if let Some(last_check) = &self.log.last_check
             && last_check.run.failed.is_some()
         {
-            rows.push(row("Last check", RunReport::new(last_check).summary()));
+            rows.push(row("Last check", ScheduledRunReport::new(last_check).summary()));
             rows.extend(detail_rows(last_check));
         }
         if let Some(copy) = &self.damaged_copy {
-            rows.push(row("Last check", format!("found damage in the copy {}", text::safe(copy))));
+            rows.push(row("Last check", format!("found damage in the copy {}", text::escape_controls(copy))));
         }
         for passed in &self.passed_checks {
             rows.push(row("Check passed", check::line(passed)));
@@ -342,34 +342,34 @@ impl ScheduleState {
         rows
     }
 
-    fn route_row(&self) -> Row {
+    fn route_row(&self) -> StatusRow {
         match self.connection_problem() {
-            Some(problem) => row("Route", format!("none: {}", text::safe(problem))),
+            Some(problem) => row("Route", format!("none: {}", text::escape_controls(problem))),
             None => row("Route", self.last_route.route().to_string()),
         }
     }
 
-    fn upgrade_rows(&self) -> Vec<Row> {
+    fn upgrade_rows(&self) -> Vec<StatusRow> {
         let mut rows = Vec::new();
-        if let Some((version, due)) = self.upgrades.next() {
+        if let Some((version, due)) = self.upgrades.next_attempt() {
             rows.push(row("Next upgrade", format!("{}, to {version}", human::time(due))));
         }
         if let Some((failed, details)) = self.upgrades.failure() {
             rows.push(row("Last upgrade", format!("failed: {}", CauseText(failed.cause))));
-            rows.push(row("", text::safe(details)));
+            rows.push(row("", text::escape_controls(details)));
         }
         rows
     }
 }
 
 /// A label and its value.
-type Row = Vec<String>;
+type StatusRow = Vec<String>;
 
-fn row(label: &str, value: impl Into<String>) -> Row {
+fn row(label: &str, value: impl Into<String>) -> StatusRow {
     vec![label.into(), value.into()]
 }
 
 /// The error messages of a run, below its summary.
-fn detail_rows(finished: &Finished) -> Vec<Row> {
-    finished.details.lines().map(|line| row("", text::safe(line))).collect()
+fn detail_rows(finished: &FinishedRun) -> Vec<StatusRow> {
+    finished.details.lines().map(|line| row("", text::escape_controls(line))).collect()
 }

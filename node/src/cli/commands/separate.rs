@@ -1,14 +1,14 @@
 //! `nuthatch separate`: turns a cloned machine into a client of its own.
 
-use actors_client::{Client, Reader as _};
+use actors_client::{Client, SnapshotReader as _};
 use node_host::{host_name, human, text};
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     keys::new_keys::lock_holder,
     lookup::choose,
     options::{args::DataArgs, value_parsers::label},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -25,10 +25,10 @@ use serde::Serialize;
 /// The new client does not inherit a policy or tags that an admin has set for the old one. Do not use this command for
 /// a lost recovery kit: `key rotate --new-kit --token-file` keeps the client.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<SeparateReport>>("\
 Example:
   nuthatch separate --name laptop-2 --yes"))]
-pub struct Args {
+pub struct SeparateArgs {
     /// The new client's name. Default: the host name.
     #[arg(long, value_parser = label)]
     name: Option<String>,
@@ -40,7 +40,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SeparateReport {
     acted: bool,
     name: String,
     was: String,
@@ -51,25 +51,28 @@ struct Report {
 }
 
 /// Runs `separate`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SeparateArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let mut session = args.data.open().await?;
     let done = separate(&mut session.client, &args, output).await;
-    session.close(done).await.map(|()| Exit::Success)
+    session.close(done).await.map(|()| CommandExit::Success)
 }
 
-async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<(), CliError> {
+async fn separate(client: &mut Client, args: &SeparateArgs, output: CommandOutput) -> Result<(), CliError> {
     let old = client.current_enrollment().await;
-    let old_name = text::safe(&old.name).into_owned();
+    let old_name = text::escape_controls(&old.name).into_owned();
     let snapshots = client.snapshots().await?;
     let name = args.name.clone().unwrap_or_else(|| another_name(&old.name));
-    let own_snapshot_count = snapshots.iter().filter(|snapshot| client.made(snapshot)).count() as u64;
+    let own_snapshot_count = snapshots.iter().filter(|snapshot| client.is_own_snapshot(snapshot)).count() as u64;
     let would = [
-        format!("make this machine a new client named {}, with new keys and without a token", text::safe(&name)),
+        format!(
+            "make this machine a new client named {}, with new keys and without a token",
+            text::escape_controls(&name)
+        ),
         format!("leave {old_name} ({}) and all of its snapshots to the other machine", old.client.short()),
         format!("stop following the policy and tags that an admin has set for {old_name} alone"),
         format!("keep read access to the {} that this machine made", human::counted(own_snapshot_count, "snapshot")),
     ];
-    let report = Report {
+    let report = SeparateReport {
         acted: args.yes,
         name,
         was: old.client.to_string(),
@@ -77,15 +80,16 @@ async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<()
         snapshots: own_snapshot_count,
         client: None,
     };
-    if !choose::decided(output, args.yes, &would, &report) {
+    if !choose::proceed_or_preview(output, args.yes, &would, &report) {
         return Ok(());
     }
     let enrollment = client.separate(&report.name, &lock_holder()).await?;
-    let report = Report { name: enrollment.name.clone(), client: Some(enrollment.client.to_string()), ..report };
+    let report =
+        SeparateReport { name: enrollment.name.clone(), client: Some(enrollment.client.to_string()), ..report };
     output.result(report, || {
         format!(
             "This machine is now the client {} ({}). Its next backup starts a new history and uploads only new data.",
-            text::safe(&enrollment.name),
+            text::escape_controls(&enrollment.name),
             enrollment.client.short()
         )
     });

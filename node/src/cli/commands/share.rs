@@ -3,23 +3,23 @@
 use std::{path::PathBuf, time::Duration};
 
 use actors_client::{
-    Client, NewShare, OwnShare, Reader as _,
-    snapshots::{Scope, select},
+    Client, NewShare, OwnShare, SnapshotReader as _,
+    snapshots::{SelectionScope, select},
 };
 use control::{network::addresses, snapshots::SnapshotAddress};
 use node_host::{human, text::safe_path};
 use node_session::{
     command,
     create::tokens::LOOPBACK_ONLY,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     keys::clones,
     lookup::choose,
     options::args::{DataArgs, HomeArgs},
-    selection::{self, NextStep, Reporter},
+    selection::{self, CautionReporter, NextStep},
     settings::units,
     terminal::{
         json_help,
-        output::{Output, line, write_new},
+        output::{CommandOutput, print_line, write_secret_file},
     },
 };
 use protocol::{
@@ -35,10 +35,10 @@ use serde::Serialize;
 /// Let others read a snapshot, or one path in it.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "the arguments carry the help text")]
-pub enum Command {
-    Create(Box<CreateArgs>),
-    List(ListArgs),
-    End(EndArgs),
+pub enum ShareCommand {
+    Create(Box<ShareCreateArgs>),
+    List(ShareListArgs),
+    End(ShareEndArgs),
 }
 
 /// Share a snapshot, or one path in it.
@@ -47,13 +47,13 @@ pub enum Command {
 /// `restore`, `snapshot ls` or `snapshot show` with --share-file. Outside the shared path, the holder sees only the
 /// names of its parent directories.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Created>("\
+#[command(after_long_help = json_help::with_keys::<ShareCreateReport>("\
 Examples:
   nuthatch share create latest:/home/ann/photos --output photos.share
   nuthatch share create latest:/srv/books --follow --expires 365d
 
 In JSON, `share` is null if --output is given."))]
-pub struct CreateArgs {
+pub struct ShareCreateArgs {
     /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally a path in it, which may be relative or start with `~`.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     source: SnapshotAddress,
@@ -74,8 +74,8 @@ pub struct CreateArgs {
 
 /// List this machine's shares.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Listing>("Example:\n  nuthatch share list"))]
-pub struct ListArgs {
+#[command(after_long_help = json_help::with_keys::<ShareListReport>("Example:\n  nuthatch share list"))]
+pub struct ShareListArgs {
     #[command(flatten)]
     data: DataArgs,
 }
@@ -90,7 +90,7 @@ Examples:
   nuthatch share end 7c3d5e6f --client web1
 
 With --client, the JSON has only `id` and `expires_ms`."))]
-pub struct EndArgs {
+pub struct ShareEndArgs {
     /// The shared path, or a prefix of the share's id.
     share: String,
     /// As an admin, end a share of this machine. `client show` lists the ids of its shares.
@@ -103,7 +103,7 @@ pub struct EndArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Created {
+struct ShareCreateReport {
     id: String,
     snapshot: String,
     expires_ms: u64,
@@ -112,7 +112,7 @@ struct Created {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listing {
+struct ShareListReport {
     shares: Vec<ShareInfo>,
 }
 
@@ -129,9 +129,9 @@ struct ShareInfo {
 impl ShareInfo {
     fn new(own: &OwnShare) -> Self {
         Self {
-            id: own.token.guest().to_string(),
+            id: own.token.guest_key().to_string(),
             path: own.path().to_string_lossy().into_owned(),
-            snapshot: snapshot(own).to_string(),
+            snapshot: shared_snapshot(own).to_string(),
             follows: own.excerpt.follows,
             stopped: own.has_stopped(),
             expires_ms: own.share.expires.0,
@@ -140,16 +140,16 @@ impl ShareInfo {
 }
 
 /// Runs a `share` command.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: ShareCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Create(args) => Box::pin(create(*args, output)).await?,
-        Command::List(args) => Box::pin(list(args, output)).await?,
-        Command::End(args) => Box::pin(end(args, output)).await?,
+        ShareCommand::Create(args) => Box::pin(create(*args, output)).await?,
+        ShareCommand::List(args) => Box::pin(list(args, output)).await?,
+        ShareCommand::End(args) => Box::pin(end(args, output)).await?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
-async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
+async fn create(args: ShareCreateArgs, output: CommandOutput) -> Result<(), CliError> {
     if let Some(existing) = args.output.as_deref().filter(|path| path.exists()) {
         return Err(CliError::invalid(format!("{} already exists: give a new file name", safe_path(existing))));
     }
@@ -158,30 +158,30 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     let lifetime_ms = u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX);
     let expires = UnixMillis(session.env().clock.now().0.saturating_add(lifetime_ms));
     let path = args.source.path.clone().unwrap_or_else(|| "/".into());
-    let mut cautions = Reporter::new(output, String::new());
+    let mut cautions = CautionReporter::new(output, String::new());
     cautions.next_step = NextStep::Repeat;
     let created = async {
         let all = session.client.snapshots().await?;
         selection::require_job(&mut session.client, filter.job.as_ref()).await?;
-        clones::warn(&session.client).await;
-        let scope = Scope::of(&all).with_filter(filter.clone());
+        clones::detect_and_warn(&session.client).await;
+        let scope = SelectionScope::of(&all).with_filter(filter.clone());
         let snapshot = match select(&mut session.client, &scope, &args.source, &[]).await {
             Ok(selection) => cautions.accept(selection, &args.source.snapshot),
             Err(error) => return Err(selection::explain(error, &mut session.client, &filter).await),
         };
         let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: args.follow, expires };
-        Ok((snapshot.id, session.client.share(new).await?))
+        Ok((snapshot.id, session.client.create_share(new).await?))
     };
     let created = Box::pin(created).await;
     let (snapshot, token) = session.close(created).await?;
-    let id = token.guest();
+    let id = token.guest_key();
     let text = token.to_text();
     if let Some(file) = &args.output {
-        write_new(file, &format!("{text}\n"))?;
+        write_secret_file(file, &format!("{text}\n"))?;
     } else if !output.is_json() {
-        line(&text);
+        print_line(&text);
     }
-    output.object(Created {
+    output.object(ShareCreateReport {
         id: id.to_string(),
         snapshot: snapshot.to_string(),
         expires_ms: expires.0,
@@ -198,17 +198,17 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
         human::time(expires),
         restore = command!("nuthatch restore latest DIRECTORY --share-file FILE").line()
     ));
-    if token.0.addresses.iter().flat_map(|list| addresses::each(list)).all(addresses::is_loopback) {
+    if token.0.addresses.iter().flat_map(|list| addresses::split_list(list)).all(addresses::is_loopback) {
         output.note(&format!("Warning: {LOOPBACK_ONLY}"));
     }
     Ok(())
 }
 
-async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+async fn list(args: ShareListArgs, output: CommandOutput) -> Result<(), CliError> {
     let session = args.data.open().await?;
     let shares = session.client.shares().await.map_err(CliError::from);
     let shares = session.close(shares).await?;
-    output.result(Listing { shares: shares.iter().map(ShareInfo::new).collect() }, || {
+    output.result(ShareListReport { shares: shares.iter().map(ShareInfo::new).collect() }, || {
         if shares.is_empty() {
             return format!("Nothing is shared. Create a share with {}.", command!("nuthatch share create"));
         }
@@ -219,15 +219,15 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
                 true => " and later ones",
                 false => "",
             };
-            let snapshot = format!("{}{later}", snapshot(own).short());
-            vec![own.token.guest().short(), safe_path(&own.path()), snapshot, human::time(own.share.expires)]
+            let snapshot = format!("{}{later}", shared_snapshot(own).short());
+            vec![own.token.guest_key().short(), safe_path(&own.path()), snapshot, human::time(own.share.expires)]
         }));
         human::columns(&rows, &[])
     });
     Ok(())
 }
 
-async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
+async fn end(args: ShareEndArgs, output: CommandOutput) -> Result<(), CliError> {
     if let Some(client) = &args.client {
         return Box::pin(node_admin::client::shares::end(&args.home, client, &args.share, output)).await;
     }
@@ -235,13 +235,13 @@ async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
     let ended = end_share(&session.client, &args.share).await;
     let ended = session.close(ended).await?;
     output.result(ShareInfo::new(&ended), || {
-        format!("Share {} has ended. Its holder gets no later snapshots.", ended.token.guest().short())
+        format!("Share {} has ended. Its holder gets no later snapshots.", ended.token.guest_key().short())
     });
     output.note(&format!(
         "Data that was already read cannot be taken back. Anyone who opened the share has the keys to {} up to \
          snapshot {}. Their access to the storage ends within {} minutes.",
         safe_path(&ended.path()),
-        snapshot(&ended).short(),
+        shared_snapshot(&ended).short(),
         READ_TICKET_SECS / 60
     ));
     Ok(())
@@ -251,21 +251,21 @@ async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
 /// and an exact match is preferred.
 async fn end_share(client: &Client, wanted: &str) -> Result<OwnShare, CliError> {
     let shares = client.shares().await?;
-    let id = |own: &OwnShare| own.token.guest().to_string();
+    let id = |own: &OwnShare| own.token.guest_key().to_string();
     let wanted = from_typed(wanted.as_ref());
     let is_alike =
         |path: &StoredPathBuf| starts_with_ignoring_case(path, &wanted) && starts_with_ignoring_case(&wanted, path);
     let stored = shares.iter().map(OwnShare::path).filter(|path| is_windows(path) && is_alike(path));
     let wanted = stored.max_by_key(|path| *path == wanted).unwrap_or_else(|| wanted.clone());
-    let own = choose::choose(&shares, &wanted.to_string_lossy(), "share", "nuthatch share list", path, id)?;
+    let own = choose::choose(&shares, &wanted.to_string_lossy(), "share", "nuthatch share list", shared_path, id)?;
     client.end_share(&own.token).await?;
     Ok(own.clone())
 }
 
-fn path(own: &OwnShare) -> &str {
+fn shared_path(own: &OwnShare) -> &str {
     str::from_utf8(&own.excerpt.path.0).unwrap_or_default()
 }
 
-fn snapshot(own: &OwnShare) -> SnapshotId {
+fn shared_snapshot(own: &OwnShare) -> SnapshotId {
     SnapshotId(own.excerpt.object.hash.0)
 }

@@ -1,16 +1,16 @@
 //! `nuthatch status`: the health of the cluster, or on a machine without an operator's keys the state of its backups.
 
 use actors_client::{agent::local, runs::JobRuns};
-use control::health::verdict::{HomeCoverage, Knowledge, LocalVerdict};
+use control::health::verdict::{AssessmentAge, HomeCoverage, LocalVerdict};
 use node_admin::cluster;
-use node_host::{human, text::safe};
+use node_host::{human, text::escape_controls};
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     options::args::DataArgs,
     render::{jobs, local_status},
     session::reader_env,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     replicated::{Cause, IssueKind},
@@ -21,13 +21,13 @@ use serde::Serialize;
 use super::{local_user, schedule_status};
 
 /// Runs `status`.
-pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: cluster::status::ClusterStatusArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let data = DataArgs { data_dir: std::env::var_os("NUTHATCH_DATA_DIR").map(Into::into) };
     let has_keys = data.path().is_ok_and(|directory| directory.join(::env::client_files::KEYS).exists());
     // A script that names an operator's directory asks about the cluster, and must fail if that directory is gone.
     if args.home.home.is_none() && !args.home.path().is_ok_and(|home| home.is_dir()) {
         if has_keys {
-            return Box::pin(with_keys(&data, output)).await;
+            return Box::pin(run_with_keys(&data, output)).await;
         }
         if let Some(agent) = data.agent() {
             return Ok(local_user::status(&agent).await?.print_as_check(output));
@@ -42,14 +42,14 @@ pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, Cl
 }
 
 /// Prints the messages of this machine's last backups that a hook has failed. The orchestrators get only a code.
-async fn print_failed_hooks(data: &DataArgs, output: Output) -> Result<(), CliError> {
+async fn print_failed_hooks(data: &DataArgs, output: CommandOutput) -> Result<(), CliError> {
     let real = reader_env(&data.path()?).await?;
     for (job, runs) in JobRuns::load_all(real.env()) {
-        let Some(backup) = runs.backup else { continue };
-        if matches!(backup.run.failed, Some(Cause::BEFORE | Cause::AFTER)) {
+        let Some(backup) = runs.last_backup else { continue };
+        if matches!(backup.run.failed, Some(Cause::BEFORE_HOOK | Cause::AFTER_HOOK)) {
             output.note(&format!("On this machine, a hook failed in the last backup of the job {job}:"));
             for line in backup.details.lines() {
-                output.note_verbatim(&format!("  {}", safe(line)));
+                output.note_verbatim(&format!("  {}", escape_controls(line)));
             }
         }
     }
@@ -58,16 +58,16 @@ async fn print_failed_hooks(data: &DataArgs, output: Output) -> Result<(), CliEr
 }
 
 /// Runs `status` for somebody who has the machine's keys.
-async fn with_keys(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
+async fn run_with_keys(data: &DataArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let session = data.open().await?;
     let status = local::machine_status(session.env(), session.client.link()).await;
     let now = session.env().clock.now();
     let verdict = LocalVerdict::of(&status, now);
     let problems = local_status::issues(&verdict).into_iter().map(String::from).collect();
     let (report, rows) = schedule_status::status(session.env(), &data.path()?, schedule_status::JobRows::WithErrors);
-    let jobs = jobs::table(&status.jobs(), status.paused(), now);
+    let jobs = jobs::table(&status.jobs(), status.paused_until(), now);
 
-    let exit = MachineStatus { verdict, problems, report, rows, jobs, now }.print_as_check(output);
+    let exit = MachineStatus { verdict, problems, report, rows, jobs_table: jobs, now }.print_as_check(output);
     output.note(&format!(
         "This is the state of this machine, and {snapshots} lists its backups. For the health of the whole cluster, \
          run {status} on the server.",
@@ -86,14 +86,14 @@ pub(super) struct MachineStatus<R> {
     /// The details for people.
     pub rows: Vec<Vec<String>>,
     /// The table of the jobs, which is empty without named jobs.
-    pub jobs: String,
+    pub jobs_table: String,
     pub now: UnixMillis,
 }
 
 #[derive(Serialize)]
-struct Report<'a, R> {
+struct MachineStatusReport<'a, R> {
     #[serde(flatten)]
-    error: Option<Error>,
+    error: Option<MachineStatusError>,
     health: &'a str,
     protected: bool,
     issue_kinds: &'a [IssueKind],
@@ -109,7 +109,7 @@ struct Report<'a, R> {
 
 /// The keys that every failed command prints.
 #[derive(Serialize)]
-struct Error {
+struct MachineStatusError {
     ok: bool,
     code: ErrorCode,
     message: String,
@@ -117,32 +117,36 @@ struct Error {
 
 impl<R: Serialize> MachineStatus<R> {
     /// Prints it, and fails if a problem stops the machine's backups.
-    fn print_as_check(&self, output: Output) -> Exit {
+    fn print_as_check(&self, output: CommandOutput) -> CommandExit {
         let is_blocked = self.verdict.machine.is_blocked;
-        let error = is_blocked.then(|| Error { ok: false, code: ErrorCode::Retry, message: self.problems.join(" ") });
+        let error = is_blocked.then(|| MachineStatusError {
+            ok: false,
+            code: ErrorCode::Retry,
+            message: self.problems.join(" "),
+        });
         output.result_with_advice(self.json(error), || self.text());
-        if is_blocked { Exit::Failed } else { Exit::Success }
+        if is_blocked { CommandExit::Failed } else { CommandExit::Success }
     }
 
     /// Prints it as a successful result, whatever the verdict is.
-    pub fn print(&self, output: Output) {
+    pub fn print(&self, output: CommandOutput) {
         output.result(self.json(None), || self.text());
     }
 
-    fn json(&self, error: Option<Error>) -> Report<'_, R> {
+    fn json(&self, error: Option<MachineStatusError>) -> MachineStatusReport<'_, R> {
         let LocalVerdict { machine, knowledge, home, .. } = &self.verdict;
         let as_of = match *knowledge {
-            Knowledge::Current | Knowledge::Limited => Some(self.now),
-            Knowledge::AsOf(at) => Some(at),
-            Knowledge::Absent => None,
+            AssessmentAge::Current | AssessmentAge::Limited => Some(self.now),
+            AssessmentAge::AsOf(at) => Some(at),
+            AssessmentAge::Absent => None,
         };
-        Report {
+        MachineStatusReport {
             error,
-            health: machine.word(),
+            health: machine.name(),
             protected: machine.is_protected,
             issue_kinds: &machine.issues,
             last_good_ms: machine.last_good.time().map(|at| at.0),
-            confirmed: *knowledge == Knowledge::Current,
+            confirmed: *knowledge == AssessmentAge::Current,
             as_of_ms: as_of.map(|at| at.0),
             home: home.map(HomeCoverage::name),
             details: &self.report,
@@ -154,6 +158,6 @@ impl<R: Serialize> MachineStatus<R> {
         let facts = problems.chain(local_status::facts(&self.verdict, self.now));
         let mut rows: Vec<Vec<String>> = facts.map(|(label, text)| vec![label.into(), text]).collect();
         rows.extend_from_slice(&self.rows);
-        format!("{}.\n\n{}{}", local_status::title(&self.verdict), human::columns(&rows, &[]), self.jobs)
+        format!("{}.\n\n{}{}", local_status::title(&self.verdict), human::columns(&rows, &[]), self.jobs_table)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors_client::{JobLimits, Reader};
+use actors_client::{ResourceLimits, SnapshotReader};
 use control::{
     damage::Rescue,
     snapshots::{SnapshotRef, partition_current},
@@ -11,18 +11,18 @@ use env::Clock;
 use node_host::{human, text::safe_path};
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     reader::{ReadArgs, ReaderSession},
-    render::run_result::{JobFailure, stopped},
-    selection::no_match_of,
+    render::run_result::{RunFailureJson, stopped_error},
+    selection::no_match_error,
     terminal::{
         json_help,
-        output::Output,
-        progress::{Shown, follow},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_cancellable},
     },
 };
 use protocol::replicated::SnapshotRecord;
-use repo::{CancellationToken, Cost, Damage, Progress, ReadData, VerifyReport};
+use repo::{CancellationToken, DamageImpact, ReadData, ReportedDamage, RunProgress, VerifyReport};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -37,7 +37,7 @@ const PACKS_PRINTED_MAX: usize = 20;
 /// and the location of every chunk. --read-data also downloads and decrypts every chunk. --sample limits that to a
 /// random set of packs, which differs each time, so that regular checks eventually cover them all.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<VerifyCommandReport>("\
 Examples:
   nuthatch verify
   nuthatch verify latest --read-data
@@ -45,7 +45,7 @@ Examples:
 
 If damage is found, the exit code is 1 and `ok` is false. In JSON, `cost` says
 what a damaged object makes unrestorable: nothing, files or snapshot."))]
-pub struct Args {
+pub struct VerifyCommandArgs {
     /// The snapshot: an id prefix, `latest` or `latest~N`. Default: all snapshots that match the options.
     #[arg(value_name = "SNAPSHOT")]
     snapshot: Option<SnapshotRef>,
@@ -59,7 +59,7 @@ pub struct Args {
     read: ReadArgs,
 }
 
-impl Args {
+impl VerifyCommandArgs {
     fn data_to_read(&self) -> ReadData {
         match self.sample {
             _ if !self.read_data => ReadData::Nothing,
@@ -70,7 +70,7 @@ impl Args {
 }
 
 /// Parses `5%` or `1/20` into a number above 0 and at most 1.
-fn fraction(text: &str) -> Result<f64, String> {
+fn parse_fraction(text: &str) -> Result<f64, String> {
     match percentage_or_ratio(text) {
         Some(fraction) if fraction > 0.0 && fraction <= 1.0 => Ok(fraction),
         _ => Err(format!("{text:?} is not a fraction such as 5% or 1/20, above 0% and at most 100%")),
@@ -89,7 +89,7 @@ fn percentage_or_ratio(text: &str) -> Option<f64> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct VerifyCommandReport {
     snapshots: u64,
     trees: u64,
     entries: u64,
@@ -103,7 +103,7 @@ struct Report {
     damage_list: Vec<DamagedObject>,
     missing: Vec<u64>,
     #[serde(flatten)]
-    failure: Option<JobFailure>,
+    failure: Option<RunFailureJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -114,12 +114,12 @@ struct DamagedObject {
     files: Vec<String>,
 }
 
-impl Report {
+impl VerifyCommandReport {
     fn new(findings: &VerifyReport, seconds: f64, missing: Vec<u64>, unopened: Option<&str>) -> Self {
-        let failure = if findings.is_sound() {
-            unopened.map(|text| JobFailure::new(ErrorCode::Invalid, text))
+        let failure = if findings.is_intact() {
+            unopened.map(|text| RunFailureJson::new(ErrorCode::Invalid, text))
         } else {
-            Some(JobFailure::new(ErrorCode::Corrupt, verdict(findings)))
+            Some(RunFailureJson::new(ErrorCode::Corrupt, verdict_text(findings)))
         };
         Self {
             snapshots: findings.snapshots,
@@ -140,47 +140,51 @@ impl Report {
 }
 
 impl DamagedObject {
-    fn new(damage: &Damage) -> Self {
-        let cost = match damage.cost {
-            Cost::Nothing => "nothing",
-            Cost::Files => "files",
-            Cost::Snapshot => "snapshot",
+    fn new(damage: &ReportedDamage) -> Self {
+        let cost = match damage.impact {
+            DamageImpact::Nothing => "nothing",
+            DamageImpact::Files => "files",
+            DamageImpact::Snapshot => "snapshot",
         };
         Self { object: damage.object.clone(), reason: damage.reason.clone(), cost, files: damage.files.clone() }
     }
 }
 
 /// Runs `verify`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: VerifyCommandArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     if args.read.is_through_agent() {
-        return Err(node_session::local::needs_keys());
+        return Err(node_session::local::needs_keys_error());
     }
     let session = args.read.open_to_verify(output).await?;
     let done = Box::pin(verify(&session, &args, output)).await;
     session.close(done).await
 }
 
-async fn verify(session: &ReaderSession, args: &Args, output: Output) -> Result<Exit, CliError> {
+async fn verify(
+    session: &ReaderSession,
+    args: &VerifyCommandArgs,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let (snapshots, skipped) = select_snapshots(session, args).await?;
-    let mut reader = session.catalog.reader().await?;
+    let mut reader = session.catalog.lock_reader().await?;
     let clock = session.env().clock.clone();
     let started = clock.monotonic();
-    let mut findings = run_job(&mut **reader, &snapshots, args.data_to_read(), clock.clone(), output).await?;
+    let mut findings = run_verification(&mut **reader, &snapshots, args.data_to_read(), clock.clone(), output).await?;
 
     // A snapshot that is missing or cannot be opened matches no option, so it counts only in a check of all.
     let checks_all = args.snapshot.is_none() && session.catalog.filter().is_empty();
     let mut unopened = None;
     if checks_all {
-        for damage in session.gaps.lost() {
+        for damage in session.gaps.as_damage() {
             findings.add(damage);
         }
         unopened = unopened_text(session.gaps.needing_newer_keys());
     }
 
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    let report = Report::new(&findings, seconds, session.gaps.missing(), unopened.as_deref());
-    let exit = if report.failure.is_some() { Exit::Failed } else { Exit::Success };
-    output.result(report, || summary(&findings, args.read_data, seconds));
+    let report = VerifyCommandReport::new(&findings, seconds, session.gaps.missing(), unopened.as_deref());
+    let exit = if report.failure.is_some() { CommandExit::Failed } else { CommandExit::Success };
+    output.result(report, || summary_text(&findings, args.read_data, seconds));
     if args.sample.is_some() {
         note_sample(&findings, output);
     }
@@ -189,14 +193,14 @@ async fn verify(session: &ReaderSession, args: &Args, output: Output) -> Result<
     }
     note_damaged_objects(&findings, output);
     note_skipped(&skipped, output);
-    note_next_steps(&findings, &reader.rescue(), output);
+    note_next_steps(&findings, &reader.rescue_options(), output);
     Ok(exit)
 }
 
 /// The snapshots to check, and those that are skipped because they are of a former identity or storage.
 async fn select_snapshots(
     session: &ReaderSession,
-    args: &Args,
+    args: &VerifyCommandArgs,
 ) -> Result<(Vec<SnapshotRecord>, Vec<SnapshotRecord>), CliError> {
     if let Some(reference) = &args.snapshot {
         let snapshot = session.resolve(&reference.clone().into(), &[]).await?;
@@ -205,25 +209,25 @@ async fn select_snapshots(
     let (current, skipped) = partition_current(session.records().await?);
     let filter = session.catalog.filter();
     if !filter.is_empty() && current.is_empty() {
-        return Err(no_match_of(filter));
+        return Err(no_match_error(filter));
     }
     Ok((current, skipped))
 }
 
 /// Checks the snapshots, and shows the progress.
-async fn run_job(
-    reader: &mut dyn Reader,
+async fn run_verification(
+    reader: &mut dyn SnapshotReader,
     snapshots: &[SnapshotRecord],
     data: ReadData,
     clock: Arc<dyn Clock>,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<VerifyReport, CliError> {
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();
-    let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
-    let verification = reader.verify(snapshots, data, JobLimits::default(), progress.clone(), cancel.clone());
-    let done = follow(output, clock, shown, &progress, &cancel, Box::pin(verification)).await?;
-    done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))
+    let shown = ProgressLabel { verb: "verifying", transfer_verb: "fetched", bytes_total: None };
+    let verification = reader.verify(snapshots, data, ResourceLimits::default(), progress.clone(), cancel.clone());
+    let done = run_cancellable(output, clock, shown, &progress, &cancel, Box::pin(verification)).await?;
+    done.map_err(stopped_error("verification", "Nothing was changed. You can run it again at any time."))
 }
 
 fn unopened_text(count: u64) -> Option<String> {
@@ -231,7 +235,7 @@ fn unopened_text(count: u64) -> Option<String> {
         .then(|| format!("Not checked: {} that these keys cannot open.", human::counted(count, "newer snapshot")))
 }
 
-fn note_sample(findings: &VerifyReport, output: Output) {
+fn note_sample(findings: &VerifyReport, output: CommandOutput) {
     for pack in findings.packs_read_named.iter().take(PACKS_PRINTED_MAX) {
         output.note(&format!("read {pack}"));
     }
@@ -241,7 +245,7 @@ fn note_sample(findings: &VerifyReport, output: Output) {
     }
 }
 
-fn note_damaged_objects(findings: &VerifyReport, output: Output) {
+fn note_damaged_objects(findings: &VerifyReport, output: CommandOutput) {
     for damage in findings.damages.iter().take(DAMAGES_PRINTED_MAX) {
         output.note(&format!("{}: {}", damage.object, damage.reason));
         for file in &damage.files {
@@ -250,7 +254,7 @@ fn note_damaged_objects(findings: &VerifyReport, output: Output) {
     }
 }
 
-fn note_skipped(skipped: &[SnapshotRecord], output: Output) {
+fn note_skipped(skipped: &[SnapshotRecord], output: CommandOutput) {
     if let Some(newest) = skipped.last() {
         output.note(&format!(
             "Not checked: {} from before this machine separated, or in another storage. To check the newest, run \
@@ -262,35 +266,35 @@ fn note_skipped(skipped: &[SnapshotRecord], output: Output) {
 }
 
 /// Says what the worst damage means, and how to repair it.
-fn note_next_steps(findings: &VerifyReport, rescue: &Rescue, output: Output) {
-    let Some(worst) = findings.damages.iter().map(|damage| damage.cost).max() else { return };
+fn note_next_steps(findings: &VerifyReport, rescue: &Rescue, output: CommandOutput) {
+    let Some(worst) = findings.damages.iter().map(|damage| damage.impact).max() else { return };
     let (effect, last_resort) = match worst {
-        Cost::Snapshot => (
+        DamageImpact::Snapshot => (
             "A snapshot whose commit is damaged cannot be restored from this location. Other snapshots are not \
              affected.",
             "restore from another snapshot, and back up again",
         ),
-        Cost::Files => (
+        DamageImpact::Files => (
             "The files listed above cannot be restored completely from this location. Keep the originals.",
             "back up again, which uploads the damaged data again",
         ),
-        Cost::Nothing => {
+        DamageImpact::Nothing => {
             ("All checked files can still be restored. Find out what is damaging the storage.", "back up again")
         }
     };
     output.note(&format!("\n{effect}\n{rescue}\nIf the damage remains, {last_resort}."));
 }
 
-fn verdict(findings: &VerifyReport) -> String {
+fn verdict_text(findings: &VerifyReport) -> String {
     match findings.damages_count {
         0 => "No damage found".into(),
         count => format!("{} found", human::counted(count, "damaged or missing object")),
     }
 }
 
-fn summary(findings: &VerifyReport, read_data: bool, seconds: f64) -> String {
+fn summary_text(findings: &VerifyReport, read_data: bool, seconds: f64) -> String {
     // Small files are stored inline, and `bytes_read` counts only chunks.
-    let is_all_inline = findings.entries > 0 && findings.chunks == 0 && findings.is_sound();
+    let is_all_inline = findings.entries > 0 && findings.chunks == 0 && findings.is_intact();
     let read = if read_data && is_all_inline {
         "; the files are stored inside their directories, and were read and decrypted with them".to_owned()
     } else if read_data {
@@ -304,7 +308,7 @@ fn summary(findings: &VerifyReport, read_data: bool, seconds: f64) -> String {
     };
     format!(
         "{} in {} ({}, {} in {}{read}) in {}",
-        verdict(findings),
+        verdict_text(findings),
         human::counted(findings.snapshots, "snapshot"),
         human::counted(findings.entries, "item"),
         human::counted(findings.chunks, "chunk"),
@@ -320,22 +324,22 @@ mod tests {
     #[test]
     fn summary_does_not_call_inline_files_unread() {
         let inline = VerifyReport { snapshots: 1, entries: 5, packs: 1, ..VerifyReport::default() };
-        let text = summary(&inline, true, 1.0);
+        let text = summary_text(&inline, true, 1.0);
         assert!(text.contains("were read and decrypted") && !text.contains("0 B"), "{text}");
 
         // A damaged directory hides the chunks of its files.
         let damaged = VerifyReport { damages_count: 1, ..inline };
-        assert!(summary(&damaged, true, 1.0).contains("0 B read"));
+        assert!(summary_text(&damaged, true, 1.0).contains("0 B read"));
     }
 
     #[test]
     fn sample_is_a_percentage_or_a_fraction() {
         assert_eq!(
-            ["5%", "0.5%", "1/20", "100%", "3/3"].map(|text| fraction(text).unwrap()),
+            ["5%", "0.5%", "1/20", "100%", "3/3"].map(|text| parse_fraction(text).unwrap()),
             [0.05, 0.005, 0.05, 1.0, 1.0]
         );
         for wrong in ["5", "0%", "101%", "1/0", "2/1", "-5%", "x/y", "", "%", "NaN%", "inf%"] {
-            fraction(wrong).unwrap_err();
+            parse_fraction(wrong).unwrap_err();
         }
     }
 }

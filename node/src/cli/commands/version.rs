@@ -1,25 +1,25 @@
 //! `nuthatch version`.
 
 use node_session::{
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output},
+    error::{CliError, CommandExit},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Show the version of this program.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("Example:\n  nuthatch version"))]
-pub struct Args {}
+#[command(after_long_help = json_help::with_keys::<VersionReport>("Example:\n  nuthatch version"))]
+pub struct VersionArgs {}
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct VersionReport {
     version: &'static str,
 }
 
 /// Prints the same line as `--version`.
-pub async fn run(_: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(_: VersionArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let version = env!("CARGO_PKG_VERSION");
-    output.result(Report { version }, || format!("nuthatch {version}"));
-    Ok(Exit::Success)
+    output.result(VersionReport { version }, || format!("nuthatch {version}"));
+    Ok(CommandExit::Success)
 }

@@ -9,22 +9,22 @@ use actors_client::{
 use node_host::{human, text::safe_path};
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     options::paths,
     reader::{ReadArgs, ReaderSession},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
-    format::tree::What,
+    format::tree::EntryContent,
     path::{Path, PathBuf, is_windows},
 };
-use repo::{CancellationToken, Version};
+use repo::{CancellationToken, PathVersion};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    find::report::{self, Searched, VersionInfo},
-    snapshot::describe::{escaped, kind},
+    find::report::{self, SearchExtent, VersionInfo},
+    snapshot::describe::{escaped_path, kind_name_and_letter},
 };
 
 /// List the distinct versions of a file, newest first.
@@ -33,7 +33,7 @@ use super::{
 /// directory has a new version whenever anything below it changes. The exit code is 3 if some snapshots could not be
 /// searched.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<VersionsReport>("\
 Examples:
   nuthatch versions /etc/nginx/nginx.conf
   nuthatch versions thesis.tex --since 2w
@@ -42,7 +42,7 @@ Examples:
 In JSON, `snapshot` is the one to restore from, and `snapshots` lists all
 that have this version."))]
 #[command(mut_arg("with_sources", |arg| arg.visible_alias("path")))]
-pub struct Args {
+pub struct VersionsArgs {
     /// The file or directory, which need not exist any more. A relative path starts at the current directory.
     #[arg(value_parser = paths::parser())]
     path: PathBuf,
@@ -54,37 +54,42 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct VersionsReport {
     path: String,
     versions: Vec<VersionInfo>,
     #[serde(flatten)]
-    searched: Searched,
+    searched: SearchExtent,
 }
 
 /// Runs `versions`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: VersionsArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let path = paths::in_snapshot(&args.path)?;
     let session = args.read.open(output).await?;
     let done = Box::pin(list_versions(&session, &args, &path, output)).await;
     session.close(done).await
 }
 
-async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output: Output) -> Result<Exit, CliError> {
+async fn list_versions(
+    session: &ReaderSession,
+    args: &VersionsArgs,
+    path: &Path,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     session.list(Some(path)).await?;
     let results = snapshots::versions(&session.catalog, path, &CancellationToken::new()).await?;
     report::require_snapshots(&results, session.catalog.filter())?;
     let versions = results.paths.first().map_or(&[][..], |matched| &matched.versions[..]);
-    let Some((_, example)) = report::example(&results, session) else {
+    let Some((_, example)) = report::example_version(&results, session) else {
         report::note_unreadable(&results, output);
-        return Err(not_found(&results, path));
+        return Err(not_found_error(&results, path));
     };
-    let result = Report {
+    let result = VersionsReport {
         path: path.to_string_lossy().into_owned(),
         versions: versions.iter().map(|version| VersionInfo::new(&results, version)).collect(),
-        searched: Searched::new(&results),
+        searched: SearchExtent::new(&results),
     };
     if args.ids {
-        output.result(result, || ids(&results, versions));
+        output.result(result, || snapshot_ids_text(&results, versions));
     } else {
         output.result(result, || table(&results, versions));
         output.status(&format!(
@@ -96,7 +101,7 @@ async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output
 }
 
 /// The error for a path that no snapshot has. It reports damage if parts of the snapshots could not be searched.
-fn not_found(results: &SearchResults, path: &Path) -> CliError {
+fn not_found_error(results: &SearchResults, path: &Path) -> CliError {
     let snapshots = human::counted(results.listing.len() as u64, "snapshot");
     let code = if results.unreadable.is_empty() { ErrorCode::NotFound } else { ErrorCode::Corrupt };
     let name = path.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
@@ -109,25 +114,25 @@ fn not_found(results: &SearchResults, path: &Path) -> CliError {
 }
 
 /// The id of each snapshot that has any of the versions, oldest first.
-fn ids(results: &SearchResults, versions: &[Version]) -> String {
+fn snapshot_ids_text(results: &SearchResults, versions: &[PathVersion]) -> String {
     let positions: BTreeSet<usize> = versions.iter().flat_map(|version| version.snapshots.iter()).collect();
     let snapshots = positions.into_iter().filter_map(|position| results.listing.get(position));
     snapshots.map(|snapshot| snapshot.record.id.to_string()).collect::<Vec<_>>().join("\n")
 }
 
-fn table(results: &SearchResults, versions: &[Version]) -> String {
+fn table(results: &SearchResults, versions: &[PathVersion]) -> String {
     let time = |snapshot: Option<&ListedSnapshot>| snapshot.map(|listed| human::time(listed.record.taken_at()));
     let mut rows = vec![
         ["SNAPSHOT", "MODIFIED", "SIZE", "SNAPSHOTS", "FIRST BACKUP", "LAST BACKUP", ""].map(String::from).to_vec(),
     ];
     for version in versions {
         let kind = match &version.entry.what {
-            What::File { .. } => String::new(),
-            What::Symlink { target } => format!("-> {}", escaped(target)),
-            other => kind(other).0.replace('_', " "),
+            EntryContent::File { .. } => String::new(),
+            EntryContent::Symlink { target } => format!("-> {}", escaped_path(target)),
+            other => kind_name_and_letter(other).0.replace('_', " "),
         };
         rows.push(vec![
-            results.source_of(version).map(|listed| listed.record.id.short()).unwrap_or_default(),
+            results.snapshot_to_restore(version).map(|listed| listed.record.id.short()).unwrap_or_default(),
             human::file_time(version.entry.attributes.mtime),
             report::size_text(version),
             human::count(version.snapshots.count() as u64),

@@ -41,7 +41,7 @@ pub async fn start(env: &Env, data: &Path) -> Result<(), CliError> {
     if !cfg!(target_os = "linux") {
         write_config(env, data)?;
         // An agent without a schedule does not take the lock that is awaited below.
-        if !node_session::settings::Settings::load(&data.join(CONFIG))?.client_schedule {
+        if !node_session::settings::NodeSettings::load(&data.join(CONFIG))?.client_schedule {
             return system::start().await;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use actors_client::state::{self, Entry, Response};
+use actors_client::state::{self, DamageResponse, StateEntry};
 
 use crate::{
     emergencies::recovery_kits,
@@ -17,7 +17,8 @@ const GARBAGE: &str = "These bytes are long enough to hold a checksum, and are v
 #[test]
 fn manual_lists_every_declared_name() {
     let manual = include_str!("../../../../docs/client-state.md");
-    let missing: Vec<Entry> = state::entries().filter(|entry| !manual.contains(&format!("`{}`", entry.name))).collect();
+    let missing: Vec<StateEntry> =
+        state::entries().filter(|entry| !manual.contains(&format!("`{}`", entry.name))).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 
@@ -73,25 +74,27 @@ fn unreadable_file_is_named(fleet: &Fleet) {
 
 fn backups_survive_damage_to_everything_but_the_keys(fleet: &Fleet) {
     let damage = |name: &str| put(&fleet.path("c").join(name), &GARBAGE.repeat(100));
-    for Entry { name, response } in state::entries() {
-        if !matches!(response, Response::Refuse | Response::Directory) {
+    for StateEntry { name, on_damage: response } in state::entries() {
+        if !matches!(response, DamageResponse::Refuse | DamageResponse::Directory) {
             damage(name);
         }
     }
     let warnings = [back_up(fleet), back_up(fleet)];
     let counts = |text: &str| warnings.each_ref().map(|printed| printed.matches(text).count());
 
-    let is_as_declared = |Entry { name, response }: &Entry| match response {
-        Response::Warn(consequence) => counts(consequence) == [1, 0],
-        Response::WarnAndKeep => counts(&format!("delete {}/{name}", fleet.file("c"))) == [1, 1],
-        Response::WarnOnUse | Response::Harmless | Response::Directory => counts(&format!("file {name} in")) == [0, 0],
-        Response::Refuse => {
+    let is_as_declared = |StateEntry { name, on_damage: response }: &StateEntry| match response {
+        DamageResponse::Warn(consequence) => counts(consequence) == [1, 0],
+        DamageResponse::WarnAndKeep => counts(&format!("delete {}/{name}", fleet.file("c"))) == [1, 1],
+        DamageResponse::WarnOnUse | DamageResponse::Harmless | DamageResponse::Directory => {
+            counts(&format!("file {name} in")) == [0, 0]
+        }
+        DamageResponse::Refuse => {
             damage(name);
             let refused = fleet.client("c", &["backup", &fleet.file("source")]);
             refused.code == 1 && refused.stdout.contains(&format!("the file {name} in"))
         }
     };
-    let wrong: Vec<Entry> = state::entries().filter(|entry| !is_as_declared(entry)).collect();
+    let wrong: Vec<StateEntry> = state::entries().filter(|entry| !is_as_declared(entry)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}\n{warnings:#?}");
 }
 

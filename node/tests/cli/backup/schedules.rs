@@ -63,7 +63,7 @@ fn agent_follows_its_schedule_defers_and_catches_up_once() {
     });
 
     let in_two_days = UnixMillis(number(&late, "newest_ms")).plus_secs(2 * 86_400);
-    let later = control::schedule::civil(&jiff::tz::TimeZone::UTC, in_two_days);
+    let later = control::schedule::local_time(&jiff::tz::TimeZone::UTC, in_two_days);
     fleet.set("cluster", &["time_zone=UTC", &format!("windows={}", later.strftime("%a"))]);
     let waiting = status_once(&fleet, |status| status["waits"] == "it is outside the policy's windows");
     assert!(number(&waiting, "next_run_ms") > number(&waiting["backup"], "at_ms") + 20 * 3_600_000, "{waiting}");

@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, process::Stdio};
 
-use control::advice::{Cure, sentences::unfold};
+use control::advice::{Cure, sentences::split_details};
 use serde_json::Value;
 
 use crate::{
@@ -49,7 +49,7 @@ impl<'a> Issue<'a> {
             // People read the text output, so it must have the same advice.
             let home = self.fleet.path("home");
             let printed = run(nuthatch().args(&self.listing).arg("--verbose").env("NUTHATCH_HOME", home));
-            let (step, folded) = unfold(&text);
+            let (step, folded) = split_details(&text);
             let is_printed = printed.stdout.contains(step) && printed.stdout.contains(folded);
             if is_printed { Ok(text) } else { Err(format!("without `{text}`: {printed:?}")) }
         };

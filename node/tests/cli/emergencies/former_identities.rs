@@ -1,7 +1,7 @@
 //! Tests that a machine which has separated gets its earlier snapshots back after it is lost.
 
-use actors_client::{Client, Recovery};
-use actors_net::Pace;
+use actors_client::{Client, ClientRecovery};
+use actors_net::KeepAlivePace;
 use node_session::session::client_env;
 use protocol::{
     codec,
@@ -72,17 +72,17 @@ fn the_new_kit_reads_the_snapshots_from_before_a_separation() {
 async fn separate_with(fleet: &Fleet, old_kit: &str, former: fn(&KeyCertificate) -> Vec<FormerIdentity>) {
     let real = client_env(&fleet.path("a")).await.unwrap();
     let words: KitWords = old_kit.parse().unwrap();
-    let old = Recovery::find(real.env(), &words, &[]).await.unwrap();
-    let (_, mut ring) = old.found.ring.open(&words.kit().first_ring_key()).unwrap();
-    let mut client = Client::open(real.env(), Pace::Busy).unwrap();
+    let old = ClientRecovery::find_by_kit(real.env(), &words, &[]).await.unwrap();
+    let (_, mut ring) = old.predecessor.ring.decrypt(&words.kit().first_ring_key()).unwrap();
+    let mut client = Client::open(real.env(), KeepAlivePace::Busy).unwrap();
     let enrollment = client.separate("a-2", "test").await.unwrap();
     client.close().await.unwrap();
 
-    let client = Client::open(real.env(), Pace::Busy).unwrap();
-    let author = client.profile().present().author();
-    ring.own = author.own;
-    let certificate = KeyCertificate::open(&author.key_certificate).unwrap();
-    ring.add_former(former(&certificate));
+    let client = Client::open(real.env(), KeepAlivePace::Busy).unwrap();
+    let author = client.profile().current_keys().author();
+    ring.own = author.own_secrets;
+    let certificate = KeyCertificate::verify(&author.key_certificate).unwrap();
+    ring.add_former_identities(former(&certificate));
     let ring = WrappedRing::new(author.key_certificate, &certificate, &author.ring_key, &ring);
     let deposition =
         Deposition { client: enrollment.client, ring, custody: Custody::default(), more: Default::default() };

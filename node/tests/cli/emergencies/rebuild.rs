@@ -355,7 +355,7 @@ fn rebuild_works_with_one_storage_moved_and_another_lost() {
 
 /// The heads of the ledger backups that the storage has now.
 pub fn ledger_backups(fleet: &Fleet) -> Vec<PathBuf> {
-    let directory = fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS);
+    let directory = fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS_PREFIX);
     std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use node_session::session::reader_env;
 use protocol::{
     codec::blob::Blob,
@@ -15,7 +15,7 @@ use protocol::{
         commit::{CommitBody, CommitObject},
         escrow::OpenRing,
         kit::{KeyCertificate, Kit, Ring},
-        recovery_key::{StoredKey, Unlocker},
+        recovery_key::{RecoveryKeyUnlocker, StoredKey},
     },
     ids::{ClientId, LeaseId, Sha256},
     kit_words::KitWords,
@@ -156,15 +156,15 @@ fn a_key_that_was_set_as_an_escrow_key_reads_no_location_until_the_root_turns_th
 fn forge(fleet: &Fleet, words: &KitWords, real: &CommitBody, client: ClientId, ring: &Ring) -> String {
     let kit = Kit::new([2; 16]);
     let signer = Signer::from_seed(&[1; 32]);
-    let last = KeyCertificate { client, ..KeyCertificate::open(&real.key_certificate).unwrap() };
-    let key_certificate = kit.authorize_next(&last, signer.public(), &kit);
-    let certificate = KeyCertificate::open(&key_certificate).unwrap();
+    let last = KeyCertificate { client, ..KeyCertificate::verify(&real.key_certificate).unwrap() };
+    let key_certificate = kit.issue_next_certificate(&last, signer.public(), &kit);
+    let certificate = KeyCertificate::verify(&key_certificate).unwrap();
     let stored = StoredKey { key: kit.ring_key(&certificate).unwrap(), name: "forged".into() };
-    let sealed = stored.seal(&words.escrow_key().unwrap(), &key_certificate, &mut |bytes| bytes.fill(3)).unwrap();
+    let sealed = stored.encrypt(&words.escrow_key().unwrap(), &key_certificate, &mut |bytes| bytes.fill(3)).unwrap();
     let ring = Blob(certificate.wrap_ring(&stored.key, ring));
     let lease = LeaseId { index: real.lease.index + 1, ..real.lease };
     let body = CommitBody { client, lease, sequence: 2, key_certificate, ring, ..real.clone() };
-    let bytes = CommitObject::seal(&body.with_stored_key(Some(&sealed)), &signer);
+    let bytes = CommitObject::sign(&body.with_stored_key(Some(&sealed)), &signer);
 
     let name = ObjectName { lease, hash: Sha256::of(&bytes) };
     // The built-in storage ends the name of each object's file with `=`.
@@ -183,12 +183,12 @@ async fn forged_stored_keys_add_no_machine_and_no_snapshot() {
     fleet.enroll("a", &fleet.token(&[])).well();
     let snapshot = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
     let real_env = reader_env(&fleet.path("a")).await.unwrap();
-    let client = Profile::enrolled(&*real_env.env().disk).unwrap().0.client();
+    let client = ClientProfile::load_enrolled(&*real_env.env().disk).unwrap().0.client();
     real_env.close().await;
     let real_path = files_below(&fleet.path(LOCATION).join("client")).remove(0);
-    let (real, _) = CommitBody::with_key_certificate(&fs::read(&real_path).unwrap(), &client).unwrap();
-    let OpenRing { ring, key } = Unlocker::of(&words).unlock(&real).unwrap().ring;
-    let (_, ring) = ring.open(&key).unwrap();
+    let (real, _) = CommitBody::verify_self_certified(&fs::read(&real_path).unwrap(), &client).unwrap();
+    let OpenRing { ring, key } = RecoveryKeyUnlocker::of(&words).unlock(&real).unwrap().ring;
+    let (_, ring) = ring.decrypt(&key).unwrap();
 
     // An orchestrator has the domain's record, but not its secret.
     let mut of_outsider = ring.clone();

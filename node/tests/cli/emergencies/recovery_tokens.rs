@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use actors_client::{Profile, Recovery};
+use actors_client::{ClientProfile, ClientRecovery};
 use node_session::session::client_env;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -161,12 +161,12 @@ async fn an_interrupted_replacement_resumes_with_the_same_kit_although_its_token
     // Stop after the new keys are saved, while the orchestrator cannot answer.
     let real = client_env(&fleet.path("a")).await.unwrap();
     let env = real.env();
-    let recovery = Recovery::of_this_machine(env, &token).await.unwrap();
+    let recovery = ClientRecovery::of_this_machine(env, &token).await.unwrap();
     fleet.orchestrator.signal(Signal::STOP);
     let saved = async {
         loop {
-            match Profile::load(&*env.disk).unwrap().unwrap().next() {
-                Some(next) => break next.kit().unwrap().words().join(" "),
+            match ClientProfile::load(&*env.disk).unwrap().unwrap().pending_keys() {
+                Some(next) => break next.kit_words().unwrap().words().join(" "),
                 None => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         }

@@ -6,7 +6,7 @@ use std::{
     net::TcpListener,
 };
 
-use protocol::release::Form;
+use protocol::release::InstallForm;
 use serde_json::Value;
 
 use super::{Shape, add_value};
@@ -220,7 +220,10 @@ impl Tour {
     }
 
     fn administration(&mut self) {
-        put(&self.fleet.path("dist").join(Form::Program.name("9.0.0", std::env::consts::ARCH)), "a program\n");
+        put(
+            &self.fleet.path("dist").join(InstallForm::Program.file_name("9.0.0", std::env::consts::ARCH)),
+            "a program\n",
+        );
         self.keep("release", "key", "release key release.json --passphrase-file passphrase");
         self.keep("root", "root", "admin list");
         self.keep("bob", "key", "admin create bob --root {root} --orchestrator {address} --home bob");

@@ -1,6 +1,6 @@
 //! Generates `docs/policy-fields.md` from the table of policy fields.
 
-use control::policy::{FIELDS, Field, Scope};
+use control::policy::{FIELDS, FieldScope, PolicyField};
 
 use super::reference::{assert_current, sentence};
 
@@ -22,7 +22,7 @@ fn code_list(items: &[&str]) -> String {
     spans.join(", ")
 }
 
-fn default_value(field: &Field) -> String {
+fn default_value(field: &PolicyField) -> String {
     if field.name == "exclude" {
         // The patterns are too long for a cell.
         "[Caches and the trash](policies.md#default-exclusions)".to_owned()
@@ -33,13 +33,13 @@ fn default_value(field: &Field) -> String {
     }
 }
 
-fn field_row(field: &Field) -> String {
+fn field_row(field: &PolicyField) -> String {
     let shape = if field.is_list { " (list)" } else { "" };
     let scope = match field.scope {
-        Scope::Machine => "Machine",
-        Scope::Job => "Machine, job",
-        Scope::Path => "Machine, job, path",
-        Scope::Client => "One client",
+        FieldScope::Machine => "Machine",
+        FieldScope::Job => "Machine, job",
+        FieldScope::Path => "Machine, job, path",
+        FieldScope::Client => "One client",
     };
 
     let mut meaning = sentence(field.about());

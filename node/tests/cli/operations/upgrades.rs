@@ -11,7 +11,7 @@ use std::{
 };
 
 use control::upgrade::STARTS_MAX;
-use protocol::release::{Form, Release};
+use protocol::release::{InstallForm, Release};
 use serde_json::Value;
 
 use crate::{
@@ -85,7 +85,7 @@ impl Rollout {
     }
 
     fn served(&self, version: &str) -> PathBuf {
-        self.fleet.path("www").join(Form::Program.name(version, std::env::consts::ARCH))
+        self.fleet.path("www").join(InstallForm::Program.file_name(version, std::env::consts::ARCH))
     }
 
     fn sign(&self, version: &str, key: &str) {
@@ -231,7 +231,7 @@ fn upgrade_requires_owner_consent_and_a_valid_release_signature() {
 
     // The served program always differs from the signed one.
     let signed = rollout.fleet.path("signed");
-    let release = Release::name(&rollout.next);
+    let release = Release::file_name(&rollout.next);
     rollout.script("#1");
     let served = rollout.served(&rollout.next);
     put(&signed.join(served.file_name().unwrap()), &fs::read_to_string(&served).unwrap().replace("#1", "#2"));

@@ -19,11 +19,11 @@ use protocol::{
     format::{
         chunk::{ChunkRef, PayloadCodec, Under},
         node,
-        tree::{self, Branch, Entry, Names, What},
+        tree::{self, Branch, Entry, EntryContent, Names},
     },
     local::{
         HEADER_LEN, Request,
-        files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, Source},
+        files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, SnapshotSource},
         frame,
     },
 };
@@ -176,23 +176,25 @@ impl Socket {
     }
 
     /// The reference to the caller's home in the newest snapshot. Each directory above it must have one entry.
-    fn home(&mut self) -> (Source, Branch) {
+    fn home(&mut self) -> (SnapshotSource, Branch) {
         let list: SnapshotList = self.call(FileRequest::Snapshots).unwrap();
         let newest = list.records.last().unwrap();
         let own: Option<OwnExcerpt> = self.call(FileRequest::Excerpt(newest.id)).unwrap();
         let excerpt = own.unwrap().excerpt;
         assert!(excerpt.commit.ring.0.is_empty() && excerpt.commit.manifest.0.is_empty());
 
-        let mut branch = Snapshot::of_excerpt(&excerpt).unwrap().manifest.directory().remove(0);
+        let mut branch = Snapshot::of_excerpt(&excerpt).unwrap().manifest.root_directory().remove(0);
         for sealed in excerpt.nodes.iter().rev() {
-            let (needs, codec, data) = node::open(&sealed.0, &branch.node).unwrap();
+            let (needs, codec, data) = node::decrypt(&sealed.0, &branch.node).unwrap();
             let is_raw = codec == PayloadCodec::Raw;
             let body = if is_raw { data } else { zstd::decode_all(&data[..]).unwrap() };
             let names = tree::decode(&node::Node { needs, body }, &branch).unwrap();
-            let [Entry { what: What::Directory { content }, .. }] = &entries(names)[..] else { panic!("{branch:?}") };
+            let [Entry { what: EntryContent::Directory { content }, .. }] = &entries(names)[..] else {
+                panic!("{branch:?}")
+            };
             branch = content[0].clone();
         }
-        (Source::of(newest), branch)
+        (SnapshotSource::of(newest), branch)
     }
 }
 
@@ -275,7 +277,7 @@ fn speak_to_the_socket(machine: &Machine) {
     let chunks: Chunks = socket.call(FileRequest::Chunks { source, ids: vec![anns.node.id, bobs.node.id] }).unwrap();
     assert_eq!(chunks.len(), 2);
     for (sealed, branch) in chunks.into_iter().zip([anns, bobs]) {
-        assert!(node::open(&sealed.unwrap().0, &branch.node).is_err(), "the stored node is readable");
+        assert!(node::decrypt(&sealed.unwrap().0, &branch.node).is_err(), "the stored node is readable");
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use env::{ObjectStore, Storages as _};
 use node_host::{DataDir, SystemClock, ThreadPool};
 use node_s3::client::S3Storages;
@@ -103,8 +103,8 @@ fn token(fleet: &Fleet, uses: usize) -> String {
     made["token"].as_str().unwrap().to_owned()
 }
 
-fn profile(fleet: &Fleet, machine: &str) -> Profile {
-    Profile::enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().0
+fn profile(fleet: &Fleet, machine: &str) -> ClientProfile {
+    ClientProfile::load_enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().0
 }
 
 /// The secrets to search for: a description of each, keyed by its prefix.
@@ -117,18 +117,18 @@ impl Wanted {
     }
 
     /// Adds all client secrets that orchestrators and storage must never hold.
-    fn add_keys(&mut self, profile: &Profile) {
-        let keys = profile.present();
-        let author = profile.present().author();
+    fn add_keys(&mut self, profile: &ClientProfile) {
+        let keys = profile.current_keys();
+        let author = profile.current_keys().author();
         // After the client's id: the secret halves of its three keys.
         for seed in codec::encode(keys)[16..][..96].chunks(32) {
             self.add("a private key", seed);
         }
-        for own in &author.own {
+        for own in &author.own_secrets {
             self.add("an own secret", &own.secret);
         }
         self.add("a ring key", &author.ring_key.0);
-        if let Some(words) = keys.kit() {
+        if let Some(words) = keys.kit_words() {
             self.add("a recovery kit", &words.kit().0);
         }
         let generations = profile.welcome.iter().flat_map(|welcome| &welcome.generations);
@@ -278,7 +278,7 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit(fleet: &Fleet, buck
     let member = profile(fleet, "member").client();
     for whose in [client, member] {
         let bytes = bucket.objects(&format!("client/{whose}")).await.remove(0).1;
-        commits.push((CommitBody::with_key_certificate(&bytes, &whose).unwrap(), bytes));
+        commits.push((CommitBody::verify_self_certified(&bytes, &whose).unwrap(), bytes));
     }
     let [((own, key_certificate), _), ((members, _), as_it_is)] = &commits[..] else { unreachable!() };
 
@@ -287,14 +287,14 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit(fleet: &Fleet, buck
     let thiefs_kit = Kit([2; 32]);
     let next =
         CommitBody { sequence: 2, manifest: members.manifest.clone(), nodes: members.nodes.clone(), ..own.clone() };
-    let signed = thiefs_kit.authorize_next(key_certificate, thief.public(), &thiefs_kit);
-    let later = KeyCertificate::open(&signed).unwrap();
-    let ring = profile(fleet, "member").present().author();
+    let signed = thiefs_kit.issue_next_certificate(key_certificate, thief.public(), &thiefs_kit);
+    let later = KeyCertificate::verify(&signed).unwrap();
+    let ring = profile(fleet, "member").current_keys().author();
     let ring =
-        KeyCertificate::open(&members.key_certificate).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
+        KeyCertificate::verify(&members.key_certificate).unwrap().unwrap_ring(&ring.ring_key, &members.ring.0).unwrap();
     let ring = Blob(later.wrap_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
     let forged = [next.clone(), CommitBody { key_certificate: signed, ring, ..next }]
-        .map(|body| CommitObject::seal(&body, &thief));
+        .map(|body| CommitObject::sign(&body, &thief));
     for bytes in forged.iter().chain([as_it_is, &vec![7; 500]]) {
         for index in [0, own.lease.index + 1] {
             let name = ObjectName { lease: LeaseId { index, ..own.lease }, hash: Sha256::of(bytes) };
@@ -330,16 +330,16 @@ async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot(fleet: &Fleet, b
     let kit = keep(fleet, "stolen", "kit");
     let stolen = profile(fleet, "stolen");
     let client = stolen.client();
-    let thief = stolen.present().author();
+    let thief = stolen.current_keys().author();
 
     // It has rubbish under every number that comes later. A ticket would do to store it.
     let bytes = bucket.objects(&format!("client/{client}")).await.remove(0).1;
-    let (commit, key_certificate) = CommitBody::with_key_certificate(&bytes, &client).unwrap();
-    let mut ring = key_certificate.open_ring(&thief.ring_key, &commit.ring.0).unwrap();
+    let (commit, key_certificate) = CommitBody::verify_self_certified(&bytes, &client).unwrap();
+    let mut ring = key_certificate.unwrap_ring(&thief.ring_key, &commit.ring.0).unwrap();
     let cipher = ring.generations[0].cipher;
     ring.own.extend((2..300).map(|number| OwnSecret { number, secret: [1; 32] }));
     ring.generations.extend((1..300).map(|number| Generation { number, cipher, secret: [2; 32] }));
-    let bytes = CommitObject::seal(
+    let bytes = CommitObject::sign(
         &CommitBody { ring: Blob(key_certificate.wrap_ring(&thief.ring_key, &ring)), ..commit },
         &thief.signer,
     );

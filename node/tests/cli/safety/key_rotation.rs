@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use node_host::DataDir;
 use serde_json::json;
 
@@ -23,7 +23,7 @@ use crate::{
 
 /// The newest generation of which a machine has the secret.
 fn generation(fleet: &Fleet, machine: &str) -> u32 {
-    Profile::enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().2.generation()
+    ClientProfile::load_enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().2.newest_generation()
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, process::Command, time::Duration};
 
-use control::retention::{Dated, Keep, Reason};
+use control::retention::{DatedSnapshot, KeepReason, KeepRules};
 use jiff::{Timestamp, tz::TimeZone};
 use protocol::time::UnixMillis;
 use serde_json::Value;
@@ -33,7 +33,7 @@ fn random(seed: [u8; 2]) -> impl FnMut(u64) -> u64 {
 }
 
 /// Makes a history with gaps from minutes to months, as the snapshots of one host.
-fn history(repository: &Path, source: &Path, host: u8) -> Vec<Dated> {
+fn history(repository: &Path, source: &Path, host: u8) -> Vec<DatedSnapshot> {
     let mut below = random([0, host]);
     let mut secs = 1_400_000_000;
     let snapshot = |sequence| {
@@ -41,12 +41,12 @@ fn history(repository: &Path, source: &Path, host: u8) -> Vec<Dated> {
         secs += 1 + below(longest);
         let time = Timestamp::from_second(secs as i64).unwrap().strftime("--time=%Y-%m-%d %H:%M:%S").to_string();
         restic(repository, &["backup".into(), format!("--host={host}"), time, source.display().to_string()]);
-        Dated { sequence, at: UnixMillis(secs * 1000), is_complete: true, is_missing_data: false }
+        DatedSnapshot { sequence, at: UnixMillis(secs * 1000), is_complete: true, is_missing_data: false }
     };
     (1..=SNAPSHOTS).map(snapshot).collect()
 }
 
-fn policy(number: u8) -> (Keep, Vec<String>) {
+fn policy(number: u8) -> (KeepRules, Vec<String>) {
     let mut below = random([1, number]);
     let mut count = |most| if below(2) == 0 { 0 } else { 1 + below(most) as u32 };
     let last = count(4);
@@ -58,7 +58,7 @@ fn policy(number: u8) -> (Keep, Vec<String>) {
         args.push(format!("--keep-within={hours}h"));
     }
     let within = (hours > 0).then(|| Duration::from_secs(u64::from(hours) * HOUR));
-    (Keep { last, periods, within, zone: TimeZone::UTC }, args)
+    (KeepRules { last, periods, within, zone: TimeZone::UTC }, args)
 }
 
 #[test]
@@ -67,7 +67,8 @@ fn retention_keeps_all_that_restic_keeps() {
     let dir = tempfile::tempdir().unwrap();
     let source = tempfile::tempdir().unwrap();
     restic(dir.path(), &["init".into()]);
-    let histories: Vec<Vec<Dated>> = (0..HISTORIES).map(|host| history(dir.path(), source.path(), host)).collect();
+    let histories: Vec<Vec<DatedSnapshot>> =
+        (0..HISTORIES).map(|host| history(dir.path(), source.path(), host)).collect();
     for (keep, args) in (0..POLICIES).map(policy).filter(|(keep, _)| !keep.is_off()) {
         let groups = restic(dir.path(), &args);
         assert_eq!(groups.as_array().map(Vec::len), Some(histories.len()));
@@ -76,8 +77,9 @@ fn retention_keeps_all_that_restic_keeps() {
             let date = |it: &Value| it["time"].as_str().unwrap().parse::<Timestamp>().unwrap().as_millisecond() as u64;
             let theirs: BTreeSet<u64> = group["keep"].as_array().unwrap().iter().map(date).collect();
             for (snapshot, reasons) in snapshots.iter().zip(keep.reasons(snapshots)) {
-                let is_deliberate =
-                    reasons.iter().all(|it| matches!(it, Reason::LastDay | Reason::Within | Reason::FirstOfPeriod));
+                let is_deliberate = reasons
+                    .iter()
+                    .all(|it| matches!(it, KeepReason::LastDay | KeepReason::Within | KeepReason::FirstOfPeriod));
                 let agrees = if theirs.contains(&snapshot.at.0) { !reasons.is_empty() } else { is_deliberate };
                 assert!(agrees, "{args:?}: {snapshot:?} has the reasons {reasons:?}, and restic keeps {theirs:?}");
             }

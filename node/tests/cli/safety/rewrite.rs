@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use protocol::{
     format::{commit::CommitBody, node, pack},
     ids::{ChunkId, Sha256},
@@ -51,11 +51,11 @@ fn objects(fleet: &Fleet, kind: &str) -> Vec<Vec<u8>> {
 /// The ciphertexts in the primary that these snapshots do not need, found with the machine's keys.
 fn needed_by_none_of(fleet: &Fleet, snapshots: &[Value]) -> Vec<Vec<u8>> {
     let (profile, enrollment, welcome) =
-        Profile::enrolled(&node_host::DataDir::open(&fleet.path("a")).unwrap()).unwrap();
-    let keeper = *node::NodeKeys::new(&profile.present().author().own[0].secret).keeper();
+        ClientProfile::load_enrolled(&node_host::DataDir::open(&fleet.path("a")).unwrap()).unwrap();
+    let keeper = *node::NodeKeys::new(&profile.current_keys().author().own_secrets[0].secret).keeper();
     let mut stored: BTreeMap<ChunkId, Vec<u8>> = BTreeMap::new();
     for bytes in objects(fleet, "pack") {
-        for row in pack::open(&welcome.index, &bytes).unwrap().0 {
+        for row in pack::decrypt_table(&welcome.index, &bytes).unwrap().0 {
             stored.insert(row.id, bytes[row.offset as usize..][..row.len as usize].to_vec());
         }
     }
@@ -63,12 +63,12 @@ fn needed_by_none_of(fleet: &Fleet, snapshots: &[Value]) -> Vec<Vec<u8>> {
     let mut waiting = Vec::new();
     for bytes in objects(fleet, "snapshot") {
         if snapshots.iter().any(|snapshot| id(snapshot) == Sha256::of(&bytes).to_string()) {
-            waiting.extend(CommitBody::with_key_certificate(&bytes, &enrollment.client).unwrap().0.nodes);
+            waiting.extend(CommitBody::verify_self_certified(&bytes, &enrollment.client).unwrap().0.nodes);
         }
     }
     let mut needed = BTreeSet::new();
     while let Some(id) = waiting.pop() {
-        let needs = node::needs(&keeper, &stored[&id]).unwrap();
+        let needs = node::decrypt_needs(&keeper, &stored[&id]).unwrap();
         needed.extend(needs.chunks.into_iter().chain([id]));
         waiting.extend(needs.nodes);
     }

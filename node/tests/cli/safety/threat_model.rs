@@ -32,7 +32,7 @@ fn the_tests_that_show_each_threat_exist() {
 
 #[test]
 fn forged_ledger_alert_names_its_entry() {
-    let issue = control::health::issues::forged(None, protocol::time::UnixMillis(0), "a client is missing", 1);
+    let issue = control::health::issues::forged_ledger(None, protocol::time::UnixMillis(0), "a client is missing", 1);
     let title = issue.advice.split('"').nth(1).unwrap();
     let entry = THREATS.split("\n**").find(|entry| entry.starts_with(&format!("{title}.**")));
     assert!(entry.is_some_and(|entry| entry.contains("`forgery`")), "{title:?} is not the entry about forged ledgers");

@@ -7,7 +7,7 @@ use std::{
 };
 
 use node::cli;
-use node_session::settings::Settings;
+use node_session::settings::NodeSettings;
 
 use crate::support::fleet::{nuthatch, put, run};
 
@@ -48,7 +48,7 @@ fn units_use_existing_commands_and_matching_examples() {
             continue;
         }
         let example = deploy().join("examples").join(Path::new(config).file_name().unwrap());
-        let settings = Settings::load(&example).unwrap();
+        let settings = NodeSettings::load(&example).unwrap();
         let state = Path::new("/var/lib").join(value(unit, "StateDirectory").unwrap());
         assert_eq!(settings.data_dir, state, "{name}: the example has another data directory");
         assert_eq!(value(unit, "Restart"), Some("on-failure"), "{name}");
@@ -109,7 +109,7 @@ fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
     let words: Vec<&str> = value(&unit, "ExecStart").unwrap().split(' ').collect();
     let [program, config] = [words[0], words[words.len() - 1]].map(|path| root.join(&path[1..]));
     assert!(run(Command::new(&program).arg("--version")).stdout.contains(env!("CARGO_PKG_VERSION")));
-    Settings::load(&config).unwrap();
+    NodeSettings::load(&config).unwrap();
     for path in [
         "usr/share/man/man1/nuthatch-policy-set.1.gz",
         "usr/share/bash-completion/completions/nuthatch",

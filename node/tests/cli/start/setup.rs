@@ -8,7 +8,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use node_host::{OsRandom, passphrase::Passphrase, text::word};
+use node_host::{OsRandom, passphrase::Passphrase, text::shell_word};
 use node_session::home::{EncryptedKeyFile, KeyKind};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -131,7 +131,7 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
 
     kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
     server.0.wait().unwrap();
-    let start = format!("`nuthatch setup --home {}` starts it again", word(&site.path("home").to_string_lossy()));
+    let start = format!("`nuthatch setup --home {}` starts it again", shell_word(&site.path("home").to_string_lossy()));
     site.run("snapshot create --retry-for 1s").fails(1, "retry", &[&start]);
 }
 
@@ -429,7 +429,7 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
     let rebuild = |options: &str| run(site.rebuild(options).arg("--json"));
     rebuild("--dir disk --root-key sheet.html --yes").fails(1, "invalid", &["still running"]);
     drop(server);
-    let foreign = EncryptedKeyFile::seal(KeyKind::Root, &[7; 32], None, &Passphrase::new(PASSPHRASE), &OsRandom);
+    let foreign = EncryptedKeyFile::encrypt(KeyKind::Root, &[7; 32], None, &Passphrase::new(PASSPHRASE), &OsRandom);
     put(&site.path("foreign.json"), &serde_json::to_string(&foreign.unwrap()).unwrap());
     put(&site.path("torn"), &sheet[..sheet.find("\n5: ").unwrap()]);
     rebuild("--dir disk --address 127.0.0.1 --port 0").fails(1, "invalid", &["holds a cluster", "--root-key"]);

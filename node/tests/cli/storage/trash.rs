@@ -11,7 +11,7 @@ use std::{
 
 use env::{
     ObjectStore, Storages as _,
-    store::{Deletion, StoreError},
+    store::{DeleteEffect, StoreError},
 };
 use node_host::{SystemClock, ThreadPool};
 use node_s3::client::S3Storages;
@@ -251,11 +251,11 @@ async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
     for path in [ObjectPrefix::Index(domain).object(claimed).to_string(), format!("domain/{domain}/pruned/{claimed}")] {
         store.put_new(&path, "x".into()).await.unwrap();
     }
-    assert_eq!(store.deletion().await, Ok(Deletion::Delayed));
+    assert_eq!(store.deletion().await, Ok(DeleteEffect::Delayed));
 
     // The probe, deleting and emptying also work without a single free block.
     fs::write(fleet.path("disk/foreign"), vec![1; 2 * MIB]).unwrap_err();
-    assert_eq!(store.deletion().await, Ok(Deletion::Delayed));
+    assert_eq!(store.deletion().await, Ok(DeleteEffect::Delayed));
     store.delete("filler").await.unwrap();
     assert_eq!(store.is_full().await, Ok(true));
     node(&fleet, &["empty-trash", "--yes"]).well();

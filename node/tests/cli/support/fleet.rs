@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use actors_operator::Expect;
+use actors_operator::ExpectedMarker;
 use node_session::{
     session::OperatorSession,
     storage::{args::BucketArgs, location::read_storage},
@@ -216,7 +216,7 @@ impl Fleet {
         let mut storage = read_storage(&address, &options, "main").unwrap();
         storage.repository = RepositoryId(session.env().rng.array());
         let credential = StorageCredential::new("the-access-key", "the-secret-key");
-        let storage = operator.add_storage(storage, &credential, Expect::Nothing).await.unwrap();
+        let storage = operator.add_storage(storage, &credential, ExpectedMarker::Nothing).await.unwrap();
         let secrets = operator.make_secrets(Cipher::Aes256Gcm);
         operator.add_domain("laptops", &storage, Trust::Trusting, &secrets).await.unwrap();
         session.close(Ok(())).await.unwrap();

@@ -63,7 +63,7 @@ pub fn await_published(home: &Path) {
 pub fn await_ledger_backup(home: &Path, clients: u64) {
     let is_backed_up = comes_true(home, async |operator| {
         let Ok(roster) = operator.roster().await else { return false };
-        let inspections = operator.ask_each(&roster, wire::Inspect {}).await;
+        let inspections = operator.call_each_node(&roster, wire::Inspect {}).await;
         let mut backups = inspections.into_iter().filter_map(|inspection| inspection.ok()?.backup);
         backups.any(|backup| backup.clients == clients)
     });

@@ -57,7 +57,7 @@ fn unlock(service: &Service, session: &str) -> String {
 /// Fails if the service's admin key or its passphrase is in the directory of a process that has known them.
 pub fn assert_key_is_encrypted(fleet: &Fleet, passphrase: &str) {
     let file: EncryptedKeyFile = serde_json::from_slice(&fs::read(fleet.path("web/unlock.json")).unwrap()).unwrap();
-    let seed = file.open_seed(KeyKind::Service, &Passphrase::new(passphrase)).unwrap();
+    let seed = file.decrypt_seed(KeyKind::Service, &Passphrase::new(passphrase)).unwrap();
     for directory in ["web", "home"] {
         assert_in_no_file(
             &fleet.path(directory),

@@ -4,18 +4,18 @@
 
 use std::{io, path::Path, process::Stdio};
 
-use actors_client::{Profile, is_scheduled};
+use actors_client::{ClientProfile, is_scheduled};
 use node_session::{
     error::{CliError, ErrorCode},
-    keys::kit::{self, Sheet},
+    keys::kit::{self, KitSheet},
     session::{ClientSession, client_env},
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use serde::Deserialize;
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
 /// The state of an enrolled machine.
-pub(crate) struct Enrolled {
+pub(crate) struct EnrolledMachine {
     pub(super) name: String,
     pub(super) is_agent_running: bool,
     /// Whether it uses a family's recovery key, whose words replace those of its kit.
@@ -25,27 +25,27 @@ pub(crate) struct Enrolled {
 }
 
 /// Returns `None` if the machine has not completed an enrollment.
-pub(crate) async fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, CliError> {
+pub(crate) async fn load_enrolled(data_dir: &Path) -> Result<Option<EnrolledMachine>, CliError> {
     if !data_dir.join(::env::client_files::KEYS).exists() {
         return Ok(None);
     }
     let real_env = client_env(data_dir).await?;
     // A refused token leaves keys without an enrollment. If they are damaged instead, `enroll` says so.
-    if Profile::enrolled(&*real_env.env().disk).is_err() {
+    if ClientProfile::load_enrolled(&*real_env.env().disk).is_err() {
         real_env.close().await;
         return Ok(None);
     }
     let mut session = ClientSession::of(real_env)?;
-    let kit = if session.client.profile().present().is_kit_kept() {
+    let kit = if session.client.profile().current_keys().is_kit_confirmed() {
         Ok(None)
     } else {
-        let sheet = Sheet::of(&mut session.client, None, Output::new(true)).await;
+        let sheet = KitSheet::of(&mut session.client, None, CommandOutput::new(true)).await;
         sheet.and_then(|sheet| kit::page_body(&sheet)).map(Some)
     };
     let consent = session.client.profile().consent;
     let mut has_recovery_key = false;
     if consent != Default::default() {
-        session.client.link().try_for(kit::ORCHESTRATOR_TIMEOUT);
+        session.client.link().limit_retry_budget(kit::ORCHESTRATOR_TIMEOUT);
         // Without an answer, the page shows the kit, which is never wrong to keep.
         if let Ok(Some(terms)) = session.client.escrow_terms().await {
             has_recovery_key = terms.binding().is_some() && consent.effective_key(Some(terms.key)).is_some();
@@ -54,7 +54,7 @@ pub(crate) async fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, CliErr
     let name = session.client.enrollment().name.clone();
     let is_agent_running = is_scheduled(session.env());
     let kit = session.close(kit).await?;
-    Ok(Some(Enrolled { name, is_agent_running, has_recovery_key, kit }))
+    Ok(Some(EnrolledMachine { name, is_agent_running, has_recovery_key, kit }))
 }
 
 /// Enrolls the machine and starts its service. `custody` is the form's answer on who else may decrypt the backups.
@@ -65,20 +65,24 @@ pub(super) async fn enroll(data_dir: &Path, token: &str, name: &str, custody: &s
         "company" => "--owner=company",
         _ => return Err(CliError::invalid("choose who can recover the backups")),
     };
-    run(program()?.args(["enroll", option, &format!("--name={name}"), "--data-dir"]).arg(data_dir), token).await
+    run_with_input(
+        nuthatch_command()?.args(["enroll", option, &format!("--name={name}"), "--data-dir"]).arg(data_dir),
+        token,
+    )
+    .await
 }
 
 /// Checks a copy of the recovery kit, which removes the kit from the machine.
 pub(crate) async fn check_kit(data_dir: &Path, words: &str) -> Result<(), CliError> {
-    run(program()?.args(["key", "check", "--data-dir"]).arg(data_dir), words).await
+    run_with_input(nuthatch_command()?.args(["key", "check", "--data-dir"]).arg(data_dir), words).await
 }
 
 /// Installs and starts the service, on the systems where the program does that itself.
 pub(super) async fn start_service() -> Result<(), CliError> {
-    run(program()?.args(["node", "service", "install"]), "").await
+    run_with_input(nuthatch_command()?.args(["node", "service", "install"]), "").await
 }
 
-fn program() -> Result<Command, CliError> {
+fn nuthatch_command() -> Result<Command, CliError> {
     let mut command = Command::new(std::env::current_exe().map_err(cannot_run)?);
     #[cfg(windows)]
     command.creation_flags(node_host::os::NO_WINDOW);
@@ -92,14 +96,14 @@ fn cannot_run(error: io::Error) -> CliError {
 
 /// The JSON output of a failed command.
 #[derive(Deserialize)]
-struct Refusal {
+struct CommandFailureJson {
     code: String,
     message: String,
     hint: Option<String>,
 }
 
 /// Runs a command. Secrets go to its standard input, because other users may see arguments.
-async fn run(command: &mut Command, input: &str) -> Result<(), CliError> {
+async fn run_with_input(command: &mut Command, input: &str) -> Result<(), CliError> {
     let mut child = command.spawn().map_err(cannot_run)?;
     if let Some(mut stdin) = child.stdin.take() {
         // A command that ends without reading says why in its output.
@@ -109,7 +113,7 @@ async fn run(command: &mut Command, input: &str) -> Result<(), CliError> {
     if output.status.success() {
         return Ok(());
     }
-    let refusal: Refusal = serde_json::from_slice(&output.stdout)
+    let refusal: CommandFailureJson = serde_json::from_slice(&output.stdout)
         .map_err(|_| CliError::internal(format!("the command has failed ({})", output.status)))?;
     if refusal.code == ErrorCode::Retry.as_str() {
         return Err(CliError::retry(refusal.message).hint("Check the network connection, and try again."));

@@ -15,20 +15,20 @@ use protocol::{
     record::{Payload, Role, Subject},
 };
 
-use super::{Fleet, Shared, read, read_within};
+use super::{FleetState, SharedFleet, with_page_timeout, with_timeout};
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Access, Page},
+    page::{KeyRole, PageContext},
 };
 
 /// During an outage, the page uses the last known role after this time.
 pub(super) const ROLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Fleet {
+impl FleetState {
     /// Asks the cluster for the role of the server's key, and updates `has_one_orchestrator` and `has_admin_key`. Fails
     /// for a service whose unencrypted key is an admin's: a service may act as an admin only while it is unlocked.
-    pub(super) async fn access(&self) -> Result<Access, CliError> {
+    pub(super) async fn fetch_access(&self) -> Result<KeyRole, CliError> {
         let operator = &self.session.operator;
         let keyset = match operator.keyset().await {
             Ok((_, keyset)) => keyset,
@@ -51,14 +51,14 @@ impl Fleet {
                     command!("nuthatch web init")
                 )));
             }
-            return Ok(Access::Admin);
+            return Ok(KeyRole::Admin);
         }
         let records = operator.records(vec![Subject::Person(operator.key())]).await?;
         Ok(match records.first().map(|record| record.payload()) {
-            Some(Payload::Person(person)) if person.role == Some(Role::Operator) => Access::Operator,
-            Some(Payload::Person(person)) if person.role == Some(Role::Viewer) => Access::Viewer,
+            Some(Payload::Person(person)) if person.role == Some(Role::Operator) => KeyRole::Operator,
+            Some(Payload::Person(person)) if person.role == Some(Role::Viewer) => KeyRole::Viewer,
             // Owners may not read any person's record, not even their own.
-            _ => Access::Owner,
+            _ => KeyRole::Owner,
         })
     }
 
@@ -70,12 +70,12 @@ impl Fleet {
 
     /// Asks the cluster whether the service's stored admin key is still an admin's. Fails if the service has no role.
     pub(crate) async fn check_admin_key(&self) -> Result<bool, PageError> {
-        read(self.access()).await?;
+        with_page_timeout(self.fetch_access()).await?;
         Ok(self.has_admin_key.load(Relaxed))
     }
 
     pub(super) async fn is_admin(&self) -> Result<bool, PageError> {
-        Ok(read(self.access()).await? == Access::Admin)
+        Ok(with_page_timeout(self.fetch_access()).await? == KeyRole::Admin)
     }
 
     /// Fails unless the key is an admin's, and names `command` as the way to do `action`. The orchestrators would
@@ -100,13 +100,13 @@ impl Fleet {
 }
 
 /// The middleware around the fleet's routes. A role can change while the server runs.
-pub(super) async fn refresh(
-    State(fleet): Shared,
-    page: Page,
+pub(super) async fn refresh_access(
+    State(fleet): SharedFleet,
+    page: PageContext,
     request: Request,
     next: Next,
 ) -> Result<Response, PageError> {
-    match read_within(ROLE_TIMEOUT, Box::pin(fleet.access())).await {
+    match with_timeout(ROLE_TIMEOUT, Box::pin(fleet.fetch_access())).await {
         Ok(access) => page.set_access(access),
         Err(error) if error.status == StatusCode::FORBIDDEN => return Err(error),
         // The page itself reports the outage.

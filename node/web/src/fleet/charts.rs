@@ -10,20 +10,19 @@ use protocol::{
 /// A short history still fills only its share of a month.
 const CHART_DAYS_MIN: usize = 30;
 
-/// The date of a UTC day.
-fn date(day: UnixMillis) -> String {
+fn utc_date(day: UnixMillis) -> String {
     day.utc().chars().take("2026-01-31".len()).collect()
 }
 
 /// One bar for each day. The bar's height shows the outcome, and so does its colour.
 #[derive(Template)]
 #[template(path = "fleet/strip.html")]
-pub(super) struct Strip {
+pub(super) struct ActivityStrip {
     summary: String,
-    days: Vec<Day>,
+    days: Vec<DayBar>,
 }
 
-struct Day {
+struct DayBar {
     x: usize,
     y: u8,
     height: u8,
@@ -31,7 +30,7 @@ struct Day {
     title: String,
 }
 
-impl Strip {
+impl ActivityStrip {
     pub(super) fn new(activity: Activity, job: Option<String>) -> Self {
         let day = |(index, day): (usize, ActivityDay)| {
             let (class, height, outcome) = match (day.good, day.failed) {
@@ -40,7 +39,7 @@ impl Strip {
                 (false, true) => ("day-failed", 10, "failed"),
                 (false, false) => ("day-none", 4, "no backup"),
             };
-            Day { x: index * 7, y: 20 - height, height, class, title: format!("{}: {outcome}", date(day.start)) }
+            DayBar { x: index * 7, y: 20 - height, height, class, title: format!("{}: {outcome}", utc_date(day.start)) }
         };
         let good_days = activity.good.count_ones();
         let failed_days = activity.failed.count_ones();
@@ -58,13 +57,13 @@ pub(super) struct SpaceChart {
     summary: String,
     /// The position and the label of each grid line.
     grid: Vec<(u64, String)>,
-    bars: Vec<Bar>,
+    bars: Vec<SpaceBar>,
     width: String,
     first: String,
     last: String,
 }
 
-struct Bar {
+struct SpaceBar {
     x: String,
     y: String,
     height: String,
@@ -81,11 +80,11 @@ impl SpaceChart {
         let bar = |(index, sample): (usize, &UsageSample)| {
             // One grid step is 25% of the height. Bars are aligned right, and each fills the middle 70% of its slot.
             let height = sample.stored as f64 * 25.0 / step as f64;
-            Bar {
+            SpaceBar {
                 x: format!("{:.3}", ((days - samples.len() + index) as f64 + 0.15) * slot),
                 y: format!("{:.2}", 100.0 - height),
                 height: format!("{height:.2}"),
-                title: format!("{}: {}", date(sample.day), human::bytes(sample.stored)),
+                title: format!("{}: {}", utc_date(sample.day), human::bytes(sample.stored)),
             }
         };
         Some(Self {
@@ -93,8 +92,8 @@ impl SpaceChart {
             grid: (0..=4).map(|line| (100 - 25 * line, human::bytes(step.saturating_mul(line)))).collect(),
             bars: samples.iter().enumerate().map(bar).collect(),
             width: format!("{:.3}", slot * 0.7),
-            first: date(UnixMillis::of_day(newest.day.day().saturating_sub(days as u32 - 1))),
-            last: date(newest.day),
+            first: utc_date(UnixMillis::of_day(newest.day.day().saturating_sub(days as u32 - 1))),
+            last: utc_date(newest.day),
         })
     }
 }
@@ -116,7 +115,7 @@ mod tests {
 
     #[test]
     fn the_strip_ends_with_today() {
-        let strip = Strip::new(Activity { today: 30, good: 0b011, failed: 0b110, bytes: 0 }, None);
+        let strip = ActivityStrip::new(Activity { today: 30, good: 0b011, failed: 0b110, bytes: 0 }, None);
         let last: Vec<_> = strip.days[26..].iter().map(|day| day.class).collect();
         assert_eq!(last, ["day-none", "day-failed", "day-mixed", "day-good"]);
         assert_eq!(strip.days[29].title, "1970-01-31: backed up");

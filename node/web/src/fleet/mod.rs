@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use axum::{Router, middleware};
 use node_session::{
     command,
@@ -32,7 +32,7 @@ use node_session::{
 };
 use protocol::{crypto::encryption::EncryptedBox, time::UnixMillis};
 
-pub(super) use self::policies::preview::Effects;
+pub(super) use self::policies::preview::PolicyEffectsView;
 use self::{
     cluster::{alert_targets, health},
     machine::{holds, order_restore, recovery, runs, snapshots},
@@ -47,49 +47,49 @@ use crate::routes::{get, post};
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of the operator's pages.
-pub(super) struct Fleet {
+pub(super) struct FleetState {
     pub(super) session: OperatorSession,
     pub(super) cluster_name: String,
-    pub(super) sample: SampleHistory,
+    pub(super) sample_history: SampleHistory,
     /// The operator's directory.
     pub(super) home: PathBuf,
     /// The data directory of the client on this machine, if the server shows one.
     pub(super) data_dir: Option<PathBuf>,
     /// The work that must go on if the browser leaves, which drops the future of its request.
-    tasks: Tasks,
-    copy_jobs: Arc<new_copy::CopyJobs>,
+    tasks: TaskGroup,
+    copy_tasks: Arc<new_copy::CopyTasks>,
     is_service: bool,
     /// Whether the service is a household's.
     pub(super) is_household: bool,
     /// Whether this is a service's connection with its admin key.
     is_unlocked: bool,
     /// The service's connection with its other key, if this is the one with the admin key.
-    locked: Option<Arc<Fleet>>,
+    locked_fleet: Option<Arc<FleetState>>,
     /// Whether the last known keyset has the admin key in the service's directory.
     pub(super) has_admin_key: Arc<AtomicBool>,
-    health: health::HealthCache,
+    health_cache: health::HealthCache,
     /// Whether the last known keyset has a single orchestrator.
     has_one_orchestrator: AtomicBool,
 }
 
-type Shared = axum::extract::State<Arc<Fleet>>;
+type SharedFleet = axum::extract::State<Arc<FleetState>>;
 
-impl Fleet {
+impl FleetState {
     fn new(session: OperatorSession, cluster_name: String, home: &Path) -> Self {
         Self {
             session,
             cluster_name,
-            sample: Default::default(),
+            sample_history: Default::default(),
             home: home.into(),
             data_dir: None,
-            tasks: Tasks::new(),
-            copy_jobs: Default::default(),
+            tasks: TaskGroup::new(),
+            copy_tasks: Default::default(),
             is_service: false,
             is_household: false,
             is_unlocked: false,
-            locked: None,
+            locked_fleet: None,
             has_admin_key: Arc::default(),
-            health: Default::default(),
+            health_cache: Default::default(),
             has_one_orchestrator: AtomicBool::new(false),
         }
     }
@@ -98,12 +98,12 @@ impl Fleet {
     /// unreachable.
     pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
         let session = OperatorSession::open(home).await?;
-        let cluster_name = session.home.admin()?.1.name;
+        let cluster_name = session.home.admin_key_and_cluster()?.1.name;
         let is_household = is_service && crate::service::is_household(home);
         let fleet = Self { is_service, is_household, ..Self::new(session, cluster_name, home) };
         // The service must also start during an outage, so each request repeats this check.
         if is_service
-            && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.access())).await
+            && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.fetch_access())).await
             && error.code == ErrorCode::Denied
         {
             return Err(error);
@@ -112,14 +112,14 @@ impl Fleet {
     }
 
     /// Builds the state for an unlocked service: a second connection, which uses the admin key `seed`.
-    pub(super) fn unlocked(self: &Arc<Self>, seed: &[u8; 32]) -> Result<Self, CliError> {
+    pub(super) fn with_admin_key(self: &Arc<Self>, seed: &[u8; 32]) -> Result<Self, CliError> {
         let fleet = Self::new(self.session.with_key(seed)?, self.cluster_name.clone(), &self.home);
         Ok(Self {
             is_service: true,
             is_household: self.is_household,
             is_unlocked: true,
-            locked: Some(self.clone()),
-            copy_jobs: self.copy_jobs.clone(),
+            locked_fleet: Some(self.clone()),
+            copy_tasks: self.copy_tasks.clone(),
             has_admin_key: self.has_admin_key.clone(),
             ..fleet
         })
@@ -133,9 +133,9 @@ impl Fleet {
 
     /// Decrypts a machine's answer to an order that these pages have given. An unlocked service tries both of its keys.
     /// Returns `None` if no key fits.
-    fn details(&self, encrypted: &EncryptedBox) -> Option<String> {
-        let mut fleets = std::iter::once(self).chain(self.locked.as_deref());
-        fleets.find_map(|fleet| fleet.session.operator.details(encrypted))
+    fn decrypt_details(&self, encrypted: &EncryptedBox) -> Option<String> {
+        let mut fleets = std::iter::once(self).chain(self.locked_fleet.as_deref());
+        fleets.find_map(|fleet| fleet.session.operator.decrypt_answer(encrypted))
     }
 
     fn now(&self) -> UnixMillis {
@@ -144,13 +144,13 @@ impl Fleet {
 }
 
 /// Waits for a query, for at most [`PAGE_TIMEOUT`]. Changes are not cut short in this way.
-fn read<T, E: Into<PageError>>(
+fn with_page_timeout<T, E: Into<PageError>>(
     query: impl Future<Output = Result<T, E>>,
 ) -> impl Future<Output = Result<T, PageError>> {
-    read_within(PAGE_TIMEOUT, Box::pin(query))
+    with_timeout(PAGE_TIMEOUT, Box::pin(query))
 }
 
-async fn read_within<T, E: Into<PageError>>(
+async fn with_timeout<T, E: Into<PageError>>(
     limit: Duration,
     query: impl Future<Output = Result<T, E>>,
 ) -> Result<T, PageError> {
@@ -166,15 +166,15 @@ async fn read_within<T, E: Into<PageError>>(
 }
 
 /// Makes `pages` look up the role of the fleet's key for each request, and refuse if it has none.
-pub(super) fn checking_access(pages: Router, fleet: Arc<Fleet>) -> Router {
-    pages.route_layer(middleware::from_fn_with_state(fleet, access::refresh))
+pub(super) fn with_access_check(pages: Router, fleet: Arc<FleetState>) -> Router {
+    pages.route_layer(middleware::from_fn_with_state(fleet, access::refresh_access))
 }
 
-pub(super) fn router(fleet: Arc<Fleet>) -> Router {
+pub(super) fn router(fleet: Arc<FleetState>) -> Router {
     let pages = Router::new()
         .route("/fleet", get(overview::show))
         .route("/fleet/health", get(cluster::health))
-        .route("/fleet/{client}", get(machine::show).merge(post(machine::actions::act)))
+        .route("/fleet/{client}", get(machine::show).merge(post(machine::actions::handle_button)))
         .route("/fleet/{client}/settings", get(simple_form::show).merge(post(simple_form::submit)))
         .route("/fleet/{client}/snapshots", get(snapshots::show).merge(post(snapshots::submit)))
         .route("/fleet/{client}/errors", post(runs::ask_for_errors))
@@ -205,5 +205,5 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/tokens", get(tokens::list).merge(post(tokens::create)))
         .route("/tokens/revoke", post(tokens::revoke))
         .with_state(fleet.clone());
-    checking_access(pages, fleet)
+    with_access_check(pages, fleet)
 }

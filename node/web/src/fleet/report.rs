@@ -6,16 +6,16 @@ use axum::{
     http::header,
     response::{IntoResponse as _, Response},
 };
-use control::report::{Document, csv};
-use node_admin::report::Report;
+use control::report::{ReportDocument, csv};
+use node_admin::report::PeriodReport;
 use node_host::human;
 use node_session::options::report_period;
 
-use super::{Fleet, Shared, read, widgets::with_query};
+use super::{FleetState, SharedFleet, widgets::with_query, with_page_timeout};
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, Prose, render},
+    page::{MessageHtml, PageContext, render},
 };
 
 /// The rows of each table on the page. A browser takes seconds to lay out many more; the downloads have all.
@@ -26,16 +26,16 @@ const PRESETS: [(&str, &str); 3] = [("7 days", ""), ("30 days", "30d"), ("90 day
 /// The period, as `--since` and `--until` take it. An empty value stands for the default.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct ReportQuery {
     since: String,
     until: String,
 }
 
-impl Wanted {
-    async fn fetch(&self, fleet: &Fleet) -> Result<Report, PageError> {
+impl ReportQuery {
+    async fn fetch_report(&self, fleet: &FleetState) -> Result<PeriodReport, PageError> {
         let period =
-            report_period::resolve(given(&self.since), given(&self.until), fleet.now(), &human::system_zone())?;
-        read(Report::fetch(&fleet.session, period)).await
+            report_period::resolve(non_empty(&self.since), non_empty(&self.until), fleet.now(), &human::system_zone())?;
+        with_page_timeout(PeriodReport::fetch(&fleet.session, period)).await
     }
 
     fn link(&self, path: &str) -> String {
@@ -43,12 +43,12 @@ impl Wanted {
     }
 }
 
-fn given(value: &str) -> Option<&str> {
+fn non_empty(value: &str) -> Option<&str> {
     Some(value).filter(|value| !value.is_empty())
 }
 
 /// A link to the report about a recent period.
-struct Preset {
+struct PeriodLink {
     label: &'static str,
     href: String,
     is_current: bool,
@@ -57,29 +57,29 @@ struct Preset {
 #[derive(Template)]
 #[template(path = "fleet/report.html")]
 struct ReportPage {
-    page: Page,
-    document: Document,
-    wanted: Wanted,
-    presets: Vec<Preset>,
+    page: PageContext,
+    document: ReportDocument,
+    wanted: ReportQuery,
+    presets: Vec<PeriodLink>,
     html_href: String,
     csv_href: String,
     command: CommandLine,
 }
 
 impl ReportPage {
-    fn prose(&self, text: &str) -> Prose {
-        Prose::in_utc(text)
+    fn prose(&self, text: &str) -> MessageHtml {
+        MessageHtml::in_utc(text)
     }
 }
 
 pub(super) async fn show(
-    State(fleet): Shared,
-    page: Page,
-    Query(wanted): Query<Wanted>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(wanted): Query<ReportQuery>,
 ) -> Result<Response, PageError> {
-    let document = wanted.fetch(&fleet).await?.document(ROWS_MAX);
+    let document = wanted.fetch_report(&fleet).await?.document(ROWS_MAX);
     let path = format!("{}/report", page.base);
-    let preset = |(label, since): (&'static str, &str)| Preset {
+    let preset = |(label, since): (&'static str, &str)| PeriodLink {
         label,
         href: with_query(&path, &[("since", since)]),
         is_current: wanted.since == since && wanted.until.is_empty(),
@@ -101,13 +101,19 @@ pub(super) async fn show(
     })
 }
 
-pub(super) async fn download_html(State(fleet): Shared, Query(wanted): Query<Wanted>) -> Result<Response, PageError> {
-    let html = wanted.fetch(&fleet).await?.document(usize::MAX).html();
+pub(super) async fn download_html(
+    State(fleet): SharedFleet,
+    Query(wanted): Query<ReportQuery>,
+) -> Result<Response, PageError> {
+    let html = wanted.fetch_report(&fleet).await?.document(usize::MAX).html();
     Ok(attachment("html", html))
 }
 
-pub(super) async fn download_csv(State(fleet): Shared, Query(wanted): Query<Wanted>) -> Result<Response, PageError> {
-    let report = wanted.fetch(&fleet).await?;
+pub(super) async fn download_csv(
+    State(fleet): SharedFleet,
+    Query(wanted): Query<ReportQuery>,
+) -> Result<Response, PageError> {
+    let report = wanted.fetch_report(&fleet).await?;
     // Excel reads a file as UTF-8 only if it starts with a byte order mark.
     Ok(attachment("csv", format!("\u{feff}{}", csv(&report.fleet))))
 }

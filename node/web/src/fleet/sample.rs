@@ -20,7 +20,7 @@ fn days_with(mark: char, days: &str) -> u32 {
 
 impl SampleHistory {
     /// Adds the invented backups and failures to each client's activity.
-    pub(super) fn with_days(&self, mut clients: Vec<ClientStatus>) -> Vec<ClientStatus> {
+    pub(super) fn add_activity(&self, mut clients: Vec<ClientStatus>) -> Vec<ClientStatus> {
         for client in &mut clients {
             if let Some(days) = self.0.get(client.enrollment.name.as_str())
                 && let Some(mut activity) = client.activity()
@@ -34,7 +34,7 @@ impl SampleHistory {
     }
 
     /// Prepends a month in which the space grows with each backup, from half of the first real figure.
-    pub(super) fn with_usage(&self, real: Vec<UsageSample>) -> Vec<UsageSample> {
+    pub(super) fn prepend_usage(&self, real: Vec<UsageSample>) -> Vec<UsageSample> {
         if self.0.is_empty() {
             return real;
         }

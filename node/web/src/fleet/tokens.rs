@@ -11,7 +11,7 @@ use axum::{
 use node_admin::token;
 use node_host::human;
 use node_session::{
-    create::tokens::{NewToken, called, loopback_warning},
+    create::tokens::{TokenSettings, loopback_warning, name_with_id},
     lookup::domain::domains,
     options::value_parsers,
     settings::units,
@@ -20,19 +20,20 @@ use protocol::{limits::TOKEN_USES_MAX, record::Domain, time::UnixMillis, wire::T
 use serde::Deserialize;
 
 use super::{
-    Fleet, Shared, read,
-    widgets::{Badge, Moment, Paged, Pager, shown},
+    FleetState, SharedFleet,
+    widgets::{PagerQuery, RelativeTime, StatusBadge, TablePager, safe_text},
+    with_page_timeout,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{self, Notice, Page, render},
+    page::{self, ActionNotice, PageContext, render},
 };
 
 /// The fields of the form, as they were typed.
 #[derive(Deserialize)]
 #[serde(default)]
-pub(super) struct TokenForm {
+pub(super) struct NewTokenForm {
     name: String,
     domain: String,
     uses: String,
@@ -40,7 +41,7 @@ pub(super) struct TokenForm {
     tags: String,
 }
 
-impl Default for TokenForm {
+impl Default for NewTokenForm {
     fn default() -> Self {
         Self {
             name: String::new(),
@@ -53,24 +54,24 @@ impl Default for TokenForm {
 }
 
 #[derive(Deserialize)]
-pub(super) struct RevokeForm {
+pub(super) struct RevokeTokenForm {
     token: String,
 }
 
 #[derive(Template)]
 #[template(path = "fleet/tokens.html")]
 struct TokensPage {
-    page: Page,
+    page: PageContext,
     is_admin: bool,
-    domains: Vec<Choice>,
-    form: TokenForm,
+    domains: Vec<DomainChoice>,
+    form: NewTokenForm,
     error: Option<PageError>,
     tokens: Vec<TokenRow>,
-    pager: Pager,
+    pager: TablePager,
     command: CommandLine,
 }
 
-struct Choice {
+struct DomainChoice {
     name: String,
     is_selected: bool,
 }
@@ -81,24 +82,28 @@ struct TokenRow {
     name: String,
     domain: String,
     used: String,
-    expires: Moment,
-    badge: Badge,
+    expires: RelativeTime,
+    badge: StatusBadge,
     refused: Option<String>,
     is_usable: bool,
 }
 
 impl TokenRow {
     fn new(token: &TokenStatus, domains: &[Domain], now: UnixMillis) -> Self {
-        let state = token::state(token, now);
+        let state = token::state_word(token, now);
         let domain = domains.iter().find(|domain| domain.id == token.domain);
         Self {
             id: token.token.to_string(),
             short_id: token.token.short(),
-            name: shown(&token.name),
-            domain: domain.map_or_else(|| token.domain.short(), |domain| shown(&domain.name)),
+            name: safe_text(&token.name),
+            domain: domain.map_or_else(|| token.domain.short(), |domain| safe_text(&domain.name)),
             used: format!("{} of {}", human::count(token.redeemed.into()), human::count(token.uses.into())),
-            expires: Moment::new(token.expires, now),
-            badge: if state == "good" { Badge::new("good", "usable") } else { Badge::new("neutral", state) },
+            expires: RelativeTime::new(token.expires, now),
+            badge: if state == "good" {
+                StatusBadge::new("good", "usable")
+            } else {
+                StatusBadge::new("neutral", state)
+            },
             refused: token.refused.as_ref().map(|refused| human::counted(refused.count, "time")),
             is_usable: state == "good",
         }
@@ -106,14 +111,20 @@ impl TokenRow {
 }
 
 impl TokensPage {
-    async fn load(fleet: &Fleet, page: Page, form: TokenForm, page_number: &str) -> Result<Self, PageError> {
-        let mut tokens = read(fleet.session.operator.tokens()).await?;
-        let domains = read(domains(&fleet.session)).await?;
+    async fn load(
+        fleet: &FleetState,
+        page: PageContext,
+        form: NewTokenForm,
+        page_number: &str,
+    ) -> Result<Self, PageError> {
+        let mut tokens = with_page_timeout(fleet.session.operator.tokens()).await?;
+        let domains = with_page_timeout(domains(&fleet.session)).await?;
         let is_admin = fleet.is_admin().await?;
         let now = fleet.now();
-        tokens.sort_by_key(|token| (token::state(token, now) != "good", Reverse(token.expires)));
-        let pager = Pager::new(tokens.len(), page_number, &format!("{}/tokens", page.base));
-        let choice = |domain: &Domain| Choice { name: domain.name.clone(), is_selected: domain.name == form.domain };
+        tokens.sort_by_key(|token| (token::state_word(token, now) != "good", Reverse(token.expires)));
+        let pager = TablePager::new(tokens.len(), page_number, &format!("{}/tokens", page.base));
+        let choice =
+            |domain: &Domain| DomainChoice { name: domain.name.clone(), is_selected: domain.name == form.domain };
         Ok(Self {
             is_admin,
             domains: domains.iter().map(choice).collect(),
@@ -127,13 +138,17 @@ impl TokensPage {
     }
 }
 
-pub(super) async fn list(State(fleet): Shared, page: Page, Query(paged): Query<Paged>) -> Result<Response, PageError> {
-    page.unlock_for_household()?;
-    render(&TokensPage::load(&fleet, page, TokenForm::default(), &paged.page).await?)
+pub(super) async fn list(
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(paged): Query<PagerQuery>,
+) -> Result<Response, PageError> {
+    page.require_household_unlock()?;
+    render(&TokensPage::load(&fleet, page, NewTokenForm::default(), &paged.page).await?)
 }
 
 /// Validates the form and creates the enrollment token. Returns the notice that shows it once.
-async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, PageError> {
+async fn issue_token(fleet: &FleetState, page: &PageContext, form: &NewTokenForm) -> Result<ActionNotice, PageError> {
     let invalid = |field: &str, why: String| PageError::invalid(format!("{field}: {why}"));
     let name = if form.name.trim().is_empty() { "token" } else { form.name.trim() };
     let name = value_parsers::label(name).map_err(|why| invalid("Name", why))?;
@@ -143,8 +158,8 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let tags = form.tags.split(',').map(str::trim).filter(|tag| !tag.is_empty()).map(value_parsers::label);
     let tags = tags.collect::<Result<Vec<_>, _>>().map_err(|why| invalid("Tags", why))?;
 
-    let new_token = NewToken { domain: &form.domain, uses, lasts, tags: &tags, name: &name };
-    let (token, expires_ms) = Box::pin(new_token.make(&fleet.session)).await?;
+    let new_token = TokenSettings { domain: &form.domain, uses, lifetime: lasts, tags: &tags, name: &name };
+    let (token, expires_ms) = Box::pin(new_token.create(&fleet.session)).await?;
     let command = page.operator_command("token create").option("--name", &name).option("--domain", &form.domain);
     let command = command.option("--uses", uses.to_string()).option("--expires", form.expires.trim());
     let machines = human::counted(uses.into(), "machine");
@@ -152,18 +167,18 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let mut text = format!("The token can enroll {machines} until {until}. It is shown only once.");
     text.extend(loopback_warning(&fleet.session).map(|warning| format!(" {warning}")));
     let command = tags.iter().fold(command, |command, tag| command.option("--tag", tag));
-    Ok(Notice { token: Some(page::NoticeToken::Enrollment(token.to_text())), ..Notice::new(text, command) })
+    Ok(ActionNotice { token: Some(page::NoticeToken::Enrollment(token.to_text())), ..ActionNotice::new(text, command) })
 }
 
 pub(super) async fn create(
-    State(fleet): Shared,
-    page: Page,
-    Form(form): Form<TokenForm>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(form): Form<NewTokenForm>,
 ) -> Result<Response, PageError> {
     fleet.require_admin("create tokens", "token create").await?;
-    match issue(&fleet, &page, &form).await {
+    match issue_token(&fleet, &page, &form).await {
         // After the redirect, reloading the page does not send the form again.
-        Ok(notice) => Ok(page.redirect("/tokens", notice)),
+        Ok(notice) => Ok(page.redirect_with_notice("/tokens", notice)),
         Err(error) => {
             let listing = TokensPage::load(&fleet, page, form, "").await?;
             Ok((error.status, render(&TokensPage { error: Some(error), ..listing })?).into_response())
@@ -172,17 +187,21 @@ pub(super) async fn create(
 }
 
 pub(super) async fn revoke(
-    State(fleet): Shared,
-    page: Page,
-    Form(form): Form<RevokeForm>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(form): Form<RevokeTokenForm>,
 ) -> Result<Response, PageError> {
     fleet.require_admin("revoke tokens", "token revoke").await?;
-    let tokens = read(fleet.session.operator.tokens()).await?;
+    let tokens = with_page_timeout(fleet.session.operator.tokens()).await?;
     let token = tokens.iter().find(|token| token.token.to_string() == form.token);
     let token = token.ok_or_else(|| PageError::not_found("there is no such token"))?;
     if !token.revoked {
         fleet.session.operator.revoke_token(token.token, "").await?;
     }
-    let text = format!("Revoked {}. Machines that enrolled with it are not affected.", called(token));
-    Ok(page.done("/tokens", text, page.operator_command("token revoke").arg(token.token.short()).flag("--yes")))
+    let text = format!("Revoked {}. Machines that enrolled with it are not affected.", name_with_id(token));
+    Ok(page.redirect_with_result(
+        "/tokens",
+        text,
+        page.operator_command("token revoke").arg(token.token.short()).flag("--yes"),
+    ))
 }

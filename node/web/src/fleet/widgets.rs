@@ -3,18 +3,18 @@
 use std::ops::Range;
 
 use askama::Template;
-use control::{cluster_health::ClusterIssue, problem::Problem};
+use control::{cluster_health::ClusterIssue, problem::ProblemText};
 use node_host::{human, text};
 use protocol::{replicated::Severity, time::UnixMillis};
 
-use crate::page::Prose;
+use crate::page::MessageHtml;
 
 /// The rows on one page of a table.
 const PAGE_ROWS: usize = 50;
 
 /// Makes control and bidirectional characters in a name visible.
-pub(super) fn shown(name: &str) -> String {
-    text::safe(name).into_owned()
+pub(super) fn safe_text(name: &str) -> String {
+    text::escape_controls(name).into_owned()
 }
 
 /// Appends the parameters that are not empty to a path.
@@ -25,7 +25,7 @@ pub(super) fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// The stylesheet's class for a severity.
-pub(super) fn tone(severity: Severity) -> &'static str {
+pub(super) fn severity_tone(severity: Severity) -> &'static str {
     match severity {
         Severity::Info => "info",
         Severity::Warning => "warning",
@@ -34,8 +34,8 @@ pub(super) fn tone(severity: Severity) -> &'static str {
 }
 
 /// Turns an identifier such as `file_errors` into the label "File errors".
-pub(super) fn label(identifier: &str) -> String {
-    let mut label = shown(identifier).replace('_', " ");
+pub(super) fn to_label(identifier: &str) -> String {
+    let mut label = safe_text(identifier).replace('_', " ");
     if let Some(first) = label.get_mut(..1) {
         first.make_ascii_uppercase();
     }
@@ -45,37 +45,37 @@ pub(super) fn label(identifier: &str) -> String {
 /// A status as a word, a symbol and a colour.
 #[derive(Template)]
 #[template(ext = "html", source = r#"<span class="badge {{ tone }}">{{ text }}</span>"#)]
-pub(super) struct Badge {
+pub(super) struct StatusBadge {
     tone: &'static str,
     text: String,
 }
 
-impl Badge {
+impl StatusBadge {
     pub(super) fn new(tone: &'static str, text: &str) -> Self {
-        Self { tone, text: label(text) }
+        Self { tone, text: to_label(text) }
     }
 }
 
 /// A time relative to now, with the exact time as its tooltip.
 #[derive(Template)]
 #[template(ext = "html", source = r#"<span class="nowrap" title="{{ exact }}">{{ relative }}</span>"#)]
-pub(crate) struct Moment {
+pub(crate) struct RelativeTime {
     relative: String,
     exact: String,
 }
 
-impl Moment {
+impl RelativeTime {
     pub(crate) fn new(at: UnixMillis, now: UnixMillis) -> Self {
-        let relative = match (at.since(now), now.since(at)) {
+        let relative = match (at.millis_since(now), now.millis_since(at)) {
             (0..2000, 0..2000) => "just now".into(),
-            (0, past) => format!("{} ago", human::roughly(past)),
-            (future, _) => format!("in {}", human::roughly(future)),
+            (0, past) => format!("{} ago", human::rough_duration(past)),
+            (future, _) => format!("in {}", human::rough_duration(future)),
         };
         Self { relative, exact: human::time(at) }
     }
 
     /// The time, or a word in its place.
-    pub(super) fn or(at: Option<UnixMillis>, now: UnixMillis, word: &str) -> Self {
+    pub(super) fn or_placeholder(at: Option<UnixMillis>, now: UnixMillis, word: &str) -> Self {
         at.map_or_else(|| Self { relative: word.into(), exact: String::new() }, |at| Self::new(at, now))
     }
 }
@@ -83,25 +83,25 @@ impl Moment {
 /// A health issue and its next step, with the other possibilities folded.
 #[derive(Template)]
 #[template(path = "fleet/issue.html")]
-pub(super) struct Issue {
+pub(super) struct IssueView {
     tone: &'static str,
-    headline: Prose,
-    cause: Option<Prose>,
-    next_step: Option<Prose>,
-    details: Option<Prose>,
+    headline: MessageHtml,
+    cause: Option<MessageHtml>,
+    next_step: Option<MessageHtml>,
+    details: Option<MessageHtml>,
 }
 
-impl Issue {
+impl IssueView {
     pub(super) fn of(issue: &ClusterIssue) -> Self {
         Self::new(issue.severity, &issue.text, &issue.advice)
     }
 
     pub(super) fn new(severity: Severity, text: &str, advice: &str) -> Self {
-        let problem = Problem::read(text, advice);
-        let part = |text: &str| (!text.is_empty()).then(|| Prose::new(text));
+        let problem = ProblemText::from_issue_text(text, advice);
+        let part = |text: &str| (!text.is_empty()).then(|| MessageHtml::new(text));
         Self {
-            tone: tone(severity),
-            headline: Prose::new(&problem.headline),
+            tone: severity_tone(severity),
+            headline: MessageHtml::new(&problem.headline),
             cause: part(&problem.cause),
             next_step: part(&problem.next_step),
             details: part(&problem.details()),
@@ -112,14 +112,14 @@ impl Issue {
 /// The position in a long table, with links to the neighbouring pages.
 #[derive(Template)]
 #[template(path = "fleet/pager.html")]
-pub(super) struct Pager {
+pub(super) struct TablePager {
     pub(super) range: Range<usize>,
     position: String,
     previous: Option<String>,
     next: Option<String>,
 }
 
-impl Pager {
+impl TablePager {
     /// `requested_page` is the parameter `page` of the request, and `href` is the table's address without it.
     pub(super) fn new(total: usize, requested_page: &str, href: &str) -> Self {
         let last = total.div_ceil(PAGE_ROWS).max(1);
@@ -139,7 +139,7 @@ impl Pager {
 /// The query of a page that has nothing but a long table.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-pub(super) struct Paged {
+pub(super) struct PagerQuery {
     pub(super) page: String,
 }
 
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn an_issue_has_a_bold_headline_and_folds_its_other_steps() {
-        let page = Issue::new(Severity::Warning, "It is <down>. It rains.", "Wait. Details: Or <go>.").to_string();
+        let page = IssueView::new(Severity::Warning, "It is <down>. It rains.", "Wait. Details: Or <go>.").to_string();
         let (shown, folded) = page.split_once("<details").unwrap();
         assert!(shown.contains(".</strong> It rains.") && shown.contains("Wait.") && !shown.contains("Or "), "{page}");
         assert!(folded.contains("Or ") && !page.contains("<down>") && !page.contains("<go>"), "{page}");
@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn any_page_number_gives_a_range_inside_the_table() {
-        let range = |total, wanted| Pager::new(total, wanted, "/x").range;
+        let range = |total, wanted| TablePager::new(total, wanted, "/x").range;
         assert_eq!([range(0, "3"), range(120, "0"), range(120, "x"), range(120, "99")], [0..0, 0..50, 0..50, 100..120]);
-        let pager = Pager::new(120, "2", &with_query("/x", &[("q", "a&b"), ("tag", "")]));
+        let pager = TablePager::new(120, "2", &with_query("/x", &[("q", "a&b"), ("tag", "")]));
         assert_eq!(pager.next.as_deref(), Some("/x?q=a%26b&page=3"));
     }
 }

@@ -22,7 +22,7 @@ use node_host::{SystemClock, desktop, os};
 use node_session::{command, error::CliError};
 use tokio::time::Instant;
 
-use crate::{security, server::Server};
+use crate::{security, server::WebServer};
 
 /// A page that is in view updates itself, so this long without a request means that it is closed or forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -37,20 +37,20 @@ impl LastUse {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn touch(&self) {
+    fn record(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 }
 
 /// The middleware that records each use. A download counts for as long as its bytes flow.
 pub(crate) async fn record_use(State(last_use): State<LastUse>, request: Request, next: Next) -> Response {
-    last_use.touch();
+    last_use.record();
     let is_download = request.uri().path().contains("/download");
     let response = next.run(request).await;
     if !is_download {
         return response;
     }
-    response.map(|body| Body::from_stream(body.into_data_stream().inspect(move |_| last_use.touch())))
+    response.map(|body| Body::from_stream(body.into_data_stream().inspect(move |_| last_use.record())))
 }
 
 /// The file that leads the browser to the link. It is removed when this is dropped.
@@ -70,7 +70,7 @@ impl RedirectFile {
     }
 
     fn create_in(directory: PathBuf, link: &str) -> io::Result<Self> {
-        let path = directory.join(format!("nuthatch-{}.html", &security::secret()[..8]));
+        let path = directory.join(format!("nuthatch-{}.html", &security::new_secret()[..8]));
         let mut file = os::create_private_file(&path)?;
         let created = Self(path);
         let html = format!(
@@ -90,7 +90,7 @@ impl Drop for RedirectFile {
 }
 
 /// Opens the browser, and completes when the server is idle.
-pub(crate) async fn open_until_idle(server: &Server) -> Result<(), CliError> {
+pub(crate) async fn open_until_idle(server: &WebServer) -> Result<(), CliError> {
     let cannot_open = |error: io::Error| {
         CliError::internal(format!("cannot open the browser: {error}"))
             .hint(format!("Run {}, and open the link that it prints.", command!("nuthatch web")))
@@ -99,7 +99,7 @@ pub(crate) async fn open_until_idle(server: &Server) -> Result<(), CliError> {
     let began = Instant::now();
     let is_idle = || server.last_use.get().unwrap_or(began).elapsed() >= IDLE_TIMEOUT;
 
-    let link = server.link();
+    let link = server.new_link();
     let file = cfg!(unix).then(|| RedirectFile::create(&link)).transpose().map_err(cannot_open)?;
     let page = file.as_ref().map_or(link.as_ref(), |file| file.0.as_os_str());
     let first_use = async {
@@ -116,7 +116,7 @@ pub(crate) async fn open_until_idle(server: &Server) -> Result<(), CliError> {
     while !is_idle() {
         // The server must not end while a restore runs, even if its page is closed.
         if server.is_restoring() {
-            server.last_use.touch();
+            server.last_use.record();
         }
         clock.sleep(POLL_INTERVAL).await;
     }

@@ -5,13 +5,13 @@ use axum::{Router, response::Response};
 
 use crate::{
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 #[derive(Template)]
 #[template(path = "my_backups/not_enrolled.html")]
-struct NotEnrolled {
-    page: Page,
+struct NotEnrolledPage {
+    page: PageContext,
     is_windows: bool,
 }
 
@@ -31,6 +31,6 @@ async fn set_up(page: Page) -> Result<axum::response::Redirect, PageError> {
     Ok(axum::response::Redirect::to(&page.start()))
 }
 
-pub(super) async fn page(page: Page) -> Result<Response, PageError> {
-    render(&NotEnrolled { page, is_windows: cfg!(windows) })
+pub(super) async fn page(page: PageContext) -> Result<Response, PageError> {
+    render(&NotEnrolledPage { page, is_windows: cfg!(windows) })
 }

@@ -9,26 +9,26 @@ use axum::{
 use node_host::{human, text::safe_path};
 use node_session::render::additions::{EXCLUSION_ADVICE, change};
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
-use repo::Addition;
+use repo::AddedPath;
 
-use super::{Frame, Shared, address::Address};
+use super::{RestoreFrame, SharedRestore, address::EntryAddress};
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, Prose, render},
+    page::{MessageHtml, PageContext, render},
 };
 
 #[derive(Template)]
 #[template(path = "restore/additions.html")]
 struct AdditionsPage {
-    page: Page,
-    frame: Frame,
+    page: PageContext,
+    frame: RestoreFrame,
     snapshot: SnapshotId,
     time: String,
     /// The total and the earlier snapshot's time, or `None` for the first snapshot of its sources.
     summary: Option<String>,
     rows: Vec<AdditionRow>,
-    advice: Prose,
+    advice: MessageHtml,
     commands: Vec<(&'static str, CommandLine)>,
 }
 
@@ -41,7 +41,11 @@ struct AdditionRow {
     exclusion: Option<String>,
 }
 
-pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
+pub(super) async fn show(
+    state: SharedRestore,
+    page: PageContext,
+    Query(address): Query<EntryAddress>,
+) -> Result<Response, PageError> {
     let listing = state.snapshots().await?;
     let chosen = state.snapshot_or_latest(&address).await?;
     let Some(chosen) = chosen else { return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response()) };
@@ -54,10 +58,10 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         let view = state.catalog.view(&chosen.record).await?;
         let before = previous.contents?;
         let after = chosen.contents?;
-        let additions = repo::additions(&view, &before, &after).await?;
+        let additions = repo::find_added_data(&view, &before, &after).await?;
         let since = human::time(previous.record.taken_at());
         summary = Some(format!("{} of data were added since the snapshot of {since}.", human::bytes(additions.bytes)));
-        rows = additions.largest.iter().map(|addition| row(&id, addition)).collect();
+        rows = additions.largest.iter().map(|addition| addition_row(&id, addition)).collect();
     }
     render(&AdditionsPage {
         frame: state.frame_of(&id, None).await?,
@@ -65,19 +69,19 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         time: human::time(chosen.record.taken_at()),
         summary,
         rows,
-        advice: Prose::new(EXCLUSION_ADVICE),
+        advice: MessageHtml::new(EXCLUSION_ADVICE),
         commands: vec![("Show", page.client_command("snapshot show").arg(id.short()))],
         page,
     })
 }
 
-fn row(snapshot: &SnapshotId, addition: &Addition) -> AdditionRow {
-    let query = Address { by_size: addition.is_directory, ..Address::new(snapshot, &addition.path) }.query();
+fn addition_row(snapshot: &SnapshotId, addition: &AddedPath) -> AdditionRow {
+    let query = EntryAddress { by_size: addition.is_directory, ..EntryAddress::new(snapshot, &addition.path) }.query();
     AdditionRow {
         path: safe_path(&addition.path),
         href: format!("{}?{query}", if addition.is_directory { "" } else { "/file" }),
         change: change(addition),
         size: human::bytes(addition.bytes),
-        exclusion: addition.exclusion(),
+        exclusion: addition.exclude_pattern(),
     }
 }

@@ -15,7 +15,7 @@ use crate::error::PageError;
 /// The query or form of a Restore page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Address {
+pub(super) struct EntryAddress {
     /// The full id, or nothing for the newest.
     pub(super) snapshot: String,
     /// The absolute path, in the inner encoding.
@@ -32,7 +32,7 @@ pub(super) struct Address {
     pub(super) replaced: String,
 }
 
-impl Address {
+impl EntryAddress {
     pub(super) fn new(snapshot: &SnapshotId, path: &Path) -> Self {
         Self { snapshot: snapshot.to_string(), path: encode(path.as_os_str().as_bytes()), ..Self::default() }
     }
@@ -43,7 +43,7 @@ impl Address {
         let path = PathBuf::from(OsString::from_vec(bytes));
         let has_nul = path.as_os_str().as_bytes().contains(&0);
         if has_nul || !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
-            return Err(malformed());
+            return Err(malformed_address());
         }
         Ok(path.components().collect())
     }
@@ -66,13 +66,13 @@ impl Address {
 }
 
 /// The error for an address that no page has produced.
-pub(super) fn malformed() -> PageError {
+pub(super) fn malformed_address() -> PageError {
     PageError::invalid("this address does not name a snapshot and an absolute path")
         .hint("Open the Restore page, and search for the file or browse to it.")
 }
 
 /// The `SNAPSHOT:PATH` argument of a command.
-pub(super) fn argument(snapshot: &SnapshotId, path: &Path) -> OsString {
+pub(super) fn command_argument(snapshot: &SnapshotId, path: &Path) -> OsString {
     let mut argument = OsString::from(format!("{}:", snapshot.short()));
     argument.push(&*shown(path));
     argument
@@ -132,10 +132,10 @@ mod tests {
         let names: [&[u8]; 5] =
             [b"/caf\xe9\xff", b"/100%41 + &path=/x#y", b"/a\r\nb", "/\u{85}\u{fc}".as_bytes(), b"/"];
         for name in names {
-            let query = Address::new(&SnapshotId([1; 32]), stored_path(name)).query();
+            let query = EntryAddress::new(&SnapshotId([1; 32]), stored_path(name)).query();
             let (_, path) = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "path").unwrap();
             assert!(!path.contains(char::is_control), "{path:?}");
-            let address = Address { path: path.into_owned(), ..Address::default() };
+            let address = EntryAddress { path: path.into_owned(), ..EntryAddress::default() };
             assert_eq!(address.path().unwrap().as_os_str().as_bytes(), name);
         }
         assert_eq!(decode("50% or 5%"), b"50% or 5%");
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn relative_paths_and_parent_components_are_refused() {
         for path in ["", "etc", "/a/../b", "/a/%2e%2e/b", "/a%00"] {
-            assert!(Address { path: path.into(), ..Address::default() }.path().is_err(), "{path}");
+            assert!(EntryAddress { path: path.into(), ..EntryAddress::default() }.path().is_err(), "{path}");
         }
     }
 }

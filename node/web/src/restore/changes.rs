@@ -12,26 +12,26 @@ use protocol::{
     path::{OsStrExt as _, Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{Change, Difference};
+use repo::{ChangeKind, PathChange};
 use serde::Deserialize;
 
 use super::{
-    Frame, Shared, State,
-    address::Address,
-    display::{self, Row},
-    folder::{Choice, ROWS_MAX, choices, common_ancestor},
+    RestoreFrame, RestorePagesState, SharedRestore,
+    address::EntryAddress,
+    display::{self, EntryRow},
+    folder::{ROWS_MAX, SnapshotChoice, common_ancestor, snapshot_choices},
     picks,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 /// The parameters that this page has besides its address.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Comparison {
+pub(super) struct ComparisonQuery {
     /// The full id of the other snapshot, or nothing for the previous one.
     since: String,
     /// The number of changes on the preceding pages.
@@ -41,17 +41,17 @@ pub(super) struct Comparison {
 #[derive(Template)]
 #[template(path = "restore/changes.html")]
 struct ChangesPage {
-    page: Page,
-    frame: Frame,
+    page: PageContext,
+    frame: RestoreFrame,
     name: String,
     crumbs: Vec<(String, String)>,
     /// The folder in the later snapshot.
-    later: Address,
+    later: EntryAddress,
     /// The same in the earlier one, from which ticked entries are restored.
-    address: Address,
+    address: EntryAddress,
     has_earlier: bool,
-    earlier_choices: Vec<Choice>,
-    later_choices: Vec<Choice>,
+    earlier_choices: Vec<SnapshotChoice>,
+    later_choices: Vec<SnapshotChoice>,
     shows_hidden: bool,
     rows: Vec<ChangeRow>,
     summary: String,
@@ -65,7 +65,7 @@ struct ChangesPage {
 }
 
 struct ChangeRow {
-    entry: Row,
+    entry: EntryRow,
     /// A tone of the stylesheet.
     tone: &'static str,
     word: &'static str,
@@ -74,7 +74,7 @@ struct ChangeRow {
 }
 
 /// Collects one page of changes. A folder that was added or deleted stands for all that is in it.
-struct Collector<'a> {
+struct ChangeCollector<'a> {
     folder: &'a Path,
     /// The earlier and the later snapshot.
     snapshots: [SnapshotId; 2],
@@ -83,22 +83,22 @@ struct Collector<'a> {
     shows_hidden: bool,
     to_skip: usize,
     /// The last folder that is listed in place of its contents.
-    whole: Option<PathBuf>,
+    collapsed_folder: Option<PathBuf>,
     rows: Vec<ChangeRow>,
     hidden: u64,
     has_more: bool,
 }
 
-impl Collector<'_> {
+impl ChangeCollector<'_> {
     /// Adds a change to the page, unless a listed folder covers it, it is hidden, or it belongs to an earlier page.
     /// Returns false to end the comparison once a change no longer fits.
-    fn visit(&mut self, change: &Change<'_>) -> bool {
-        let is_covered = self.whole.as_ref().is_some_and(|folder| change.path.starts_with(folder));
+    fn visit(&mut self, change: &PathChange<'_>) -> bool {
+        let is_covered = self.collapsed_folder.as_ref().is_some_and(|folder| change.path.starts_with(folder));
         if is_covered || change.path == self.folder {
             return true;
         }
-        if change.difference != Difference::Metadata {
-            self.whole = Some(change.path.to_path_buf());
+        if change.kind != ChangeKind::Metadata {
+            self.collapsed_folder = Some(change.path.to_path_buf());
         }
         if self.is_hidden(change.path) {
             self.hidden += 1;
@@ -127,28 +127,28 @@ impl Collector<'_> {
     }
 
     /// The row for a change. It links to the later snapshot's entry, or to the earlier one's if the entry was deleted.
-    fn row(&self, change: &Change<'_>) -> Option<ChangeRow> {
+    fn row(&self, change: &PathChange<'_>) -> Option<ChangeRow> {
         let [earlier, later] = &self.snapshots;
         let mut entry = match change.after {
-            Some(after) => Row::new(later, change.path, after),
-            None => Row::new(earlier, change.path, change.before?),
+            Some(after) => EntryRow::new(later, change.path, after),
+            None => EntryRow::new(earlier, change.path, change.before?),
         };
         let relative = change.path.strip_prefix(self.folder).ok()?;
         entry.name = safe_path(relative);
-        entry.pick = picks::value(relative);
+        entry.pick = picks::checkbox_value(relative);
         let size = if change.after.is_some() { change.directory_added } else { change.directory_removed };
         if let Some(size) = size {
             entry.size = human::bytes(size.bytes);
         }
 
-        let (tone, word) = match change.difference {
-            Difference::Added => ("added", "Added"),
-            Difference::Removed => ("deleted", "Deleted"),
-            Difference::Modified | Difference::Type => ("changed", "Changed"),
-            Difference::Metadata => ("neutral", "Attributes"),
+        let (tone, word) = match change.kind {
+            ChangeKind::Added => ("added", "Added"),
+            ChangeKind::Removed => ("deleted", "Deleted"),
+            ChangeKind::Modified | ChangeKind::Type => ("changed", "Changed"),
+            ChangeKind::Metadata => ("neutral", "Attributes"),
         };
         // Restoring a folder for the sake of its attributes would also put back all that is in it.
-        let is_mere_folder = entry.is_folder && change.difference == Difference::Metadata;
+        let is_mere_folder = entry.is_folder && change.kind == ChangeKind::Metadata;
         Some(ChangeRow { entry, tone, word, is_restorable: change.before.is_some() && !is_mere_folder })
     }
 
@@ -175,8 +175,8 @@ impl Collector<'_> {
 
 /// The two snapshots to compare, the earlier one first: `chosen`, and the snapshot `since` or else its predecessor.
 /// Both are `chosen` if it has no predecessor.
-async fn pair(
-    state: &State,
+async fn snapshots_to_compare(
+    state: &RestorePagesState,
     chosen: ListedSnapshot,
     since: &str,
 ) -> Result<(ListedSnapshot, ListedSnapshot), PageError> {
@@ -186,7 +186,7 @@ async fn pair(
         let previous = predecessor(&records, &chosen.record).and_then(|record| state.catalog.get(&record.id));
         previous.unwrap_or_else(|| chosen.clone())
     } else {
-        state.snapshot(&Address { snapshot: since.into(), ..Address::default() }).await?
+        state.snapshot(&EntryAddress { snapshot: since.into(), ..EntryAddress::default() }).await?
     };
     if !is_comparable(&other, &chosen) {
         return Err(PageError::invalid("these snapshots are in different storages, or were made under different keys")
@@ -200,40 +200,41 @@ fn is_comparable(one: &ListedSnapshot, other: &ListedSnapshot) -> bool {
 }
 
 pub(super) async fn show(
-    state: Shared,
-    page: Page,
-    Query(address): Query<Address>,
-    Query(comparison): Query<Comparison>,
+    state: SharedRestore,
+    page: PageContext,
+    Query(address): Query<EntryAddress>,
+    Query(comparison): Query<ComparisonQuery>,
 ) -> Result<Response, PageError> {
     let chosen = state.snapshot_or_latest(&address).await?;
     let Some(chosen) = chosen else { return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response()) };
-    let (earlier, later) = pair(&state, chosen, &comparison.since).await?;
+    let (earlier, later) = snapshots_to_compare(&state, chosen, &comparison.since).await?;
     let earlier_id = earlier.record.id;
     let later_id = later.record.id;
     let sources = [display::sources(&earlier), display::sources(&later)].concat();
-    let folder = if address.path.is_empty() { folder_of(&state, &later, &sources).await? } else { address.path()? };
+    let folder =
+        if address.path.is_empty() { sources_folder(&state, &later, &sources).await? } else { address.path()? };
 
     // Only the view of the snapshot that was stored last is sure to have the index of both.
     let stored_last = if earlier.record.commit.lease > later.record.commit.lease { &earlier } else { &later };
     let view = state.catalog.view(&stored_last.record).await?;
     let before = earlier.contents.clone()?;
     let after = later.contents.clone()?;
-    let mut collector = Collector {
+    let mut collector = ChangeCollector {
         folder: &folder,
         snapshots: [earlier_id, later_id],
         hides_below: state.is_own_files.then_some(sources),
         shows_hidden: address.hidden,
         to_skip: comparison.skip,
-        whole: None,
+        collapsed_folder: None,
         rows: Vec::new(),
         hidden: 0,
         has_more: false,
     };
-    let mut visit = |change: &Change<'_>| collector.visit(change);
-    repo::compare(&view, &before, &after, &folder, &mut visit).await?;
+    let mut visit = |change: &PathChange<'_>| collector.visit(change);
+    repo::compare_snapshots(&view, &before, &after, &folder, &mut visit).await?;
 
     let query = |hidden: bool, skip: usize| {
-        let address = Address { hidden, ..Address::new(&later_id, &folder) };
+        let address = EntryAddress { hidden, ..EntryAddress::new(&later_id, &folder) };
         format!("{}&since={earlier_id}&skip={skip}", address.query())
     };
     let skip = comparison.skip;
@@ -244,13 +245,13 @@ pub(super) async fn show(
     let frame = state.frame_of(&later_id, None).await?;
     render(&ChangesPage {
         frame,
-        name: display::name(&folder),
+        name: display::entry_name(&folder),
         crumbs: display::crumbs(&later_id, &folder),
-        later: Address::new(&later_id, &folder),
-        address: Address::new(&earlier_id, &folder),
+        later: EntryAddress::new(&later_id, &folder),
+        address: EntryAddress::new(&earlier_id, &folder),
         has_earlier: earlier_id != later_id,
-        earlier_choices: choices(&comparable, &earlier),
-        later_choices: choices(&comparable, &later),
+        earlier_choices: snapshot_choices(&comparable, &earlier),
+        later_choices: snapshot_choices(&comparable, &later),
         shows_hidden: address.hidden,
         summary: collector.summary(skip),
         hidden: collector.hidden,
@@ -264,9 +265,13 @@ pub(super) async fn show(
 }
 
 /// The deepest folder that contains all sources. If the only source is a file, that is its parent.
-async fn folder_of(state: &State, snapshot: &ListedSnapshot, sources: &[&Path]) -> Result<PathBuf, PageError> {
+async fn sources_folder(
+    state: &RestorePagesState,
+    snapshot: &ListedSnapshot,
+    sources: &[&Path],
+) -> Result<PathBuf, PageError> {
     let path = common_ancestor(sources);
-    let item = state.item(&Address::new(&snapshot.record.id, &path)).await?;
+    let item = state.item(&EntryAddress::new(&snapshot.record.id, &path)).await?;
     if display::is_folder(&item.entry) {
         return Ok(path);
     }

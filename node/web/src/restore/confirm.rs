@@ -8,23 +8,23 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use control::snapshots::Caution;
+use control::snapshots::SnapshotCaution;
 use node_host::{human, text::safe_path};
 use protocol::path::{OsStrExt as _, Path};
-use repo::{CancellationToken, Listing, RestoreAction};
+use repo::{CancellationToken, RestoreAction, RestoreListener};
 
 use super::{
-    Frame, Item, Shared, State,
-    address::Address,
-    display::{self, Row},
-    picks::Picks,
-    plan::Plan,
+    RestoreFrame, RestorePagesState, SharedRestore, SnapshotItem,
+    address::EntryAddress,
+    display::{self, EntryRow},
+    picks::TickedPaths,
+    plan::PlannedRestore,
     runs,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 /// The changed paths of one kind that the page names. The rest are counted, and `--dry-run` lists all.
@@ -32,22 +32,22 @@ const PATHS_LISTED_MAX: usize = 100;
 
 #[derive(Template)]
 #[template(path = "restore/confirm.html")]
-struct ConfirmPage {
-    page: Page,
-    frame: Frame,
+struct ConfirmRestorePage {
+    page: PageContext,
+    frame: RestoreFrame,
     crumbs: Vec<(String, String)>,
-    address: Address,
+    address: EntryAddress,
     /// The name of each ticked entry, and the parameters that pass them on.
     picked: Vec<String>,
     picks: String,
     in_place: bool,
     /// Whether this preview replaces one that the user confirmed after files had changed.
     is_outdated: bool,
-    row: Row,
+    row: EntryRow,
     backed_up: String,
     destination: String,
     unwritable: Option<String>,
-    changes: Changes,
+    changes: DryRunChanges,
     /// The reason why the dry run failed.
     error: Option<PageError>,
     command: CommandLine,
@@ -55,12 +55,12 @@ struct ConfirmPage {
 
 /// The result of a dry run.
 #[derive(Default)]
-struct Changes {
+struct DryRunChanges {
     replaced: u64,
     /// The first of the replaced paths.
     replaced_paths: Vec<String>,
     /// The sum of the hashes of all replaced paths. A dry run reports them in no fixed order.
-    replaced_sum: u128,
+    replaced_hash_sum: u128,
     created: u64,
     adjusted: u64,
     /// The first of the paths whose attributes are reset.
@@ -69,14 +69,14 @@ struct Changes {
     has_withheld: bool,
 }
 
-impl Changes {
+impl DryRunChanges {
     fn record(&mut self, action: RestoreAction, path: &Path) {
         match action {
             RestoreAction::Replaced => {
                 self.replaced += 1;
                 let mut hash = [0; 16];
                 blake3::Hasher::new().update(path.as_os_str().as_bytes()).finalize_xof().fill(&mut hash);
-                self.replaced_sum = self.replaced_sum.wrapping_add(u128::from_le_bytes(hash));
+                self.replaced_hash_sum = self.replaced_hash_sum.wrapping_add(u128::from_le_bytes(hash));
                 if self.replaced_paths.len() < PATHS_LISTED_MAX {
                     self.replaced_paths.push(safe_path(path));
                 }
@@ -94,7 +94,7 @@ impl Changes {
 
     /// Identifies the set of replaced paths in the form.
     fn digest(&self) -> String {
-        format!("{:032x}", self.replaced_sum)
+        format!("{:032x}", self.replaced_hash_sum)
     }
 
     fn replaced_text(&self) -> String {
@@ -127,23 +127,29 @@ impl Changes {
     }
 }
 
-impl ConfirmPage {
+impl ConfirmRestorePage {
     /// Makes the page. For a restore in place, that takes a dry run.
-    async fn new(state: &State, page: Page, item: &Item, plan: &Plan, in_place: bool) -> Result<Self, PageError> {
-        let dry_run_result = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(Changes::default()) };
-        let Item { snapshot, path, .. } = item;
+    async fn new(
+        state: &RestorePagesState,
+        page: PageContext,
+        item: &SnapshotItem,
+        plan: &PlannedRestore,
+        in_place: bool,
+    ) -> Result<Self, PageError> {
+        let dry_run_result = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(DryRunChanges::default()) };
+        let SnapshotItem { snapshot, path, .. } = item;
         let mut frame = state.frame_of(&snapshot.id, Some(path)).await?;
         frame.notices.extend_from_slice(&plan.notices);
         if dry_run_result.as_ref().is_ok_and(|changes| changes.has_withheld) {
-            frame.notices.extend(display::notices(&[Caution::Withheld], None));
+            frame.notices.extend(display::caution_notices(&[SnapshotCaution::Withheld], None));
         }
         Ok(Self {
             page,
             frame,
             crumbs: display::crumbs(&snapshot.id, path),
-            address: Address::new(&snapshot.id, path),
+            address: EntryAddress::new(&snapshot.id, path),
             picked: item.picked_paths().iter().map(safe_path).collect(),
-            picks: Picks(item.picked_paths()).query(),
+            picks: TickedPaths(item.picked_paths()).query(),
             in_place,
             is_outdated: false,
             row: item.row(),
@@ -158,42 +164,42 @@ impl ConfirmPage {
 }
 
 pub(super) async fn show(
-    state: Shared,
-    page: Page,
-    picks: Picks,
-    Query(address): Query<Address>,
+    state: SharedRestore,
+    page: PageContext,
+    picks: TickedPaths,
+    Query(address): Query<EntryAddress>,
 ) -> Result<Response, PageError> {
-    let item = state.item_with(&address, &picks).await?;
-    let plan = Plan::new(&state, &page, &item, address.in_place).await?;
-    render(&ConfirmPage::new(&state, page, &item, &plan, address.in_place).await?)
+    let item = state.item_with_picks(&address, &picks).await?;
+    let plan = PlannedRestore::new(&state, &page, &item, address.in_place).await?;
+    render(&ConfirmRestorePage::new(&state, page, &item, &plan, address.in_place).await?)
 }
 
 /// Repeats the dry run of a restore in place. Returns a new preview unless the restore would overwrite exactly the
 /// paths whose digest is `agreed_digest`.
 pub(super) async fn preview_if_changed(
-    state: &State,
-    page: &Page,
-    item: &Item,
-    plan: &Plan,
+    state: &RestorePagesState,
+    page: &PageContext,
+    item: &SnapshotItem,
+    plan: &PlannedRestore,
     agreed_digest: &str,
 ) -> Result<Option<Response>, PageError> {
-    let preview = ConfirmPage::new(state, page.clone(), item, plan, true).await?;
+    let preview = ConfirmRestorePage::new(state, page.clone(), item, plan, true).await?;
     if let Some(error) = preview.error {
         return Err(error);
     }
     if preview.changes.digest() == agreed_digest {
         return Ok(None);
     }
-    let html = render(&ConfirmPage { is_outdated: true, ..preview })?;
+    let html = render(&ConfirmRestorePage { is_outdated: true, ..preview })?;
     Ok(Some((StatusCode::CONFLICT, html).into_response()))
 }
 
 /// Runs the planned restore without writing, and collects the changes that it would make.
-async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
-    let changes = Arc::new(Mutex::new(Changes::default()));
+async fn dry_run(state: &RestorePagesState, plan: &PlannedRestore) -> Result<DryRunChanges, PageError> {
+    let changes = Arc::new(Mutex::new(DryRunChanges::default()));
     let mut requests = plan.requests.clone();
     let recorded = changes.clone();
-    let listing = Listing::new(move |action, path| {
+    let listing = RestoreListener::new(move |action, path| {
         recorded.lock().unwrap_or_else(PoisonError::into_inner).record(action, path);
     });
     for request in &mut requests {
@@ -206,8 +212,8 @@ async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
     let changes = std::mem::take(&mut *changes.lock().unwrap_or_else(PoisonError::into_inner));
     let skipped = outcome.skipped_data_dirs.iter();
     let skipped = skipped.map(|path| format!("{}: the data directory in use is never overwritten", safe_path(path)));
-    Ok(Changes {
-        warnings: skipped.chain(runs::problems(&outcome.problems)).collect(),
+    Ok(DryRunChanges {
+        warnings: skipped.chain(runs::problem_lines(&outcome.problems)).collect(),
         has_withheld: outcome.has_withheld,
         ..changes
     })
@@ -217,8 +223,8 @@ async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
 mod tests {
     use super::*;
 
-    fn replacing(paths: &[&str]) -> Changes {
-        let mut changes = Changes::default();
+    fn replacing(paths: &[&str]) -> DryRunChanges {
+        let mut changes = DryRunChanges::default();
         for path in paths {
             changes.record(RestoreAction::Replaced, Path::new(path));
         }
@@ -240,7 +246,7 @@ mod tests {
     #[test]
     fn the_digest_covers_paths_that_the_page_only_counts() {
         let ending_with = |last: &str| {
-            let mut changes = Changes::default();
+            let mut changes = DryRunChanges::default();
             for number in 0..PATHS_LISTED_MAX {
                 changes.record(RestoreAction::Replaced, Path::new(&number.to_string()));
             }

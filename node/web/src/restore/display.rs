@@ -1,22 +1,22 @@
 //! The texts that describe entries, paths and snapshots on several pages.
 
 use actors_client::snapshots::ListedSnapshot;
-use control::snapshots::Caution;
+use control::snapshots::SnapshotCaution;
 use node_host::{human, text::safe_path};
-use node_session::selection::{Level, Wording};
+use node_session::selection::{CautionLevel, CautionWording};
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     ids::SnapshotId,
     path::Path,
 };
 
 use super::{
-    address::{Address, stored_path},
+    address::{EntryAddress, stored_path},
     picks,
 };
 
 /// An entry in a list.
-pub(super) struct Row {
+pub(super) struct EntryRow {
     pub(super) name: String,
     /// The link to its page, after `/restore`.
     pub(super) href: String,
@@ -30,32 +30,32 @@ pub(super) struct Row {
     pub(super) pick: String,
 }
 
-impl Row {
+impl EntryRow {
     pub(super) fn new(snapshot: &SnapshotId, path: &Path, entry: &Entry) -> Self {
         let (icon, size) = match &entry.what {
-            What::File { len, .. } => ("file", human::bytes(*len)),
-            What::Directory { .. } => ("folder", "Folder".into()),
-            What::Symlink { .. } => ("link", "Link".into()),
-            What::Fifo => ("file", "Pipe".into()),
-            What::Socket => ("file", "Socket".into()),
-            What::CharDevice { .. } | What::BlockDevice { .. } => ("file", "Device".into()),
-            What::Other => ("file", "Unknown".into()),
+            EntryContent::File { len, .. } => ("file", human::bytes(*len)),
+            EntryContent::Directory { .. } => ("folder", "Folder".into()),
+            EntryContent::Symlink { .. } => ("link", "Link".into()),
+            EntryContent::Fifo => ("file", "Pipe".into()),
+            EntryContent::Socket => ("file", "Socket".into()),
+            EntryContent::CharDevice { .. } | EntryContent::BlockDevice { .. } => ("file", "Device".into()),
+            EntryContent::Other => ("file", "Unknown".into()),
         };
         let is_folder = is_folder(entry);
-        let query = Address::new(snapshot, path).query();
+        let query = EntryAddress::new(snapshot, path).query();
         let href = format!("{}?{query}", if is_folder { "" } else { "/file" });
         let modified = human::file_time(entry.attributes.mtime);
-        let pick = picks::value(stored_path(&entry.name.0));
-        Self { name: name(path), href, icon, is_folder, size, modified, pick }
+        let pick = picks::checkbox_value(stored_path(&entry.name.0));
+        Self { name: entry_name(path), href, icon, is_folder, size, modified, pick }
     }
 }
 
 pub(super) fn is_folder(entry: &Entry) -> bool {
-    matches!(entry.what, What::Directory { .. })
+    matches!(entry.what, EntryContent::Directory { .. })
 }
 
 /// The last component of a path, with invisible characters and invalid UTF-8 written as escapes.
-pub(super) fn name(path: &Path) -> String {
+pub(super) fn entry_name(path: &Path) -> String {
     if path == Path::new("/UNC:") {
         return "Network".into();
     }
@@ -64,7 +64,7 @@ pub(super) fn name(path: &Path) -> String {
 
 /// The name and the query of each folder above `path`, starting at the root.
 pub(super) fn crumbs(snapshot: &SnapshotId, path: &Path) -> Vec<(String, String)> {
-    let crumb = |folder: &Path| (name(folder), Address::new(snapshot, folder).query());
+    let crumb = |folder: &Path| (entry_name(folder), EntryAddress::new(snapshot, folder).query());
     let mut crumbs: Vec<_> = path.ancestors().skip(1).map(crumb).collect();
     crumbs.reverse();
     crumbs
@@ -77,28 +77,28 @@ pub(super) fn sources(listed: &ListedSnapshot) -> Vec<&Path> {
 
 /// A caution on a page.
 #[derive(Clone)]
-pub(super) struct Notice {
+pub(super) struct CautionNotice {
     /// The classes of the stylesheet.
     pub(super) class: &'static str,
-    pub(super) wording: Wording,
+    pub(super) wording: CautionWording,
     /// The query of the same path in the snapshot that the caution recommends.
     pub(super) query: String,
 }
 
-pub(super) fn notices(cautions: &[Caution], path: Option<&Path>) -> Vec<Notice> {
-    cautions.iter().map(|caution| notice(Wording::of(caution), path)).collect()
+pub(super) fn caution_notices(cautions: &[SnapshotCaution], path: Option<&Path>) -> Vec<CautionNotice> {
+    cautions.iter().map(|caution| caution_notice(CautionWording::of(caution), path)).collect()
 }
 
-pub(super) fn notice(wording: Wording, path: Option<&Path>) -> Notice {
-    Notice {
+pub(super) fn caution_notice(wording: CautionWording, path: Option<&Path>) -> CautionNotice {
+    CautionNotice {
         class: match wording.level {
-            Level::Standing => "muted",
-            Level::Note => "notice info",
-            Level::Warning => "notice warning",
+            CautionLevel::Standing => "muted",
+            CautionLevel::Note => "notice info",
+            CautionLevel::Warning => "notice warning",
         },
         query: wording
             .alternative
-            .map(|id| Address::new(&id, path.unwrap_or(Path::new(""))).query())
+            .map(|id| EntryAddress::new(&id, path.unwrap_or(Path::new(""))).query())
             .unwrap_or_default(),
         wording,
     }

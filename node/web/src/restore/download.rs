@@ -12,18 +12,18 @@ use axum::{
     response::{AppendHeaders, IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use node_formats::archive::{Export, Format};
+use node_formats::archive::{ArchiveFormat, SnapshotExport};
 use node_host::text::safe_path;
 use protocol::{
-    format::tree::What,
+    format::tree::EntryContent,
     path::{OsStrExt as _, Path, PathBuf},
 };
-use repo::{FileReader, RepoError};
+use repo::{RepoError, SnapshotFileReader};
 
 use super::{
-    Item, Shared, State,
-    address::{Address, copy_name},
-    picks::Picks,
+    RestorePagesState, SharedRestore, SnapshotItem,
+    address::{EntryAddress, copy_name},
+    picks::TickedPaths,
 };
 use crate::error::PageError;
 
@@ -32,18 +32,18 @@ const FIRST_READ_BYTES: usize = 64 << 10;
 
 /// Sends a file, or the rest of it if a browser resumes.
 pub(super) async fn file(
-    state: Shared,
+    state: SharedRestore,
     request: HeaderMap,
-    Query(address): Query<Address>,
+    Query(address): Query<EntryAddress>,
 ) -> Result<Response, PageError> {
     let item = state.item(&address).await?;
-    let reader = open(&state, &item)?;
+    let reader = open_file(&state, &item)?;
     // Without a strong validator, Chromium takes a response that is shorter than its announced length for complete.
     let len = reader.size();
     let etag = format!("\"{}\"", item.snapshot.id);
     let resumed_at = resume_offset(&request, &etag).filter(|offset| *offset < len);
     let offset = resumed_at.unwrap_or(0);
-    let body = body(reader, offset, &item.path).await?;
+    let body = stream_file(reader, offset, &item.path).await?;
     let mut headers = vec![
         (header::CONTENT_LENGTH, (len - offset).to_string()),
         (header::ACCEPT_RANGES, "bytes".to_owned()),
@@ -54,22 +54,35 @@ pub(super) async fn file(
     Ok((status, AppendHeaders(headers), attachment(&file_name(&item.path, None), body)).into_response())
 }
 
-pub(super) async fn zip(state: Shared, picks: Picks, Query(address): Query<Address>) -> Result<Response, PageError> {
-    archive(&state, &address, &picks, Format::Zip).await
+pub(super) async fn zip(
+    state: SharedRestore,
+    picks: TickedPaths,
+    Query(address): Query<EntryAddress>,
+) -> Result<Response, PageError> {
+    send_archive(&state, &address, &picks, ArchiveFormat::Zip).await
 }
 
-pub(super) async fn tar(state: Shared, picks: Picks, Query(address): Query<Address>) -> Result<Response, PageError> {
-    archive(&state, &address, &picks, Format::Tar).await
+pub(super) async fn tar(
+    state: SharedRestore,
+    picks: TickedPaths,
+    Query(address): Query<EntryAddress>,
+) -> Result<Response, PageError> {
+    send_archive(&state, &address, &picks, ArchiveFormat::Tar).await
 }
 
-async fn archive(state: &State, address: &Address, picks: &Picks, format: Format) -> Result<Response, PageError> {
+async fn send_archive(
+    state: &RestorePagesState,
+    address: &EntryAddress,
+    picks: &TickedPaths,
+    format: ArchiveFormat,
+) -> Result<Response, PageError> {
     let contents = state.snapshot(address).await?.contents?;
-    let item = state.item_with(address, picks).await?;
-    let parts = item.parts(&state.catalog).await?;
-    let Item { path, entry, view, picked, .. } = item;
-    let mut export = Export::of_entry(view, &contents, &path, entry, Some(format))?;
+    let item = state.item_with_picks(address, picks).await?;
+    let parts = item.parts_in_other_jobs(&state.catalog).await?;
+    let SnapshotItem { path, entry, view, picked, .. } = item;
+    let mut export = SnapshotExport::of_entry(view, &contents, &path, entry, Some(format))?;
     if !picked.is_empty() {
-        export = export.only(&contents, picked);
+        export = export.limit_to(&contents, picked);
     }
     for part in &parts.found {
         for root in part.region.roots() {
@@ -80,30 +93,30 @@ async fn archive(state: &State, address: &Address, picks: &Picks, format: Format
         export.note_in_other_job(&path, &format!("another job may have more of it: {}", error.full_message()));
     }
     let name = file_name(&path, Some(format));
-    Ok(attachment(&name, Body::from_stream(export.into_stream().map_err(move |error| failed(&path, &error)))))
+    Ok(attachment(&name, Body::from_stream(export.into_stream().map_err(move |error| log_failure(&path, &error)))))
 }
 
 /// Opens the content of a regular file.
-pub(super) fn open(state: &State, item: &Item) -> Result<FileReader, PageError> {
+pub(super) fn open_file(state: &RestorePagesState, item: &SnapshotItem) -> Result<SnapshotFileReader, PageError> {
     let refuse = || RepoError::invalid(format!("cannot read {} as a regular file", safe_path(&item.path)));
-    item.entry.understood().map_err(|error| refuse().because(error))?;
-    let What::File { content, .. } = &item.entry.what else { return Err(refuse().into()) };
-    Ok(FileReader::new(item.view.clone(), state.chunks.clone(), content.clone()))
+    item.entry.check_critical().map_err(|error| refuse().because(error))?;
+    let EntryContent::File { content, .. } = &item.entry.what else { return Err(refuse().into()) };
+    Ok(SnapshotFileReader::new(item.view.clone(), state.chunk_cache.clone(), content.clone()))
 }
 
 /// Streams a file from `offset`. An error at its start is returned, so that it becomes the response's status.
-pub(super) async fn body(mut reader: FileReader, offset: u64, path: &Path) -> Result<Body, PageError> {
-    let first = reader.read_at(offset, FIRST_READ_BYTES).await.inspect_err(|error| drop(failed(path, error)))?;
+pub(super) async fn stream_file(mut reader: SnapshotFileReader, offset: u64, path: &Path) -> Result<Body, PageError> {
+    let first = reader.read_at(offset, FIRST_READ_BYTES).await.inspect_err(|error| drop(log_failure(path, error)))?;
     let rest = stream::try_unfold(Box::new(reader), |mut reader| async move {
         let bytes = reader.next().await?;
         Ok::<_, RepoError>(bytes.map(|bytes| (bytes, reader)))
     });
     let path = path.to_path_buf();
-    Ok(Body::from_stream(stream::iter([Ok(first)]).chain(rest).map_err(move |error| failed(&path, &error))))
+    Ok(Body::from_stream(stream::iter([Ok(first)]).chain(rest).map_err(move |error| log_failure(&path, &error))))
 }
 
 /// Logs the reason for a failed download, because a browser shows only that it failed.
-fn failed(path: &Path, error: &RepoError) -> io::Error {
+fn log_failure(path: &Path, error: &RepoError) -> io::Error {
     tracing::warn!("the download of {} failed: {}", safe_path(path), error.full_message());
     io::Error::other(error.full_message())
 }
@@ -119,7 +132,7 @@ fn resume_offset(request: &HeaderMap, etag: &str) -> Option<u64> {
 }
 
 /// The name under which a file, or a folder in an archive format, is saved.
-pub(super) fn file_name(path: &Path, format: Option<Format>) -> PathBuf {
+pub(super) fn file_name(path: &Path, format: Option<ArchiveFormat>) -> PathBuf {
     let mut name = copy_name(path).unwrap_or(Path::new("snapshot")).as_os_str().to_os_string();
     name.push(format.map(|format| format!(".{}", format.extension())).unwrap_or_default());
     name.into()
@@ -128,14 +141,14 @@ pub(super) fn file_name(path: &Path, format: Option<Format>) -> PathBuf {
 fn attachment(name: &Path, body: Body) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
-        (header::CONTENT_DISPOSITION, disposition(name)),
+        (header::CONTENT_DISPOSITION, content_disposition(name)),
         (header::CONTENT_SECURITY_POLICY, "sandbox".to_owned()),
     ];
     (headers, body).into_response()
 }
 
 /// The header that names a download (RFC 6266). Browsers need UTF-8, so other bytes become underscores.
-fn disposition(name: &Path) -> String {
+fn content_disposition(name: &Path) -> String {
     let name = String::from_utf8_lossy(name.as_os_str().as_bytes());
     let name = name.replace(|character: char| character.is_control() || character == char::REPLACEMENT_CHARACTER, "_");
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
@@ -153,7 +166,7 @@ mod tests {
     #[test]
     fn a_name_cannot_break_out_of_its_header() {
         assert_eq!(
-            disposition(stored_path(b"a\"; b\r\n\xff\xc3\xbc.txt")),
+            content_disposition(stored_path(b"a\"; b\r\n\xff\xc3\xbc.txt")),
             "attachment; filename=\"a___b____.txt\"; filename*=UTF-8''a%22%3B%20b___%C3%BC.txt"
         );
     }

@@ -7,35 +7,35 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use node_host::{human, text::safe_path};
-use protocol::{format::tree::What, ids::SnapshotId};
-use repo::{CancellationToken, Version};
+use protocol::{format::tree::EntryContent, ids::SnapshotId};
+use repo::{CancellationToken, PathVersion};
 
 use super::{
-    Frame, Shared,
-    address::{self, Address},
-    display::{self, Row},
-    preview::Preview,
+    RestoreFrame, SharedRestore,
+    address::{self, EntryAddress},
+    display::{self, EntryRow},
+    preview::FilePreview,
     search,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 #[derive(Template)]
 #[template(path = "restore/file.html")]
 struct FilePage {
-    page: Page,
-    frame: Frame,
+    page: PageContext,
+    frame: RestoreFrame,
     name: String,
     crumbs: Vec<(String, String)>,
-    address: Address,
+    address: EntryAddress,
     /// The chosen version.
-    row: Row,
+    row: EntryRow,
     backed_up: String,
     is_regular_file: bool,
-    preview: Preview,
+    preview: FilePreview,
     versions: Vec<VersionRow>,
     unreadable: Option<String>,
     /// The equivalent of each action, after its label.
@@ -43,20 +43,24 @@ struct FilePage {
 }
 
 struct VersionRow {
-    row: Row,
+    row: EntryRow,
     /// The number of snapshots that have this version.
     snapshots: String,
     is_selected: bool,
 }
 
-pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
+pub(super) async fn show(
+    state: SharedRestore,
+    page: PageContext,
+    Query(address): Query<EntryAddress>,
+) -> Result<Response, PageError> {
     let path = address.path()?;
     let never_cancelled = CancellationToken::new();
     state.snapshots().await?;
     let results = snapshots::versions(&state.catalog, &path, &never_cancelled).await?;
     let address = if address.snapshot.is_empty() {
         match newest_source(&results) {
-            Some(id) => Address::new(&id, &path),
+            Some(id) => EntryAddress::new(&id, &path),
             None => return Err(PageError::not_found(format!("{} is not in any snapshot", safe_path(&path)))),
         }
     } else {
@@ -66,25 +70,25 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     if display::is_folder(&item.entry) {
         return Ok(Redirect::to(&format!("{}/restore?{}", page.base, address.query())).into_response());
     }
-    let preview = Preview::of(&state, &item).await;
+    let preview = FilePreview::of(&state, &item).await;
     let id = item.snapshot.id;
-    let is_regular_file = matches!(item.entry.what, What::File { .. });
+    let is_regular_file = matches!(item.entry.what, EntryContent::File { .. });
     let mut commands = vec![("List versions", page.client_command("versions").arg(&path))];
     if is_regular_file {
-        let dump = page.client_command("dump").arg(address::argument(&id, &path));
+        let dump = page.client_command("dump").arg(address::command_argument(&id, &path));
         commands.push(("Download", dump.option("--target", super::download::file_name(&path, None))));
     }
     render(&FilePage {
         frame: state.frame_of(&id, Some(&path)).await?,
-        name: display::name(&path),
+        name: display::entry_name(&path),
         crumbs: display::crumbs(&id, &path),
-        address: Address::new(&id, &path),
-        row: Row::new(&id, &path, &item.entry),
+        address: EntryAddress::new(&id, &path),
+        row: EntryRow::new(&id, &path, &item.entry),
         backed_up: format!("{} from {}", id.short(), human::time(item.snapshot.taken_at())),
         is_regular_file,
         preview,
-        versions: versions(&results, &id),
-        unreadable: search::unreadable(&results),
+        versions: version_rows(&results, &id),
+        unreadable: search::unreadable_warning(&results),
         commands,
         page,
     })
@@ -92,14 +96,14 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
 
 /// The snapshot from which to read the newest version of the file. Returns `None` if no snapshot has the file.
 fn newest_source(results: &SearchResults) -> Option<SnapshotId> {
-    Some(results.source_of(results.paths.first()?.versions.first()?)?.record.id)
+    Some(results.snapshot_to_restore(results.paths.first()?.versions.first()?)?.record.id)
 }
 
-fn versions(results: &SearchResults, selected: &SnapshotId) -> Vec<VersionRow> {
+fn version_rows(results: &SearchResults, selected: &SnapshotId) -> Vec<VersionRow> {
     let Some(path) = results.paths.first() else { return Vec::new() };
-    let describe = |version: &Version| {
+    let describe = |version: &PathVersion| {
         Some(VersionRow {
-            row: Row::new(&results.source_of(version)?.record.id, &path.path, &version.entry),
+            row: EntryRow::new(&results.snapshot_to_restore(version)?.record.id, &path.path, &version.entry),
             snapshots: human::counted(version.snapshots.count() as u64, "snapshot"),
             is_selected: results.snapshots_of(version).any(|listed| listed.record.id == *selected),
         })

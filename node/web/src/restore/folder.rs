@@ -9,26 +9,26 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use control::snapshots::has_named_job;
-use node_formats::archive::Format;
+use node_formats::archive::ArchiveFormat;
 use node_host::{human, text::safe_path};
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Directory, Entry, What},
+    format::tree::{Directory, Entry, EntryContent},
     ids::SnapshotId,
     path::{Path, PathBuf},
 };
-use repo::{Kind, RepoError, Size, View};
+use repo::{DirectorySize, RepoError, RepoErrorKind, SnapshotView};
 
 use super::{
-    Frame, Shared, State,
-    address::{self, Address, stored_path},
-    display::{self, Row},
+    RestoreFrame, RestorePagesState, SharedRestore,
+    address::{self, EntryAddress, stored_path},
+    display::{self, EntryRow},
     download, sizes,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 /// The entries on one page. Most folders fit, and a browser lays this many out without a noticeable delay.
@@ -39,16 +39,16 @@ const CHOICES_MAX: usize = 1000;
 #[derive(Template)]
 #[template(path = "restore/folder.html")]
 struct FolderPage {
-    page: Page,
-    frame: Frame,
+    page: PageContext,
+    frame: RestoreFrame,
     name: String,
     crumbs: Vec<(String, String)>,
-    address: Address,
+    address: EntryAddress,
     by_size: bool,
     /// Whether the user has asked for hidden entries.
     shows_hidden: bool,
-    choices: Vec<Choice>,
-    contents: Contents,
+    choices: Vec<SnapshotChoice>,
+    contents: FolderContents,
     /// The equivalent of each action, after its label.
     commands: Vec<(&'static str, CommandLine)>,
 }
@@ -56,13 +56,13 @@ struct FolderPage {
 #[derive(Template)]
 #[template(path = "restore/no_snapshots.html")]
 struct NoSnapshotsPage {
-    page: Page,
-    frame: Frame,
+    page: PageContext,
+    frame: RestoreFrame,
     command: CommandLine,
 }
 
 /// An item of the snapshot menu.
-pub(super) struct Choice {
+pub(super) struct SnapshotChoice {
     pub(super) id: String,
     pub(super) label: String,
     pub(super) is_selected: bool,
@@ -70,8 +70,8 @@ pub(super) struct Choice {
 
 /// One page of a folder's entries.
 #[derive(Default)]
-struct Contents {
-    rows: Vec<Row>,
+struct FolderContents {
+    rows: Vec<EntryRow>,
     /// The query of the next page.
     next: Option<String>,
     /// The text in the field that jumps to a name, if the folder has several pages.
@@ -88,7 +88,11 @@ struct Contents {
     error: Option<PageError>,
 }
 
-pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
+pub(super) async fn show(
+    state: SharedRestore,
+    page: PageContext,
+    Query(address): Query<EntryAddress>,
+) -> Result<Response, PageError> {
     let Some(listed) = state.snapshot_or_latest(&address).await? else {
         let frame = state.frame_of_all().await?;
         return render(&NoSnapshotsPage { command: page.client_command("backup"), page, frame });
@@ -97,42 +101,46 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     let id = listed.record.id;
     let view = state.catalog.view(&listed.record).await?;
     let entry = match &listed.contents {
-        Ok(snapshot) => view.lookup(snapshot, &path).await,
+        Ok(snapshot) => view.require_entry(snapshot, &path).await,
         Err(error) => Err(error.clone()),
     };
-    let folder_address = Address::new(&id, &path);
+    let folder_address = EntryAddress::new(&id, &path);
     let contents = match entry.map(|entry| entry.what) {
-        Ok(What::Directory { content }) if address.by_size => list_by_size(&state, &view, content, &id, &path).await?,
-        Ok(What::Directory { content }) => list(&state, &view, content, &listed, &path, &address).await?,
+        Ok(EntryContent::Directory { content }) if address.by_size => {
+            list_by_size(&state, &view, content, &id, &path).await?
+        }
+        Ok(EntryContent::Directory { content }) => {
+            list_by_name(&state, &view, content, &listed, &path, &address).await?
+        }
         Ok(_) => {
             return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, folder_address.query())).into_response());
         }
         // The snapshot menu stays on the page, because another snapshot may have the folder.
-        Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => {
-            Contents { error: Some(error.into()), ..Contents::default() }
+        Err(error) if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => {
+            FolderContents { error: Some(error.into()), ..FolderContents::default() }
         }
         Err(error) => return Err(error.into()),
     };
-    let dump = page.client_command("dump").arg(address::argument(&id, &path));
+    let dump = page.client_command("dump").arg(address::command_argument(&id, &path));
     let archive = |format| dump.clone().option("--target", download::file_name(&path, Some(format)));
     let ls = page.client_command("ls").arg(id.short()).arg(&path);
     let commands = vec![
         ("List", if address.by_size { ls.option("--sort", "size") } else { ls }),
-        ("Download zip", archive(Format::Zip)),
-        ("Download tar", archive(Format::Tar)),
+        ("Download zip", archive(ArchiveFormat::Zip)),
+        ("Download tar", archive(ArchiveFormat::Tar)),
     ];
     // The first page of a snapshot stands for all of it, also for sources that it has lost.
     let focus = (!address.path.is_empty()).then_some(&*path);
     let is_first_page = address.snapshot.is_empty() && focus.is_none() && listed.can_be_latest();
     let frame = if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? };
     render(&FolderPage {
-        frame: Frame { has_focus: focus.is_none(), ..frame },
+        frame: RestoreFrame { has_focus: focus.is_none(), ..frame },
         shows_hidden: address.hidden,
-        name: display::name(&path),
+        name: display::entry_name(&path),
         crumbs: display::crumbs(&id, &path),
         address: folder_address,
         by_size: address.by_size,
-        choices: choices(&state.catalog.snapshots(), &listed),
+        choices: snapshot_choices(&state.catalog.snapshots(), &listed),
         contents,
         commands,
         page,
@@ -140,19 +148,19 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
 }
 
 /// Lists the page of a folder that `address` asks for.
-async fn list(
-    state: &State,
-    view: &View,
+async fn list_by_name(
+    state: &RestorePagesState,
+    view: &SnapshotView,
     directory: Directory,
     chosen: &ListedSnapshot,
     path: &Path,
-    address: &Address,
-) -> Result<Contents, RepoError> {
+    address: &EntryAddress,
+) -> Result<FolderContents, RepoError> {
     let snapshot = &chosen.record.id;
     let from = &address.from;
-    let query = |from: String, hidden: bool| Address { from, hidden, ..Address::new(snapshot, path) }.query();
+    let query = |from: String, hidden: bool| EntryAddress { from, hidden, ..EntryAddress::new(snapshot, path) }.query();
     // One entry more than fits is read, because its name is where the next page starts.
-    let mut listed = view.list(directory, just_before(address::decode(from)), ROWS_MAX + 1).await?;
+    let mut listed = view.list_page(directory, just_before(address::decode(from)), ROWS_MAX + 1).await?;
     let first_of_next_page = if listed.entries.len() > ROWS_MAX { listed.entries.pop() } else { None };
     let next = first_of_next_page.map(|entry| query(address::encode(&entry.name.0), address.hidden));
     let is_paged = next.is_some() || !from.is_empty();
@@ -165,8 +173,8 @@ async fn list(
     listed.entries.retain(|entry| address.hidden || !is_hidden(entry));
 
     let sizes = sizes::measure_briefly(state, view, &listed.entries).await;
-    let rows = listed.entries.iter().zip(sizes).map(|(entry, size)| row(snapshot, path, entry, size));
-    let mut rows: Vec<Row> = rows.collect();
+    let rows = listed.entries.iter().zip(sizes).map(|(entry, size)| sized_row(snapshot, path, entry, size));
+    let mut rows: Vec<EntryRow> = rows.collect();
     if address.hidden {
         for row in rows.iter_mut().filter(|row| row.is_folder) {
             row.href.push_str("&hidden=true");
@@ -176,38 +184,39 @@ async fn list(
     if !is_paged {
         rows.sort_by_cached_key(|row| (!row.is_folder, row.name.to_lowercase()));
     }
-    Ok(Contents {
+    Ok(FolderContents {
         rows,
         next,
         position: is_paged.then(|| from.clone()),
         hidden,
         toggled: query(from.clone(), !address.hidden),
         damage: listed.damage.map(|error| error.full_message()),
-        ..Contents::default()
+        ..FolderContents::default()
     })
 }
 
 /// Lists the largest entries of a folder. Its subfolders then open in the same order.
 async fn list_by_size(
-    state: &State,
-    view: &View,
+    state: &RestorePagesState,
+    view: &SnapshotView,
     directory: Directory,
     snapshot: &SnapshotId,
     path: &Path,
-) -> Result<Contents, RepoError> {
-    let listed = sizes::largest(state, view, directory, ROWS_MAX).await?;
-    let mut rows: Vec<Row> = listed.entries.iter().map(|(entry, size)| row(snapshot, path, entry, *size)).collect();
+) -> Result<FolderContents, RepoError> {
+    let listed = sizes::largest_entries(state, view, directory, ROWS_MAX).await?;
+    let mut rows: Vec<EntryRow> =
+        listed.entries.iter().map(|(entry, size)| sized_row(snapshot, path, entry, *size)).collect();
     for row in rows.iter_mut().filter(|row| row.is_folder) {
         row.href.push_str("&by_size=true");
     }
     let damage = listed.damage.map(|error| error.full_message());
-    Ok(Contents { rows, omitted: listed.omitted, damage, ..Contents::default() })
+    Ok(FolderContents { rows, omitted: listed.omitted, damage, ..FolderContents::default() })
 }
 
-fn row(snapshot: &SnapshotId, folder: &Path, entry: &Entry, size: Option<Size>) -> Row {
-    let row = Row::new(snapshot, &folder.join(stored_path(&entry.name.0)), entry);
+fn sized_row(snapshot: &SnapshotId, folder: &Path, entry: &Entry, size: Option<DirectorySize>) -> EntryRow {
+    let row = EntryRow::new(snapshot, &folder.join(stored_path(&entry.name.0)), entry);
     match size {
-        Some(size) => Row { size: human::bytes(size.bytes), ..row },
+        Some(size) => EntryRow { size: human::bytes(size.bytes), ..row },
         None => row,
     }
 }
@@ -231,7 +240,7 @@ pub(super) fn common_ancestor(sources: &[&Path]) -> PathBuf {
 
 /// The snapshot menu, newest first. Beyond `CHOICES_MAX`, it has only the selected snapshot and the newest of each job.
 /// A snapshot of another series than the selected one is labelled with the common folder of its sources.
-pub(super) fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice> {
+pub(super) fn snapshot_choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<SnapshotChoice> {
     let is_selected = |listed: &ListedSnapshot| listed.record.id == selected.record.id;
     let names = has_named_job(listing.iter().map(|listed| &listed.record)).then(|| listed_job_names(listing));
     let mut seen_jobs = BTreeSet::new();
@@ -256,7 +265,7 @@ pub(super) fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> 
         if has_other_sources {
             parts.push(safe_path(&common_ancestor(&display::sources(listed))));
         }
-        choices.push(Choice {
+        choices.push(SnapshotChoice {
             id: listed.record.id.to_string(),
             label: parts.join(" · "),
             is_selected: is_selected(listed),

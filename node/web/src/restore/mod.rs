@@ -24,21 +24,21 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actors_client::{
     KitReader, LocalLink,
-    snapshots::{Catalog, ListedSnapshot, Listing, Parts},
+    snapshots::{FolderParts, ListedSnapshot, SnapshotCatalog, SnapshotListing},
 };
 use axum::Router;
 use control::snapshots::{SnapshotFilter, SnapshotRef};
 use env::Env;
-use node_host::{host_name, human, text::safe};
+use node_host::{host_name, human, text::escape_controls};
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     local,
     options::args::DataArgs,
-    reader::{ReaderSession, Source},
+    reader::{ReaderSession, ReaderSource},
     restore::{other_jobs, target},
-    selection::Reporter,
+    selection::CautionReporter,
     session::{ClientSession, reader_env},
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     format::tree::Entry,
@@ -46,13 +46,13 @@ use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{ChunkCache, Kind, Sizes, View};
+use repo::{ChunkCache, DirectorySizer, RepoErrorKind, SnapshotView};
 
 use self::{
-    address::Address,
-    display::{Notice, Row},
-    picks::Picks,
-    runs::Jobs,
+    address::EntryAddress,
+    display::{CautionNotice, EntryRow},
+    picks::TickedPaths,
+    runs::RestoreRuns,
 };
 use super::{
     error::PageError,
@@ -64,7 +64,7 @@ use super::{
 const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of the Restore pages.
-pub(super) struct State {
+pub(super) struct RestorePagesState {
     /// The client's name.
     machine: String,
     /// The client's id, if the pages read with this machine's own keys.
@@ -72,39 +72,39 @@ pub(super) struct State {
     /// Whether the pages show only the files of the user who runs them.
     is_own_files: bool,
     session: ReaderSession,
-    catalog: Arc<Catalog>,
-    chunks: ChunkCache,
-    sizes: tokio::sync::Mutex<Sizes>,
-    jobs: Jobs,
+    catalog: Arc<SnapshotCatalog>,
+    chunk_cache: ChunkCache,
+    folder_sizes: tokio::sync::Mutex<DirectorySizer>,
+    runs: RestoreRuns,
     /// The directories that no restore may write to.
     data_dirs: Vec<PathBuf>,
     env: Env,
 }
 
-type Shared = axum::extract::State<Arc<State>>;
+type SharedRestore = axum::extract::State<Arc<RestorePagesState>>;
 
 /// An entry of a snapshot, with the view that reads it.
-struct Item {
+struct SnapshotItem {
     snapshot: SnapshotRecord,
     path: PathBuf,
     entry: Entry,
-    view: Arc<View>,
+    view: Arc<SnapshotView>,
     /// The ticked entries below a folder, with their absolute paths. If there are none, all of the entry is meant.
     picked: Vec<(PathBuf, Entry)>,
 }
 
-impl Item {
+impl SnapshotItem {
     /// Describes the entry, or its ticked part.
-    fn row(&self) -> Row {
-        let row = Row::new(&self.snapshot.id, &self.path, &self.entry);
+    fn row(&self) -> EntryRow {
+        let row = EntryRow::new(&self.snapshot.id, &self.path, &self.entry);
         if self.picked.is_empty() {
             return row;
         }
-        Row { name: format!("{} of {}", human::counted(self.picked.len() as u64, "item"), row.name), ..row }
+        EntryRow { name: format!("{} of {}", human::counted(self.picked.len() as u64, "item"), row.name), ..row }
     }
 
     /// Finds what other jobs have of the entry, or of its ticked part.
-    async fn parts(&self, catalog: &Catalog) -> Result<Parts, PageError> {
+    async fn parts_in_other_jobs(&self, catalog: &SnapshotCatalog) -> Result<FolderParts, PageError> {
         let mut folders: Vec<PathBuf> = self.picked.iter().map(|(path, _)| path.clone()).collect();
         if folders.is_empty() {
             folders.push(self.path.clone());
@@ -119,7 +119,7 @@ impl Item {
 }
 
 /// The parts of `restore/layout.html`, which all Restore pages show.
-struct Frame {
+struct RestoreFrame {
     machine: String,
     is_own_files: bool,
     /// The machine that a household's page orders to restore. In a container, it has no directory for that.
@@ -131,11 +131,11 @@ struct Frame {
     /// The number of the restore that is running.
     running: Option<u64>,
     /// The cautions of the snapshots that the page shows.
-    notices: Vec<Notice>,
+    notices: Vec<CautionNotice>,
 }
 
 /// The routes of the Restore pages.
-pub(super) fn router(state: Arc<State>) -> Router {
+pub(super) fn router(state: Arc<RestorePagesState>) -> Router {
     reading_routes()
         .route("/restore/confirm", get(confirm::show))
         .route("/restore/jobs", post(runs::start))
@@ -146,7 +146,7 @@ pub(super) fn router(state: Arc<State>) -> Router {
 }
 
 /// The routes that write no file.
-pub(super) fn reading_routes() -> Router<Arc<State>> {
+pub(super) fn reading_routes() -> Router<Arc<RestorePagesState>> {
     let style = include_str!("../../assets/restore.css");
     let script = include_str!("../../assets/restore.js");
     Router::new()
@@ -165,55 +165,55 @@ pub(super) fn reading_routes() -> Router<Arc<State>> {
 
 /// Decodes the path that a form of these pages has sent.
 pub(super) fn decode_path(encoded: &str) -> Result<PathBuf, PageError> {
-    Address { path: encoded.into(), ..Address::default() }.path()
+    EntryAddress { path: encoded.into(), ..EntryAddress::default() }.path()
 }
 
-impl State {
+impl RestorePagesState {
     /// Opens the client in this data directory. It connects when the first page is requested.
     pub(super) async fn open(data_dir: &std::path::Path) -> Result<Self, CliError> {
         // Only one process can use the cache on disk. The page stays open for hours, so it leaves that to backups.
         let session = ClientSession::of(reader_env(data_dir).await?)?;
-        session.client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        session.client.link().limit_retry_budget(ORCHESTRATOR_TIMEOUT);
         session.client.link().accept_isolated();
         let name = session.client.current_enrollment().await.name;
         let client = Some(session.client.enrollment().client);
         Ok(Self {
             client,
-            ..Self::new(Source::of_client(session), &name, &DataArgs { data_dir: Some(data_dir.into()) })
+            ..Self::new(ReaderSource::of_client(session), &name, &DataArgs { data_dir: Some(data_dir.into()) })
         })
     }
 
     /// Shows the snapshots that a recovery kit has opened. `data` names the directory that no restore may write to.
-    pub(super) fn of_kit(source: Source<KitReader>, data: &DataArgs) -> Self {
-        source.reader.link().try_for(ORCHESTRATOR_TIMEOUT);
+    pub(super) fn of_kit(source: ReaderSource<KitReader>, data: &DataArgs) -> Self {
+        source.reader.link().limit_retry_budget(ORCHESTRATOR_TIMEOUT);
         let name = source.reader.name().to_owned();
-        Self::new(source.erased(), &name, data)
+        Self::new(source.erase_type(), &name, data)
     }
 
     /// Shows the user's own files. It contacts the agent when the first page is requested.
     pub(super) async fn of_agent(agent: &LocalLink) -> Result<Self, CliError> {
-        Ok(Self::new(Source::of_agent(agent).await?, &host_name(), &DataArgs { data_dir: None }))
+        Ok(Self::new(ReaderSource::of_agent(agent).await?, &host_name(), &DataArgs { data_dir: None }))
     }
 
     /// Shows the folders that were granted to the web service. It contacts the agent when the first page is requested.
     pub(super) async fn of_grant() -> Result<Self, CliError> {
         let agent = LocalLink::new(node_host::local::dialer());
-        Ok(Self::new(Source::of_grant(&agent).await?, &host_name(), &DataArgs { data_dir: None }))
+        Ok(Self::new(ReaderSource::of_grant(&agent).await?, &host_name(), &DataArgs { data_dir: None }))
     }
 
-    fn new(source: Source, name: &str, data: &DataArgs) -> Self {
+    fn new(source: ReaderSource, name: &str, data: &DataArgs) -> Self {
         let is_own_files = source.reader.is_own_files_only();
         // Each page shows its own cautions, so none reaches the terminal.
-        let reporter = Reporter::new(Output::new(false), String::new());
+        let reporter = CautionReporter::new(CommandOutput::new(false), String::new());
         let session = ReaderSession::new(source, SnapshotFilter::default(), reporter);
         Self {
-            machine: safe(name).into_owned(),
+            machine: escape_controls(name).into_owned(),
             is_own_files,
             client: None,
             catalog: session.catalog.clone(),
-            chunks: ChunkCache::default(),
-            sizes: Default::default(),
-            jobs: Jobs::default(),
+            chunk_cache: ChunkCache::default(),
+            folder_sizes: Default::default(),
+            runs: RestoreRuns::default(),
             data_dirs: target::data_dirs(data),
             env: session.env().clone(),
             session,
@@ -221,30 +221,31 @@ impl State {
     }
 
     pub(super) fn is_restoring(&self) -> bool {
-        self.jobs.running().is_some()
+        self.runs.running_number().is_some()
     }
 
     /// Stops a running restore, and closes the client.
     pub(super) async fn close(&self) {
-        self.jobs.stop().await;
-        if let Err(error) = self.session.close(Ok(Exit::Success)).await {
+        self.runs.stop().await;
+        if let Err(error) = self.session.close(Ok(CommandExit::Success)).await {
             tracing::warn!(%error, "cannot close the client");
         }
     }
 
     /// The snapshots that exist now, oldest first. Their manifests are opened again only if the list has changed.
-    async fn snapshots(&self) -> Result<Listing, PageError> {
+    async fn snapshots(&self) -> Result<SnapshotListing, PageError> {
         let records = {
-            let reader = self.catalog.reader().await?;
-            let explain = |failure| if self.is_own_files { local::explain(failure) } else { CliError::from(failure) };
+            let reader = self.catalog.lock_reader().await?;
+            let explain =
+                |failure| if self.is_own_files { local::agent_error(failure) } else { CliError::from(failure) };
             reader.snapshots().await.map_err(explain)?
         };
         let listing = self.catalog.snapshots();
-        if is_current(&listing, &records) { Ok(listing) } else { Ok(self.catalog.refresh().await?) }
+        if is_listing_current(&listing, &records) { Ok(listing) } else { Ok(self.catalog.refresh().await?) }
     }
 
     /// The snapshot that an address names, or else `latest`, or else the newest one that can be browsed.
-    async fn snapshot_or_latest(&self, address: &Address) -> Result<Option<ListedSnapshot>, PageError> {
+    async fn snapshot_or_latest(&self, address: &EntryAddress) -> Result<Option<ListedSnapshot>, PageError> {
         if !address.snapshot.is_empty() {
             return self.snapshot(address).await.map(Some);
         }
@@ -254,8 +255,8 @@ impl State {
     }
 
     /// The snapshot that an address names.
-    async fn snapshot(&self, address: &Address) -> Result<ListedSnapshot, PageError> {
-        let id: SnapshotId = address.snapshot.parse().map_err(|_| address::malformed())?;
+    async fn snapshot(&self, address: &EntryAddress) -> Result<ListedSnapshot, PageError> {
+        let id: SnapshotId = address.snapshot.parse().map_err(|_| address::malformed_address())?;
         if let Some(listed) = self.catalog.get(&id).filter(|listed| listed.contents.is_ok()) {
             return Ok(listed);
         }
@@ -267,60 +268,61 @@ impl State {
     }
 
     /// The entry that an address names.
-    async fn item(&self, address: &Address) -> Result<Item, PageError> {
-        self.item_with(address, &Picks::default()).await
+    async fn item(&self, address: &EntryAddress) -> Result<SnapshotItem, PageError> {
+        self.item_with_picks(address, &TickedPaths::default()).await
     }
 
     /// The entry that an address names, with the entries that are ticked below it.
-    async fn item_with(&self, address: &Address, picks: &Picks) -> Result<Item, PageError> {
+    async fn item_with_picks(&self, address: &EntryAddress, picks: &TickedPaths) -> Result<SnapshotItem, PageError> {
         let path = address.path()?;
         let ListedSnapshot { record, contents, .. } = self.snapshot(address).await?;
         let contents = contents?;
         let view = self.catalog.view(&record).await?;
-        let entry = view.lookup(&contents, &path).await?;
+        let entry = view.require_entry(&contents, &path).await?;
         let mut picked = Vec::new();
         for relative in &picks.0 {
             let path = path.join(relative);
-            let entry = view.lookup(&contents, &path).await?;
+            let entry = view.require_entry(&contents, &path).await?;
             picked.push((path, entry));
         }
-        Ok(Item { snapshot: record, path, entry, view, picked })
+        Ok(SnapshotItem { snapshot: record, path, entry, view, picked })
     }
 
     /// The frame of a page about a snapshot, with the cautions for `path`, or for the whole snapshot if that is `None`.
-    async fn frame_of(&self, snapshot: &SnapshotId, path: Option<&Path>) -> Result<Frame, PageError> {
+    async fn frame_of(&self, snapshot: &SnapshotId, path: Option<&Path>) -> Result<RestoreFrame, PageError> {
         let address = SnapshotRef::IdPrefix(snapshot.to_string()).into();
         let paths = Vec::from_iter(path.map(Path::to_path_buf));
         let selection = self.catalog.select(&address, &paths).await.map_err(CliError::from)?;
-        Ok(self.frame(display::notices(&selection.cautions, path)))
+        Ok(self.frame(display::caution_notices(&selection.cautions, path)))
     }
 
     /// The frame of a page about all snapshots.
-    async fn frame_of_all(&self) -> Result<Frame, PageError> {
+    async fn frame_of_all(&self) -> Result<RestoreFrame, PageError> {
         self.snapshots().await?;
         let overview = self.catalog.overview(None).await?;
-        Ok(self.frame(display::notices(&overview.cautions, None)))
+        Ok(self.frame(display::caution_notices(&overview.cautions, None)))
     }
 
-    fn frame(&self, notices: Vec<Notice>) -> Frame {
+    fn frame(&self, notices: Vec<CautionNotice>) -> RestoreFrame {
         let newest = self.catalog.snapshots().last().map(|listed| listed.record.client);
-        Frame {
+        RestoreFrame {
             machine: self.machine.clone(),
             is_own_files: self.is_own_files,
             order_to: if node_host::is_in_own_image() { None } else { newest },
             pattern: String::new(),
             has_focus: false,
-            running: self.jobs.running(),
+            running: self.runs.running_number(),
             notices,
         }
     }
 }
 
 /// Whether a listing has exactly these snapshots and holds, and no manifest is missing from it because of an outage.
-fn is_current(listing: &[ListedSnapshot], records: &[SnapshotRecord]) -> bool {
+fn is_listing_current(listing: &[ListedSnapshot], records: &[SnapshotRecord]) -> bool {
     let by_id: BTreeMap<SnapshotId, &SnapshotRecord> = records.iter().map(|record| (record.id, record)).collect();
     let is_same =
         |listed: &ListedSnapshot| by_id.get(&listed.record.id).is_some_and(|record| record.more == listed.record.more);
-    let was_read = |listed: &ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
+    let was_read =
+        |listed: &ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == RepoErrorKind::Retry);
     by_id.len() == listing.len() && listing.iter().all(|listed| is_same(listed) && was_read(listed))
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use actors_client::{JobLimits, RestoreRequest, snapshots::Parts};
+use actors_client::{ResourceLimits, RestoreRequest, snapshots::FolderParts};
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
 use node_session::{command, restore::other_jobs};
@@ -10,25 +10,25 @@ use protocol::{
     ids::SnapshotId,
     path::{Path, PathBuf, from_host, is_windows, to_host},
 };
-use repo::{Overwrite, RestoreOptions};
+use repo::{OverwritePolicy, RestoreOptions};
 
 use super::{
-    Item, State, address,
-    display::{self, Notice},
+    RestorePagesState, SnapshotItem, address,
+    display::{self, CautionNotice},
 };
-use crate::{command::CommandLine, error::PageError, page::Page};
+use crate::{command::CommandLine, error::PageError, page::PageContext};
 
 /// The most folders of one name that are tried, as `NAME`, `NAME-2` and so on.
 const NAMES_TRIED_MAX: u32 = 1000;
 
 /// A restore of one entry, or of the ticked entries of one folder.
-pub(super) struct Plan {
+pub(super) struct PlannedRestore {
     /// One for the snapshot on the page, and one for each other job that supplies what it has left out.
     pub(super) requests: Vec<RestoreRequest>,
     /// The parts that the other jobs supply, and those that are not restored.
-    pub(super) notices: Vec<Notice>,
+    pub(super) notices: Vec<CautionNotice>,
     /// Whether nothing that other jobs have is left out.
-    pub(super) is_whole: bool,
+    pub(super) has_all_jobs: bool,
     /// The path that the entry will have, or the folder in which the ticked entries will be.
     pub(super) destination: PathBuf,
     /// The directory of the original, if the new folder is elsewhere because this user cannot write there.
@@ -37,34 +37,40 @@ pub(super) struct Plan {
 }
 
 /// The source and the target of a restore.
-struct Placement {
+struct RestorePlacement {
     /// The path in the snapshot.
     source: PathBuf,
     /// The paths below `source` that are restored. If there are none, all of it is.
     paths: Vec<PathBuf>,
     target: PathBuf,
-    /// As in [`Plan`].
+    /// As in [`PlannedRestore`].
     destination: PathBuf,
-    /// As in [`Plan`].
+    /// As in [`PlannedRestore`].
     unwritable: Option<PathBuf>,
 }
 
-impl Plan {
+impl PlannedRestore {
     /// Plans a restore over the original, or else into a new folder beside it.
-    pub(super) async fn new(state: &State, page: &Page, item: &Item, in_place: bool) -> Result<Self, PageError> {
-        let Placement { source, paths, target, destination, unwritable } =
-            if in_place { over_original(item)? } else { into_new_folder(state, item).await? };
+    pub(super) async fn new(
+        state: &RestorePagesState,
+        page: &PageContext,
+        item: &SnapshotItem,
+        in_place: bool,
+    ) -> Result<Self, PageError> {
+        let RestorePlacement { source, paths, target, destination, unwritable } =
+            if in_place { place_over_original(item)? } else { place_in_new_folder(state, item).await? };
 
         let (overwrite, mode) = if !in_place {
-            (Overwrite::Refuse, None)
+            (OverwritePolicy::Refuse, None)
         } else if includes_folder(item) {
-            (Overwrite::IfChanged, Some("if-changed"))
+            (OverwritePolicy::IfChanged, Some("if-changed"))
         } else {
             // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
-            (Overwrite::Always, Some("always"))
+            (OverwritePolicy::Always, Some("always"))
         };
         let command_for = |snapshot: &SnapshotId, paths: &[PathBuf], mode: Option<&str>| {
-            let mut command = page.client_command("restore").arg(address::argument(snapshot, &source)).arg(&target);
+            let mut command =
+                page.client_command("restore").arg(address::command_argument(snapshot, &source)).arg(&target);
             for path in paths {
                 command = command.option("--path", path);
             }
@@ -74,7 +80,7 @@ impl Plan {
             command
         };
 
-        let parts = item.parts(&state.catalog).await?;
+        let parts = item.parts_in_other_jobs(&state.catalog).await?;
         let mut command = command_for(&item.snapshot.id, &paths, mode);
         for part in parts.supplied() {
             command = command.then(match other_jobs::exact_paths(part, &source) {
@@ -86,22 +92,27 @@ impl Plan {
         let mut options = RestoreOptions { overwrite, data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
         options.selection.paths = paths;
         let snapshot = item.snapshot.clone();
-        let request = RestoreRequest { snapshot, path: Some(source), target, options, limits: JobLimits::default() };
-        let requests = parts.requests(request);
-        let notices = notices(&parts, &item.path);
-        Ok(Self { requests, notices, is_whole: parts.is_whole(), destination, unwritable, command })
+        let request =
+            RestoreRequest { snapshot, path: Some(source), target, options, limits: ResourceLimits::default() };
+        let requests = parts.split_request(request);
+        let notices = other_job_notices(&parts, &item.path);
+        Ok(Self { requests, notices, has_all_jobs: parts.is_complete(), destination, unwritable, command })
     }
 }
 
-fn notices(parts: &Parts, path: &Path) -> Vec<Notice> {
-    let mut wordings = Vec::from_iter(parts.error.as_ref().map(other_jobs::unchecked));
+fn other_job_notices(parts: &FolderParts, path: &Path) -> Vec<CautionNotice> {
+    let mut wordings = Vec::from_iter(parts.error.as_ref().map(other_jobs::unchecked_warning));
     for part in &parts.found {
-        wordings.push(if part.is_on_request { other_jobs::lacking(part) } else { other_jobs::supplied(part) });
+        wordings.push(if part.is_on_request {
+            other_jobs::lacking_warning(part)
+        } else {
+            other_jobs::supplied_note(part)
+        });
     }
-    wordings.into_iter().map(|wording| display::notice(wording, Some(path))).collect()
+    wordings.into_iter().map(|wording| display::caution_notice(wording, Some(path))).collect()
 }
 
-fn includes_folder(item: &Item) -> bool {
+fn includes_folder(item: &SnapshotItem) -> bool {
     if item.picked.is_empty() {
         display::is_folder(&item.entry)
     } else {
@@ -110,18 +121,18 @@ fn includes_folder(item: &Item) -> bool {
 }
 
 /// The folder that holds the originals.
-fn parent_of(item: &Item) -> &Path {
+fn parent_of(item: &SnapshotItem) -> &Path {
     if item.picked.is_empty() { item.path.parent().unwrap_or(&item.path) } else { item.path.as_path() }
 }
 
 /// Places a restore at the original paths. Fails for a path of another operating system.
-fn over_original(item: &Item) -> Result<Placement, PageError> {
+fn place_over_original(item: &SnapshotItem) -> Result<RestorePlacement, PageError> {
     let mut paths = item.picked.iter().map(|(path, _)| path).chain([&item.path]);
     if let Some(foreign) = paths.find(|path| !is_of_this_system(path)) {
         return Err(PageError::invalid(format!("{} is not a path on this system", safe_path(foreign)))
             .hint("Go back, and restore into a new folder."));
     }
-    Ok(Placement {
+    Ok(RestorePlacement {
         source: item.path.clone(),
         paths: item.picked_paths(),
         target: if display::is_folder(&item.entry) { item.path.clone() } else { parent_of(item).to_path_buf() },
@@ -132,7 +143,7 @@ fn over_original(item: &Item) -> Result<Placement, PageError> {
 
 /// Places a restore in a new folder `restored-from-DATE` beside the original, or in a substitute directory if this user
 /// cannot write there.
-async fn into_new_folder(state: &State, item: &Item) -> Result<Placement, PageError> {
+async fn place_in_new_folder(state: &RestorePagesState, item: &SnapshotItem) -> Result<RestorePlacement, PageError> {
     let parent = parent_of(item).to_path_buf();
     let substitute = find_substitute(state, item).await;
     if substitute.is_none() && !is_of_this_system(&parent) {
@@ -148,20 +159,26 @@ async fn into_new_folder(state: &State, item: &Item) -> Result<Placement, PageEr
     if substitute.is_some() {
         // The parent's owner and permissions are not this user's, so the new folder must not get them.
         let target = if display::is_folder(&item.entry) { copy.clone() } else { folder };
-        return Ok(Placement { source: item.path.clone(), paths, target, destination: copy, unwritable: Some(parent) });
+        return Ok(RestorePlacement {
+            source: item.path.clone(),
+            paths,
+            target,
+            destination: copy,
+            unwritable: Some(parent),
+        });
     }
     // The entries are selected from their parent, so the new folder gets the parent's owner and permissions.
     if paths.is_empty() {
         let paths = item.path.file_name().into_iter().map(PathBuf::from).collect();
-        Ok(Placement { source: parent, paths, target: folder, destination: copy, unwritable: None })
+        Ok(RestorePlacement { source: parent, paths, target: folder, destination: copy, unwritable: None })
     } else {
-        Ok(Placement { source: parent, paths, target: folder.clone(), destination: folder, unwritable: None })
+        Ok(RestorePlacement { source: parent, paths, target: folder.clone(), destination: folder, unwritable: None })
     }
 }
 
 /// The directory for the new folder if this user cannot write beside the original. Returns `None` if the user can, or
 /// if there is no writable substitute.
-async fn find_substitute(state: &State, item: &Item) -> Option<PathBuf> {
+async fn find_substitute(state: &RestorePagesState, item: &SnapshotItem) -> Option<PathBuf> {
     let picked = item.picked_paths();
     let original = match picked.first().and_then(|path| path.components().next()) {
         Some(name) => item.path.join(name.as_os_str()),
@@ -204,7 +221,7 @@ pub(super) fn is_of_this_system(path: &Path) -> bool {
 }
 
 /// Finds a name that `parent` does not have. If it is taken before the restore starts, the restore refuses.
-async fn unused_path(state: &State, parent: &Path, name: String) -> Result<PathBuf, PageError> {
+async fn unused_path(state: &RestorePagesState, parent: &Path, name: String) -> Result<PathBuf, PageError> {
     let files = state.env.files.clone();
     let parent = parent.to_path_buf();
     let search = move || {

@@ -10,11 +10,11 @@ use axum::{
 };
 use bytes::Bytes;
 use node_host::text::safe_path;
-use protocol::format::tree::What;
+use protocol::format::tree::EntryContent;
 
 use super::{
-    Item, Shared, State,
-    address::{Address, stored_path},
+    RestorePagesState, SharedRestore, SnapshotItem,
+    address::{EntryAddress, stored_path},
     download,
 };
 use crate::error::PageError;
@@ -26,7 +26,7 @@ const PICTURE_BYTES_MAX: u64 = 40 << 20;
 
 /// The preview of one version. It has at most one of a text, a picture and an error.
 #[derive(Default)]
-pub(super) struct Preview {
+pub(super) struct FilePreview {
     pub(super) text: Option<String>,
     pub(super) is_picture: bool,
     pub(super) error: Option<PageError>,
@@ -34,15 +34,15 @@ pub(super) struct Preview {
     pub(super) remark: String,
 }
 
-impl Preview {
+impl FilePreview {
     /// Builds the preview from the start of the file. An error becomes part of the preview, so that the page still
     /// offers the other versions.
-    pub(super) async fn of(state: &State, item: &Item) -> Self {
+    pub(super) async fn of(state: &RestorePagesState, item: &SnapshotItem) -> Self {
         let remark = |remark: &str| Self { remark: remark.into(), ..Self::default() };
         let len = match &item.entry.what {
-            What::File { len: 0, .. } => return remark("This file is empty."),
-            What::File { len, .. } => *len,
-            What::Symlink { target } => {
+            EntryContent::File { len: 0, .. } => return remark("This file is empty."),
+            EntryContent::File { len, .. } => *len,
+            EntryContent::Symlink { target } => {
                 return remark(&format!("This is a symbolic link to {}.", safe_path(stored_path(&target.0))));
             }
             _ => return remark("This is a special file, which has no content."),
@@ -67,16 +67,16 @@ impl Preview {
 }
 
 /// Serves a picture for the `img` element of a preview.
-pub(super) async fn picture(state: Shared, Query(address): Query<Address>) -> Result<Response, PageError> {
+pub(super) async fn picture(state: SharedRestore, Query(address): Query<EntryAddress>) -> Result<Response, PageError> {
     let item = state.item(&address).await?;
     let start = read_start(&state, &item).await?;
     let kind = picture_type(&start).ok_or_else(|| PageError::invalid("this file is not a picture"))?;
-    let body = download::body(download::open(&state, &item)?, 0, &item.path).await?;
+    let body = download::stream_file(download::open_file(&state, &item)?, 0, &item.path).await?;
     Ok(([(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, "sandbox")], body).into_response())
 }
 
-async fn read_start(state: &State, item: &Item) -> Result<Bytes, PageError> {
-    let mut reader = download::open(state, item)?;
+async fn read_start(state: &RestorePagesState, item: &SnapshotItem) -> Result<Bytes, PageError> {
+    let mut reader = download::open_file(state, item)?;
     Ok(reader.read_at(0, TEXT_BYTES_MAX).await?)
 }
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use askama::Template;
 use axum::{
     Form,
@@ -19,36 +19,36 @@ use axum::{
     },
 };
 use control::{
-    pace::{Completion, RateWindow},
-    snapshots::Caution,
+    pace::{ProgressEstimate, RateWindow},
+    snapshots::SnapshotCaution,
 };
 use env::Clock as _;
 use futures_util::stream;
 use node_host::{
     SystemClock, human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use node_session::{render::activity, restore::summary};
 use protocol::path::PathBuf;
-use repo::{CancellationToken, Kind, Problems, Progress, RepoError, RestoreOutcome};
+use repo::{CancellationToken, FileProblems, RepoError, RepoErrorKind, RestoreOutcome, RunProgress};
 use serde::Serialize;
 
 use super::{
-    Frame, Item, Shared, State,
-    address::Address,
+    RestoreFrame, RestorePagesState, SharedRestore, SnapshotItem,
+    address::EntryAddress,
     confirm,
-    display::{self, Notice, Row},
-    picks::Picks,
-    plan::Plan,
+    display::{self, CautionNotice, EntryRow},
+    picks::TickedPaths,
+    plan::PlannedRestore,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 /// The number of restores whose pages are kept. The oldest makes room for a new one.
-const JOBS_KEPT_MAX: usize = 32;
+const RUNS_KEPT_MAX: usize = 32;
 /// The failed paths that a page names. The rest are counted.
 const PROBLEMS_LISTED_MAX: usize = 50;
 /// The time between two progress events.
@@ -58,40 +58,40 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The recent restores. One runs at a time, so two never write to the same files.
 #[derive(Default)]
-pub(super) struct Jobs {
-    recent: Mutex<VecDeque<Arc<Job>>>,
-    tasks: Tasks,
+pub(super) struct RestoreRuns {
+    recent: Mutex<VecDeque<Arc<BackgroundRestore>>>,
+    tasks: TaskGroup,
 }
 
-struct Job {
+struct BackgroundRestore {
     number: u64,
-    row: Row,
+    row: EntryRow,
     /// The cautions of the restored snapshot.
-    notices: Vec<Notice>,
+    notices: Vec<CautionNotice>,
     destination: PathBuf,
     command: CommandLine,
-    progress: Arc<Progress>,
+    progress: Arc<RunProgress>,
     clock: SystemClock,
-    window: Mutex<RateWindow>,
+    rate_window: Mutex<RateWindow>,
     cancel: CancellationToken,
-    report: OnceLock<Report>,
+    report: OnceLock<RestoreResultView>,
     /// Cancelled once `report` is set.
     ended: CancellationToken,
 }
 
 /// The result of a restore.
-struct Report {
+struct RestoreResultView {
     /// A tone of the stylesheet.
     tone: &'static str,
     title: &'static str,
     paragraphs: Vec<String>,
     problems: Vec<String>,
-    cautions: Vec<Caution>,
+    cautions: Vec<SnapshotCaution>,
 }
 
 /// The progress of a restore, which is also the data of an event.
 #[derive(Serialize)]
-struct Status {
+struct RestoreStatusEvent {
     text: String,
     /// Unknown while the total size is.
     percent: Option<u64>,
@@ -100,38 +100,43 @@ struct Status {
 
 #[derive(Template)]
 #[template(path = "restore/run.html")]
-struct JobPage<'a> {
-    page: Page,
-    frame: Frame,
-    run: &'a Job,
+struct RestoreRunPage<'a> {
+    page: PageContext,
+    frame: RestoreFrame,
+    run: &'a BackgroundRestore,
     destination: String,
-    status: Status,
-    report: Option<&'a Report>,
+    status: RestoreStatusEvent,
+    report: Option<&'a RestoreResultView>,
 }
 
-impl Jobs {
-    fn recent(&self) -> MutexGuard<'_, VecDeque<Arc<Job>>> {
+impl RestoreRuns {
+    fn recent(&self) -> MutexGuard<'_, VecDeque<Arc<BackgroundRestore>>> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of the restore that is running.
-    pub(super) fn running(&self) -> Option<u64> {
+    pub(super) fn running_number(&self) -> Option<u64> {
         self.recent().back().filter(|run| !run.ended.is_cancelled()).map(|run| run.number)
     }
 
-    fn get(&self, number: u64) -> Result<Arc<Job>, PageError> {
+    fn get(&self, number: u64) -> Result<Arc<BackgroundRestore>, PageError> {
         let run = self.recent().iter().find(|run| run.number == number).cloned();
         run.ok_or_else(|| PageError::not_found("there is no record of this restore"))
     }
 
     /// Registers a new restore, without starting it. Fails while another one is running.
-    fn add(&self, item: &Item, plan: &Plan, notices: Vec<Notice>) -> Result<Arc<Job>, PageError> {
+    fn register(
+        &self,
+        item: &SnapshotItem,
+        plan: &PlannedRestore,
+        notices: Vec<CautionNotice>,
+    ) -> Result<Arc<BackgroundRestore>, PageError> {
         let mut recent = self.recent();
         if recent.back().is_some_and(|run| !run.ended.is_cancelled()) {
             return Err(PageError::new(StatusCode::CONFLICT, "Another restore is running", "Nothing was started.")
                 .hint("Wait for the other restore to finish, or cancel it on the Restore page."));
         }
-        let run = Arc::new(Job {
+        let run = Arc::new(BackgroundRestore {
             number: recent.back().map_or(1, |run| run.number + 1),
             row: item.row(),
             notices,
@@ -139,12 +144,12 @@ impl Jobs {
             command: plan.command.clone(),
             progress: Arc::default(),
             clock: SystemClock::new(),
-            window: Mutex::default(),
+            rate_window: Mutex::default(),
             cancel: CancellationToken::new(),
             report: OnceLock::new(),
             ended: CancellationToken::new(),
         });
-        if recent.len() == JOBS_KEPT_MAX {
+        if recent.len() == RUNS_KEPT_MAX {
             recent.pop_front();
         }
         recent.push_back(run.clone());
@@ -163,67 +168,72 @@ impl Jobs {
     }
 }
 
-impl Job {
-    fn status(&self) -> Status {
+impl BackgroundRestore {
+    fn status(&self) -> RestoreStatusEvent {
         let bytes_done = self.progress.bytes_done();
-        let waiting = self.progress.waiting();
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiting = self.progress.wait_reason();
+        let mut window = self.rate_window.lock().unwrap_or_else(PoisonError::into_inner);
         let rate = window.measure(self.clock.monotonic(), bytes_done, waiting.is_some());
-        let completion = Completion::new(bytes_done, self.progress.bytes_expected(), rate);
+        let completion = ProgressEstimate::new(bytes_done, self.progress.bytes_expected(), rate);
         let text = match waiting {
             _ if self.cancel.is_cancelled() => "Stopping…".into(),
-            Some(reason) => format!("Waiting: {}", safe(&reason)),
-            None => activity::amount(completion, self.progress.files.get(), bytes_done),
+            Some(reason) => format!("Waiting: {}", escape_controls(&reason)),
+            None => activity::progress_text(completion, self.progress.files.get(), bytes_done),
         };
         let percent = completion.map(|completion| completion.percent);
-        Status { text, percent, has_ended: self.ended.is_cancelled() }
+        RestoreStatusEvent { text, percent, has_ended: self.ended.is_cancelled() }
     }
 }
 
 /// Starts a restore in the background, and redirects to its page. If a restore in place would overwrite other paths
 /// than the user has agreed to, it shows a new preview instead.
 pub(super) async fn start(
-    state: Shared,
-    page: Page,
-    picks: Picks,
-    Form(address): Form<Address>,
+    state: SharedRestore,
+    page: PageContext,
+    picks: TickedPaths,
+    Form(address): Form<EntryAddress>,
 ) -> Result<Response, PageError> {
-    let item = state.item_with(&address, &picks).await?;
-    let plan = Plan::new(&state, &page, &item, address.in_place).await?;
+    let item = state.item_with_picks(&address, &picks).await?;
+    let plan = PlannedRestore::new(&state, &page, &item, address.in_place).await?;
     if address.in_place
         && let Some(preview) = confirm::preview_if_changed(&state, &page, &item, &plan, &address.replaced).await?
     {
         return Ok(preview);
     }
     let frame = state.frame_of(&item.snapshot.id, Some(&item.path)).await?;
-    let run = state.jobs.add(&item, &plan, [frame.notices, plan.notices.clone()].concat())?;
+    let run = state.runs.register(&item, &plan, [frame.notices, plan.notices.clone()].concat())?;
     let location = format!("{}/restore/jobs/{}", page.base, run.number);
-    state.jobs.tasks.spawn(carry_out(state.0.clone(), plan, run));
+    state.runs.tasks.spawn(carry_out(state.0.clone(), plan, run));
     Ok(Redirect::to(&location).into_response())
 }
 
-async fn carry_out(state: Arc<State>, plan: Plan, run: Arc<Job>) {
+async fn carry_out(state: Arc<RestorePagesState>, plan: PlannedRestore, run: Arc<BackgroundRestore>) {
     let result = state.catalog.restore(plan.requests, run.progress.clone(), run.cancel.clone()).await;
-    let mut report = result.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome, plan.is_whole));
+    let mut report = result
+        .map_or_else(RestoreResultView::of_error, |outcome| RestoreResultView::of_outcome(&outcome, plan.has_all_jobs));
     report.paragraphs.extend(run.progress.warnings());
     let _ = run.report.set(report);
     run.ended.cancel();
 }
 
-pub(super) async fn show(state: Shared, page: Page, Path(number): Path<u64>) -> Result<Response, PageError> {
-    let run = state.jobs.get(number)?;
+pub(super) async fn show(
+    state: SharedRestore,
+    page: PageContext,
+    Path(number): Path<u64>,
+) -> Result<Response, PageError> {
+    let run = state.runs.get(number)?;
     let mut frame = state.frame(run.notices.clone());
-    frame.notices.extend(run.report.get().iter().flat_map(|report| display::notices(&report.cautions, None)));
+    frame.notices.extend(run.report.get().iter().flat_map(|report| display::caution_notices(&report.cautions, None)));
     // The restore's own page needs no notice that it is running.
     frame.running.take_if(|running| *running == number);
     let destination = safe_path(&run.destination);
-    render(&JobPage { page, frame, run: &run, destination, status: run.status(), report: run.report.get() })
+    render(&RestoreRunPage { page, frame, run: &run, destination, status: run.status(), report: run.report.get() })
 }
 
 /// Sends the status of a restore until it has ended.
-pub(super) async fn events(state: Shared, Path(number): Path<u64>) -> Result<Response, PageError> {
-    let statuses = stream::unfold(Some(state.jobs.get(number)?), |run| async move {
-        let run: Arc<Job> = run?;
+pub(super) async fn events(state: SharedRestore, Path(number): Path<u64>) -> Result<Response, PageError> {
+    let statuses = stream::unfold(Some(state.runs.get(number)?), |run| async move {
+        let run: Arc<BackgroundRestore> = run?;
         let _ = tokio::time::timeout(EVENT_INTERVAL, run.ended.cancelled()).await;
         let status = run.status();
         let event = Event::default().data(serde_json::json!(status).to_string());
@@ -232,12 +242,16 @@ pub(super) async fn events(state: Shared, Path(number): Path<u64>) -> Result<Res
     Ok(Sse::new(statuses).into_response())
 }
 
-pub(super) async fn cancel(state: Shared, page: Page, Path(number): Path<u64>) -> Result<Response, PageError> {
-    state.jobs.get(number)?.cancel.cancel();
+pub(super) async fn cancel(
+    state: SharedRestore,
+    page: PageContext,
+    Path(number): Path<u64>,
+) -> Result<Response, PageError> {
+    state.runs.get(number)?.cancel.cancel();
     Ok(Redirect::to(&format!("{}/restore/jobs/{number}", page.base)).into_response())
 }
 
-impl Report {
+impl RestoreResultView {
     fn of_outcome(outcome: &RestoreOutcome, has_all_jobs: bool) -> Self {
         let is_whole = outcome.problems.count == 0 && outcome.skipped_data_dirs.is_empty();
         let (tone, title) = match (is_whole, outcome.is_empty()) {
@@ -249,21 +263,21 @@ impl Report {
         };
         let mut paragraphs = vec![format!("Restored {}.", summary::text(outcome))];
         paragraphs.extend(summary::notes(outcome));
-        if outcome.no_room > 0 {
+        if outcome.no_space_problems > 0 {
             paragraphs.push("There was not enough disk space. Free some space, and restore again.".into());
         }
-        if outcome.never_saved > 0 {
-            let items = human::counted(outcome.never_saved, "item");
+        if outcome.backup_problems > 0 {
+            let items = human::counted(outcome.backup_problems, "item");
             paragraphs.push(format!(
                 "{items} changed during the backup or could not be read. If a file is missing, try an older snapshot."
             ));
         }
-        let cautions = Vec::from_iter(outcome.has_withheld.then_some(Caution::Withheld));
-        Self { tone, title, paragraphs, problems: problems(&outcome.other_problems()), cautions }
+        let cautions = Vec::from_iter(outcome.has_withheld.then_some(SnapshotCaution::Withheld));
+        Self { tone, title, paragraphs, problems: problem_lines(&outcome.other_problems()), cautions }
     }
 
     fn of_error(error: RepoError) -> Self {
-        if error.kind == Kind::Cancelled {
+        if error.kind == RepoErrorKind::Cancelled {
             let kept = "The files that were restored until then are kept.";
             let title = "The restore was cancelled";
             let paragraphs = vec![kept.into()];
@@ -276,10 +290,10 @@ impl Report {
 }
 
 /// One line for each of the first paths that failed, and one that counts the rest.
-pub(super) fn problems(problems: &Problems) -> Vec<String> {
-    let listed = problems.named.iter().take(PROBLEMS_LISTED_MAX);
+pub(super) fn problem_lines(problems: &FileProblems) -> Vec<String> {
+    let listed = problems.listed.iter().take(PROBLEMS_LISTED_MAX);
     let mut lines: Vec<String> =
-        listed.map(|problem| format!("{}: {}", safe_path(&problem.path), safe(&problem.reason))).collect();
+        listed.map(|problem| format!("{}: {}", safe_path(&problem.path), escape_controls(&problem.reason))).collect();
     let rest = problems.count.saturating_sub(lines.len() as u64);
     if rest > 0 {
         lines.push(format!("and {} more", human::count(rest)));

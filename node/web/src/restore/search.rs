@@ -31,15 +31,15 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use super::{
-    Frame, Shared, State,
-    address::Address,
-    display::{self, Row},
+    RestoreFrame, RestorePagesState, SharedRestore,
+    address::EntryAddress,
+    display::{self, EntryRow},
     plan::is_of_this_system,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 /// The most paths on the page. Beyond that, a better pattern is quicker than reading on.
@@ -47,11 +47,11 @@ const RESULTS_MAX: usize = 200;
 /// A search that ends within this time sends only its complete results.
 const QUIET_TIME: Duration = Duration::from_millis(200);
 /// The gap in a template for HTML that is rendered later. Escaped text cannot contain it.
-const GAP: &str = "<!--results-->";
+const RESULTS_GAP: &str = "<!--results-->";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct SearchQuery {
+pub(super) struct NameSearchQuery {
     pattern: String,
     /// Whether My backups also searches the entries whose names start with a dot.
     hidden: bool,
@@ -60,8 +60,8 @@ pub(super) struct SearchQuery {
 #[derive(Template)]
 #[template(path = "restore/search.html")]
 struct SearchPage {
-    page: Page,
-    frame: Frame,
+    page: PageContext,
+    frame: RestoreFrame,
     /// The reason why the pattern cannot be used.
     error: Option<PageError>,
     /// The query of the same search with hidden entries, if this one leaves them out.
@@ -71,7 +71,7 @@ struct SearchPage {
 
 #[derive(Template)]
 #[template(path = "restore/search_progress.html")]
-struct Progress {
+struct SearchProgressView {
     snapshots: String,
 }
 
@@ -79,28 +79,28 @@ struct Progress {
 #[template(path = "restore/search_match.html")]
 struct EarlyMatch<'a> {
     base: &'a str,
-    row: Row,
+    row: EntryRow,
     folder: String,
 }
 
 #[derive(Template)]
 #[template(path = "restore/search_failed.html")]
-struct Failed {
+struct SearchFailedView {
     error: PageError,
 }
 
 #[derive(Template)]
 #[template(path = "restore/search_results.html")]
-struct Results {
+struct SearchResultsView {
     base: String,
-    results: Vec<Match>,
+    results: Vec<SearchMatchRow>,
     heading: String,
     is_truncated: bool,
     unreadable: Option<String>,
 }
 
-struct Match {
-    row: Row,
+struct SearchMatchRow {
+    row: EntryRow,
     folder: String,
     versions: usize,
     /// Whether a later backup of the same sources lacks the path.
@@ -109,7 +109,11 @@ struct Match {
     put_back: Option<String>,
 }
 
-pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQuery>) -> Result<Response, PageError> {
+pub(super) async fn show(
+    state: SharedRestore,
+    page: PageContext,
+    Query(query): Query<NameSearchQuery>,
+) -> Result<Response, PageError> {
     let text = query.pattern.trim();
     if text.is_empty() {
         return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response());
@@ -119,14 +123,14 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     // An absolute Unix pattern keeps its case, so that the search reads only the directories that it names.
     let ignores_case = !expanded.starts_with('/') || is_windows(Path::new(&expanded));
     let words: Vec<&str> = expanded.split_whitespace().collect();
-    let has_words = words.len() > 1 && NamePattern::is_plain(&expanded);
+    let has_words = words.len() > 1 && NamePattern::is_plain_word(&expanded);
     let arguments = if has_words { &words[..] } else { &[&*expanded] };
     let command = arguments.iter().fold(page.client_command("find"), CommandLine::arg);
 
-    let skips_hidden = state.is_own_files && !page.is_household() && !query.hidden && !names_hidden(text);
+    let skips_hidden = state.is_own_files && !page.is_household() && !query.hidden && !names_hidden_entry(text);
     let with_hidden = [("pattern", text), ("hidden", "true")];
     let search_page = SearchPage {
-        frame: Frame { pattern: text.to_owned(), ..state.frame_of_all().await? },
+        frame: RestoreFrame { pattern: text.to_owned(), ..state.frame_of_all().await? },
         error: None,
         with_hidden: skips_hidden
             .then(|| form_urlencoded::Serializer::new(String::new()).extend_pairs(with_hidden).finish()),
@@ -149,7 +153,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
 
 /// Sends a whole page if the search ends soon. Otherwise the page is streamed, with each result as it is found.
 async fn respond_with_results(
-    state: Shared,
+    state: SharedRestore,
     search_page: SearchPage,
     pattern: NamePattern,
 ) -> Result<Response, PageError> {
@@ -162,9 +166,9 @@ async fn respond_with_results(
         return Ok(Html([top, results?, bottom].concat()).into_response());
     }
 
-    let (table_start, table_end) = around_gap(&Progress { snapshots })?;
+    let (table_start, table_end) = around_gap(&SearchProgressView { snapshots })?;
     let end = results.map(move |results| {
-        let results = results.or_else(|error| html(&Failed { error })).unwrap_or_default();
+        let results = results.or_else(|error| render_html(&SearchFailedView { error })).unwrap_or_default();
         [table_end, results, bottom].concat()
     });
     let parts = stream::once(ready([top, table_start].concat())).chain(rows_until(rows, end.boxed()));
@@ -174,7 +178,7 @@ async fn respond_with_results(
 
 /// Sends a table row for each match as it is found, and returns the HTML of the complete results.
 async fn search(
-    state: Shared,
+    state: SharedRestore,
     pattern: NamePattern,
     base: String,
     is_of_this_machine: bool,
@@ -182,7 +186,7 @@ async fn search(
 ) -> Result<String, PageError> {
     let mut on_match = |snapshot: SnapshotId, path: &Path, entry: &Entry| {
         let folder = path.parent().map(safe_path).unwrap_or_default();
-        if let Ok(row) = html(&EarlyMatch { base: &base, row: Row::new(&snapshot, path, entry), folder }) {
+        if let Ok(row) = render_html(&EarlyMatch { base: &base, row: EntryRow::new(&snapshot, path, entry), folder }) {
             _ = rows.try_send(row);
         }
     };
@@ -196,16 +200,16 @@ async fn search(
     };
     // The paths of another machine say nothing about this one's.
     let missing = if is_of_this_machine { missing_paths(&state, &results).await } else { BTreeSet::new() };
-    html(&Results {
+    render_html(&SearchResultsView {
         base,
         results: results
             .paths
             .iter()
-            .filter_map(|path| describe(&results, path, missing.contains(&path.path)))
+            .filter_map(|path| match_row(&results, path, missing.contains(&path.path)))
             .collect(),
         heading: format!("{count} in {}", human::counted(results.listing.len() as u64, "snapshot")),
         is_truncated: results.is_truncated,
-        unreadable: unreadable(&results),
+        unreadable: unreadable_warning(&results),
     })
 }
 
@@ -222,14 +226,14 @@ fn rows_until(rows: mpsc::Receiver<String>, end: BoxFuture<'static, String>) -> 
     })
 }
 
-fn html(template: &impl Template) -> Result<String, PageError> {
+fn render_html(template: &impl Template) -> Result<String, PageError> {
     Ok(template.render().map_err(|error| CliError::internal(format!("cannot render the page: {error}")))?)
 }
 
-/// The HTML before and after the [`GAP`] of a template.
+/// The HTML before and after the [`RESULTS_GAP`] of a template.
 fn around_gap(template: &impl Template) -> Result<(String, String), PageError> {
-    let html = html(template)?;
-    let (before, after) = html.split_once(GAP).unwrap_or((html.as_str(), ""));
+    let html = render_html(template)?;
+    let (before, after) = html.split_once(RESULTS_GAP).unwrap_or((html.as_str(), ""));
     Ok((before.to_owned(), after.to_owned()))
 }
 
@@ -242,7 +246,7 @@ fn with_slashes(text: &str, system: System) -> String {
 }
 
 /// Whether a search asks for a hidden entry, as `.bashrc` and `~/.ssh/config` do.
-fn names_hidden(text: &str) -> bool {
+fn names_hidden_entry(text: &str) -> bool {
     text.split(['/', ' ']).any(|part| part.starts_with('.'))
 }
 
@@ -255,7 +259,7 @@ fn expand_home(pattern: &str, home: Option<String>) -> String {
 }
 
 /// The matching paths that do not exist on this machine now.
-async fn missing_paths(state: &State, results: &SearchResults) -> BTreeSet<PathBuf> {
+async fn missing_paths(state: &RestorePagesState, results: &SearchResults) -> BTreeSet<PathBuf> {
     let files = state.env.files.clone();
     let mut paths: BTreeSet<PathBuf> = results.paths.iter().map(|results| results.path.clone()).collect();
     let stat_all = move || {
@@ -268,15 +272,15 @@ async fn missing_paths(state: &State, results: &SearchResults) -> BTreeSet<PathB
 
 /// The result row for a path, which shows its newest version. `is_missing` says that the path does not exist on this
 /// machine now, and adds the link that restores it in place.
-fn describe(results: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<Match> {
+fn match_row(results: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<SearchMatchRow> {
     let newest = path.versions.first()?;
     let last_index = newest.snapshots.iter().next_back()?;
     let series = results.listing.get(last_index)?.record.commit.series;
     let supersedes = |listed: &ListedSnapshot| listed.can_be_latest() && listed.record.commit.series == series;
-    let source = results.source_of(newest)?.record.id;
-    Some(Match {
-        row: Row::new(&source, &path.path, &newest.entry),
-        put_back: is_missing.then(|| Address { in_place: true, ..Address::new(&source, &path.path) }.query()),
+    let source = results.snapshot_to_restore(newest)?.record.id;
+    Some(SearchMatchRow {
+        row: EntryRow::new(&source, &path.path, &newest.entry),
+        put_back: is_missing.then(|| EntryAddress { in_place: true, ..EntryAddress::new(&source, &path.path) }.query()),
         folder: path.path.parent().map(safe_path).unwrap_or_default(),
         versions: path.versions.len(),
         is_gone: results.listing.iter().skip(last_index + 1).any(supersedes),
@@ -284,7 +288,7 @@ fn describe(results: &SearchResults, path: &FoundPath, is_missing: bool) -> Opti
 }
 
 /// A warning if parts of snapshots could not be searched.
-pub(super) fn unreadable(results: &SearchResults) -> Option<String> {
+pub(super) fn unreadable_warning(results: &SearchResults) -> Option<String> {
     let first = results.unreadable.first()?;
     Some(format!(
         "This list may be incomplete, because {} could not be read, such as {} in snapshot {}: {}.",

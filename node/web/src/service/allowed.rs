@@ -8,7 +8,7 @@
 use axum::http::Method;
 
 /// The pages that may be read.
-const PAGES: &[&str] = &[
+const ALLOWED_PAGES: &[&str] = &[
     "/fleet",
     "/fleet/health",
     "/fleet/{client}",
@@ -34,21 +34,21 @@ const PAGES: &[&str] = &[
 ];
 
 /// The forms that may be sent.
-const FORMS: &[(&str, Uses)] = &[
-    ("/fleet/{client}", Uses::Only("action", MACHINE_ACTIONS)),
-    ("/fleet/{client}/settings", Uses::All),
-    ("/fleet/{client}/holds", Uses::All),
-    ("/fleet/{client}/snapshots", Uses::Only("action", &["pin", "unpin", "forget", "undelete"])),
+const ALLOWED_FORMS: &[(&str, AllowedUses)] = &[
+    ("/fleet/{client}", AllowedUses::Only("action", MACHINE_ACTIONS)),
+    ("/fleet/{client}/settings", AllowedUses::All),
+    ("/fleet/{client}/holds", AllowedUses::All),
+    ("/fleet/{client}/snapshots", AllowedUses::Only("action", &["pin", "unpin", "forget", "undelete"])),
     // A copy on a disk would write wherever the service can, and start a process.
-    ("/storage/copy", Uses::Only("kind", &["bucket"])),
-    ("/storage/copy", Uses::Only("action", &["command"])),
-    ("/storage/measure", Uses::All),
-    ("/alerts/targets", Uses::All),
-    ("/alerts/test", Uses::All),
-    ("/alerts/remove", Uses::All),
-    ("/policies/edit", Uses::All),
-    ("/tokens", Uses::All),
-    ("/tokens/revoke", Uses::All),
+    ("/storage/copy", AllowedUses::Only("kind", &["bucket"])),
+    ("/storage/copy", AllowedUses::Only("action", &["command"])),
+    ("/storage/measure", AllowedUses::All),
+    ("/alerts/targets", AllowedUses::All),
+    ("/alerts/test", AllowedUses::All),
+    ("/alerts/remove", AllowedUses::All),
+    ("/policies/edit", AllowedUses::All),
+    ("/tokens", AllowedUses::All),
+    ("/tokens/revoke", AllowedUses::All),
 ];
 
 /// The pages of the granted folders, which only a household's service has. None of them writes a file.
@@ -86,15 +86,15 @@ const MACHINE_ACTIONS: &[&str] = &[
 ];
 
 /// The permitted uses of a form.
-enum Uses {
+enum AllowedUses {
     All,
     /// Those in which this field has one of these values.
     Only(&'static str, &'static [&'static str]),
 }
 
-impl Uses {
+impl AllowedUses {
     /// Whether a form with this body is permitted. For `Only`, the field must be present, with permitted values only.
-    fn include(&self, body: &[u8]) -> bool {
+    fn permits(&self, body: &[u8]) -> bool {
         let Self::Only(field, permitted) = self else { return true };
         let mut values = form_urlencoded::parse(body).filter(|(name, _)| name == field).peekable();
         // Handlers differ in which value of a repeated field they take.
@@ -113,8 +113,8 @@ fn is_path_of(route: &str, path: &str) -> bool {
 /// Whether the request is on the allow-list, so that an unlocked service may answer it with its admin key.
 pub(super) fn may_use_admin_key(method: &Method, path: &str, body: &[u8]) -> bool {
     match *method {
-        Method::GET | Method::HEAD => PAGES.iter().any(|route| is_path_of(route, path)),
-        Method::POST => FORMS.iter().any(|(route, uses)| is_path_of(route, path) && uses.include(body)),
+        Method::GET | Method::HEAD => ALLOWED_PAGES.iter().any(|route| is_path_of(route, path)),
+        Method::POST => ALLOWED_FORMS.iter().any(|(route, uses)| is_path_of(route, path) && uses.permits(body)),
         _ => false,
     }
 }
@@ -146,7 +146,8 @@ mod tests {
         ];
         let source = include_str!("../fleet/mod.rs");
         let routes: BTreeSet<&str> = source.split(".route(").skip(1).filter_map(|it| it.split('"').nth(1)).collect();
-        let listed: BTreeSet<&str> = PAGES.iter().copied().chain(FORMS.iter().map(|(route, _)| *route)).collect();
+        let listed: BTreeSet<&str> =
+            ALLOWED_PAGES.iter().copied().chain(ALLOWED_FORMS.iter().map(|(route, _)| *route)).collect();
         assert!(listed.is_subset(&routes));
         assert_eq!(routes.difference(&listed).copied().collect::<Vec<_>>(), withheld);
         for path in withheld.map(|route| route.replace("{client}", "a")) {

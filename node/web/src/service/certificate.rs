@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 pub(super) const FILE: &str = "tls.pem";
 /// The start of the first line of a self-signed certificate. The host name follows.
-const SELF_SIGNED: &str = "# Self-signed for ";
+const SELF_SIGNED_HEADING: &str = "# Self-signed for ";
 
 fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor, CliError> {
     let files = TlsFiles { certificate: certificate.into(), key: key.into() };
@@ -23,17 +23,17 @@ pub(super) fn acceptor(directory: &Path) -> Result<TlsAcceptor, CliError> {
 }
 
 /// Returns the file's content for a given certificate, if the key matches it.
-pub(super) fn given(certificate: &Path, key: &Path) -> Result<Zeroizing<String>, CliError> {
+pub(super) fn read_given(certificate: &Path, key: &Path) -> Result<Zeroizing<String>, CliError> {
     load(certificate, key)?;
     Ok(Zeroizing::new(format!("{}\n{}", *input::read_file(certificate)?, *input::read_file(key)?)))
 }
 
 /// Returns a new self-signed certificate with its key. Returns `None` if the directory already has a certificate that
 /// the user supplied, or a self-signed one for this host.
-pub(super) fn unless_present(directory: &Path, host: &str) -> Result<Option<Zeroizing<String>>, CliError> {
-    let heading = format!("{SELF_SIGNED}{host}\n");
+pub(super) fn self_sign_unless_present(directory: &Path, host: &str) -> Result<Option<Zeroizing<String>>, CliError> {
+    let heading = format!("{SELF_SIGNED_HEADING}{host}\n");
     let present = input::read_file(&directory.join(FILE));
-    let is_kept = present.is_ok_and(|text| text.starts_with(&heading) || !text.starts_with(SELF_SIGNED));
+    let is_kept = present.is_ok_and(|text| text.starts_with(&heading) || !text.starts_with(SELF_SIGNED_HEADING));
     if is_kept {
         return acceptor(directory).map(|_| None);
     }
@@ -50,7 +50,7 @@ pub(super) fn unless_present(directory: &Path, host: &str) -> Result<Option<Zero
 
 /// The SHA-256 fingerprint that browsers show, if the certificate is self-signed.
 pub(super) fn fingerprint(directory: &Path) -> Option<String> {
-    let text = input::read_file(&directory.join(FILE)).ok().filter(|text| text.starts_with(SELF_SIGNED))?;
+    let text = input::read_file(&directory.join(FILE)).ok().filter(|text| text.starts_with(SELF_SIGNED_HEADING))?;
     let certificate = pem::parse(text.as_bytes()).ok()?;
     Some(data_encoding::HEXLOWER.encode(&Sha256::of(certificate.contents()).0))
 }

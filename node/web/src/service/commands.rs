@@ -8,26 +8,26 @@ use node_host::{SystemClock, human, text};
 use node_session::{
     command,
     error::CliError,
-    home::Home,
+    home::OperatorHome,
     lookup::choose,
     options::{
         args::{DataArgs, HomeArgs, RootKeyArgs},
         value_parsers,
     },
-    session::{OperatorSession, absolute},
-    terminal::{json_help, output::Output},
+    session::{OperatorSession, absolute_path},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    AdminGrant, NewService, PAGE_ACCOUNT, Prepared, Settings, admin_key, household,
+    AdminGrant, NewWebService, PAGE_ACCOUNT, PreparedService, WebServiceSettings, admin_key, household,
     login_file::{self, LoginFile, Logins},
     new_password, new_unlock_passphrase, open_directory,
 };
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum WebServiceCommand {
     /// Set up the fleet page as a service with a password.
     ///
     /// The service gets a key of its own, and cannot read backups. For root, the command also starts the systemd unit
@@ -42,71 +42,71 @@ pub(crate) enum Command {
     ///
     /// Run it again to change the address, the role or the certificate. The password and the sessions are kept, unless
     /// you give --password-file.
-    #[command(after_long_help = json_help::with_keys::<Prepared>("\
+    #[command(after_long_help = json_help::with_keys::<PreparedService>("\
 Examples:
   nuthatch web init https://nas.lan:8600 --role admin
   nuthatch web init https://nas.lan:8600 --household
   nuthatch web init https://backup.example.org --behind-proxy"))]
-    Init(Box<InitArgs>),
+    Init(Box<WebInitArgs>),
     /// Run the service that `web init` has set up.
     #[command(after_long_help = "\
 Example:
   nuthatch web serve
 
 With --json, it prints one object with url and listen once it is ready.")]
-    Serve(DirArgs),
+    Serve(ServiceDirArgs),
     /// Change the service's password, and sign out all browsers.
     ///
     /// A household's page also gets a new admin key, which needs the passphrase of the root key.
-    #[command(after_long_help = json_help::with_keys::<Changed>("\
+    #[command(after_long_help = json_help::with_keys::<WebPasswordReport>("\
 Example:
   nuthatch web password"))]
-    Password(NewPasswordArgs),
+    Password(WebPasswordArgs),
     /// Choose the folders of this machine whose backups a household's page shows.
     ///
     /// The list replaces the earlier one. Without folders, the command prints it. Names that start with a dot are never
     /// shown, and a folder may not overlap /etc, /root or the directory of ordered restores.
-    #[command(after_long_help = json_help::with_keys::<Granted>("\
+    #[command(after_long_help = json_help::with_keys::<WebFilesReport>("\
 Examples:
   sudo nuthatch web files /srv/photos /srv/documents
   sudo nuthatch web files --none"))]
-    Files(FilesArgs),
+    Files(WebFilesArgs),
     /// List the browsers that are signed in to the service, or sign them out.
-    #[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+    #[command(after_long_help = json_help::with_keys::<WebSessionsReport<'_>>("\
 Examples:
   nuthatch web sessions
   nuthatch web sessions --revoke 3fa9"))]
-    Sessions(SessionsArgs),
+    Sessions(WebSessionsArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct DirArgs {
+pub(crate) struct ServiceDirArgs {
     /// The service's directory. Default: /var/lib/nuthatch-web for root, and otherwise ~/.local/share/nuthatch-web.
     #[arg(long, value_name = "DIR", help_heading = "Location")]
     dir: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct PasswordArgs {
+pub(crate) struct PasswordFileArgs {
     /// Read the new password from the first line of this file, instead of asking for it.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     #[command(flatten)]
-    dir: DirArgs,
+    dir: ServiceDirArgs,
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct NewPasswordArgs {
+pub(crate) struct WebPasswordArgs {
     #[command(flatten)]
     root: RootKeyArgs,
     #[command(flatten)]
-    login: PasswordArgs,
+    login: PasswordFileArgs,
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct FilesArgs {
+pub(crate) struct WebFilesArgs {
     /// The folders.
     #[arg(value_name = "FOLDER")]
     folders: Vec<PathBuf>,
@@ -121,9 +121,9 @@ pub(crate) struct FilesArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct InitArgs {
+pub(crate) struct WebInitArgs {
     #[command(flatten)]
-    settings: Settings,
+    settings: WebServiceSettings,
     /// A viewer only watches, an operator can also order and pause backups, and an admin can be unlocked to change
     /// settings. Default: the present role, or viewer.
     #[arg(long, value_parser = value_parsers::keyword(["viewer", "operator", "admin"]), ignore_case = true)]
@@ -143,13 +143,13 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
     #[command(flatten)]
-    login: PasswordArgs,
+    login: PasswordFileArgs,
     #[command(flatten)]
     home: HomeArgs,
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct SessionsArgs {
+pub(crate) struct WebSessionsArgs {
     /// Sign out the session whose id starts with these digits.
     #[arg(long, value_name = "ID")]
     revoke: Option<String>,
@@ -157,29 +157,29 @@ pub(crate) struct SessionsArgs {
     #[arg(long, conflicts_with = "revoke")]
     revoke_all: bool,
     #[command(flatten)]
-    dir: DirArgs,
+    dir: ServiceDirArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Changed {
+struct WebPasswordReport {
     acted: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Granted {
+struct WebFilesReport {
     acted: bool,
     account: String,
     folders: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listing<'a> {
+struct WebSessionsReport<'a> {
     revoked: usize,
-    sessions: Vec<Listed<'a>>,
+    sessions: Vec<WebSessionJson<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listed<'a> {
+struct WebSessionJson<'a> {
     id: &'a str,
     browser: &'a str,
     address: String,
@@ -187,10 +187,10 @@ struct Listed<'a> {
     used_ms: u64,
 }
 
-impl DirArgs {
+impl ServiceDirArgs {
     fn path(&self) -> Result<PathBuf, CliError> {
         match &self.dir {
-            Some(path) => absolute(path),
+            Some(path) => absolute_path(path),
             None => match (DataArgs { data_dir: None }).path() {
                 Ok(client) => Ok(client.with_file_name("nuthatch-web")),
                 Err(error) => Err(error.hint("Give the service's directory with --dir DIR.")),
@@ -198,34 +198,34 @@ impl DirArgs {
         }
     }
 
-    fn logins(&self) -> Result<LoginFile, CliError> {
+    fn open_login_file(&self) -> Result<LoginFile, CliError> {
         let path = self.path()?;
         Ok(LoginFile::new(open_directory(&path)?, &path))
     }
 }
 
-pub(crate) async fn run(command: Command, output: Output) -> Result<(), CliError> {
+pub(crate) async fn run(command: WebServiceCommand, output: CommandOutput) -> Result<(), CliError> {
     match command {
-        Command::Init(args) => Box::pin(init(*args, output)).await,
-        Command::Serve(dir) => Box::pin(super::serve(&dir.path()?, output)).await,
-        Command::Password(args) => Box::pin(password(args, output)).await,
-        Command::Files(args) => files(&args, output),
-        Command::Sessions(args) => sessions(args, output).await,
+        WebServiceCommand::Init(args) => Box::pin(init(*args, output)).await,
+        WebServiceCommand::Serve(dir) => Box::pin(super::serve(&dir.path()?, output)).await,
+        WebServiceCommand::Password(args) => Box::pin(change_password(args, output)).await,
+        WebServiceCommand::Files(args) => grant_files(&args, output),
+        WebServiceCommand::Sessions(args) => list_or_revoke_sessions(args, output).await,
     }
 }
 
-async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
+async fn init(args: WebInitArgs, output: CommandOutput) -> Result<(), CliError> {
     let directory = args.login.dir.path()?;
     let is_admin = args.household || args.role.as_deref() == Some("admin");
     let unlock_file = args.unlock_passphrase_file.as_deref();
     if unlock_file.is_some() && !is_admin {
         return Err(CliError::usage("--unlock-passphrase-file needs --role admin"));
     }
-    let mut service = NewService {
+    let mut service = NewWebService {
         settings: args.settings.or_saved(&directory),
         directory,
         may_order: args.role.map(|role| role != "viewer").or(args.household.then_some(true)),
-        admin: None,
+        admin_grant: None,
         password: None,
         certificate: args.certificate.zip(args.key),
         is_household: args.household,
@@ -256,7 +256,7 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
             } else {
                 None
             };
-            service.admin = Some(AdminGrant { root, unlock });
+            service.admin_grant = Some(AdminGrant { root_passphrase: root, unlock_passphrase: unlock });
         }
         Box::pin(service.prepare(session)).await
     })
@@ -265,13 +265,13 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn password(args: NewPasswordArgs, output: Output) -> Result<(), CliError> {
+async fn change_password(args: WebPasswordArgs, output: CommandOutput) -> Result<(), CliError> {
     let directory = args.login.dir.path()?;
-    let login_file = args.login.dir.logins()?;
+    let login_file = args.login.dir.open_login_file()?;
     let password = new_password(args.login.password_file.as_deref())?;
     if household::is_household(&directory) {
-        let settings = Settings::load(&directory)?;
-        let service = NewService::household(directory, settings, password, args.root.passphrase()?);
+        let settings = WebServiceSettings::load(&directory)?;
+        let service = NewWebService::household(directory, settings, password, args.root.passphrase()?);
         OperatorSession::with(&args.home, async |session| {
             // A change of the password must not undo a withdrawal.
             if service.listed_admin_key(session).await?.is_none() {
@@ -288,14 +288,14 @@ async fn password(args: NewPasswordArgs, output: Output) -> Result<(), CliError>
             command!("nuthatch audit")
         ));
     } else {
-        admin_key::check_password(&Home::on(Arc::new(open_directory(&directory)?)), &password)?;
+        admin_key::check_password(&OperatorHome::on_disk(Arc::new(open_directory(&directory)?)), &password)?;
         login_file.set_password(&SystemClock::new(), &password).await?;
     }
-    output.result(Changed { acted: true }, || "Changed the password, and signed out all browsers.".into());
+    output.result(WebPasswordReport { acted: true }, || "Changed the password, and signed out all browsers.".into());
     Ok(())
 }
 
-fn files(args: &FilesArgs, output: Output) -> Result<(), CliError> {
+fn grant_files(args: &WebFilesArgs, output: CommandOutput) -> Result<(), CliError> {
     let data_dir = args.data.path()?;
     let disk = household::open_data_dir(&data_dir)?;
     let acted = args.none || !args.folders.is_empty();
@@ -306,20 +306,20 @@ fn files(args: &FilesArgs, output: Output) -> Result<(), CliError> {
     }
 
     let FolderGrant { account, folders } = FolderGrant::load(&disk);
-    let lines: String = folders.iter().map(|folder| format!("\n  {}", text::safe(folder))).collect();
+    let lines: String = folders.iter().map(|folder| format!("\n  {}", text::escape_controls(folder))).collect();
     let text = if folders.is_empty() {
         "The page shows none of this machine's files.".into()
     } else {
-        format!("The page, as the account {}, shows the backups of:{lines}", text::safe(&account))
+        format!("The page, as the account {}, shows the backups of:{lines}", text::escape_controls(&account))
     };
-    output.result(Granted { acted, account, folders }, || text);
+    output.result(WebFilesReport { acted, account, folders }, || text);
     Ok(())
 }
 
-async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
-    let login_file = args.dir.logins()?;
+async fn list_or_revoke_sessions(args: WebSessionsArgs, output: CommandOutput) -> Result<(), CliError> {
+    let login_file = args.dir.open_login_file()?;
     let clock = SystemClock::new();
-    let signed_in = login_file.read()?.current(clock.now());
+    let signed_in = login_file.read()?.live_sessions(clock.now());
     let revoked = if let Some(wanted) = &args.revoke {
         let chosen = choose::choose(
             &signed_in,
@@ -339,15 +339,15 @@ async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
     } else {
         0
     };
-    let sessions = login_file.read()?.current(clock.now());
-    let listed = sessions.iter().map(|session| Listed {
+    let sessions = login_file.read()?.live_sessions(clock.now());
+    let listed = sessions.iter().map(|session| WebSessionJson {
         id: session.id(),
         browser: &session.browser,
         address: session.address.to_string(),
         created_ms: session.created.0,
         used_ms: session.used.0,
     });
-    output.result(Listing { revoked, sessions: listed.collect() }, || {
+    output.result(WebSessionsReport { revoked, sessions: listed.collect() }, || {
         if revoked > 0 {
             let count = human::counted(revoked as u64, "browser");
             return format!(

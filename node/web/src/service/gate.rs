@@ -20,14 +20,14 @@ use node_host::{human, passphrase::Passphrase};
 use super::{
     login_file::{LoginFile, Logins},
     sessions::browser_name,
-    settings::Settings,
-    throttle::Throttle,
+    settings::WebServiceSettings,
+    throttle::GuessThrottle,
     unlocked::UnlockedKeys,
 };
 use crate::{
     error::PageError,
-    fleet::Fleet,
-    page::{Session, Site, render},
+    fleet::FleetState,
+    page::{BrowserSession, SiteConfig, render},
     security,
 };
 
@@ -40,23 +40,23 @@ const COOKIE_SECS: u64 = 365 * 86_400;
 
 /// The id of the session that sent a request.
 #[derive(Clone)]
-pub(super) struct SessionId(pub(super) String);
+pub(super) struct BrowserSessionId(pub(super) String);
 
-pub(super) struct Gate {
+pub(super) struct LoginGate {
     /// The pages with the key that needs no passphrase.
-    pub(super) fleet: Arc<Fleet>,
-    pub(super) site: Arc<Site>,
-    pub(super) settings: Settings,
+    pub(super) fleet: Arc<FleetState>,
+    pub(super) site: Arc<SiteConfig>,
+    pub(super) settings: WebServiceSettings,
     pub(super) logins: LoginFile,
     pub(super) env: Env,
-    pub(super) keys: UnlockedKeys,
-    throttle: Mutex<Throttle>,
+    pub(super) unlocked_keys: UnlockedKeys,
+    login_throttle: Mutex<GuessThrottle>,
     /// The passphrase has a count of its own, or a login would reset it.
-    pub(super) unlock_throttle: Mutex<Throttle>,
+    pub(super) unlock_throttle: Mutex<GuessThrottle>,
     /// Each hash takes 64 MiB, so only one is computed at a time.
-    pub(super) hashing: Arc<tokio::sync::Mutex<()>>,
+    pub(super) hashing_lock: Arc<tokio::sync::Mutex<()>>,
     /// The pending notices, by session id.
-    notices: Mutex<BTreeMap<String, Arc<Session>>>,
+    notices: Mutex<BTreeMap<String, Arc<BrowserSession>>>,
 }
 
 #[derive(Template)]
@@ -71,16 +71,16 @@ fn login_form(status: StatusCode, next: &str, error: &str) -> Result<Response, P
     Ok((status, render(&LoginPage { next, error })?).into_response())
 }
 
-/// Creates the `Site` for one of the service's keys. Each key needs its own, because a site remembers the key's role.
-pub(super) fn site_of(fleet: &Fleet) -> Site {
+/// Creates the `SiteConfig` for one of the service's keys. Each key needs its own, because a site remembers the key's role.
+pub(super) fn site_of(fleet: &FleetState) -> SiteConfig {
     let cluster = Some(fleet.cluster_name.clone());
-    Site {
+    SiteConfig {
         cluster,
         is_service: true,
         is_household: fleet.is_household,
         needs_sudo: fleet.home == std::path::Path::new(super::SYSTEM_DIRECTORY),
         has_admin_key: fleet.has_admin_key.clone(),
-        ..Site::default()
+        ..SiteConfig::default()
     }
 }
 
@@ -99,27 +99,27 @@ pub(super) fn return_path(wanted: Option<&str>) -> &str {
 
 /// The answer to a guess that came too early.
 pub(super) fn wait_message(secrets: &str, wait: Duration) -> String {
-    let wait = human::roughly((wait.as_secs() + 1) * 1000);
+    let wait = human::rough_duration((wait.as_secs() + 1) * 1000);
     format!("There were too many wrong {secrets}. Try again in {wait}.")
 }
 
 /// The middleware around every route.
-pub(super) async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
-    security::finish(gate.admit(request, next).await)
+pub(super) async fn guard(State(gate): State<Arc<LoginGate>>, request: Request, next: Next) -> Response {
+    security::finish_response(gate.admit(request, next).await)
 }
 
-impl Gate {
-    pub(super) fn new(fleet: Arc<Fleet>, settings: Settings, logins: LoginFile) -> Self {
+impl LoginGate {
+    pub(super) fn new(fleet: Arc<FleetState>, settings: WebServiceSettings, logins: LoginFile) -> Self {
         Self {
             site: Arc::new(site_of(&fleet)),
             env: fleet.session.env().clone(),
             fleet,
             settings,
             logins,
-            keys: UnlockedKeys::default(),
-            throttle: Mutex::default(),
+            unlocked_keys: UnlockedKeys::default(),
+            login_throttle: Mutex::default(),
             unlock_throttle: Mutex::default(),
-            hashing: Arc::default(),
+            hashing_lock: Arc::default(),
             notices: Mutex::default(),
         }
     }
@@ -133,7 +133,7 @@ impl Gate {
 
     /// The browser's address. Behind a proxy, that is the last entry of `X-Forwarded-For`, the only one that the proxy
     /// itself has written. Otherwise it is the peer's address.
-    pub(super) fn address(&self, request: &Request) -> IpAddr {
+    pub(super) fn browser_address(&self, request: &Request) -> IpAddr {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
         if self.settings.behind_proxy
             && let Some(header) = request.headers().get_all("x-forwarded-for").iter().next_back()
@@ -168,10 +168,10 @@ impl Gate {
             return self.log_in(request).await;
         }
         let now = self.env.clock.now();
-        let sessions = self.logins.read()?.current(now);
+        let sessions = self.logins.read()?.live_sessions(now);
         // A session that has ended loses its unlocked admin key.
-        self.keys.retain(|id| sessions.iter().any(|session| session.id() == id));
-        let cookies = security::cookies(request.headers(), &self.cookie_name());
+        self.unlocked_keys.retain(|id| sessions.iter().any(|session| session.id() == id));
+        let cookies = security::cookie_values(request.headers(), &self.cookie_name());
         let session = sessions.iter().find(|session| cookies.iter().any(|cookie| session.has_cookie(cookie)));
         let Some(session) = session else {
             // The login ends with a redirect, which can repeat only a GET request.
@@ -182,7 +182,7 @@ impl Gate {
             return login_form(StatusCode::UNAUTHORIZED, return_to, "");
         };
         if now >= session.used.plus_secs(USE_INTERVAL_SECS) {
-            let address = self.address(&request);
+            let address = self.browser_address(&request);
             self.record_use(session.id(), address).await;
         }
         let notices = {
@@ -190,7 +190,7 @@ impl Gate {
             by_session.retain(|id, _| sessions.iter().any(|session| session.id() == id));
             by_session.entry(session.id().to_owned()).or_default().clone()
         };
-        request.extensions_mut().insert(SessionId(session.id().to_owned()));
+        request.extensions_mut().insert(BrowserSessionId(session.id().to_owned()));
         self.dispatch(session.id(), notices, request, next).await
     }
 
@@ -208,13 +208,14 @@ impl Gate {
 
     /// Handles the login form: throttles guesses by address, checks the password, and sets the cookie of a new session.
     async fn log_in(&self, request: Request) -> Result<Response, PageError> {
-        let address = self.address(&request);
+        let address = self.browser_address(&request);
         let clock = &*self.env.clock;
         let browser = browser_name(security::header_text(request.headers(), "user-agent").unwrap_or_default());
         let form = read_form(request).await?;
         let next = return_path(form.get("next").map(String::as_str));
 
-        let admitted = self.throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, clock.monotonic());
+        let admitted =
+            self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, clock.monotonic());
         if let Err(wait) = admitted {
             return login_form(StatusCode::TOO_MANY_REQUESTS, next, &wait_message("passwords", wait));
         }
@@ -223,7 +224,7 @@ impl Gate {
             tracing::warn!("wrong password from {address}");
             return login_form(StatusCode::UNAUTHORIZED, next, "The password is wrong.");
         };
-        self.throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
+        self.login_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
         let name = self.cookie_name();
         let url = &self.settings.url;
         let secure = if url.is_https { "; Secure" } else { "" };
@@ -239,7 +240,7 @@ impl Gate {
         address: IpAddr,
         browser: String,
     ) -> Result<Option<String>, PageError> {
-        let hashing_guard = self.hashing.clone().lock_owned().await;
+        let hashing_guard = self.hashing_lock.clone().lock_owned().await;
         let hash = self.logins.read()?.password;
         let checked = run_blocking(&*self.env.blocking, move || {
             // The turn ends with the computation, even if the browser has left.
@@ -249,8 +250,8 @@ impl Gate {
         let Some(hash) = checked.await? else { return Ok(None) };
         let add = |logins: &mut Logins| {
             // A change of the password during the check must end the new session too.
-            let cookie = (logins.password == hash).then(security::secret)?;
-            logins.add(&cookie, address, browser, self.env.clock.now());
+            let cookie = (logins.password == hash).then(security::new_secret)?;
+            logins.add_session(&cookie, address, browser, self.env.clock.now());
             Some(cookie)
         };
         Ok(self.logins.update(&*self.env.clock, add).await?)

@@ -9,14 +9,14 @@ use node_host::DataDir;
 use node_session::error::CliError;
 
 /// An empty file in the service's directory. It is no setting, because release 0.6.0 rejects unknown keys.
-pub(super) const MARKER: &str = "household";
+pub(super) const MARKER_FILE: &str = "household";
 
 /// The account under which systemd runs the service.
 pub const PAGE_ACCOUNT: &str = "nuthatch-web";
 
 /// Whether the service in this directory is a household's.
 pub fn is_household(directory: &Path) -> bool {
-    directory.join(MARKER).exists()
+    directory.join(MARKER_FILE).exists()
 }
 
 /// Returns the real path of a folder, as snapshots store it. Fails if the page may not show that folder.

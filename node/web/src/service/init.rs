@@ -11,7 +11,7 @@ use node_host::{DataDir, passphrase::Passphrase};
 use node_session::{
     command,
     error::CliError,
-    home::{Home, sheet::Sheet},
+    home::{OperatorHome, sheet::ClusterSheet},
     session::OperatorSession,
 };
 use protocol::{
@@ -23,30 +23,30 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    admin_key::{self, AdminGrant, Plan},
+    admin_key::{self, AdminGrant, AdminKeyPlan},
     certificate, household,
     login_file::LoginFile,
-    settings::{self, Settings},
+    settings::{self, WebServiceSettings},
 };
 
 /// The directory that the systemd unit serves.
 pub const SYSTEM_DIRECTORY: &str = "/var/lib/nuthatch-web";
 const UNIT: &str = "nuthatch-web";
 /// The name of the first service in `person list`.
-const NAME: &str = "web";
+const PERSON_NAME: &str = "web";
 /// Nobody would remember to renew the role of a service. `person remove` ends it sooner.
 const ROLE_SECS: u64 = 3650 * 86_400;
 
 /// A service to create, or the new settings of one that exists.
-pub struct NewService {
+pub struct NewWebService {
     /// The service's directory.
     pub directory: PathBuf,
     /// Its addresses.
-    pub settings: Settings,
+    pub settings: WebServiceSettings,
     /// Whether it has the operator's role instead of the viewer's. `None` keeps the role that it has.
     pub may_order: Option<bool>,
     /// The secrets for the role admin, which is the operator's role with an admin key under a passphrase.
-    pub admin: Option<AdminGrant>,
+    pub admin_grant: Option<AdminGrant>,
     /// `None` keeps the password and the sessions.
     pub password: Option<Passphrase>,
     /// The files of a certificate and of its key.
@@ -57,7 +57,7 @@ pub struct NewService {
 
 /// A service that is ready to run.
 #[derive(Serialize, JsonSchema)]
-pub struct Prepared {
+pub struct PreparedService {
     url: String,
     listen: String,
     dir: PathBuf,
@@ -77,14 +77,14 @@ pub struct Prepared {
     other_admins: Vec<String>,
 }
 
-impl NewService {
+impl NewWebService {
     /// A household's service. It gets a new admin key under `password`, which replaces any that it has.
-    pub fn household(directory: PathBuf, settings: Settings, password: Passphrase, root: Passphrase) -> Self {
+    pub fn household(directory: PathBuf, settings: WebServiceSettings, password: Passphrase, root: Passphrase) -> Self {
         Self {
             directory,
             settings,
             may_order: Some(true),
-            admin: Some(AdminGrant { root, unlock: Some(password.clone()) }),
+            admin_grant: Some(AdminGrant { root_passphrase: root, unlock_passphrase: Some(password.clone()) }),
             password: Some(password),
             certificate: None,
             is_household: true,
@@ -110,49 +110,51 @@ impl NewService {
     }
 
     /// The service's directory, if it exists already.
-    fn existing(&self) -> Result<Option<Home>, CliError> {
+    fn existing_home(&self) -> Result<Option<OperatorHome>, CliError> {
         if !self.directory.join(settings::FILE).exists() {
             return Ok(None);
         }
-        Ok(Some(Home::on(Arc::new(super::open_directory(&self.directory)?))))
+        Ok(Some(OperatorHome::on_disk(Arc::new(super::open_directory(&self.directory)?))))
     }
 
     /// The admin key that the cluster lists under the name which the service has, or will get.
     pub(super) async fn listed_admin_key(&self, session: &OperatorSession) -> Result<Option<Admin>, CliError> {
-        let stored = self.existing()?.and_then(|service| service.admin().ok());
+        let stored = self.existing_home()?.and_then(|service| service.admin_key_and_cluster().ok());
         let key = stored.map(|(seed, _)| Signer::from_seed(&seed).public());
         let people = session.operator.people().await?;
         let (_, keyset) = session.operator.keyset().await?;
-        Ok(name_among(&people, key).and_then(|name| admin_key::listed(&keyset, &name).cloned()))
+        Ok(service_person_name(&people, key).and_then(|name| admin_key::find_in_keyset(&keyset, &name).cloned()))
     }
 
     /// Decides what becomes of the admin key, and checks its secrets.
-    async fn plan_admin_key(&self, session: &OperatorSession) -> Result<Plan, CliError> {
-        let grant = self.admin.as_ref();
-        let service = self.existing()?;
+    async fn plan_admin_key(&self, session: &OperatorSession) -> Result<AdminKeyPlan, CliError> {
+        let grant = self.admin_grant.as_ref();
+        let service = self.existing_home()?;
         if let Some(grant) = grant {
             // A household's one password both signs in and unlocks.
             let distinct_password = if self.is_household { None } else { self.password.as_ref() };
             grant.check(distinct_password)?;
         }
         // If the password stays, only its stored hash can show whether the new passphrase equals it.
-        if let Some(unlock) = grant.and_then(|grant| grant.unlock.as_ref())
+        if let Some(unlock) = grant.and_then(|grant| grant.unlock_passphrase.as_ref())
             && self.password.is_none()
         {
             let logins = LoginFile::new(super::open_directory(&self.directory)?, &self.directory);
             if logins.read()?.password.matches(unlock)? {
-                return Err(admin_key::same_as_password());
+                return Err(admin_key::same_as_password_error());
             }
         }
-        let Some(key) = self.listed_admin_key(session).await? else { return Plan::first(&session.home, grant) };
+        let Some(key) = self.listed_admin_key(session).await? else {
+            return AdminKeyPlan::for_first_key(&session.home, grant);
+        };
 
         if grant.is_none() && self.may_order.is_some() {
             return Err(CliError::invalid("the service has an admin key, so it cannot get a lesser role")
-                .hint(format!("First withdraw that key with {}.", admin_key::removal(&key.name))));
+                .hint(format!("First withdraw that key with {}.", admin_key::removal_command(&key.name))));
         }
         self.check_for_admin()?;
         if self.is_household {
-            return Plan::replace(key, &session.home, grant);
+            return AdminKeyPlan::replace(key, &session.home, grant);
         }
         if self.password.is_some() && household::is_household(&self.directory) {
             return Err(CliError::usage("the password of a household's page also protects its admin key")
@@ -161,17 +163,19 @@ impl NewService {
         if let Some((service, password)) = service.as_ref().zip(self.password.as_ref()) {
             admin_key::check_password(service, password)?;
         }
-        Plan::keep(&key, &session.home, service.as_ref(), grant)
+        AdminKeyPlan::keep(&key, &session.home, service.as_ref(), grant)
     }
 
     /// Writes the directory, grants the role, and starts the systemd unit if that serves this directory.
-    pub async fn prepare(&self, admin: &OperatorSession) -> Result<Prepared, CliError> {
+    pub async fn prepare(&self, admin: &OperatorSession) -> Result<PreparedService, CliError> {
         let directory = &self.directory;
         let settings = &self.settings;
         let env = admin.env();
         let tls = match &self.certificate {
-            Some((chain, key)) => Some(certificate::given(chain, key)?),
-            None if settings.uses_tls() => certificate::unless_present(directory, settings.url.name())?,
+            Some((chain, key)) => Some(certificate::read_given(chain, key)?),
+            None if settings.uses_tls() => {
+                certificate::self_sign_unless_present(directory, settings.url.certificate_name())?
+            }
             None => None,
         };
         let (_, keyset) = admin.operator.keyset().await?;
@@ -188,31 +192,32 @@ impl NewService {
         if let Some(tls) = tls {
             disk.replace(certificate::FILE, tls.as_bytes()).map_err(unwritable)?;
         }
-        let home = Home::on(Arc::new(disk));
-        home.protect(directory)?;
-        let key = Signer::from_seed(&*home.create_admin_key(NAME, &*env.rng)?).public();
+        let home = OperatorHome::on_disk(Arc::new(disk));
+        home.make_private(directory)?;
+        let key = Signer::from_seed(&*home.create_admin_key(PERSON_NAME, &*env.rng)?).public();
         if is_admin(key) {
             return Err(CliError::invalid(format!("the key in {} is an admin's", directory.display()))
                 .hint("The service needs a key of its own. Give it an empty directory with --dir."));
         }
-        home.save_cluster(&admin.home.admin()?.1.name, &admin.operator.trust())?;
-        Sheet::inform_service(admin, directory).await?;
-        let person = self.grant(admin, key).await?;
+        home.save_cluster(&admin.home.admin_key_and_cluster()?.1.name, &admin.operator.trust())?;
+        ClusterSheet::inform_service(admin, directory).await?;
+        let person = self.grant_role(admin, key).await?;
         if let Some(password) = &self.password {
             let logins = LoginFile::new(DataDir::open(directory).map_err(unwritable)?, directory);
             logins.set_password(&*env.clock, password).await?;
         }
-        let keeps_key = matches!(plan, Plan::Keep { .. });
+        let keeps_key = matches!(plan, AdminKeyPlan::Keep { .. });
         let admin_name = Box::pin(plan.apply(admin, &home, &person.name)).await?;
         let household = self.is_household || (keeps_key && household::is_household(directory));
         let disk = DataDir::open(directory).map_err(unwritable)?;
-        let marked = if household { disk.replace(household::MARKER, b"") } else { disk.remove(household::MARKER) };
+        let marked =
+            if household { disk.replace(household::MARKER_FILE, b"") } else { disk.remove(household::MARKER_FILE) };
         marked.map_err(unwritable)?;
-        Ok(Prepared {
+        Ok(PreparedService {
             url: settings.url.to_string(),
             listen: settings.socket().to_string(),
             dir: directory.clone(),
-            role: if admin_name.is_some() { "admin".into() } else { node_admin::person::role(&person) },
+            role: if admin_name.is_some() { "admin".into() } else { node_admin::person::role_text(&person) },
             admin: admin_name,
             household,
             other_admins: admin_key::of_other_services(&keyset, &person.name),
@@ -224,7 +229,7 @@ impl NewService {
 
     /// Gives the service's key the operator's or the viewer's role. Without `may_order`, it keeps the role that the
     /// cluster lists, because a compromised service could change its own files.
-    async fn grant(&self, session: &OperatorSession, key: PublicKey) -> Result<Person, CliError> {
+    async fn grant_role(&self, session: &OperatorSession, key: PublicKey) -> Result<Person, CliError> {
         let people = session.operator.people().await?;
         let present = people.iter().find(|person| person.key == key);
         let had_role = !session.operator.records(vec![Subject::Person(key)]).await?.is_empty();
@@ -233,7 +238,7 @@ impl NewService {
             return Err(CliError::invalid("the role of this service was removed")
                 .hint("To give it back, add --role. If its key may have been stolen, delete its directory first."));
         }
-        let name = name_among(&people, Some(key)).unwrap_or_else(|| format!("{NAME}-{}", key.short()));
+        let name = service_person_name(&people, Some(key)).unwrap_or_else(|| format!("{PERSON_NAME}-{}", key.short()));
         let may_order = self.may_order.unwrap_or(present.is_some_and(|person| person.role == Some(Role::Operator)));
         let role = Some(if may_order { Role::Operator } else { Role::Viewer });
         let expires = session.env().clock.now().plus_secs(ROLE_SECS);
@@ -245,10 +250,10 @@ impl NewService {
 
 /// The name that a service with this key has, or else the usual name `web`. Returns `None` if another key has that
 /// name.
-fn name_among(people: &[Person], key: Option<PublicKey>) -> Option<String> {
+fn service_person_name(people: &[Person], key: Option<PublicKey>) -> Option<String> {
     match people.iter().find(|person| Some(person.key) == key) {
         Some(person) => Some(person.name.clone()),
-        None => people.iter().all(|person| person.name != NAME).then(|| NAME.to_owned()),
+        None => people.iter().all(|person| person.name != PERSON_NAME).then(|| PERSON_NAME.to_owned()),
     }
 }
 
@@ -268,7 +273,7 @@ async fn start_unit() -> Result<bool, CliError> {
         .hint(format!("`systemctl status {UNIT}` says why.")))
 }
 
-impl Prepared {
+impl PreparedService {
     /// Explains how to reach the service.
     pub fn text(&self) -> String {
         let Self { url, listen, name, role, .. } = self;
@@ -278,14 +283,14 @@ impl Prepared {
             Some(admin) => format!(
                 "The unlock passphrase makes a browser an admin for five minutes. The audit log names it {admin:?}.\n\
                  To withdraw that key, run {}.\n",
-                admin_key::removal(admin)
+                admin_key::removal_command(admin)
             ),
             None => {
                 format!("It has the role {role}, under the name {name:?} in {}.\n", command!("nuthatch person list"))
             }
         };
         for other in &self.other_admins {
-            let removal = admin_key::removal(other);
+            let removal = admin_key::removal_command(other);
             text += &format!("Another service has the admin key {other:?}. If that service is gone, run {removal}.\n");
         }
         if let Some(fingerprint) = &self.fingerprint {

@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use axum::{Router, extract::ConnectInfo, response::Redirect};
-use control::network::slots::Slots;
+use control::network::slots::ConnectionSlots;
 use env::Clock;
 use hyper::{
     body::Incoming,
@@ -32,7 +32,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{certificate, settings::Settings};
+use super::{certificate, settings::WebServiceSettings};
 
 /// A browser opens up to six connections, so this serves dozens of people at once.
 const CONNECTIONS_MAX: usize = 256;
@@ -41,11 +41,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A renewed certificate is in use after this time, without a restart.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after `accept` fails for lack of resources.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The first byte that a TLS client sends.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-pub(super) struct Listener {
+pub(super) struct ServiceListener {
     pub(super) address: SocketAddr,
     socket: TcpListener,
     tls: Option<TlsAcceptor>,
@@ -54,8 +54,8 @@ pub(super) struct Listener {
     redirect: Router,
 }
 
-impl Listener {
-    pub(super) async fn bind(settings: &Settings, directory: &Path) -> Result<Self, CliError> {
+impl ServiceListener {
+    pub(super) async fn bind(settings: &WebServiceSettings, directory: &Path) -> Result<Self, CliError> {
         let tls = settings.uses_tls().then(|| certificate::acceptor(directory)).transpose()?;
         let refuse = |error: io::Error| {
             CliError::invalid(format!("cannot listen on {}: {error}", settings.socket())).hint(format!(
@@ -71,12 +71,12 @@ impl Listener {
 
     /// Serves until it is dropped, which closes all connections.
     pub(super) async fn serve(mut self, application: Router, clock: &dyn Clock) {
-        let tasks = Tasks::new();
-        let mut slots = Slots::<CancellationToken>::new(CONNECTIONS_MAX);
+        let tasks = TaskGroup::new();
+        let mut slots = ConnectionSlots::<CancellationToken>::new(CONNECTIONS_MAX);
         let mut certificate_loaded_at = clock.monotonic();
         loop {
             let Ok((stream, peer)) = self.socket.accept().await else {
-                clock.sleep(ACCEPT_PAUSE).await;
+                clock.sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let now = clock.monotonic();
@@ -89,10 +89,10 @@ impl Listener {
             }
             let closed = CancellationToken::new();
             slots.retain(|closed| !closed.is_cancelled());
-            let Some(slot) = slots.take(closed.clone(), peer.ip(), now) else { continue };
+            let Some(slot) = slots.acquire(closed.clone(), peer.ip(), now) else { continue };
             slot.evicted.inspect(CancellationToken::cancel);
             let served =
-                Box::pin(connection(stream, peer, self.tls.clone(), application.clone(), self.redirect.clone()));
+                Box::pin(serve_connection(stream, peer, self.tls.clone(), application.clone(), self.redirect.clone()));
             tasks.spawn(async move {
                 if let Some(Err(error)) = closed.run_until_cancelled(served).await {
                     tracing::debug!(%error, %peer, "a connection ended early");
@@ -104,7 +104,7 @@ impl Listener {
 }
 
 /// Serves one connection. On a TLS port, a client that speaks plain HTTP gets only `redirect`.
-async fn connection(
+async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
     tls: Option<TlsAcceptor>,
@@ -112,17 +112,17 @@ async fn connection(
     redirect: Router,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let Some(tls) = tls else { return requests(stream, peer, application).await };
+    let Some(tls) = tls else { return serve_requests(stream, peer, application).await };
     let mut first = [0];
     timeout(IDLE_TIMEOUT, stream.peek(&mut first)).await??;
     if first != [TLS_HANDSHAKE] {
-        return requests(stream, peer, redirect).await;
+        return serve_requests(stream, peer, redirect).await;
     }
     let stream = timeout(IDLE_TIMEOUT, tls.accept(stream)).await??;
-    requests(stream, peer, application).await
+    serve_requests(stream, peer, application).await
 }
 
-async fn requests<S>(stream: S, peer: SocketAddr, router: Router) -> io::Result<()>
+async fn serve_requests<S>(stream: S, peer: SocketAddr, router: Router) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

@@ -30,15 +30,15 @@ const PASSWORD_CHARS_MIN: usize = 10;
 const PASSWORD_CHARS_MAX: usize = 256;
 /// Another writer holds the lock only for one small write.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Reads a new password from a file, or asks for it twice.
 pub fn new_password(file: Option<&Path>) -> Result<Passphrase, CliError> {
-    new_secret(file, "password", "--password-file")
+    read_new_secret(file, "password", "--password-file")
 }
 
 /// Reads a secret that people will type into the page. `flag` is the option that names its file.
-pub(super) fn new_secret(file: Option<&Path>, noun: &str, flag: &str) -> Result<Passphrase, CliError> {
+pub(super) fn read_new_secret(file: Option<&Path>, noun: &str, flag: &str) -> Result<Passphrase, CliError> {
     let secret = match file {
         Some(path) => Passphrase::new(&input::read_secret(path)?),
         None if io::stdin().is_terminal() => {
@@ -110,7 +110,7 @@ pub(super) struct Logins {
 
 impl Logins {
     /// The sessions that have not expired, the most recently used first.
-    pub(super) fn current(&self, now: UnixMillis) -> Vec<StoredSession> {
+    pub(super) fn live_sessions(&self, now: UnixMillis) -> Vec<StoredSession> {
         let mut sessions = self.sessions.clone();
         sessions.retain(|session| now < session.used.plus_secs(IDLE_SECS_MAX));
         sessions.sort_by_key(|session| std::cmp::Reverse(session.used));
@@ -118,8 +118,8 @@ impl Logins {
     }
 
     /// Adds a session. It drops the expired ones, and the least recently used one if there is no room.
-    pub(super) fn add(&mut self, cookie: &str, address: IpAddr, browser: String, now: UnixMillis) {
-        self.sessions = self.current(now);
+    pub(super) fn add_session(&mut self, cookie: &str, address: IpAddr, browser: String, now: UnixMillis) {
+        self.sessions = self.live_sessions(now);
         self.sessions.truncate(SESSIONS_MAX - 1);
         let cookie_hash = blake3::hash(cookie.as_bytes()).to_string();
         self.sessions.push(StoredSession { cookie_hash, address, browser, created: now, used: now });
@@ -177,7 +177,7 @@ impl LoginFile {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && clock.monotonic() < deadline => {}
                 locked => return locked.map_err(|error| CliError::file("lock", &self.path, &error)),
             }
-            clock.sleep(LOCK_PAUSE).await;
+            clock.sleep(LOCK_RETRY_DELAY).await;
         }
     }
 }
@@ -191,9 +191,9 @@ mod tests {
         let password = PasswordHash { kdf: Kdf::new(&OsRandom), hash: String::new() };
         let mut logins = Logins { password, sessions: Vec::new() };
         for number in 0..=SESSIONS_MAX as u64 {
-            logins.add(&number.to_string(), [127, 0, 0, 1].into(), String::new(), UnixMillis(number));
+            logins.add_session(&number.to_string(), [127, 0, 0, 1].into(), String::new(), UnixMillis(number));
         }
-        let open = |now| ["0", "1", "2"].map(|cookie| logins.current(now).iter().any(|it| it.has_cookie(cookie)));
+        let open = |now| ["0", "1", "2"].map(|cookie| logins.live_sessions(now).iter().any(|it| it.has_cookie(cookie)));
         assert_eq!(open(UnixMillis(1000)), [false, true, true]);
         assert_eq!(open(UnixMillis(1).plus_secs(IDLE_SECS_MAX)), [false, false, true]);
     }

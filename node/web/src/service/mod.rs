@@ -27,7 +27,7 @@ use node_session::{
     command,
     error::CliError,
     terminal::{
-        output::{self, Output},
+        output::{self, CommandOutput},
         signals::StopSignals,
     },
 };
@@ -35,13 +35,13 @@ use node_session::{
 pub use self::{
     admin_key::{AdminGrant, new_unlock_passphrase},
     household::{PAGE_ACCOUNT, check_granted_folder, grant_folders, is_household},
-    init::{NewService, Prepared, SYSTEM_DIRECTORY},
+    init::{NewWebService, PreparedService, SYSTEM_DIRECTORY},
     login_file::new_password,
-    settings::{DEFAULT_PORT, PublicUrl, Settings},
+    settings::{DEFAULT_PORT, PublicUrl, WebServiceSettings},
 };
-use self::{gate::Gate, listener::Listener, login_file::LoginFile};
+use self::{gate::LoginGate, listener::ServiceListener, login_file::LoginFile};
 use crate::{
-    fleet::{self, Fleet},
+    fleet::{self, FleetState},
     server,
 };
 
@@ -58,32 +58,34 @@ fn open_directory(path: &Path) -> Result<DataDir, CliError> {
 }
 
 /// Serves the pages until a signal arrives.
-async fn serve(path: &Path, output: Output) -> Result<(), CliError> {
+async fn serve(path: &Path, output: CommandOutput) -> Result<(), CliError> {
     let disk = open_directory(path)?;
-    let settings = Settings::load(path)?;
+    let settings = WebServiceSettings::load(path)?;
     // People must be able to sign in when the disk is full, because the page is where they learn of it.
     let _ = disk.keep_reserve();
     let logins = LoginFile::new(disk, path);
     logins.read()?;
-    let fleet = Arc::new(Fleet::open(path, true).await?);
-    let listener = Listener::bind(&settings, path).await?;
+    let fleet = Arc::new(FleetState::open(path, true).await?);
+    let listener = ServiceListener::bind(&settings, path).await?;
     let mut signals =
         StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
 
     if output.is_json() {
-        // `Output` would hold the object back until the command ends.
-        output::line(&serde_json::json!({ "ok": true, "url": settings.url, "listen": listener.address }).to_string());
+        // `CommandOutput` would hold the object back until the command ends.
+        output::print_line(
+            &serde_json::json!({ "ok": true, "url": settings.url, "listen": listener.address }).to_string(),
+        );
     } else {
-        output::line(&format!("Serving {} on {}", settings.url, listener.address));
+        output::print_line(&format!("Serving {} on {}", settings.url, listener.address));
     }
     let env = fleet.session.env().clone();
-    let gate = Arc::new(Gate::new(fleet.clone(), settings, logins));
+    let gate = Arc::new(LoginGate::new(fleet.clone(), settings, logins));
     let own_pages = sessions::router(gate.clone()).merge(unlock::router(gate.clone()));
     let mut pages = server::common_routes("").merge(fleet::router(fleet.clone())).merge(own_pages);
     if fleet.is_household {
         pages = pages.merge(unlock::locked_file_pages());
     }
     let application = pages.layer(middleware::from_fn_with_state(gate, gate::guard));
-    signals.guard(Box::pin(listener.serve(application, &*env.clock))).await;
+    signals.run_until_signal(Box::pin(listener.serve(application, &*env.clock))).await;
     fleet.session.disconnect().await
 }

@@ -10,19 +10,19 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::gate::{Gate, SessionId};
+use super::gate::{BrowserSessionId, LoginGate};
 use crate::{
     command::CommandLine,
     error::PageError,
-    fleet::widgets::Moment,
-    page::{Page, render},
+    fleet::widgets::RelativeTime,
+    page::{PageContext, render},
     routes::{get, post},
 };
 
 #[derive(Template)]
 #[template(path = "service/sessions.html")]
 struct SessionsPage {
-    page: Page,
+    page: PageContext,
     rows: Vec<SessionRow>,
     command: CommandLine,
 }
@@ -31,8 +31,8 @@ struct SessionRow {
     id: String,
     browser: String,
     address: String,
-    created: Moment,
-    used: Moment,
+    created: RelativeTime,
+    used: RelativeTime,
     is_own: bool,
 }
 
@@ -42,7 +42,7 @@ struct SignOutForm {
     session: Option<String>,
 }
 
-pub(super) fn router(gate: Arc<Gate>) -> Router {
+pub(super) fn router(gate: Arc<LoginGate>) -> Router {
     Router::new()
         .route("/login", get(|| async { Redirect::to("/") }))
         .route("/sessions", get(list).merge(post(sign_out)))
@@ -60,16 +60,16 @@ pub(super) fn browser_name(agent: &str) -> String {
 }
 
 async fn list(
-    State(gate): State<Arc<Gate>>,
-    Extension(own): Extension<SessionId>,
-    page: Page,
+    State(gate): State<Arc<LoginGate>>,
+    Extension(own): Extension<BrowserSessionId>,
+    page: PageContext,
 ) -> Result<Response, PageError> {
     let now = gate.env.clock.now();
-    let rows = gate.logins.read()?.current(now).into_iter().map(|session| SessionRow {
+    let rows = gate.logins.read()?.live_sessions(now).into_iter().map(|session| SessionRow {
         id: session.id().to_owned(),
         address: session.address.to_string(),
-        created: Moment::new(session.created, now),
-        used: Moment::new(session.used, now),
+        created: RelativeTime::new(session.created, now),
+        used: RelativeTime::new(session.used, now),
         is_own: session.id() == own.0,
         browser: session.browser,
     });
@@ -77,13 +77,13 @@ async fn list(
 }
 
 async fn sign_out(
-    State(gate): State<Arc<Gate>>,
-    Extension(own): Extension<SessionId>,
-    page: Page,
+    State(gate): State<Arc<LoginGate>>,
+    Extension(own): Extension<BrowserSessionId>,
+    page: PageContext,
     Form(form): Form<SignOutForm>,
 ) -> Result<Response, PageError> {
     let id = form.session.unwrap_or_else(|| own.0.clone());
     gate.logins.update(&*gate.env.clock, |logins| logins.sessions.retain(|session| session.id() != id)).await?;
     let command = CommandLine::new("web sessions").option("--revoke", &id);
-    Ok(page.done(if id == own.0 { "/" } else { "/sessions" }, "The browser is signed out.", command))
+    Ok(page.redirect_with_result(if id == own.0 { "/" } else { "/sessions" }, "The browser is signed out.", command))
 }

@@ -33,12 +33,12 @@ impl PublicUrl {
     }
 
     /// The host as a certificate names it.
-    pub(super) fn name(&self) -> &str {
+    pub(super) fn certificate_name(&self) -> &str {
         self.host.trim_matches(['[', ']'])
     }
 
     fn ip(&self) -> Option<IpAddr> {
-        if self.host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { self.name().parse().ok() }
+        if self.host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { self.certificate_name().parse().ok() }
     }
 }
 
@@ -93,7 +93,7 @@ impl From<PublicUrl> for String {
 /// The network settings of the service.
 #[derive(Debug, Clone, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Settings {
+pub struct WebServiceSettings {
     /// The address that people will open, such as `https://nas.lan:8600`.
     #[arg(value_parser = PublicUrl::from_str)]
     pub url: PublicUrl,
@@ -110,7 +110,7 @@ pub struct Settings {
     pub allow_http: bool,
 }
 
-impl Settings {
+impl WebServiceSettings {
     /// Reads and checks the settings in a service's directory.
     pub fn load(directory: &Path) -> Result<Self, CliError> {
         let path = directory.join(FILE);
@@ -158,7 +158,7 @@ impl Settings {
         if self.allow_http {
             return Ok(());
         }
-        let Some((exposed, cure)) = self.plain_http() else { return Ok(()) };
+        let Some((exposed, cure)) = self.plain_http_exposure() else { return Ok(()) };
         Err(CliError::usage(format!("the password would cross the network to {exposed} in plain HTTP")).hint(format!(
             "{cure}. If that network is private, as in a VPN, give {} --allow-http.",
             command!("nuthatch web init")
@@ -167,14 +167,14 @@ impl Settings {
 
     /// Refuses plain HTTP on a network for a service with an admin key. `allow_http` makes no exception here.
     pub(super) fn check_for_unlocking(&self) -> Result<(), CliError> {
-        let Some((exposed, cure)) = self.plain_http() else { return Ok(()) };
+        let Some((exposed, cure)) = self.plain_http_exposure() else { return Ok(()) };
         Err(CliError::usage(format!("the unlock passphrase would cross the network to {exposed} in plain HTTP"))
             .hint(format!("{cure}, because the role admin needs HTTPS or loopback.")))
     }
 
     /// The address that is reached over a network in plain HTTP, with advice on how to avoid that. Returns `None` if
     /// all traffic is encrypted or on loopback.
-    fn plain_http(&self) -> Option<(String, &'static str)> {
+    fn plain_http_exposure(&self) -> Option<(String, &'static str)> {
         if !self.url.is_https && !self.url.ip().is_some_and(|ip| ip.is_loopback()) {
             Some((self.url.to_string(), "Use an https address"))
         } else if !self.uses_tls() && !self.socket().ip().is_loopback() {
@@ -210,9 +210,9 @@ mod tests {
             ("url = 'http://localhost:1'\nlisten = '0.0.0.0:1'", false),
             ("url = 'https://nas.lan'\nbehind_proxy = true\nlisten = '[::]:1'", false),
         ] {
-            let settings: Settings = text_file::parse_toml(text).unwrap();
+            let settings: WebServiceSettings = text_file::parse_toml(text).unwrap();
             assert_eq!(settings.check().is_ok(), is_accepted, "{text}");
-            let consented = Settings { allow_http: true, ..settings };
+            let consented = WebServiceSettings { allow_http: true, ..settings };
             consented.check().unwrap();
             assert_eq!(consented.check_for_unlocking().is_ok(), is_accepted, "{text}");
         }

@@ -14,18 +14,18 @@ const SOURCES_MAX: usize = 256;
 
 /// The attempts since each source's last success. Times are monotonic.
 #[derive(Default)]
-pub(super) struct Throttle(BTreeMap<Option<IpAddr>, Attempts>);
+pub(super) struct GuessThrottle(BTreeMap<Option<IpAddr>, GuessAttempts>);
 
 #[derive(Default)]
-struct Attempts {
+struct GuessAttempts {
     count: u32,
     next_allowed: Duration,
 }
 
-impl Throttle {
+impl GuessThrottle {
     /// The key under which an address is counted. `None` is the count that all new sources share once the table is
     /// full.
-    fn source(&self, address: IpAddr) -> Option<IpAddr> {
+    fn source_key(&self, address: IpAddr) -> Option<IpAddr> {
         let source = match address.to_canonical() {
             // One subscriber has a whole /64.
             IpAddr::V6(address) => IpAddr::V6((address.to_bits() & (u128::MAX << 64)).into()),
@@ -37,7 +37,7 @@ impl Throttle {
     /// Counts an attempt, or returns the time to wait. It counts before the check, so parallel guesses gain nothing.
     pub(super) fn admit(&mut self, address: IpAddr, now: Duration) -> Result<(), Duration> {
         self.0.retain(|_, attempts| now < attempts.next_allowed + FORGET_AFTER);
-        let source = self.source(address);
+        let source = self.source_key(address);
         let attempts = self.0.entry(source).or_default();
         if now < attempts.next_allowed {
             return Err(attempts.next_allowed - now);
@@ -50,7 +50,7 @@ impl Throttle {
     }
 
     pub(super) fn record_success(&mut self, address: IpAddr) {
-        let source = self.source(address);
+        let source = self.source_key(address);
         self.0.remove(&source);
     }
 }
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn the_delay_doubles_for_the_guessing_network_only() {
         let [guesser, neighbour, other] = ["2001:db8::1", "2001:db8::2", "192.0.2.1"].map(|it| it.parse().unwrap());
-        let mut throttle = Throttle::default();
+        let mut throttle = GuessThrottle::default();
         for _ in 0..FREE_ATTEMPTS {
             throttle.admit(guesser, Duration::ZERO).unwrap();
         }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn many_addresses_get_a_bounded_number_of_guesses() {
-        let mut throttle = Throttle::default();
+        let mut throttle = GuessThrottle::default();
         let admitted = (0..2000u32).filter(|it| throttle.admit(it.to_be_bytes().into(), Duration::ZERO).is_ok());
         assert_eq!(admitted.count(), SOURCES_MAX + FREE_ATTEMPTS as usize);
     }

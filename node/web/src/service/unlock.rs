@@ -22,13 +22,13 @@ use protocol::failure::Code;
 
 use super::{
     allowed,
-    gate::{Gate, SessionId, read_form, return_path, wait_message},
-    unlocked::{Buffered, unlocked_for},
+    gate::{BrowserSessionId, LoginGate, read_form, return_path, wait_message},
+    unlocked::{BufferedRequest, unlocked_for},
 };
 use crate::{
     error::PageError,
-    fleet::Fleet,
-    page::{Page, Session, render},
+    fleet::FleetState,
+    page::{BrowserSession, PageContext, render},
     restore,
     routes::{get, post},
     security,
@@ -41,7 +41,7 @@ const FORM_BYTES_MAX: usize = 2 << 20;
 #[derive(Template)]
 #[template(path = "service/unlock.html")]
 struct UnlockPage<'a> {
-    page: Page,
+    page: PageContext,
     /// The path to open afterwards.
     next: &'a str,
     /// The ticket of a form that waits for the passphrase, or nothing.
@@ -55,7 +55,7 @@ impl UnlockPage<'_> {
     }
 }
 
-pub(super) fn router(gate: Arc<Gate>) -> Router {
+pub(super) fn router(gate: Arc<LoginGate>) -> Router {
     Router::new()
         .route("/unlock", get(show).merge(post(unlock)))
         .route("/lock", post(lock))
@@ -71,7 +71,7 @@ pub(super) fn locked_file_pages() -> Router {
     allowed::FILE_PAGES.iter().fold(Router::new(), |router, path| router.route(path, get(refuse)))
 }
 
-impl Gate {
+impl LoginGate {
     fn unlock_cookie_name(&self) -> String {
         format!("{}-unlocked", self.cookie_name())
     }
@@ -94,7 +94,7 @@ impl Gate {
     pub(super) async fn dispatch(
         &self,
         session_id: &str,
-        notices: Arc<Session>,
+        notices: Arc<BrowserSession>,
         request: Request,
         next: Next,
     ) -> Result<Response, PageError> {
@@ -104,16 +104,16 @@ impl Gate {
         let is_allowed = allowed::may_use_admin_key(&parts.method, parts.uri.path(), &body)
             || (self.fleet.is_household && allowed::is_for_household(&parts.method, parts.uri.path()));
 
-        let cookies = security::cookies(&parts.headers, &self.unlock_cookie_name());
-        let unlocked = self.keys.find(session_id, &cookies);
+        let cookies = security::cookie_values(&parts.headers, &self.unlock_cookie_name());
+        let unlocked = self.unlocked_keys.find(session_id, &cookies);
         if is_allowed && let Some(unlocked) = &unlocked {
-            let response = unlocked.answer(Buffered { parts: parts.clone(), body: body.clone() }).await;
+            let response = unlocked.answer(BufferedRequest { parts: parts.clone(), body: body.clone() }).await;
             let is_withdrawn = response.status() == StatusCode::FORBIDDEN && !self.has_admin_key();
             if !is_withdrawn {
                 return Ok(response);
             }
             // The cluster no longer lists the admin key, so all browsers are locked, and the other key answers.
-            self.keys.retain(|_| false);
+            self.unlocked_keys.retain(|_| false);
             let request = Request::from_parts(parts, Body::from(body));
             return Ok(security::run_page(self.site.clone(), notices, request, next).await);
         }
@@ -123,8 +123,8 @@ impl Gate {
         let response = security::run_page(self.site.clone(), session.clone(), request, next).await;
         let would_unlocking_help = response.status() == StatusCode::FORBIDDEN && is_allowed && self.has_admin_key();
         if would_unlocking_help {
-            let page = Page::new(self.site.clone(), session, "/unlock");
-            return self.ask_for_passphrase(page, session_id, Buffered { parts, body });
+            let page = PageContext::new(self.site.clone(), session, "/unlock");
+            return self.ask_for_passphrase(page, session_id, BufferedRequest { parts, body });
         }
         Ok(response)
     }
@@ -134,14 +134,19 @@ impl Gate {
     }
 
     /// Answers a request that needs the admin key. A form is kept, so that the lock costs nobody their edits.
-    fn ask_for_passphrase(&self, page: Page, session_id: &str, request: Buffered) -> Result<Response, PageError> {
+    fn ask_for_passphrase(
+        &self,
+        page: PageContext,
+        session_id: &str,
+        request: BufferedRequest,
+    ) -> Result<Response, PageError> {
         self.settings.check_for_unlocking()?;
         if request.parts.method != Method::POST {
             let next = return_path(request.parts.uri.path_and_query().map(|path| path.as_str()));
             return UnlockPage { page, next, ticket: "", error: "" }.respond(StatusCode::FORBIDDEN);
         }
         let next = self.referring_path(&request.parts.headers).to_owned();
-        let ticket = self.keys.hold(session_id, request);
+        let ticket = self.unlocked_keys.keep_form(session_id, request);
         UnlockPage { page, next: &next, ticket: &ticket, error: "" }.respond(StatusCode::FORBIDDEN)
     }
 
@@ -163,15 +168,19 @@ impl Gate {
     }
 
     /// Returns the pages with the admin key, or `None` if the passphrase is wrong.
-    async fn decrypt(&self, file: EncryptedKeyFile, passphrase: Passphrase) -> Result<Option<Fleet>, PageError> {
-        let hashing_guard = self.hashing.clone().lock_owned().await;
+    async fn decrypt_admin_key(
+        &self,
+        file: EncryptedKeyFile,
+        passphrase: Passphrase,
+    ) -> Result<Option<FleetState>, PageError> {
+        let hashing_guard = self.hashing_lock.clone().lock_owned().await;
         let opened = run_blocking(&*self.env.blocking, move || {
             // The turn ends with the computation, even if the browser has left.
             let _hashing_guard = hashing_guard;
-            file.open_seed(KeyKind::Service, &passphrase)
+            file.decrypt_seed(KeyKind::Service, &passphrase)
         });
         match opened.await {
-            Ok(seed) => Ok(Some(self.fleet.unlocked(&seed)?)),
+            Ok(seed) => Ok(Some(self.fleet.with_admin_key(&seed)?)),
             Err(failure) if failure.code == Code::Denied => Ok(None),
             Err(failure) => Err(failure.into()),
         }
@@ -186,7 +195,11 @@ fn protect_memory() {
     }
 }
 
-async fn show(State(gate): State<Arc<Gate>>, page: Page, headers: HeaderMap) -> Result<Response, PageError> {
+async fn show(
+    State(gate): State<Arc<LoginGate>>,
+    page: PageContext,
+    headers: HeaderMap,
+) -> Result<Response, PageError> {
     gate.encrypted_key().await?;
     let next = gate.referring_path(&headers);
     if page.unlocked_secs().is_some() {
@@ -198,12 +211,12 @@ async fn show(State(gate): State<Arc<Gate>>, page: Page, headers: HeaderMap) -> 
 /// Handles the unlock form: throttles guesses, decrypts the admin key for this browser, and then runs the form that was
 /// waiting for it, if there is one.
 async fn unlock(
-    State(gate): State<Arc<Gate>>,
-    Extension(SessionId(session_id)): Extension<SessionId>,
-    page: Page,
+    State(gate): State<Arc<LoginGate>>,
+    Extension(BrowserSessionId(session_id)): Extension<BrowserSessionId>,
+    page: PageContext,
     request: Request,
 ) -> Result<Response, PageError> {
-    let address = gate.address(&request);
+    let address = gate.browser_address(&request);
     let file = gate.encrypted_key().await?;
     protect_memory();
     let form = read_form(request).await?;
@@ -219,7 +232,7 @@ async fn unlock(
         return UnlockPage { page, next, ticket, error: &error }.respond(StatusCode::TOO_MANY_REQUESTS);
     }
     let passphrase = Passphrase::new(field("passphrase").unwrap_or_default());
-    let Some(fleet) = gate.decrypt(file, passphrase).await? else {
+    let Some(fleet) = gate.decrypt_admin_key(file, passphrase).await? else {
         tracing::warn!("wrong unlock passphrase from {address}");
         let error = format!("The {secret} is wrong.");
         return UnlockPage { page, next, ticket, error: &error }.respond(StatusCode::FORBIDDEN);
@@ -227,14 +240,14 @@ async fn unlock(
     gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
     tracing::info!("unlocked by the session {session_id} from {address}");
 
-    let files = if fleet.is_household { Some(Box::pin(restore::State::of_grant()).await?) } else { None };
-    let (unlocked, cookie) = gate.keys.insert(&session_id, fleet, files);
-    let response = match gate.keys.take(&session_id, ticket) {
+    let files = if fleet.is_household { Some(Box::pin(restore::RestorePagesState::of_grant()).await?) } else { None };
+    let (unlocked, cookie) = gate.unlocked_keys.insert(&session_id, fleet, files);
+    let response = match gate.unlocked_keys.take_form(&session_id, ticket) {
         Some(waiting) => unlocked.answer(waiting).await,
         None if ticket.is_empty() => gate.redirect(next),
         None => {
             let error = PageError::invalid("nothing was changed, because the form was sent already or is too old");
-            let page = Page::new(gate.site.clone(), unlocked.session.clone(), "/unlock");
+            let page = PageContext::new(gate.site.clone(), unlocked.session.clone(), "/unlock");
             error.hint("The page is unlocked now. Go back, and send the form again.").render(page)
         }
     };
@@ -245,7 +258,10 @@ async fn unlock(
     Ok(([(header::SET_COOKIE, cookie)], response).into_response())
 }
 
-async fn lock(State(gate): State<Arc<Gate>>, Extension(SessionId(own_id)): Extension<SessionId>) -> Response {
-    gate.keys.retain(|session_id| session_id != own_id);
+async fn lock(
+    State(gate): State<Arc<LoginGate>>,
+    Extension(BrowserSessionId(own_id)): Extension<BrowserSessionId>,
+) -> Response {
+    gate.unlocked_keys.retain(|session_id| session_id != own_id);
     gate.redirect("/")
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use axum::{
     Router,
     body::{Body, Bytes},
@@ -25,8 +25,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::gate::site_of;
 use crate::{
-    fleet::{self, Fleet},
-    page::Session,
+    fleet::{self, FleetState},
+    page::BrowserSession,
     restore, security,
 };
 
@@ -36,9 +36,9 @@ const UNLOCKED_FOR: Duration = Duration::from_secs(5 * 60);
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 const FINISH_POLL: Duration = Duration::from_millis(100);
 /// The most forms that wait for a passphrase. Each may be large, so the oldest makes room for a new one.
-const WAITING_MAX: usize = 16;
+const WAITING_FORMS_MAX: usize = 16;
 /// A waiting form may hold a secret, and must not be sent long after it was filled in.
-const WAITING_FOR: Duration = Duration::from_secs(15 * 60);
+const WAITING_FORM_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// The time from the passphrase to the lock. A debug build can shorten it, because tests cannot wait five minutes.
 pub(super) fn unlocked_for() -> Duration {
@@ -50,22 +50,22 @@ pub(super) fn unlocked_for() -> Duration {
 }
 
 /// A request with its complete body, which can be answered later or by other pages.
-pub(super) struct Buffered {
+pub(super) struct BufferedRequest {
     pub(super) parts: Parts,
     pub(super) body: Bytes,
 }
 
 /// The fleet pages with the admin key, for one browser.
 #[derive(Clone)]
-pub(super) struct Unlocked {
+pub(super) struct UnlockedPages {
     pages: Router,
     /// Its notices may hold a new token, so a copy of the session's cookie alone must not get them.
-    pub(super) session: Arc<Session>,
+    pub(super) session: Arc<BrowserSession>,
 }
 
-impl Unlocked {
+impl UnlockedPages {
     /// Answers a request that the allow-list has passed.
-    pub(super) async fn answer(&self, Buffered { mut parts, body }: Buffered) -> Response {
+    pub(super) async fn answer(&self, BufferedRequest { mut parts, body }: BufferedRequest) -> Response {
         // A second router would add its path parameters to those of the first.
         parts.extensions.clear();
         let request = Request::from_parts(parts, Body::from(body));
@@ -74,37 +74,37 @@ impl Unlocked {
     }
 }
 
-struct Entry {
-    cookie: blake3::Hash,
+struct UnlockedEntry {
+    cookie_hash: blake3::Hash,
     locks_at: Instant,
-    unlocked: Unlocked,
+    unlocked: UnlockedPages,
     /// Wakes the timer for an early lock.
-    locked: CancellationToken,
+    early_lock: CancellationToken,
 }
 
-impl Drop for Entry {
+impl Drop for UnlockedEntry {
     fn drop(&mut self) {
-        self.locked.cancel();
+        self.early_lock.cancel();
     }
 }
 
 /// A form that was sent while the service was locked.
-struct Waiting {
-    session: String,
+struct WaitingForm {
+    session_id: String,
     /// Only the unlock form that answered the request has this, so nobody can slip in a request of their own.
-    ticket: blake3::Hash,
+    ticket_hash: blake3::Hash,
     expires: Instant,
-    request: Buffered,
+    request: BufferedRequest,
 }
 
-type Entries = Mutex<BTreeMap<String, Entry>>;
+type UnlockedEntries = Mutex<BTreeMap<String, UnlockedEntry>>;
 
 /// The unlocked keys by session id, so the bound on sessions also bounds them.
 #[derive(Default)]
 pub(super) struct UnlockedKeys {
-    entries: Arc<Entries>,
-    waiting: Mutex<Vec<Waiting>>,
-    timers: Tasks,
+    entries: Arc<UnlockedEntries>,
+    waiting_forms: Mutex<Vec<WaitingForm>>,
+    timers: TaskGroup,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -118,64 +118,80 @@ fn digest(secret: &str) -> blake3::Hash {
 impl UnlockedKeys {
     /// Keeps the pages of an admin key for a session. Returns them with the cookie that they need. The lock also
     /// drops `files`, with everything that it has decrypted.
-    pub(super) fn insert(&self, session_id: &str, fleet: Fleet, files: Option<restore::State>) -> (Unlocked, String) {
+    pub(super) fn insert(
+        &self,
+        session_id: &str,
+        fleet: FleetState,
+        files: Option<restore::RestorePagesState>,
+    ) -> (UnlockedPages, String) {
         let fleet = Arc::new(fleet);
         let locks_at = Instant::now() + unlocked_for();
         let site = Arc::new(site_of(&fleet));
-        let session = Arc::new(Session::unlocked_until(locks_at));
+        let session = Arc::new(BrowserSession::unlocked_until(locks_at));
         let layer_session = session.clone();
         let run =
             move |request: Request, next: Next| security::run_page(site.clone(), layer_session.clone(), request, next);
         let mut pages = fleet::router(fleet.clone());
         if let Some(files) = files {
             let file_pages = restore::reading_routes().with_state(Arc::new(files));
-            pages = pages.merge(fleet::checking_access(file_pages, fleet.clone()));
+            pages = pages.merge(fleet::with_access_check(file_pages, fleet.clone()));
         }
-        let unlocked = Unlocked { pages: pages.layer(middleware::from_fn(run)), session };
+        let unlocked = UnlockedPages { pages: pages.layer(middleware::from_fn(run)), session };
 
-        let cookie = security::secret();
+        let cookie = security::new_secret();
         let locked = CancellationToken::new();
-        let entry = Entry { cookie: digest(&cookie), locks_at, unlocked: unlocked.clone(), locked: locked.clone() };
+        let entry = UnlockedEntry {
+            cookie_hash: digest(&cookie),
+            locks_at,
+            unlocked: unlocked.clone(),
+            early_lock: locked.clone(),
+        };
         lock(&self.entries).insert(session_id.to_owned(), entry);
         self.timers.spawn(drop_key(Arc::downgrade(&self.entries), fleet, locks_at, locked));
         (unlocked, cookie)
     }
 
     /// Returns the pages if this browser has unlocked them, and its time has not passed.
-    pub(super) fn find(&self, session_id: &str, cookies: &[String]) -> Option<Unlocked> {
+    pub(super) fn find(&self, session_id: &str, cookies: &[String]) -> Option<UnlockedPages> {
         let entries = lock(&self.entries);
         let entry = entries.get(session_id).filter(|entry| Instant::now() < entry.locks_at)?;
-        cookies.iter().any(|cookie| digest(cookie) == entry.cookie).then(|| entry.unlocked.clone())
+        cookies.iter().any(|cookie| digest(cookie) == entry.cookie_hash).then(|| entry.unlocked.clone())
     }
 
     /// Locks each session whose id `is_kept` rejects, and drops its waiting forms. Expired forms are dropped too.
     pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
         lock(&self.entries).retain(|session_id, _| is_kept(session_id));
-        lock(&self.waiting).retain(|waiting| is_kept(&waiting.session) && Instant::now() < waiting.expires);
+        lock(&self.waiting_forms).retain(|waiting| is_kept(&waiting.session_id) && Instant::now() < waiting.expires);
     }
 
     /// Keeps a form until the passphrase is typed, and returns the ticket for it.
-    pub(super) fn hold(&self, session_id: &str, request: Buffered) -> String {
-        let ticket = security::secret();
-        let expires = Instant::now() + WAITING_FOR;
-        let mut waiting = lock(&self.waiting);
-        if waiting.len() == WAITING_MAX {
+    pub(super) fn keep_form(&self, session_id: &str, request: BufferedRequest) -> String {
+        let ticket = security::new_secret();
+        let expires = Instant::now() + WAITING_FORM_LIFETIME;
+        let mut waiting = lock(&self.waiting_forms);
+        if waiting.len() == WAITING_FORMS_MAX {
             waiting.remove(0);
         }
-        waiting.push(Waiting { session: session_id.to_owned(), ticket: digest(&ticket), expires, request });
+        waiting.push(WaitingForm { session_id: session_id.to_owned(), ticket_hash: digest(&ticket), expires, request });
         ticket
     }
 
     /// Returns a waiting form, once.
-    pub(super) fn take(&self, session_id: &str, ticket: &str) -> Option<Buffered> {
-        let mut waiting = lock(&self.waiting);
-        let index = waiting.iter().position(|form| form.session == session_id && form.ticket == digest(ticket))?;
+    pub(super) fn take_form(&self, session_id: &str, ticket: &str) -> Option<BufferedRequest> {
+        let mut waiting = lock(&self.waiting_forms);
+        let index =
+            waiting.iter().position(|form| form.session_id == session_id && form.ticket_hash == digest(ticket))?;
         Some(waiting.remove(index).request)
     }
 }
 
 /// Waits for the lock, and then for the requests that are under way, and closes the key's connection.
-async fn drop_key(entries: Weak<Entries>, fleet: Arc<Fleet>, locks_at: Instant, locked: CancellationToken) {
+async fn drop_key(
+    entries: Weak<UnlockedEntries>,
+    fleet: Arc<FleetState>,
+    locks_at: Instant,
+    locked: CancellationToken,
+) {
     let _ = timeout_at(locks_at, locked.cancelled()).await;
     if let Some(entries) = entries.upgrade() {
         lock(&entries).retain(|_, entry| Instant::now() < entry.locks_at);

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::rows::{ChunkRow, PackRow, Row};
+pub use self::rows::{ChunkRow, IndexRow, PackRow};
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::{
@@ -21,8 +21,8 @@ use crate::{
         siv,
     },
     format::{
-        self, Fields, HEADER_LEN, Magic,
-        filter::Filter,
+        self, FieldReader, HEADER_LEN, Magic,
+        filter::BloomFilter,
         keys::{self, IndexKeys},
     },
     ids::{ChunkId, DomainId, PublicKey, RepositoryId},
@@ -34,7 +34,7 @@ const MAGIC: Magic = Magic { bytes: b"nuthindx", name: "index object" };
 /// Length of the leading fields that are signed together with the hash of the head.
 const SIGNED_LEN: usize = HEADER_LEN + 4 + 4;
 /// Length of everything before the encrypted head.
-const PREFIX_LEN: usize = SIGNED_LEN + 32 + 64;
+const PREAMBLE_LEN: usize = SIGNED_LEN + 32 + 64;
 /// A decoding limit, well above the number of table kinds.
 const TABLES_MAX: usize = 16;
 const BLOCK_BYTES_MAX: usize = 64 << 10;
@@ -43,7 +43,7 @@ const BLOCKS_MAX: usize = 2 * limits::OBJECT_BYTES_MAX / BLOCK_BYTES_MAX;
 
 /// The index that an object belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scope {
+pub struct IndexScope {
     /// The repository.
     pub repository: RepositoryId,
     /// The domain.
@@ -54,32 +54,32 @@ pub struct Scope {
 
 /// The plaintext of the head.
 #[derive(Debug, Serialize, Deserialize)]
-struct Head {
-    scope: Scope,
+struct IndexHead {
+    scope: IndexScope,
     /// Sorted by kind.
     #[serde(deserialize_with = "codec::at_most::<TABLES_MAX, _, _>")]
-    tables: Vec<Table>,
+    tables: Vec<TableDescriptor>,
     /// The ids of the chunks in it.
-    filter: Filter,
+    filter: BloomFilter,
     more: Extensions,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Table {
+struct TableDescriptor {
     kind: u32,
     #[serde(deserialize_with = "codec::at_most::<BLOCKS_MAX, _, _>")]
-    blocks: Vec<Block>,
+    blocks: Vec<BlockDescriptor>,
 }
 
-impl Table {
+impl TableDescriptor {
     /// Checks that the blocks have valid sizes, that all but the last are full, and that their keys ascend.
-    fn check<R: Row>(&self) -> Result<(), DecodeError> {
+    fn check<R: IndexRow>(&self) -> Result<(), DecodeError> {
         let Some((last, others)) = self.blocks.split_last() else { return Ok(()) };
-        let is_sane = |block: &Block| {
+        let is_sane = |block: &BlockDescriptor| {
             let rows = block.rows as usize;
-            (1..=block_rows::<R>()).contains(&rows) && block.len as usize == rows * R::LEN
+            (1..=rows_per_block::<R>()).contains(&rows) && block.len as usize == rows * R::LEN
         };
-        let are_full = others.iter().all(|block| block.rows as usize == block_rows::<R>());
+        let are_full = others.iter().all(|block| block.rows as usize == rows_per_block::<R>());
         // Adjacent blocks may share a key, because a chunk may be in several packs.
         let ascend = self.blocks.is_sorted_by(|a, b| a.first <= b.first);
         if is_sane(last) && others.iter().all(is_sane) && are_full && ascend {
@@ -91,13 +91,13 @@ impl Table {
 }
 
 /// The number of rows in a full block.
-fn block_rows<R: Row>() -> usize {
+fn rows_per_block<R: IndexRow>() -> usize {
     BLOCK_BYTES_MAX / R::LEN
 }
 
 /// The head's entry for one block.
 #[derive(Debug, Serialize, Deserialize)]
-struct Block {
+struct BlockDescriptor {
     /// The key of its first row.
     first: Blob,
     rows: u32,
@@ -107,16 +107,22 @@ struct Block {
 
 /// Encodes an index segment. `chunks` must be sorted by id and pack, and refer to `packs` by position. The caller keeps
 /// the result below `limits::OBJECT_BYTES_MAX`.
-pub fn segment(scope: Scope, chunks: &[ChunkRow], packs: &[PackRow], index: &IndexKeys, signer: &Signer) -> Vec<u8> {
-    let mut filter = Filter::with_capacity(chunks.len());
+pub fn encode_segment(
+    scope: IndexScope,
+    chunks: &[ChunkRow],
+    packs: &[PackRow],
+    index: &IndexKeys,
+    signer: &Signer,
+) -> Vec<u8> {
+    let mut filter = BloomFilter::with_capacity(chunks.len());
     chunks.iter().for_each(|row| filter.insert(&row.id));
     let key = keys::index_object_key(index.newest());
     let mut blocks = Vec::new();
-    let tables = vec![table(&key, 0, chunks, &mut blocks), table(&key, 1, packs, &mut blocks)];
-    let head = Head { scope, tables, filter, more: Extensions::default() };
+    let tables = vec![encrypt_table(&key, 0, chunks, &mut blocks), encrypt_table(&key, 1, packs, &mut blocks)];
+    let head = IndexHead { scope, tables, filter, more: Extensions::default() };
     let head = siv::seal(&key, b"", &codec::encode(&head));
 
-    let mut bytes = format::begin(MAGIC, PREFIX_LEN + head.len() + blocks.len());
+    let mut bytes = format::begin(MAGIC, PREAMBLE_LEN + head.len() + blocks.len());
     bytes.extend_from_slice(&index.newest().number.to_le_bytes());
     bytes.extend_from_slice(&(head.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&signer.public().0);
@@ -124,22 +130,22 @@ pub fn segment(scope: Scope, chunks: &[ChunkRow], packs: &[PackRow], index: &Ind
     bytes.extend_from_slice(&head);
     bytes.extend_from_slice(&blocks);
     format::finish(&mut bytes);
-    let signature = signer.sign(sign::INDEX, &signed(&bytes[..SIGNED_LEN], &head));
-    bytes[PREFIX_LEN - 64..PREFIX_LEN].copy_from_slice(&signature.to_bytes());
+    let signature = signer.sign(sign::INDEX, &signed_message(&bytes[..SIGNED_LEN], &head));
+    bytes[PREAMBLE_LEN - 64..PREAMBLE_LEN].copy_from_slice(&signature.to_bytes());
     bytes
 }
 
 /// Encrypts the rows of the table at position `number`, and appends them to `blocks`.
-fn table<R: Row>(key: &[u8; 32], number: usize, rows: &[R], blocks: &mut Vec<u8>) -> Table {
+fn encrypt_table<R: IndexRow>(key: &[u8; 32], number: usize, rows: &[R], blocks: &mut Vec<u8>) -> TableDescriptor {
     let seal = |(at, rows): (usize, &[R])| {
         let mut bytes = Vec::with_capacity(rows.len() * R::LEN);
         rows.iter().for_each(|row| row.write(&mut bytes));
         let first = Blob(bytes[..R::KEY_LEN].to_vec());
         let tag = siv::seal_in_place(key, &associated_data(number, at), &mut bytes);
         blocks.extend_from_slice(&bytes);
-        Block { first, rows: rows.len() as u32, len: bytes.len() as u32, tag }
+        BlockDescriptor { first, rows: rows.len() as u32, len: bytes.len() as u32, tag }
     };
-    Table { kind: R::KIND, blocks: rows.chunks(block_rows::<R>()).enumerate().map(seal).collect() }
+    TableDescriptor { kind: R::KIND, blocks: rows.chunks(rows_per_block::<R>()).enumerate().map(seal).collect() }
 }
 
 /// The associated data that binds a block to its position.
@@ -151,7 +157,7 @@ fn associated_data(table: usize, block: usize) -> [u8; 8] {
 }
 
 /// The message that the author signs.
-fn signed(begin: &[u8], sealed_head: &[u8]) -> Vec<u8> {
+fn signed_message(begin: &[u8], sealed_head: &[u8]) -> Vec<u8> {
     [begin, blake3::hash(sealed_head).as_bytes()].concat()
 }
 
@@ -160,7 +166,7 @@ fn signed(begin: &[u8], sealed_head: &[u8]) -> Vec<u8> {
 struct Prefix {
     signed: [u8; SIGNED_LEN],
     /// The number of the index key.
-    number: u32,
+    key_number: u32,
     /// The offset at which the encrypted head ends.
     head_end: u64,
     author: PublicKey,
@@ -171,18 +177,18 @@ struct Prefix {
 impl Prefix {
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let len = format::check_header(MAGIC, bytes)? as u64 + HEADER_LEN as u64;
-        let mut fields = Fields::new(MAGIC.name, bytes);
+        let mut fields = FieldReader::new(MAGIC.name, bytes);
         let signed = fields.array()?;
-        let mut numbers = Fields::new(MAGIC.name, &signed[HEADER_LEN..]);
+        let mut numbers = FieldReader::new(MAGIC.name, &signed[HEADER_LEN..]);
         let number = numbers.u32()?;
         let head_len = numbers.u32()?;
         let author = PublicKey(fields.array()?);
         let signature = Signature::from_bytes(fields.array()?);
-        let head_end = PREFIX_LEN as u64 + u64::from(head_len);
+        let head_end = PREAMBLE_LEN as u64 + u64::from(head_len);
         if len > limits::OBJECT_BYTES_MAX as u64 || head_end > len {
             return Err(malformed("its lengths do not add up"));
         }
-        Ok(Self { signed, number, head_end, author, signature, len })
+        Ok(Self { signed, key_number: number, head_end, author, signature, len })
     }
 }
 
@@ -199,10 +205,10 @@ pub fn head_end(bytes: &[u8]) -> Result<u64, DecodeError> {
 #[derive(Debug)]
 pub struct IndexObject {
     key: [u8; 32],
-    prefix: Prefix,
-    head: Head,
+    preamble: Prefix,
+    head: IndexHead,
     /// For each table, the offsets of its blocks, followed by the end of the last.
-    starts: Vec<Vec<u64>>,
+    block_offsets: Vec<Vec<u64>>,
 }
 
 impl IndexObject {
@@ -210,13 +216,13 @@ impl IndexObject {
     pub fn open(bytes: &[u8], index: &IndexKeys) -> Result<Self, DecodeError> {
         let what = MAGIC.name;
         let prefix = Prefix::decode(bytes)?;
-        let sealed_head = bytes.get(PREFIX_LEN..prefix.head_end as usize);
+        let sealed_head = bytes.get(PREAMBLE_LEN..prefix.head_end as usize);
         let sealed_head = sealed_head.ok_or_else(|| malformed("it ends too early"))?;
-        let signed = signed(&prefix.signed, sealed_head);
+        let signed = signed_message(&prefix.signed, sealed_head);
         sign::verify(what, sign::INDEX, &prefix.author, &signed, &prefix.signature)?;
-        let key = keys::index_object_key(index.get(what, prefix.number)?);
-        let head: Head = codec::decode(what, &siv::open(what, &key, b"", sealed_head)?)?;
-        head.more.understood(what, &[])?;
+        let key = keys::index_object_key(index.get(what, prefix.key_number)?);
+        let head: IndexHead = codec::decode(what, &siv::open(what, &key, b"", sealed_head)?)?;
+        head.more.check_critical(what, &[])?;
         if !head.tables.is_sorted_by(|a, b| a.kind < b.kind) {
             return Err(malformed("its tables are not in order"));
         }
@@ -236,41 +242,41 @@ impl IndexObject {
             starts.push(of_table);
         }
         if end == prefix.len {
-            Ok(Self { key, prefix, head, starts })
+            Ok(Self { key, preamble: prefix, head, block_offsets: starts })
         } else {
             Err(malformed("its lengths do not add up"))
         }
     }
 
     /// The index that it belongs to.
-    pub fn scope(&self) -> &Scope {
+    pub fn scope(&self) -> &IndexScope {
         &self.head.scope
     }
 
     /// The key that signed it.
     pub fn author(&self) -> &PublicKey {
-        &self.prefix.author
+        &self.preamble.author
     }
 
     /// The number of leading bytes needed to open it.
     pub fn head_end(&self) -> u64 {
-        self.prefix.head_end
+        self.preamble.head_end
     }
 
     /// The table of this kind with its position in the head, or `None` if the object has none.
-    fn table(&self, kind: u32) -> Option<(usize, &Table)> {
+    fn table(&self, kind: u32) -> Option<(usize, &TableDescriptor)> {
         let at = self.head.tables.binary_search_by_key(&kind, |table| table.kind).ok()?;
         Some((at, self.head.tables.get(at)?))
     }
 
     /// The number of blocks in a table.
-    pub fn blocks<R: Row>(&self) -> usize {
+    pub fn block_count<R: IndexRow>(&self) -> usize {
         self.table(R::KIND).map_or(0, |(_, table)| table.blocks.len())
     }
 
     /// The blocks that may hold rows with this key, usually one.
-    fn blocks_of<R: Row>(&self, key: &[u8]) -> Range<usize> {
-        let Some((_, Table { blocks, .. })) = self.table(R::KIND) else { return 0..0 };
+    fn blocks_of<R: IndexRow>(&self, key: &[u8]) -> Range<usize> {
+        let Some((_, TableDescriptor { blocks, .. })) = self.table(R::KIND) else { return 0..0 };
         // Rows with this key may begin in the last block whose first key is smaller.
         let start = blocks.partition_point(|block| *block.first.0 < *key).saturating_sub(1);
         start..blocks.partition_point(|block| *block.first.0 <= *key)
@@ -289,40 +295,40 @@ impl IndexObject {
     }
 
     /// The block that holds a row, and the row's position in it.
-    pub fn block_at<R: Row>(&self, row: u32) -> Option<(usize, usize)> {
-        let block = row as usize / block_rows::<R>();
-        let at = row as usize % block_rows::<R>();
+    pub fn block_at<R: IndexRow>(&self, row: u32) -> Option<(usize, usize)> {
+        let block = row as usize / rows_per_block::<R>();
+        let at = row as usize % rows_per_block::<R>();
         let rows = self.table(R::KIND)?.1.blocks.get(block)?.rows as usize;
         (at < rows).then_some((block, at))
     }
 
     /// The number of the first row of a block.
-    pub fn first_row<R: Row>(&self, block: usize) -> u32 {
-        (block * block_rows::<R>()) as u32
+    pub fn first_row<R: IndexRow>(&self, block: usize) -> u32 {
+        (block * rows_per_block::<R>()) as u32
     }
 
     /// The byte range of a block in the object.
-    pub fn block_range<R: Row>(&self, block: usize) -> Option<Range<u64>> {
-        let starts = self.starts.get(self.table(R::KIND)?.0)?;
+    pub fn block_range<R: IndexRow>(&self, block: usize) -> Option<Range<u64>> {
+        let starts = self.block_offsets.get(self.table(R::KIND)?.0)?;
         Some(*starts.get(block)?..*starts.get(block + 1)?)
     }
 
     /// Decrypts a block, and checks that its rows are sorted.
-    pub fn open_block<R: Row>(&self, block: usize, sealed: &[u8]) -> Result<Vec<R>, DecodeError> {
-        let (bytes, rows_count) = self.unseal(R::KIND, block, sealed)?;
+    pub fn decrypt_block<R: IndexRow>(&self, block: usize, sealed: &[u8]) -> Result<Vec<R>, DecodeError> {
+        let (bytes, rows_count) = self.block_plaintext(R::KIND, block, sealed)?;
         let rows: Option<Vec<R>> = bytes.chunks(R::LEN).map(R::read).collect();
         let rows = rows.filter(|rows| rows.len() == rows_count && rows.is_sorted_by(R::is_before));
         rows.ok_or_else(|| malformed_block("its rows do not add up"))
     }
 
     /// Decrypts a block, given the bytes of the whole object.
-    pub fn block<R: Row>(&self, object: &[u8], block: usize) -> Result<Vec<R>, DecodeError> {
+    pub fn block<R: IndexRow>(&self, object: &[u8], block: usize) -> Result<Vec<R>, DecodeError> {
         let range = self.block_range::<R>(block).unwrap_or_default();
-        self.open_block(block, object.get(range.start as usize..range.end as usize).unwrap_or_default())
+        self.decrypt_block(block, object.get(range.start as usize..range.end as usize).unwrap_or_default())
     }
 
     /// Decrypts a block, and returns its plaintext with the number of rows that the head states for it.
-    fn unseal(&self, kind: u32, block: usize, sealed: &[u8]) -> Result<(Vec<u8>, usize), DecodeError> {
+    fn block_plaintext(&self, kind: u32, block: usize, sealed: &[u8]) -> Result<(Vec<u8>, usize), DecodeError> {
         let found = self.table(kind).and_then(|(number, table)| Some((number, table.blocks.get(block)?)));
         let (number, entry) = found.ok_or_else(|| malformed_block("there is no such block"))?;
         let mut bytes = sealed.to_vec();

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::DecodeError,
-    format::{Fields, pack::Tail},
+    format::{FieldReader, pack::PackTail},
     ids::{ChunkId, Hash, LeaseId, Sha256},
     names::ObjectName,
 };
 
 /// A row of a table: of fixed length, and found by its first bytes.
-pub trait Row: Copy + Ord + Send + Sync + 'static {
+pub trait IndexRow: Copy + Ord + Send + Sync + 'static {
     /// The number of its kind of table.
     const KIND: u32;
     /// Length in bytes.
@@ -40,7 +40,7 @@ pub struct ChunkRow {
     pub len: u32,
 }
 
-impl Row for ChunkRow {
+impl IndexRow for ChunkRow {
     const KIND: u32 = 1;
     const LEN: usize = 32 + 3 * 4;
     const KEY_LEN: usize = 32;
@@ -56,7 +56,7 @@ impl Row for ChunkRow {
     }
 
     fn read(bytes: &[u8]) -> Option<Self> {
-        let mut fields = Fields::new("row", bytes);
+        let mut fields = FieldReader::new("row", bytes);
         let id = ChunkId(fields.array().ok()?);
         let row = Self { id, pack: fields.u32().ok()?, offset: fields.u32().ok()?, len: fields.u32().ok()? };
         fields.rest().is_empty().then_some(row)
@@ -71,7 +71,7 @@ pub struct PackRow {
     /// Its length in bytes.
     pub len: u32,
     /// The length and hash of its table and trailer.
-    pub tail: Tail,
+    pub tail: PackTail,
 }
 
 impl PackRow {
@@ -81,7 +81,7 @@ impl PackRow {
     }
 }
 
-impl Row for PackRow {
+impl IndexRow for PackRow {
     const KIND: u32 = 2;
     const LEN: usize = NAME_LEN + 2 * 4 + 32;
     const KEY_LEN: usize = NAME_LEN;
@@ -97,11 +97,11 @@ impl Row for PackRow {
     }
 
     fn read(bytes: &[u8]) -> Option<Self> {
-        let mut fields = Fields::new("row", bytes);
+        let mut fields = FieldReader::new("row", bytes);
         let name = read_name(&mut fields).ok()?;
         let len = fields.u32().ok()?;
         let tail_len = fields.u32().ok()?;
-        let tail = Tail { len: tail_len, hash: Hash(fields.array().ok()?) };
+        let tail = PackTail { len: tail_len, hash: Hash(fields.array().ok()?) };
         fields.rest().is_empty().then_some(Self { name, len, tail })
     }
 }
@@ -115,7 +115,7 @@ pub(super) fn write_name(name: &ObjectName, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&name.hash.0);
 }
 
-fn read_name(fields: &mut Fields<'_>) -> Result<ObjectName, DecodeError> {
+fn read_name(fields: &mut FieldReader<'_>) -> Result<ObjectName, DecodeError> {
     let incarnation = u32::from_be_bytes(fields.array()?);
     let lease = LeaseId { incarnation, index: u64::from_be_bytes(fields.array()?) };
     Ok(ObjectName { lease, hash: Sha256(fields.array()?) })

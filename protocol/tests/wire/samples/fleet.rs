@@ -33,7 +33,7 @@ fn record() -> SignedRecord {
 }
 
 fn answer() -> OrderAnswer {
-    let run = Run { at: UnixMillis(7), failed: Some(Cause::BEFORE), files: 300, problems: 2, missed: 1 };
+    let run = Run { at: UnixMillis(7), failed: Some(Cause::BEFORE_HOOK), files: 300, problems: 2, missed: 1 };
     OrderAnswer { order: ORDER, run, details: Some(sealed_box()) }
 }
 
@@ -182,7 +182,7 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let tasks = [Task::Pause(UnixMillis(1)), Task::Resume, Task::Verify(5), Task::TestRestore, Task::Diagnose];
     let files = vec![ReleaseFile { name: "n".into(), len: 1, hash: Hash([2; 32]) }];
     let release = Release { version: "1.2.0".into(), files, more: Default::default() };
-    let failed = FailedUpgrade { version: "1.2.0".into(), cause: Cause::TAKEN_BACK };
+    let failed = FailedUpgrade { version: "1.2.0".into(), cause: Cause::ROLLED_BACK };
     let (admins, orchestrators, more) = Default::default();
     let mut keyset = Keyset { name: "k".into(), admins, orchestrators, founds: false, more };
     keyset.set_release_key(Some(PublicKey([3; 32])));

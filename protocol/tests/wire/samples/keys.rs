@@ -35,7 +35,7 @@ fn escrow_key() -> EscrowKey {
 
 pub fn ring() -> WrappedRing {
     let key_certificate = key_certificate(&keys());
-    let escrow = vec![escrow_key().seal(&key_certificate, &kit().first_ring_key(), &mut fill).unwrap()];
+    let escrow = vec![escrow_key().wrap_ring_key(&key_certificate, &kit().first_ring_key(), &mut fill).unwrap()];
     WrappedRing { key_certificate, ring: Blob(vec![0xa1; 3]), escrow }
 }
 
@@ -44,7 +44,7 @@ fn custody() -> Custody {
 }
 
 pub fn tenure() -> Tenure {
-    Tenure { number: 2, keys: keys(), kit: kit().keys(), ring: Some(ring()) }
+    Tenure { number: 2, keys: keys(), kit: kit().public_keys(), ring: Some(ring()) }
 }
 
 fn share() -> Share {
@@ -81,8 +81,8 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
     let secrets = super::welcome();
     let to = [sealing().public()];
     vec![
-        ("MemberSecrets", Payload::MemberSecrets(MemberSecrets::seal(CLIENT, &secrets, &to, &mut fill).unwrap())),
-        ("AdminSecrets", Payload::AdminSecrets(AdminSecrets::seal(DOMAIN, &secrets, &to, &mut fill).unwrap())),
+        ("MemberSecrets", Payload::MemberSecrets(MemberSecrets::encrypt(CLIENT, &secrets, &to, &mut fill).unwrap())),
+        ("AdminSecrets", Payload::AdminSecrets(AdminSecrets::encrypt(DOMAIN, &secrets, &to, &mut fill).unwrap())),
     ]
 }
 
@@ -136,7 +136,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
 /// Types that travel inside others, and text encodings.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let mut followed = keyset();
-    followed.follow_root(cluster(), &root(), admin().public()).unwrap();
+    followed.append_next_root(cluster(), &root(), admin().public()).unwrap();
     let word = Escrow { cluster: cluster(), domain: DOMAIN, key: escrow_key(), more: Default::default() }.sign(&root());
     let act = Act::Succeeded { client: CLIENT, name: "laptop-7".into(), new_kit: true };
     let part = KeyPart { key: escrow_key(), needed: 2, share: vec![0xa6; 33] };
@@ -144,18 +144,18 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     token.later_root = Some(admin().public());
     vec![
         ("keyset of a later root", codec::encode(&followed)),
-        ("revocation of keys", codec::encode(&Revocation::new(CLIENT, "lost").through(2))),
+        ("revocation of keys", codec::encode(&Revocation::new(CLIENT, "lost").through_certificate(2))),
         ("escrow", codec::encode(&word)),
         ("audit", codec::encode(&AuditEntry { number: 4, at: UnixMillis(1), act })),
         ("escrow key", escrow_key().to_string().into_bytes()),
-        ("escrow part", escrow::PART.write(1, &part).into_bytes()),
-        ("escrow request", escrow::REQUEST.write(1, &ring()).into_bytes()),
+        ("escrow part", escrow::PART.encode(1, &part).into_bytes()),
+        ("escrow request", escrow::REQUEST.encode(1, &ring()).into_bytes()),
         (
             "escrow answer",
-            escrow::ANSWER.write(1, &OpenRing { ring: ring(), key: kit().first_ring_key() }).into_bytes(),
+            escrow::ANSWER.encode(1, &OpenRing { ring: ring(), key: kit().first_ring_key() }).into_bytes(),
         ),
         ("token of a later root", token.to_text().into_bytes()),
         ("share", ShareToken(super::token()).to_text().into_bytes()),
-        ("guest", ShareToken(super::token()).guest().0.to_vec()),
+        ("guest", ShareToken(super::token()).guest_key().0.to_vec()),
     ]
 }

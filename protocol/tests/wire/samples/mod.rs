@@ -19,7 +19,7 @@ use protocol::{
     codec,
     crypto::{
         aead::Cipher,
-        encryption::{DecryptionKey, EncryptedBox, seal_to},
+        encryption::{DecryptionKey, EncryptedBox, encrypt_to},
         sign::{self, Signed, Signer},
     },
     failure::{Code, Failure},
@@ -78,7 +78,7 @@ pub const SEALED_INFO: &[u8] = b"info";
 pub const SEALED_PLAINTEXT: &[u8] = b"plaintext";
 
 pub fn sealed_box() -> EncryptedBox {
-    seal_to(&sealing().public(), SEALED_INFO, SEALED_PLAINTEXT, &mut |bytes| bytes.fill(9)).unwrap()
+    encrypt_to(&sealing().public(), SEALED_INFO, SEALED_PLAINTEXT, &mut |bytes| bytes.fill(9)).unwrap()
 }
 
 pub fn lease_id() -> LeaseId {
@@ -196,7 +196,7 @@ fn kit() -> Kit {
 }
 
 fn key_certificate(keys: &ClientKeys) -> Signed {
-    kit().authorize(PublicKey([0x46; 32]), ClientId::of_key(&keys.tls), keys.commit)
+    kit().issue_first_certificate(PublicKey([0x46; 32]), ClientId::of_key(&keys.tls), keys.commit)
 }
 
 pub fn redemption() -> Redemption {
@@ -333,7 +333,7 @@ pub fn time_check() -> Signed {
 /// The charter for a rebuild from `items`.
 pub fn charter() -> Signed {
     let items = items();
-    let digest = items.iter().fold(ledger::EMPTY_DIGEST, |before, item| ledger::digest(&before, item));
+    let digest = items.iter().fold(ledger::EMPTY_DIGEST, |before, item| ledger::extend_digest(&before, item));
     Charter { cluster: cluster(), incarnation: 2, items: items.len() as u64, digest, more: Default::default() }
         .sign(&root())
 }
@@ -397,7 +397,7 @@ fn enrollment() -> Enrollment {
     Enrollment {
         client: ClientId::of_key(&keys().tls),
         keys: keys(),
-        kit: kit().keys(),
+        kit: kit().public_keys(),
         certificate_number: 1,
         name: "laptop-7".into(),
         token: token().id(),

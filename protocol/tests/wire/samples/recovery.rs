@@ -74,8 +74,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
 
 /// Types that travel inside others, and text encodings.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
-    let last = KeyCertificate::open(&key_certificate(&keys())).unwrap();
-    let certificate = Kit([6; 32]).take_over(&last, PublicKey([5; 32]), &token().0.signer());
+    let last = KeyCertificate::verify(&key_certificate(&keys())).unwrap();
+    let certificate = Kit([6; 32]).issue_handover_certificate(&last, PublicKey([5; 32]), &token().0.signer());
     vec![
         ("recovery token", token().to_text().into_bytes()),
         ("certificate by a recovery token", codec::encode(&certificate)),

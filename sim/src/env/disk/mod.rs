@@ -233,16 +233,16 @@ impl env::Disk for SimDisk {
         })
     }
 
-    fn lock(&self, name: &str) -> io::Result<Box<dyn env::disk::Guard>> {
+    fn lock(&self, name: &str) -> io::Result<Box<dyn env::disk::DiskLockGuard>> {
         Ok(Box::new(self.hold(Holding::Lock, name)?))
     }
 
-    fn marker(&self, name: &str) -> io::Result<env::disk::Marker> {
+    fn marker(&self, name: &str) -> io::Result<env::disk::CopyFingerprint> {
         self.life.check()?;
         let contents = lock(&self.drive.contents);
         let missing = || io::Error::new(io::ErrorKind::NotFound, format!("there is no file {name}"));
         let inode = contents.small.get(name).and_then(|_| contents.inodes.get(name)).ok_or_else(missing)?;
-        Ok(env::disk::Marker { inode: *inode, born_ns: None, changed_ns: i128::from(*inode), machine: None })
+        Ok(env::disk::CopyFingerprint { inode: *inode, born_ns: None, changed_ns: i128::from(*inode), machine: None })
     }
 
     fn space(&self) -> io::Result<env::disk::DiskSpace> {
@@ -284,7 +284,7 @@ impl Drop for Hold {
     }
 }
 
-impl env::disk::Guard for Hold {}
+impl env::disk::DiskLockGuard for Hold {}
 
 /// The storage of one open redb database.
 struct Backend {

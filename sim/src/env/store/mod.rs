@@ -20,7 +20,7 @@ pub use object::{Reply, Request, Rule, StorageServer, address};
 use protocol::{
     ids::Sha256,
     limits,
-    names::{MARKER, is_path},
+    names::{MARKER, is_safe_object_path},
     record::{Storage, StorageCredential},
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
@@ -212,7 +212,7 @@ impl TicketedStore for SimTicketedStore {
 /// Whether a ticket leads into this repository.
 fn check_prefix(storage: &Storage, target: &str) -> Result<(), StoreError> {
     let root = format!("{}/", address(storage, ""));
-    if target.strip_prefix(&root).is_some_and(is_path) {
+    if target.strip_prefix(&root).is_some_and(is_safe_object_path) {
         Ok(())
     } else {
         Err(StoreError::Invalid { reason: format!("the ticket for {target} is not for this repository") })
@@ -252,7 +252,7 @@ impl SimObjectStore {
     /// The address of an object; an error if no storage could have it.
     fn target(&self, path: &str) -> Result<String, StoreError> {
         let key = self.storage.prefix.len() + path.len() + 1;
-        if is_path(path) && key <= limits::OBJECT_PATH_BYTES_MAX {
+        if is_safe_object_path(path) && key <= limits::OBJECT_PATH_BYTES_MAX {
             Ok(address(&self.storage, path))
         } else {
             Err(StoreError::Invalid { reason: format!("{path:?} is not the path of an object") })

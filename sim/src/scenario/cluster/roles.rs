@@ -1,6 +1,6 @@
 //! The scripted behaviour of the operator and the person at the client.
 
-use actors_client::{Client, Reader as _, RetryPolicy, enroll};
+use actors_client::{Client, RetryPolicy, SnapshotReader as _, enroll};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     failure::{Code, Failure},
@@ -33,7 +33,7 @@ pub(super) async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     let token: Token = me.wait_for_value(|script| script.token.clone()).await.parse()?;
     let asked = enroll(&me.env, &token, "laptop");
     let enrolled = person::recorded_join(&me, &person::name_of(&me), &token, asked).await.context("enroll")?;
-    let mut client = Client::open(&me.env, actors_net::Pace::Busy)?;
+    let mut client = Client::open(&me.env, actors_net::KeepAlivePace::Busy)?;
     me.env.clock.sleep(SETTLING).await;
     for number in 0..BACKUPS {
         if number > 0 {
@@ -43,7 +43,7 @@ pub(super) async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
         let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("backup {number}"))?;
         ensure!(outcome.problems.count == 0, "backup {number}: {:?}", outcome.problems);
-        me.note(format_args!("backup {number}: {} {:?}", outcome.snapshot, outcome.stats));
+        me.note(format_args!("backup {number}: {} {:?}", outcome.snapshot_id, outcome.stats));
         if client.link().report().failovers > before && outcome.stats.bytes_stored > 0 {
             sometimes("cluster: a failover in mid-backup");
         }

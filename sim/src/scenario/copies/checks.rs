@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::{Reader as _, StorageReader};
+use actors_client::{SnapshotReader as _, StorageReader};
 use anyhow::{Context, bail, ensure};
-use control::copies::{Holdings, Restorable};
+use control::copies::{CopyContents, Restorability};
 use env::Env;
 use protocol::{ids::SnapshotId, record::StorageCredential};
 
@@ -109,7 +109,7 @@ impl Director<'_> {
     /// I25: a copy has every listed snapshot whole that it is said to restore.
     pub(super) fn check_age(&mut self, copy: Site) -> anyhow::Result<()> {
         let whole = self.whole_in(&[copy]);
-        for (id, _) in self.answers(copy)?.into_iter().filter(|(_, answer)| *answer == Restorable::Yes) {
+        for (id, _) in self.answers(copy)?.into_iter().filter(|(_, answer)| *answer == Restorability::Yes) {
             ensure!(whole.contains(&id), "I25: {} is said to restore {}, which it lacks", copy.0, id.short());
         }
         Ok(())
@@ -118,22 +118,23 @@ impl Director<'_> {
     /// I25: after a round, a copy has no listed snapshot whole that it is said to lack.
     fn check_incomplete(&mut self, copy: Site) -> anyhow::Result<()> {
         let whole = self.whole_in(&[copy]);
-        for (id, _) in self.answers(copy)?.into_iter().filter(|(_, answer)| *answer == Restorable::Incomplete) {
+        for (id, _) in self.answers(copy)?.into_iter().filter(|(_, answer)| *answer == Restorability::Incomplete) {
             ensure!(!whole.contains(&id), "I25: {} is said to lack {}, which it has whole", copy.0, id.short());
         }
         Ok(())
     }
 
     /// The answer for each listed snapshot in a copy.
-    fn answers(&mut self, copy: Site) -> anyhow::Result<Vec<(SnapshotId, Restorable)>> {
+    fn answers(&mut self, copy: Site) -> anyhow::Result<Vec<(SnapshotId, Restorability)>> {
         let members = self.members.clone();
         self.admin("storage copy list", move |it| async move {
-            let holdings = Holdings::of(&status(&it, copy).await?.state);
+            let holdings = CopyContents::of(&status(&it, copy).await?.state);
             let mut answers = Vec::new();
             for member in members {
                 let snapshots = it.me.decide(|| it.operator.snapshots(member.id)).await?;
-                answers
-                    .extend(snapshots.iter().map(|snapshot| (snapshot.id, holdings.restorable(snapshot, snapshot.at))));
+                answers.extend(
+                    snapshots.iter().map(|snapshot| (snapshot.id, holdings.restorability(snapshot, snapshot.at))),
+                );
             }
             Ok(answers)
         })

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use actors_operator::{Expect, Remains, Without};
+use actors_operator::{ExpectedMarker, RebuildExclusions, RecoveredCluster};
 use anyhow::{Context, bail, ensure};
-use control::copies::{Holdings, Restorable};
+use control::copies::{CopyContents, Restorability};
 use protocol::{
     failure::Code,
     names::ObjectPrefix,
@@ -124,7 +124,8 @@ impl Director<'_> {
         let storage = site.storage(self.domain.repository);
         let credential = site.credential();
         self.admin("storage add --refill", move |it| async move {
-            let add = || Box::pin(it.operator.add_storage(storage.clone(), &credential, Expect::ItselfOrNothing));
+            let add =
+                || Box::pin(it.operator.add_storage(storage.clone(), &credential, ExpectedMarker::KnownOrNothing));
             Ok(it.me.decide(add).await.map(drop)?)
         })
     }
@@ -139,9 +140,10 @@ impl Director<'_> {
         let job = self.start(ADMIN, "cluster rebuild", move |me| async move {
             let root = home.root();
             let credential = site.credential();
-            let without = Without::default();
+            let without = RebuildExclusions::default();
             let rebuild = || async {
-                let remains = Remains::read(&me.env, &storage, &credential, &root, &without, &home.trust).await?;
+                let remains =
+                    RecoveredCluster::read(&me.env, &storage, &credential, &root, &without, &home.trust).await?;
                 remains.rebuild(&me.env, &candidates, &root, (home.admin_seed, "operator"), &home.trust).await
             };
             Ok(Box::pin(me.decide(rebuild)).await?.trust)
@@ -172,12 +174,12 @@ impl Director<'_> {
     pub(super) fn check_status(&mut self, site: Site) -> anyhow::Result<()> {
         let members = self.members.clone();
         let covered = self.admin("storage copy list", move |it| async move {
-            let holdings = Holdings::of(&status(&it, site).await?.state);
+            let holdings = CopyContents::of(&status(&it, site).await?.state);
             let mut covered = Vec::new();
             for member in members {
                 for snapshot in it.me.decide(|| it.operator.snapshots(member.id)).await? {
                     let commit = ObjectPrefix::Snapshot(member.id).object(snapshot.commit.object);
-                    if holdings.restorable(&snapshot, snapshot.at) == Restorable::Yes {
+                    if holdings.restorability(&snapshot, snapshot.at) == Restorability::Yes {
                         covered.push(commit.to_string());
                     }
                 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use protocol::{format::ledger::HEADS, ids::SnapshotId};
+use protocol::{format::ledger::HEADS_PREFIX, ids::SnapshotId};
 
 use super::{
     Director, MAIN, Member, OFFSITE, cluster_size,
@@ -217,7 +217,7 @@ fn lost_site_comes_back(director: &mut Director<'_>, member: Member) -> anyhow::
     director.set_outage(OFFSITE, None);
 
     let store = director.stage.world.store().clone();
-    let directory = OFFSITE.address(HEADS);
+    let directory = OFFSITE.address(HEADS_PREFIX);
     let newest_head = || store.disk(|disk| disk.list(&directory)).pop();
     let old_head = newest_head();
     director.orchestrators = 1..2;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
-use control::retention::Reason;
+use control::retention::KeepReason;
 use protocol::{
     format::pruned,
     ids::SnapshotId,
@@ -62,7 +62,7 @@ fn kept(snapshots: &[ReviewedSnapshot]) -> BTreeMap<u64, Vec<String>> {
 /// Whether a snapshot is measured, and its mark agrees with its reasons.
 fn is_settled(snapshot: &ReviewedSnapshot) -> bool {
     let Some(reasons) = &snapshot.keep else { return true };
-    let is_pending = Reason::Unmeasured.keeps(snapshot) || Reason::Unreadable.keeps(snapshot);
+    let is_pending = KeepReason::Unmeasured.keeps(snapshot) || KeepReason::Unreadable.keeps(snapshot);
     !is_pending && reasons.is_empty() == forgotten(snapshot).is_some()
 }
 

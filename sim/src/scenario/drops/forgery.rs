@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::scenario::{pruning::directed::director::Script, stage::Player};
 
-const DATABASE: db::What = db::What { name: "ledger", remedy: "" };
+const DATABASE: db::DbSpec = db::DbSpec { name: "ledger", remedy: "" };
 const PARTS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("parts");
 
 /// Removes a snapshot's record and all that belongs to it, and raises the floor as a drop would.

@@ -1,7 +1,7 @@
 //! Episodes in which a series loses data, so that its holds depend on records that are due to be dropped.
 
 use anyhow::ensure;
-use control::retention::Reason;
+use control::retention::KeepReason;
 
 use super::{
     checks::{self, AGE_DAYS, PURGED_DAYS},
@@ -40,7 +40,7 @@ const CHANGES: &[Change] =
 /// Only the second snapshot after the held one shows that the series shrank to less than half.
 pub fn half_of_loss_returns(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     let files = back_up_changes(director, member, &[Change::Trim, Change::Shrink, Change::Grow, Change::Edit])?;
-    let is_held = checks::settled(director, member)?.iter().any(|snapshot| Reason::BeforeShrinking.keeps(snapshot));
+    let is_held = checks::settled(director, member)?.iter().any(|snapshot| KeepReason::BeforeShrinking.keeps(snapshot));
     ensure!(is_held, "the snapshot before the loss is not held");
     purge_and_drop(director, member, files)
 }
@@ -48,7 +48,7 @@ pub fn half_of_loss_returns(director: &mut Director<'_>, member: Member) -> anyh
 pub fn series_changes_at_random(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     let changes: Vec<Change> = (0..RANDOM_CHANGES).filter_map(|_| director.stream.choose(CHANGES).copied()).collect();
     let files = back_up_changes(director, member, &changes)?;
-    if checks::settled(director, member)?.iter().any(|snapshot| Reason::BeforeChange.keeps(snapshot)) {
+    if checks::settled(director, member)?.iter().any(|snapshot| KeepReason::BeforeChange.keeps(snapshot)) {
         sometimes("drops: a snapshot is held because its data was replaced");
     }
     purge_and_drop(director, member, files)

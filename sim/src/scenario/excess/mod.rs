@@ -33,8 +33,8 @@ pub const SCENARIO: Scenario = Scenario {
 const DEADLINE: Duration = Duration::from_secs(600);
 /// The probability that the dishonest member uploads invalid packs instead of listing nonexistent ones.
 const STORED_PPM: u32 = 300_000;
-/// Each leader accepts `SUSPECTS_OWN_MAX` suspects from one member, and a run may have two leaders in turn.
-const ACCEPTED_SUSPECTS_MAX: usize = 2 * limits::SUSPECTS_OWN_MAX;
+/// Each leader accepts `UNVERIFIED_SUSPECTS_MAX` suspects from one member, and a run may have two leaders in turn.
+const ACCEPTED_SUSPECTS_MAX: usize = 2 * limits::UNVERIFIED_SUSPECTS_MAX;
 /// The number of false packs.
 const PACKS: usize = ACCEPTED_SUSPECTS_MAX + 200;
 

@@ -1,6 +1,6 @@
 //! The scripted behaviour of the operator and the two members.
 
-use actors_client::{Reader as _, enroll};
+use actors_client::{SnapshotReader as _, enroll};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -8,7 +8,7 @@ use protocol::{
     format::{
         commit::CommitObject,
         index::{ChunkRow, PackRow},
-        pack::{TRAILER_LEN, Tail},
+        pack::{PackTail, TRAILER_LEN},
     },
     ids::{AttemptId, ChunkId, Hash, SeriesId, SnapshotId},
     names::{ObjectName, ObjectPrefix},
@@ -74,7 +74,7 @@ fn segment(hand: &Hand, lease: &Lease, count: usize) -> Vec<u8> {
     let pack = |_| PackRow {
         name: hand.name(lease, ObjectPrefix::Pack(lease.domain), &rng.array::<8>()).name,
         len: 4096,
-        tail: Tail { len: 512, hash: Hash(rng.array()) },
+        tail: PackTail { len: 512, hash: Hash(rng.array()) },
     };
     let mut packs: Vec<PackRow> = (0..count).map(pack).collect();
     packs.sort_unstable();
@@ -95,7 +95,7 @@ async fn store(hand: &Hand, lease: &Lease) -> anyhow::Result<Vec<ObjectName>> {
 async fn commit(hand: &Hand, lease: &Lease, segments: Vec<ObjectName>) -> anyhow::Result<SnapshotId> {
     let mut body = hand.body(lease);
     body.segments = segments;
-    let commit = CommitObject::seal(&body, &hand.profile.commit_signer());
+    let commit = CommitObject::sign(&body, &hand.profile.commit_signer());
     let key = hand.name(lease, ObjectPrefix::Snapshot(body.client), &commit);
     hand.put(lease, key, &Bytes::from(commit)).await.context("a commit")?;
     let call = wire::Commit { repository: lease.repository, commit: body.facts(key.name) };

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use actors::System;
-use actors_client::{AgentDuties, AgentSettings, Reader as _, RestoreRequest, agent};
-use actors_operator::{Operator, Revision};
+use actors::RunningNode;
+use actors_client::{AgentDuties, AgentSettings, RestoreRequest, SnapshotReader as _, agent};
+use actors_operator::{Operator, PolicyEdit};
 use anyhow::{Context, anyhow, ensure};
-use control::policy::Change;
+use control::policy::FieldChange;
 use protocol::{
     failure::Code,
     ids::Hash,
@@ -50,14 +50,14 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     while let Some(round) = next_round(&me, 0).await {
         add(&me, operator, format!("first-{round}")).await?;
         me.script().orders += 1;
-        if let Err(failure) = operator.order(ordered.clone(), Task::BackUp, WAITS).await {
+        if let Err(failure) = operator.order_task(ordered.clone(), Task::BackUp, WAITS).await {
             me.note(format_args!("an order may not have been given: {failure}"));
         }
         me.script().made[0] = round;
     }
 
     let (_, policies) = me.retry(|| operator.policies()).await?;
-    let said = control::policy::Layers { layers: policies.clone().into_iter().collect(), ..Default::default() }
+    let said = control::policy::PolicyLayers { layers: policies.clone().into_iter().collect(), ..Default::default() }
         .resolve()
         .texts("exclude");
     {
@@ -72,7 +72,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     me.script().ruled = Some(Step::Withheld);
 
     me.until(|script| script.step == Step::Lying).await;
-    me.decide(|| operator.amend("", Revision::All(policies.clone()), None)).await.context("policy apply")?;
+    me.decide(|| operator.amend_policies("", PolicyEdit::All(policies.clone()), None)).await.context("policy apply")?;
     me.decide(|| set_policy(operator, &scheduled, &["overdue=20s"])).await?;
     let matcher = Matcher { kinds: vec!["late".into()], ..Matcher::default() };
     let target = Target {
@@ -96,8 +96,13 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
 /// Submits a policy index with a missing entry: the client's policy, which could remove the `forbidden` hook.
 async fn withhold(me: &Player<Script>, operator: &Operator, client: &Selector) -> anyhow::Result<()> {
     let mut layer = Layer::default();
-    let changes = ["sources=/data", "schedule=every 5s", "before+=forbidden"].map(Change::parse).into_iter();
-    Change::apply_all(&changes.collect::<Result<Vec<_>, _>>().map_err(|why| anyhow!(why))?, &mut layer, None, None);
+    let changes = ["sources=/data", "schedule=every 5s", "before+=forbidden"].map(FieldChange::parse).into_iter();
+    FieldChange::apply_all(
+        &changes.collect::<Result<Vec<_>, _>>().map_err(|why| anyhow!(why))?,
+        &mut layer,
+        None,
+        None,
+    );
     let policy = Policy { salt: me.env.rng.array(), layer, more: Default::default() };
     let policies = [(Selector::Cluster, policy.hash()), (client.clone(), Hash(me.env.rng.array()))].into();
     let records =
@@ -136,18 +141,18 @@ async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::
 }
 
 /// Starts the agent of an enrolled machine.
-pub async fn start_agent(me: &Player<Script>) -> anyhow::Result<System> {
+pub async fn start_agent(me: &Player<Script>) -> anyhow::Result<RunningNode> {
     let (_, role) = agent(
         &me.env,
         AgentSettings {
-            refresh: REFRESH,
+            refresh_interval: REFRESH,
             duties: AgentDuties::Schedule(None),
             restore_dir: None,
-            local: None,
+            local_listener: None,
             metrics: Default::default(),
         },
     )?;
-    Ok(System::start(&me.env, vec![role]).await?)
+    Ok(RunningNode::start(&me.env, vec![role]).await?)
 }
 
 /// Installs the simulated hooks and enrolls.

@@ -89,11 +89,11 @@ async fn rule(me: Player<Script>) -> anyhow::Result<()> {
 async fn work(mut me: Player<Script>) -> anyhow::Result<()> {
     roles::join(&mut me).await?;
     if me.script().step == Step::Restoring {
-        let checks = actors_client::runs::check_log::load(&me.env).passed();
+        let checks = actors_client::runs::check_log::load(&me.env).passed_checks();
         let scope = checks.first().and_then(|check| check.scope.as_ref());
         ensure!(scope.is_some_and(|it| it.files_restored > 0), "no check has followed the first backup: {checks:?}");
         return roles::restore_newest(&me).await;
     }
-    roles::start_agent(&me).await?.ended().await;
+    roles::start_agent(&me).await?.until_ended().await;
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use actors_net::{Peer, identity::Identity};
+use actors_net::{PeerConnection, identity::NodeIdentity};
 use anyhow::{Context, bail};
 use env::Env;
 use protocol::{
@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const LATER_TERM: u64 = 1 << 30;
 
 /// Tries to adopt a node without its adoption code. Returns true if the node was still unadopted and refused.
-pub async fn as_owner(env: &Env, peer: &Peer) -> anyhow::Result<bool> {
+pub async fn as_owner(env: &Env, peer: &PeerConnection) -> anyhow::Result<bool> {
     let welcome = peer.call(wire::Hello { agent: "owner".into() }, TIMEOUT).await?;
     let root = Signer::from_seed(&env.rng.array());
     let node = Orchestrator {
@@ -58,7 +58,7 @@ pub async fn as_owner(env: &Env, peer: &Peer) -> anyhow::Result<bool> {
 
 /// Sends a partial request, random bytes and gossip as an unauthenticated peer. Returns the partial request's stream,
 /// so that the caller can keep it open.
-pub async fn as_stranger(env: &Env, peer: &Peer) -> anyhow::Result<Vec<quinn::SendStream>> {
+pub async fn as_stranger(env: &Env, peer: &PeerConnection) -> anyhow::Result<Vec<quinn::SendStream>> {
     let noise: [u8; 64] = env.rng.array();
     let (mut half, _) = peer.connection().open_bi().await?;
     half.write_all(&noise[..7]).await?;
@@ -73,7 +73,7 @@ pub async fn as_stranger(env: &Env, peer: &Peer) -> anyhow::Result<Vec<quinn::Se
 }
 
 /// Sends malformed and oversized messages as a compromised orchestrator.
-pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow::Result<()> {
+pub async fn as_orchestrator(env: &Env, peer: &PeerConnection, own: SocketAddr) -> anyhow::Result<()> {
     let noise: [u8; 64] = env.rng.array();
     for message in [noise.to_vec(), poison(own), poison(own)] {
         let mut gossip = peer.connection().open_uni().await?;
@@ -105,19 +105,19 @@ pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow:
 
 /// Sends well-formed messages that the sender has no right to send: a replacement for the storage credential, and a
 /// forged vote in the name of each other voter.
-pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> {
+pub async fn for_others(peer: &PeerConnection, identity: &NodeIdentity) -> anyhow::Result<()> {
     let welcome = peer.call(wire::Hello { agent: "orchestrator".into() }, TIMEOUT).await?;
     let signed = welcome.keyset.context("an orchestrator has a keyset")?;
     let cluster = ClusterId::of_root(&signed.head.author);
-    let newest = Record::open(signed, &cluster)?;
+    let newest = Record::verify(signed, &cluster)?;
     let Payload::Keyset(keyset) = newest.payload() else { bail!("a keyset says something else") };
     let records = peer.call(wire::GetRecords::about(Vec::new()), TIMEOUT).await?.items;
     for record in records {
-        let Subject::Storage(repository) = Record::open(record, &cluster)?.subject() else { continue };
+        let Subject::Storage(repository) = Record::verify(record, &cluster)?.subject() else { continue };
         let credential = codec::encode(&StorageCredential::new("minter", "another secret"));
         let id = SecretId::StorageMinting(repository);
         let secret = Committed::new([0; 32], credential);
-        let secret = SharedSecret::seal(id, &secret, keyset.orchestrators.iter().map(|node| node.sealing))?;
+        let secret = SharedSecret::encrypt(id, &secret, keyset.orchestrators.iter().map(|node| node.sealing))?;
         let version = Version { keyset: newest.version().keyset, counter: u64::MAX };
         let record = Record::sign(&identity.signer(), cluster, version, Payload::Secret(secret));
         peer.call(wire::Push { records: vec![record.signed().clone()] }, TIMEOUT).await?;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use actors_client::Client;
-use actors_net::{Endpoint, Pace, Peer, identity::Identity};
+use actors_net::{KeepAlivePace, PeerConnection, QuicEndpoint, identity::NodeIdentity};
 use actors_operator::Operator;
 use anyhow::{Context, bail, ensure};
 use protocol::{ids::NodeId, limits, wire};
@@ -28,14 +28,14 @@ const ATTACKS_MAX: usize = 3;
 const HEARSAY: Duration = Duration::from_secs(25);
 /// The number of unauthenticated peers: usually a few, and on some seeds more than an orchestrator admits.
 const STRANGERS_FEW: usize = 24;
-const STRANGERS_MANY: usize = limits::UNAUTHENTICATED_MAX + 20;
+const STRANGERS_MANY: usize = limits::UNAUTHENTICATED_PEERS_MAX + 20;
 
 /// An orchestrator, which attacks the others if it boots while `taken_over` is set.
 pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     if !me.script().taken_over {
         return founding::orchestrate(me).await;
     }
-    let identity = Identity::load_or_create(&*me.env.disk, &*me.env.rng)?;
+    let identity = NodeIdentity::load_or_create(&*me.env.disk, &*me.env.rng)?;
     // Run normally during the first attack, so that peers which call back get an answer.
     let system = founding::start(&me).await?;
     attack(&me, &identity, None).await?;
@@ -47,11 +47,11 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
 }
 
 /// Sends each other orchestrator malformed messages if `from` is given, and impersonates others if not.
-async fn attack(me: &Player<Script>, identity: &Identity, from: Option<SocketAddr>) -> anyhow::Result<()> {
-    let endpoint = Endpoint::bind(&me.env, identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+async fn attack(me: &Player<Script>, identity: &NodeIdentity, from: Option<SocketAddr>) -> anyhow::Result<()> {
+    let endpoint = QuicEndpoint::bind(&me.env, identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     for other in 0..me.info.node.0 {
         for _ in 0..ATTACKS_MAX {
-            let peer = dial(me, &endpoint, other, Pace::Busy).await;
+            let peer = dial(me, &endpoint, other, KeepAlivePace::Busy).await;
             let done = match from {
                 Some(own) => attack::as_orchestrator(&me.env, &peer, own).await,
                 None => attack::for_others(&peer, identity).await,
@@ -112,7 +112,7 @@ pub async fn flood(me: Player<Script>) -> anyhow::Result<()> {
     for number in 0..ORCHESTRATORS {
         let endpoint = stranger(&me)?;
         loop {
-            let peer = dial(&me, &endpoint, number, Pace::Busy).await;
+            let peer = dial(&me, &endpoint, number, KeepAlivePace::Busy).await;
             match attack::as_owner(&me.env, &peer).await {
                 Ok(true) => break sometimes("hostile: a stranger wants to adopt a node before its owner"),
                 Ok(false) => bail!("I1: o{number} is adopted by somebody without its code"),
@@ -125,22 +125,22 @@ pub async fn flood(me: Player<Script>) -> anyhow::Result<()> {
     while !is_up(&me).await {
         me.pause().await;
     }
-    let mut crowd: Vec<(Endpoint, Peer)> = Vec::new();
+    let mut crowd: Vec<(QuicEndpoint, PeerConnection)> = Vec::new();
     let mut halves = Vec::new();
     let [dice] = me.env.rng.array();
     let strangers = if dice % 8 == 0 { STRANGERS_MANY } else { STRANGERS_FEW };
     for _ in 0..strangers {
         let endpoint = stranger(&me)?;
-        let peer = dial(&me, &endpoint, 0, Pace::Idle).await;
+        let peer = dial(&me, &endpoint, 0, KeepAlivePace::Idle).await;
         halves.extend(attack::as_stranger(&me.env, &peer).await.unwrap_or_default());
         crowd.push((endpoint, peer));
     }
     // Rejected peers may not know it yet: the close packet can be lost, and idle peers rarely send keep-alives.
     me.env.clock.sleep(HEARSAY).await;
     let welcome = crowd.iter().filter(|(_, peer)| peer.is_open()).count();
-    ensure!(welcome <= limits::UNAUTHENTICATED_MAX, "{welcome} strangers are let in");
+    ensure!(welcome <= limits::UNAUTHENTICATED_PEERS_MAX, "{welcome} strangers are let in");
     ensure!(
-        welcome >= strangers.min(limits::UNAUTHENTICATED_MAX) - 5,
+        welcome >= strangers.min(limits::UNAUTHENTICATED_PEERS_MAX) - 5,
         "strangers are turned away though there is room: {welcome}"
     );
     if welcome < strangers {
@@ -151,15 +151,15 @@ pub async fn flood(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn stranger(me: &Player<Script>) -> anyhow::Result<Endpoint> {
-    let identity = Identity::of_client(me.env.rng.array(), me.env.rng.array());
-    Ok(Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?)
+fn stranger(me: &Player<Script>) -> anyhow::Result<QuicEndpoint> {
+    let identity = NodeIdentity::of_client(me.env.rng.array(), me.env.rng.array());
+    Ok(QuicEndpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?)
 }
 
 /// Whether the first orchestrator belongs to a cluster.
 async fn is_up(me: &Player<Script>) -> bool {
     let Ok(endpoint) = stranger(me) else { return false };
-    let peer = dial(me, &endpoint, 0, Pace::Busy).await;
+    let peer = dial(me, &endpoint, 0, KeepAlivePace::Busy).await;
     let welcome = peer.call(wire::Hello { agent: "stranger".into() }, TIMEOUT).await;
     endpoint.close().await;
     welcome.is_ok_and(|welcome| welcome.keyset.is_some())
@@ -169,8 +169,8 @@ async fn is_up(me: &Player<Script>) -> bool {
 pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.wait_for_value(|script| script.token.clone().filter(|_| script.open)).await;
     person::join(&me, &token, "client").await?;
-    let mut client = Client::open(&me.env, Pace::Busy)?;
-    client.refresh().await.context("configure")?;
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
+    client.refresh_configuration().await.context("configure")?;
     me.script().joined = true;
     me.until(|script| script.agreed).await;
     person::back_up_and_restore(&me, &mut client).await?;
@@ -180,7 +180,7 @@ pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
 }
 
 /// Dials until it works.
-async fn dial(me: &Player<Script>, endpoint: &Endpoint, number: u32, pace: Pace) -> Peer {
+async fn dial(me: &Player<Script>, endpoint: &QuicEndpoint, number: u32, pace: KeepAlivePace) -> PeerConnection {
     loop {
         match endpoint.dial(&format!("o{number}:{PORT}"), None, pace, TIMEOUT).await {
             Ok(peer) => return peer,

@@ -2,10 +2,10 @@
 
 use std::{path::Path, time::Duration};
 
-use actors_client::{Client, Contention, Reader as _, RetryPolicy};
-use actors_net::Pace;
+use actors_client::{Client, LockContention, RetryPolicy, SnapshotReader as _};
+use actors_net::KeepAlivePace;
 use anyhow::{Context, bail, ensure};
-use repo::{Kind, Outcome, ReadData, RepoError};
+use repo::{BackupOutcome, ReadData, RepoError, RepoErrorKind};
 
 use super::{BACKUPS, Restored, Script};
 use crate::{
@@ -43,15 +43,22 @@ pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
         work(&me)?;
         match Box::pin(back_up_once(&me)).await {
             Ok(outcome) => {
-                me.note(format_args!("complete {} {:?}", outcome.snapshot, outcome.stats));
-                ensure!(outcome.facts.complete && outcome.problems.count == 0, "{:?}", outcome.problems);
+                me.note(format_args!("complete {} {:?}", outcome.snapshot_id, outcome.stats));
+                ensure!(outcome.commit_facts.complete && outcome.problems.count == 0, "{:?}", outcome.problems);
                 let mut script = me.script();
                 let tree = script.tree()?;
-                script.complete.push((outcome.snapshot.to_string(), Redacted(tree)));
+                script.complete.push((outcome.snapshot_id.to_string(), Redacted(tree)));
             }
             // Retry, as a user would. `Denied` comes from tickets signed by orchestrators with wrong clocks.
             Err(error)
-                if !last && matches!(error.kind, Kind::Retry | Kind::Denied | Kind::Fenced | Kind::Superseded) =>
+                if !last
+                    && matches!(
+                        error.kind,
+                        RepoErrorKind::Retry
+                            | RepoErrorKind::Denied
+                            | RepoErrorKind::Fenced
+                            | RepoErrorKind::Superseded
+                    ) =>
             {
                 me.note(format_args!("again, after {error:?}"));
                 me.pause().await;
@@ -77,51 +84,51 @@ fn work(me: &Player<Script>) -> anyhow::Result<()> {
 }
 
 /// Runs one backup. In a third of the cases, a second one starts concurrently and waits or takes over.
-async fn back_up_once(me: &Player<Script>) -> Result<Outcome, RepoError> {
+async fn back_up_once(me: &Player<Script>) -> Result<BackupOutcome, RepoError> {
     let chance = |below: u8| me.env.rng.array::<1>()[0] % below;
     let part_bytes = [u64::MAX, 1 << 20, 3 << 20, 6 << 20][usize::from(chance(4))];
-    let mut client = Client::open(&me.env, Pace::Busy)?;
-    let backup = person::back_up(me, &mut client, retry_policy(part_bytes, Contention::Refuse));
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
+    let backup = person::back_up(me, &mut client, retry_policy(part_bytes, LockContention::Refuse));
     if chance(3) > 0 {
         let done = backup.await;
         client.close().await?;
         return done;
     }
-    let contention = if chance(2) == 0 { Contention::Wait } else { Contention::TakeOver };
+    let contention = if chance(2) == 0 { LockContention::Wait } else { LockContention::TakeOver };
     let second = async {
         me.env.clock.sleep(Duration::from_millis(u64::from(chance(200)) * 20)).await;
-        let mut second = Client::open(&me.env, Pace::Busy)?;
+        let mut second = Client::open(&me.env, KeepAlivePace::Busy)?;
         let done = person::back_up(me, &mut second, retry_policy(part_bytes, contention)).await;
         second.close().await?;
         done
     };
     let (first, second) = tokio::join!(backup, second);
     client.close().await?;
-    me.note(format_args!("{contention:?} at the same time: {:?}", first.as_ref().map(|done| done.snapshot)));
+    me.note(format_args!("{contention:?} at the same time: {:?}", first.as_ref().map(|done| done.snapshot_id)));
     match first {
-        Err(error) if error.kind == Kind::Superseded => {
+        Err(error) if error.kind == RepoErrorKind::Superseded => {
             sometimes("interruptions: a backup makes way for another");
             me.script().superseded += 1;
-            if contention == Contention::Wait {
+            if contention == LockContention::Wait {
                 return Err(RepoError::internal("nobody took over, and yet the backup says so"));
             }
         }
         Ok(first) => {
-            if contention == Contention::TakeOver {
+            if contention == LockContention::TakeOver {
                 sometimes("interruptions: a backup completes although another took over");
             }
             let mut script = me.script();
             let tree = script.tree().unwrap_or_default();
-            script.complete.push((first.snapshot.to_string(), Redacted(tree)));
+            script.complete.push((first.snapshot_id.to_string(), Redacted(tree)));
         }
         Err(_) => {}
     }
     second
 }
 
-fn retry_policy(part_bytes: u64, contention: Contention) -> RetryPolicy {
+fn retry_policy(part_bytes: u64, contention: LockContention) -> RetryPolicy {
     RetryPolicy {
-        me: "someone".into(),
+        lock_holder: "someone".into(),
         contention,
         timeout: Duration::from_secs(60),
         part_after: Duration::from_secs(20),
@@ -132,7 +139,7 @@ fn retry_policy(part_bytes: u64, contention: Contention) -> RetryPolicy {
 
 /// Restores and verifies every snapshot. Faults have stopped, so nothing is retried.
 async fn restore_all(me: &Player<Script>) -> anyhow::Result<()> {
-    let mut client = Client::open(&me.env, Pace::Busy)?;
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
     let snapshots = client.snapshots().await.context("snapshot list")?;
     let mut restored = Vec::new();
     for (number, snapshot) in snapshots.iter().enumerate() {

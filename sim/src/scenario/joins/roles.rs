@@ -2,8 +2,8 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors_client::{Client, Profile, enroll};
-use actors_net::{Endpoint, Pace, Peer, identity::Identity};
+use actors_client::{Client, ClientProfile, enroll};
+use actors_net::{KeepAlivePace, PeerConnection, QuicEndpoint, identity::NodeIdentity};
 use actors_operator::Operator;
 use anyhow::{Context, bail, ensure};
 use protocol::{
@@ -43,7 +43,7 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     let mut system = founding::start(&me).await?;
     if me.info.node == RESTARTS {
         tokio::select! {
-            () = system.ended() => return Ok(()),
+            () = system.until_ended() => return Ok(()),
             () = me.until(|script| script.calm) => {}
         }
         system.stop().await;
@@ -57,7 +57,7 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
         };
         me.script().restarted = true;
     }
-    system.ended().await;
+    system.until_ended().await;
     Ok(())
 }
 
@@ -181,15 +181,15 @@ async fn use_lease(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
 
 /// Stays connected to every orchestrator until a client is revoked. The revoked client then tries to reconnect.
 async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
-    let (profile, ..) = Profile::enrolled(&*me.env.disk)?;
-    let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let (profile, ..) = ClientProfile::load_enrolled(&*me.env.disk)?;
+    let endpoint = QuicEndpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let mut peers = Vec::new();
     for number in 0..ORCHESTRATORS {
         peers.push(me.retry(|| knock(&endpoint, number)).await.context("connect")?);
     }
     me.script().connected.insert(id);
     if me.wait_for_value(|script| script.revoked).await != id {
-        ensure!(peers.iter().all(Peer::is_open), "a client that was not revoked was cut off");
+        ensure!(peers.iter().all(PeerConnection::is_open), "a client that was not revoked was cut off");
         return Ok(());
     }
     while let Some(peer) = peers.iter().find(|peer| peer.is_open()) {
@@ -214,10 +214,10 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
 
 /// Checks that a removed admin is disconnected and cannot reconnect, and that its forged record is replaced.
 async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -> anyhow::Result<()> {
-    let identity = Identity::of_operator(me.env.rng.array());
+    let identity = NodeIdentity::of_operator(me.env.rng.array());
     let admin = Admin::new("second", identity.key());
     me.retry(|| operator.add_admin(admin.clone(), root)).await.context("admin add")?;
-    let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let endpoint = QuicEndpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let mut peers = Vec::new();
     for number in 0..ORCHESTRATORS {
         // One may not have heard of the new admin yet.
@@ -230,7 +230,7 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
     }
     let domain = misuse_key(me, operator, &identity.signer(), &peers[0]).await?;
     let except = [domain.subject()].into();
-    let remove = || async { operator.leaving(&admin).await?.remove(&except, root).await };
+    let remove = || async { operator.plan_admin_removal(&admin).await?.remove(&except, root).await };
     me.retry(remove).await.context("admin remove")?;
     let removed_at = me.env.clock.monotonic();
     for peer in &peers {
@@ -255,7 +255,12 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
 }
 
 /// Uses a stolen admin key to sign an altered domain with the maximum version counter. Returns the original record.
-async fn misuse_key(me: &Player<Script>, operator: &Operator, key: &Signer, peer: &Peer) -> anyhow::Result<Record> {
+async fn misuse_key(
+    me: &Player<Script>,
+    operator: &Operator,
+    key: &Signer,
+    peer: &PeerConnection,
+) -> anyhow::Result<Record> {
     let records = me.retry(|| operator.records(Vec::new())).await?;
     let before = records.into_iter().find(|record| matches!(record.payload(), Payload::Domain(_)));
     let before = before.context("there is a domain")?;
@@ -282,15 +287,15 @@ async fn used<T>(
 }
 
 /// Connects to one orchestrator and makes an admin-only call.
-async fn administer(endpoint: &Endpoint, number: u32) -> Result<Peer, Failure> {
-    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
+async fn administer(endpoint: &QuicEndpoint, number: u32) -> Result<PeerConnection, Failure> {
+    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, KeepAlivePace::Busy, TIMEOUT).await?;
     peer.call(wire::Status {}, TIMEOUT).await?;
     Ok(peer)
 }
 
 /// Connects to one orchestrator and makes a client-only call.
-async fn knock(endpoint: &Endpoint, number: u32) -> Result<Peer, Failure> {
-    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
+async fn knock(endpoint: &QuicEndpoint, number: u32) -> Result<PeerConnection, Failure> {
+    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, KeepAlivePace::Busy, TIMEOUT).await?;
     peer.call(wire::Configure {}, TIMEOUT).await?;
     Ok(peer)
 }

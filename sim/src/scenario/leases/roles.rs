@@ -275,7 +275,7 @@ impl Client {
         match self.hand.below(3) {
             0 => {
                 let body = self.hand.body(lease);
-                let bytes = CommitObject::seal(&body, &self.hand.profile.commit_signer());
+                let bytes = CommitObject::sign(&body, &self.hand.profile.commit_signer());
                 let key = self.hand.name(lease, ObjectPrefix::Snapshot(body.client), &bytes);
                 let call = wire::Commit { repository: lease.repository, commit: body.facts(key.name) };
                 let number = self.hand.below(ORCHESTRATORS);

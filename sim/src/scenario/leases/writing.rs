@@ -24,7 +24,7 @@ impl Client {
     ) -> anyhow::Result<Option<wire::Commit>> {
         let mut body = self.hand.body(lease);
         change(&mut body);
-        let bytes = CommitObject::seal(&body, &self.hand.profile.commit_signer());
+        let bytes = CommitObject::sign(&body, &self.hand.profile.commit_signer());
         let key = self.hand.name(lease, ObjectPrefix::Snapshot(body.client), &bytes);
         if !self.store(lease, key, bytes).await? {
             return Ok(None);

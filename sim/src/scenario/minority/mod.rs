@@ -11,7 +11,7 @@ mod roles;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors_net::Trust;
+use actors_net::TrustAnchors;
 use anyhow::{Context, ensure};
 use protocol::ids::{ClientId, SnapshotId};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
@@ -90,7 +90,7 @@ struct Script {
     /// Whether that change is a new keyset rather than a new version of the domain.
     rekeyed: bool,
     /// The admin's key seed and trust anchors, for use on the minority's side.
-    admin: Option<([u8; 32], Trust)>,
+    admin: Option<([u8; 32], TrustAnchors)>,
     /// Whether the minority has accepted an admin's record.
     ruled_alone: bool,
     /// Whether somebody restored on the side of the majority.

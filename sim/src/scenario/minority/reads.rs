@@ -1,7 +1,7 @@
 //! The reads of clients that accept the answers of an isolated orchestrator, as `nuthatch restore` does.
 
-use actors_client::{Client, Reader as _};
-use actors_net::Pace;
+use actors_client::{Client, SnapshotReader as _};
+use actors_net::KeepAlivePace;
 use anyhow::{Context, ensure};
 use protocol::{ids::SnapshotId, wire};
 
@@ -9,7 +9,7 @@ use super::{Script, Step};
 use crate::scenario::stage::{ORCHESTRATORS, Player, founding::candidate, person};
 
 fn open(me: &Player<Script>) -> anyhow::Result<Client> {
-    let client = Client::open(&me.env, Pace::Busy)?;
+    let client = Client::open(&me.env, KeepAlivePace::Busy)?;
     client.link().accept_isolated();
     Ok(client)
 }

@@ -2,8 +2,8 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors_client::{Client, Profile, Reader as _, RetryPolicy};
-use actors_net::{Endpoint, Pace, Peer};
+use actors_client::{Client, ClientProfile, RetryPolicy, SnapshotReader as _};
+use actors_net::{KeepAlivePace, PeerConnection, QuicEndpoint};
 use actors_operator::Operator;
 use anyhow::{Context, bail, ensure};
 use protocol::{
@@ -92,14 +92,14 @@ pub async fn work(me: Player<Script>, after: Step) -> anyhow::Result<()> {
     loop {
         let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("a backup of {}", me.info.node))?;
-        me.script().acknowledged.entry(enrolled.client).or_default().push(outcome.snapshot);
+        me.script().acknowledged.entry(enrolled.client).or_default().push(outcome.snapshot_id);
         if me.info.node == NEWCOMER && !me.script().restored {
             let snapshots = client.snapshots().await.context("snapshot list")?;
             person::restore(&me, &mut client, snapshots.last().context("a snapshot")?, tree::TARGET).await?;
             me.script().restored = true;
         }
         if me.info.node == BRIDGE && me.script().step == Step::Apart {
-            Box::pin(reads::list_from_both_sides(&me, outcome.snapshot)).await?;
+            Box::pin(reads::list_from_both_sides(&me, outcome.snapshot_id)).await?;
         }
         if me.info.node == ISLANDER {
             // One backup is enough. During the partition it only reads from the isolated orchestrator.
@@ -145,7 +145,7 @@ pub async fn commute(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.ruled).await;
     while me.script().step <= Step::Apart {
         let commuted = me.script().commuted;
-        let asked = client.refresh().await;
+        let asked = client.refresh_configuration().await;
         if asked.is_ok() {
             goes_by(&me, &client);
         }
@@ -163,7 +163,7 @@ pub async fn commute(me: Player<Script>) -> anyhow::Result<()> {
 
 fn goes_by(me: &Player<Script>, client: &Client) {
     let keyset = (Subject::Keyset, Version::first(client.link().trust().keyset_floor));
-    let policies = client.works_by().iter().map(|(subject, version)| (*subject, *version));
+    let policies = client.version_floors().iter().map(|(subject, version)| (*subject, *version));
     for (subject, version) in policies.chain([keyset]) {
         let who = person::name_of(me);
         let policy = format!("{subject:?}");
@@ -171,12 +171,12 @@ fn goes_by(me: &Player<Script>, client: &Client) {
     }
 }
 
-async fn dial(me: &Player<Script>) -> anyhow::Result<Peer> {
+async fn dial(me: &Player<Script>) -> anyhow::Result<PeerConnection> {
     let alone = me.script().alone.context("somebody is alone")?;
-    let (profile, ..) = Profile::enrolled(&*me.env.disk)?;
-    let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let (profile, ..) = ClientProfile::load_enrolled(&*me.env.disk)?;
+    let endpoint = QuicEndpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let address = candidate(alone).address;
-    Ok(me.retry(|| endpoint.dial(&address, None, Pace::Idle, TIMEOUT)).await?)
+    Ok(me.retry(|| endpoint.dial(&address, None, KeepAlivePace::Idle, TIMEOUT)).await?)
 }
 
 /// Fetches the client's repository id from the isolated orchestrator.
@@ -191,7 +191,7 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     let records = peer.call(wire::Configure {}, TIMEOUT).await.context("policy of a minority")?;
     let cluster = ClusterId::of_root(&client.link().trust().root);
     let records: Vec<Record> =
-        records.into_iter().map(|record| Record::open(record, &cluster)).collect::<Result<_, _>>()?;
+        records.into_iter().map(|record| Record::verify(record, &cluster)).collect::<Result<_, _>>()?;
     // A roster, a domain and a storage. Some runs also have an orchestrator's address, or an index of policies.
     let is_optional = |record: &&Record| matches!(record.subject(), Subject::Address(_) | Subject::Policies);
     let policy = records.iter().filter(|record| !is_optional(record)).count();

@@ -6,7 +6,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use actors_net::{
     db,
-    db::{Guarded, Io},
+    db::{DbResult, PanicSafeDb},
 };
 use anyhow::{Context, anyhow, bail};
 use env::{Env, ObjectStore, run_blocking};
@@ -33,7 +33,7 @@ const STREAMS_MAX: usize = 64;
 
 struct Server {
     env: Env,
-    database: Guarded,
+    database: PanicSafeDb,
     store: Arc<dyn ObjectStore>,
     /// Reports a failed database write, which ends the process.
     ruin: mpsc::Sender<anyhow::Error>,
@@ -142,7 +142,7 @@ impl Server {
 }
 
 /// The value of a key.
-pub fn read(transaction: &ReadTransaction, key: u64) -> Io<Option<Vec<u8>>> {
+pub fn read(transaction: &ReadTransaction, key: u64) -> DbResult<Option<Vec<u8>>> {
     match transaction.open_table(VALUES) {
         Ok(table) => Ok(table.get(key)?.map(|value| value.value().to_vec())),
         Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),

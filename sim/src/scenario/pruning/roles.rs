@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors_client::{Client, Reader as _, RetryPolicy};
+use actors_client::{Client, RetryPolicy, SnapshotReader as _};
 use actors_operator::Operator;
 use anyhow::{Context, ensure};
 use env::files::{FileTime, Name};
@@ -160,9 +160,9 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<Sna
         }
     };
     ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
-    ensure!(outcome.facts.series.job() == job.id(), "the series lacks the marker of the job {job}");
+    ensure!(outcome.commit_facts.series.job() == job.id(), "the series lacks the marker of the job {job}");
     me.script().clients.insert(client.enrollment().client);
-    Ok(outcome.snapshot)
+    Ok(outcome.snapshot_id)
 }
 
 async fn restore(me: &Player<Script>, client: &mut Client, id: SnapshotId) -> anyhow::Result<()> {

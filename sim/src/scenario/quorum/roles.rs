@@ -1,10 +1,10 @@
 //! The scripted behaviour of each machine. Every job opens a new connection, as a command does.
 
-use actors_client::{Client, Reader as _, RetryPolicy};
-use actors_net::Pace;
-use actors_operator::Roster;
+use actors_client::{Client, RetryPolicy, SnapshotReader as _};
+use actors_net::KeepAlivePace;
+use actors_operator::ClusterRoster;
 use anyhow::{Context, ensure};
-use control::cluster_health::Wording;
+use control::cluster_health::IssueFormatters;
 
 use super::{Job, Said, Script};
 use crate::{
@@ -38,7 +38,7 @@ pub async fn administer(me: Player<Script>) -> anyhow::Result<()> {
         let job = next_job(&me, [Job::Status, Job::FindLeader]).await;
         let operator = home.operator(&me.env)?;
         let roster = if job == Job::Status {
-            let survey = operator.survey(&Wording::PLAIN).await?;
+            let survey = operator.survey(&IssueFormatters::PLAIN).await?;
             for issue in survey.issues.iter() {
                 me.note(format_args!("status: {issue}"));
             }
@@ -56,7 +56,7 @@ pub async fn administer(me: Player<Script>) -> anyhow::Result<()> {
     }
 }
 
-fn leader(roster: &Roster) -> anyhow::Result<Option<(Node, u64)>> {
+fn leader(roster: &ClusterRoster) -> anyhow::Result<Option<(Node, u64)>> {
     let mut leaders = roster.statuses().filter(|(node, status)| status.leader == Some(node.voter));
     let Some((node, status)) = leaders.next() else { return Ok(None) };
     ensure!(leaders.next().is_none(), "I26: two orchestrators are called the leader");
@@ -87,7 +87,7 @@ async fn back_up(me: &Player<Script>) -> anyhow::Result<()> {
 
 /// The history checker compares the restored files with those of the backup.
 async fn restore(me: &Player<Script>) -> anyhow::Result<()> {
-    let mut client = Client::open(&me.env, Pace::Busy)?;
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
     client.link().accept_isolated();
     let snapshots = client.snapshots().await.context("snapshot list")?;
     let newest = snapshots.last().context("I26: an orchestrator knows no snapshot")?;

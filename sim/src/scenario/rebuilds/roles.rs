@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use actors_client::{Client, Profile, Reader as _};
-use actors_net::Pace;
-use actors_operator::{Operator, Rebuilt, Remains, Without};
+use actors_client::{Client, ClientProfile, SnapshotReader as _};
+use actors_net::KeepAlivePace;
+use actors_operator::{Operator, RebuildExclusions, RebuiltCluster, RecoveredCluster};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     failure::{Code, Failure},
@@ -92,12 +92,12 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
 /// The last backup of the ledger.
 pub async fn backed_up<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<Option<wire::BackupStatus>> {
     let roster = me.retry(|| operator.roster()).await?;
-    let seen = operator.ask_each(&roster, wire::Inspect {}).await.into_iter().flatten();
+    let seen = operator.call_each_node(&roster, wire::Inspect {}).await.into_iter().flatten();
     Ok(seen.filter_map(|seen| seen.backup).max_by_key(|backup| backup.at))
 }
 
 /// Retries `cluster rebuild` until it succeeds.
-pub async fn rebuild_until_done<S>(me: &Player<S>, home: &Home, storage: &Storage) -> anyhow::Result<Rebuilt> {
+pub async fn rebuild_until_done<S>(me: &Player<S>, home: &Home, storage: &Storage) -> anyhow::Result<RebuiltCluster> {
     loop {
         match rebuild(me, home, storage).await {
             Ok(rebuilt) => return Ok(rebuilt),
@@ -112,12 +112,14 @@ pub async fn rebuild_until_done<S>(me: &Player<S>, home: &Home, storage: &Storag
 }
 
 /// `cluster rebuild`.
-async fn rebuild<S>(me: &Player<S>, home: &Home, storage: &Storage) -> Result<Rebuilt, Failure> {
+async fn rebuild<S>(me: &Player<S>, home: &Home, storage: &Storage) -> Result<RebuiltCluster, Failure> {
     let root = home.root();
     let candidates: Vec<_> = (0..ORCHESTRATORS).map(candidate).collect();
 
-    let remains = Remains::read(&me.env, storage, &credential(), &root, &Without::default(), &home.trust).await?;
-    if remains.later > 0 {
+    let remains =
+        RecoveredCluster::read(&me.env, storage, &credential(), &root, &RebuildExclusions::default(), &home.trust)
+            .await?;
+    if remains.later_snapshots > 0 {
         sometimes("rebuilds: snapshots are found beside the backup");
     }
     let admin = (home.admin_seed, "operator");
@@ -129,8 +131,9 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let acknowledged = me.script().acknowledged.clone();
     founding::invariant_acknowledged_snapshots_are_listed(me, operator, &acknowledged).await?;
     let roster = me.retry(|| operator.roster()).await?;
-    let each =
-        || async { operator.ask_each(&roster, wire::Inspect {}).await.into_iter().collect::<Result<Vec<_>, _>>() };
+    let each = || async {
+        operator.call_each_node(&roster, wire::Inspect {}).await.into_iter().collect::<Result<Vec<_>, _>>()
+    };
     for seen in me.retry(each).await? {
         ensure!(seen.incarnation > FIRST_INCARNATION && !seen.importing, "it is not in another life: {seen:?}");
     }
@@ -146,7 +149,7 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     let (_, enrollment) = person::join(&me, &token, "stolen").await?;
     me.script().stolen = Some(enrollment.client);
     me.until(|script| script.step >= Step::Rebuilt).await;
-    let client = Client::open(&me.env, Pace::Busy)?;
+    let client = Client::open(&me.env, KeepAlivePace::Busy)?;
     match me.retry(|| client.link().call(wire::Configure {})).await {
         Err(Failure { code: Code::Denied, .. }) => {}
         other => bail!("I17: a client that was revoked before the loss was answered with {other:?}"),
@@ -172,9 +175,9 @@ pub async fn lose_kit(me: Player<Script>) -> anyhow::Result<()> {
     me.script().is_forgetful_ready = true;
 
     me.until(|script| script.step >= Step::Rebuilt).await;
-    let number = Profile::enrolled(&*me.env.disk)?.1.certificate_number;
+    let number = ClientProfile::load_enrolled(&*me.env.disk)?.1.certificate_number;
     Box::pin(replace_kit(&me)).await?;
-    if Profile::enrolled(&*me.env.disk)?.1.certificate_number == number {
+    if ClientProfile::load_enrolled(&*me.env.disk)?.1.certificate_number == number {
         ensure!(kit_lost == KitLost::BeforeLoss, "I3: the ledger's backup lacks a replacement by token");
         sometimes("rebuilds: a replacement by token is lost with the ledger");
     }
@@ -190,7 +193,7 @@ pub async fn lose_kit(me: Player<Script>) -> anyhow::Result<()> {
 /// Gives this machine new keys and a new kit with a recovery token.
 async fn replace_kit(me: &Player<Script>) -> anyhow::Result<()> {
     let (first_home, domain) = me.wait_for_value(|script| script.founded.0.clone()).await;
-    let before = Profile::enrolled(&*me.env.disk)?.1;
+    let before = ClientProfile::load_enrolled(&*me.env.disk)?.1;
     let home = || me.script().home.clone().unwrap_or_else(|| first_home.clone());
     let replacement = Replacement { client: before.client, domain: &domain, escrow: None };
     replacement.run(me, home, |enrollment| enrollment.keys != before.keys).await

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 
 use actors_client::Client;
-use actors_net::{Endpoint, Pace, identity::Identity};
+use actors_net::{KeepAlivePace, QuicEndpoint, identity::NodeIdentity};
 use actors_operator::Operator;
 use anyhow::{Context, ensure};
 use protocol::{
@@ -45,7 +45,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     me.script().token = Some((token, founded.domain.clone()));
     me.script().leaves = Some(seed);
     me.until(|script| script.alone.is_some() && (script.at_once || script.said)).await;
-    let remove = || async { operator.leaving(&admin).await?.again().await?.remove(&BTreeSet::new(), &root).await };
+    let remove =
+        || async { operator.plan_admin_removal(&admin).await?.refresh().await?.remove(&BTreeSet::new(), &root).await };
     me.decide(remove).await.context("admin remove")?;
     me.script().removed = true;
     me.until(|script| script.healed).await;
@@ -77,8 +78,8 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
 /// The second admin: revokes a client legitimately, then submits harmful records to the isolated orchestrator.
 pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     let (seed, domain) = me.wait_for_value(|script| Some((script.leaves?, script.token.clone()?.1))).await;
-    let identity = Identity::of_operator(seed);
-    let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let identity = NodeIdentity::of_operator(seed);
+    let endpoint = QuicEndpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let admin = Leaver { signer: Signer::from_seed(&seed), endpoint, me };
     let me = &admin.me;
     let is_reached = admin.me.script().is_reached;
@@ -114,19 +115,19 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
 /// An admin that signs and submits records with raw calls.
 struct Leaver {
     signer: Signer,
-    endpoint: Endpoint,
+    endpoint: QuicEndpoint,
     me: Player<Script>,
 }
 
 impl Leaver {
     /// Signs `payload` under the newest keyset that orchestrator `number` knows, and submits it there.
     async fn say(&self, number: u32, counter: u64, payload: Payload) -> Result<(), Failure> {
-        let peer = self.endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
+        let peer = self.endpoint.dial(&format!("o{number}:{PORT}"), None, KeepAlivePace::Busy, TIMEOUT).await?;
         let said = async {
             let welcome = peer.call(wire::Hello { agent: "admin".into() }, TIMEOUT).await?;
             let signed = welcome.keyset.ok_or_else(|| Failure::retry("no keyset yet"))?;
             let cluster = ClusterId::of_root(&signed.head.author);
-            let version = Version { keyset: Record::open(signed, &cluster)?.version().keyset, counter };
+            let version = Version { keyset: Record::verify(signed, &cluster)?.version().keyset, counter };
             let record = Record::sign(&self.signer, cluster, version, payload).signed().clone();
             peer.call(wire::Submit { records: vec![record] }, TIMEOUT).await
         };
@@ -153,10 +154,11 @@ pub async fn stay(me: Player<Script>) -> anyhow::Result<()> {
     me.script().client = Some(enrollment.client);
     me.until(|script| script.said).await;
     for _ in 0..POLLS {
-        let mut client = Client::open(&me.env, Pace::Busy)?;
+        let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
         // Each new link may pick a different orchestrator, which may be down.
-        let _ = client.refresh().await;
-        let is_misled = client.works_by().get(&Subject::Domain(domain.id)).is_some_and(|at| at.counter == u64::MAX);
+        let _ = client.refresh_configuration().await;
+        let is_misled =
+            client.version_floors().get(&Subject::Domain(domain.id)).is_some_and(|at| at.counter == u64::MAX);
         client.close().await?;
         if is_misled {
             sometimes("removals: a client believes an admin who is being removed");

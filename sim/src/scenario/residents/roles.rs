@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use actors::System;
-use actors_client::{AgentDuties, AgentSettings, Profile, agent};
+use actors::RunningNode;
+use actors_client::{AgentDuties, AgentSettings, ClientProfile, agent};
 use anyhow::{Context, ensure};
 use protocol::record::{Codec, Domain, Payload, Subject, Version};
 
@@ -52,19 +52,19 @@ pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     let (_, role) = agent(
         &me.env,
         AgentSettings {
-            refresh: REFRESH,
+            refresh_interval: REFRESH,
             duties: AgentDuties::None,
             restore_dir: None,
-            local: None,
+            local_listener: None,
             metrics: Default::default(),
         },
     )?;
-    let _system = System::start(&me.env, vec![role]).await?;
+    let _system = RunningNode::start(&me.env, vec![role]).await?;
     let domain = me.wait_for_value(|script| script.domain.clone()).await;
     let subject = Subject::Domain(domain.id);
     loop {
-        let (profile, ..) = Profile::enrolled(&*me.env.disk)?;
-        if let Some(version) = profile.works_by().get(&subject).copied() {
+        let (profile, ..) = ClientProfile::load_enrolled(&*me.env.disk)?;
+        if let Some(version) = profile.version_floors().get(&subject).copied() {
             check_version(&me, version)?;
         }
         me.pause().await;

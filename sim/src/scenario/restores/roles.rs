@@ -5,11 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use actors_client::{Client, JobLimits, Reader as _, RestoreRequest, RetryPolicy};
+use actors_client::{Client, ResourceLimits, RestoreRequest, RetryPolicy, SnapshotReader as _};
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
 use protocol::replicated::SnapshotRecord;
-use repo::{CancellationToken, Overwrite, Problem, Problems, Progress, RestoreOptions};
+use repo::{CancellationToken, FileProblems, OverwritePolicy, PathProblem, RestoreOptions, RunProgress};
 
 use super::Script;
 use crate::{
@@ -57,8 +57,8 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     client.close().await?;
     let below = format!("{TARGET}{SOURCE}");
     let relative_path =
-        |problem: &Problem| Path::new(&problem.path).strip_prefix(&below).unwrap_or(Path::new("")).to_owned();
-    me.script().reported = Some(problems.named.iter().map(relative_path).collect());
+        |problem: &PathProblem| Path::new(&problem.path).strip_prefix(&below).unwrap_or(Path::new("")).to_owned();
+    me.script().reported = Some(problems.listed.iter().map(relative_path).collect());
     Ok(())
 }
 
@@ -71,7 +71,7 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()>
     };
     let mut script = me.script();
     let tree = script.files.as_ref().context("files")?.entries(SOURCE)?;
-    script.made.push((outcome.snapshot.to_string(), Redacted(tree)));
+    script.made.push((outcome.snapshot_id.to_string(), Redacted(tree)));
     Ok(())
 }
 
@@ -80,16 +80,16 @@ async fn snapshots(me: &Player<Script>, client: &Client) -> anyhow::Result<Vec<S
 }
 
 /// Restores over the existing files, and returns the reported problems.
-async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRecord) -> anyhow::Result<Problems> {
+async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRecord) -> anyhow::Result<FileProblems> {
     loop {
         let request = RestoreRequest {
             snapshot: snapshot.clone(),
             path: None,
             target: PathBuf::from(TARGET),
-            options: RestoreOptions { overwrite: Overwrite::Always, ..RestoreOptions::default() },
-            limits: JobLimits { memory_bytes: 32 << 20, transfers: Some(4) },
+            options: RestoreOptions { overwrite: OverwritePolicy::Always, ..RestoreOptions::default() },
+            limits: ResourceLimits { memory_bytes: 32 << 20, transfers: Some(4) },
         };
-        match client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await {
+        match client.restore(request, Arc::new(RunProgress::default()), CancellationToken::new()).await {
             Err(error) if error.may_retry() => me.pause().await,
             done => return Ok(done.context("restore")?.problems),
         }

@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use actors_client::{Reader as _, RetryPolicy};
+use actors_client::{RetryPolicy, SnapshotReader as _};
 use actors_operator::Operator;
 use anyhow::{Context, ensure};
 use env::files::FileTime;
@@ -55,7 +55,7 @@ pub async fn operate(me: Player<Script>, lost: Node) -> anyhow::Result<()> {
             }
         };
         me.note(format_args!("keyset {} gives {} its place", given.keyset, newcomer.name));
-        me.retry(|| operator.settled()).await.context("orchestrator add --replace")?;
+        me.retry(|| operator.await_roster_change()).await.context("orchestrator add --replace")?;
     }
     agree_at_work(&me, &operator).await?;
     let took = me.env.clock.monotonic() - began;
@@ -139,7 +139,7 @@ pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
         let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("backup {round} of c{number}"))?;
         ensure!(outcome.problems.count == 0, "backup {round}: {:?}", outcome.problems);
-        me.script().acknowledged.entry(enrolled.client).or_default().push(outcome.snapshot);
+        me.script().acknowledged.entry(enrolled.client).or_default().push(outcome.snapshot_id);
         me.env.clock.sleep(BETWEEN).await;
     }
     if number == RESTORER as usize {

@@ -2,9 +2,9 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors_client::{Client, Profile};
-use actors_net::{Endpoint, Pace};
-use actors_operator::{Changed, Operator};
+use actors_client::{Client, ClientProfile};
+use actors_net::{KeepAlivePace, QuicEndpoint};
+use actors_operator::{Operator, RosterChange};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,
@@ -87,7 +87,7 @@ async fn add(
     let members: &[&str] = if replaces.is_some() { &["o0", "o2", "o3"] } else { &["o0", "o1", "o2", "o3"] };
     let changed = me.decide(|| operator.add_orchestrator(&newcomer, replaces.as_deref(), root));
     recorded(me, members, changed).await?;
-    me.decide(|| operator.settled()).await.map(drop)
+    me.decide(|| operator.await_roster_change()).await.map(drop)
 }
 
 /// Removes `LOST`. `NotFound` means that this was already done before a reboot.
@@ -98,15 +98,15 @@ async fn remove(me: &Player<Script>, operator: &Operator, root: &Signer) -> Resu
         Err(Failure { code: Code::NotFound, .. }) | Ok(_) => {}
         Err(failure) => return Err(failure),
     }
-    me.decide(|| operator.settled()).await.map(drop)
+    me.decide(|| operator.await_roster_change()).await.map(drop)
 }
 
 /// Runs a roster change to `members`, and records it in the history.
 async fn recorded(
     me: &Player<Script>,
     members: &[&str],
-    changed: impl Future<Output = Result<Changed, Failure>>,
-) -> Result<Changed, Failure> {
+    changed: impl Future<Output = Result<RosterChange, Failure>>,
+) -> Result<RosterChange, Failure> {
     let members: Vec<String> = members.iter().map(|name| (*name).to_owned()).collect();
     let what = |number, outcome| What::Roster { number, members: members.clone(), outcome };
     let asking = me.info.recorder.ask(what(0, Outcome::Unclear));
@@ -123,11 +123,13 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let give_up = me.env.clock.monotonic() + Duration::from_secs(60);
     loop {
         let from_ms = me.info.recorder.now_ms();
-        let roster = me.decide(|| operator.settled()).await?;
+        let roster = me.decide(|| operator.await_roster_change()).await?;
         let mut names: Vec<&str> = roster.keyset.orchestrators.iter().map(|node| node.name.as_str()).collect();
         names.sort_unstable();
         let members = names.iter().map(|name| (*name).to_owned()).collect();
-        me.info.recorder.note_since(from_ms, What::RosterSeen { number: roster.record.version().keyset, members });
+        me.info
+            .recorder
+            .note_since(from_ms, What::RosterSeen { number: roster.keyset_record.version().keyset, members });
         ensure!(names == ["o0", "o2", "o3"], "the roster is {names:?}");
         let seen: Vec<(Hash, u64, u64)> =
             roster.statuses().map(|(_, status)| (status.records, status.records_count, status.applied)).collect();
@@ -147,15 +149,15 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
 
 /// Gets a read ticket from each running orchestrator, which shows that each has the storage credential.
 async fn use_each(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
-    let (profile, enrollment, _) = Profile::enrolled(&*me.env.disk)?;
-    let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let (profile, enrollment, _) = ClientProfile::load_enrolled(&*me.env.disk)?;
+    let endpoint = QuicEndpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let repository = person::repository(me, client).await?;
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
     let objects = vec![ObjectPrefix::Pack(enrollment.domain).object(name)];
     for node in [LOST, Node(MACHINES - 1)] {
         let address = candidate(node.0).address;
         let get = || async {
-            let peer = endpoint.dial(&address, None, Pace::Busy, TIMEOUT).await?;
+            let peer = endpoint.dial(&address, None, KeepAlivePace::Busy, TIMEOUT).await?;
             let minted = peer.call(wire::MintGets { repository, objects: objects.clone() }, TIMEOUT).await;
             peer.close();
             minted

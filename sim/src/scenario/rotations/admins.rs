@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use actors_client::{Guest, Reader, RingOpener, StorageReader};
-use actors_operator::{Expect, Operator};
+use actors_client::{RingOpener, ShareReader, SnapshotReader, StorageReader};
+use actors_operator::{ExpectedMarker, Operator};
 use anyhow::{Context, ensure};
 use protocol::{
     crypto::{encryption::DecryptionKey, sign::Signer},
@@ -64,7 +64,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
                 rotate(&me, &operator, &domain).await?;
                 // The spare machine may have changed its keys during the rotation, so deliver the secrets again.
                 me.after(Step::Done(SPARE, day)).await;
-                me.decide(|| operator.deliver(&domain.id)).await.context("domain deliver")?;
+                me.decide(|| operator.deliver_secrets(&domain.id)).await.context("domain deliver")?;
             }
             _ => Box::pin(check(&me, &operator, &domain)).await?,
         }
@@ -139,7 +139,7 @@ async fn renew_all(me: &Player<Script>, operator: &Operator, home: &Home, domain
     let storage = founding::storage(domain.repository);
     let credential = next_credential();
     let renew = async {
-        me.retry(|| operator.add_storage(storage.clone(), &credential, Expect::Itself)).await?;
+        me.retry(|| operator.add_storage(storage.clone(), &credential, ExpectedMarker::KnownRepository)).await?;
         Ok(())
     };
     me.once(Step::CredentialRenewed, renew).await
@@ -148,7 +148,7 @@ async fn renew_all(me: &Player<Script>, operator: &Operator, home: &Home, domain
 /// `domain rotate`, once a day.
 async fn rotate(me: &Player<Script>, operator: &Operator, domain: &Domain) -> anyhow::Result<()> {
     let rotate = async {
-        let made = me.decide(|| operator.rotate(&domain.id)).await?.generation;
+        let made = me.decide(|| operator.rotate_domain(&domain.id)).await?.generation;
         ensure!(me.script().generations.insert(made), "I8: generation {made} was given two secrets");
         Ok(())
     };
@@ -159,7 +159,13 @@ async fn rotate(me: &Player<Script>, operator: &Operator, domain: &Domain) -> an
 async fn remove(me: &Player<Script>, operator: &Operator, keys: &Keys) -> anyhow::Result<()> {
     ensure!(me.has_happened(Step::Rotated(SECOND, 1)), "it has signed nothing");
     let remove = || async {
-        operator.leaving(&keys.second).await?.again().await?.remove(&BTreeSet::new(), &keys.next_root).await
+        operator
+            .plan_admin_removal(&keys.second)
+            .await?
+            .refresh()
+            .await?
+            .remove(&BTreeSet::new(), &keys.next_root)
+            .await
     };
     me.decide(remove).await?;
     Ok(())
@@ -174,8 +180,8 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
     };
     let escrow = Keys::of(me).escrow;
     let in_escrow = async |client| {
-        let rings = me.retry(|| operator.tenures(client)).await?.into_iter().filter_map(|tenure| tenure.ring);
-        anyhow::Ok(rings.filter_map(|ring| OpenRing::of(ring, &escrow)).collect::<Result<Vec<_>, _>>()?)
+        let rings = me.retry(|| operator.key_history(client)).await?.into_iter().filter_map(|tenure| tenure.ring);
+        anyhow::Ok(rings.filter_map(|ring| OpenRing::from_escrow(ring, &escrow)).collect::<Result<Vec<_>, _>>()?)
     };
     ensure!(in_escrow(laptop).await?.is_empty(), "I5: escrow opens a person's backups, and nobody has agreed to that");
 
@@ -190,7 +196,7 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
         restore_all(me, client, &mut reader, |id| committed.iter().any(|snapshot| snapshot.id == *id)).await?;
     }
 
-    let guest = me.retry(|| async { Guest::open(&me.env, &share(me)?).await.map_err(anyhow::Error::from) }).await;
+    let guest = me.retry(|| async { ShareReader::open(&me.env, &share(me)?).await.map_err(anyhow::Error::from) }).await;
     ensure!(guest.is_err_and(|error| !error.may_retry()), "I4: what a stolen machine has shared can still be read");
     agree(me, operator).await
 }
@@ -204,7 +210,7 @@ pub fn share(me: &Player<Script>) -> anyhow::Result<ShareToken> {
 pub async fn restore_all(
     me: &Player<Script>,
     client: ClientId,
-    reader: &mut impl Reader,
+    reader: &mut impl SnapshotReader,
     is_wanted: impl Fn(&SnapshotId) -> bool,
 ) -> anyhow::Result<()> {
     let snapshots = me.retry(|| reader.snapshots()).await?;

@@ -3,12 +3,12 @@
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use actors_client::{
-    Client, Guest, NewShare, Profile, Reader, RetryPolicy,
+    Client, ClientProfile, NewShare, RetryPolicy, ShareReader, SnapshotReader,
     identity::{kit, profile::MachineKeys},
 };
-use actors_net::{Endpoint, Pace};
+use actors_net::{KeepAlivePace, QuicEndpoint};
 use anyhow::{Context, ensure};
-use control::escrow::Consent;
+use control::escrow::EscrowConsent;
 use env::Env;
 use protocol::{
     codec::{self, blob::Blob},
@@ -42,7 +42,7 @@ async fn join(me: &Player<Script>, ownership: Ownership) -> anyhow::Result<Clien
     let token = me.wait_for_value(|script| script.token.0.clone()).await;
     let (_, enrollment) = person::join(me, &token, &person::name_of(me)).await?;
     let mut client = person::open(me).await?;
-    client.consent(Consent { ownership, escrow: None }).await?;
+    client.save_consent(EscrowConsent { ownership, escrow: None }).await?;
     me.script().clients.insert(me.info.node, enrollment.client);
     me.after(Step::EscrowSet).await;
     back_up(me, &mut client).await?;
@@ -59,7 +59,7 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()>
 async fn back_up_under_newest(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     let newest = me.script().generations.last().copied();
     loop {
-        let has_it = Some(Profile::enrolled(&*me.env.disk)?.2.generation()) >= newest;
+        let has_it = Some(ClientProfile::load_enrolled(&*me.env.disk)?.2.newest_generation()) >= newest;
         back_up(me, client).await?;
         if has_it {
             return Ok(());
@@ -75,8 +75,11 @@ pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
             me.after(Step::Held(3)).await;
             return hold(&me, 4).await;
         }
-        let mut client =
-            if day == 0 { Box::pin(join(&me, Ownership::Personal)).await? } else { Client::open(&me.env, Pace::Busy)? };
+        let mut client = if day == 0 {
+            Box::pin(join(&me, Ownership::Personal)).await?
+        } else {
+            Client::open(&me.env, KeepAlivePace::Busy)?
+        };
         match day {
             0 => keep_kit_and_share(&me, &mut client).await?,
             1 => {
@@ -87,7 +90,7 @@ pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
                 back_up_under_newest(&me, &mut client).await?;
                 let token = share(&me)?;
                 let own = client.enrollment().client;
-                let mut guest = me.retry(|| Guest::open(&me.env, &token)).await.context("a guest")?;
+                let mut guest = me.retry(|| ShareReader::open(&me.env, &token)).await.context("a guest")?;
                 restore_all(&me, own, &mut guest, |_| true).await?;
                 Box::new(guest).close().await?;
             }
@@ -110,16 +113,16 @@ pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
 }
 
 async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
-    if let Some(words) = client.profile().present().kit() {
+    if let Some(words) = client.profile().current_keys().kit_words() {
         *me.script().kit = Some(words.clone());
-        kit::check(&me.env, &[words]).await?;
+        kit::confirm_and_erase(&me.env, &[words]).await?;
     }
     let snapshot = me.retry(|| client.snapshots()).await?.pop().context("it has backed up")?;
     let expires = me.env.clock.now().plus_secs(4 * BETWEEN.as_secs());
     let new = NewShare { snapshot, path: tree::SOURCE.into(), follows: true, expires };
     let token = loop {
-        match client.share(new.clone()).await {
-            Err(error) if error.may_retry() || error.kind == repo::Kind::Superseded => me.pause().await,
+        match client.create_share(new.clone()).await {
+            Err(error) if error.may_retry() || error.kind == repo::RepoErrorKind::Superseded => me.pause().await,
             made => break made.context("share create")?,
         }
     };
@@ -129,11 +132,11 @@ async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow:
 
 /// The thief deposits a useless key ring, and tries to install keys that the owner's recovery kit cannot revoke.
 async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
-    let (profile, enrollment, secrets) = Profile::enrolled(&*me.env.disk)?;
-    let author = profile.present().author();
+    let (profile, enrollment, secrets) = ClientProfile::load_enrolled(&*me.env.disk)?;
+    let author = profile.current_keys().author();
     let ring =
         WrappedRing { key_certificate: author.key_certificate.clone(), ring: Blob(vec![0; 64]), escrow: Vec::new() };
-    let custody = Custody { generation: secrets.generation().saturating_sub(1), ..Custody::default() };
+    let custody = Custody { generation: secrets.newest_generation().saturating_sub(1), ..Custody::default() };
     let deposition = Deposition { client: enrollment.client, ring, custody, more: Default::default() };
     let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
     me.retry(|| client.link().call(wire::DepositKeyRing { deposition: deposition.clone() })).await?;
@@ -141,18 +144,18 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let domain = me.script().domain.0.clone().context("there is a domain")?;
     let generations = secrets.generations.clone();
     let index = secrets.index.clone();
-    let ring = Ring { domain, generations, index, own: author.own.clone(), more: Default::default() };
-    let keys = MachineKeys::next(
+    let ring = Ring { domain, generations, index, own: author.own_secrets.clone(), more: Default::default() };
+    let keys = MachineKeys::successor_by_kit(
         &*me.env.rng,
         &Kit(me.env.rng.array()),
-        &KeyCertificate::open(&author.key_certificate)?,
+        &KeyCertificate::verify(&author.key_certificate)?,
         ring,
         false,
     )?;
     let succession = keys.succession().context("they follow others")?;
-    let endpoint = Endpoint::bind(&me.env, &keys.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let endpoint = QuicEndpoint::bind(&me.env, &keys.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let ask = || async {
-        let peer = endpoint.dial(&candidate(0).address, None, Pace::Busy, TIMEOUT).await?;
+        let peer = endpoint.dial(&candidate(0).address, None, KeepAlivePace::Busy, TIMEOUT).await?;
         peer.call(wire::ReplaceKeys { succession: succession.clone() }, TIMEOUT).await
     };
     ensure!(me.retry(ask).await.is_err(), "I4: a thief has given a client new keys");
@@ -184,10 +187,14 @@ pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
 /// Obtains the third key certificate with a recovery token. Its new kit serves from then on.
 async fn replace_kit(me: &Player<Script>) -> anyhow::Result<()> {
     let (home, domain) = known(me).await;
-    let client = Profile::enrolled(&*me.env.disk)?.1.client;
+    let client = ClientProfile::load_enrolled(&*me.env.disk)?.1.client;
     let replacement = Replacement { client, domain: &domain, escrow: None };
     replacement.run(me, || home.clone(), |enrollment| enrollment.certificate_number >= 3).await?;
-    let kit = Profile::enrolled(&*me.env.disk)?.0.present().kit().context("a token brings a new kit")?;
+    let kit = ClientProfile::load_enrolled(&*me.env.disk)?
+        .0
+        .current_keys()
+        .kit_words()
+        .context("a token brings a new kit")?;
     *me.script().kit = Some(kit);
     sometimes("rotations: a lost kit is replaced with a token");
     Ok(())
@@ -202,8 +209,8 @@ async fn replace_through_escrow(me: &Player<Script>) -> anyhow::Result<()> {
     let replacement = Replacement { client, domain: &domain, escrow: Some(&DecryptionKey::from_seed(&seed)) };
     replacement.run(me, || home.clone(), |enrollment| enrollment.certificate_number >= 2).await?;
     sometimes("rotations: a lost machine is replaced through escrow");
-    let mut client = Client::open(&me.env, Pace::Busy)?;
-    client.consent(Consent { ownership: Ownership::Company, escrow: None }).await?;
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
+    client.save_consent(EscrowConsent { ownership: Ownership::Company, escrow: None }).await?;
     Ok(client.close().await?)
 }
 
@@ -215,7 +222,7 @@ async fn hold(me: &Player<Script>, certificate_number: u64) -> anyhow::Result<()
         back_up_under_newest(me, &mut client).await?;
         client.close().await?;
         let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
-        let mut client = Client::open(&env, Pace::Busy)?;
+        let mut client = Client::open(&env, KeepAlivePace::Busy)?;
         for snapshot in me.retry(|| client.snapshots()).await? {
             while let Err(error) = person::restore(me, &mut client, &snapshot, &format!("/{}", snapshot.id)).await {
                 ensure!(error.may_retry(), "I8: {error:#}");
@@ -260,10 +267,10 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
             return Ok(Box::pin(join(&me, Ownership::Personal)).await?.close().await?);
         }
         me.after(Step::Rotated(SECOND, day)).await;
-        let mut client = Client::open(&me.env, Pace::Busy)?;
-        let _ = client.refresh().await;
+        let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
+        let _ = client.refresh_configuration().await;
         client.close().await?;
-        let has = Profile::enrolled(&*me.env.disk)?.2.generation();
+        let has = ClientProfile::load_enrolled(&*me.env.disk)?.2.newest_generation();
         ensure!(has == 0, "I4: who was revoked has got generation {has}");
         Ok(())
     };

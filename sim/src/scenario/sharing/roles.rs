@@ -1,7 +1,7 @@
 //! The scripted behaviour of the operator and the people at the two clients.
 
-use actors_client::{Client, Profile, Reader as _, RetryPolicy};
-use actors_net::Pace;
+use actors_client::{Client, ClientProfile, RetryPolicy, SnapshotReader as _};
+use actors_net::KeepAlivePace;
 use anyhow::{Context, bail, ensure};
 use probe::Limit;
 use protocol::{
@@ -10,7 +10,7 @@ use protocol::{
     replicated::{Enrollment, View},
     wire,
 };
-use repo::{Outcome, ReadData};
+use repo::{BackupOutcome, ReadData};
 
 use super::{BACKUPS, Script, Seen};
 use crate::{
@@ -96,7 +96,7 @@ pub async fn come_second(me: Player<Script>) -> anyhow::Result<()> {
         }
     };
     ensure!(view.shared.iter().any(|segment| !segment.private), "nothing is published for all");
-    let (_, Enrollment { domain, .. }, welcome) = Profile::enrolled(&*me.env.disk)?;
+    let (_, Enrollment { domain, .. }, welcome) = ClientProfile::load_enrolled(&*me.env.disk)?;
     let segments = view.shared.iter().map(|segment| segment.name).collect();
     let repository = person::repository(&me, &client).await?;
     me.script().seen = Some(Seen { repository, domain, index: welcome.index.clone(), segments });
@@ -110,17 +110,17 @@ async fn join(me: &Player<Script>, name: &str) -> anyhow::Result<Client> {
     let token = me.wait_for_value(|script| script.token.clone()).await;
     let (_, enrollment) = person::join(me, &token, name).await?;
     me.script().first.get_or_insert(enrollment.client);
-    let client = Client::open(&me.env, Pace::Busy)?;
+    let client = Client::open(&me.env, KeepAlivePace::Busy)?;
     me.env.clock.sleep(SETTLING).await;
     Ok(client)
 }
 
-async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<Outcome> {
+async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<BackupOutcome> {
     loop {
         match person::back_up(me, client, RetryPolicy::default()).await {
             Ok(outcome) => {
                 ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
-                me.note(format_args!("snapshot {} {:?}", outcome.snapshot, outcome.stats));
+                me.note(format_args!("snapshot {} {:?}", outcome.snapshot_id, outcome.stats));
                 return Ok(outcome);
             }
             Err(error) if error.may_retry() => {

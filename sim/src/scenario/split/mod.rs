@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use control::records::{Inserted, RecordSet};
+use control::records::{InsertOutcome, RecordSet};
 use protocol::{
     codec,
     crypto::sign::Signer,
@@ -149,7 +149,7 @@ fn check(world: &World, script: &Script) -> anyhow::Result<()> {
     ensure!(set.count() == first.len(), "a record that was replaced is still on disk");
     for signed in &*script.taken {
         let record: Record = set.open(signed.clone())?;
-        let is_there = matches!(set.judge(&record), Inserted::Known | Inserted::Superseded);
+        let is_there = matches!(set.insert_outcome(&record), InsertOutcome::Known | InsertOutcome::Superseded);
         ensure!(is_there, "{:?} was acknowledged and is gone", record.subject());
     }
     // The extra record is the majority's keyset.

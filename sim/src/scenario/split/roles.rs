@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors_net::{Endpoint, Pace, identity::Identity};
+use actors_net::{KeepAlivePace, QuicEndpoint, identity::NodeIdentity};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,
@@ -72,7 +72,8 @@ pub async fn decide(me: Player<Script>, number: usize) -> anyhow::Result<()> {
     let (seeds, sides) = me.wait_for_value(|script| script.seeds.zip(script.sides.clone())).await;
     let root = Signer::from_seed(&seeds.0);
     let admin = Signer::from_seed(&seeds.1);
-    let endpoint = Endpoint::bind(&me.env, &Identity::of_operator(seeds.1), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let endpoint =
+        QuicEndpoint::bind(&me.env, &NodeIdentity::of_operator(seeds.1), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let side = Side { me, endpoint, members: sides[number].clone(), cluster: ClusterId::of_root(&root.public()) };
 
     let keyset = side.keyset().await?;
@@ -102,7 +103,7 @@ pub async fn decide(me: Player<Script>, number: usize) -> anyhow::Result<()> {
 /// One side of the split, as its admin sees it.
 struct Side {
     me: Player<Script>,
-    endpoint: Endpoint,
+    endpoint: QuicEndpoint,
     members: Vec<u32>,
     cluster: ClusterId,
 }
@@ -115,7 +116,7 @@ impl Side {
     /// Calls one orchestrator of this side.
     async fn call<C: wire::Call>(&self, turn: usize, call: C) -> Result<C::Reply, Failure> {
         let address = format!("o{}:{PORT}", self.members[turn % self.members.len()]);
-        let peer = self.endpoint.dial(&address, None, Pace::Busy, TIMEOUT).await?;
+        let peer = self.endpoint.dial(&address, None, KeepAlivePace::Busy, TIMEOUT).await?;
         peer.call(call, TIMEOUT).await
     }
 
@@ -148,7 +149,7 @@ impl Side {
     async fn keyset(&self) -> anyhow::Result<Keyset> {
         let page = self.ask(wire::GetRecords::about(vec![Subject::Keyset])).await?;
         let signed = page.items.into_iter().next().context("there is a keyset")?;
-        match Record::open(signed, &self.cluster)?.payload() {
+        match Record::verify(signed, &self.cluster)?.payload() {
             Payload::Keyset(keyset) => Ok(keyset.clone()),
             other => bail!("{other:?} is no keyset"),
         }

@@ -6,9 +6,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use actors_client::{Client, Reader as _, RetryPolicy};
-use actors_net::Pace;
-use actors_operator::Expect;
+use actors_client::{Client, RetryPolicy, SnapshotReader as _};
+use actors_net::KeepAlivePace;
+use actors_operator::ExpectedMarker;
 use anyhow::{Context, bail, ensure};
 use env::{Env, files::FileTime};
 use protocol::{
@@ -238,7 +238,7 @@ fn lie(world: &mut World, stream: &mut Stream) -> anyhow::Result<Option<Vec<u8>>
 /// A client's workload during and after the accident.
 async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
     let node = me.info.node;
-    let mut client = Client::open(&me.env, Pace::Busy)?;
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
     let storage = founding::storage(person::repository(&me, &client).await?);
     let cluster = ClusterId::of_root(&client.link().trust().root);
     let mut rounds = ROUND + 1000 * me.info.life..;
@@ -302,7 +302,7 @@ fn take_up(me: &Player<Script>, lie: Option<&[u8]>) -> anyhow::Result<()> {
 /// I16: once the storage has recovered, the oldest snapshot restores without a new backup or a repair command.
 async fn restore_earliest(me: &Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
-    let mut client = Client::open(&env, Pace::Busy)?;
+    let mut client = Client::open(&env, KeepAlivePace::Busy)?;
     let snapshots = me.retry(|| client.snapshots()).await?;
     let own = client.enrollment().client;
     let made = me.script().made.clone();
@@ -348,7 +348,7 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
 /// Restores the newest snapshot with an empty cache.
 async fn restore_elsewhere(me: &Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
-    let mut client = Client::open(&env, Pace::Busy)?;
+    let mut client = Client::open(&env, KeepAlivePace::Busy)?;
     let snapshots = me.retry(|| client.snapshots()).await?;
     let own = client.enrollment().client;
     let newest = snapshots.iter().rfind(|snapshot| snapshot.client == own).context("there is no snapshot")?;
@@ -367,7 +367,7 @@ async fn start_over(me: &Player<Script>, cluster: &ClusterId, storage: &Storage)
     me.until(|script| script.is_over).await;
     let credential = founding::credential();
     let write_marker =
-        || actors_operator::write_marker(&me.env, cluster, storage, &credential, Expect::ItselfOrNothing);
+        || actors_operator::write_marker(&me.env, cluster, storage, &credential, ExpectedMarker::KnownOrNothing);
     me.retry(write_marker).await?;
     Ok(())
 }

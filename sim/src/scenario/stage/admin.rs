@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors_operator::{Operator, Revision};
+use actors_operator::{Operator, PolicyEdit};
 use anyhow::bail;
-use control::policy::{Change, JobKey, Policies};
+use control::policy::{FieldChange, JobKey, Policies};
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
@@ -27,7 +27,7 @@ const LAST_RUNS_MAX: usize = 6;
 /// `policy set`.
 pub async fn set_policy(operator: &Operator, who: &Selector, changes: &[&str]) -> Result<(), Failure> {
     let changes = parse(changes)?;
-    amend(operator, who, |layer| Change::apply_all(&changes, layer, None, None)).await
+    amend(operator, who, |layer| FieldChange::apply_all(&changes, layer, None, None)).await
 }
 
 /// Replaces the named jobs of a layer by these, each with its settings.
@@ -36,18 +36,18 @@ pub async fn set_jobs(operator: &Operator, who: &Selector, jobs: &[(&str, &[&str
     for (name, changes) in jobs {
         let job: JobName = name.parse().map_err(Failure::invalid)?;
         let mut own = Layer::default();
-        Change::apply_all(&parse(changes)?, &mut own, None, None);
+        FieldChange::apply_all(&parse(changes)?, &mut own, None, None);
         settings.extend(own.settings.into_iter().map(|(field, setting)| (JobKey::of(&field, &job), setting)));
     }
     let replace = |layer: &mut Layer| {
-        layer.settings.retain(|key, _| !JobKey::is_one(key));
+        layer.settings.retain(|key, _| !JobKey::is_of_named_job(key));
         layer.settings.extend(settings.clone());
     };
     amend(operator, who, replace).await
 }
 
-fn parse(changes: &[&str]) -> Result<Vec<Change>, Failure> {
-    changes.iter().map(|text| Change::parse(text).map_err(Failure::invalid)).collect()
+fn parse(changes: &[&str]) -> Result<Vec<FieldChange>, Failure> {
+    changes.iter().map(|text| FieldChange::parse(text).map_err(Failure::invalid)).collect()
 }
 
 #[allow(clippy::disallowed_methods, reason = "no person reads the preview of this policy change")]
@@ -57,7 +57,7 @@ async fn amend(operator: &Operator, who: &Selector, edit: impl Fn(&mut Layer) + 
         edit(after.entry(who.clone()).or_default());
         Ok(after)
     };
-    operator.amend("", Revision::Derived(&mut change), None).await.map(drop)
+    operator.amend_policies("", PolicyEdit::Derived(&mut change), None).await.map(drop)
 }
 
 /// `snapshot forget --now` for the snapshots of a client that `choose` selects, unless they have been given up already.
@@ -89,7 +89,7 @@ pub async fn await_pruning<S>(
 ) -> anyhow::Result<DomainPruning> {
     loop {
         me.env.clock.sleep(POLL).await;
-        let status = me.retry(|| operator.pruning()).await?;
+        let status = me.retry(|| operator.pruning_status()).await?;
         let domain = status.storages.into_iter().flat_map(|storage| storage.domains).next();
         if let Some(domain) = domain.filter(is_reached) {
             me.note(format_args!("pruning: {:?} {:?}", domain.wait, domain.last));

@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_client::{Client, Profile, RetryPolicy};
+use actors_client::{Client, ClientProfile, RetryPolicy};
 use actors_operator::Operator;
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
@@ -83,7 +83,7 @@ pub fn resume(world: &World) {
 
 async fn work(me: Player<Script>) -> anyhow::Result<()> {
     let invitation = me.wait_for_value(|_| me.info.copies.invitation()).await;
-    let id = match Profile::enrolled(&*me.env.disk) {
+    let id = match ClientProfile::load_enrolled(&*me.env.disk) {
         Ok((_, enrollment, _)) => enrollment.client,
         Err(_) => person::join(&me, &invitation.token, NAME).await?.1.client,
     };

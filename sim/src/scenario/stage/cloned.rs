@@ -6,8 +6,8 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use actors_client::{Client, Reader as _, RetryPolicy};
-use actors_net::Pace;
+use actors_client::{Client, RetryPolicy, SnapshotReader as _};
+use actors_net::KeepAlivePace;
 use anyhow::{Context, bail, ensure};
 use env::files::Kind;
 use protocol::ids::SnapshotId;
@@ -108,7 +108,7 @@ fn diverge(original: &SimFiles, copy: &SimFiles) -> anyhow::Result<()> {
 
 /// The workload of either clone.
 async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
-    let mut client = Client::open(&me.env, Pace::Busy)?;
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
     let mut rounds = ROUND + 1000 * me.info.life..;
     let mut shared_backups = 0;
     while !me.script().have_parted {
@@ -157,7 +157,7 @@ async fn part(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
 /// Restores the newest snapshot of this machine, which must be the one that it has just made.
 async fn restore(me: &Player<Script>, client: &mut Client, made: SnapshotId) -> anyhow::Result<()> {
     let snapshots = me.retry(|| client.snapshots()).await?;
-    let newest = snapshots.iter().rfind(|snapshot| client.made(snapshot)).context("it has no snapshot")?;
+    let newest = snapshots.iter().rfind(|snapshot| client.is_own_snapshot(snapshot)).context("it has no snapshot")?;
     ensure!(newest.id == made, "its newest snapshot is {}, and it has made {made} after that", newest.id);
     loop {
         match person::restore(me, client, newest, "/parted").await {

@@ -10,19 +10,19 @@ use std::{
     time::Duration,
 };
 
-use actors_client::{JobLimits, Reader, RestoreRequest, StorageReader};
-use actors_net::Trust;
-use actors_operator::{Remains, Without};
+use actors_client::{ResourceLimits, RestoreRequest, SnapshotReader, StorageReader};
+use actors_net::TrustAnchors;
+use actors_operator::{RebuildExclusions, RecoveredCluster};
 use anyhow::{Context, bail, ensure};
 use env::Env;
 use protocol::{
     crypto::sign::Signer,
-    format::ledger::HEADS,
+    format::ledger::HEADS_PREFIX,
     ids::RepositoryId,
     record::{Storage, StorageCredential},
     replicated::SnapshotRecord,
 };
-use repo::{CancellationToken, Progress, RestoreOptions};
+use repo::{CancellationToken, RestoreOptions, RunProgress};
 
 use super::{founding, tree::SOURCE};
 use crate::{
@@ -205,7 +205,7 @@ async fn work(env: Env, info: BootInfo, storage: Storage, errand: Arc<Mutex<Erra
     }
     let roots: Vec<Signer> = lock(&errand).roots.iter().map(Signer::from_seed).collect();
     if let (Some(first), Some(last)) = (roots.first(), roots.last()) {
-        read_ledger(&env, &Trust::new(first.public(), 0, Vec::new()), last).await?;
+        read_ledger(&env, &TrustAnchors::new(first.public(), 0, Vec::new()), last).await?;
     }
     let mut errand = lock(&errand);
     errand.failed = failed;
@@ -214,15 +214,15 @@ async fn work(env: Env, info: BootInfo, storage: Storage, errand: Arc<Mutex<Erra
 }
 
 /// Checks that the ledger's backups in an intact storage, if there are any, are readable.
-async fn read_ledger(env: &Env, known: &Trust, root: &Signer) -> anyhow::Result<()> {
+async fn read_ledger(env: &Env, known: &TrustAnchors, root: &Signer) -> anyhow::Result<()> {
     let storage = founding::storage(RepositoryId([0; 16]));
-    if env.storages.store(&storage, &credential())?.list(HEADS).await?.is_empty() {
+    if env.storages.store(&storage, &credential())?.list(HEADS_PREFIX).await?.is_empty() {
         return Ok(());
     }
-    let remains = Remains::read(env, &storage, &credential(), root, &Without::default(), known)
+    let remains = RecoveredCluster::read(env, &storage, &credential(), root, &RebuildExclusions::default(), known)
         .await
         .context("the ledger's backup")?;
-    ensure!(remains.skipped.is_empty(), "backups of the ledger cannot be read: {:?}", remains.skipped);
+    ensure!(remains.skipped_backups.is_empty(), "backups of the ledger cannot be read: {:?}", remains.skipped_backups);
     Ok(())
 }
 
@@ -230,7 +230,7 @@ async fn read_ledger(env: &Env, known: &Trust, root: &Signer) -> anyhow::Result<
 pub async fn restore_one(
     env: &Env,
     info: &BootInfo,
-    reader: &mut impl Reader,
+    reader: &mut impl SnapshotReader,
     snapshot: &SnapshotRecord,
 ) -> anyhow::Result<String> {
     restore_to(env, info, reader, snapshot, format!("/restored/{}", snapshot.id).into()).await
@@ -240,7 +240,7 @@ pub async fn restore_one(
 pub async fn restore_to(
     env: &Env,
     info: &BootInfo,
-    reader: &mut impl Reader,
+    reader: &mut impl SnapshotReader,
     snapshot: &SnapshotRecord,
     target: PathBuf,
 ) -> anyhow::Result<String> {
@@ -250,9 +250,9 @@ pub async fn restore_to(
         path: None,
         target,
         options: RestoreOptions::default(),
-        limits: JobLimits::default(),
+        limits: ResourceLimits::default(),
     };
-    let done = reader.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await?;
+    let done = reader.restore(request, Arc::new(RunProgress::default()), CancellationToken::new()).await?;
     ensure!(done.problems.count == 0, "{:?}", done.problems);
     info.recorder.digest(&*env.files, &root).context("reading what was restored")
 }

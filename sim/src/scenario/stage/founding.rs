@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors::System;
-use actors_net::Trust as Trusted;
-use actors_operator::{Candidate, Expect, NewToken, Operator, init};
-use actors_orchestrator::Settings;
+use actors::RunningNode;
+use actors_net::TrustAnchors as Trusted;
+use actors_operator::{AdoptionCandidate, ExpectedMarker, NewEnrollmentToken, Operator, init};
+use actors_orchestrator::OrchestratorSettings;
 use anyhow::{Context, ensure};
 use env::Env;
 use protocol::{
@@ -62,31 +62,31 @@ pub fn storage(repository: RepositoryId) -> Storage {
 /// Runs an orchestrator until it stops.
 pub async fn orchestrate<S>(me: Player<S>) -> anyhow::Result<()> {
     let mut system = start(&me).await?;
-    system.ended().await;
+    system.until_ended().await;
     Ok(())
 }
 
 /// Starts an orchestrator.
-pub async fn start<S>(me: &Player<S>) -> anyhow::Result<System> {
+pub async fn start<S>(me: &Player<S>) -> anyhow::Result<RunningNode> {
     start_as(me, ClusterVersions::OWN).await
 }
 
 /// Starts an orchestrator that supports these cluster versions, to simulate another release.
-pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Result<System> {
-    let settings = Settings {
+pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Result<RunningNode> {
+    let settings = OrchestratorSettings {
         cluster_versions: levels,
-        handshakes: HANDSHAKES,
+        handshakes_max: HANDSHAKES,
         address: None,
-        code: Some(code()),
-        ..Settings::default()
+        adoption_code: Some(code()),
+        ..OrchestratorSettings::default()
     };
     let bound = actors::orchestrator(&me.env, (me.info.address, PORT).into(), settings)?;
-    Ok(System::start(&me.env, vec![bound.role]).await?)
+    Ok(RunningNode::start(&me.env, vec![bound.role]).await?)
 }
 
 /// The name, address and adoption code of this orchestrator.
-pub fn candidate(number: u32) -> Candidate {
-    Candidate { name: format!("o{number}"), address: format!("o{number}:{PORT}"), code: code() }
+pub fn candidate(number: u32) -> AdoptionCandidate {
+    AdoptionCandidate { name: format!("o{number}"), address: format!("o{number}:{PORT}"), code: code() }
 }
 
 /// The adoption code of all simulated orchestrators. The simulated attackers do not know it.
@@ -187,7 +187,7 @@ impl Founded {
     ) -> anyhow::Result<String> {
         let domain = domain.id;
         let expires = me.env.clock.now().plus_secs(secs);
-        let new = NewToken { name: name.into(), uses, expires, domain, tags: vec!["laptop".into()] };
+        let new = NewEnrollmentToken { name: name.into(), uses, expires, domain, tags: vec!["laptop".into()] };
         let token = self.operator.add_token(new, secrets).await.context("token create")?;
         let id = token.id().to_string();
         me.info.recorder.note(What::Token { token: id, uses, outcome: Outcome::Done });
@@ -211,7 +211,7 @@ pub async fn found_on(env: &Env, orchestrators: u32, wanted_trust: Option<Trust>
     let root_seed: [u8; 32] = env.rng.array();
     let root = Signer::from_seed(&root_seed);
     let admin_seed: [u8; 32] = env.rng.array();
-    let candidates: Vec<Candidate> = (0..orchestrators).map(candidate).collect();
+    let candidates: Vec<AdoptionCandidate> = (0..orchestrators).map(candidate).collect();
     let keyset = loop {
         match init(env, "simulated", &candidates, &root, admin_seed, "operator").await {
             // `init` needs all orchestrators to be up, and resumes when it is run again.
@@ -224,7 +224,7 @@ pub async fn found_on(env: &Env, orchestrators: u32, wanted_trust: Option<Trust>
     let operator = Operator::new(env, admin_seed, trust)?;
     let wanted = storage(RepositoryId(env.rng.array()));
     let storage = loop {
-        match operator.add_storage(wanted.clone(), &credential(), Expect::Nothing).await {
+        match operator.add_storage(wanted.clone(), &credential(), ExpectedMarker::Nothing).await {
             // The command has exhausted its own retries, so run it again as a user would.
             Err(failure) if failure.may_retry() => env.clock.sleep(INIT_AGAIN).await,
             added => break added.context("storage add")?,
@@ -276,7 +276,7 @@ pub async fn agree<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<()>
             answers.map(|status| (status.records, status.records_count, status.applied)).collect();
         if seen.len() == ORCHESTRATORS as usize && seen.windows(2).all(|pair| pair[0] == pair[1]) {
             let latest = status.iter().filter_map(|(_, status)| Some(status.as_ref().ok()?.decided)).max();
-            let ahead = latest.unwrap_or_default().since(me.info.recorder.now());
+            let ahead = latest.unwrap_or_default().millis_since(me.info.recorder.now());
             ensure!(ahead <= limits::TIME_AHEAD_MS_MAX, "I18: the decided time is {ahead} ms ahead");
             return record_clients(me, operator).await;
         }
@@ -298,7 +298,7 @@ pub async fn record_clients<S>(me: &Player<S>, operator: &Operator) -> anyhow::R
 /// the actions of its last few seconds.
 pub async fn record_audit<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<()> {
     let from_ms = me.info.recorder.now_ms();
-    let trail = me.retry(|| operator.audit()).await.context("audit")?;
+    let trail = me.retry(|| operator.audit_trail()).await.context("audit")?;
     let signed = trail.into_iter().filter_map(|entry| match entry.act {
         Act::Signed { subject, version, .. } => Some((format!("{subject:?}"), version)),
         _ => None,

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use actors_client::Profile;
-use actors_net::{Endpoint, Pace, Peer};
+use actors_client::ClientProfile;
+use actors_net::{KeepAlivePace, PeerConnection, QuicEndpoint};
 use anyhow::Context;
 use bytes::Bytes;
 use env::{Env, TicketedStore, store::StoreError};
@@ -17,7 +17,7 @@ use protocol::{
     failure::{Code, Failure},
     format::{
         commit::CommitBody,
-        index::{self, ChunkRow, PackRow, Scope},
+        index::{self, ChunkRow, IndexScope, PackRow},
     },
     ids::{ClusterId, Sha256},
     limits,
@@ -46,7 +46,7 @@ pub struct Hand {
     /// Its environment.
     pub env: Env,
     /// Its keys.
-    pub profile: Profile,
+    pub profile: ClientProfile,
     /// Its enrollment in the ledger.
     pub enrollment: Enrollment,
     /// Its domain's secrets.
@@ -55,23 +55,23 @@ pub struct Hand {
     pub storage: Storage,
     /// Its domain.
     pub domain: Domain,
-    endpoint: Endpoint,
-    peers: Mutex<BTreeMap<u32, Peer>>,
+    endpoint: QuicEndpoint,
+    peers: Mutex<BTreeMap<u32, PeerConnection>>,
     ticketed: Arc<dyn TicketedStore>,
 }
 
 impl Hand {
     /// Loads an enrolled client's keys, and fetches its domain and storage.
     pub async fn open(env: &Env) -> anyhow::Result<Self> {
-        let (profile, enrollment, welcome) = Profile::enrolled(&*env.disk)?;
-        let endpoint = Endpoint::bind(env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+        let (profile, enrollment, welcome) = ClientProfile::load_enrolled(&*env.disk)?;
+        let endpoint = QuicEndpoint::bind(env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
         let peers = Mutex::default();
         let signed = ask(env, &endpoint, &peers, wire::Configure {}).await.context("configure")?;
         let cluster = ClusterId::of_root(&profile.trust().root);
         let mut storage = None;
         let mut domain = None;
         for record in signed {
-            match Record::open(record, &cluster)?.payload() {
+            match Record::verify(record, &cluster)?.payload() {
                 Payload::Storage(found) => storage = Some(found.clone()),
                 Payload::Domain(found) => domain = Some(found.clone()),
                 _ => {}
@@ -146,8 +146,8 @@ impl Hand {
     /// Builds an encrypted and signed index segment. `packs` must be sorted.
     pub fn segment(&self, lease: &Lease, packs: &[PackRow], mut rows: Vec<ChunkRow>) -> Vec<u8> {
         rows.sort_unstable();
-        let scope = Scope { repository: lease.repository, domain: lease.domain, edition: 0 };
-        index::segment(scope, &rows, packs, &self.welcome.index, &self.profile.commit_signer())
+        let scope = IndexScope { repository: lease.repository, domain: lease.domain, edition: 0 };
+        index::encode_segment(scope, &rows, packs, &self.welcome.index, &self.profile.commit_signer())
     }
 
     /// Uploads an object under a lease, retrying all storage errors.
@@ -167,7 +167,7 @@ impl Hand {
 }
 
 /// Sends one raw frame, and discards the response.
-pub async fn send(peer: &Peer, frame: &[u8]) -> anyhow::Result<()> {
+pub async fn send(peer: &PeerConnection, frame: &[u8]) -> anyhow::Result<()> {
     let (mut stream, mut answer) = peer.connection().open_bi().await?;
     // The write may fail, because the peer stops reading an oversized frame.
     if stream.write_all(frame).await.is_ok() {
@@ -178,9 +178,9 @@ pub async fn send(peer: &Peer, frame: &[u8]) -> anyhow::Result<()> {
 }
 
 /// Peers that are connected, by their numbers.
-type Peers = Mutex<BTreeMap<u32, Peer>>;
+type Peers = Mutex<BTreeMap<u32, PeerConnection>>;
 
-async fn ask<C: Call>(env: &Env, endpoint: &Endpoint, peers: &Peers, call: C) -> Result<C::Reply, Failure> {
+async fn ask<C: Call>(env: &Env, endpoint: &QuicEndpoint, peers: &Peers, call: C) -> Result<C::Reply, Failure> {
     loop {
         let number = u32::from_le_bytes(env.rng.array()) % ORCHESTRATORS;
         match ask_one(endpoint, peers, number, call.clone()).await {
@@ -190,17 +190,17 @@ async fn ask<C: Call>(env: &Env, endpoint: &Endpoint, peers: &Peers, call: C) ->
     }
 }
 
-async fn connect(endpoint: &Endpoint, peers: &Peers, number: u32) -> Result<Peer, Failure> {
+async fn connect(endpoint: &QuicEndpoint, peers: &Peers, number: u32) -> Result<PeerConnection, Failure> {
     let open = lock(peers).get(&number).filter(|peer| peer.is_open()).cloned();
     if let Some(peer) = open {
         return Ok(peer);
     }
-    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, DIAL_TIMEOUT).await?;
+    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, KeepAlivePace::Busy, DIAL_TIMEOUT).await?;
     lock(peers).insert(number, peer.clone());
     Ok(peer)
 }
 
-async fn ask_one<C: Call>(endpoint: &Endpoint, peers: &Peers, number: u32, call: C) -> Result<C::Reply, Failure> {
+async fn ask_one<C: Call>(endpoint: &QuicEndpoint, peers: &Peers, number: u32, call: C) -> Result<C::Reply, Failure> {
     let peer = connect(endpoint, peers, number).await?;
     let answer = peer.call(call, TIMEOUT).await;
     if matches!(&answer, Err(failure) if failure.code == Code::Retry) {

@@ -23,7 +23,7 @@ use protocol::{
     replicated::{Command, Lease, Presence},
     wire,
 };
-use repo::{ChunkEncryptor, Cutter};
+use repo::{ChunkCutter, ChunkEncryptor};
 
 use super::{MayRetry as _, ORCHESTRATORS, Player, hand::Hand, person};
 use crate::points::sometimes;
@@ -67,7 +67,7 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
     let mut body = hand.body(&lease);
     body.segments.push(key.name);
     body.nodes.push(ChunkId(me.env.rng.array()));
-    let commit = CommitObject::seal(&body, &hand.profile.commit_signer());
+    let commit = CommitObject::sign(&body, &hand.profile.commit_signer());
     let key = hand.name(&lease, ObjectPrefix::Snapshot(body.client), &commit);
     hand.put(&lease, key, &Bytes::from(commit)).await.context("a commit")?;
     hand.ask(wire::Commit { repository, commit: body.facts(key.name) }).await.context("commit")?;
@@ -91,13 +91,13 @@ pub async fn backs_up_only_with_its_keeper_key<S>(me: &Player<S>) -> anyhow::Res
     let mut client = person::open(me).await?;
     let refusal = loop {
         match person::back_up(me, &mut client, RetryPolicy::default()).await {
-            Ok(outcome) => bail!("snapshot {} was committed without its keeper key", outcome.snapshot),
+            Ok(outcome) => bail!("snapshot {} was committed without its keeper key", outcome.snapshot_id),
             Err(error) if error.may_retry() => me.pause().await,
             Err(error) => break error,
         }
     };
     ensure!(refusal.message.contains("nuthatch key rotate"), "{}", refusal.full_message());
-    let words = client.profile().present().kit().context("the kit is still on the machine")?;
+    let words = client.profile().current_keys().kit_words().context("the kit is still on the machine")?;
     client.close().await?;
     person::take_over(me, &words, 2).await?;
     let mut client = person::open(me).await?;
@@ -110,14 +110,14 @@ fn chunks(hand: &Hand, mut content: &[u8]) -> anyhow::Result<Vec<(ChunkId, usize
     let generation = hand.welcome.generations.last().context("the domain has a secret")?;
     let key = keys::chunk_key(generation);
     let gear = keys::gear_table(&generation.secret);
-    let cutter = Cutter::new(&hand.domain.chunker, &gear)?;
+    let cutter = ChunkCutter::new(&hand.domain.chunker, &gear)?;
     let mut sealer = ChunkEncryptor::new(hand.domain.codec)?;
     let mut chunks = Vec::new();
-    while let Some(len) = cutter.cut(content, 0, true).filter(|_| !content.is_empty()) {
+    while let Some(len) = cutter.first_chunk_len(content, 0, true).filter(|_| !content.is_empty()) {
         let mut sealed = Vec::new();
         let under = Under::Generation(generation.number);
         let plain = &content[..len];
-        let reference = sealer.seal((&key, under), key.of(plain), plain, &mut sealed);
+        let reference = sealer.encrypt_chunk((&key, under), key.message_key(plain), plain, &mut sealed);
         chunks.push((reference.id, sealed.len()));
         content = &content[len..];
     }

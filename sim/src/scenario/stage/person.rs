@@ -3,9 +3,10 @@
 use std::{ops::RangeFrom, path::PathBuf, sync::Arc, time::Duration};
 
 use actors_client::{
-    BackupRequest, Client, JobLimits, Profile, Reader as _, Recovery, RestoreRequest, RetryPolicy, enroll,
+    BackupRequest, Client, ClientProfile, ClientRecovery, ResourceLimits, RestoreRequest, RetryPolicy,
+    SnapshotReader as _, enroll,
 };
-use actors_net::Pace;
+use actors_net::KeepAlivePace;
 use anyhow::{Context, ensure};
 use protocol::{
     failure::{Code, Failure},
@@ -17,7 +18,9 @@ use protocol::{
     token::Token,
     wire,
 };
-use repo::{CancellationToken, Damage, Outcome, Progress, ReadData, RepoError, RestoreOptions, Rules};
+use repo::{
+    BackupOutcome, BackupRules, CancellationToken, ReadData, RepoError, ReportedDamage, RestoreOptions, RunProgress,
+};
 
 use super::{MayRetry, ORCHESTRATORS, Player, founding::candidate, tree};
 use crate::{
@@ -69,18 +72,22 @@ fn keep_keys<S>(me: &Player<S>, client: &ClientId) -> std::io::Result<()> {
 pub async fn take_over<S>(me: &Player<S>, words: &KitWords, certificate_number: u64) -> anyhow::Result<()> {
     let addresses: Vec<String> = (0..ORCHESTRATORS).map(|number| candidate(number).address).collect();
     let attempt = || async {
-        if Recovery::resume(&me.env, "person").await?.is_some() {
+        if ClientRecovery::resume(&me.env, "person").await?.is_some() {
             sometimes("rotations: a succession is gone on with after an interruption");
         }
-        if Profile::enrolled(&*me.env.disk)
+        if ClientProfile::load_enrolled(&*me.env.disk)
             .is_ok_and(|(_, enrollment, _)| enrollment.certificate_number >= certificate_number)
         {
             return Ok(());
         }
-        Recovery::find(&me.env, words, &addresses).await?.replace_keys(&me.env, false, "person").await.map(drop)
+        ClientRecovery::find_by_kit(&me.env, words, &addresses)
+            .await?
+            .replace_keys(&me.env, false, "person")
+            .await
+            .map(drop)
     };
     me.retry(attempt).await.context("recover")?;
-    let client = Profile::enrolled(&*me.env.disk)?.1.client.to_string();
+    let client = ClientProfile::load_enrolled(&*me.env.disk)?.1.client.to_string();
     me.info.copies.renew(&client, KeyCopy { node: me.info.node, keys: me.env.disk.read("client")? });
     Ok(())
 }
@@ -101,8 +108,8 @@ pub fn outcome<T>(answer: &Result<T, Failure>) -> Done {
 
 /// Opens an enrolled client and fetches its records, retrying transient errors.
 pub async fn open<S>(me: &Player<S>) -> anyhow::Result<Client> {
-    let mut client = Client::open(&me.env, Pace::Busy)?;
-    while let Err(failure) = client.refresh().await {
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
+    while let Err(failure) = client.refresh_configuration().await {
         ensure!(failure.may_retry(), "configure: {failure}");
         me.pause().await;
     }
@@ -110,7 +117,11 @@ pub async fn open<S>(me: &Player<S>) -> anyhow::Result<Client> {
 }
 
 /// Backs up the tree.
-pub async fn back_up<S>(me: &Player<S>, client: &mut Client, retry_policy: RetryPolicy) -> Result<Outcome, RepoError> {
+pub async fn back_up<S>(
+    me: &Player<S>,
+    client: &mut Client,
+    retry_policy: RetryPolicy,
+) -> Result<BackupOutcome, RepoError> {
     back_up_in_job(me, client, JobName::main(), retry_policy).await
 }
 
@@ -120,7 +131,7 @@ pub async fn back_up_in_job<S>(
     client: &mut Client,
     job: JobName,
     retry_policy: RetryPolicy,
-) -> Result<Outcome, RepoError> {
+) -> Result<BackupOutcome, RepoError> {
     let files = &*me.env.files;
     let digest = me.info.recorder.digest(files, tree::SOURCE.as_ref()).map_err(|error| unread(&error))?;
     keep_keys(me, &client.enrollment().client).map_err(|error| unread(&error))?;
@@ -130,18 +141,18 @@ pub async fn back_up_in_job<S>(
     let request = BackupRequest {
         job,
         sources: vec![PathBuf::from(tree::SOURCE)],
-        rules: Rules::default(),
+        rules: BackupRules::default(),
         stream: None,
         host: "client".into(),
         description: String::new(),
         tags: Vec::new(),
-        limits: JobLimits { memory_bytes: 32 << 20, transfers: Some(4) },
+        limits: ResourceLimits { memory_bytes: 32 << 20, transfers: Some(4) },
         retry_policy,
         overrides: Default::default(),
     };
-    let done = client.backup(request, Arc::new(Progress::default()), CancellationToken::new()).await;
+    let done = client.back_up_named(request, Arc::new(RunProgress::default()), CancellationToken::new()).await;
     asking.finish(match &done {
-        Ok(outcome) => what(Done::Done, Some(outcome.snapshot.to_string())),
+        Ok(outcome) => what(Done::Done, Some(outcome.snapshot_id.to_string())),
         Err(_) => what(Done::Unclear, None),
     });
     done
@@ -159,7 +170,7 @@ pub async fn back_up_until<S>(
         tree::add(&*me.env.files, round)?;
         let made = loop {
             match back_up(me, client, RetryPolicy::default()).await {
-                Ok(outcome) => break outcome.snapshot,
+                Ok(outcome) => break outcome.snapshot_id,
                 Err(error) if error.may_retry() => me.pause().await,
                 Err(error) => return Err(error).with_context(|| format!("backup {round}")),
             }
@@ -189,11 +200,11 @@ pub async fn restore<S>(
     // Record only complete snapshots. The scenario checks the contents of partial ones.
     let asking = snapshot.commit.complete.then(|| me.info.recorder.ask(what(Done::Unclear, String::new())));
     let root = PathBuf::from(format!("{target}{}", tree::SOURCE));
-    let options = RestoreOptions { overwrite: repo::Overwrite::Always, ..RestoreOptions::default() };
+    let options = RestoreOptions { overwrite: repo::OverwritePolicy::Always, ..RestoreOptions::default() };
     let snapshot = snapshot.clone();
     let target = PathBuf::from(target);
-    let request = RestoreRequest { snapshot, path: None, target, options, limits: JobLimits::default() };
-    let restored = client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await?;
+    let request = RestoreRequest { snapshot, path: None, target, options, limits: ResourceLimits::default() };
+    let restored = client.restore(request, Arc::new(RunProgress::default()), CancellationToken::new()).await?;
     ensure!(restored.problems.count == 0, "restore: {:?}", restored.problems);
     if let Some(asking) = asking {
         let digest = me.info.recorder.digest(&*me.env.files, &root).context("a restored tree")?;
@@ -211,9 +222,10 @@ pub fn record_snapshots<S>(me: &Player<S>, from_ms: u64, client: ClientId, snaps
 
 /// Verifies snapshots, and fails on any damage.
 pub async fn verify(client: &mut Client, snapshots: &[SnapshotRecord], read: ReadData) -> anyhow::Result<()> {
-    let progress = Arc::new(Progress::default());
-    let verified = client.verify(snapshots, read, JobLimits::default(), progress, CancellationToken::new()).await?;
-    ensure!(verified.is_sound(), "verify: {:?}", verified.damages);
+    let progress = Arc::new(RunProgress::default());
+    let verified =
+        client.verify(snapshots, read, ResourceLimits::default(), progress, CancellationToken::new()).await?;
+    ensure!(verified.is_intact(), "verify: {:?}", verified.damages);
     Ok(())
 }
 
@@ -221,7 +233,7 @@ pub async fn verify(client: &mut Client, snapshots: &[SnapshotRecord], read: Rea
 pub async fn repository<S>(me: &Player<S>, client: &Client) -> anyhow::Result<RepositoryId> {
     let signed: Vec<_> = me.retry(|| client.link().call(wire::Configure {})).await?;
     let cluster = ClusterId::of_root(&client.link().trust().root);
-    let records = signed.into_iter().map(|signed| Record::open(signed, &cluster));
+    let records = signed.into_iter().map(|signed| Record::verify(signed, &cluster));
     let records: Vec<Record> = records.collect::<Result<_, _>>()?;
     let mut domains = records.iter().filter_map(|record| match record.payload() {
         Payload::Domain(domain) => Some(domain.repository),
@@ -241,9 +253,9 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
     ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
     loop {
         let snapshots = me.retry(|| client.snapshots()).await?;
-        let newest = snapshots.iter().find(|snapshot| snapshot.id == outcome.snapshot);
+        let newest = snapshots.iter().find(|snapshot| snapshot.id == outcome.snapshot_id);
         // Use a separate target, because the restore of a damaged file leaves a partial file behind.
-        let target = format!("/after/{}", outcome.snapshot);
+        let target = format!("/after/{}", outcome.snapshot_id);
         match restore(me, client, newest.context("the newest snapshot is not listed")?, &target).await {
             Err(error) if error.may_retry() => me.pause().await,
             done => return done.context("restore"),
@@ -252,9 +264,9 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
 }
 
 /// Verifies all snapshots, which reports damage to the orchestrators. Returns the damage.
-pub async fn find_damage(client: &mut Client) -> anyhow::Result<Vec<Damage>> {
+pub async fn find_damage(client: &mut Client) -> anyhow::Result<Vec<ReportedDamage>> {
     let snapshots = client.snapshots().await?;
-    let means = JobLimits::default();
-    let progress = Arc::new(Progress::default());
+    let means = ResourceLimits::default();
+    let progress = Arc::new(RunProgress::default());
     Ok(client.verify(&snapshots, ReadData::All, means, progress, CancellationToken::new()).await?.damages)
 }

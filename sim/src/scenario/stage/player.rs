@@ -4,7 +4,7 @@ use std::{fmt, sync::MutexGuard, time::Duration};
 
 use env::Env;
 use protocol::failure::{Code, Failure};
-use repo::{Kind, RepoError};
+use repo::{RepoError, RepoErrorKind};
 
 use super::Shared;
 use crate::{kernel::lock, points::sometimes, world::BootInfo};
@@ -109,7 +109,8 @@ impl MayRetry for Failure {
 impl MayRetry for RepoError {
     fn may_retry(&self) -> bool {
         // In the simulation, the storage refuses credentials only temporarily.
-        matches!(self.kind, Kind::Retry | Kind::Fenced) || self.message.starts_with("the storage refused")
+        matches!(self.kind, RepoErrorKind::Retry | RepoErrorKind::Fenced)
+            || self.message.starts_with("the storage refused")
     }
 }
 

@@ -57,11 +57,11 @@ pub fn invariant_pack_is_never_published(world: &World, index: &IndexKeys, pack:
 fn rows(bytes: &[u8], index: &IndexKeys) -> anyhow::Result<Vec<(PackRow, ChunkRow)>> {
     let segment = IndexObject::open(bytes, index)?;
     let mut packs: Vec<PackRow> = Vec::new();
-    for block in 0..segment.blocks::<PackRow>() {
+    for block in 0..segment.block_count::<PackRow>() {
         packs.extend(segment.block::<PackRow>(bytes, block)?);
     }
     let mut rows = Vec::new();
-    for block in 0..segment.blocks::<ChunkRow>() {
+    for block in 0..segment.block_count::<ChunkRow>() {
         for row in segment.block::<ChunkRow>(bytes, block)? {
             rows.push((*packs.get(row.pack as usize).context("a pack")?, row));
         }

@@ -1,6 +1,6 @@
 //! The replacement of a client's keys and kit with a recovery token, including the admin's part.
 
-use actors_client::{Profile, Recovery, RingOpener};
+use actors_client::{ClientProfile, ClientRecovery, RingOpener};
 use actors_operator::{NewRecoveryToken, Operator};
 use anyhow::ensure;
 use protocol::{
@@ -37,9 +37,10 @@ impl Replacement<'_> {
         home: impl Fn() -> Home,
         is_done: impl Fn(&Enrollment) -> bool,
     ) -> anyhow::Result<()> {
-        let is_done = || Profile::enrolled(&*me.env.disk).is_ok_and(|(_, enrollment, _)| is_done(&enrollment));
+        let is_done =
+            || ClientProfile::load_enrolled(&*me.env.disk).is_ok_and(|(_, enrollment, _)| is_done(&enrollment));
         loop {
-            let attempt = match Recovery::resume(&me.env, "person").await {
+            let attempt = match ClientRecovery::resume(&me.env, "person").await {
                 Ok(_) if is_done() => break,
                 Ok(_) => {
                     let operator = home().operator(&me.env)?;
@@ -64,18 +65,21 @@ impl Replacement<'_> {
     async fn attempt<S>(&self, me: &Player<S>, operator: &Operator) -> Result<(), Failure> {
         let client = operator.clients().await?.into_iter().find(|status| status.enrollment.client == self.client);
         let client = client.ok_or_else(|| Failure::not_found("the cluster does not list the client"))?;
-        let secrets = operator.secrets(self.domain).await?;
+        let secrets = operator.domain_secrets(self.domain).await?;
         let secrets = secrets.ok_or_else(|| Failure::not_found("the admin does not have the domain's secrets"))?;
         let expires = me.env.clock.now().plus_secs(TOKEN_SECS);
         let new = NewRecoveryToken { name: "recover", client: &client, may_replace: true, expires };
         let token = operator.add_recovery_token(new, &secrets).await?;
 
         let recovery = match self.escrow {
-            None => Recovery::of_this_machine(&me.env, &token).await?,
+            None => ClientRecovery::of_this_machine(&me.env, &token).await?,
             Some(key) => {
-                let rings = operator.tenures(self.client).await?.into_iter().filter_map(|tenure| tenure.ring);
-                let opened = rings.filter_map(|ring| OpenRing::of(ring, key)).collect::<Result<_, _>>()?;
-                Recovery::with_keys(Recovery::find_by_token(&me.env, &token).await?, &RingOpener::Escrow(opened))?
+                let rings = operator.key_history(self.client).await?.into_iter().filter_map(|tenure| tenure.ring);
+                let opened = rings.filter_map(|ring| OpenRing::from_escrow(ring, key)).collect::<Result<_, _>>()?;
+                ClientRecovery::with_keys(
+                    ClientRecovery::find_by_token(&me.env, &token).await?,
+                    &RingOpener::Escrow(opened),
+                )?
             }
         };
         recovery.replace_keys(&me.env, true, "person").await.map(drop)

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use actors_client::{Client, Reader as _};
-use actors_net::{Endpoint, Pace, identity::Identity};
+use actors_client::{Client, SnapshotReader as _};
+use actors_net::{KeepAlivePace, QuicEndpoint, identity::NodeIdentity};
 use anyhow::{Context, bail, ensure};
 use control::network::addresses;
 use protocol::wire;
@@ -119,7 +119,7 @@ fn run_with_twin(world: &mut World, stream: &mut Stream, original: Node, roster:
 
 /// Backs up repeatedly, until one backup has started and completed after `is_over` was set.
 async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
-    let mut client = Client::open(&me.env, Pace::Busy)?;
+    let mut client = Client::open(&me.env, KeepAlivePace::Busy)?;
     let mut rounds = ROUND + 1000 * me.info.life..;
     // A backup brings the client's view of the roster up to date.
     person::back_up_until(&me, &mut client, &mut rounds, |_, _| true).await?;
@@ -142,18 +142,22 @@ async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
 
 /// Returns the host names of these orchestrators, or an empty list unless all are active.
 async fn healthy_hosts(me: &Player<Script>, roster: &[String]) -> anyhow::Result<Vec<String>> {
-    let identity = Identity::of_client(me.env.rng.array(), me.env.rng.array());
-    let endpoint = Endpoint::bind(&me.env, &identity, (me.info.address, 0).into(), false)?;
+    let identity = NodeIdentity::of_client(me.env.rng.array(), me.env.rng.array());
+    let endpoint = QuicEndpoint::bind(&me.env, &identity, (me.info.address, 0).into(), false)?;
     let mut hosts = Vec::new();
     for address in roster {
         let ask = async {
-            endpoint.dial(address, None, Pace::Busy, ASK_TIMEOUT).await?.call(wire::GetVersions {}, ASK_TIMEOUT).await
+            endpoint
+                .dial(address, None, KeepAlivePace::Busy, ASK_TIMEOUT)
+                .await?
+                .call(wire::GetVersions {}, ASK_TIMEOUT)
+                .await
         };
         if !ask.await.is_ok_and(|supported| supported.active.is_some()) {
             hosts.clear();
             break;
         }
-        hosts.extend(addresses::each(address).filter_map(|single| Some(single.rsplit_once(':')?.0.to_owned())));
+        hosts.extend(addresses::split_list(address).filter_map(|single| Some(single.rsplit_once(':')?.0.to_owned())));
     }
     endpoint.close().await;
     Ok(hosts)

@@ -8,8 +8,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use actors_client::{Client, Reader as _};
-use actors_net::Pace;
+use actors_client::{Client, SnapshotReader as _};
+use actors_net::KeepAlivePace;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use env::Env;
@@ -129,7 +129,7 @@ fn lose_object(world: &World) -> Option<(String, Bytes)> {
 /// One client: restores its snapshots, and waits until the verdicts agree with the results.
 async fn check(me: Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
-    let mut client = Client::open(&env, Pace::Busy)?;
+    let mut client = Client::open(&env, KeepAlivePace::Busy)?;
     let own = client.enrollment().client;
     let is_intact = me.script().is_intact;
     let mut results = Vec::new();

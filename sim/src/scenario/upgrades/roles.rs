@@ -2,8 +2,8 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors_net::{Endpoint, Pace, identity::Identity};
-use actors_operator::{Operator, Roster};
+use actors_net::{KeepAlivePace, QuicEndpoint, identity::NodeIdentity};
+use actors_operator::{ClusterRoster, Operator};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     codec::{self, blob::Blob, extensions::Extensions},
@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     let levels = me.script().speaks(me.info.node);
     match start_as(&me, levels).await {
-        Ok(mut system) => system.ended().await,
+        Ok(mut system) => system.until_ended().await,
         Err(error) => {
             let said = format!("{error:#}");
             if said.contains("this program supports") {
@@ -100,10 +100,10 @@ async fn say_more(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Ve
 async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
     const LATER: u32 = 1000;
     let broken = |error: &dyn std::fmt::Display| Failure::retry(error.to_string());
-    let identity = Identity::of_client(me.env.rng.array(), me.env.rng.array());
-    let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let identity = NodeIdentity::of_client(me.env.rng.array(), me.env.rng.array());
+    let endpoint = QuicEndpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let asked = async {
-        let peer = endpoint.dial(&format!("o0:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
+        let peer = endpoint.dial(&format!("o0:{PORT}"), None, KeepAlivePace::Busy, TIMEOUT).await?;
         let (mut call, mut answer) = peer.connection().open_bi().await.map_err(|error| broken(&error))?;
         let frame = codec::encode(&(TIMEOUT.as_millis() as u32, LATER, b"what comes later".to_vec()));
         call.write_all(&frame).await.map_err(|error| broken(&error))?;
@@ -122,8 +122,8 @@ async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
 
 /// Each orchestrator's active and highest supported cluster version, or `None` unless all answer.
 async fn cluster_versions(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Option<Vec<(u8, u8)>>> {
-    let roster: Roster = me.retry(|| operator.roster()).await?;
-    let supported_versions = operator.ask_each(&roster, wire::GetVersions {}).await;
+    let roster: ClusterRoster = me.retry(|| operator.roster()).await?;
+    let supported_versions = operator.call_each_node(&roster, wire::GetVersions {}).await;
     let each = supported_versions
         .into_iter()
         .map(|supported| supported.ok().and_then(|supported| Some((supported.active?, supported.levels.last))));
@@ -153,7 +153,7 @@ async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     {
         me.pause().await;
     }
-    let trail = me.retry(|| operator.audit()).await?;
+    let trail = me.retry(|| operator.audit_trail()).await?;
     let raised = trail.iter().filter(|entry| entry.act == Act::ClusterVersion(NEXT)).count();
     ensure!(raised == 1, "the trail says {raised} times that the log was raised");
     Ok(())
@@ -162,7 +162,7 @@ async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
 /// Checks that a node with the old program is refused before a new keyset is signed.
 async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> anyhow::Result<()> {
     let newcomer = candidate(NEWCOMER.0);
-    let before = me.retry(|| operator.roster()).await?.record.version().keyset;
+    let before = me.retry(|| operator.roster()).await?.keyset_record.version().keyset;
     loop {
         match operator.add_orchestrator(&newcomer, None, root).await {
             Err(failure) if failure.may_retry() => me.pause().await,
@@ -174,7 +174,7 @@ async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> a
             other => bail!("a newcomer with the old program was answered with {other:?}"),
         }
     }
-    let after = me.retry(|| operator.roster()).await?.record.version().keyset;
+    let after = me.retry(|| operator.roster()).await?.keyset_record.version().keyset;
     ensure!(after == before, "keyset {after} was signed for a newcomer that was turned away");
     Ok(())
 }

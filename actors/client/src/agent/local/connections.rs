@@ -10,15 +10,15 @@ use std::{
     time::Duration,
 };
 
-use actors_net::tasks::Tasks;
+use actors_net::tasks::TaskGroup;
 use env::local::{LocalStream, UserId};
 use protocol::{
     failure::Failure,
     limits,
-    local::{self, HEADER_LEN, Request, Right},
+    local::{self, HEADER_LEN, LocalRight, Request},
 };
 
-use super::{Caller, Server};
+use super::{LocalCaller, LocalUserServer};
 
 /// The delay after each answer, except those that carry a user's files.
 const ANSWER_DELAY: Duration = Duration::from_millis(50);
@@ -32,17 +32,17 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of connections of each user. `None` stands for callers that are not identified yet.
 #[derive(Clone, Default)]
-struct Slots(Arc<Mutex<BTreeMap<Option<UserId>, usize>>>);
+struct ConnectionCounts(Arc<Mutex<BTreeMap<Option<UserId>, usize>>>);
 
 /// One connection's share of the limits, until it is dropped.
-struct Slot {
-    slots: Slots,
+struct CountedConnection {
+    counts: ConnectionCounts,
     user: Option<UserId>,
 }
 
-impl Slots {
+impl ConnectionCounts {
     /// Counts a new connection. Returns `None` if the user's limit or the total limit is reached.
-    fn take(&self, user: Option<UserId>) -> Option<Slot> {
+    fn try_add(&self, user: Option<UserId>) -> Option<CountedConnection> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let of_user = counts.get(&user).copied().unwrap_or(0);
         let total: usize = counts.values().sum();
@@ -50,13 +50,13 @@ impl Slots {
             return None;
         }
         counts.insert(user.clone(), of_user + 1);
-        Some(Slot { slots: self.clone(), user })
+        Some(CountedConnection { counts: self.clone(), user })
     }
 }
 
-impl Drop for Slot {
+impl Drop for CountedConnection {
     fn drop(&mut self) {
-        let mut counts = self.slots.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count @ 2..) = counts.remove(&self.user) {
             counts.insert(self.user.clone(), count - 1);
         }
@@ -64,9 +64,9 @@ impl Drop for Slot {
 }
 
 /// Serves connections until it is dropped.
-pub(super) async fn accept_all(server: Arc<Server>) {
-    let tasks = Tasks::new();
-    let slots = Slots::default();
+pub(super) async fn accept_all(server: Arc<LocalUserServer>) {
+    let tasks = TaskGroup::new();
+    let slots = ConnectionCounts::default();
     loop {
         for _ in 0..ACCEPT_BATCH {
             let stream = match server.listener.accept().await {
@@ -77,10 +77,10 @@ pub(super) async fn accept_all(server: Arc<Server>) {
                     continue;
                 }
             };
-            let Some(slot) = slots.take(stream.user().ok()) else { continue };
+            let Some(slot) = slots.try_add(stream.user().ok()) else { continue };
             let server = server.clone();
             tasks.spawn(async move {
-                if let Err(error) = Box::pin(serve(&server, stream, slot)).await {
+                if let Err(error) = Box::pin(serve_connection(&server, stream, slot)).await {
                     tracing::debug!(%error, "a local connection has ended");
                 }
             });
@@ -90,7 +90,11 @@ pub(super) async fn accept_all(server: Arc<Server>) {
 }
 
 /// Answers the requests of one connection in turn.
-async fn serve(server: &Server, mut stream: Box<dyn LocalStream>, mut slot: Slot) -> io::Result<()> {
+async fn serve_connection(
+    server: &LocalUserServer,
+    mut stream: Box<dyn LocalStream>,
+    mut slot: CountedConnection,
+) -> io::Result<()> {
     let mut body = tokio::select! {
         biased;
         body = read_frame(&mut *stream) => body?,
@@ -99,16 +103,16 @@ async fn serve(server: &Server, mut stream: Box<dyn LocalStream>, mut slot: Slot
     let user = stream.user()?;
     // The caller was not identified when it connected, so its connection now moves to its user's limit.
     if slot.user.is_none() {
-        let slots = slot.slots.clone();
+        let slots = slot.counts.clone();
         drop(slot);
-        slot = slots.take(Some(user.clone())).ok_or(io::ErrorKind::QuotaExceeded)?;
+        slot = slots.try_add(Some(user.clone())).ok_or(io::ErrorKind::QuotaExceeded)?;
     }
     let _slot = slot;
 
-    let mut caller = Caller::new(user);
+    let mut caller = LocalCaller::new(user);
     loop {
         let request = Request::decode(&body);
-        let reads_files = request.as_ref().is_ok_and(|request| request.right() == Some(Right::Restore));
+        let reads_files = request.as_ref().is_ok_and(|request| request.right() == Some(LocalRight::Restore));
         let answer = match request {
             Ok(request) => server.answer(&mut caller, request).await,
             Err(failure) => Err(failure),
@@ -159,13 +163,13 @@ mod tests {
 
     #[test]
     fn one_user_cannot_take_the_connections_of_the_others() {
-        let slots = Slots::default();
-        let take_all = |user: usize| -> Vec<Slot> {
-            std::iter::from_fn(|| slots.take(Some(UserId(user.to_string())))).take(1000).collect()
+        let slots = ConnectionCounts::default();
+        let take_all = |user: usize| -> Vec<CountedConnection> {
+            std::iter::from_fn(|| slots.try_add(Some(UserId(user.to_string())))).take(1000).collect()
         };
         let first = take_all(0);
         assert_eq!(first.len(), limits::LOCAL_CONNECTIONS_PER_USER_MAX);
-        let others: Vec<Slot> = (1..100).flat_map(take_all).collect();
+        let others: Vec<CountedConnection> = (1..100).flat_map(take_all).collect();
         assert_eq!(first.len() + others.len(), limits::LOCAL_CONNECTIONS_MAX);
 
         drop(first);

@@ -13,22 +13,22 @@ use std::{
     time::Duration,
 };
 
-use actors_net::{Pace, tasks::Tasks};
+use actors_net::{KeepAlivePace, tasks::TaskGroup};
 use control::advice::Cure;
 use env::Env;
 use protocol::{
     failure::Failure,
     ids::{ChunkId, SnapshotId},
     limits,
-    local::files::{Chunks, FileRequest, KnownSnapshots, OwnExcerpt, SnapshotList, Source},
+    local::files::{Chunks, FileRequest, KnownSnapshots, OwnExcerpt, SnapshotList, SnapshotSource},
 };
-use repo::{Kind, LocalUser, RepoError, View};
+use repo::{LocalUser, RepoError, RepoErrorKind, SnapshotView};
 use tokio::sync::Semaphore;
 
-use super::success;
+use super::success_frame;
 use crate::{
     Client, self_test,
-    snapshots::{Catalog, ListedSnapshot, Listing},
+    snapshots::{ListedSnapshot, SnapshotCatalog, SnapshotListing},
 };
 
 /// The time after which a user learns that the orchestrators do not answer.
@@ -36,32 +36,32 @@ const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks of whether the catalog is still in use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay after a request that may have asked an orchestrator, so that a user cannot flood it through the agent.
-const ORCHESTRATOR_PAUSE: Duration = Duration::from_millis(100);
+const ORCHESTRATOR_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves the files of all users.
-pub(super) struct OwnFiles {
+pub(super) struct UserFileServer {
     env: Env,
-    open: Arc<Mutex<Option<OpenCatalog>>>,
+    open_catalog: Arc<Mutex<Option<OpenCatalog>>>,
     /// Whether the catalog was refreshed after a clone of this machine had been detected.
-    knows_clone: AtomicBool,
-    turns: Semaphore,
-    tasks: Tasks,
+    has_seen_clone: AtomicBool,
+    read_permits: Semaphore,
+    tasks: TaskGroup,
 }
 
 struct OpenCatalog {
-    catalog: Arc<Catalog>,
+    catalog: Arc<SnapshotCatalog>,
     /// Whether a request has come since the last check.
     was_used: bool,
 }
 
-impl OwnFiles {
+impl UserFileServer {
     pub fn new(env: Env) -> Self {
         Self {
             env,
-            open: Arc::default(),
-            knows_clone: AtomicBool::new(false),
-            turns: Semaphore::new(limits::LOCAL_READS_MAX),
-            tasks: Tasks::new(),
+            open_catalog: Arc::default(),
+            has_seen_clone: AtomicBool::new(false),
+            read_permits: Semaphore::new(limits::LOCAL_READS_MAX),
+            tasks: TaskGroup::new(),
         }
     }
 
@@ -74,68 +74,70 @@ impl OwnFiles {
             ));
         }
         // The semaphore is never closed, and serves its waiters in order.
-        let _turn = self.turns.acquire().await;
+        let _turn = self.read_permits.acquire().await;
         let is_listing = matches!(request, FileRequest::Snapshots | FileRequest::KnownSnapshots);
         let answer = Box::pin(self.read(user, request)).await;
         if is_listing || answer.is_err() {
-            self.env.clock.sleep(ORCHESTRATOR_PAUSE).await;
+            self.env.clock.sleep(ORCHESTRATOR_DELAY).await;
         }
         answer.map_err(|error| redact(&error))
     }
 
     async fn read(&self, user: &LocalUser, request: FileRequest) -> Result<Vec<u8>, RepoError> {
-        let catalog = self.catalog()?;
+        let catalog = self.open_or_reuse_catalog()?;
         if matches!(request, FileRequest::Snapshots | FileRequest::KnownSnapshots | FileRequest::Excerpt(_)) {
-            self.follow_clone_detection(&catalog).await?;
+            self.refresh_if_clone_detected(&catalog).await?;
         }
         Ok(match request {
-            FileRequest::Snapshots => match list(&catalog).await? {
-                KnownSnapshots { list, isolation: None } => success(&list),
+            FileRequest::Snapshots => match list_for_user(&catalog).await? {
+                KnownSnapshots { list, isolation: None } => success_frame(&list),
                 // A caller of this request could not warn its user.
-                _ => return Err(RepoError::new(Kind::Retry, "the orchestrator has no quorum")),
+                _ => return Err(RepoError::new(RepoErrorKind::Retry, "the orchestrator has no quorum")),
             },
-            FileRequest::KnownSnapshots => success(&list(&catalog).await?),
-            FileRequest::Excerpt(id) => success(&excerpt(&catalog, user, id).await?),
+            FileRequest::KnownSnapshots => success_frame(&list_for_user(&catalog).await?),
+            FileRequest::Excerpt(id) => success_frame(&excerpt_for_user(&catalog, user, id).await?),
             FileRequest::Names { source, branch } => {
-                success(&user.names(&*view(&catalog, source).await?, branch).await?.names)
+                success_frame(&user.read_own_names(&*view_of_source(&catalog, source).await?, branch).await?.names)
             }
             FileRequest::OwnNames { source, branch } => {
-                success(&user.names(&*view(&catalog, source).await?, branch).await?)
+                success_frame(&user.read_own_names(&*view_of_source(&catalog, source).await?, branch).await?)
             }
-            FileRequest::Chunks { source, ids } => success(&self.chunks(&*view(&catalog, source).await?, &ids).await?),
+            FileRequest::Chunks { source, ids } => {
+                success_frame(&self.encrypted_chunks(&*view_of_source(&catalog, source).await?, &ids).await?)
+            }
         })
     }
 
     /// Refreshes the catalog once a clone is detected, because an earlier listing takes its snapshots for our own.
-    async fn follow_clone_detection(&self, catalog: &Catalog) -> Result<(), RepoError> {
-        let is_shared = catalog.reader().await?.is_shared();
-        if is_shared != self.knows_clone.load(Ordering::Acquire) {
+    async fn refresh_if_clone_detected(&self, catalog: &SnapshotCatalog) -> Result<(), RepoError> {
+        let is_shared = catalog.lock_reader().await?.has_clone();
+        if is_shared != self.has_seen_clone.load(Ordering::Acquire) {
             catalog.refresh().await?;
-            self.knows_clone.store(is_shared, Ordering::Release);
+            self.has_seen_clone.store(is_shared, Ordering::Release);
         }
         Ok(())
     }
 
-    async fn chunks(&self, view: &View, ids: &[ChunkId]) -> Result<Chunks, RepoError> {
+    async fn encrypted_chunks(&self, view: &SnapshotView, ids: &[ChunkId]) -> Result<Chunks, RepoError> {
         let chunks = repo::encrypted_chunks(view, ids).await?;
         if chunks.iter().any(Result::is_err) {
-            self.env.clock.sleep(ORCHESTRATOR_PAUSE).await;
+            self.env.clock.sleep(ORCHESTRATOR_DELAY).await;
         }
         Ok(chunks.into_iter().map(|chunk| chunk.map_err(|error| redact(&error))).collect())
     }
 
-    fn catalog(&self) -> Result<Arc<Catalog>, Failure> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+    fn open_or_reuse_catalog(&self) -> Result<Arc<SnapshotCatalog>, Failure> {
+        let mut open = self.open_catalog.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(open) = open.as_mut() {
             open.was_used = true;
             return Ok(open.catalog.clone());
         }
-        let client = Client::open(&self.env, Pace::Busy)?;
-        client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let client = Client::open(&self.env, KeepAlivePace::Busy)?;
+        client.link().limit_retry_budget(ORCHESTRATOR_TIMEOUT);
         client.link().accept_isolated();
-        let catalog = Arc::new(Catalog::new(Box::new(client), Default::default(), self.env.clock.clone()));
+        let catalog = Arc::new(SnapshotCatalog::new(Box::new(client), Default::default(), self.env.clock.clone()));
         *open = Some(OpenCatalog { catalog: catalog.clone(), was_used: true });
-        self.tasks.spawn(close_when_idle(self.env.clone(), self.open.clone()));
+        self.tasks.spawn(close_when_idle(self.env.clone(), self.open_catalog.clone()));
         Ok(catalog)
     }
 }
@@ -158,14 +160,15 @@ async fn close_when_idle(env: Env, open: Arc<Mutex<Option<OpenCatalog>>>) {
 
 /// Lists the newest snapshots for a user. Refreshes the catalog if it has other snapshots than the orchestrator lists,
 /// or if reading one of them must be retried.
-async fn list(catalog: &Catalog) -> Result<KnownSnapshots, RepoError> {
+async fn list_for_user(catalog: &SnapshotCatalog) -> Result<KnownSnapshots, RepoError> {
     let (mut records, isolation) = {
-        let reader = catalog.reader().await?;
+        let reader = catalog.lock_reader().await?;
         let records = reader.snapshots().await?;
         let unreplicated = reader.unlisted().into_iter().filter_map(|unlisted| unlisted.record);
         (records, reader.is_isolated().then(|| unreplicated.collect()))
     };
-    let needs_retry = |listed: &ListedSnapshot| listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
+    let needs_retry =
+        |listed: &ListedSnapshot| listed.contents.as_ref().is_err_and(|error| error.kind == RepoErrorKind::Retry);
     let in_catalog: BTreeSet<SnapshotId> =
         catalog.snapshots().iter().filter(|listed| !needs_retry(listed)).map(|listed| listed.record.id).collect();
     let in_ledger: BTreeSet<SnapshotId> = records.iter().map(|record| record.id).collect();
@@ -186,43 +189,52 @@ async fn list(catalog: &Catalog) -> Result<KnownSnapshots, RepoError> {
 }
 
 /// The snapshots as of the last listing. A user's mount or page outlives the catalog, so a new one is filled first.
-async fn listing(catalog: &Catalog) -> Result<Listing, RepoError> {
+async fn cached_listing(catalog: &SnapshotCatalog) -> Result<SnapshotListing, RepoError> {
     let listing = catalog.snapshots();
     if listing.is_empty() { catalog.refresh().await } else { Ok(listing) }
 }
 
 /// The user's own part of a snapshot. A snapshot that a clone of this machine has made yields `None`.
-async fn excerpt(catalog: &Catalog, user: &LocalUser, id: SnapshotId) -> Result<Option<OwnExcerpt>, RepoError> {
-    let listing = listing(catalog).await?;
-    let listed = listing.iter().find(|listed| listed.record.id == id).ok_or_else(no_snapshot)?;
+async fn excerpt_for_user(
+    catalog: &SnapshotCatalog,
+    user: &LocalUser,
+    id: SnapshotId,
+) -> Result<Option<OwnExcerpt>, RepoError> {
+    let listing = cached_listing(catalog).await?;
+    let listed = listing.iter().find(|listed| listed.record.id == id).ok_or_else(snapshot_expired_error)?;
     // The clones of one image have the same account names, but other people may use them.
     if !listed.is_own {
         return Ok(None);
     }
     let view = catalog.view(&listed.record).await?;
     let snapshot = listed.contents.as_ref().map_err(RepoError::clone)?;
-    Box::pin(user.excerpt(&view, snapshot)).await
+    Box::pin(user.own_excerpt(&view, snapshot)).await
 }
 
-async fn view(catalog: &Catalog, source: Source) -> Result<Arc<View>, RepoError> {
-    let listing = listing(catalog).await?;
-    let listed = listing.iter().rfind(|listed| Source::of(&listed.record) == source).ok_or_else(no_snapshot)?;
+async fn view_of_source(catalog: &SnapshotCatalog, source: SnapshotSource) -> Result<Arc<SnapshotView>, RepoError> {
+    let listing = cached_listing(catalog).await?;
+    let listed = listing
+        .iter()
+        .rfind(|listed| SnapshotSource::of(&listed.record) == source)
+        .ok_or_else(snapshot_expired_error)?;
     catalog.view(&listed.record).await
 }
 
-fn no_snapshot() -> RepoError {
-    RepoError::new(Kind::NotFound, "the snapshot has expired")
+fn snapshot_expired_error() -> RepoError {
+    RepoError::new(RepoErrorKind::NotFound, "the snapshot has expired")
 }
 
 /// Keeps only the kind of an error.
 fn redact(error: &RepoError) -> Failure {
     tracing::debug!(error = error.full_message(), "cannot read a local user's files");
     match error.kind {
-        Kind::Retry | Kind::Busy | Kind::Cancelled => {
+        RepoErrorKind::Retry | RepoErrorKind::Busy | RepoErrorKind::Cancelled => {
             Failure::retry("this machine cannot reach its backups: check the network connection, and try again")
         }
-        Kind::NotFound => Failure::not_found("the snapshot has expired or is missing from the storage: choose another"),
-        Kind::Corrupt => {
+        RepoErrorKind::NotFound => {
+            Failure::not_found("the snapshot has expired or is missing from the storage: choose another")
+        }
+        RepoErrorKind::Corrupt => {
             Failure::corrupt(format!("stored data is missing or damaged: ask an admin to run {}", Cure::VerifyData))
         }
         _ => Failure::denied("the agent cannot read this for you; an admin sees the cause with the same command"),
@@ -235,10 +247,17 @@ mod tests {
 
     #[test]
     fn errors_reach_a_user_without_their_text() {
-        for kind in [Kind::Retry, Kind::Corrupt, Kind::NotFound, Kind::Denied, Kind::Invalid, Kind::Internal] {
+        for kind in [
+            RepoErrorKind::Retry,
+            RepoErrorKind::Corrupt,
+            RepoErrorKind::NotFound,
+            RepoErrorKind::Denied,
+            RepoErrorKind::Invalid,
+            RepoErrorKind::Internal,
+        ] {
             let failure = redact(&RepoError::new(kind, "/root/secret at https://storage"));
             assert!(!failure.message.contains("secret"), "{failure}");
-            assert_eq!(RepoError::from(failure).kind == Kind::Retry, kind == Kind::Retry);
+            assert_eq!(RepoError::from(failure).kind == RepoErrorKind::Retry, kind == RepoErrorKind::Retry);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control::{health::verdict::HomeCoverage, policy::Layers};
+use control::{health::verdict::HomeCoverage, policy::PolicyLayers};
 use env::{
     Env, Files,
     local::{LocalListener, UserId},
@@ -16,34 +16,34 @@ use protocol::{
     path::{Path, PathBuf},
     time::UnixMillis,
 };
-use repo::{Progress, ProtectedDirs, Rules, resolve_parents, starts_with_ignoring_case};
+use repo::{BackupRules, ProtectedDirs, RunProgress, resolve_parents, starts_with_ignoring_case};
 use tokio::sync::Mutex;
 
 use crate::{
     BackupRequest,
-    backup::sources::Sources,
+    backup::sources::ResolvedSources,
     runs::{self, JobRuns},
 };
 
 /// The longest time for which a status waits for the account database and the file systems.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const COVERAGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A name that only a pattern for all entries of a directory matches.
 const ANY_NAME: &str = "any-entry";
 
 /// Examines one home at a time, so that a hung mount blocks only one thread.
 #[derive(Default)]
-pub(super) struct Homes {
-    turn: Arc<Mutex<()>>,
+pub(super) struct HomeInspector {
+    inspection_lock: Arc<Mutex<()>>,
 }
 
-impl Homes {
+impl HomeInspector {
     /// The coverage of a user's home, if it can be determined in time. An offline agent may lack the `current_policy`.
     pub async fn coverage(
         &self,
         env: &Env,
         accounts: Arc<dyn LocalListener>,
         user: UserId,
-        current_policy: Option<Layers>,
+        current_policy: Option<PolicyLayers>,
         last_complete: Option<UnixMillis>,
     ) -> Option<HomeCoverage> {
         let last_backup_policy = last_complete.and_then(|at| runs::policy_of_backup(env, at));
@@ -52,7 +52,7 @@ impl Homes {
         let files = env.files.clone();
         let examine = move || {
             let home = accounts.account(&user).ok()?.home;
-            let coverage_under = |layers: &Layers| under_policy(&*files, layers, &home);
+            let coverage_under = |layers: &PolicyLayers| coverage_under_policy(&*files, layers, &home);
             let jobs = current_policy.map(|layers| layers.jobs()).unwrap_or_default();
             let planned: Vec<(JobName, HomeCoverage)> =
                 jobs.into_iter().map(|job| (job.name, coverage_under(&job.layers))).collect();
@@ -74,7 +74,7 @@ impl Homes {
         };
 
         let in_turn = async {
-            let turn = self.turn.clone().lock_owned().await;
+            let turn = self.inspection_lock.clone().lock_owned().await;
             let work = move || {
                 // The thread keeps the lock after a timeout, so that no second thread hangs on the same mount.
                 let _turn = turn;
@@ -85,16 +85,16 @@ impl Homes {
         tokio::select! {
             biased;
             coverage = in_turn => coverage,
-            () = env.clock.sleep(TIMEOUT) => None,
+            () = env.clock.sleep(COVERAGE_TIMEOUT) => None,
         }
     }
 }
 
 /// The part of a home that a backup under this policy stores. Blocks.
-fn under_policy(files: &dyn Files, layers: &Layers, home: &Path) -> HomeCoverage {
+fn coverage_under_policy(files: &dyn Files, layers: &PolicyLayers, home: &Path) -> HomeCoverage {
     let mut request = BackupRequest::by_policy(String::new());
-    let sources = Sources::find(files, layers, &ProtectedDirs::default(), &Progress::default());
-    if sources.apply(&mut request).is_err() {
+    let sources = ResolvedSources::resolve(files, layers, &ProtectedDirs::default(), &RunProgress::default());
+    if sources.apply_to(&mut request).is_err() {
         return HomeCoverage::Outside;
     }
     request.rules.ignores_case = layers.system.ignores_case();
@@ -102,12 +102,12 @@ fn under_policy(files: &dyn Files, layers: &Layers, home: &Path) -> HomeCoverage
     // The home itself may be a symbolic link.
     let mut home = resolve_parents(files, &home.join(ANY_NAME));
     home.pop();
-    let by_each_source = request.sources.iter().map(|source| by_source(files, &request.rules, source, &home));
+    let by_each_source = request.sources.iter().map(|source| coverage_by_source(files, &request.rules, source, &home));
     by_each_source.max().unwrap_or(HomeCoverage::Outside)
 }
 
-/// The part of a home that a backup of one source stores. Symbolic links in `real_home` are already resolved.
-fn by_source(files: &dyn Files, rules: &Rules, source: &Path, real_home: &Path) -> HomeCoverage {
+/// The part of a home that a backup of one source stores. Symbolic links in `resolve_home` are already resolved.
+fn coverage_by_source(files: &dyn Files, rules: &BackupRules, source: &Path, real_home: &Path) -> HomeCoverage {
     let is_within = |path: &Path, directory: &Path| {
         path.starts_with(directory) || (rules.ignores_case && starts_with_ignoring_case(path, directory))
     };
@@ -118,7 +118,7 @@ fn by_source(files: &dyn Files, rules: &Rules, source: &Path, real_home: &Path) 
 
     // Patterns apply to the path by which the backup reaches the home.
     let home: PathBuf = source.iter().chain(real_home.iter().skip(real_source.iter().count())).collect();
-    let is_excluded = |path: &Path| matches!(rules.pattern_on(source, path, true), Ok(Some((true, _))));
+    let is_excluded = |path: &Path| matches!(rules.deciding_pattern(source, path, true), Ok(Some((true, _))));
     let device = |path: &Path| files.stat(path).ok().map(|metadata| metadata.device);
     let rules_at_home = rules.path_rules.iter().rfind(|(path, _)| is_within(&home, path)).map(|(_, rules)| rules);
     let is_skipped_mount =

@@ -1,20 +1,20 @@
 //! The state of each job, as the machine shows it to its users.
 
-use control::health::verdict::{Assessment, with_later_runs};
+use control::health::verdict::{ClusterAssessment, with_later_runs};
 use protocol::{job::JobName, time::UnixMillis, wire::JobHealth};
 
-use crate::runs::{JobRuns, Outlook};
+use crate::runs::{JobRuns, NextRunOutlook};
 
 /// Combines the orchestrators' last answer with the machine's own record. It is empty without named jobs.
-pub(super) fn health(
+pub(super) fn health_of_jobs(
     all_runs: &[(JobName, JobRuns)],
-    assessment: Option<&Assessment>,
+    assessment: Option<&ClusterAssessment>,
     is_scheduled: bool,
     now: UnixMillis,
 ) -> Vec<JobHealth> {
     let own = |(name, runs): &(JobName, JobRuns)| {
-        let Outlook { next_run, waits } = if is_scheduled { runs.outlook } else { Outlook::default() };
-        let backup = runs.backup.as_ref().map(|last| last.run);
+        let NextRunOutlook { next_run, waits } = if is_scheduled { runs.outlook } else { NextRunOutlook::default() };
+        let backup = runs.last_backup.as_ref().map(|last| last.run);
         JobHealth { name: name.clone(), newest: runs.last_complete, backup, next_run, waits, ..JobHealth::default() }
     };
     let own: Vec<JobHealth> = all_runs.iter().map(own).collect();

@@ -16,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-use actors_net::Link;
+use actors_net::ClusterLink;
 use control::{
-    health::verdict::{Assessment, HomeCoverage},
-    local_users::{self, Concern, Terms},
+    health::verdict::{ClusterAssessment, HomeCoverage},
+    local_users::{self, LegacyConcern, LocalUserPolicy},
 };
 use env::{
     Env,
@@ -28,84 +28,83 @@ use env::{
 };
 use protocol::{
     failure::Failure,
-    local::{self, Request, Right, Status},
+    local::{self, LocalRight, Request, Status},
     path::PathBuf,
     time::UnixMillis,
 };
 use repo::LocalUser;
 use serde::Serialize;
 
-pub(super) use self::user_backup::UserBackup;
-use self::{files::OwnFiles, inquiry::Answer};
-use super::scheduler::News;
+pub(super) use self::user_backup::UserBackupRequest;
+use self::{files::UserFileServer, inquiry::HealthAnswer};
+use super::scheduler::PolicyReceiver;
 use crate::{
-    LocalBackup,
+    LocalBackupProgress,
     folder_grant::{self, FolderGrant},
-    runs::{self, JobRuns, Outlook, RunLog, end_user_pause, user_pause},
+    runs::{self, JobRuns, NextRunOutlook, RunLog, end_user_pause, user_pause},
 };
 
 /// The least time between two changes of the pause, because each is flushed to the disk.
 const PAUSE_CHANGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The state that all connections share.
-pub(super) struct Server {
+pub(super) struct LocalUserServer {
     env: Env,
     /// Shared with the agent.
-    link: Link,
-    policy: News,
+    link: ClusterLink,
+    policy_updates: PolicyReceiver,
     listener: Arc<dyn LocalListener>,
-    terms: Mutex<Terms>,
+    terms: Mutex<LocalUserPolicy>,
     /// `None` if the agent does not follow the schedule.
-    user_backup: Option<Arc<UserBackup>>,
+    user_backup: Option<Arc<UserBackupRequest>>,
     /// The time at which a user last started a backup. Its lock also keeps two status requests from testing the lock
     /// of the progress file at once, where each would take the other for a backup.
-    last_user_backup: Mutex<Option<UnixMillis>>,
-    pause_turn: tokio::sync::Mutex<()>,
-    files: OwnFiles,
+    last_user_backup_at: Mutex<Option<UnixMillis>>,
+    pause_lock: tokio::sync::Mutex<()>,
+    files: UserFileServer,
     /// The configured directory for ordered restores.
     restore_dir: Option<PathBuf>,
-    inquiry: inquiry::Inquiry,
-    homes: home::Homes,
+    inquiry: inquiry::HealthInquiry,
+    homes: home::HomeInspector,
 }
 
 /// The user of one connection.
-struct Caller {
+struct LocalCaller {
     user: UserId,
     /// Looked up at the first request for files.
     account: Option<Account>,
 }
 
-impl Caller {
+impl LocalCaller {
     fn new(user: UserId) -> Self {
         Self { user, account: None }
     }
 }
 
-/// The frame of a successful answer.
-fn success<T: Serialize>(value: &T) -> Vec<u8> {
+fn success_frame<T: Serialize>(value: &T) -> Vec<u8> {
     local::frame(&Ok::<&T, Failure>(value))
 }
 
-impl Server {
+impl LocalUserServer {
     pub(super) fn new(
         env: Env,
-        link: Link,
-        policy: News,
+        link: ClusterLink,
+        policy: PolicyReceiver,
         listener: Arc<dyn LocalListener>,
-        user_backup: Option<Arc<UserBackup>>,
+        user_backup: Option<Arc<UserBackupRequest>>,
         restore_dir: Option<PathBuf>,
     ) -> Self {
         Self {
-            terms: Mutex::new(saved::terms(&env)),
-            files: OwnFiles::new(env.clone()),
+            terms: Mutex::new(saved::load_terms(&env)),
+            files: UserFileServer::new(env.clone()),
             env,
             link,
-            policy,
+            policy_updates: policy,
             listener,
             user_backup,
             restore_dir,
-            last_user_backup: Mutex::default(),
-            pause_turn: Default::default(),
+            last_user_backup_at: Mutex::default(),
+            pause_lock: Default::default(),
             inquiry: Default::default(),
             homes: Default::default(),
         }
@@ -117,19 +116,19 @@ impl Server {
         tokio::join!(server.follow_policy(), connections::accept_all(server.clone()));
     }
 
-    fn terms(&self) -> MutexGuard<'_, Terms> {
+    fn terms(&self) -> MutexGuard<'_, LocalUserPolicy> {
         self.terms.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies and saves the users' part of each policy that arrives.
     async fn follow_policy(&self) {
-        let mut policy_updates = self.policy.clone();
+        let mut policy_updates = self.policy_updates.clone();
         loop {
             let policy = policy_updates.borrow_and_update().clone();
             if let Some(policy) = policy {
                 let terms = self.terms().updated(&policy.layers, self.env.clock.now());
                 self.terms().clone_from(&terms);
-                if let Err(failure) = self.save(terms).await {
+                if let Err(failure) = self.save_terms(terms).await {
                     tracing::warn!(%failure, "cannot save what the policy lets this machine's users do");
                 }
             }
@@ -140,39 +139,39 @@ impl Server {
     }
 
     /// Saves the users' terms if they have changed, and ends a user's pause if they do not allow one.
-    async fn save(&self, terms: Terms) -> Result<(), Failure> {
-        let may_pause = terms.rights.allows(Right::Pause);
-        if saved::terms(&self.env) != terms {
+    async fn save_terms(&self, terms: LocalUserPolicy) -> Result<(), Failure> {
+        let may_pause = terms.rights.allows(LocalRight::Pause);
+        if saved::load_terms(&self.env) != terms {
             saved::save_terms(&self.env, terms).await?;
         }
         if may_pause { Ok(()) } else { end_user_pause(&self.env).await }
     }
 
     /// Returns the frame that answers a request.
-    async fn answer(&self, caller: &mut Caller, request: Request) -> Result<Vec<u8>, Failure> {
+    async fn answer(&self, caller: &mut LocalCaller, request: Request) -> Result<Vec<u8>, Failure> {
         if let Request::Files(request) = &request
-            && let Some(grantee) = self.grantee(caller).await?
+            && let Some(grantee) = self.with_granted_folders(caller).await?
         {
             return self.files.answer(&grantee, request.clone()).await;
         }
         if let Some(right) = request.right() {
-            self.terms().check(right)?;
+            self.terms().check_right(right)?;
         }
         match request {
-            Request::Hello => Ok(success(&())),
-            Request::Status => Ok(success(&Box::pin(self.status_for(caller)).await)),
-            Request::BackUp => self.back_up(caller).map(|()| success(&())),
-            Request::Pause { secs } => self.pause(secs).await.map(|until| success(&until)),
-            Request::Resume => self.resume().await.map(|remaining| success(&remaining)),
+            Request::Hello => Ok(success_frame(&())),
+            Request::Status => Ok(success_frame(&Box::pin(self.status_for(caller)).await)),
+            Request::BackUp => self.request_backup(caller).map(|()| success_frame(&())),
+            Request::Pause { secs } => self.pause(secs).await.map(|until| success_frame(&until)),
+            Request::Resume => self.resume().await.map(|remaining| success_frame(&remaining)),
             Request::Files(request) => {
-                let Account { name, home } = self.account(caller).await?;
-                self.files.answer(&LocalUser { name, home, granted: Vec::new() }, request).await
+                let Account { name, home } = self.look_up_account(caller).await?;
+                self.files.answer(&LocalUser { name, home, granted_folders: Vec::new() }, request).await
             }
         }
     }
 
     /// Returns the caller with their granted folders, if they have any. The policy has no say in that.
-    async fn grantee(&self, caller: &mut Caller) -> Result<Option<LocalUser>, Failure> {
+    async fn with_granted_folders(&self, caller: &mut LocalCaller) -> Result<Option<LocalUser>, Failure> {
         let grant = FolderGrant::load(&*self.env.disk);
         let granted = grant.paths();
         if granted.is_empty() {
@@ -180,7 +179,8 @@ impl Server {
         }
         // In a container, the page's number has no account.
         let has_number = caller.user.0 == grant.account;
-        let is_grantee = has_number || self.account(caller).await.is_ok_and(|account| account.name == grant.account);
+        let is_grantee =
+            has_number || self.look_up_account(caller).await.is_ok_and(|account| account.name == grant.account);
         if !is_grantee {
             return Ok(None);
         }
@@ -194,11 +194,11 @@ impl Server {
         for folder in &granted {
             folder_grant::check_folder(folder, restore_dir).map_err(Failure::denied)?;
         }
-        Ok(Some(LocalUser { name: grant.account, home: PathBuf::new(), granted }))
+        Ok(Some(LocalUser { name: grant.account, home: PathBuf::new(), granted_folders: granted }))
     }
 
     /// Looks up a caller's name and home directory, once for each connection.
-    async fn account(&self, caller: &mut Caller) -> Result<Account, Failure> {
+    async fn look_up_account(&self, caller: &mut LocalCaller) -> Result<Account, Failure> {
         if let Some(account) = &caller.account {
             return Ok(account.clone());
         }
@@ -209,19 +209,19 @@ impl Server {
         Ok(caller.account.insert(account).clone())
     }
 
-    fn last_user_backup(&self) -> MutexGuard<'_, Option<UnixMillis>> {
-        self.last_user_backup.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_last_user_backup(&self) -> MutexGuard<'_, Option<UnixMillis>> {
+        self.last_user_backup_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The status with the orchestrators' answer and the coverage of the caller's home.
-    async fn status_for(&self, caller: &Caller) -> Status {
-        let answer = self.inquiry.answer(&self.env, &self.link).await;
+    async fn status_for(&self, caller: &LocalCaller) -> Status {
+        let answer = self.inquiry.newest_answer(&self.env, &self.link).await;
         let mut status = {
-            let _turn = self.last_user_backup();
+            let _turn = self.lock_last_user_backup();
             self.status(answer)
         };
 
-        let policy = self.policy.borrow().as_ref().map(|followed| followed.layers.clone());
+        let policy = self.policy_updates.borrow().as_ref().map(|followed| followed.layers.clone());
         let accounts = self.listener.clone();
         let home = self.homes.coverage(&self.env, accounts, caller.user.clone(), policy, status.last_complete).await;
         if let Some(home) = home {
@@ -230,7 +230,7 @@ impl Server {
         status
     }
 
-    fn status(&self, answer: Answer) -> Status {
+    fn status(&self, answer: HealthAnswer) -> Status {
         let terms = self.terms().clone();
         Status {
             is_connected: self.link.report().connected.is_some(),
@@ -241,16 +241,16 @@ impl Server {
 
     /// Passes a user's request for a backup to the scheduler, unless it is refused. A request that is already waiting
     /// or running counts as success.
-    fn back_up(&self, caller: &Caller) -> Result<(), Failure> {
-        let mut last_started = self.last_user_backup();
-        let status = self.status(Answer::load(&self.env));
+    fn request_backup(&self, caller: &LocalCaller) -> Result<(), Failure> {
+        let mut last_started = self.lock_last_user_backup();
+        let status = self.status(HealthAnswer::load(&self.env));
         if status.is_requested {
             return Ok(());
         }
         // The wall clock also counts the time in which a laptop sleeps.
         let now = self.env.clock.now();
-        let since_last = last_started.filter(|at| *at <= now).map(|at| Duration::from_millis(now.since(at)));
-        local_users::check_backup(&status, since_last)?;
+        let since_last = last_started.filter(|at| *at <= now).map(|at| Duration::from_millis(now.millis_since(at)));
+        local_users::check_may_back_up(&status, since_last)?;
 
         tracing::info!(user = caller.user.0, "a user has asked for a backup");
         *last_started = Some(now);
@@ -261,7 +261,7 @@ impl Server {
     }
 
     async fn pause(&self, secs: u64) -> Result<UnixMillis, Failure> {
-        let _turn = self.pause_turn().await;
+        let _turn = self.lock_for_pause_change().await;
         let until = local_users::pause_end(secs, self.env.clock.now())?;
         runs::save_user_pause(&self.env, until).await?;
         if let Some(backup) = &self.user_backup {
@@ -272,14 +272,14 @@ impl Server {
 
     /// Returns the end of an admin's pause, which stays.
     async fn resume(&self) -> Result<Option<UnixMillis>, Failure> {
-        let _turn = self.pause_turn().await;
+        let _turn = self.lock_for_pause_change().await;
         end_user_pause(&self.env).await?;
         Ok(admins_pause(&self.env, &RunLog::load(&self.env)))
     }
 
     /// Takes the lock for a change of the pause, and waits while holding it, which limits the rate of changes.
-    async fn pause_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        let turn = self.pause_turn.lock().await;
+    async fn lock_for_pause_change(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let turn = self.pause_lock.lock().await;
         self.env.clock.sleep(PAUSE_CHANGE_INTERVAL).await;
         turn
     }
@@ -287,24 +287,24 @@ impl Server {
 
 /// The status for somebody who has the machine's keys, and so needs no agent.
 #[env::boxed]
-pub async fn machine_status(env: &Env, link: &Link) -> Status {
+pub async fn machine_status(env: &Env, link: &ClusterLink) -> Status {
     let answer = inquiry::inquire(env, link).await;
     let is_connected = answer.is_some();
-    let answer = answer.unwrap_or_else(|| Answer::load(env));
-    Status { is_connected, ..saved_status(env, saved::terms(env), super::is_scheduled(env), answer) }
+    let answer = answer.unwrap_or_else(|| HealthAnswer::load(env));
+    Status { is_connected, ..saved_status(env, saved::load_terms(env), super::is_scheduled(env), answer) }
 }
 
 /// The part of the status that does not depend on the memory of a running agent.
-fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> Status {
+fn saved_status(env: &Env, terms: LocalUserPolicy, is_scheduled: bool, answer: HealthAnswer) -> Status {
     let log = RunLog::load(env);
     let all_runs = JobRuns::load_all(env);
     // While `main` is off, the job that has last been complete stands for the machine.
     let leading_job =
         all_runs.iter().max_by_key(|(job, runs)| (job.is_main(), runs.last_complete)).map(|(_, runs)| runs);
-    let backup = leading_job.and_then(|runs| runs.backup.as_ref()).map(|last| last.run);
+    let backup = leading_job.and_then(|runs| runs.last_backup.as_ref()).map(|last| last.run);
     let last_complete = leading_job.and_then(|runs| runs.last_complete);
-    let outlook = if is_scheduled { Outlook::of_machine(&all_runs) } else { Default::default() };
-    let running = LocalBackup::load(env);
+    let outlook = if is_scheduled { NextRunOutlook::of_machine(&all_runs) } else { Default::default() };
+    let running = LocalBackupProgress::load(env);
     let mut status = Status {
         rights: terms.rights,
         is_scheduled,
@@ -320,16 +320,17 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
         ..Status::default()
     };
 
-    status = status.with_progress(running.and_then(|running| running.rate(env)), crate::running_restore(env));
-    status = status.with_jobs(&jobs::health(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
+    status = status.with_progress(running.and_then(|running| running.bytes_per_sec(env)), crate::running_restore(env));
+    status =
+        status.with_jobs(&jobs::health_of_jobs(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
     if let Some(assessment) = &answer.assessment {
-        status.more.set(Assessment::EXTENSION, assessment);
+        status.more.set(ClusterAssessment::EXTENSION, assessment);
     }
-    let has_check_failed = log.check.as_ref().is_some_and(|last| last.run.failed.is_some());
-    Concern::attach(answer.concern.or(has_check_failed.then_some(Concern::CheckFailed)), status)
+    let has_check_failed = log.last_check.as_ref().is_some_and(|last| last.run.failed.is_some());
+    LegacyConcern::attach(answer.concern.or(has_check_failed.then_some(LegacyConcern::CheckFailed)), status)
 }
 
 fn admins_pause(env: &Env, log: &RunLog) -> Option<UnixMillis> {
-    let until = log.paused?;
+    let until = log.paused_until?;
     log.is_paused(env.clock.now()).then_some(until)
 }

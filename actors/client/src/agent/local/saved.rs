@@ -4,36 +4,36 @@
 //! beyond the status.
 
 use control::{
-    health::verdict::Assessment,
-    local_users::{Concern, Terms},
+    health::verdict::ClusterAssessment,
+    local_users::{LegacyConcern, LocalUserPolicy},
 };
 use env::Env;
 use protocol::failure::Failure;
 
 use crate::state;
 
-pub(super) fn terms(env: &Env) -> Terms {
+pub(super) fn load_terms(env: &Env) -> LocalUserPolicy {
     state::LOCAL_USERS.load(&*env.disk).unwrap_or_default()
 }
 
-pub(super) async fn save_terms(env: &Env, terms: Terms) -> Result<(), Failure> {
+pub(super) async fn save_terms(env: &Env, terms: LocalUserPolicy) -> Result<(), Failure> {
     state::LOCAL_USERS.save(env, terms).await
 }
 
 /// The hold or damage that the orchestrators last reported.
-pub(super) fn concern(env: &Env) -> Option<Concern> {
+pub(super) fn load_concern(env: &Env) -> Option<LegacyConcern> {
     state::CONCERN.load(&*env.disk).flatten()
 }
 
-pub(super) async fn save_concern(env: &Env, concern: Option<Concern>) -> Result<(), Failure> {
+pub(super) async fn save_concern(env: &Env, concern: Option<LegacyConcern>) -> Result<(), Failure> {
     state::CONCERN.save(env, concern).await
 }
 
 /// The orchestrators' last answer about the machine's health.
-pub(super) fn assessment(env: &Env) -> Option<Assessment> {
+pub(super) fn load_assessment(env: &Env) -> Option<ClusterAssessment> {
     state::ASSESSMENT.load(&*env.disk)
 }
 
-pub(super) async fn save_assessment(env: &Env, assessment: Assessment) -> Result<(), Failure> {
+pub(super) async fn save_assessment(env: &Env, assessment: ClusterAssessment) -> Result<(), Failure> {
     state::ASSESSMENT.save(env, assessment).await
 }

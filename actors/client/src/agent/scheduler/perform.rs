@@ -2,29 +2,29 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use actors_net::Pace;
+use actors_net::KeepAlivePace;
 use control::{health, run_outcome::RunOutcome};
 use protocol::{job::JobName, record::Order, replicated::Cause};
-use repo::{CancellationToken, Progress, RepoError};
+use repo::{CancellationToken, RepoError, RunProgress};
 
-use super::{POLL_INTERVAL, SAVE_FAILED_DELAY, Scheduler, jobs::Plan, reports};
+use super::{AgentScheduler, POLL_INTERVAL, SAVE_FAILED_DELAY, jobs::SchedulePlan, reports};
 use crate::{
     BackupRequest, Client,
-    agent::snapshot_check::Check,
-    backup::by_policy::cause,
-    runs::{Finished, RunLog},
+    agent::snapshot_check::CheckKind,
+    backup::by_policy::cause_of_error,
+    runs::{FinishedRun, RunLog},
     state,
 };
 
 /// A backup, a check or a restore that the scheduler runs.
 #[derive(Clone, Copy)]
-pub(super) enum Work<'a> {
-    Backup { job: &'a JobName, yields_after: u64, progress: &'a Arc<Progress> },
-    Check(Check),
+pub(super) enum AgentWork<'a> {
+    Backup { job: &'a JobName, yields_after: u64, progress: &'a Arc<RunProgress> },
+    Check(CheckKind),
     Restore(&'a Order),
 }
 
-impl<'a> Work<'a> {
+impl<'a> AgentWork<'a> {
     /// The job, if this is a backup.
     pub fn job(self) -> Option<&'a JobName> {
         match self {
@@ -40,7 +40,7 @@ impl<'a> Work<'a> {
 }
 
 /// The form used in log messages.
-impl std::fmt::Debug for Work<'_> {
+impl std::fmt::Debug for AgentWork<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Backup { job, .. } if job.is_main() => f.write_str("Backup"),
@@ -52,49 +52,49 @@ impl std::fmt::Debug for Work<'_> {
 }
 
 /// The result of some work.
-pub(super) struct Performed {
-    pub finished: Finished,
+pub(super) struct WorkResult {
+    pub finished: FinishedRun,
     /// The delay before the next run.
-    pub pause: Duration,
+    pub next_delay: Duration,
     /// Whether it is a backup that has made way for another job.
     pub has_yielded: bool,
 }
 
-impl Performed {
+impl WorkResult {
     /// Adds the result of a further job of the same request. The first failure stands.
     pub fn add(&mut self, other: &Self) {
         let run = &mut self.finished.run;
         run.failed = run.failed.or(other.finished.run.failed);
         run.files += other.finished.run.files;
         run.problems += other.finished.run.problems;
-        self.pause = self.pause.max(other.pause);
+        self.next_delay = self.next_delay.max(other.next_delay);
     }
 }
 
-impl Scheduler {
+impl AgentScheduler {
     /// Runs the work, and cancels it on a pause or, if it is scheduled, when the policy no longer allows it. Returns
     /// `None` if it could not start.
-    pub(super) async fn perform(&self, work: Work<'_>, is_scheduled: bool) -> Option<Performed> {
+    pub(super) async fn perform(&self, work: AgentWork<'_>, is_scheduled: bool) -> Option<WorkResult> {
         let cancel = self.stop.child_token();
-        let mut performed = pin!(self.perform_until(work, cancel.clone()));
+        let mut performed = pin!(self.perform_with_new_client(work, cancel.clone()));
         let performed = tokio::select! {
             performed = &mut performed => performed,
-            cause = Box::pin(self.until_hindered(work, is_scheduled)) => {
+            cause = Box::pin(self.until_must_stop(work, is_scheduled)) => {
                 tracing::info!(
                     "stopping the run, because {}; data already uploaded will be reused",
-                    health::words(cause).0
+                    health::describe_cause(cause).0
                 );
                 cancel.cancel();
                 performed.await
             }
         };
-        self.changed.notify_one();
+        self.report_changed.notify_one();
         match performed {
             Ok(performed) => Some(performed),
             Err(error) => {
                 tracing::warn!(error = error.full_message(), "cannot start a run; will retry");
                 if let Some(job) = work.job() {
-                    self.update_outlook(job, |outlook| outlook.waits = Some(cause(&error))).await;
+                    self.update_outlook(job, |outlook| outlook.waits = Some(cause_of_error(&error))).await;
                 }
                 None
             }
@@ -102,36 +102,36 @@ impl Scheduler {
     }
 
     /// Returns the reason why running work must stop. Until then, it announces the jobs that wait for the work.
-    async fn until_hindered(&self, work: Work<'_>, is_scheduled: bool) -> Cause {
-        let pause_at_start = RunLog::load(&self.env).paused;
+    async fn until_must_stop(&self, work: AgentWork<'_>, is_scheduled: bool) -> Cause {
+        let pause_at_start = RunLog::load(&self.env).paused_until;
         let mut plan = None;
         let mut waiting_lock = None;
         loop {
             self.env.clock.sleep(POLL_INTERVAL).await;
-            let policy = self.policy.borrow().clone();
-            plan = policy.map(|policy| Plan::reuse_or_resolve(plan.take(), policy));
+            let policy = self.policy_updates.borrow().clone();
+            plan = policy.map(|policy| SchedulePlan::reuse_or_resolve(plan.take(), policy));
 
             let log = RunLog::load(&self.env);
             let cause = match &plan {
                 Some(plan) if is_scheduled => {
                     let job = plan.jobs.iter().find(|job| Some(&job.name) == work.job());
-                    self.blocked_by(&plan.followed, job.map_or(&*plan.values, |job| &job.values)).await
+                    self.scheduling_obstacle(&plan.policy, job.map_or(&*plan.machine_values, |job| &job.values)).await
                 }
                 // Work that somebody has asked for stops only for a pause that was set after it began.
                 _ if self.user_backup.is_withdrawn() => Some(Cause::PAUSED),
-                _ if log.paused != pause_at_start && log.is_paused(self.env.clock.now()) => Some(Cause::PAUSED),
+                _ if log.paused_until != pause_at_start && log.is_paused(self.env.clock.now()) => Some(Cause::PAUSED),
                 _ => None,
             };
             if let Some(cause) = cause {
                 return cause;
             }
 
-            if matches!(work, Work::Restore(_)) {
+            if matches!(work, AgentWork::Restore(_)) {
                 continue;
             }
             let Some(plan) = &plan else { continue };
             // While this lock is taken, a long backup makes way after its next part.
-            if self.survey(plan, Some(work)).await.ready.is_empty() {
+            if self.survey_jobs(plan, Some(work)).await.ready.is_empty() {
                 waiting_lock = None;
             } else if waiting_lock.is_none() {
                 waiting_lock = state::JOB_WAITING.take(&*self.env.disk).ok();
@@ -140,16 +140,20 @@ impl Scheduler {
     }
 
     /// Runs the work with a client of its own, until it ends or `cancel` stops it.
-    async fn perform_until(&self, work: Work<'_>, cancel: CancellationToken) -> Result<Performed, RepoError> {
-        let mut client = Client::open(&self.env, Pace::Busy)?;
-        let without_delay = |finished| Ok(Performed { finished, pause: Duration::ZERO, has_yielded: false });
+    async fn perform_with_new_client(
+        &self,
+        work: AgentWork<'_>,
+        cancel: CancellationToken,
+    ) -> Result<WorkResult, RepoError> {
+        let mut client = Client::open(&self.env, KeepAlivePace::Busy)?;
+        let without_delay = |finished| Ok(WorkResult { finished, next_delay: Duration::ZERO, has_yielded: false });
         let performed = match work {
-            Work::Backup { job, yields_after, progress } => {
+            AgentWork::Backup { job, yields_after, progress } => {
                 let mut request = BackupRequest { job: job.clone(), ..BackupRequest::by_policy(self.env.host.name()) };
-                request.retry_policy.me = "the agent".into();
-                request.retry_policy.yields_after = Some(yields_after);
+                request.retry_policy.lock_holder = "the agent".into();
+                request.retry_policy.yields_after_bytes = Some(yields_after);
                 client.record_presence(&request.host).await;
-                Box::pin(client.run(request, progress.clone(), cancel)).await.map(|policy_run| {
+                Box::pin(client.back_up_by_policy(request, progress.clone(), cancel)).await.map(|policy_run| {
                     let is_stopped = RunOutcome::of(&policy_run.finished.run) == RunOutcome::Interrupted;
                     // After a stop, a job that waits in another process gets the time to take the lock.
                     let delay = if policy_run.is_saved {
@@ -159,11 +163,11 @@ impl Scheduler {
                     } else {
                         SAVE_FAILED_DELAY
                     };
-                    Performed { finished: policy_run.finished, pause: delay, has_yielded: policy_run.has_yielded }
+                    WorkResult { finished: policy_run.finished, next_delay: delay, has_yielded: policy_run.has_yielded }
                 })
             }
-            Work::Check(check) => without_delay(client.check(check, &cancel).await),
-            Work::Restore(order) => {
+            AgentWork::Check(check) => without_delay(client.check(check, &cancel).await),
+            AgentWork::Restore(order) => {
                 without_delay(client.restore_ordered(order, self.restore_dir.as_deref(), &cancel).await)
             }
         };

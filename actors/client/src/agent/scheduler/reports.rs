@@ -9,17 +9,18 @@ use protocol::{
     ids::PublicKey,
     limits,
     record::Task,
-    replicated::{Cause, ClientReport, DETAILS, JobReport, OrderAnswer, Run, RunKey},
+    replicated::{Cause, ClientReport, DETAILS_HPKE_INFO, JobReport, OrderAnswer, Run, RunKey},
     wire,
 };
 
 use super::{
-    POLL_INTERVAL, RETRY_DELAY, Scheduler, is_instant, open_orders,
-    perform::{Performed, Work},
+    AgentScheduler, POLL_INTERVAL, RETRY_DELAY, is_instant_order,
+    perform::{AgentWork, WorkResult},
+    unstarted_orders,
 };
 use crate::{
-    policy::Followed,
-    runs::{self, Finished, JobRuns, RunLog, history},
+    policy::SignedPolicy,
+    runs::{self, FinishedRun, JobRuns, RunLog, history},
     state::formats::PastRun,
 };
 
@@ -33,9 +34,9 @@ const DETAILS_BYTES_MAX: usize = 2000;
 const OUTLOOK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A run that a diagnosis describes.
-struct LastRun {
+struct DiagnosedRun {
     title: String,
-    finished: Finished,
+    finished: FinishedRun,
     is_backup: bool,
 }
 
@@ -44,36 +45,36 @@ struct LastRun {
 struct ReportedState {
     report: ClientReport,
     failovers: u64,
-    attempts: u32,
+    upgrade_attempts: u32,
 }
 
 /// The last attempt to send a report.
 struct SentReport {
     state: ReportedState,
     /// The monotonic time of the attempt.
-    at: Duration,
+    sent_at: Duration,
     repeat_after: Duration,
 }
 
 impl SentReport {
     /// Whether `current` should be sent now.
     fn is_outdated(&self, current: &ReportedState, now: Duration) -> bool {
-        let is_already_sent = self.state == *current && now < self.at + self.repeat_after;
+        let is_already_sent = self.state == *current && now < self.sent_at + self.repeat_after;
         // The report of a run can precede the new time of its job, which would then be shown as due.
         let has_rescheduled = count_due_after_run(&current.report) < count_due_after_run(&self.state.report);
         let is_minor = !has_rescheduled && differ_only_in_outlooks(&self.state.report, &current.report);
-        let can_wait = is_minor && now < self.at + OUTLOOK_INTERVAL;
+        let can_wait = is_minor && now < self.sent_at + OUTLOOK_INTERVAL;
         !is_already_sent && !can_wait
     }
 }
 
-impl Scheduler {
+impl AgentScheduler {
     /// Waits for the policy, then sends a status report, retrying until it is accepted.
     pub async fn report_once(&self) {
         loop {
-            let policy = self.policy.borrow().clone();
+            let policy = self.policy_updates.borrow().clone();
             if let Some(policy) = policy {
-                let report = Box::new(runs::report(&self.env, Some(&policy)));
+                let report = Box::new(runs::status_report(&self.env, Some(&policy)));
                 match self.link.call(wire::RecordRuns { report }).await {
                     Ok(()) => return,
                     Err(failure) => tracing::warn!(%failure, "cannot send the status report to the orchestrators"),
@@ -84,8 +85,8 @@ impl Scheduler {
     }
 
     /// Executes instant orders and reports status changes, concurrently with backups, checks and restores.
-    pub(super) async fn report_status(&self) {
-        let mut policy_updates = self.policy.clone();
+    pub(super) async fn keep_reporting(&self) {
+        let mut policy_updates = self.policy_updates.clone();
         let mut last_sent = None;
         let mut has_changed = false;
         let mut next_poll = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
@@ -100,9 +101,9 @@ impl Scheduler {
             if let Some(policy) = policy {
                 self.execute_instant_orders(&policy).await;
                 let state = ReportedState {
-                    report: runs::report(&self.env, Some(&policy)),
+                    report: runs::status_report(&self.env, Some(&policy)),
                     failovers: self.link.report().failovers,
-                    attempts: self.attempts.load(Relaxed),
+                    upgrade_attempts: self.upgrade_attempts.load(Relaxed),
                 };
                 // A policy change reaches all agents at once, so each reports it at its own jittered poll.
                 let is_time = has_changed || is_poll_due;
@@ -115,7 +116,7 @@ impl Scheduler {
             has_changed = tokio::select! {
                 () = self.env.clock.sleep(next_poll.saturating_sub(self.env.clock.monotonic())) => false,
                 Ok(()) = policy_updates.changed() => false,
-                () = self.changed.notified() => true,
+                () = self.report_changed.notified() => true,
             };
         }
     }
@@ -129,14 +130,14 @@ impl Scheduler {
                 RETRY_DELAY
             }
         };
-        SentReport { state, at: now, repeat_after }
+        SentReport { state, sent_at: now, repeat_after }
     }
 
     /// Executes and answers the open orders to pause, resume or diagnose.
-    pub(super) async fn execute_instant_orders(&self, policy: &Followed) {
+    pub(super) async fn execute_instant_orders(&self, policy: &SignedPolicy) {
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
-        for (order, author) in open_orders(policy, &log, now).filter(|(order, _)| is_instant(order)) {
+        for (order, author) in unstarted_orders(policy, &log, now).filter(|(order, _)| is_instant_order(order)) {
             if order.task == Task::Resume
                 && !log.may_have_lost(order)
                 && let Err(failure) = runs::end_user_pause(&self.env).await
@@ -149,18 +150,18 @@ impl Scheduler {
             });
             let details = details.and_then(|text| self.encrypt_to(author, text));
             self.update_run_log(|log| {
-                if !log.begin(order) {
+                if !log.mark_begun(order) {
                     return;
                 }
                 // Of several orders to pause or resume, the one that was given last counts.
-                if matches!(order.task, Task::Pause(_) | Task::Resume) && log.pause_ordered <= order.given {
-                    log.paused = match order.task {
+                if matches!(order.task, Task::Pause(_) | Task::Resume) && log.pause_ordered_at <= order.given {
+                    log.paused_until = match order.task {
                         Task::Pause(until) => Some(until.min(now.plus_secs(limits::ORDER_SECS_MAX))),
                         _ => None,
                     };
-                    log.pause_ordered = order.given.min(now);
+                    log.pause_ordered_at = order.given.min(now);
                 }
-                log.answer(OrderAnswer { order: order.id, run: Finished::at(now).run, details });
+                log.record_answer(OrderAnswer { order: order.id, run: FinishedRun::started_at(now).run, details });
             })
             .await;
         }
@@ -180,7 +181,7 @@ impl Scheduler {
         } else {
             String::new()
         };
-        format!("Backup at {}{repeats}: {}.\n{details}", run.at, summary(run, true))
+        format!("Backup at {}{repeats}: {}.\n{details}", run.at, summarize_run(run, true))
     }
 
     /// Describes the latest runs and errors.
@@ -193,8 +194,8 @@ impl Scheduler {
             text += &format!("{} MB are free for {}.\n", space.free / 1_000_000, self.env.disk.location());
         }
         text += &self.describe_last_runs(log);
-        if let Some((failed, details)) = runs::upgrades(&*self.env.disk).failure() {
-            text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
+        if let Some((failed, details)) = runs::load_upgrades(&*self.env.disk).failure() {
+            text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::describe_cause(failed.cause).0);
         }
         text
     }
@@ -205,27 +206,27 @@ impl Scheduler {
         let has_several_jobs = jobs.len() > 1;
         let mut last_runs = Vec::new();
         for (job, runs) in jobs {
-            if let Some(finished) = runs.backup {
+            if let Some(finished) = runs.last_backup {
                 let title = if job.is_main() { "backup".into() } else { format!("backup of the job {job}") };
-                last_runs.push(LastRun { title, finished, is_backup: true });
+                last_runs.push(DiagnosedRun { title, finished, is_backup: true });
             }
         }
         // Failures come first, because the answer may be cut.
         last_runs.sort_by_key(|last| last.finished.run.failed.is_none());
-        if let Some(finished) = log.check.clone() {
-            last_runs.push(LastRun { title: "check".into(), finished, is_backup: false });
+        if let Some(finished) = log.last_check.clone() {
+            last_runs.push(DiagnosedRun { title: "check".into(), finished, is_backup: false });
         }
 
         let runs_with_details = last_runs.iter().filter(|last| !last.finished.details.is_empty()).count();
         let bytes_each = DETAILS_BYTES_MAX / runs_with_details.max(1);
         let mut text = String::new();
-        for LastRun { title, finished, is_backup } in last_runs {
-            let Finished { run, mut details } = finished;
+        for DiagnosedRun { title, finished, is_backup } in last_runs {
+            let FinishedRun { run, mut details } = finished;
             if has_several_jobs && details.len() > bytes_each {
                 details.truncate(details.floor_char_boundary(bytes_each));
                 details.push('\n');
             }
-            text += &format!("Last {title} at {}: {}.\n{details}", run.at, summary(&run, is_backup));
+            text += &format!("Last {title} at {}: {}.\n{details}", run.at, summarize_run(&run, is_backup));
         }
         text
     }
@@ -234,16 +235,16 @@ impl Scheduler {
     fn encrypt_to(&self, author: &PublicKey, mut text: String) -> Option<encryption::EncryptedBox> {
         text.truncate(text.floor_char_boundary(ANSWER_BYTES_MAX));
         let key = sign::to_x25519(author).ok()?;
-        encryption::seal_to(&key, DETAILS, text.as_bytes(), &mut |bytes| self.env.rng.fill(bytes)).ok()
+        encryption::encrypt_to(&key, DETAILS_HPKE_INFO, text.as_bytes(), &mut |bytes| self.env.rng.fill(bytes)).ok()
     }
 }
 
 /// The result of a backup or a check, with its counts.
-fn summary(run: &Run, is_backup: bool) -> String {
+fn summarize_run(run: &Run, is_backup: bool) -> String {
     let verdict = match RunOutcome::of(run) {
         RunOutcome::Empty if is_backup => "it was empty",
         RunOutcome::Incomplete if is_backup => "it was incomplete",
-        _ => run.failed.map_or("it succeeded", |cause| health::words(cause).0),
+        _ => run.failed.map_or("it succeeded", |cause| health::describe_cause(cause).0),
     };
     format!("{verdict}; files: {}, errors: {}", run.files, run.problems)
 }
@@ -267,11 +268,11 @@ fn count_due_after_run(report: &ClientReport) -> usize {
 }
 
 /// Logs the end of a run. Any backup that is not complete is a warning.
-pub(super) fn log_result(work: Work<'_>, performed: &Performed) {
+pub(super) fn log_result(work: AgentWork<'_>, performed: &WorkResult) {
     if performed.has_yielded {
         return tracing::info!(?work, "the backup makes way for another job, and resumes afterwards");
     }
-    let Finished { run, details } = &performed.finished;
+    let FinishedRun { run, details } = &performed.finished;
     let Run { failed, files, problems, missed, .. } = *run;
     let outcome = work.job().is_some().then(|| RunOutcome::of(run));
     let is_complete = outcome.is_none_or(|outcome| outcome == RunOutcome::Complete);
@@ -280,7 +281,7 @@ pub(super) fn log_result(work: Work<'_>, performed: &Performed) {
         None if is_complete => tracing::info!(?work, outcome, files, problems, missed, "run finished"),
         None => tracing::warn!(?work, outcome, details, files, problems, missed, "run finished"),
         Some(Cause::NO_SNAPSHOT) => tracing::info!(?work, "there is no snapshot to check yet"),
-        Some(cause) => tracing::warn!(?work, outcome, details, "run failed: {}", health::words(cause).0),
+        Some(cause) => tracing::warn!(?work, outcome, details, "run failed: {}", health::describe_cause(cause).0),
     }
 }
 
@@ -299,9 +300,9 @@ mod tests {
                 next_run: Some(UnixMillis(next_run)),
                 ..JobReport::default()
             };
-            ReportedState { report: ClientReport::default().with_jobs(&[job]), failovers: 0, attempts: 0 }
+            ReportedState { report: ClientReport::default().with_jobs(&[job]), failovers: 0, upgrade_attempts: 0 }
         };
-        let sent = |next_run| SentReport { state: state(next_run), at: Duration::ZERO, repeat_after: RETRY_DELAY };
+        let sent = |next_run| SentReport { state: state(next_run), sent_at: Duration::ZERO, repeat_after: RETRY_DELAY };
         assert!(sent(9).is_outdated(&state(50), Duration::from_secs(1)));
         assert!(!sent(40).is_outdated(&state(50), Duration::from_secs(1)));
     }

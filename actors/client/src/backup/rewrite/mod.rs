@@ -19,23 +19,26 @@ use protocol::{
     replicated::{Lease, SnapshotRecord, cluster_version},
     wire,
 };
-use repo::{CancellationToken, Kind, Progress, Replacement, RepoError, Rewriter};
+use repo::{CancellationToken, ReplacementSnapshot, RepoError, RepoErrorKind, RunProgress, SnapshotRewriter};
 
-pub use self::plan::{Affected, Refusal, RewritePlan, RewriteState};
-use self::planner::{MANIFESTS_AT_ONCE, OwnFacts, make_plan, show_all, unless_damaged};
-use super::{RETRY_PAUSE, lock, throttle::PolicyThrottle};
-use crate::{Client, Configuration, Need, Reader as _, RetryPolicy, state, ticketed_objects::UploadSettings};
+pub use self::plan::{AffectedSnapshot, RewritePlan, RewriteRefusal, RewriteState};
+use self::planner::{ClientFacts, MANIFESTS_AT_ONCE, make_plan, read_manifests, unless_damaged};
+use super::{RETRY_DELAY, lock, throttle::PolicyThrottle};
+use crate::{
+    Client, ClientConfiguration, ConfigurationNeed, RetryPolicy, SnapshotReader as _, state,
+    ticketed_objects::UploadSettings,
+};
 
 /// The snapshots of a day's limit that a rewrite leaves to backups: one for every ten minutes.
 const RESERVED_SNAPSHOTS: usize = 144;
 /// The leases that one replacement may lose.
 const LEASES_MAX: u32 = 8;
 /// The checks that the storage has an uploaded commit object.
-const COMMIT_CHECKS: u32 = 5;
+const COMMIT_ATTEMPTS_MAX: u32 = 5;
 
 /// The result of a run.
 #[derive(Debug, Clone)]
-pub struct Rewritten {
+pub struct RewriteOutcome {
     /// The number of replacements that it has committed.
     pub committed: u64,
     /// Whether it has stopped because of the limit of snapshots within a day.
@@ -53,23 +56,23 @@ impl Client {
     }
 
     /// Brings a plan up to date. Replacements add no names, so the other names are not searched for again.
-    async fn plan_again(&mut self, earlier: RewritePlan) -> Result<RewritePlan, RepoError> {
+    async fn refresh_plan(&mut self, earlier: RewritePlan) -> Result<RewritePlan, RepoError> {
         let RewritePlan { paths, patterns, other_names, other_links, has_too_many_files_to_search, .. } = earlier;
-        let own = OwnFacts { knows_other_names: true, ..self.own_facts().await? };
+        let own = ClientFacts { knows_other_names: true, ..self.own_facts().await? };
         let plan = Box::pin(make_plan(self, &paths, &patterns, own)).await?;
         Ok(RewritePlan { other_names, other_links, has_too_many_files_to_search, ..plan })
     }
 
-    async fn own_facts(&mut self) -> Result<OwnFacts, RepoError> {
+    async fn own_facts(&mut self) -> Result<ClientFacts, RepoError> {
         let chain = Some((self.enrollment.client, self.current_storage().await?.repository));
         let shares = self.shares().await?;
         let shared = shares.iter().map(|share| SnapshotId(share.excerpt.object.hash.0)).collect();
-        Ok(OwnFacts { chain, shared, knows_other_names: false })
+        Ok(ClientFacts { current_chain: chain, shared_snapshots: shared, knows_other_names: false })
     }
 
     /// The storage of new snapshots, with its copies.
     async fn current_storage(&mut self) -> Result<Storage, Failure> {
-        Ok(self.configure_for(Need::Storage).await?.storage)
+        Ok(self.configure_for(ConfigurationNeed::Storage).await?.storage)
     }
 
     /// Commits a replacement for each pending snapshot of a plan, oldest first, and calls `on_progress` with their
@@ -80,8 +83,8 @@ impl Client {
         plan: RewritePlan,
         retry_policy: &RetryPolicy,
         on_progress: &(dyn Fn(u64) + Send + Sync),
-    ) -> Result<Rewritten, RepoError> {
-        if let Some((original, replacement)) = plan.mismatch() {
+    ) -> Result<RewriteOutcome, RepoError> {
+        if let Some((original, replacement)) = plan.first_mismatch() {
             let original = original.short();
             let replacement = replacement.short();
             return Err(RepoError::invalid(format!(
@@ -90,21 +93,23 @@ impl Client {
         }
         let mut pending: Vec<SnapshotRecord> = plan.in_state(&RewriteState::Pending).into_iter().cloned().collect();
         let Some(oldest) = pending.first().cloned() else {
-            return Ok(Rewritten { committed: 0, is_at_daily_limit: false, plan });
+            return Ok(RewriteOutcome { committed: 0, is_at_daily_limit: false, plan });
         };
 
         // Older orchestrators would never let the replacements expire.
         self.link.require_cluster_version(&*self.env.clock, cluster_version::REWRITES, "a rewrite").await?;
-        let _lock = state::try_lock_backups(&self.env, &retry_policy.me)?.ok_or_else(|| lock::busy_error(&self.env))?;
+        let _lock = state::try_lock_backups(&self.env, &retry_policy.lock_holder)?
+            .ok_or_else(|| lock::busy_error(&self.env))?;
         let allowance = self.snapshots_left_today().await?;
         let is_at_daily_limit = pending.len() > allowance;
         pending.truncate(allowance);
 
-        let read_context = self.reading(&oldest).await?;
-        let rewriter = Rewriter::new(read_context.clone(), self.segments(&oldest).await?, &plan.paths, &plan.patterns)?;
+        let read_context = self.context_to_read(&oldest).await?;
+        let rewriter =
+            SnapshotRewriter::new(read_context.clone(), self.segments(&oldest).await?, &plan.paths, &plan.patterns)?;
         let configuration = self.configure().await?;
-        let values = configuration.followed.layers.resolve().values();
-        let mut run = Run {
+        let values = configuration.policy.layers.resolve().values();
+        let mut run = RewriteRun {
             client: self,
             throttle: Arc::new(PolicyThrottle::new(&self.env, &values)),
             configuration,
@@ -112,21 +117,21 @@ impl Client {
             rewriter,
             last_lease: None,
             committed: 0,
-            damaged: BTreeSet::new(),
+            damaged_originals: BTreeSet::new(),
         };
         Box::pin(run.replace_all(&read_context, &pending, on_progress)).await?;
-        let Run { committed, damaged, .. } = run;
+        let RewriteRun { committed, damaged_originals: damaged, .. } = run;
 
-        let mut plan = Box::pin(self.plan_again(plan)).await?;
+        let mut plan = Box::pin(self.refresh_plan(plan)).await?;
         for affected in plan.affected.iter_mut().filter(|entry| damaged.contains(&entry.record.id)) {
-            affected.state = RewriteState::Refused(Refusal::Damaged);
+            affected.state = RewriteState::Refused(RewriteRefusal::Damaged);
         }
-        Ok(Rewritten { committed, is_at_daily_limit, plan })
+        Ok(RewriteOutcome { committed, is_at_daily_limit, plan })
     }
 
     /// The number of snapshots that a rewrite may add without blocking the machine's backups.
     async fn snapshots_left_today(&self) -> Result<usize, Failure> {
-        let review = actors_net::listings::review(&self.link, self.enrollment.client, None).await?;
+        let review = actors_net::listings::review_snapshots(&self.link, self.enrollment.client, None).await?;
         let now = self.env.clock.now();
         let recent =
             review.snapshots.items.iter().filter(|reviewed| reviewed.record.at.plus_secs(86_400) > now).count();
@@ -135,37 +140,37 @@ impl Client {
 }
 
 /// One rewrite under way.
-struct Run<'a> {
+struct RewriteRun<'a> {
     client: &'a Client,
-    configuration: Configuration,
+    configuration: ClientConfiguration,
     retry_policy: &'a RetryPolicy,
     throttle: Arc<PolicyThrottle>,
-    rewriter: Rewriter,
+    rewriter: SnapshotRewriter,
     last_lease: Option<LeaseId>,
     committed: u64,
     /// The originals that have turned out to lack data.
-    damaged: BTreeSet<SnapshotId>,
+    damaged_originals: BTreeSet<SnapshotId>,
 }
 
-impl Run<'_> {
+impl RewriteRun<'_> {
     async fn replace_all(
         &mut self,
-        read_context: &repo::Context,
+        read_context: &repo::RepoContext,
         originals: &[SnapshotRecord],
         on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), RepoError> {
-        self.announce().await?;
+        self.prepare_for_commits().await?;
 
         let mut batch = Vec::new();
         for records in originals.chunks(MANIFESTS_AT_ONCE) {
-            for (record, snapshot_read) in records.iter().zip(show_all(read_context, records).await) {
+            for (record, snapshot_read) in records.iter().zip(read_manifests(read_context, records).await) {
                 let prepared = match snapshot_read {
-                    Ok(snapshot) => self.rewriter.prepare(snapshot, record.taken_at()).await,
+                    Ok(snapshot) => self.rewriter.prepare_replacement(snapshot, record.taken_at()).await,
                     Err(error) => Err(error),
                 };
                 match unless_damaged(prepared)? {
                     Some(replacement) => batch.push((record.clone(), replacement)),
-                    None => _ = self.damaged.insert(record.id),
+                    None => _ = self.damaged_originals.insert(record.id),
                 }
                 if self.rewriter.is_batch_full() {
                     self.commit_batch(std::mem::take(&mut batch), on_progress).await?;
@@ -176,32 +181,32 @@ impl Run<'_> {
     }
 
     /// Takes the steps that a backup repeats under each lease, and that are needed only once.
-    async fn announce(&mut self) -> Result<(), RepoError> {
+    async fn prepare_for_commits(&mut self) -> Result<(), RepoError> {
         let client = self.client;
         let configuration = &self.configuration;
         let policy = self.retry_policy;
-        retry(client, policy, || client.report_version(configuration)).await?;
-        if let Err(failure) = client.deposit_under(configuration).await {
+        retry(client, policy, || client.report_and_check_version(configuration)).await?;
+        if let Err(failure) = client.send_key_ring(configuration).await {
             tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators");
         }
-        let keeper = client.keys(configuration, &client.enrollment.client)?.keeper();
+        let keeper = client.repo_keys(configuration, &client.enrollment.client)?.keeper_key();
         retry(client, policy, || client.link.call(wire::StoreKeeperKey { keeper })).await?;
 
         // Objects that have gone missing become suspect, so that every later lease lists them.
         let repository = configuration.storage.repository;
-        retry(client, policy, || client.link.call_to_scrub(wire::CheckStorage { repository })).await.map(drop)
+        retry(client, policy, || client.link.call_with_scrub_timeout(wire::CheckStorage { repository })).await.map(drop)
     }
 
     /// Commits the replacements in turn. One whose lease is fenced is tried again, under at most `LEASES_MAX` leases.
     async fn commit_batch(
         &mut self,
-        batch: Vec<(SnapshotRecord, Replacement)>,
+        batch: Vec<(SnapshotRecord, ReplacementSnapshot)>,
         on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), RepoError> {
         for (original, replacement) in batch {
             let mut leases = 1;
             while let Err(error) = self.replace(&original, &replacement).await {
-                if error.kind != Kind::Fenced || leases == LEASES_MAX {
+                if error.kind != RepoErrorKind::Fenced || leases == LEASES_MAX {
                     return Err(error);
                 }
                 // Nothing is carried over from a lease that has ended, so a prune since then does no harm.
@@ -215,7 +220,7 @@ impl Run<'_> {
     }
 
     /// Commits one replacement under a new lease, unless its original is forgotten or damaged by now.
-    async fn replace(&mut self, original: &SnapshotRecord, replacement: &Replacement) -> Result<(), RepoError> {
+    async fn replace(&mut self, original: &SnapshotRecord, replacement: &ReplacementSnapshot) -> Result<(), RepoError> {
         let client = self.client;
         let grant = client.lease_request(&self.configuration, original.commit.series, self.last_lease);
         let lease: Lease = retry(client, self.retry_policy, || client.link.call(grant.clone())).await?;
@@ -224,7 +229,7 @@ impl Run<'_> {
         let result = Box::pin(self.commit_under(&lease, original, replacement)).await;
         match &result {
             Ok(true) => self.committed += 1,
-            Err(error) if matches!(error.kind, Kind::Fenced | Kind::Superseded) => {}
+            Err(error) if matches!(error.kind, RepoErrorKind::Fenced | RepoErrorKind::Superseded) => {}
             // An open lease would delay a prune until it expires.
             _ => _ = client.link.call(wire::Close { lease: lease.id }).await,
         }
@@ -236,22 +241,22 @@ impl Run<'_> {
         &mut self,
         lease: &Lease,
         original: &SnapshotRecord,
-        replacement: &Replacement,
+        replacement: &ReplacementSnapshot,
     ) -> Result<bool, RepoError> {
         let client = self.client;
-        lease.view.more.understood("lease", &[]).map_err(|error| {
+        lease.view.more.check_critical("lease", &[]).map_err(|error| {
             RepoError::invalid("this version of nuthatch cannot determine which data it may reuse").because(error)
         })?;
 
         // Clone detection must know the lease before anything is stored under it.
-        let listed = retry(client, self.retry_policy, || is_listed(client, original));
+        let listed = retry(client, self.retry_policy, || is_still_listed(client, original));
         let (is_listed, ()) = tokio::join!(listed, client.record_lease(lease.id));
         if !is_listed? {
             probe::sometimes("a rewrite skips an original that was forgotten meanwhile");
             return Ok(false);
         }
-        if !self.rewriter.is_intact(lease, replacement, original.epoch).await? {
-            self.damaged.insert(original.id);
+        if !self.rewriter.has_all_original_chunks(lease, replacement, original.epoch).await? {
+            self.damaged_originals.insert(original.id);
             return Ok(false);
         }
 
@@ -261,29 +266,35 @@ impl Run<'_> {
             progress: Arc::default(),
             throttle: Some(self.throttle.clone()),
         };
-        let context = client.context(&self.configuration, (&original.client, &lease.repository), Some(settings))?;
+        let context =
+            client.repo_context(&self.configuration, (&original.client, &lease.repository), Some(settings))?;
         let facts = self.rewriter.store(&context, lease, replacement).await?;
-        submit(client, self.retry_policy, lease, facts).await?;
+        submit_commit(client, self.retry_policy, lease, facts).await?;
         Ok(true)
     }
 }
 
 /// Asks the orchestrators to make a stored commit object a snapshot.
-async fn submit(client: &Client, policy: &RetryPolicy, lease: &Lease, commit: CommitFacts) -> Result<(), RepoError> {
+async fn submit_commit(
+    client: &Client,
+    policy: &RetryPolicy,
+    lease: &Lease,
+    commit: CommitFacts,
+) -> Result<(), RepoError> {
     let call = wire::Commit { repository: lease.repository, commit };
     let mut attempts = 1;
     loop {
         match retry(client, policy, || client.link.call(call.clone())).await {
             // On some storages a new object takes a moment to become visible.
-            Err(error) if error.kind == Kind::NotFound && attempts < COMMIT_CHECKS => attempts += 1,
+            Err(error) if error.kind == RepoErrorKind::NotFound && attempts < COMMIT_ATTEMPTS_MAX => attempts += 1,
             result => return result.map(drop),
         }
-        client.env.clock.sleep(RETRY_PAUSE).await;
+        client.env.clock.sleep(RETRY_DELAY).await;
     }
 }
 
 /// Whether a quorum confirms that a snapshot is not forgotten.
-async fn is_listed(client: &Client, snapshot: &SnapshotRecord) -> Result<bool, Failure> {
+async fn is_still_listed(client: &Client, snapshot: &SnapshotRecord) -> Result<bool, Failure> {
     let mut after = snapshot.commit.previous;
     let mut must_retry_from_start = after.is_some();
     loop {
@@ -306,5 +317,5 @@ async fn retry<T, A>(client: &Client, policy: &RetryPolicy, call: impl Fn() -> A
 where
     A: Future<Output = Result<T, Failure>>,
 {
-    client.retry(policy.timeout, &Progress::default(), &CancellationToken::new(), call).await
+    client.retry_until_timeout(policy.timeout, &RunProgress::default(), &CancellationToken::new(), call).await
 }

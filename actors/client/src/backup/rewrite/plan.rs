@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use protocol::{ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord};
 use repo::RepoError;
 
-use super::planner::{OwnFacts, make_plan};
-use crate::Reader;
+use super::planner::{ClientFacts, make_plan};
+use crate::SnapshotReader;
 
 /// The state of a rewrite.
 #[derive(Debug, Clone, Default)]
@@ -18,11 +18,11 @@ pub struct RewritePlan {
     /// The patterns whose matches are removed too.
     pub patterns: Vec<String>,
     /// The first of the paths that they match in any snapshot.
-    pub matched: BTreeSet<PathBuf>,
+    pub matched_paths: BTreeSet<PathBuf>,
     /// The patterns that match in no snapshot.
     pub unmatched_patterns: Vec<String>,
     /// The listed snapshots that have or may have a removed path, oldest first.
-    pub affected: Vec<Affected>,
+    pub affected: Vec<AffectedSnapshot>,
     /// The forgotten or expired originals that are not yet purged, with their checked replacements. A replacement is not
     /// purged either, but may be forgotten too.
     pub unlisted_pairs: Vec<(SnapshotRecord, SnapshotRecord)>,
@@ -30,7 +30,7 @@ pub struct RewritePlan {
     /// no replacement.
     pub unlisted_originals: Vec<SnapshotRecord>,
     /// The paths that no snapshot has, and that no rewrite has removed.
-    pub unknown: Vec<PathBuf>,
+    pub unknown_paths: Vec<PathBuf>,
     /// The paths that a job's newest backup of their location has. Unless they are deleted, its next one has them too.
     pub in_newest_backup: BTreeSet<PathBuf>,
     /// Further names of the removed files in any snapshot, under which their contents stay.
@@ -43,7 +43,7 @@ pub struct RewritePlan {
 
 /// A snapshot that has or may have a removed path.
 #[derive(Debug, Clone)]
-pub struct Affected {
+pub struct AffectedSnapshot {
     /// Its record.
     pub record: SnapshotRecord,
     /// The number of files that are removed from it.
@@ -66,12 +66,12 @@ pub enum RewriteState {
     /// This snapshot claims to replace it, and is damaged or differs by more or less than the paths.
     Mismatched(SnapshotId),
     /// It must be neither rewritten nor forgotten at present.
-    Refused(Refusal),
+    Refused(RewriteRefusal),
 }
 
 /// The reason why a snapshot is not rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refusal {
+pub enum RewriteRefusal {
     /// It lacks data, or cannot be read.
     Damaged,
     /// An open share reads it.
@@ -88,12 +88,12 @@ pub enum Refusal {
 
 impl RewritePlan {
     /// Examines the snapshots of any reader. Such a plan does not know the client's shares.
-    pub async fn of<R: Reader + ?Sized>(
+    pub async fn of<R: SnapshotReader + ?Sized>(
         reader: &mut R,
         paths: &[PathBuf],
         patterns: &[String],
     ) -> Result<Self, RepoError> {
-        Box::pin(make_plan(reader, paths, patterns, OwnFacts::default())).await
+        Box::pin(make_plan(reader, paths, patterns, ClientFacts::default())).await
     }
 
     /// The affected snapshots that are in this state.
@@ -102,9 +102,9 @@ impl RewritePlan {
     }
 
     /// The listed originals with their replacements.
-    pub fn pairs(&self) -> Vec<(&SnapshotRecord, &SnapshotRecord)> {
+    pub fn listed_pairs(&self) -> Vec<(&SnapshotRecord, &SnapshotRecord)> {
         let mut pairs = Vec::new();
-        for Affected { record, state, .. } in &self.affected {
+        for AffectedSnapshot { record, state, .. } in &self.affected {
             if let RewriteState::Replaced(replacement) = state {
                 pairs.push((record, &**replacement));
             }
@@ -114,7 +114,7 @@ impl RewritePlan {
 
     /// All originals that are not yet purged, listed or not, with their replacements. The oldest comes first.
     pub fn unpurged_pairs(&self) -> Vec<(&SnapshotRecord, &SnapshotRecord)> {
-        let mut pairs = self.pairs();
+        let mut pairs = self.listed_pairs();
         pairs.extend(self.unlisted_pairs.iter().map(|(original, replacement)| (original, replacement)));
         pairs.sort_by_key(|(original, _)| original.taken_at());
         pairs
@@ -122,13 +122,14 @@ impl RewritePlan {
 
     /// The snapshots that can be forgotten now.
     pub fn forgettable(&self) -> Vec<&SnapshotRecord> {
-        let is_done =
-            |affected: &&Affected| matches!(affected.state, RewriteState::Replaced(_) | RewriteState::Dispensable);
+        let is_done = |affected: &&AffectedSnapshot| {
+            matches!(affected.state, RewriteState::Replaced(_) | RewriteState::Dispensable)
+        };
         self.affected.iter().filter(is_done).map(|affected| &affected.record).collect()
     }
 
     /// The first original with a wrong replacement, and that replacement.
-    pub fn mismatch(&self) -> Option<(SnapshotId, SnapshotId)> {
+    pub fn first_mismatch(&self) -> Option<(SnapshotId, SnapshotId)> {
         self.affected.iter().find_map(|affected| match affected.state {
             RewriteState::Mismatched(replacement) => Some((affected.record.id, replacement)),
             _ => None,

@@ -14,10 +14,10 @@ use protocol::{
     path::PathBuf,
     replicated::SnapshotRecord,
 };
-use repo::{Context, Kind, OtherNameSearch, Removal, RepoError, Rewriter, Snapshot};
+use repo::{OtherNameSearch, RepoContext, RepoError, RepoErrorKind, Snapshot, SnapshotRemoval, SnapshotRewriter};
 
-use super::plan::{Affected, Refusal, RewritePlan, RewriteState};
-use crate::Reader;
+use super::plan::{AffectedSnapshot, RewritePlan, RewriteRefusal, RewriteState};
+use crate::SnapshotReader;
 
 /// The manifests that are in memory at once. One can list megabytes of sources.
 pub(super) const MANIFESTS_AT_ONCE: usize = 32;
@@ -26,20 +26,20 @@ const MATCHED_MAX: usize = 1000;
 
 /// The facts that only the client itself knows.
 #[derive(Default)]
-pub(super) struct OwnFacts {
+pub(super) struct ClientFacts {
     /// The client and the repository of new snapshots.
-    pub chain: Option<(ClientId, RepositoryId)>,
-    pub shared: BTreeSet<SnapshotId>,
+    pub current_chain: Option<(ClientId, RepositoryId)>,
+    pub shared_snapshots: BTreeSet<SnapshotId>,
     /// Whether an earlier plan has the other names, so that no snapshot needs to be searched for them.
     pub knows_other_names: bool,
 }
 
 /// Examines every snapshot of a reader that is not purged.
-pub(super) async fn make_plan<R: Reader + ?Sized>(
+pub(super) async fn make_plan<R: SnapshotReader + ?Sized>(
     reader: &mut R,
     paths: &[PathBuf],
     patterns: &[String],
-    own_facts: OwnFacts,
+    own_facts: ClientFacts,
 ) -> Result<RewritePlan, RepoError> {
     let listed = reader.snapshots().await?;
     let listed_ids: BTreeSet<SnapshotId> = listed.iter().map(|record| record.id).collect();
@@ -58,11 +58,12 @@ pub(super) async fn make_plan<R: Reader + ?Sized>(
         unmatched_patterns: patterns.to_vec(),
         ..RewritePlan::default()
     };
-    let mut planner = Planner { plan, own: own_facts, listed: listed_ids, incomplete, ..Planner::default() };
+    let mut planner =
+        RewritePlanner { plan, own_facts, listed_ids, missing_chunks: incomplete, ..RewritePlanner::default() };
 
     let mut examined = Vec::new();
     let mut rewriters = Vec::new();
-    for chain in by_chain(&listed, unlisted) {
+    for chain in group_by_chain(&listed, unlisted) {
         let is_abandoned = chain.listed.is_empty() && planner.is_elsewhere(chain.key);
         match Box::pin(planner.add_chain(reader, &chain)).await {
             Ok((context, rewriter)) => {
@@ -75,7 +76,7 @@ pub(super) async fn make_plan<R: Reader + ?Sized>(
         }
     }
 
-    let knows_other_names = planner.own.knows_other_names;
+    let knows_other_names = planner.own_facts.knows_other_names;
     let mut plan = planner.finish();
     if !knows_other_names {
         Box::pin(add_other_names(&mut plan, &examined, &mut rewriters)).await?;
@@ -86,18 +87,18 @@ pub(super) async fn make_plan<R: Reader + ?Sized>(
 /// Searches all snapshots for the contents of the removed files, because a file may have had another name earlier.
 async fn add_other_names(
     plan: &mut RewritePlan,
-    chains: &[(Context, Chain)],
-    rewriters: &mut [Rewriter],
+    chains: &[(RepoContext, ClientChain)],
+    rewriters: &mut [SnapshotRewriter],
 ) -> Result<(), RepoError> {
     let Some(mut search) = OtherNameSearch::new(rewriters) else {
         plan.has_too_many_files_to_search = true;
         return Ok(());
     };
     for ((context, chain), rewriter) in chains.iter().zip(rewriters) {
-        for batch in chain.all().chunks(MANIFESTS_AT_ONCE) {
-            for snapshot_read in show_all(context, batch).await {
+        for batch in chain.all_records().chunks(MANIFESTS_AT_ONCE) {
+            for snapshot_read in read_manifests(context, batch).await {
                 if let Some(snapshot) = unless_unreadable(snapshot_read)? {
-                    search.add(rewriter, &snapshot).await?;
+                    search.search_snapshot(rewriter, &snapshot).await?;
                 }
             }
         }
@@ -112,27 +113,27 @@ async fn add_other_names(
     Ok(())
 }
 
-struct Chain {
+struct ClientChain {
     key: (ClientId, RepositoryId),
     /// In the order of their times.
     listed: Vec<SnapshotRecord>,
     unlisted: Vec<SnapshotRecord>,
 }
 
-impl Chain {
+impl ClientChain {
     /// The listed snapshots, and then the unlisted ones.
-    fn all(&self) -> Vec<SnapshotRecord> {
+    fn all_records(&self) -> Vec<SnapshotRecord> {
         [&self.listed[..], &self.unlisted[..]].concat()
     }
 }
 
 /// Groups the records by client and repository.
-fn by_chain(listed: &[SnapshotRecord], unlisted: Vec<SnapshotRecord>) -> Vec<Chain> {
-    fn chain_of<'a>(chains: &'a mut Vec<Chain>, record: &SnapshotRecord) -> &'a mut Chain {
+fn group_by_chain(listed: &[SnapshotRecord], unlisted: Vec<SnapshotRecord>) -> Vec<ClientChain> {
+    fn chain_of<'a>(chains: &'a mut Vec<ClientChain>, record: &SnapshotRecord) -> &'a mut ClientChain {
         let key = (record.client, record.repository);
         let index = chains.iter().position(|chain| chain.key == key).unwrap_or(chains.len());
         if index == chains.len() {
-            chains.push(Chain { key, listed: Vec::new(), unlisted: Vec::new() });
+            chains.push(ClientChain { key, listed: Vec::new(), unlisted: Vec::new() });
         }
         &mut chains[index]
     }
@@ -151,7 +152,7 @@ fn by_chain(listed: &[SnapshotRecord], unlisted: Vec<SnapshotRecord>) -> Vec<Cha
 pub(super) fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(None),
+        Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -159,22 +160,25 @@ pub(super) fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T
 /// Like [`unless_damaged`], and also for a manifest that a recovery kit is too old for. Only listings leave those out.
 fn unless_unreadable(snapshot_read: Result<Snapshot, RepoError>) -> Result<Option<Snapshot>, RepoError> {
     match snapshot_read {
-        Err(error) if error.kind == Kind::Invalid => Ok(None),
+        Err(error) if error.kind == RepoErrorKind::Invalid => Ok(None),
         snapshot_read => unless_damaged(snapshot_read),
     }
 }
 
-pub(super) async fn show_all(context: &Context, records: &[SnapshotRecord]) -> Vec<Result<Snapshot, RepoError>> {
+pub(super) async fn read_manifests(
+    context: &RepoContext,
+    records: &[SnapshotRecord],
+) -> Vec<Result<Snapshot, RepoError>> {
     let objects: Vec<_> = records.iter().map(|record| record.commit.object).collect();
-    repo::show_all(context, &objects).await
+    repo::load_snapshots(context, &objects).await
 }
 
 #[derive(Default)]
-struct Planner {
+struct RewritePlanner {
     plan: RewritePlan,
-    own: OwnFacts,
-    listed: BTreeSet<SnapshotId>,
-    incomplete: BTreeSet<SnapshotId>,
+    own_facts: ClientFacts,
+    listed_ids: BTreeSet<SnapshotId>,
+    missing_chunks: BTreeSet<SnapshotId>,
     /// The requested paths that a snapshot has or has had.
     known_paths: BTreeSet<PathBuf>,
     /// For each job, the removed paths in its newest backup of them. Each job has its own exclusions.
@@ -184,27 +188,27 @@ struct Planner {
     /// For each original, the snapshots that claim to replace it. The listed ones come first.
     replacements: BTreeMap<SnapshotId, Vec<SnapshotRecord>>,
     /// The parts of completed backups that end within a file. Nothing says which file that is.
-    parts: Vec<SnapshotRecord>,
+    parts_ending_in_file: Vec<SnapshotRecord>,
 }
 
-impl Planner {
+impl RewritePlanner {
     /// Adds the affected snapshots of one chain to the plan, and returns the means to read it again.
-    async fn add_chain<R: Reader + ?Sized>(
+    async fn add_chain<R: SnapshotReader + ?Sized>(
         &mut self,
         reader: &mut R,
-        chain: &Chain,
-    ) -> Result<(Context, Rewriter), RepoError> {
+        chain: &ClientChain,
+    ) -> Result<(RepoContext, SnapshotRewriter), RepoError> {
         let readable = if chain.listed.is_empty() { &chain.unlisted } else { &chain.listed };
         let last = readable.iter().max_by_key(|record| record.commit.sequence);
         let last = last.ok_or_else(|| RepoError::internal("a chain has no snapshots"))?;
-        let context = reader.reading(last).await?;
+        let context = reader.context_to_read(last).await?;
         let segments = reader.segments(last).await?;
-        let mut rewriter = Rewriter::new(context.clone(), segments, &self.plan.paths, &self.plan.patterns)?;
+        let mut rewriter = SnapshotRewriter::new(context.clone(), segments, &self.plan.paths, &self.plan.patterns)?;
 
         self.find_replacements(&context, chain).await?;
         self.add_listed(&context, &mut rewriter, &chain.listed).await?;
         for batch in chain.unlisted.chunks(MANIFESTS_AT_ONCE) {
-            for (record, snapshot_read) in batch.iter().zip(show_all(&context, batch).await) {
+            for (record, snapshot_read) in batch.iter().zip(read_manifests(&context, batch).await) {
                 let added = match unless_unreadable(snapshot_read)? {
                     Some(snapshot) => {
                         unless_damaged(self.add_unlisted(&context, &mut rewriter, (record, &snapshot)).await)?
@@ -224,15 +228,15 @@ impl Planner {
     }
 
     fn is_elsewhere(&self, chain: (ClientId, RepositoryId)) -> bool {
-        self.own.chain.is_some_and(|own_facts| own_facts != chain)
+        self.own_facts.current_chain.is_some_and(|own_facts| own_facts != chain)
     }
 
     /// Finds the imports that claim to be replacements.
-    async fn find_replacements(&mut self, context: &Context, chain: &Chain) -> Result<(), RepoError> {
-        let mut imports = chain.all();
-        imports.retain(|record| record.imported().is_some());
+    async fn find_replacements(&mut self, context: &RepoContext, chain: &ClientChain) -> Result<(), RepoError> {
+        let mut imports = chain.all_records();
+        imports.retain(|record| record.original_time().is_some());
         for batch in imports.chunks(MANIFESTS_AT_ONCE) {
-            for (record, snapshot_read) in batch.iter().zip(show_all(context, batch).await) {
+            for (record, snapshot_read) in batch.iter().zip(read_manifests(context, batch).await) {
                 if let Some(original) =
                     unless_unreadable(snapshot_read)?.and_then(|snapshot| snapshot.manifest.original())
                 {
@@ -245,19 +249,19 @@ impl Planner {
 
     async fn add_listed(
         &mut self,
-        context: &Context,
-        rewriter: &mut Rewriter,
+        context: &RepoContext,
+        rewriter: &mut SnapshotRewriter,
         records: &[SnapshotRecord],
     ) -> Result<(), RepoError> {
         for batch in records.chunks(MANIFESTS_AT_ONCE) {
-            for (record, snapshot_read) in batch.iter().zip(show_all(context, batch).await) {
+            for (record, snapshot_read) in batch.iter().zip(read_manifests(context, batch).await) {
                 let added = match snapshot_read {
-                    Ok(snapshot) => self.add(context, rewriter, records, (record, &snapshot)).await,
+                    Ok(snapshot) => self.add_if_affected(context, rewriter, records, (record, &snapshot)).await,
                     Err(error) => Err(error),
                 };
                 if unless_damaged(added)?.is_none() {
-                    let state = RewriteState::Refused(Refusal::Damaged);
-                    self.plan.affected.push(Affected { record: record.clone(), files: 0, bytes: 0, state });
+                    let state = RewriteState::Refused(RewriteRefusal::Damaged);
+                    self.plan.affected.push(AffectedSnapshot { record: record.clone(), files: 0, bytes: 0, state });
                 }
             }
         }
@@ -266,30 +270,31 @@ impl Planner {
 
     /// Adds a snapshot to the plan, with its next step, if it has a removed path. A part that ends within a file may
     /// have one unseen, so it is set aside for `finish`.
-    async fn add(
+    async fn add_if_affected(
         &mut self,
-        context: &Context,
-        rewriter: &mut Rewriter,
+        context: &RepoContext,
+        rewriter: &mut SnapshotRewriter,
         chain: &[SnapshotRecord],
         (record, snapshot): (&SnapshotRecord, &Snapshot),
     ) -> Result<(), RepoError> {
-        let removal = rewriter.examine(snapshot).await?;
+        let removal = rewriter.find_removal(snapshot).await?;
         self.note_paths(&removal);
         self.note_newest_backup((record, snapshot), &removal);
         if removal.is_empty() {
             let ends_within_file = !snapshot.commit.held.is_empty();
             if ends_within_file && !is_unfinished(record, chain) && !record.is_pinned() {
-                self.parts.push(record.clone());
+                self.parts_ending_in_file.push(record.clone());
             }
             return Ok(());
         }
 
         let state = match self.refusal(record, chain) {
             Some(refusal) => RewriteState::Refused(refusal),
-            None if !record.commit.complete || removal.leaves_nothing_of(snapshot) => RewriteState::Dispensable,
-            None => self.compare(context, rewriter, (record, snapshot), &removal).await?,
+            None if !record.commit.complete || removal.removes_all_sources(snapshot) => RewriteState::Dispensable,
+            None => self.compare_with_replacements(context, rewriter, (record, snapshot), &removal).await?,
         };
-        let affected = Affected { record: record.clone(), files: removal.files(), bytes: removal.bytes(), state };
+        let affected =
+            AffectedSnapshot { record: record.clone(), files: removal.files(), bytes: removal.bytes(), state };
         self.plan.affected.push(affected);
         Ok(())
     }
@@ -297,22 +302,22 @@ impl Planner {
     /// Adds an unlisted snapshot that has a removed path. It gets no new replacement, but may have one already.
     async fn add_unlisted(
         &mut self,
-        context: &Context,
-        rewriter: &mut Rewriter,
+        context: &RepoContext,
+        rewriter: &mut SnapshotRewriter,
         (record, snapshot): (&SnapshotRecord, &Snapshot),
     ) -> Result<(), RepoError> {
-        let removal = rewriter.examine(snapshot).await?;
+        let removal = rewriter.find_removal(snapshot).await?;
         self.note_paths(&removal);
         if removal.is_empty() {
             let ends_within_file = !snapshot.commit.held.is_empty();
             if ends_within_file {
-                self.parts.push(record.clone());
+                self.parts_ending_in_file.push(record.clone());
             }
             return Ok(());
         }
 
         self.unlisted_series.insert(record.commit.series);
-        match self.compare(context, rewriter, (record, snapshot), &removal).await? {
+        match self.compare_with_replacements(context, rewriter, (record, snapshot), &removal).await? {
             RewriteState::Replaced(replacement) => self.plan.unlisted_pairs.push((record.clone(), *replacement)),
             // A replacement from a rewrite of other paths is examined like any other snapshot.
             _ => self.plan.unlisted_originals.push(record.clone()),
@@ -320,21 +325,21 @@ impl Planner {
         Ok(())
     }
 
-    fn note_paths(&mut self, removal: &Removal) {
+    fn note_paths(&mut self, removal: &SnapshotRemoval) {
         self.known_paths.extend(removal.found.iter().chain(&removal.removed_before).cloned());
         for path in &removal.matched {
-            self.plan.matched.insert(path.clone());
-            if self.plan.matched.len() > MATCHED_MAX {
-                self.plan.matched.pop_last();
+            self.plan.matched_paths.insert(path.clone());
+            if self.plan.matched_paths.len() > MATCHED_MAX {
+                self.plan.matched_paths.pop_last();
             }
         }
     }
 
     /// Updates the paths in the newest backup of a job. Snapshots must come oldest first. A replacement counts as the
     /// backup once its original is forgotten.
-    fn note_newest_backup(&mut self, (record, snapshot): (&SnapshotRecord, &Snapshot), removal: &Removal) {
+    fn note_newest_backup(&mut self, (record, snapshot): (&SnapshotRecord, &Snapshot), removal: &SnapshotRemoval) {
         let has_listed_original =
-            snapshot.manifest.original().is_some_and(|original| self.listed.contains(&original.id));
+            snapshot.manifest.original().is_some_and(|original| self.listed_ids.contains(&original.id));
         if !snapshot.commit.complete || snapshot.is_foreign() || has_listed_original {
             return;
         }
@@ -345,41 +350,43 @@ impl Planner {
     }
 
     /// The reason, if any, why a snapshot must be neither rewritten nor forgotten now.
-    fn refusal(&self, record: &SnapshotRecord, chain: &[SnapshotRecord]) -> Option<Refusal> {
+    fn refusal(&self, record: &SnapshotRecord, chain: &[SnapshotRecord]) -> Option<RewriteRefusal> {
         if self.is_elsewhere((record.client, record.repository)) {
-            Some(Refusal::Elsewhere)
-        } else if self.incomplete.contains(&record.id) && record.commit.complete {
-            Some(Refusal::Damaged)
-        } else if self.own.shared.contains(&record.id) {
-            Some(Refusal::Shared)
+            Some(RewriteRefusal::Elsewhere)
+        } else if self.missing_chunks.contains(&record.id) && record.commit.complete {
+            Some(RewriteRefusal::Damaged)
+        } else if self.own_facts.shared_snapshots.contains(&record.id) {
+            Some(RewriteRefusal::Shared)
         } else if record.is_held() || record.looks_attacked() && chain.iter().any(SnapshotRecord::is_held) {
-            Some(Refusal::Held)
+            Some(RewriteRefusal::Held)
         } else if !record.commit.complete && record.is_pinned() {
-            Some(Refusal::PinnedPart)
+            Some(RewriteRefusal::PinnedPart)
         } else {
-            is_unfinished(record, chain).then_some(Refusal::Unfinished)
+            is_unfinished(record, chain).then_some(RewriteRefusal::Unfinished)
         }
     }
 
     /// Compares an original with the snapshots that claim to replace it.
-    async fn compare(
+    async fn compare_with_replacements(
         &self,
-        context: &Context,
-        rewriter: &mut Rewriter,
+        context: &RepoContext,
+        rewriter: &mut SnapshotRewriter,
         (record, original): (&SnapshotRecord, &Snapshot),
-        removal: &Removal,
+        removal: &SnapshotRemoval,
     ) -> Result<RewriteState, RepoError> {
         let mut state = RewriteState::Pending;
         for candidate in self.replacements.get(&record.id).cloned().unwrap_or_default() {
             // A listed snapshot needs a listed replacement.
-            if self.listed.contains(&record.id) && !self.listed.contains(&candidate.id) {
+            if self.listed_ids.contains(&record.id) && !self.listed_ids.contains(&candidate.id) {
                 continue;
             }
             state = RewriteState::Mismatched(candidate.id);
-            if !candidate.may_replace(record) || self.incomplete.contains(&candidate.id) {
+            if !candidate.may_replace(record) || self.missing_chunks.contains(&candidate.id) {
                 continue;
             }
-            let Some(snapshot_read) = show_all(context, std::slice::from_ref(&candidate)).await.pop() else { continue };
+            let Some(snapshot_read) = read_manifests(context, std::slice::from_ref(&candidate)).await.pop() else {
+                continue;
+            };
             let Some(snapshot) = unless_damaged(snapshot_read)? else { continue };
             if unless_damaged(rewriter.is_replacement(original, removal, &snapshot).await)? == Some(true) {
                 return Ok(RewriteState::Replaced(Box::new(candidate)));
@@ -390,12 +397,20 @@ impl Planner {
 
     /// Completes the plan. The parts that were set aside become dispensable if their series has an affected snapshot.
     fn finish(self) -> RewritePlan {
-        let Self { mut plan, parts, listed, known_paths, in_newest_backups, unlisted_series: mut series, .. } = self;
+        let Self {
+            mut plan,
+            parts_ending_in_file: parts,
+            listed_ids: listed,
+            known_paths,
+            in_newest_backups,
+            unlisted_series: mut series,
+            ..
+        } = self;
         plan.in_newest_backup = in_newest_backups.into_values().flatten().collect();
         series.extend(plan.affected.iter().map(|affected| affected.record.commit.series));
         for record in parts.into_iter().filter(|part| series.contains(&part.commit.series)) {
             if listed.contains(&record.id) {
-                plan.affected.push(Affected { record, files: 0, bytes: 0, state: RewriteState::Dispensable });
+                plan.affected.push(AffectedSnapshot { record, files: 0, bytes: 0, state: RewriteState::Dispensable });
             } else {
                 plan.unlisted_originals.push(record);
             }
@@ -403,7 +418,7 @@ impl Planner {
         // A chain that failed midway has added some snapshots twice.
         let mut seen_ids: BTreeSet<SnapshotId> = plan.unlisted_pairs.iter().map(|(original, _)| original.id).collect();
         plan.unlisted_originals.retain(|original| seen_ids.insert(original.id));
-        plan.unknown = plan.paths.iter().filter(|path| !known_paths.contains(*path)).cloned().collect();
+        plan.unknown_paths = plan.paths.iter().filter(|path| !known_paths.contains(*path)).cloned().collect();
         plan.affected.sort_by_key(|affected| affected.record.taken_at());
         plan
     }
@@ -415,7 +430,7 @@ fn is_unfinished(part: &SnapshotRecord, chain: &[SnapshotRecord]) -> bool {
         other.commit.complete
             && other.commit.series == part.commit.series
             && other.commit.sequence > part.commit.sequence
-            && (other.imported().is_none() || other.taken_at() >= part.taken_at())
+            && (other.original_time().is_none() || other.taken_at() >= part.taken_at())
     };
     !part.commit.complete && !chain.iter().any(completes)
 }

@@ -3,7 +3,7 @@
 //! A succession is the signed statement that replaces a client's keys. The key ring holds the secrets that decrypt the
 //! client's snapshots.
 
-use actors_net::identity::Identity;
+use actors_net::identity::NodeIdentity;
 use env::Rng;
 use protocol::{
     codec,
@@ -18,19 +18,19 @@ use protocol::{
     recovery_token::RecoveryToken,
     replicated::{ClientKeys, Succession},
 };
-use repo::Author;
+use repo::AuthorKeys;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 /// The secret halves of a client's three keys.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
-pub struct Seeds {
+pub struct ClientSeeds {
     tls: [u8; 32],
     commit: [u8; 32],
     sealing: [u8; 32],
 }
 
-impl Seeds {
+impl ClientSeeds {
     fn new(rng: &dyn Rng) -> Self {
         Self { tls: rng.array(), commit: rng.array(), sealing: rng.array() }
     }
@@ -48,9 +48,9 @@ impl Seeds {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct MachineKeys {
     client: ClientId,
-    seeds: Seeds,
+    seeds: ClientSeeds,
     /// The secrets that encrypt trees and manifests, newest last. See FORMAT.md.
-    own: Vec<OwnSecret>,
+    own_secrets: Vec<OwnSecret>,
     /// The key certificate in which the recovery kit signs the commit key.
     key_certificate: Signed,
     ring_key: RingKey,
@@ -63,26 +63,32 @@ pub struct MachineKeys {
 impl MachineKeys {
     /// Generates the keys of a new client.
     pub fn new(rng: &dyn Rng, root: PublicKey) -> Self {
-        Self::first(Seeds::new(rng), rng.array(), Kit::new(rng.array()), root)
+        Self::from_first_secrets(ClientSeeds::new(rng), rng.array(), Kit::new(rng.array()), root)
     }
 
-    pub(super) fn first(seeds: Seeds, secret: [u8; 32], kit: Kit, root: PublicKey) -> Self {
+    pub(super) fn from_first_secrets(seeds: ClientSeeds, secret: [u8; 32], kit: Kit, root: PublicKey) -> Self {
         let keys = seeds.public();
         let client = ClientId::of_key(&keys.tls);
-        let key_certificate = kit.authorize(root, client, keys.commit);
+        let key_certificate = kit.issue_first_certificate(root, client, keys.commit);
         let ring_key = kit.first_ring_key();
         let own = vec![OwnSecret { number: 1, secret }];
-        Self { client, seeds, own, key_certificate, ring_key, kit: Some(kit), succession: None }
+        Self { client, seeds, own_secrets: own, key_certificate, ring_key, kit: Some(kit), succession: None }
     }
 
     /// Generates successors to the keys in `last`, signed by `kit`. They decrypt everything that `ring` does. With
     /// `new_kit`, the old kit cannot decrypt later backups.
-    pub fn next(rng: &dyn Rng, kit: &Kit, last: &KeyCertificate, ring: Ring, new_kit: bool) -> Result<Self, Failure> {
-        let seeds = Seeds::new(rng);
+    pub fn successor_by_kit(
+        rng: &dyn Rng,
+        kit: &Kit,
+        last: &KeyCertificate,
+        ring: Ring,
+        new_kit: bool,
+    ) -> Result<Self, Failure> {
+        let seeds = ClientSeeds::new(rng);
         let new_kit = new_kit.then(|| Kit::new(rng.array()));
         let next_kit = new_kit.as_ref().unwrap_or(kit);
-        let certificate = kit.authorize_next(last, seeds.public().commit, next_kit);
-        let mut keys = Self::succeeding(rng, seeds, certificate, next_kit, ring, |succession| {
+        let certificate = kit.issue_next_certificate(last, seeds.public().commit, next_kit);
+        let mut keys = Self::with_succession(rng, seeds, certificate, next_kit, ring, |succession| {
             kit.sign(sign::SUCCESSION, &succession)
         })?;
         keys.kit = new_kit;
@@ -90,17 +96,17 @@ impl MachineKeys {
     }
 
     /// Generates successors to the keys in `last` and a new recovery kit, signed by a recovery token.
-    pub fn next_by_token(
+    pub fn successor_by_token(
         rng: &dyn Rng,
         token: &RecoveryToken,
         last: &KeyCertificate,
         ring: Ring,
     ) -> Result<Self, Failure> {
-        let seeds = Seeds::new(rng);
+        let seeds = ClientSeeds::new(rng);
         let kit = Kit::new(rng.array());
         let signer = token.0.signer();
-        let certificate = kit.take_over(last, seeds.public().commit, &signer);
-        let mut keys = Self::succeeding(rng, seeds, certificate, &kit, ring, |mut succession| {
+        let certificate = kit.issue_handover_certificate(last, seeds.public().commit, &signer);
+        let mut keys = Self::with_succession(rng, seeds, certificate, &kit, ring, |mut succession| {
             succession.more.set(Succession::BY_TOKEN, &());
             Signed::new(&signer, sign::SUCCESSION, codec::encode(&succession))
         })?;
@@ -109,15 +115,15 @@ impl MachineKeys {
     }
 
     /// Completes the keys of a new key certificate with a new secret and their succession.
-    fn succeeding(
+    fn with_succession(
         rng: &dyn Rng,
-        seeds: Seeds,
+        seeds: ClientSeeds,
         signed: Signed,
         next_kit: &Kit,
         mut ring: Ring,
         sign_succession: impl FnOnce(Succession) -> Signed,
     ) -> Result<Self, Failure> {
-        let key_certificate = KeyCertificate::open(&signed)?;
+        let key_certificate = KeyCertificate::verify(&signed)?;
         let ring_key = next_kit
             .ring_key(&key_certificate)
             .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;
@@ -138,7 +144,7 @@ impl MachineKeys {
         Ok(Self {
             client: key_certificate.client,
             seeds,
-            own: ring.own.clone(),
+            own_secrets: ring.own.clone(),
             key_certificate: signed,
             ring_key,
             kit: None,
@@ -162,16 +168,16 @@ impl MachineKeys {
     }
 
     /// The client's TLS and decryption keys.
-    pub fn identity(&self) -> Identity {
-        Identity::of_client(self.seeds.tls, self.seeds.sealing)
+    pub fn identity(&self) -> NodeIdentity {
+        NodeIdentity::of_client(self.seeds.tls, self.seeds.sealing)
     }
 
     /// The keys that sign, encrypt and decrypt snapshots.
-    pub fn author(&self) -> Author {
-        let own = self.own.clone();
+    pub fn author(&self) -> AuthorKeys {
+        let own = self.own_secrets.clone();
         let key_certificate = self.key_certificate.clone();
         let ring_key = self.ring_key.clone();
-        Author { signer: Signer::from_seed(&self.seeds.commit), own, key_certificate, ring_key }
+        AuthorKeys { signer: Signer::from_seed(&self.seeds.commit), own_secrets: own, key_certificate, ring_key }
     }
 
     /// The signed succession that introduces these keys. `None` for a client's first keys.
@@ -185,18 +191,19 @@ impl MachineKeys {
     }
 
     /// Whether the user has proved to have the recovery kit, so that it is no longer on this machine.
-    pub fn is_kit_kept(&self) -> bool {
+    pub fn is_kit_confirmed(&self) -> bool {
         self.kit.is_none()
     }
 
     /// The recovery kit as words. `None` if it is not on this machine or cannot be written as words.
-    pub fn kit(&self) -> Option<KitWords> {
+    pub fn kit_words(&self) -> Option<KitWords> {
         KitWords::new(self.kit.as_ref()?, &self.client)
     }
 
     /// Whether this is the client's recovery kit.
-    pub fn has_kit(&self, words: &KitWords) -> bool {
-        self.key_certificate.author == words.kit().keys().signing && self.client.0.starts_with(&words.beginning())
+    pub fn matches_kit(&self, words: &KitWords) -> bool {
+        self.key_certificate.author == words.kit().public_keys().signing
+            && self.client.0.starts_with(&words.client_prefix())
     }
 
     /// Stores or erases the local copy of the kit.

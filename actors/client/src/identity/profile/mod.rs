@@ -10,9 +10,9 @@ mod previous;
 
 use std::collections::BTreeMap;
 
-use actors_net::{identity::Identity, link::Trust, small_file};
-use control::{advice::Cure, escrow::Consent};
-use env::{Disk, Env, Rng, disk::Guard};
+use actors_net::{identity::NodeIdentity, link::TrustAnchors, small_file};
+use control::{advice::Cure, escrow::EscrowConsent};
+use env::{Disk, Env, Rng, disk::DiskLockGuard};
 use protocol::{
     crypto::sign::{Signed, Signer},
     failure::Failure,
@@ -21,7 +21,7 @@ use protocol::{
     replicated::{ClientKeys, Enrollment},
     token::Welcome,
 };
-use repo::Author;
+use repo::AuthorKeys;
 use serde::{Deserialize, Serialize};
 
 pub use self::keys::MachineKeys;
@@ -29,33 +29,33 @@ use crate::state;
 
 /// A client's own state.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Profile {
+pub struct ClientProfile {
     keys: MachineKeys,
     /// The token by which the client has joined.
     token: TokenId,
-    trust: Trust,
+    trust: TrustAnchors,
     /// The highest version seen of each configuration record, to prevent rollbacks.
-    floors: BTreeMap<Subject, Version>,
+    version_floors: BTreeMap<Subject, Version>,
     /// Set once the enrollment is committed.
     pub enrollment: Option<Enrollment>,
     /// Set once the token's welcome has been decrypted.
     pub welcome: Option<Welcome>,
     /// The pending keys of an unfinished separation or succession.
-    next: Option<MachineKeys>,
+    pending_keys: Option<MachineKeys>,
     /// The keys of this machine's former client identities, oldest first.
-    former: Vec<MachineKeys>,
+    former_keys: Vec<MachineKeys>,
     /// The local user's consent to escrow.
-    pub consent: Consent,
+    pub consent: EscrowConsent,
 }
 
-impl Profile {
+impl ClientProfile {
     /// Reads the profile of a client that has begun to enroll; None if there is none.
     pub fn load(disk: &dyn Disk) -> Result<Option<Self>, Failure> {
-        small_file::read_next::<Self, previous::Previous>(disk, state::KEYS.name)
+        small_file::read_either_format::<Self, previous::ProfileV2>(disk, state::KEYS.name)
     }
 
     /// The profile of a client that is enrolled; says what to do if there is none.
-    pub fn enrolled(disk: &dyn Disk) -> Result<(Self, Enrollment, Welcome), Failure> {
+    pub fn load_enrolled(disk: &dyn Disk) -> Result<(Self, Enrollment, Welcome), Failure> {
         let missing = || {
             Failure::invalid(format!(
                 "this machine is not enrolled (nothing in {}): get a token from an admin and run {}",
@@ -65,7 +65,7 @@ impl Profile {
         };
         let profile = match Self::load(disk)? {
             Some(profile) => profile,
-            None => return Err(Self::check_vacant(disk).err().unwrap_or_else(missing)),
+            None => return Err(Self::check_never_used(disk).err().unwrap_or_else(missing)),
         };
         match (profile.enrollment.clone(), profile.welcome.clone()) {
             (Some(enrollment), Some(welcome)) => Ok((profile, enrollment, welcome)),
@@ -82,8 +82,8 @@ impl Profile {
     }
 
     /// Fails if a client has used this directory. Called when there is no profile, to detect lost keys.
-    pub fn check_vacant(disk: &dyn Disk) -> Result<(), Failure> {
-        if !disk.exists(state::PRESENCE.name).map_err(|error| small_file::failure("read", disk, &error))? {
+    pub fn check_never_used(disk: &dyn Disk) -> Result<(), Failure> {
+        if !disk.exists(state::PRESENCE.name).map_err(|error| small_file::disk_failure("read", disk, &error))? {
             return Ok(());
         }
         let file = state::KEYS.name;
@@ -97,34 +97,34 @@ impl Profile {
     }
 
     /// Creates an unsaved profile with new keys.
-    pub fn create(rng: &dyn Rng, token: TokenId, trust: &Trust) -> Self {
-        Self::of(MachineKeys::new(rng, trust.root), token, trust.clone())
+    pub fn create(rng: &dyn Rng, token: TokenId, trust: &TrustAnchors) -> Self {
+        Self::with_keys(MachineKeys::new(rng, trust.root), token, trust.clone())
     }
 
     /// Creates an unenrolled profile with these keys.
-    pub(crate) fn of(keys: MachineKeys, token: TokenId, trust: Trust) -> Self {
+    pub(crate) fn with_keys(keys: MachineKeys, token: TokenId, trust: TrustAnchors) -> Self {
         Self {
             keys,
             token,
             trust,
-            floors: BTreeMap::new(),
+            version_floors: BTreeMap::new(),
             enrollment: None,
             welcome: None,
-            next: None,
-            former: Vec::new(),
-            consent: Consent::default(),
+            pending_keys: None,
+            former_keys: Vec::new(),
+            consent: EscrowConsent::default(),
         }
     }
 
     /// Writes the profile to disk.
     pub fn save(&self, disk: &dyn Disk) -> Result<(), Failure> {
-        small_file::write_next(disk, state::KEYS.name, self)
+        small_file::write_new_format(disk, state::KEYS.name, self)
     }
 
     /// Reads, modifies and writes an enrolled client's profile under its lock.
     pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
         let _guard = Self::lock_soon(env).await?;
-        let (mut profile, ..) = Self::enrolled(&*env.disk)?;
+        let (mut profile, ..) = Self::load_enrolled(&*env.disk)?;
         let changed = change(&mut profile)?;
         profile.save(&*env.disk).map(|()| changed)
     }
@@ -137,15 +137,15 @@ impl Profile {
             if !on_disk.keys.is_same(&self.keys) {
                 return Ok(());
             }
-            on_disk.learn(self.trust());
-            for (subject, version) in &self.floors {
-                let floor = on_disk.floors.entry(*subject).or_default();
+            on_disk.update_trust(self.trust());
+            for (subject, version) in &self.version_floors {
+                let floor = on_disk.version_floors.entry(*subject).or_default();
                 *floor = *version.max(floor);
             }
             if let Some(welcome) = &mut on_disk.welcome
                 && let Some(in_memory) = &self.welcome
             {
-                welcome.add(in_memory);
+                welcome.add_missing(in_memory);
             }
             *self = on_disk;
         }
@@ -153,30 +153,32 @@ impl Profile {
     }
 
     /// Whether the keys on disk have been replaced since this profile was read.
-    pub fn is_replaced(&self, disk: &dyn Disk) -> bool {
+    pub fn are_keys_replaced(&self, disk: &dyn Disk) -> bool {
         matches!(Self::load(disk), Ok(Some(other)) if !other.keys.is_same(&self.keys))
     }
 
     /// The pending keys of an unfinished separation or succession.
-    pub fn next(&self) -> Option<&MachineKeys> {
-        self.next.as_ref()
+    pub fn pending_keys(&self) -> Option<&MachineKeys> {
+        self.pending_keys.as_ref()
     }
 
     /// Sets or clears the pending keys, and saves the profile.
-    pub fn prepare(&mut self, next: Option<MachineKeys>, disk: &dyn Disk) -> Result<(), Failure> {
-        self.next = next;
+    pub fn save_pending_keys(&mut self, next: Option<MachineKeys>, disk: &dyn Disk) -> Result<(), Failure> {
+        self.pending_keys = next;
         self.save(disk)
     }
 
     /// Makes the pending keys current, and saves the profile.
-    pub fn replace(&mut self, enrollment: Enrollment, disk: &dyn Disk) -> Result<(), Failure> {
-        let next =
-            self.next.take().filter(|next| (next.client(), next.public()) == (enrollment.client, enrollment.keys));
+    pub fn activate_pending_keys(&mut self, enrollment: Enrollment, disk: &dyn Disk) -> Result<(), Failure> {
+        let next = self
+            .pending_keys
+            .take()
+            .filter(|next| (next.client(), next.public()) == (enrollment.client, enrollment.keys));
         let next = next.ok_or_else(|| Failure::corrupt("the orchestrator returned another client's enrollment"))?;
         let old_keys = std::mem::replace(&mut self.keys, next);
         // The new keys of the same client decrypt all that the old ones did. Those of a separate client do not.
         if old_keys.client() != enrollment.client {
-            self.former.push(old_keys);
+            self.former_keys.push(old_keys);
         }
         // Keep the known tags: an orchestrator must not be able to change them.
         let tags = self.enrollment.take().map_or_else(|| enrollment.tags.clone(), |enrolled| enrolled.tags);
@@ -185,12 +187,12 @@ impl Profile {
     }
 
     /// Locks the profile against other processes, without waiting.
-    pub fn lock(disk: &dyn Disk) -> Result<Box<dyn Guard>, Failure> {
+    pub fn lock(disk: &dyn Disk) -> Result<Box<dyn DiskLockGuard>, Failure> {
         state::PROFILE_LOCK.take(disk)
     }
 
     /// Locks the profile against other processes, and waits briefly for the current holder.
-    pub async fn lock_soon(env: &Env) -> Result<Box<dyn Guard>, Failure> {
+    pub async fn lock_soon(env: &Env) -> Result<Box<dyn DiskLockGuard>, Failure> {
         state::PROFILE_LOCK.take_soon(env).await
     }
 
@@ -200,18 +202,18 @@ impl Profile {
     }
 
     /// The client's trust anchors.
-    pub fn trust(&self) -> Trust {
+    pub fn trust(&self) -> TrustAnchors {
         self.trust.clone()
     }
 
     /// Adopts a link's trust anchors, unless a newer keyset is known. Returns whether they changed.
-    pub fn learn(&mut self, trust: Trust) -> bool {
-        self.trust.learn(trust)
+    pub fn update_trust(&mut self, trust: TrustAnchors) -> bool {
+        self.trust.merge_if_newer(trust)
     }
 
     /// Refuses versions of records that are older than one seen before.
     pub fn check_floors(&self, versions: &[(Subject, Version)]) -> Result<(), Failure> {
-        let floor = |subject| self.floors.get(subject).copied().unwrap_or_default();
+        let floor = |subject| self.version_floors.get(subject).copied().unwrap_or_default();
         match versions.iter().find(|(subject, version)| *version < floor(subject)) {
             None => Ok(()),
             Some((subject, version)) => Err(Failure::denied(format!(
@@ -229,7 +231,7 @@ impl Profile {
         self.check_floors(versions)?;
         let mut is_raised = false;
         for (subject, version) in versions {
-            let floor = self.floors.entry(*subject).or_default();
+            let floor = self.version_floors.entry(*subject).or_default();
             is_raised |= version > floor;
             *floor = *version;
         }
@@ -237,17 +239,17 @@ impl Profile {
     }
 
     /// The highest version seen of each configuration record.
-    pub fn works_by(&self) -> &BTreeMap<Subject, Version> {
-        &self.floors
+    pub fn version_floors(&self) -> &BTreeMap<Subject, Version> {
+        &self.version_floors
     }
 
     /// The client's TLS and decryption keys.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> NodeIdentity {
         self.keys.identity()
     }
 
     /// The public keys.
-    pub fn keys(&self) -> ClientKeys {
+    pub fn public_keys(&self) -> ClientKeys {
         self.keys.public()
     }
 
@@ -267,21 +269,21 @@ impl Profile {
     }
 
     /// The keys of the current client identity.
-    pub fn present(&self) -> &MachineKeys {
+    pub fn current_keys(&self) -> &MachineKeys {
         &self.keys
     }
 
     /// The keys of all of this machine's identities, the current one last.
-    pub fn all(&self) -> impl DoubleEndedIterator<Item = &MachineKeys> {
-        self.former.iter().chain([&self.keys])
+    pub fn all_keys(&self) -> impl DoubleEndedIterator<Item = &MachineKeys> {
+        self.former_keys.iter().chain([&self.keys])
     }
 
-    pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut MachineKeys> {
-        self.former.iter_mut().chain([&mut self.keys])
+    pub(crate) fn all_keys_mut(&mut self) -> impl Iterator<Item = &mut MachineKeys> {
+        self.former_keys.iter_mut().chain([&mut self.keys])
     }
 
     /// The snapshot keys of `client`, if it is this machine's current identity or a former one.
-    pub fn author(&self, client: &ClientId) -> Option<Author> {
-        self.all().find(|keys| keys.client() == *client).map(MachineKeys::author)
+    pub fn author(&self, client: &ClientId) -> Option<AuthorKeys> {
+        self.all_keys().find(|keys| keys.client() == *client).map(MachineKeys::author)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use actors_net::Trust;
+use actors_net::TrustAnchors;
 use protocol::{
     format::kit::Kit,
     ids::{PublicKey, TokenId},
@@ -13,15 +13,15 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use super::{MachineKeys, Profile, keys::Seeds};
+use super::{ClientProfile, MachineKeys, keys::ClientSeeds};
 
 /// Seeds, own secret and recovery kit.
-type Keys = (Seeds, [u8; 32], Kit);
+type KeysV2 = (ClientSeeds, [u8; 32], Kit);
 
 /// Version 2.
 #[derive(Deserialize)]
-pub struct Previous {
-    keys: Keys,
+pub struct ProfileV2 {
+    keys: KeysV2,
     token: TokenId,
     root: PublicKey,
     keyset_floor: u64,
@@ -29,22 +29,22 @@ pub struct Previous {
     floors: BTreeMap<Subject, Version>,
     enrollment: Option<Enrollment>,
     welcome: Option<Welcome>,
-    next: Option<Keys>,
-    former: Vec<Keys>,
+    next: Option<KeysV2>,
+    former: Vec<KeysV2>,
 }
 
-impl From<Previous> for Profile {
-    fn from(previous: Previous) -> Self {
-        let Previous { keys, token, root, keyset_floor, addresses, floors, enrollment, welcome, next, former } =
+impl From<ProfileV2> for ClientProfile {
+    fn from(previous: ProfileV2) -> Self {
+        let ProfileV2 { keys, token, root, keyset_floor, addresses, floors, enrollment, welcome, next, former } =
             previous;
-        let migrate = |(seeds, secret, kit): Keys| MachineKeys::first(seeds, secret, kit, root);
+        let migrate = |(seeds, secret, kit): KeysV2| MachineKeys::from_first_secrets(seeds, secret, kit, root);
         Self {
-            floors,
+            version_floors: floors,
             enrollment,
             welcome,
-            next: next.map(migrate),
-            former: former.into_iter().map(migrate).collect(),
-            ..Self::of(migrate(keys), token, Trust::new(root, keyset_floor, addresses))
+            pending_keys: next.map(migrate),
+            former_keys: former.into_iter().map(migrate).collect(),
+            ..Self::with_keys(migrate(keys), token, TrustAnchors::new(root, keyset_floor, addresses))
         }
     }
 }
@@ -63,15 +63,15 @@ mod tests {
         let root = PublicKey([7; 32]);
         // No floors, enrollment, welcome, next or former keys.
         let bytes = codec::encode(&(seeds, secret, &kit, [6_u8; 32], root, 3_u64, vec!["one:7300"], [0_u8; 5]));
-        let profile = Profile::from(codec::decode::<Previous>("client", &bytes).unwrap());
-        let author = profile.present().author();
+        let profile = ClientProfile::from(codec::decode::<ProfileV2>("client", &bytes).unwrap());
+        let author = profile.current_keys().author();
         let client = ClientId::of_key(&Signer::from_seed(&seeds[0]).public());
-        assert_eq!((profile.client(), profile.trust()), (client, Trust::new(root, 3, vec!["one:7300".into()])));
+        assert_eq!((profile.client(), profile.trust()), (client, TrustAnchors::new(root, 3, vec!["one:7300".into()])));
         assert_eq!(
-            KeyCertificate::open(&author.key_certificate).unwrap().commit,
+            KeyCertificate::verify(&author.key_certificate).unwrap().commit,
             Signer::from_seed(&seeds[1]).public()
         );
-        assert!(author.own[0].secret == secret && author.ring_key == kit.first_ring_key());
-        assert!(profile.present().kit().is_some_and(|words| words.kit() == kit));
+        assert!(author.own_secrets[0].secret == secret && author.ring_key == kit.first_ring_key());
+        assert!(profile.current_keys().kit_words().is_some_and(|words| words.kit() == kit));
     }
 }

@@ -6,27 +6,27 @@ use env::Env;
 use protocol::{format::kit::Ring, reader::ReaderCredential};
 use repo::RepoError;
 
-use super::{Approver, Recovery};
-use crate::{KitReader, RingOpener, identity::recovery_token::OpenedRing, read::kit_reader::Unlocked};
+use super::{ClientRecovery, RecoveryApprover};
+use crate::{KitReader, RingOpener, identity::recovery_token::DecryptedRing, read::kit_reader::UnlockedClient};
 
 /// The time for which an unreachable storage may delay a key replacement, which does not need it otherwise.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Recovery {
+impl ClientRecovery {
     /// Opens the client's snapshots for reading. That leaves an entry in the audit trail, and revokes nothing.
     #[env::boxed]
-    pub async fn reader(&self, env: &Env) -> Result<KitReader, RepoError> {
+    pub async fn open_reader(&self, env: &Env) -> Result<KitReader, RepoError> {
         let (credential, opener) = match &self.approver {
-            Approver::Kit(words) => (ReaderCredential::Kit(words.kit()), Some(RingOpener::Kit(words.clone()))),
-            Approver::Token { token, .. } => (ReaderCredential::Token(token.clone()), None),
+            RecoveryApprover::Kit(words) => (ReaderCredential::Kit(words.kit()), Some(RingOpener::Kit(words.clone()))),
+            RecoveryApprover::Token { token, .. } => (ReaderCredential::Token(token.clone()), None),
         };
-        let unlocked = Unlocked {
-            enrollment: self.found.status.enrollment.clone(),
+        let unlocked = UnlockedClient {
+            enrollment: self.predecessor.status.enrollment.clone(),
             trust: self.trust.clone(),
-            opened: OpenedRing {
+            opened: DecryptedRing {
                 certificate: self.key_certificate.clone(),
                 ring: self.ring.clone(),
-                deposited: self.deposited.clone(),
+                deposited_rings: self.deposited_rings.clone(),
             },
             credential,
             opener,
@@ -36,16 +36,16 @@ impl Recovery {
 
     /// Looks in the client's commits for its former identities, if it has separated and the ring lacks them.
     pub(super) async fn add_former_identities(&self, env: &Env, ring: &mut Ring, new_kit: bool) {
-        let is_missing = self.found.status.enrollment.former.is_some() && ring.former().is_empty();
-        let has_kit = matches!(self.approver, Approver::Kit(_));
+        let is_missing = self.predecessor.status.enrollment.former.is_some() && ring.former_identities().is_empty();
+        let has_kit = matches!(self.approver, RecoveryApprover::Kit(_));
         // A token alone decrypts no commit's ring.
-        let can_search = has_kit || !self.deposited.is_empty();
+        let can_search = has_kit || !self.deposited_rings.is_empty();
         if !is_missing || !can_search {
             return;
         }
-        let reason = match tokio::time::timeout(SEARCH_TIMEOUT, Box::pin(self.reader(env))).await {
+        let reason = match tokio::time::timeout(SEARCH_TIMEOUT, Box::pin(self.open_reader(env))).await {
             Ok(Ok(reader)) => {
-                ring.add_former(reader.ring().former());
+                ring.add_former_identities(reader.ring().former_identities());
                 reader.link().close().await;
                 return;
             }

@@ -14,7 +14,7 @@ use protocol::{
 
 use super::*;
 use crate::{
-    Recovery,
+    ClientRecovery,
     configuration::tests::{OURS, records, root},
 };
 
@@ -22,13 +22,13 @@ const CLIENT: ClientId = ClientId([4; 16]);
 /// The byte of the domain's first secret.
 const FIRST: u8 = 10;
 
-fn trust() -> Trust {
-    Trust::new(root().public(), 1, Vec::new())
+fn trust() -> TrustAnchors {
+    TrustAnchors::new(root().public(), 1, Vec::new())
 }
 
-fn configuration() -> Configuration {
+fn configuration() -> ClientConfiguration {
     let signed = records().iter().map(|record| record.signed().clone()).collect();
-    Configuration::read(signed, &trust(), &OURS).unwrap()
+    ClientConfiguration::of_domain(signed, &trust(), &OURS).unwrap()
 }
 
 fn secrets(first: u8, count: u8) -> Welcome {
@@ -53,11 +53,11 @@ fn opener() -> RingOpener {
 fn tenure(number: u64, first_secret: u8, own: &[(u32, u8)]) -> Tenure {
     let kit = Kit::new([5; 16]);
     let commit = Signer::from_seed(&[number as u8; 32]).public();
-    let mut signed = kit.authorize(root().public(), CLIENT, commit);
+    let mut signed = kit.issue_first_certificate(root().public(), CLIENT, commit);
     for _ in 1..number {
-        signed = kit.authorize_next(&KeyCertificate::open(&signed).unwrap(), commit, &kit);
+        signed = kit.issue_next_certificate(&KeyCertificate::verify(&signed).unwrap(), commit, &kit);
     }
-    let certificate = KeyCertificate::open(&signed).unwrap();
+    let certificate = KeyCertificate::verify(&signed).unwrap();
     let key = kit.ring_key(&certificate).unwrap();
     let secrets = secrets(first_secret, 1);
     let ring = Ring {
@@ -69,15 +69,15 @@ fn tenure(number: u64, first_secret: u8, own: &[(u32, u8)]) -> Tenure {
     };
     let mut ring = WrappedRing::new(signed, &certificate, &key, &ring);
     let escrow_key = recovery_key().escrow_key().unwrap();
-    ring.escrow.push(escrow_key.seal(&ring.key_certificate, &key, &mut |bytes| bytes.fill(1)).unwrap());
+    ring.escrow.push(escrow_key.wrap_ring_key(&ring.key_certificate, &key, &mut |bytes| bytes.fill(1)).unwrap());
     let keys = ClientKeys { tls: PublicKey([1; 32]), commit, sealing: EncryptionKey([2; 32]) };
-    Tenure { number, keys, kit: kit.keys(), ring: Some(ring) }
+    Tenure { number, keys, kit: kit.public_keys(), ring: Some(ring) }
 }
 
 /// The orchestrator's answer for a token that was created after one rotation of the domain.
 fn found(tenures: Vec<Tenure>) -> TokenClient {
     let last = tenures.last().unwrap().clone();
-    let token = RecoveryToken(trust().token([6; 32]));
+    let token = RecoveryToken(trust().new_token([6; 32]));
     let recovery = RecoveryTerms { client: CLIENT, certificate: last.number, may_replace: true, revoked: Revoked::No };
     let mut terms = TokenTerms {
         token: token.0.id(),
@@ -121,11 +121,19 @@ fn found(tenures: Vec<Tenure>) -> TokenClient {
         copies: Vec::new(),
         more: Default::default(),
     };
-    TokenClient { token, found, recovery, trust: trust(), terms, tenures, configuration: configuration() }
+    TokenClient {
+        token,
+        predecessor: found,
+        recovery_terms: recovery,
+        trust: trust(),
+        token_terms: terms,
+        tenures,
+        configuration: configuration(),
+    }
 }
 
 fn own_secrets(client: &TokenClient) -> Vec<(u32, u8)> {
-    client.open(&opener()).unwrap().ring.own.iter().map(|own| (own.number, own.secret[0])).collect()
+    client.decrypt_rings(&opener()).unwrap().ring.own.iter().map(|own| (own.number, own.secret[0])).collect()
 }
 
 #[track_caller]
@@ -137,29 +145,29 @@ fn assert_refused<T>(result: Result<T, Failure>, words: &str) {
 #[test]
 fn the_token_supplies_the_generations_that_the_ring_lacks() {
     let mut client = found(vec![tenure(1, FIRST, &[(1, 20)])]);
-    assert!(client.open(&opener()).unwrap().ring.generations == secrets(FIRST, 2).generations);
+    assert!(client.decrypt_rings(&opener()).unwrap().ring.generations == secrets(FIRST, 2).generations);
     client.configuration.domain.generation = 2;
-    assert_refused(client.open(&opener()), "rotated after this token");
+    assert_refused(client.decrypt_rings(&opener()), "rotated after this token");
 }
 
 #[test]
 fn a_ring_that_an_orchestrator_has_forged_is_never_used() {
-    assert_refused(found(vec![tenure(1, 99, &[(1, 66)])]).open(&opener()), "forged");
+    assert_refused(found(vec![tenure(1, 99, &[(1, 66)])]).decrypt_rings(&opener()), "forged");
 
     let forged_first = found(vec![tenure(1, 99, &[(1, 66)]), tenure(2, FIRST, &[(1, 20), (2, 21)])]);
     assert_eq!(own_secrets(&forged_first), [(1, 20), (2, 21)]);
 
     let forged_last = found(vec![tenure(1, FIRST, &[(1, 20)]), tenure(2, 99, &[(2, 66)])]);
     assert_eq!(own_secrets(&forged_last), [(1, 20)]);
-    assert_refused(Recovery::with_keys(forged_last, &opener()), "only read its older snapshots");
+    assert_refused(ClientRecovery::with_keys(forged_last, &opener()), "only read its older snapshots");
 }
 
 #[test]
 fn altered_terms_do_not_open_the_welcome() {
     let mut client = found(vec![tenure(1, FIRST, &[(1, 20)])]);
-    client.recovery.certificate = 2;
-    client.terms.set_recovery(&client.recovery);
-    assert_refused(client.open(&opener()), "forged");
+    client.recovery_terms.certificate = 2;
+    client.token_terms.set_recovery(&client.recovery_terms);
+    assert_refused(client.decrypt_rings(&opener()), "forged");
 }
 
 #[test]
@@ -174,14 +182,15 @@ fn keys_of_an_earlier_certificate_read_but_do_not_replace() {
     withdrawn.ring.as_mut().unwrap().escrow.clear();
     let client = found(vec![tenure(1, FIRST, &[(1, 20)]), withdrawn]);
     assert_eq!(own_secrets(&client), [(1, 20)]);
-    assert_refused(Recovery::with_keys(client, &opener()), "only read its older snapshots");
+    assert_refused(ClientRecovery::with_keys(client, &opener()), "only read its older snapshots");
 }
 
 #[test]
 fn only_typed_words_are_consent_to_escrow() {
     let tenure = tenure(1, FIRST, &[(1, 20)]);
-    let from_file = OpenRing::of(tenure.ring.clone().unwrap(), &recovery_key().kit().opener()).unwrap().unwrap();
-    let keeps_escrow = |opener| Recovery::with_keys(found(vec![tenure.clone()]), &opener).unwrap().keeps_escrow();
+    let from_file =
+        OpenRing::from_escrow(tenure.ring.clone().unwrap(), &recovery_key().kit().decryption_key()).unwrap().unwrap();
+    let keeps_escrow = |opener| ClientRecovery::with_keys(found(vec![tenure.clone()]), &opener).unwrap().keeps_escrow();
     assert!(keeps_escrow(opener()));
     assert!(!keeps_escrow(RingOpener::Escrow(vec![from_file])));
 }

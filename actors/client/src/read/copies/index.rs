@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::Link;
+use actors_net::ClusterLink;
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -21,7 +21,7 @@ use protocol::{
 };
 use repo::{FallbackIndex, RepoError};
 
-use super::{Locations, Outage};
+use super::{LastOutage, StorageLocations};
 
 /// The time to wait for the listing of a copy that the reader may be able to do without, such as an unplugged disk.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -30,22 +30,22 @@ const OFFLINE_LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The segments of a domain in some copies, listed when they are first needed.
 pub struct CopyIndex {
-    link: Link,
+    link: ClusterLink,
     clock: Arc<dyn Clock>,
     repository: RepositoryId,
     /// Each copy, with its last outage.
-    slots: Vec<(Slot, Outage)>,
+    copies: Vec<(Slot, LastOutage)>,
     /// The snapshot's own segments, which most likely have its chunks.
-    first: Vec<ObjectName>,
+    preferred_segments: Vec<ObjectName>,
     /// The primary's further segments, unless a copy is read alone.
-    primary: Option<Arc<dyn FallbackIndex>>,
-    outage: Outage,
+    primary_index: Option<Arc<dyn FallbackIndex>>,
+    primary_outage: LastOutage,
     is_listed: AtomicBool,
 }
 
 impl CopyIndex {
     pub fn new(
-        locations: &Locations,
+        locations: &StorageLocations,
         snapshot: &SnapshotRecord,
         copies: &[Location],
         primary: Option<Arc<dyn FallbackIndex>>,
@@ -54,10 +54,10 @@ impl CopyIndex {
             link: locations.link.clone(),
             clock: locations.env.clock.clone(),
             repository: snapshot.repository,
-            slots: copies.iter().map(|copy| (copy.slot, locations.copy_outage(copy))).collect(),
-            first: snapshot.commit.segments.clone(),
-            primary,
-            outage: locations.outage.clone(),
+            copies: copies.iter().map(|copy| (copy.slot, locations.copy_outage(copy))).collect(),
+            preferred_segments: snapshot.commit.segments.clone(),
+            primary_index: primary,
+            primary_outage: locations.primary_outage.clone(),
             is_listed: AtomicBool::new(false),
         }
     }
@@ -66,18 +66,18 @@ impl CopyIndex {
     async fn list(&self) -> Result<Vec<SharedSegment>, Failure> {
         let repository = self.repository;
         let mut names = Vec::new();
-        for &(slot, ref outage) in &self.slots {
-            let timeout = listing_timeout(outage, &self.outage, self.clock.monotonic());
+        for &(slot, ref outage) in &self.copies {
+            let timeout = listing_timeout(outage, &self.primary_outage, self.clock.monotonic());
             let page = |last: Option<&ObjectName>| wire::ListCopySegments { repository, slot, after: last.copied() };
-            let listing = self.link.list(page);
-            if self.primary.is_none() {
+            let listing = self.link.list_all_pages(page);
+            if self.primary_index.is_none() {
                 names.extend(listing.await?);
             } else if let Ok(Ok(listed)) = tokio::time::timeout(timeout, listing).await {
                 names.extend(listed);
             }
         }
         names.sort_by_key(|name: &ObjectName| {
-            std::cmp::Reverse((self.first.contains(name), name.lease.is_claim(), *name))
+            std::cmp::Reverse((self.preferred_segments.contains(name), name.lease.is_claim(), *name))
         });
         names.dedup();
         Ok(names.into_iter().map(|name| SharedSegment { name, first: 0, last: u32::MAX, private: true }).collect())
@@ -86,27 +86,27 @@ impl CopyIndex {
 
 /// The timeout for listing a copy. It is short for a copy that has just failed, unless the primary is offline too and
 /// the reader therefore depends on the copies.
-fn listing_timeout(copy: &Outage, primary: &Outage, now: Duration) -> Duration {
+fn listing_timeout(copy: &LastOutage, primary: &LastOutage, now: Duration) -> Duration {
     if copy.is_recent(now) && !primary.is_recent(now) { OFFLINE_LISTING_TIMEOUT } else { LISTING_TIMEOUT }
 }
 
 impl fmt::Debug for CopyIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CopyIndex({:?})", self.slots)
+        write!(f, "CopyIndex({:?})", self.copies)
     }
 }
 
 #[env::boxed]
 impl FallbackIndex for CopyIndex {
-    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
-        match &self.primary {
-            Some(primary) => primary.names().await,
+    async fn replaced_segments(&self) -> Result<Vec<ObjectName>, RepoError> {
+        match &self.primary_index {
+            Some(primary) => primary.replaced_segments().await,
             None => Ok(Vec::new()),
         }
     }
 
     /// Lists the segments in the copies. After one successful listing, it returns none.
-    async fn of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
+    async fn segments_of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
         if self.is_listed.load(Relaxed) {
             return Ok(Vec::new());
         }
@@ -117,16 +117,16 @@ impl FallbackIndex for CopyIndex {
 
     /// Returns the segments of the copies first if the caller would wait or the primary is offline, and otherwise those
     /// of the primary. An offline primary is asked only if the caller would wait.
-    async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
-        let is_offline = self.primary.is_none() || self.outage.is_recent(self.clock.monotonic());
+    async fn newly_published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
+        let is_offline = self.primary_index.is_none() || self.primary_outage.is_recent(self.clock.monotonic());
         if wait || is_offline {
-            let listed = self.of_copies().await?;
+            let listed = self.segments_of_copies().await?;
             if !listed.is_empty() {
                 return Ok(listed);
             }
         }
-        match &self.primary {
-            Some(primary) if wait || !is_offline => primary.published(wait).await,
+        match &self.primary_index {
+            Some(primary) if wait || !is_offline => primary.newly_published(wait).await,
             _ => Ok(Vec::new()),
         }
     }
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn offline_copy_is_waited_for_only_if_the_primary_is_offline_too() {
-        let [copy, primary] = [Outage::default(), Outage::default()];
+        let [copy, primary] = [LastOutage::default(), LastOutage::default()];
         let now = Duration::from_secs(1);
         assert_eq!(listing_timeout(&copy, &primary, now), LISTING_TIMEOUT);
         copy.record(now);

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use actors_net::shared::Shared;
+use actors_net::shared::SingleWriter;
 use bytes::Bytes;
 use env::{Env, run_blocking};
 use protocol::{
@@ -18,80 +18,89 @@ use protocol::{
     names::{ObjectKey, ObjectPrefix},
     record::{Location, Storage},
 };
-use repo::{DamagedObjects, Kind, Objects, RepoError};
+use repo::{DamagedObjects, RepoError, RepoErrorKind, RepoObjects};
 
-use super::{Locations, Outage};
+use super::{LastOutage, StorageLocations};
 use crate::ticketed_objects::TicketedObjects;
 
 /// A copy, which is opened when it is first needed.
-struct Replica {
+struct LazyCopy {
     location: Location,
     objects: OnceLock<Result<TicketedObjects, RepoError>>,
-    outage: Outage,
+    outage: LastOutage,
 }
 
 /// The objects of one repository in all of its locations.
 pub struct FallbackObjects {
     env: Env,
     primary: TicketedObjects,
-    outage: Outage,
-    fallback: Outage,
-    copies: Vec<Replica>,
+    primary_outage: LastOutage,
+    last_fallback: LastOutage,
+    copies: Vec<LazyCopy>,
     /// The commit of the snapshot that is read.
-    commit: ObjectKey,
+    commit_key: ObjectKey,
     /// Receives the objects that the primary has lost. The reader reports them, and the leader repairs them.
     damaged: Arc<DamagedObjects>,
     /// For each object that `find_intact` has examined, the copy to read it from, if any.
-    intact: Shared<BTreeMap<ObjectKey, Option<usize>>>,
+    intact_copies: SingleWriter<BTreeMap<ObjectKey, Option<usize>>>,
 }
 
 impl FallbackObjects {
     pub fn new(
-        locations: &Locations,
+        locations: &StorageLocations,
         storage: &Storage,
         primary: TicketedObjects,
         commit: ObjectKey,
         damaged: Arc<DamagedObjects>,
     ) -> Self {
         let env = locations.env.clone();
-        let replica = |location: Location| Replica {
+        let replica = |location: Location| LazyCopy {
             outage: locations.copy_outage(&location),
             location,
             objects: OnceLock::new(),
         };
         let copies = storage.copies().into_iter().map(replica).collect();
-        let outage = locations.outage.clone();
-        let fallback = locations.fallback.clone();
-        Self { env, primary, outage, fallback, copies, commit, damaged, intact: Shared::new(BTreeMap::new()) }
+        let outage = locations.primary_outage.clone();
+        let fallback = locations.last_fallback.clone();
+        Self {
+            env,
+            primary,
+            primary_outage: outage,
+            last_fallback: fallback,
+            copies,
+            commit_key: commit,
+            damaged,
+            intact_copies: SingleWriter::new(BTreeMap::new()),
+        }
     }
 
     /// Reads from the primary. Returns `None` if it is offline, and an error if the object is missing or damaged there.
     async fn read_primary(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Option<Bytes>, RepoError> {
-        if self.outage.is_recent(self.env.clock.monotonic()) {
+        if self.primary_outage.is_recent(self.env.clock.monotonic()) {
             return Ok(None);
         }
         match self.read_checked(&self.primary, key, range).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if is_damage(&error) => Err(error),
             Err(_) => {
-                self.outage.record(self.env.clock.monotonic());
+                self.primary_outage.record(self.env.clock.monotonic());
                 Ok(None)
             }
         }
     }
 
     /// Reads from one copy, and records whether it has answered. A missing or damaged object is no outage.
-    async fn read_copy(&self, copy: &Replica, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        let opened = copy.objects.get_or_init(|| self.primary.fallback(&copy.location));
+    async fn read_copy(&self, copy: &LazyCopy, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        let opened = copy.objects.get_or_init(|| self.primary.open_fallback_copy(&copy.location));
         let read = self.read_checked(opened.as_ref().map_err(RepoError::clone)?, key, range).await;
         let now = self.env.clock.monotonic();
         match &read {
             Ok(_) => {
-                if !self.fallback.is_recent(now) {
+                if !self.last_fallback.is_recent(now) {
                     let name = &copy.location.storage.name;
                     tracing::warn!("the storage is unreachable or damaged; reading from its copy {name:?}");
                 }
-                self.fallback.record(now);
+                self.last_fallback.record(now);
                 copy.outage.clear();
             }
             Err(error) if is_damage(error) => copy.outage.clear(),
@@ -107,7 +116,7 @@ impl FallbackObjects {
         key: &ObjectKey,
         range: Option<Range<u64>>,
     ) -> Result<Bytes, RepoError> {
-        let bytes = objects.get_briefly(key, range.clone()).await?;
+        let bytes = objects.get_with_few_retries(key, range.clone()).await?;
         let whole = bytes.clone();
         if range.is_none() && run_blocking(&*self.env.blocking, move || Sha256::of(&whole)).await != key.name.hash {
             return Err(RepoError::corrupt(format!("{key} does not match the hash in its name")));
@@ -117,19 +126,23 @@ impl FallbackObjects {
 
     /// Reads from the first copy that has the object, and returns its position too. The error lists the copies that
     /// have answered that they lack it.
-    async fn read_copies(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<(usize, Bytes), Vec<&Replica>> {
+    async fn read_from_any_copy(
+        &self,
+        key: &ObjectKey,
+        range: Option<Range<u64>>,
+    ) -> Result<(usize, Bytes), Vec<&LazyCopy>> {
         let now = self.env.clock.monotonic();
-        let mut without_object = Vec::<&Replica>::new();
-        let mut copies: Vec<(usize, &Replica)> = self.copies.iter().enumerate().collect();
+        let mut without_object = Vec::<&LazyCopy>::new();
+        let mut copies: Vec<(usize, &LazyCopy)> = self.copies.iter().enumerate().collect();
         copies.sort_by_key(|(_, copy)| copy.outage.is_recent(now));
         for (position, copy) in copies {
             match self.read_copy(copy, key, range.clone()).await {
                 Ok(bytes) => return Ok((position, bytes)),
-                Err(error) if error.kind == Kind::NotFound => without_object.push(copy),
+                Err(error) if error.kind == RepoErrorKind::NotFound => without_object.push(copy),
                 Err(_) => {}
             }
         }
-        if *key == self.commit
+        if *key == self.commit_key
             && let Some(copy) = without_object.first()
         {
             tracing::warn!(
@@ -147,21 +160,21 @@ impl FallbackObjects {
         &self,
         key: &ObjectKey,
         range: Option<Range<u64>>,
-        without_object: Vec<&Replica>,
+        without_object: Vec<&LazyCopy>,
     ) -> Result<Bytes, RepoError> {
         let mut is_snapshot_copied = false;
         for &copy in &without_object {
-            is_snapshot_copied |= self.read_copy(copy, &self.commit, Some(0..1)).await.is_ok();
+            is_snapshot_copied |= self.read_copy(copy, &self.commit_key, Some(0..1)).await.is_ok();
         }
         let not_copied =
-            || RepoError::new(Kind::NotFound, format!("the storage is unreachable, and no copy has {key}"));
+            || RepoError::new(RepoErrorKind::NotFound, format!("the storage is unreachable, and no copy has {key}"));
         if is_snapshot_copied && matches!(key.prefix, ObjectPrefix::Index(_)) {
             return Err(not_copied());
         }
         // A pack may be newly repacked, but the copy may also have lost it, so the primary gets its usual retries.
         match self.primary.get(key, range).await {
-            Err(error) if is_snapshot_copied && error.kind == Kind::Retry => {
-                self.outage.record(self.env.clock.monotonic());
+            Err(error) if is_snapshot_copied && error.kind == RepoErrorKind::Retry => {
+                self.primary_outage.record(self.env.clock.monotonic());
                 Err(not_copied())
             }
             read => read,
@@ -170,17 +183,17 @@ impl FallbackObjects {
 }
 
 fn is_damage(error: &RepoError) -> bool {
-    matches!(error.kind, Kind::NotFound | Kind::Corrupt)
+    matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt)
 }
 
 #[env::boxed]
-impl Objects for FallbackObjects {
+impl RepoObjects for FallbackObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.primary.put(key, body).await
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        let intact = self.intact.read().get(key).copied().flatten();
+        let intact = self.intact_copies.read().get(key).copied().flatten();
         if let Some(copy) = intact.and_then(|position| self.copies.get(position))
             && let Ok(bytes) = self.read_copy(copy, key, range.clone()).await
         {
@@ -192,7 +205,7 @@ impl Objects for FallbackObjects {
             Ok(None) => false,
             Err(_) => true,
         };
-        match self.read_copies(key, range.clone()).await {
+        match self.read_from_any_copy(key, range.clone()).await {
             Ok((_, bytes)) => {
                 if is_lost {
                     self.damaged.add(*key);
@@ -205,27 +218,27 @@ impl Objects for FallbackObjects {
         }
     }
 
-    fn retries(&self) -> u64 {
+    fn retry_count(&self) -> u64 {
         let copies = self.copies.iter().filter_map(|copy| copy.objects.get()?.as_ref().ok());
-        self.primary.retries() + copies.map(Objects::retries).sum::<u64>()
+        self.primary.retry_count() + copies.map(RepoObjects::retry_count).sum::<u64>()
     }
 
     /// Reads a whole object to check its hash. Returns true if the primary cannot supply it intact and a copy can.
     /// Later reads then try that copy first.
-    async fn find_intact(&self, key: &ObjectKey) -> bool {
-        let examined = self.intact.read().get(key).copied();
+    async fn switch_to_intact_copy(&self, key: &ObjectKey) -> bool {
+        let examined = self.intact_copies.read().get(key).copied();
         if let Some(examined) = examined {
             return examined.is_some();
         }
         let primary = self.read_primary(key, None).await;
         let copy = match primary {
             Ok(Some(_)) => None,
-            _ => self.read_copies(key, None).await.ok().map(|(position, _)| position),
+            _ => self.read_from_any_copy(key, None).await.ok().map(|(position, _)| position),
         };
         if primary.is_err() {
             self.damaged.add(*key);
         }
-        self.intact.write(|intact| {
+        self.intact_copies.write(|intact| {
             if intact.len() >= limits::DAMAGED_OBJECTS_MAX {
                 intact.clear();
             }

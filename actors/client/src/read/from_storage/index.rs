@@ -22,19 +22,24 @@ use repo::{FallbackIndex, ListedPack, RepoError};
 use super::objects::StoredObjects;
 
 /// A domain's index segments and packs, listed when they are first asked for.
-pub struct Listing {
+pub struct ListedIndex {
     objects: Arc<StoredObjects>,
     domain: DomainId,
     /// Segments that are asked before all others.
-    first: BTreeSet<ObjectName>,
+    preferred_segments: BTreeSet<ObjectName>,
     /// Whether the segments have been listed and returned.
-    is_logged: AtomicBool,
+    is_listed: AtomicBool,
 }
 
-impl Listing {
+impl ListedIndex {
     /// `preferred_segments` names the snapshot's own segments, which most likely have its chunks.
     pub fn new(objects: Arc<StoredObjects>, domain: DomainId, preferred_segments: Vec<ObjectName>) -> Self {
-        Self { objects, domain, first: preferred_segments.into_iter().collect(), is_logged: AtomicBool::new(false) }
+        Self {
+            objects,
+            domain,
+            preferred_segments: preferred_segments.into_iter().collect(),
+            is_listed: AtomicBool::new(false),
+        }
     }
 
     async fn list(&self, what: &str) -> Result<Vec<(ObjectName, u64)>, RepoError> {
@@ -44,14 +49,14 @@ impl Listing {
     }
 }
 
-impl fmt::Debug for Listing {
+impl fmt::Debug for ListedIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Listing({:?})", self.domain)
     }
 }
 
 /// A segment's search priority, highest first.
-fn rank(
+fn search_priority(
     preferred_segments: &BTreeSet<ObjectName>,
     name: &ObjectName,
     len: u64,
@@ -60,25 +65,25 @@ fn rank(
 }
 
 #[env::boxed]
-impl FallbackIndex for Listing {
-    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
+impl FallbackIndex for ListedIndex {
+    async fn replaced_segments(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())
     }
 
     /// Returns all segments, once. Published ones precede clients' own, which may be unvalidated. Larger ones come
     /// first because they result from merges; among similar sizes, the newest.
-    async fn published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
-        if self.is_logged.load(Relaxed) {
+    async fn newly_published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
+        if self.is_listed.load(Relaxed) {
             return Ok(Vec::new());
         }
         let mut listed = self.list("index").await?;
-        self.is_logged.store(true, Relaxed);
-        listed.sort_by_key(|(name, len)| std::cmp::Reverse(rank(&self.first, name, *len)));
+        self.is_listed.store(true, Relaxed);
+        listed.sort_by_key(|(name, len)| std::cmp::Reverse(search_priority(&self.preferred_segments, name, *len)));
         let segment = |(name, _)| SharedSegment { name, first: 0, last: u32::MAX, private: true };
         Ok(listed.into_iter().map(segment).collect())
     }
 
-    async fn packs(&self) -> Result<Vec<ListedPack>, RepoError> {
+    async fn list_packs(&self) -> Result<Vec<ListedPack>, RepoError> {
         tracing::warn!("a chunk is in no readable index segment; searching the table of contents of every pack");
         let mut packs = self.list("pack").await?;
         packs.sort_unstable_by_key(|(name, _)| std::cmp::Reverse(*name));
@@ -98,7 +103,7 @@ mod tests {
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([1; 32]) };
         let own = name(1 << 16);
         let published = ObjectName { lease: name(2 << 16).lease.of_claim(), ..name(0) };
-        let rank = |name, len| rank(&BTreeSet::from([own]), &name, len);
+        let rank = |name, len| search_priority(&BTreeSet::from([own]), &name, len);
         assert!(rank(own, 10) > rank(published, 1 << 20));
         assert!(rank(published, 10) > rank(name(9 << 16), 1 << 20));
         assert!(rank(name(3 << 16), 1 << 20) > rank(name(9 << 16), 10), "where others were merged into");

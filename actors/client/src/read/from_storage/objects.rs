@@ -16,11 +16,11 @@ use protocol::{
     limits,
     names::{MARKER, ObjectKey, ObjectPrefix},
 };
-use repo::{Kind, Objects, RepoError};
+use repo::{RepoError, RepoErrorKind, RepoObjects};
 
 use crate::{
     damage::read_failures::{ReadFailures, outage_error},
-    ticketed_objects::{ATTEMPTS_MAX, TIMEOUT, pause},
+    ticketed_objects::{ATTEMPTS_MAX, RETRY_TIMEOUT, sleep_with_backoff},
 };
 
 /// Commits that are read at the same time: they are small, and a client has thousands.
@@ -42,7 +42,7 @@ pub struct StoredObjects {
     read_failures: ReadFailures,
     commits: Mutex<FetchedCommits>,
     /// Whether the current outage has been logged.
-    is_logged: AtomicBool,
+    is_outage_logged: AtomicBool,
     retries: AtomicU64,
 }
 
@@ -53,7 +53,7 @@ impl StoredObjects {
             store,
             read_failures: ReadFailures::default(),
             commits: Mutex::default(),
-            is_logged: AtomicBool::new(false),
+            is_outage_logged: AtomicBool::new(false),
             retries: AtomicU64::new(0),
         }
     }
@@ -63,12 +63,12 @@ impl StoredObjects {
     }
 
     /// The bytes of a commit that has been fetched and matches its name.
-    pub fn fetched_commit(&self, key: &ObjectKey) -> Option<Bytes> {
+    pub fn cached_commit(&self, key: &ObjectKey) -> Option<Bytes> {
         self.commits().by_key.get(key).cloned()
     }
 
     /// Caches a commit, if it matches the hash in its name and the cache has space for it.
-    fn keep_commit(&self, key: &ObjectKey, bytes: &[u8]) {
+    fn cache_commit(&self, key: &ObjectKey, bytes: &[u8]) {
         let is_intact = Sha256::of(bytes) == key.name.hash;
         let mut commits = self.commits();
         if is_intact && commits.bytes + bytes.len() <= COMMIT_BYTES_MAX {
@@ -81,20 +81,20 @@ impl StoredObjects {
     /// Paths and lengths of all objects below a path.
     #[env::boxed]
     pub async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, RepoError> {
-        self.persist(|| self.store.list(path)).await
+        self.with_retries(|| self.store.list(path)).await
     }
 
     /// Paths and lengths of all objects whose paths begin with `start`.
-    pub async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, RepoError> {
-        self.persist(|| self.store.list_prefix(start)).await
+    pub async fn list_prefix(&self, start: &str) -> Result<Vec<(String, u64)>, RepoError> {
+        self.with_retries(|| self.store.list_prefix(start)).await
     }
 
     /// A whole object of at most `len_max` bytes.
-    pub async fn whole(&self, path: &str, len_max: usize) -> Result<Bytes, RepoError> {
-        self.persist(|| self.store.get(path, len_max)).await
+    pub async fn read_whole(&self, path: &str, len_max: usize) -> Result<Bytes, RepoError> {
+        self.with_retries(|| self.store.get(path, len_max)).await
     }
 
-    async fn read_now(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
+    async fn read_once(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         match range {
             Some(range) => self.store.get_range(path, range).await,
             None => self.store.get(path, limits::OBJECT_BYTES_MAX).await,
@@ -102,18 +102,18 @@ impl StoredObjects {
     }
 
     /// Retries a request that gets no clear answer, up to `ATTEMPTS_MAX` attempts or until `RETRY_TIMEOUT`.
-    async fn persist<T, A>(&self, attempt: impl Fn() -> A) -> Result<T, RepoError>
+    async fn with_retries<T, A>(&self, attempt: impl Fn() -> A) -> Result<T, RepoError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        self.persist_for(ATTEMPTS_MAX, attempt).await
+        self.with_attempts(ATTEMPTS_MAX, attempt).await
     }
 
-    async fn persist_for<T, A>(&self, attempts_max: u32, attempt: impl Fn() -> A) -> Result<T, RepoError>
+    async fn with_attempts<T, A>(&self, attempts_max: u32, attempt: impl Fn() -> A) -> Result<T, RepoError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        let deadline = self.env.clock.monotonic() + TIMEOUT;
+        let deadline = self.env.clock.monotonic() + RETRY_TIMEOUT;
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -121,16 +121,16 @@ impl StoredObjects {
                 Err(error @ StoreError::Unclear { .. })
                     if attempts < attempts_max && self.env.clock.monotonic() < deadline =>
                 {
-                    if !self.is_logged.swap(true, Relaxed) {
+                    if !self.is_outage_logged.swap(true, Relaxed) {
                         tracing::warn!(%error, "a storage request failed; retrying");
                     }
                     self.retries.fetch_add(1, Relaxed);
-                    pause(&self.env, attempts).await;
+                    sleep_with_backoff(&self.env, attempts).await;
                 }
                 done => {
                     // After a success, the next outage is logged again.
                     if done.is_ok() {
-                        self.is_logged.store(false, Relaxed);
+                        self.is_outage_logged.store(false, Relaxed);
                     }
                     return Ok(done?);
                 }
@@ -140,12 +140,12 @@ impl StoredObjects {
 }
 
 #[env::boxed]
-impl Objects for StoredObjects {
+impl RepoObjects for StoredObjects {
     async fn put(&self, key: ObjectKey, _: Bytes) -> Result<(), RepoError> {
         Err(RepoError::internal(format!("cannot write {key} with read-only access")))
     }
 
-    fn retries(&self) -> u64 {
+    fn retry_count(&self) -> u64 {
         self.retries.load(Relaxed)
     }
 
@@ -153,24 +153,24 @@ impl Objects for StoredObjects {
         if range.is_some() || !matches!(key.prefix, ObjectPrefix::Snapshot(_)) {
             return self.fetch(key, range).await;
         }
-        if let Some(bytes) = self.fetched_commit(key) {
+        if let Some(bytes) = self.cached_commit(key) {
             return Ok(bytes);
         }
-        self.fetch(key, None).await.inspect(|bytes| self.keep_commit(key, bytes))
+        self.fetch(key, None).await.inspect(|bytes| self.cache_commit(key, bytes))
     }
 }
 
 impl StoredObjects {
     /// Reads an object, and tells a failure of this one from an outage.
     async fn fetch(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        if let Some(error) = self.read_failures.given_up(key, self.env.clock.monotonic()) {
+        if let Some(error) = self.read_failures.error_if_given_up(key, self.env.clock.monotonic()) {
             return Err(error);
         }
         let path = key.to_string();
         let is_readable =
             |other: ObjectKey| async move { self.store.get_range(&other.to_string(), 0..1).await.is_ok() };
-        let read = self.persist_for(self.read_failures.attempts_max(key), || async {
-            match self.read_now(&path, range.clone()).await {
+        let read = self.with_attempts(self.read_failures.attempts_max(key), || async {
+            match self.read_once(&path, range.clone()).await {
                 Err(StoreError::NotFound { what }) => {
                     // A storage whose disk is not mounted reports every object as missing.
                     let has_marker = async { self.store.head(MARKER).await.is_ok() };
@@ -191,15 +191,15 @@ impl StoredObjects {
             Err(error) => error,
         };
         // Access to the marker does not imply access to other objects.
-        let is_refused = error.kind == Kind::Denied;
+        let is_refused = error.kind == RepoErrorKind::Denied;
         let is_marker_readable =
             async { !is_refused && self.store.get(MARKER, limits::MARKER_BYTES_MAX).await.is_ok() };
-        let may_be_isolated = is_refused || error.kind == Kind::Retry;
+        let may_be_isolated = is_refused || error.kind == RepoErrorKind::Retry;
         if !may_be_isolated || !self.read_failures.is_isolated_failure(key, is_readable, is_marker_readable).await {
             return Err(error);
         }
         // The storage may have just recovered, so read once more.
-        let read = self.read_now(&path, range).await;
+        let read = self.read_once(&path, range).await;
         self.read_failures.record_retry(key, read, self.env.clock.monotonic())
     }
 }
@@ -259,7 +259,7 @@ mod tests {
     async fn a_storage_that_does_not_answer_is_given_up_in_the_end() {
         let store = Arc::new(Silent::default());
         let objects = StoredObjects::new(&testkit::env(Arc::default()), store.clone());
-        assert_eq!(objects.list("client").await.unwrap_err().kind, Kind::Retry);
+        assert_eq!(objects.list("client").await.unwrap_err().kind, RepoErrorKind::Retry);
         assert_eq!(store.0.load(Relaxed), ATTEMPTS_MAX);
     }
 }

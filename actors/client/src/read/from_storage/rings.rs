@@ -16,11 +16,11 @@ use protocol::{
     kit_words::KitWords,
     names::{ObjectName, ObjectPrefix},
 };
-use repo::{Keys, Kind, Objects as _, RepoError};
+use repo::{RepoError, RepoErrorKind, RepoKeys, RepoObjects as _};
 
 use super::objects::{COMMITS_IN_FLIGHT, StoredObjects};
 
-const OTHER_KIT: &str = "this location has no backup that was made with this recovery kit. If the kit is new, read \
+const OTHER_KIT_MESSAGE: &str = "this location has no backup that was made with this recovery kit. If the kit is new, read \
     through the cluster: give --orchestrator instead of --from-storage. Or make one backup on the machine, and then \
     update a copy with `nuthatch storage copy run NAME`. Until then, only the previous kit opens this location. If \
     you typed the kit, compare each word with your written copy";
@@ -35,36 +35,36 @@ pub enum RingOpener {
 }
 
 /// The keys that the rings in a client's commits yield.
-pub(super) struct Opened {
+pub(super) struct CommitKeys {
     /// Keys, and the commits that are read with them.
-    pub groups: Vec<(Keys, Vec<ObjectName>)>,
+    pub groups: Vec<(RepoKeys, Vec<ObjectName>)>,
     /// All secrets in one ring.
-    pub merged: Ring,
+    pub merged_ring: Ring,
     /// The commits that were made with keys newer than all that have opened.
-    pub newer: BTreeSet<ObjectName>,
+    pub under_newer_keys: BTreeSet<ObjectName>,
 }
 
 /// The key rings collected so far.
 #[derive(Default)]
-struct Gathered {
+struct CollectedRings {
     /// Each that differs from the one before it, with its commits.
     rings: Vec<(Ring, Vec<ObjectName>)>,
     /// Commits whose ring does not open.
-    others: Vec<ObjectName>,
+    unopened_commits: Vec<ObjectName>,
     commit_keys: BTreeSet<PublicKey>,
     /// The highest serial number of a certificate whose ring has opened.
-    newest: u64,
+    newest_certificate: u64,
     /// The latest lease of a commit whose ring has opened.
     newest_lease: Option<LeaseId>,
     /// The commits that the opener does not cover, with the serial numbers of their certificates.
     uncovered: BTreeMap<ObjectName, u64>,
 }
 
-impl Gathered {
+impl CollectedRings {
     /// Records a commit with its ring, which is `None` if it did not open. A ring from escrow has no commit.
     fn add(&mut self, commit: Option<ObjectName>, opened: Option<(KeyCertificate, Ring)>) {
-        let Some((key_certificate, ring)) = opened else { return self.others.extend(commit) };
-        self.newest = self.newest.max(key_certificate.number);
+        let Some((key_certificate, ring)) = opened else { return self.unopened_commits.extend(commit) };
+        self.newest_certificate = self.newest_certificate.max(key_certificate.number);
         self.newest_lease = self.newest_lease.max(commit.map(|name| name.lease));
         self.commit_keys.extend(key_certificate.commit_keys());
         match self.rings.last_mut().filter(|(last, _)| *last == ring) {
@@ -75,49 +75,51 @@ impl Gathered {
 
     /// The commits that were made with keys newer than all that have opened. A rebuild that has lost a certificate lets
     /// its serial number be used again, and the lease then decides.
-    fn newer(&self) -> BTreeSet<ObjectName> {
-        let newest = (self.newest, self.newest_lease);
+    fn under_newer_keys(&self) -> BTreeSet<ObjectName> {
+        let newest = (self.newest_certificate, self.newest_lease);
         let newer = self.uncovered.iter().filter(|(name, number)| (**number, Some(name.lease)) > newest);
         newer.map(|(name, _)| *name).collect()
     }
 
     /// Builds the keys for each group of commits from its own ring, completed by all others. Commits whose ring did not
     /// open get the merged ring. Returns `None` if no ring has opened, or one yields no valid keys.
-    fn keys(mut self, client: ClientId) -> Option<Opened> {
-        let newer = self.newer();
+    fn into_keys(mut self, client: ClientId) -> Option<CommitKeys> {
+        let newer = self.under_newer_keys();
         let mut merged = self.rings.first()?.0.clone();
         for (ring, _) in &self.rings {
-            merged.add(ring);
+            merged.add_missing_keys(ring);
         }
-        self.rings.push((merged.clone(), self.others));
+        self.rings.push((merged.clone(), self.unopened_commits));
         let keys = |(mut ring, commits): (Ring, _)| {
-            ring.add(&merged);
-            Some((Keys::of_ring(&ring, client, self.commit_keys.iter().copied().collect()).ok()?, commits))
+            ring.add_missing_keys(&merged);
+            Some((RepoKeys::of_ring(&ring, client, self.commit_keys.iter().copied().collect()).ok()?, commits))
         };
         let groups = self.rings.into_iter().map(keys).collect::<Option<_>>()?;
-        Some(Opened { groups, merged, newer })
+        Some(CommitKeys { groups, merged_ring: merged, under_newer_keys: newer })
     }
 }
 
 impl RingOpener {
     /// A prefix of the client's id.
-    pub fn client(&self) -> String {
+    pub fn client_prefix(&self) -> String {
         match self {
-            Self::Kit(words) => words.client(),
-            Self::Escrow(_) => {
-                self.opened().next().map(|(key_certificate, _)| key_certificate.client.to_string()).unwrap_or_default()
-            }
+            Self::Kit(words) => words.client_prefix_hex(),
+            Self::Escrow(_) => self
+                .escrow_rings()
+                .next()
+                .map(|(key_certificate, _)| key_certificate.client.to_string())
+                .unwrap_or_default(),
         }
     }
 
     /// The decrypted rings from escrow. A recovery kit has none.
-    fn opened(&self) -> impl Iterator<Item = (KeyCertificate, Ring)> {
+    fn escrow_rings(&self) -> impl Iterator<Item = (KeyCertificate, Ring)> {
         let rings = if let Self::Escrow(rings) = self { &rings[..] } else { &[] };
-        rings.iter().filter_map(|open| open.ring.open(&open.key).ok())
+        rings.iter().filter_map(|open| open.ring.decrypt(&open.key).ok())
     }
 
     /// The key of a commit's ring, if this opener covers the commit's author.
-    pub(crate) fn key(&self, commit: &CommitBody, key_certificate: &KeyCertificate) -> Option<RingKey> {
+    pub(crate) fn ring_key_for(&self, commit: &CommitBody, key_certificate: &KeyCertificate) -> Option<RingKey> {
         match self {
             Self::Kit(words) => words.kit().ring_key(key_certificate),
             Self::Escrow(rings) => rings
@@ -140,12 +142,12 @@ impl RingOpener {
             let keys: Vec<_> = batch.iter().rev().map(|name| ObjectPrefix::Snapshot(client).object(*name)).collect();
             let reads = join_all(keys.iter().map(|key| objects.get(key, None))).await;
             for (key, read) in keys.iter().zip(reads) {
-                match read.map(|bytes| self.open(&bytes, &client)) {
+                match read.map(|bytes| self.decrypt_ring(&bytes, &client)) {
                     Ok(Some((_, ring))) => return Ok(Some((key.name.lease, ring))),
                     Ok(None) => {}
-                    Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
+                    Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {}
                     // The storage may deny all, which `keys_for_commits` finds out.
-                    Err(error) if error.kind == Kind::Denied => return Ok(None),
+                    Err(error) if error.kind == RepoErrorKind::Denied => return Ok(None),
                     Err(error) => return Err(error),
                 }
             }
@@ -154,15 +156,15 @@ impl RingOpener {
     }
 
     /// The keys that it finds for these commits, which are in the order of their names.
-    pub(super) async fn keys(
+    pub(super) async fn keys_for_commits(
         &self,
         objects: &StoredObjects,
         client: ClientId,
         commits: &[ObjectName],
-    ) -> Result<Opened, RepoError> {
-        let mut collected = Gathered::default();
+    ) -> Result<CommitKeys, RepoError> {
+        let mut collected = CollectedRings::default();
         let mut last_error = None;
-        for ring in self.opened().filter(|(key_certificate, _)| key_certificate.client == client) {
+        for ring in self.escrow_rings().filter(|(key_certificate, _)| key_certificate.client == client) {
             collected.add(None, Some(ring));
         }
         let get = |name: ObjectName| async move {
@@ -173,11 +175,18 @@ impl RingOpener {
         while let Some((name, commit)) = commits.next().await {
             match commit {
                 Ok(bytes) => {
-                    collected.uncovered.extend(self.uncovered(&bytes, &client).map(|number| (name, number)));
-                    collected.add(Some(name), self.open(&bytes, &client));
+                    collected
+                        .uncovered
+                        .extend(self.uncovered_certificate(&bytes, &client).map(|number| (name, number)));
+                    collected.add(Some(name), self.decrypt_ring(&bytes, &client));
                 }
                 // A single object may be denied because it is archived.
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied) => {
+                Err(error)
+                    if matches!(
+                        error.kind,
+                        RepoErrorKind::Corrupt | RepoErrorKind::NotFound | RepoErrorKind::Denied
+                    ) =>
+                {
                     collected.add(Some(name), None);
                     last_error = Some(error);
                 }
@@ -186,21 +195,25 @@ impl RingOpener {
         }
         let is_other_kit = collected.uncovered.len() == commit_count;
         let no_keys_error = || {
-            if is_other_kit { RepoError::invalid(OTHER_KIT) } else { RepoError::corrupt("their keys cannot be read") }
+            if is_other_kit {
+                RepoError::invalid(OTHER_KIT_MESSAGE)
+            } else {
+                RepoError::corrupt("their keys cannot be read")
+            }
         };
-        collected.keys(client).ok_or_else(|| last_error.unwrap_or_else(no_keys_error))
+        collected.into_keys(client).ok_or_else(|| last_error.unwrap_or_else(no_keys_error))
     }
 
     /// The serial number of a commit's certificate, if this opener does not cover it.
-    fn uncovered(&self, commit: &[u8], client: &ClientId) -> Option<u64> {
-        let (commit, key_certificate) = CommitBody::with_key_certificate(commit, client).ok()?;
-        self.key(&commit, &key_certificate).is_none().then_some(key_certificate.number)
+    fn uncovered_certificate(&self, commit: &[u8], client: &ClientId) -> Option<u64> {
+        let (commit, key_certificate) = CommitBody::verify_self_certified(commit, client).ok()?;
+        self.ring_key_for(&commit, &key_certificate).is_none().then_some(key_certificate.number)
     }
 
     /// Decrypts the key ring in a commit. Returns `None` if the commit is invalid or this opener cannot decrypt it.
-    fn open(&self, commit: &[u8], client: &ClientId) -> Option<(KeyCertificate, Ring)> {
-        let (commit, key_certificate) = CommitBody::with_key_certificate(commit, client).ok()?;
-        let ring = key_certificate.open_ring(&self.key(&commit, &key_certificate)?, &commit.ring.0).ok()?;
+    fn decrypt_ring(&self, commit: &[u8], client: &ClientId) -> Option<(KeyCertificate, Ring)> {
+        let (commit, key_certificate) = CommitBody::verify_self_certified(commit, client).ok()?;
+        let ring = key_certificate.unwrap_ring(&self.ring_key_for(&commit, &key_certificate)?, &commit.ring.0).ok()?;
         Some((key_certificate, ring))
     }
 }
@@ -214,12 +227,12 @@ mod tests {
     #[test]
     fn a_later_commit_with_a_reused_serial_number_is_newer() {
         let commit = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
-        let gathered = Gathered {
-            newest: 2,
+        let gathered = CollectedRings {
+            newest_certificate: 2,
             newest_lease: Some(commit(5).lease),
             uncovered: [(commit(1), 3), (commit(4), 2), (commit(6), 2), (commit(7), 1)].into(),
-            ..Gathered::default()
+            ..CollectedRings::default()
         };
-        assert_eq!(gathered.newer(), [commit(1), commit(6)].into());
+        assert_eq!(gathered.under_newer_keys(), [commit(1), commit(6)].into());
     }
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use control::commits::chain::{Chain, Dates};
+use control::commits::chain::{ClassifiedCommits, DateEvidence};
 use env::Env;
 use protocol::{
     failure::{Code, Failure},
@@ -20,21 +20,21 @@ use protocol::{
     replicated::{Enrollment, SnapshotRecord},
     token::Welcome,
 };
-use repo::{Context, Keys, Kind, RepoError};
+use repo::{RepoContext, RepoError, RepoErrorKind, RepoKeys};
 
 use super::{
     objects::StoredObjects,
-    rings::{Opened, RingOpener},
-    selection::{Choice, Selection},
+    rings::{CommitKeys, RingOpener},
+    selection::{CommitChoice, CommitSelection},
 };
 use crate::{
-    Profile,
-    identity::{clone_detection::Memory, profile::MachineKeys},
-    read::record,
+    ClientProfile,
+    identity::{clone_detection::CloneDetectionState, profile::MachineKeys},
+    read::record_of_snapshot,
 };
 
 /// The secrets with which a reader finds and decrypts commits.
-pub(super) enum Secrets {
+pub(super) enum ReaderSecrets {
     /// A secret that opens the key rings in the commits of one of these clients.
     Rings { opener: RingOpener, clients: Vec<ClientId> },
     /// The client's own keys.
@@ -43,24 +43,24 @@ pub(super) enum Secrets {
 
 /// The contents of a client's data directory that a reader needs.
 pub(super) struct OwnKeys {
-    pub profile: Profile,
+    pub profile: ClientProfile,
     pub enrollment: Enrollment,
     pub welcome: Welcome,
-    pub memory: Memory,
+    pub clone_state: CloneDetectionState,
 }
 
 /// The result of a search.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct FoundCommits {
     /// The context for reading each commit.
-    pub contexts: BTreeMap<ObjectName, Context>,
-    pub chain: Chain,
+    pub contexts: BTreeMap<ObjectName, RepoContext>,
+    pub chain: ClassifiedCommits,
     /// Commits that cannot be read, and why.
     pub damaged: Vec<(ObjectKey, RepoError)>,
     /// Intact commits that the chain has left behind, and whose keys the cluster has lost with them.
     pub orphaned: Vec<ObjectKey>,
     /// The commits that were made after the recovery kit was replaced.
-    pub newer: BTreeSet<ObjectName>,
+    pub under_newer_keys: BTreeSet<ObjectName>,
     /// Snapshots that a prune record names. They are left out of the chain, and can still be read by their ids.
     pub purged: Vec<SnapshotRecord>,
     /// The other commits that a prune record names, which have not been read.
@@ -68,39 +68,39 @@ pub(super) struct Found {
 }
 
 /// One pass over the commits that a selection chooses.
-pub(super) struct Search<'a> {
+pub(super) struct CommitSearch<'a> {
     env: &'a Env,
     storage: &'a Storage,
     pub objects: &'a Arc<StoredObjects>,
-    pub selection: &'a mut Selection,
-    pub found: Found,
-    dates: Dates,
+    pub selection: &'a mut CommitSelection,
+    pub found: FoundCommits,
+    dates: DateEvidence,
     /// Whether a skipped commit could have a missing key, or change the order of the snapshots.
     needs_skipped_commits: bool,
 }
 
-impl<'a> Search<'a> {
+impl<'a> CommitSearch<'a> {
     pub fn new(
         env: &'a Env,
         storage: &'a Storage,
         objects: &'a Arc<StoredObjects>,
-        selection: &'a mut Selection,
+        selection: &'a mut CommitSelection,
     ) -> Self {
-        let dates = Dates { now: env.clock.now(), ..Dates::default() };
-        Self { env, storage, objects, selection, found: Found::default(), dates, needs_skipped_commits: false }
+        let dates = DateEvidence { now: env.clock.now(), ..DateEvidence::default() };
+        Self { env, storage, objects, selection, found: FoundCommits::default(), dates, needs_skipped_commits: false }
     }
 
     /// Searches the chosen commits, and then all of them if skipping may have changed the result.
-    pub async fn run(mut self, secrets: &Secrets) -> Result<Found, RepoError> {
+    pub async fn run(mut self, secrets: &ReaderSecrets) -> Result<FoundCommits, RepoError> {
         let searched = self.search(secrets).await;
         let may_differ = match &searched {
             Ok(()) => self.needs_skipped_commits,
-            Err(error) => matches!(error.kind, Kind::Corrupt | Kind::Invalid),
+            Err(error) => matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::Invalid),
         };
         if may_differ && !self.found.skipped.is_empty() {
             tracing::info!("the unpurged commits leave keys or their order in doubt, so all commits are read");
             self.selection.want_all();
-            self.found = Found::default();
+            self.found = FoundCommits::default();
             self.search(secrets).await?;
         } else {
             searched?;
@@ -110,26 +110,28 @@ impl<'a> Search<'a> {
         Ok(self.found)
     }
 
-    async fn search(&mut self, secrets: &Secrets) -> Result<(), RepoError> {
+    async fn search(&mut self, secrets: &ReaderSecrets) -> Result<(), RepoError> {
         match secrets {
-            Secrets::Rings { opener, clients } => Box::pin(self.by_rings(opener, clients)).await,
-            Secrets::Own(keys) => Box::pin(self.by_own_keys(keys)).await,
+            ReaderSecrets::Rings { opener, clients } => Box::pin(self.read_with_rings(opener, clients)).await,
+            ReaderSecrets::Own(keys) => Box::pin(self.read_with_own_keys(keys)).await,
         }
     }
 
     /// Reads the snapshots of the first of `clients` whose key rings open, and those of its former identities.
-    async fn by_rings(&mut self, opener: &RingOpener, clients: &[ClientId]) -> Result<(), RepoError> {
+    async fn read_with_rings(&mut self, opener: &RingOpener, clients: &[ClientId]) -> Result<(), RepoError> {
         let mut last_error = None;
         for client in clients {
             match self.open_rings(opener, *client).await {
-                Ok((Opened { groups, merged, newer }, skipped)) => {
-                    self.found.newer = newer;
+                Ok((CommitKeys { groups, merged_ring: merged, under_newer_keys: newer }, skipped)) => {
+                    self.found.under_newer_keys = newer;
                     let mut commits = Vec::new();
                     for (keys, names) in groups {
-                        commits.extend(self.read(keys, &names).await?);
+                        commits.extend(self.read_commits(keys, &names).await?);
                     }
-                    self.found.chain = self.chain(commits, &skipped);
-                    return self.prepend_former(&merged.former(), &merged.domain, &merged.welcome()).await;
+                    self.found.chain = self.order_commits(commits, &skipped);
+                    return self
+                        .prepend_former(&merged.former_identities(), &merged.domain, &merged.domain_secrets())
+                        .await;
                 }
                 // Others may have ids that begin like this one's.
                 Err(error) => last_error = Some(error),
@@ -137,21 +139,21 @@ impl<'a> Search<'a> {
         }
         const TYPO: &str = "if you typed the kit, compare each word with your written copy";
         Err(match last_error {
-            Some(error) if error.kind == Kind::Corrupt => {
+            Some(error) if error.kind == RepoErrorKind::Corrupt => {
                 let message = format!(
                     "this recovery kit decrypts none of its client's snapshots in the storage: {TYPO}. If the kit is \
                      new, use the previous kit for older snapshots"
                 );
-                RepoError::new(Kind::Corrupt, message).because(error)
+                RepoError::new(RepoErrorKind::Corrupt, message).because(error)
             }
             Some(error) => error,
             None => {
                 let what_is_missing = format!(
                     "no snapshot of client {}..., to which this recovery kit belongs: {TYPO}. A copy of a storage \
                      must include its directory `client`",
-                    opener.client()
+                    opener.client_prefix()
                 );
-                nothing(self.objects, self.storage, &what_is_missing).await
+                no_commits_error(self.objects, self.storage, &what_is_missing).await
             }
         })
     }
@@ -161,26 +163,26 @@ impl<'a> Search<'a> {
         &mut self,
         opener: &RingOpener,
         client: ClientId,
-    ) -> Result<(Opened, Vec<ObjectName>), RepoError> {
-        let commits = self.selection.commits(client).await?;
+    ) -> Result<(CommitKeys, Vec<ObjectName>), RepoError> {
+        let commits = self.selection.list_commits(client).await?;
         let choice = match opener.newest_ring(self.objects, client, &commits).await? {
             Some((lease, ring)) => self.selection.choose(client, ring.domain.id, commits, lease).await?,
-            None => Choice::all(commits),
+            None => CommitChoice::all(commits),
         };
         self.found.skipped.extend(&choice.skipped);
-        Ok((opener.keys(self.objects, client, &choice.read).await?, choice.skipped))
+        Ok((opener.keys_for_commits(self.objects, client, &choice.to_read).await?, choice.skipped))
     }
 
     /// Reads the snapshots of all of this machine's identities. It is no error if only some of them have commits.
-    async fn by_own_keys(&mut self, keys: &OwnKeys) -> Result<(), RepoError> {
-        let OwnKeys { profile, enrollment, welcome, memory: clone_state } = keys;
+    async fn read_with_own_keys(&mut self, keys: &OwnKeys) -> Result<(), RepoError> {
+        let OwnKeys { profile, enrollment, welcome, clone_state } = keys;
         let mut not_found = None;
-        for own in profile.all() {
+        for own in profile.all_keys() {
             let client = own.client();
-            let commits = match self.commits(client).await {
+            let commits = match self.list_commits(client).await {
                 Ok(commits) => commits,
                 // One of this machine's client ids may have no commits.
-                Err(error) if error.kind == Kind::NotFound => {
+                Err(error) if error.kind == RepoErrorKind::NotFound => {
                     not_found = Some(error);
                     continue;
                 }
@@ -192,18 +194,18 @@ impl<'a> Search<'a> {
                 // Another machine has kept this former client id.
                 let until = enrollment.former.filter(|former| former.client == client).map(|former| former.until);
                 let is_own = |snapshot: &SnapshotRecord| {
-                    until.is_none_or(|until| snapshot.commit.lease < until) && clone_state.made(snapshot)
+                    until.is_none_or(|until| snapshot.commit.lease < until) && clone_state.made_snapshot(snapshot)
                 };
                 chain.snapshots.retain(is_own);
-                chain.undecided.retain(is_own);
-                chain.missing.clear();
+                chain.unaccepted.retain(is_own);
+                chain.missing_sequences.clear();
             }
             self.found.chain.snapshots.extend(chain.snapshots);
-            self.found.chain.undecided.extend(chain.undecided);
-            self.found.chain.missing.extend(chain.missing);
+            self.found.chain.unaccepted.extend(chain.unaccepted);
+            self.found.chain.missing_sequences.extend(chain.missing_sequences);
         }
 
-        let domain = domain(enrollment, self.storage.repository, welcome.generation());
+        let domain = domain_for_reading(enrollment, self.storage.repository, welcome.newest_generation());
         self.prepend_former(&profile.inherited_identities(), &domain, welcome).await?;
         match not_found {
             Some(error) if self.found.contexts.is_empty() => Err(error),
@@ -217,33 +219,33 @@ impl<'a> Search<'a> {
         keys: &OwnKeys,
         machine_keys: &MachineKeys,
         commits: Vec<ObjectName>,
-    ) -> Result<Chain, RepoError> {
+    ) -> Result<ClassifiedCommits, RepoError> {
         let OwnKeys { enrollment, welcome, .. } = keys;
         let client = machine_keys.client();
         let author = machine_keys.author();
-        let key_certificate = KeyCertificate::open(&author.key_certificate).map_err(Failure::from)?;
-        let open = |commit: &[u8]| CommitObject::open(commit, &key_certificate.commit_keys());
+        let key_certificate = KeyCertificate::verify(&author.key_certificate).map_err(Failure::from)?;
+        let open = |commit: &[u8]| CommitObject::verify(commit, &key_certificate.commit_keys());
         let keys_as_of = |commit: &CommitBody| {
             // These keys may be an old copy, which lacks the newer secrets of the domain.
             let mut secrets = welcome.clone();
-            if let Ok(ring) = key_certificate.open_ring(&author.ring_key, &commit.ring.0) {
-                secrets.add(&ring.welcome());
+            if let Ok(ring) = key_certificate.unwrap_ring(&author.ring_key, &commit.ring.0) {
+                secrets.add_missing(&ring.domain_secrets());
             }
             // The signed commit names the repository, so the storage's marker is not needed.
-            let domain = domain(enrollment, commit.repository, secrets.generation());
-            Keys::new(domain, machine_keys.author(), &secrets.generations, secrets.index.clone())
+            let domain = domain_for_reading(enrollment, commit.repository, secrets.newest_generation());
+            RepoKeys::new(domain, machine_keys.author(), &secrets.generations, secrets.index.clone())
         };
 
-        let last = from_newest(self.objects, client, &commits, open).await?;
+        let last = open_newest_commit(self.objects, client, &commits, open).await?;
         let choice = self.selection.choose(client, enrollment.domain, commits, last.lease).await?;
         self.found.skipped.extend(&choice.skipped);
-        let records = self.read(keys_as_of(&last)?, &choice.read).await?;
-        let chain = self.chain(records, &choice.skipped);
+        let records = self.read_commits(keys_as_of(&last)?, &choice.to_read).await?;
+        let chain = self.order_commits(records, &choice.skipped);
 
         // After a rollback, the last lease is not the newest, and its key ring may lack secrets.
         if let Some(newest) = chain.snapshots.last().filter(|newest| newest.commit.lease != last.lease) {
-            let commit = from_newest(self.objects, client, &[newest.commit.object], open).await?;
-            let context = Context::new(self.env, self.objects.clone(), Arc::new(keys_as_of(&commit)?));
+            let commit = open_newest_commit(self.objects, client, &[newest.commit.object], open).await?;
+            let context = RepoContext::new(self.env, self.objects.clone(), Arc::new(keys_as_of(&commit)?));
             let later = chain.snapshots.iter().rev().take_while(|snapshot| snapshot.commit.lease != last.lease);
             self.found.contexts.extend(later.map(|snapshot| (snapshot.commit.object, context.clone())));
         }
@@ -251,8 +253,8 @@ impl<'a> Search<'a> {
     }
 
     /// The names of the client's commits.
-    async fn commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
-        let names = self.selection.commits(client).await?;
+    async fn list_commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
+        let names = self.selection.list_commits(client).await?;
         if !names.is_empty() {
             return Ok(names);
         }
@@ -260,22 +262,33 @@ impl<'a> Search<'a> {
             "no snapshot of client {client}: either these are the wrong keys, or the client never backed up to this \
              storage"
         );
-        Err(nothing(self.objects, self.storage, &what_is_missing).await)
+        Err(no_commits_error(self.objects, self.storage, &what_is_missing).await)
     }
 
     /// Reads commits with these keys, and keeps the keys for them.
-    pub async fn read(&mut self, keys: Keys, commits: &[ObjectName]) -> Result<Vec<SnapshotRecord>, RepoError> {
+    pub async fn read_commits(
+        &mut self,
+        keys: RepoKeys,
+        commits: &[ObjectName],
+    ) -> Result<Vec<SnapshotRecord>, RepoError> {
         let client = keys.client();
-        let context = Context::new(self.env, self.objects.clone(), Arc::new(keys));
+        let context = RepoContext::new(self.env, self.objects.clone(), Arc::new(keys));
         let mut records = Vec::new();
-        for (object, snapshot_read) in commits.iter().zip(repo::show_all(&context, commits).await) {
+        for (object, snapshot_read) in commits.iter().zip(repo::load_snapshots(&context, commits).await) {
             self.found.contexts.insert(*object, context.clone());
             match snapshot_read {
                 Ok(snapshot) => {
-                    self.dates.granted.extend(snapshot.manifest.granted().map(|granted| (snapshot.id, granted)));
-                    records.push(record(snapshot));
+                    self.dates
+                        .cluster_times
+                        .extend(snapshot.manifest.lease_granted_at().map(|granted| (snapshot.id, granted)));
+                    records.push(record_of_snapshot(snapshot));
                 }
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
+                Err(error)
+                    if matches!(
+                        error.kind,
+                        RepoErrorKind::Corrupt | RepoErrorKind::NotFound | RepoErrorKind::Invalid
+                    ) =>
+                {
                     self.note_damaged(client, *object, error);
                 }
                 Err(error) => return Err(error),
@@ -287,35 +300,35 @@ impl<'a> Search<'a> {
     /// Records a commit that cannot be read, and whether the skipped commits might have the key that it lacks.
     fn note_damaged(&mut self, client: ClientId, object: ObjectName, error: RepoError) {
         let key = ObjectPrefix::Snapshot(client).object(object);
-        if self.found.newer.contains(&object) {
+        if self.found.under_newer_keys.contains(&object) {
             self.found.damaged.push((key, RepoError::invalid("it needs newer keys than these")));
             return;
         }
         // If the commit is intact, it is the keys that are missing.
-        let bytes = self.objects.fetched_commit(&key);
+        let bytes = self.objects.cached_commit(&key);
         self.needs_skipped_commits |=
-            bytes.is_some_and(|bytes| CommitBody::with_key_certificate(&bytes, &client).is_ok());
+            bytes.is_some_and(|bytes| CommitBody::verify_self_certified(&bytes, &client).is_ok());
         self.found.damaged.push((key, error));
     }
 
     /// Orders one client's commits.
-    pub fn chain(&mut self, commits: Vec<SnapshotRecord>, skipped: &[ObjectName]) -> Chain {
+    pub fn order_commits(&mut self, commits: Vec<SnapshotRecord>, skipped: &[ObjectName]) -> ClassifiedCommits {
         self.needs_skipped_commits |= !skipped.is_empty() && !self.dates.agree_with_leases(&commits);
-        Chain::with_skipped(commits, skipped, &self.dates)
+        ClassifiedCommits::with_skipped(commits, skipped, &self.dates)
     }
 
     /// Takes the orphaned commits out of the damaged ones. Commits are never deleted, so they would fail every later
     /// verification.
     fn set_aside_orphans(&mut self) {
-        let Found { chain, damaged, orphaned, newer, .. } = &mut self.found;
+        let FoundCommits { chain, damaged, orphaned, under_newer_keys: newer, .. } = &mut self.found;
         let is_left_behind = |key: &ObjectKey| {
             let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
-            let Some(bytes) = self.objects.fetched_commit(key) else { return false };
-            CommitBody::with_key_certificate(&bytes, &client)
+            let Some(bytes) = self.objects.cached_commit(key) else { return false };
+            CommitBody::verify_self_certified(&bytes, &client)
                 .is_ok_and(|(commit, _)| chain.has_left_behind(client, key.name.lease, commit.sequence))
         };
         let orphans = damaged.extract_if(.., |(key, error)| {
-            let lacks_keys = error.kind == Kind::Invalid && !newer.contains(&key.name);
+            let lacks_keys = error.kind == RepoErrorKind::Invalid && !newer.contains(&key.name);
             lacks_keys && is_left_behind(key)
         });
         orphaned.extend(orphans.map(|(key, _)| key));
@@ -326,23 +339,23 @@ impl<'a> Search<'a> {
         let keys = self.found.contexts.values().map(|context| &context.keys);
         let owners: BTreeSet<_> = keys.map(|keys| (keys.domain().id, keys.client())).collect();
         for (domain, client) in owners {
-            self.selection.search_records(domain, client).await;
+            self.selection.search_prune_records(domain, client).await;
         }
-        let Found { chain, purged, .. } = &mut self.found;
+        let FoundCommits { chain, purged, .. } = &mut self.found;
         purged.extend(chain.snapshots.extract_if(.., |snapshot| self.selection.is_purged(&snapshot.id)));
-        purged.extend(chain.undecided.extract_if(.., |snapshot| self.selection.is_purged(&snapshot.id)));
+        purged.extend(chain.unaccepted.extract_if(.., |snapshot| self.selection.is_purged(&snapshot.id)));
     }
 }
 
 /// Builds an error that explains why no commits were found. `what_is_missing` completes the sentence "the location has
 /// ...".
-pub(super) async fn nothing(objects: &StoredObjects, storage: &Storage, what_is_missing: &str) -> RepoError {
+pub(super) async fn no_commits_error(objects: &StoredObjects, storage: &Storage, what_is_missing: &str) -> RepoError {
     let location = format!("{}/{}", storage.bucket, storage.prefix);
     let location = location.trim_end_matches('/');
-    match objects.whole(MARKER, limits::MARKER_BYTES_MAX).await {
-        Ok(_) => RepoError::new(Kind::NotFound, format!("{location} has {what_is_missing}")),
-        Err(error) if error.kind == Kind::NotFound => RepoError::new(
-            Kind::NotFound,
+    match objects.read_whole(MARKER, limits::MARKER_BYTES_MAX).await {
+        Ok(_) => RepoError::new(RepoErrorKind::NotFound, format!("{location} has {what_is_missing}")),
+        Err(error) if error.kind == RepoErrorKind::NotFound => RepoError::new(
+            RepoErrorKind::NotFound,
             format!(
                 "{location} holds no repository: use --prefix to name the part of the bucket that contains `client` and \
                  `domain`. If the prefix is right, the storage currently appears empty. If its objects were deleted, \
@@ -355,10 +368,10 @@ pub(super) async fn nothing(objects: &StoredObjects, storage: &Storage, what_is_
 }
 
 /// The number of denied commits after which the storage is assumed to deny all.
-const REFUSED_MAX: usize = 64;
+const DENIED_MAX: usize = 64;
 
 /// Extracts a value from the client's newest readable commit.
-pub(super) async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>(
+pub(super) async fn open_newest_commit<T, E: std::error::Error + Send + Sync + 'static>(
     objects: &StoredObjects,
     client: ClientId,
     commits: &[ObjectName],
@@ -368,28 +381,28 @@ pub(super) async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>
     let mut denied_count = 0;
     for name in commits.iter().rev() {
         let key = ObjectPrefix::Snapshot(client).object(*name);
-        match repo::Objects::get(objects, &key, None).await {
+        match repo::RepoObjects::get(objects, &key, None).await {
             Ok(bytes) => match open(&bytes) {
                 Ok(value) => return Ok(value),
                 Err(error) => last_error = RepoError::corrupt(format!("{key} cannot be read")).because(error),
             },
             // A single object may be denied because it is archived.
-            Err(error) if error.kind == Kind::Denied && denied_count < REFUSED_MAX => {
+            Err(error) if error.kind == RepoErrorKind::Denied && denied_count < DENIED_MAX => {
                 last_error = error;
                 denied_count += 1;
             }
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => last_error = error,
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => last_error = error,
             Err(error) => return Err(error),
         }
     }
-    if last_error.kind == Kind::Denied {
+    if last_error.kind == RepoErrorKind::Denied {
         return Err(last_error);
     }
     Err(RepoError::corrupt("none of the client's snapshots can be read").because(last_error))
 }
 
 /// A domain record sufficient for reading. Only orchestrators have the real chunking and compression settings.
-fn domain(enrollment: &Enrollment, repository: RepositoryId, generation: u32) -> Domain {
+fn domain_for_reading(enrollment: &Enrollment, repository: RepositoryId, generation: u32) -> Domain {
     Domain {
         id: enrollment.domain,
         name: enrollment.domain.to_string(),

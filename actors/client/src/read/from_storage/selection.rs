@@ -9,7 +9,7 @@ use std::{
 
 use control::{
     commits::chain::{CommitState, commits_to_read},
-    prune::RecordReading,
+    prune::PruneRecordPass,
 };
 use futures_util::{StreamExt as _, future::join_all, stream};
 use protocol::{
@@ -17,12 +17,12 @@ use protocol::{
     ids::{ClientId, DomainId, LeaseId, SnapshotId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
 };
-use repo::{Kind, Objects as _, RepoError};
+use repo::{RepoError, RepoErrorKind, RepoObjects as _};
 
 use super::objects::{COMMITS_IN_FLIGHT, StoredObjects};
 
 /// The listed commits, and those of them that prune records name. Each is fetched from the storage once.
-pub(super) struct Selection {
+pub(super) struct CommitSelection {
     objects: Arc<StoredObjects>,
     /// Each client's commits, in ascending order.
     listed: BTreeMap<ClientId, Vec<ObjectName>>,
@@ -36,23 +36,23 @@ pub(super) struct Selection {
 }
 
 /// One client's commits, each part in ascending order.
-pub(super) struct Choice {
-    pub read: Vec<ObjectName>,
+pub(super) struct CommitChoice {
+    pub to_read: Vec<ObjectName>,
     pub skipped: Vec<ObjectName>,
 }
 
-impl Choice {
+impl CommitChoice {
     /// Skips nothing.
     pub fn all(commits: Vec<ObjectName>) -> Self {
-        Self { read: commits, skipped: Vec::new() }
+        Self { to_read: commits, skipped: Vec::new() }
     }
 }
 
-fn id(commit: &ObjectName) -> SnapshotId {
+fn snapshot_id(commit: &ObjectName) -> SnapshotId {
     SnapshotId(commit.hash.0)
 }
 
-impl Selection {
+impl CommitSelection {
     pub fn new(objects: Arc<StoredObjects>) -> Self {
         Self {
             objects,
@@ -66,19 +66,19 @@ impl Selection {
 
     /// Lists the commits of the clients whose ids begin with `prefix`, and returns those clients.
     pub async fn list_clients(&mut self, prefix: &str) -> Result<Vec<ClientId>, RepoError> {
-        let listed = by_client(self.objects.list_beginning(&format!("client/{prefix}")).await?);
+        let listed = commits_by_client(self.objects.list_prefix(&format!("client/{prefix}")).await?);
         let clients = listed.keys().copied().collect();
         self.listed.extend(listed);
         Ok(clients)
     }
 
     /// A client's commits, in ascending order.
-    pub async fn commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
+    pub async fn list_commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
         if let Some(commits) = self.listed.get(&client) {
             return Ok(commits.clone());
         }
         let listed = self.objects.list(&format!("client/{client}/snapshot")).await?;
-        let commits = by_client(listed).remove(&client).unwrap_or_default();
+        let commits = commits_by_client(listed).remove(&client).unwrap_or_default();
         self.listed.insert(client, commits.clone());
         Ok(commits)
     }
@@ -106,24 +106,25 @@ impl Selection {
         domain: DomainId,
         commits: Vec<ObjectName>,
         newest: LeaseId,
-    ) -> Result<Choice, RepoError> {
+    ) -> Result<CommitChoice, RepoError> {
         if self.wants_all {
-            return Ok(Choice::all(commits));
+            return Ok(CommitChoice::all(commits));
         }
-        self.search_records(domain, client).await;
+        self.search_prune_records(domain, client).await;
         // The newest key ring has the later keys, and the oldest has those that malware may have left out since.
         let is_needed = |name: &ObjectName| {
             let has_keys = name.lease >= newest || commits.first() == Some(name);
-            has_keys || !self.is_purged(&id(name)) || self.wanted.contains(name)
+            has_keys || !self.is_purged(&snapshot_id(name)) || self.wanted.contains(name)
         };
         let mut to_read: Vec<ObjectName> = commits.iter().copied().filter(is_needed).collect();
         if to_read.len() == commits.len() {
-            return Ok(Choice::all(commits));
+            return Ok(CommitChoice::all(commits));
         }
 
         let mut states: BTreeMap<_, _> = commits.iter().map(|name| (*name, CommitState::Skipped)).collect();
         while !to_read.is_empty() {
-            let mut reads = stream::iter(to_read).map(|name| self.state(client, name)).buffered(COMMITS_IN_FLIGHT);
+            let mut reads =
+                stream::iter(to_read).map(|name| self.fetch_state(client, name)).buffered(COMMITS_IN_FLIGHT);
             while let Some((name, state)) = reads.next().await.transpose()? {
                 match state {
                     Some(state) => states.insert(name, state),
@@ -133,24 +134,35 @@ impl Selection {
             to_read = commits_to_read(&states);
         }
         let (skipped, read) = commits.into_iter().partition(|name| states.get(name) == Some(&CommitState::Skipped));
-        Ok(Choice { read, skipped })
+        Ok(CommitChoice { to_read: read, skipped })
     }
 
     /// Fetches a commit for its sequence number. It has no state if it is unreadable, which is reported later.
-    async fn state(&self, client: ClientId, name: ObjectName) -> Result<(ObjectName, Option<CommitState>), RepoError> {
+    async fn fetch_state(
+        &self,
+        client: ClientId,
+        name: ObjectName,
+    ) -> Result<(ObjectName, Option<CommitState>), RepoError> {
         let commit = match self.objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await {
-            Ok(bytes) => CommitBody::with_key_certificate(&bytes, &client).ok(),
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied | Kind::Invalid) => None,
+            Ok(bytes) => CommitBody::verify_self_certified(&bytes, &client).ok(),
+            Err(error)
+                if matches!(
+                    error.kind,
+                    RepoErrorKind::Corrupt | RepoErrorKind::NotFound | RepoErrorKind::Denied | RepoErrorKind::Invalid
+                ) =>
+            {
+                None
+            }
             Err(error) => return Err(error),
         };
-        let is_purged = self.is_purged(&id(&name));
+        let is_purged = self.is_purged(&snapshot_id(&name));
         Ok((name, commit.map(|(commit, _)| CommitState::Read { sequence: commit.sequence, is_purged })))
     }
 
     /// Searches a domain's prune records for a client's commits. Records that cannot be read name nothing.
-    pub async fn search_records(&mut self, domain: DomainId, client: ClientId) {
+    pub async fn search_prune_records(&mut self, domain: DomainId, client: ClientId) {
         if self.searched.insert((domain, client))
-            && let Err(error) = self.read_records(domain, client).await
+            && let Err(error) = self.read_prune_records(domain, client).await
         {
             tracing::warn!(%error, "the prune records cannot be read, so purged snapshots may be listed");
         }
@@ -158,21 +170,21 @@ impl Selection {
 
     /// Reads a domain's prune records, and adds the client's listed commits that they name to `purged`. A record that
     /// the storage refuses fails the call only after the others have been read.
-    async fn read_records(&mut self, domain: DomainId, client: ClientId) -> Result<(), RepoError> {
-        let listed: BTreeSet<SnapshotId> = self.listed.get(&client).into_iter().flatten().map(id).collect();
-        let mut reading = RecordReading::new(self.objects.list(&pruned::directory(&domain)).await?);
+    async fn read_prune_records(&mut self, domain: DomainId, client: ClientId) -> Result<(), RepoError> {
+        let listed: BTreeSet<SnapshotId> = self.listed.get(&client).into_iter().flatten().map(snapshot_id).collect();
+        let mut reading = PruneRecordPass::new(self.objects.list(&pruned::directory(&domain)).await?);
         let mut refusal = None;
         while let Some(paths) = reading.next_batch() {
-            let reads = join_all(paths.iter().map(|path| self.objects.whole(path, pruned::BYTES_MAX))).await;
+            let reads = join_all(paths.iter().map(|path| self.objects.read_whole(path, pruned::BYTES_MAX))).await;
             for (path, read) in paths.iter().zip(reads) {
                 match read {
                     Ok(bytes) => {
                         let named = reading.accept(path, &bytes).map(|fetched| fetched.record.purged);
                         self.purged.extend(named.into_iter().flatten().filter(|id| listed.contains(id)));
                     }
-                    Err(error) if error.kind == Kind::NotFound => {}
+                    Err(error) if error.kind == RepoErrorKind::NotFound => {}
                     // Each further record could take as long to fail.
-                    Err(error) if error.kind == Kind::Retry => return Err(error),
+                    Err(error) if error.kind == RepoErrorKind::Retry => return Err(error),
                     Err(error) => refusal = Some(error),
                 }
             }
@@ -182,7 +194,7 @@ impl Selection {
 }
 
 /// The commits in a listing, for each client in ascending order.
-pub(super) fn by_client(listed: Vec<(String, u64)>) -> BTreeMap<ClientId, Vec<ObjectName>> {
+pub(super) fn commits_by_client(listed: Vec<(String, u64)>) -> BTreeMap<ClientId, Vec<ObjectName>> {
     let mut clients: BTreeMap<ClientId, Vec<ObjectName>> = BTreeMap::new();
     for key in listed.into_iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok()) {
         if let ObjectPrefix::Snapshot(client) = key.prefix {

@@ -5,8 +5,11 @@
 
 mod commits;
 
-use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, link::Remedy};
-use control::snapshots::Unlisted;
+use actors_net::{
+    ClusterLink, KeepAlivePace, QuicEndpoint, TrustAnchors, identity::NodeIdentity, link::ReconnectAdvice,
+    wildcard_address_for,
+};
+use control::snapshots::UnlistedSnapshot;
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
@@ -20,27 +23,27 @@ use protocol::{
     replicated::{ClientAttest, Enrollment, Forgotten, SnapshotRecord},
     wire,
 };
-use repo::{Context, Keys, RepoError, Segments};
+use repo::{IndexSegments, RepoContext, RepoError, RepoKeys};
 
-use super::{copies::Locations, former};
+use super::{copies::StorageLocations, former};
 use crate::{
-    Configuration, Reader, Recovery, RingOpener, configuration,
-    identity::recovery_token::{OpenedRing, TokenClient},
+    ClientConfiguration, ClientRecovery, RingOpener, SnapshotReader, configuration,
+    identity::recovery_token::{DecryptedRing, TokenClient},
 };
 
 /// The advice shown when no orchestrator answers.
-const REMEDY: Remedy = Remedy {
-    text: "give the new address of any one with --orchestrator. If they are lost, use `nuthatch restore \
+const REMEDY: ReconnectAdvice = ReconnectAdvice {
+    after_move: "give the new address of any one with --orchestrator. If they are lost, use `nuthatch restore \
            --from-storage` to read backups without them",
-    rebuilt: "give the address of its orchestrator with --orchestrator, and an empty directory with --data-dir",
-    read_saved: |_| None,
+    after_rebuild: "give the address of its orchestrator with --orchestrator, and an empty directory with --data-dir",
+    read_saved_trust: |_| None,
 };
 
 /// A client whose key ring has been decrypted and verified.
-pub(crate) struct Unlocked {
+pub(crate) struct UnlockedClient {
     pub enrollment: Enrollment,
-    pub trust: Trust,
-    pub opened: OpenedRing,
+    pub trust: TrustAnchors,
+    pub opened: DecryptedRing,
     pub credential: ReaderCredential,
     /// The secret that has decrypted the ring, if it is still at hand.
     pub opener: Option<RingOpener>,
@@ -48,34 +51,34 @@ pub(crate) struct Unlocked {
 
 /// The reader of a client that need not be this machine.
 pub struct KitReader {
-    link: Link,
-    locations: Locations,
+    link: ClusterLink,
+    locations: StorageLocations,
     enrollment: Enrollment,
     admission: Signed,
     opener: Option<RingOpener>,
     /// The keys of the deposited rings. A recovery key decrypts the ring in a commit only through these.
-    deposited: RingOpener,
+    deposited_rings: RingOpener,
     certificate: KeyCertificate,
     ring: Ring,
     /// The lease of the first snapshot under later keys, if the ring is not the client's current one.
     decrypts_until: Option<LeaseId>,
     /// The snapshots from that lease on.
-    undecryptable: Vec<Unlisted>,
+    undecryptable: Vec<UnlistedSnapshot>,
 }
 
 impl KitReader {
     /// Opens the client of a recovery kit. `env` must not be the data directory of another client.
     pub async fn with_kit(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, RepoError> {
-        let recovery = Recovery::find(env, words, addresses).await?;
-        recovery.reader(env).await
+        let recovery = ClientRecovery::find_by_kit(env, words, addresses).await?;
+        recovery.open_reader(env).await
     }
 
     /// Opens the client of a recovery token, with keys that decrypt its rings.
     pub async fn with_token(env: &Env, token: &RecoveryToken, opener: RingOpener) -> Result<Self, RepoError> {
         let client = TokenClient::find(env, token).await?;
-        let unlocked = Unlocked {
-            opened: client.open(&opener)?,
-            enrollment: client.found.status.enrollment.clone(),
+        let unlocked = UnlockedClient {
+            opened: client.decrypt_rings(&opener)?,
+            enrollment: client.predecessor.status.enrollment.clone(),
             trust: client.trust.clone(),
             credential: ReaderCredential::Token(token.clone()),
             opener: Some(opener),
@@ -84,19 +87,19 @@ impl KitReader {
     }
 
     /// Has the orchestrators admit the reader.
-    pub(crate) async fn open(env: &Env, unlocked: Unlocked) -> Result<Self, RepoError> {
-        let Unlocked { enrollment, trust, opened, credential, opener } = unlocked;
+    pub(crate) async fn open(env: &Env, unlocked: UnlockedClient) -> Result<Self, RepoError> {
+        let UnlockedClient { enrollment, trust, opened, credential, opener } = unlocked;
         let admission = credential.admit(trust.cluster(), opened.certificate.client, enrollment.certificate_number);
-        let identity = Identity::of_client(*credential.tls_seed(), env.rng.array());
-        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
-        let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+        let identity = NodeIdentity::of_client(*credential.tls_seed(), env.rng.array());
+        let endpoint = QuicEndpoint::bind(env, &identity, wildcard_address_for(&trust.addresses), false)?;
+        let link = ClusterLink::new(env, endpoint, trust, KeepAlivePace::Busy, REMEDY);
         let mut reader = Self {
-            locations: Locations::new(env, link.clone()),
+            locations: StorageLocations::new(env, link.clone()),
             link,
             enrollment,
             admission,
             opener,
-            deposited: RingOpener::Escrow(opened.deposited),
+            deposited_rings: RingOpener::Escrow(opened.deposited_rings),
             certificate: opened.certificate,
             ring: opened.ring,
             decrypts_until: None,
@@ -114,11 +117,11 @@ impl KitReader {
     /// Gets the reader admitted, leaves out snapshots under later keys, and looks for missing keys of former
     /// identities.
     async fn prepare(&mut self) -> Result<(), RepoError> {
-        self.admit().await?;
+        self.renew_admission().await?;
         if self.certificate.number < self.enrollment.certificate_number {
             self.exclude_later_keys().await?;
         }
-        if self.enrollment.former.is_some() && self.ring.former().is_empty() {
+        if self.enrollment.former.is_some() && self.ring.former_identities().is_empty() {
             self.find_former_identities().await?;
         }
         Ok(())
@@ -130,7 +133,7 @@ impl KitReader {
     }
 
     /// The connection to the orchestrators.
-    pub fn link(&self) -> &Link {
+    pub fn link(&self) -> &ClusterLink {
         &self.link
     }
 
@@ -146,81 +149,81 @@ impl KitReader {
     }
 
     /// Repeats the admission. That renews it for a command that runs for days, and explains why it has ended.
-    async fn admit(&self) -> Result<(), Failure> {
+    async fn renew_admission(&self) -> Result<(), Failure> {
         self.link.call(wire::AdmitReader { admission: self.admission.clone() }).await
     }
 
     /// Fetches and verifies the configuration, and adds the domain's new secrets to the ring.
-    async fn configure(&mut self) -> Result<Configuration, Failure> {
-        self.admit().await?;
+    async fn configure(&mut self) -> Result<ClientConfiguration, Failure> {
+        self.renew_admission().await?;
         let link = &self.link;
         let domain = self.ring.domain.id;
-        let fetched = link.exchange(|peer| async move {
-            let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
-            let read = Configuration::read(signed, &link.trust(), &domain);
+        let fetched = link.with_failover(|peer| async move {
+            let signed = peer.call(wire::Configure {}, configuration::FETCH_TIMEOUT).await?;
+            let read = ClientConfiguration::of_domain(signed, &link.trust(), &domain);
             let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
-            Ok((configuration.ask_secrets(&peer).await?, configuration))
+            Ok((configuration.fetch_secrets(&peer).await?, configuration))
         });
         let (index, configuration) = fetched.await?;
-        self.link.learn(&configuration.records)?;
+        self.link.learn_records(&configuration.records)?;
 
-        let mut secrets = self.ring.welcome();
-        secrets.index.add(&index);
+        let mut secrets = self.ring.domain_secrets();
+        secrets.index.add_missing(&index);
         if let Some(RingOpener::Kit(words)) = &self.opener {
-            configuration.add_generations(self.certificate.client, &words.kit().opener(), &mut secrets);
+            configuration.add_generations(self.certificate.client, &words.kit().decryption_key(), &mut secrets);
         }
-        self.ring.add_welcome(&secrets);
+        self.ring.add_domain_secrets(&secrets);
         Ok(configuration)
     }
 
     /// The keys for a snapshot: those of the former identity that made it, or else those of the client's ring.
-    fn keys(&self, configuration: &Configuration, snapshot: &SnapshotRecord) -> Result<Keys, RepoError> {
+    fn keys(&self, configuration: &ClientConfiguration, snapshot: &SnapshotRecord) -> Result<RepoKeys, RepoError> {
         let domain = Domain { repository: snapshot.repository, ..configuration.domain.clone() };
         // A thief's ring could name the client as its own former identity, to displace its secrets.
         if snapshot.client != self.certificate.client
-            && let Some(former) = self.ring.former().iter().find(|former| former.client == snapshot.client)
+            && let Some(former) = self.ring.former_identities().iter().find(|former| former.client == snapshot.client)
         {
-            return Keys::of_former(domain, &self.ring.welcome(), former);
+            return RepoKeys::of_former(domain, &self.ring.domain_secrets(), former);
         }
         let mut ring = self.ring.clone();
         ring.domain = domain;
-        Keys::of_ring(&ring, self.certificate.client, self.certificate.commit_keys())
+        RepoKeys::of_ring(&ring, self.certificate.client, self.certificate.commit_keys())
     }
 
-    async fn context(&mut self, snapshot: &SnapshotRecord, falls_back: bool) -> Result<Context, RepoError> {
+    async fn context(&mut self, snapshot: &SnapshotRecord, falls_back: bool) -> Result<RepoContext, RepoError> {
         let configuration = self.configure().await?;
-        self.locations.context(&configuration, self.keys(&configuration, snapshot)?, snapshot, falls_back)
+        self.locations.read_context(&configuration, self.keys(&configuration, snapshot)?, snapshot, falls_back)
     }
 }
 
 #[env::boxed]
-impl Reader for KitReader {
+impl SnapshotReader for KitReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
-        self.admit().await?;
+        self.renew_admission().await?;
         let mut snapshots = super::ledger::list_snapshots(&self.link).await?;
-        former::keep_decryptable(&mut snapshots, &self.certificate.client, &self.ring.former());
+        former::keep_decryptable(&mut snapshots, &self.certificate.client, &self.ring.former_identities());
         snapshots.retain(|snapshot| self.decrypts_until.is_none_or(|until| snapshot.commit.lease < until));
-        self.locations.keep_copied(&mut snapshots).await?;
+        self.locations.drop_uncopied(&mut snapshots).await?;
         Ok(snapshots)
     }
 
-    fn unlisted(&self) -> Vec<Unlisted> {
+    fn unlisted(&self) -> Vec<UnlistedSnapshot> {
         [self.undecryptable.clone(), self.locations.uncopied()].concat()
     }
 
-    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+    async fn context_to_read(&mut self, snapshot: &SnapshotRecord) -> Result<RepoContext, RepoError> {
         self.context(snapshot, true).await
     }
 
-    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
         self.locations.segments(snapshot, true).await
     }
 
-    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<RepoContext, RepoError> {
         self.context(snapshot, false).await
     }
 
-    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<IndexSegments, RepoError> {
         self.locations.segments(snapshot, false).await
     }
 
@@ -247,11 +250,11 @@ impl Reader for KitReader {
         self.locations.other_copies(&configuration)
     }
 
-    fn rescue(&self) -> control::damage::Rescue {
-        self.locations.known_rescue()
+    fn rescue_options(&self) -> control::damage::Rescue {
+        self.locations.rescue_options()
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {
-        actors_net::listings::attests(&self.link, false).await.unwrap_or_default()
+        actors_net::listings::list_attests(&self.link, false).await.unwrap_or_default()
     }
 }

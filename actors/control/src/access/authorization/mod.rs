@@ -17,7 +17,7 @@ use crate::{Ledger, RecordSet};
 
 /// The role of a TLS key in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum CallerRole {
     /// An orchestrator of the newest roster.
     Orchestrator(NodeId),
     /// An enrolled client.
@@ -38,7 +38,7 @@ pub enum Standing {
     Unauthenticated,
 }
 
-impl Standing {
+impl CallerRole {
     /// Looks up a key's role. It uses the newest keyset, whether that arrived by gossip or through the log.
     pub fn of(records: &RecordSet, ledger: &Ledger, key: &PublicKey) -> Self {
         if let Some(keyset) = newest_keyset(records, ledger) {
@@ -49,25 +49,25 @@ impl Standing {
                 return Self::Admin(*key);
             }
         }
-        let Some(enrollment) = ledger.holder_of(key) else {
+        let Some(enrollment) = ledger.client_by_any_key(key) else {
             if let Some(role) = records.person(key).and_then(|person| person.role) {
                 return Self::Person(role);
             }
             if let Some(client) = ledger.client_of_reader(key) {
                 return Self::Reader(client);
             }
-            let owner = ledger.share(key).and_then(|(owner, _)| ledger.enrollment(&owner));
-            return match owner.filter(|owner| !records.keys_revoked(&owner.client, owner.certificate_number)) {
+            let owner = ledger.share_of_guest(key).and_then(|(owner, _)| ledger.enrollment(&owner));
+            return match owner.filter(|owner| !records.are_keys_revoked(&owner.client, owner.certificate_number)) {
                 Some(owner) => Self::Guest(owner.client),
                 // A revocation applies even if this replica has not seen the enrollment yet.
-                None if records.keys_revoked(&ClientId::of_key(key), 1) => Self::Revoked,
+                None if records.are_keys_revoked(&ClientId::of_key(key), 1) => Self::Revoked,
                 None => Self::Unauthenticated,
             };
         };
         if enrollment.keys.tls != *key {
             return Self::Replaced;
         }
-        if records.keys_revoked(&enrollment.client, enrollment.certificate_number) {
+        if records.are_keys_revoked(&enrollment.client, enrollment.certificate_number) {
             Self::Revoked
         } else {
             Self::Client(enrollment.client)
@@ -75,7 +75,7 @@ impl Standing {
     }
 
     /// The client whose objects it reads: itself, the one that shares with it, or the one that it was admitted to.
-    pub fn reads_as(&self) -> Option<ClientId> {
+    pub fn readable_client(&self) -> Option<ClientId> {
         match self {
             Self::Client(client) | Self::Guest(client) | Self::Reader(client) => Some(*client),
             _ => None,
@@ -91,7 +91,7 @@ impl Standing {
     }
 
     /// The message with which all its requests are refused, if it is locked out.
-    pub const fn refusal(&self) -> Option<&'static str> {
+    pub const fn lockout_message(&self) -> Option<&'static str> {
         match self {
             Self::Revoked => Some(
                 "this client was revoked: ask an admin why. To enroll again, use a new token and another data \
@@ -140,9 +140,9 @@ fn newest_keyset<'a>(records: &'a RecordSet, ledger: &'a Ledger) -> Option<&'a K
 }
 
 /// Checks that a role may make this request. The request's handler checks access to individual objects.
-pub fn may(role: &Standing, request: &Request) -> Result<(), Failure> {
-    use Standing::{Admin, Client, Guest, Orchestrator, Person, Reader, Unauthenticated};
-    if let Some(message) = role.refusal() {
+pub fn authorize(role: &CallerRole, request: &Request) -> Result<(), Failure> {
+    use CallerRole::{Admin, Client, Guest, Orchestrator, Person, Reader, Unauthenticated};
+    if let Some(message) = role.lockout_message() {
         return Err(Failure::denied(message));
     }
     let may_view = matches!(role, Admin(_) | Person(Role::Viewer | Role::Operator));
@@ -166,7 +166,7 @@ pub fn may(role: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::GetSecrets(_) => (matches!(role, Client(_) | Guest(_) | Reader(_)), "enrolled clients"),
         Request::ListShares(_) => (matches!(role, Client(_) | Guest(_)), "enrolled clients"),
         Request::PutShare(_) => (matches!(role, Client(_) | Admin(_)), "enrolled clients and admins"),
-        Request::ReadReplica(read) if matches!(role, Client(_)) => return may(role, &read.query.request()),
+        Request::ReadReplica(read) if matches!(role, Client(_)) => return authorize(role, &read.query.request()),
         // The access of a guest or a reader may have ended in a log entry that the replica lacks.
         Request::ReadReplica(_) => (false, "enrolled clients"),
         Request::GetEnrollmentSecret(_)
@@ -186,7 +186,7 @@ pub fn may(role: &Standing, request: &Request) -> Result<(), Failure> {
         Request::ListAttests(_) => {
             (may_view || matches!(role, Client(_) | Reader(_)), "clients, admins, operators and viewers")
         }
-        Request::ListSnapshots(list) => (may_list(role, list), "that client and admins"),
+        Request::ListSnapshots(list) => (may_list_snapshots(role, list), "that client and admins"),
         Request::ReviewSnapshots(review) => {
             // Evaluating retention reads from the storage, so a client may not request it.
             let is_own = [Client(review.client), Reader(review.client)].contains(role) && review.retention.is_none();
@@ -256,13 +256,13 @@ pub fn may(role: &Standing, request: &Request) -> Result<(), Failure> {
     }
     Err(Failure::denied(format!(
         "only {allowed_callers} can {}, and your key is {}",
-        purpose(request),
+        request_purpose(request),
         role.description()
     )))
 }
 
 /// Completes "only admins can ..." for the requests that people's commands make.
-fn purpose(request: &Request) -> &'static str {
+fn request_purpose(request: &Request) -> &'static str {
     match request {
         Request::ListClients(_) => "list machines",
         Request::ListSnapshots(_) | Request::ReviewSnapshots(_) | Request::ListAttests(_) => "see these snapshots",
@@ -292,20 +292,20 @@ fn purpose(request: &Request) -> &'static str {
 
 /// Whether a role may list these snapshots. A client, a guest or a reader may list without naming a client. A client or
 /// an owner may name only that machine, and admins, operators and viewers any.
-fn may_list(role: &Standing, list: &ListSnapshots) -> bool {
+fn may_list_snapshots(role: &CallerRole, list: &ListSnapshots) -> bool {
     match (role, list.client) {
-        (Standing::Client(_) | Standing::Guest(_) | Standing::Reader(_), None) => true,
-        (Standing::Client(own) | Standing::Person(Role::Owner(own)), Some(client)) => *own == client,
-        (Standing::Admin(_) | Standing::Person(Role::Viewer | Role::Operator), _) => true,
+        (CallerRole::Client(_) | CallerRole::Guest(_) | CallerRole::Reader(_), None) => true,
+        (CallerRole::Client(own) | CallerRole::Person(Role::Owner(own)), Some(client)) => *own == client,
+        (CallerRole::Admin(_) | CallerRole::Person(Role::Viewer | Role::Operator), _) => true,
         _ => false,
     }
 }
 
 /// Whether a role may list the records of a subject. Only admins and orchestrators see secrets, even encrypted ones.
-pub fn may_see(role: &Standing, subject: &Subject) -> bool {
+pub fn may_see_records(role: &CallerRole, subject: &Subject) -> bool {
     match (role, subject) {
-        (Standing::Admin(_) | Standing::Orchestrator(_), _) | (_, Subject::Keyset | Subject::Address(_)) => true,
-        (Standing::Person(Role::Viewer | Role::Operator), _) => matches!(
+        (CallerRole::Admin(_) | CallerRole::Orchestrator(_), _) | (_, Subject::Keyset | Subject::Address(_)) => true,
+        (CallerRole::Person(Role::Viewer | Role::Operator), _) => matches!(
             subject,
             Subject::Domain(_) | Subject::Storage(_) | Subject::Policies | Subject::Policy(_) | Subject::Person(_)
         ),

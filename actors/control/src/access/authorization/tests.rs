@@ -15,8 +15,8 @@ use crate::testing::{
     self, ADMINS, ORCHESTRATORS, ROOT, client, enrolled, key, keys, keyset, keyset_of, record, revocation,
 };
 
-fn standing(records: &RecordSet, ledger: &Ledger, number_key: &PublicKey) -> Standing {
-    Standing::of(records, ledger, number_key)
+fn standing(records: &RecordSet, ledger: &Ledger, number_key: &PublicKey) -> CallerRole {
+    CallerRole::of(records, ledger, number_key)
 }
 
 fn records() -> RecordSet {
@@ -30,15 +30,15 @@ fn standing_comes_from_records_and_ledger() {
     let records = records();
     let ledger = enrolled(1);
     let of = |key: &PublicKey| standing(&records, &ledger, key);
-    assert_eq!(of(&key(ORCHESTRATORS[1])), Standing::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[1]))));
-    assert_eq!(of(&key(ADMINS[0])), Standing::Admin(key(ADMINS[0])));
-    assert_eq!(of(&keys(0).tls), Standing::Client(client(0)));
-    assert_eq!(of(&keys(1).tls), Standing::Unauthenticated);
-    assert_eq!(of(&key(ROOT)), Standing::Unauthenticated, "the root signs keysets and never connects");
-    assert_eq!(of(&keys(0).commit), Standing::Unauthenticated);
+    assert_eq!(of(&key(ORCHESTRATORS[1])), CallerRole::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[1]))));
+    assert_eq!(of(&key(ADMINS[0])), CallerRole::Admin(key(ADMINS[0])));
+    assert_eq!(of(&keys(0).tls), CallerRole::Client(client(0)));
+    assert_eq!(of(&keys(1).tls), CallerRole::Unauthenticated);
+    assert_eq!(of(&key(ROOT)), CallerRole::Unauthenticated, "the root signs keysets and never connects");
+    assert_eq!(of(&keys(0).commit), CallerRole::Unauthenticated);
     let nothing = RecordSet::new(testing::cluster(), key(ROOT));
     let empty = Ledger::new(testing::cluster(), key(ROOT), 0);
-    assert_eq!(standing(&nothing, &empty, &key(ADMINS[0])), Standing::Unauthenticated);
+    assert_eq!(standing(&nothing, &empty, &key(ADMINS[0])), CallerRole::Unauthenticated);
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn a_revocation_counts_at_once_and_without_the_log() {
     let ledger = enrolled(1);
     records.insert(revocation(ADMINS[0], 0));
     records.insert(revocation(ADMINS[0], 1));
-    assert_eq!(standing(&records, &ledger, &keys(0).tls), Standing::Revoked);
-    assert_eq!(standing(&records, &ledger, &keys(1).tls), Standing::Revoked, "not enrolled here yet");
+    assert_eq!(standing(&records, &ledger, &keys(0).tls), CallerRole::Revoked);
+    assert_eq!(standing(&records, &ledger, &keys(1).tls), CallerRole::Revoked, "not enrolled here yet");
 }
 
 #[test]
@@ -60,9 +60,9 @@ fn the_newest_keyset_counts_whichever_way_it_came() {
     by_gossip.0.insert(fewer.clone());
     testing::apply(&mut by_log.1, 1, Command::AdmitKeyset { keyset: fewer.signed().clone() }).unwrap();
     for key in gone {
-        assert_ne!(standing(&records(), &enrolled(0), &key), Standing::Unauthenticated);
-        assert_eq!(standing(&by_gossip.0, &by_gossip.1, &key), Standing::Unauthenticated);
-        assert_eq!(standing(&by_log.0, &by_log.1, &key), Standing::Unauthenticated);
+        assert_ne!(standing(&records(), &enrolled(0), &key), CallerRole::Unauthenticated);
+        assert_eq!(standing(&by_gossip.0, &by_gossip.1, &key), CallerRole::Unauthenticated);
+        assert_eq!(standing(&by_log.0, &by_log.1, &key), CallerRole::Unauthenticated);
     }
 }
 
@@ -200,25 +200,25 @@ fn run_copy(prune: bool) -> Request {
 #[test]
 fn permissions_match_the_table() {
     let standings = [
-        ('O', Standing::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[0])))),
-        ('C', Standing::Client(client(0))),
-        ('A', Standing::Admin(key(ADMINS[0]))),
-        ('S', Standing::Unauthenticated),
-        ('G', Standing::Guest(client(0))),
-        ('K', Standing::Reader(client(0))),
-        ('V', Standing::Person(Role::Viewer)),
-        ('U', Standing::Person(Role::Operator)),
-        ('W', Standing::Person(Role::Owner(client(0)))),
-        ('R', Standing::Revoked),
-        ('P', Standing::Replaced),
+        ('O', CallerRole::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[0])))),
+        ('C', CallerRole::Client(client(0))),
+        ('A', CallerRole::Admin(key(ADMINS[0]))),
+        ('S', CallerRole::Unauthenticated),
+        ('G', CallerRole::Guest(client(0))),
+        ('K', CallerRole::Reader(client(0))),
+        ('V', CallerRole::Person(Role::Viewer)),
+        ('U', CallerRole::Person(Role::Operator)),
+        ('W', CallerRole::Person(Role::Owner(client(0)))),
+        ('R', CallerRole::Revoked),
+        ('P', CallerRole::Replaced),
     ];
     for (request, allowed) in table() {
         for (letter, standing) in &standings {
-            let outcome = may(standing, &request);
+            let outcome = authorize(standing, &request);
             assert_eq!(outcome.is_ok(), allowed.contains(*letter), "{} by {standing:?}", request.name());
             let Err(failure) = outcome else { continue };
             assert_eq!(failure.code, Code::Denied);
-            let message = standing.refusal().unwrap_or(standing.description());
+            let message = standing.lockout_message().unwrap_or(standing.description());
             assert!(!failure.message.contains(request.name()), "people do not know the names of calls: {failure}");
             assert!(failure.message.contains(message), "{failure}");
         }

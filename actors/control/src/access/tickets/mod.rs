@@ -19,43 +19,43 @@ use protocol::{
 use crate::{Ledger, OpenLease};
 
 /// Checks that a client may have all these upload tickets.
-pub fn may_put(ledger: &Ledger, client: &ClientId, request: &MintPuts) -> Result<(), Failure> {
-    check_count(request.objects.len())?;
+pub fn authorize_uploads(ledger: &Ledger, client: &ClientId, request: &MintPuts) -> Result<(), Failure> {
+    check_ticket_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
     let lease = ledger
         .open_lease(&request.lease)
         .filter(|lease| lease.client == *client)
-        .ok_or_else(|| ledger.ended(client, &request.lease))?;
+        .ok_or_else(|| ledger.lease_ended_failure(client, &request.lease))?;
     if lease.repository != request.repository {
         return Err(Failure::invalid(format!("lease {} is for repository {}", lease.id, lease.repository)));
     }
-    request.objects.iter().try_for_each(|object| check_put(enrollment, lease, object))
+    request.objects.iter().try_for_each(|object| check_upload(enrollment, lease, object))
 }
 
 /// Checks that a client may have all these read tickets.
-pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result<(), Failure> {
-    check_count(request.objects.len())?;
+pub fn authorize_downloads(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result<(), Failure> {
+    check_ticket_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
     let is_inherited = |key: &ObjectKey| match key.prefix {
         ObjectPrefix::Snapshot(owner) => ledger.inherits_object(client, &owner, &key.name),
         _ => false,
     };
-    match request.objects.iter().find(|key| !is_own(enrollment, key.prefix) && !is_inherited(key)) {
+    match request.objects.iter().find(|key| !is_own_prefix(enrollment, key.prefix) && !is_inherited(key)) {
         None => Ok(()),
         Some(key) => Err(Failure::denied(format!("{key} belongs to another client or domain"))),
     }
 }
 
 /// Checks that a guest of `owner` may have these read tickets. Commits are refused, since they contain the key ring.
-pub fn guest_may_get(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> Result<(), Failure> {
+pub fn authorize_guest_downloads(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> Result<(), Failure> {
     match request.objects.iter().find(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_))) {
-        None => may_get(ledger, owner, request),
+        None => authorize_downloads(ledger, owner, request),
         Some(key) => Err(Failure::denied(format!("{key} is not shared"))),
     }
 }
 
 /// Checks that a client may report these objects as damaged.
-pub fn may_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Result<(), Failure> {
+pub fn authorize_damage_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Result<(), Failure> {
     let enrollment = enrollment(ledger, client)?;
     if request.objects.len() > limits::REPORT_OBJECTS_MAX {
         return Err(Failure::invalid(format!(
@@ -63,15 +63,15 @@ pub fn may_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Resul
             limits::REPORT_OBJECTS_MAX
         )));
     }
-    match request.objects.iter().find(|key| !is_own(enrollment, key.prefix)) {
+    match request.objects.iter().find(|key| !is_own_prefix(enrollment, key.prefix)) {
         None => Ok(()),
         Some(key) => Err(Failure::denied(format!("{key} belongs to another client or domain"))),
     }
 }
 
-fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) -> Result<(), Failure> {
+fn check_upload(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) -> Result<(), Failure> {
     let PutRequest { key, len } = object;
-    if !is_own(enrollment, key.prefix) {
+    if !is_own_prefix(enrollment, key.prefix) {
         return Err(Failure::denied(format!("{key} belongs to another client or domain")));
     }
     if key.name.lease != lease.id {
@@ -91,14 +91,14 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
 }
 
 /// Whether a prefix belongs to the client or its domain.
-fn is_own(enrollment: &Enrollment, prefix: ObjectPrefix) -> bool {
+fn is_own_prefix(enrollment: &Enrollment, prefix: ObjectPrefix) -> bool {
     match prefix {
         ObjectPrefix::Pack(domain) | ObjectPrefix::Index(domain) => domain == enrollment.domain,
         ObjectPrefix::Snapshot(client) => client == enrollment.client,
     }
 }
 
-fn check_count(count: usize) -> Result<(), Failure> {
+fn check_ticket_count(count: usize) -> Result<(), Failure> {
     if count <= limits::TICKETS_PER_CALL_MAX {
         return Ok(());
     }

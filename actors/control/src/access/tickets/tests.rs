@@ -33,7 +33,7 @@ fn code(outcome: Result<(), Failure>) -> Result<(), Code> {
 fn client_writes_only_its_own_prefixes_under_its_own_lease() {
     let mut ledger = enrolled(2);
     let lease = grant(&mut ledger, 0, 1).id;
-    let put = |request: &MintPuts| code(may_put(&ledger, &client(0), request));
+    let put = |request: &MintPuts| code(authorize_uploads(&ledger, &client(0), request));
     assert_eq!(put(&puts(lease, own_prefixes().map(|prefix| key(prefix, lease)), 1)), Ok(()));
     for prefix in foreign_prefixes() {
         assert_eq!(
@@ -48,9 +48,9 @@ fn client_writes_only_its_own_prefixes_under_its_own_lease() {
     let mut elsewhere = puts(lease, [], 1);
     elsewhere.repository = repository(2);
     assert_eq!(put(&elsewhere), Err(Code::Invalid));
-    let other = code(may_put(&ledger, &client(1), &puts(lease, [], 1)));
+    let other = code(authorize_uploads(&ledger, &client(1), &puts(lease, [], 1)));
     assert_eq!(other, Err(Code::Fenced), "a lease is no right of anyone else");
-    assert_eq!(code(may_put(&ledger, &client(9), &puts(lease, [], 1))), Err(Code::Denied));
+    assert_eq!(code(authorize_uploads(&ledger, &client(9), &puts(lease, [], 1))), Err(Code::Denied));
 }
 
 #[test]
@@ -59,11 +59,11 @@ fn a_lease_that_ended_gives_no_tickets() {
     let old = grant(&mut ledger, 0, 1).id;
     let new = grant(&mut ledger, 0, 1);
     let request = |lease| puts(lease, [key(ObjectPrefix::Pack(DOMAIN), lease)], 1);
-    assert_eq!(code(may_put(&ledger, &client(0), &request(old))), Err(Code::Superseded));
-    assert_eq!(code(may_put(&ledger, &client(0), &request(new.id))), Ok(()));
+    assert_eq!(code(authorize_uploads(&ledger, &client(0), &request(old))), Err(Code::Superseded));
+    assert_eq!(code(authorize_uploads(&ledger, &client(0), &request(new.id))), Ok(()));
     let commit = protocol::replicated::Command::Commit { client: client(0), commit: commit_of(&new, true) };
     crate::testing::apply(&mut ledger, 1, commit).unwrap();
-    assert_eq!(code(may_put(&ledger, &client(0), &request(new.id))), Err(Code::Fenced));
+    assert_eq!(code(authorize_uploads(&ledger, &client(0), &request(new.id))), Err(Code::Fenced));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn lengths_and_counts_are_bounded() {
     let mut ledger = enrolled(1);
     let lease = grant(&mut ledger, 0, 1).id;
     let pack = key(ObjectPrefix::Pack(DOMAIN), lease);
-    let put = |keys: Vec<ObjectKey>, len| code(may_put(&ledger, &client(0), &puts(lease, keys, len)));
+    let put = |keys: Vec<ObjectKey>, len| code(authorize_uploads(&ledger, &client(0), &puts(lease, keys, len)));
     let most = limits::OBJECT_BYTES_MAX as u64;
     assert_eq!((put(vec![pack], 1), put(vec![pack], most)), (Ok(()), Ok(())));
     assert_eq!((put(vec![pack], 0), put(vec![pack], most + 1)), (Err(Code::Invalid), Err(Code::Invalid)));
@@ -80,7 +80,7 @@ fn lengths_and_counts_are_bounded() {
     assert_eq!((put(vec![commit], most), put(vec![commit], most + 1)), (Ok(()), Err(Code::Invalid)));
     let get = |count| {
         let request = MintGets { repository: repository(1), objects: vec![pack; count] };
-        code(may_get(&ledger, &client(0), &request))
+        code(authorize_downloads(&ledger, &client(0), &request))
     };
     for (count, expected) in
         [(0, Ok(())), (limits::TICKETS_PER_CALL_MAX, Ok(())), (limits::TICKETS_PER_CALL_MAX + 1, Err(Code::Invalid))]
@@ -94,8 +94,9 @@ fn lengths_and_counts_are_bounded() {
 fn a_client_reports_a_few_packs_and_segments_that_it_could_use() {
     let ledger = enrolled(2);
     let lease = LeaseId { incarnation: 0, index: 0 };
-    let report =
-        |objects: Vec<ObjectKey>| code(may_report(&ledger, &client(0), &Report { repository: repository(1), objects }));
+    let report = |objects: Vec<ObjectKey>| {
+        code(authorize_damage_report(&ledger, &client(0), &Report { repository: repository(1), objects }))
+    };
     let pack = key(ObjectPrefix::Pack(DOMAIN), lease);
     for (count, expected) in
         [(0, Ok(())), (limits::REPORT_OBJECTS_MAX, Ok(())), (limits::REPORT_OBJECTS_MAX + 1, Err(Code::Invalid))]
@@ -113,12 +114,12 @@ fn a_client_reads_its_domain_and_its_own_snapshots() {
     let lease = LeaseId { incarnation: 0, index: 0 };
     let get = |prefixes: &[ObjectPrefix]| {
         let objects = prefixes.iter().map(|prefix| key(*prefix, lease)).collect();
-        code(may_get(&ledger, &client(0), &MintGets { repository: repository(1), objects }))
+        code(authorize_downloads(&ledger, &client(0), &MintGets { repository: repository(1), objects }))
     };
     assert_eq!(get(&own_prefixes()), Ok(()), "under whichever lease it was written");
     for prefix in foreign_prefixes() {
         assert_eq!(get(&[own_prefixes()[0], prefix]), Err(Code::Denied), "{prefix:?}");
     }
     let stranger = MintGets { repository: repository(1), objects: vec![] };
-    assert_eq!(code(may_get(&ledger, &client(9), &stranger)), Err(Code::Denied));
+    assert_eq!(code(authorize_downloads(&ledger, &client(9), &stranger)), Err(Code::Denied));
 }

@@ -12,7 +12,7 @@ use protocol::{
     wire::{Health, JobHealth},
 };
 
-use crate::{Ledger, RecordSet, health::is_of_storage, ledger::KeptOrder, policy::Selection};
+use crate::{Ledger, RecordSet, health::is_storage_issue, ledger::StoredOrder, policy::SelectedPolicies};
 
 /// The time that machines get to catch up after an outage or a pause.
 pub(crate) const CATCH_UP_SECS: u64 = 3600;
@@ -28,7 +28,7 @@ pub fn is_missed_backup(kind: &IssueKind) -> bool {
 
 /// When the conditions about a machine's missed backups open their alerts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Opening {
+pub enum AlertTiming {
     /// At once.
     Now,
     /// Its lateness is new, so that alert opens only together with that of another machine.
@@ -40,20 +40,20 @@ pub enum Opening {
 /// The machines whose storage has an alert or has just had one, each with the end of its time to catch up. A new leader
 /// knows of no outage that has ended, and alerts sooner.
 #[derive(Debug, Default)]
-pub struct Outages(BTreeMap<ClientId, UnixMillis>);
+pub struct RecentOutages(BTreeMap<ClientId, UnixMillis>);
 
-impl Outages {
+impl RecentOutages {
     /// Decides for one machine. `alerted` are the conditions of the cluster that have an alert.
-    pub fn opening(
+    pub fn alert_timing(
         &mut self,
         (records, ledger): (&RecordSet, &Ledger),
         enrollment: &Enrollment,
         health: &Health,
         alerted: &[Condition],
         now: UnixMillis,
-    ) -> Opening {
+    ) -> AlertTiming {
         let client = enrollment.client;
-        let mut outages = health.issues.iter().filter(|issue| is_of_storage(issue));
+        let mut outages = health.issues.iter().filter(|issue| is_storage_issue(issue));
         let is_outage_alerted =
             outages.any(|outage| alerted.iter().any(|condition| condition.issue.kind == outage.kind));
         if is_outage_alerted {
@@ -62,11 +62,11 @@ impl Outages {
 
         let is_catching_up = self.0.get(&client).is_some_and(|until| now < *until);
         if is_catching_up || is_paused_by_admin((records, ledger), enrollment, health, now) {
-            Opening::Withheld
-        } else if is_newly_late(health, ledger.corrected(enrollment.at), now) {
-            Opening::WithOthers
+            AlertTiming::Withheld
+        } else if is_newly_late(health, ledger.corrected_time(enrollment.at), now) {
+            AlertTiming::WithOthers
         } else {
-            Opening::Now
+            AlertTiming::Now
         }
     }
 }
@@ -87,10 +87,10 @@ pub fn is_paused_by_admin(
     if health.jobs().iter().any(|job| job.is_manual && has_missed(job)) {
         return false;
     }
-    let Ok(selection) = Selection::of(records, enrollment) else { return false };
-    let is_about_pause = |stored: &&KeptOrder| matches!(stored.order.task, Task::Pause(_) | Task::Resume);
-    let mut orders: Vec<&KeptOrder> = ledger.orders().filter(is_about_pause).collect();
-    orders.retain(|stored| stored.is_for(enrollment, &selection.member));
+    let Ok(selection) = SelectedPolicies::of(records, enrollment) else { return false };
+    let is_about_pause = |stored: &&StoredOrder| matches!(stored.order.task, Task::Pause(_) | Task::Resume);
+    let mut orders: Vec<&StoredOrder> = ledger.orders().filter(is_about_pause).collect();
+    orders.retain(|stored| stored.applies_to(enrollment, &selection.attributes));
     orders.sort_by_key(|stored| stored.order.given);
 
     let resumed = orders.pop_if(|stored| stored.order.task == Task::Resume);
@@ -107,7 +107,7 @@ pub fn is_paused_by_admin(
 }
 
 /// Checks the signature again, because a follower's ledger may come from a leader that lies.
-fn is_signed_by_admin(records: &RecordSet, stored: &KeptOrder) -> bool {
+fn is_signed_by_admin(records: &RecordSet, stored: &StoredOrder) -> bool {
     let Some((_, keyset)) = records.keyset() else { return false };
     let Ok(record) = records.open(stored.record.clone()) else { return false };
     let is_same_order = matches!(record.payload(), Payload::Order(order) if *order == stored.order);
@@ -132,12 +132,12 @@ fn is_newly_late(health: &Health, enrolled_at: UnixMillis, now: UnixMillis) -> b
 
 /// Selects those of the machines' conditions that have an alert or open one now. The alert of a withheld one stays as
 /// it is.
-pub fn select(
+pub fn select_alerted(
     (records, ledger): (&RecordSet, &Ledger),
-    conditions: Vec<(Condition, Opening)>,
+    conditions: Vec<(Condition, AlertTiming)>,
     now: UnixMillis,
 ) -> Vec<Condition> {
-    let open_alerts: BTreeMap<_, _> = ledger.alerts(None).filter(|(_, alert)| alert.over.is_none()).collect();
+    let open_alerts: BTreeMap<_, _> = ledger.alerts_after(None).filter(|(_, alert)| alert.over.is_none()).collect();
     let mut selected = Vec::new();
     let mut waiting = Vec::new();
     let mut is_lateness_sent = false;
@@ -145,10 +145,10 @@ pub fn select(
         let alert = open_alerts.get(&condition.key());
         let is_new_lateness = condition.issue.kind == IssueKind::Late && alert.is_none();
         match timing {
-            Opening::Withheld if is_missed_backup(&condition.issue.kind) => {
+            AlertTiming::Withheld if is_missed_backup(&condition.issue.kind) => {
                 selected.extend(alert.map(|alert| alert.condition.clone()));
             }
-            Opening::WithOthers if is_new_lateness => waiting.push(condition),
+            AlertTiming::WithOthers if is_new_lateness => waiting.push(condition),
             _ => {
                 is_lateness_sent |= is_new_lateness && !records.is_silenced(&condition, now);
                 selected.push(condition);

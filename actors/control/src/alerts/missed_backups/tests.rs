@@ -19,7 +19,7 @@ const OPERATOR: u8 = 77;
 struct Leader {
     records: RecordSet,
     ledger: Ledger,
-    outages: Outages,
+    outages: RecentOutages,
 }
 
 fn time(secs: u64) -> UnixMillis {
@@ -42,7 +42,7 @@ impl Leader {
         testing::raise(&mut ledger);
         let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
         records.insert(testing::keyset(1));
-        Self { records, ledger, outages: Outages::default() }
+        Self { records, ledger, outages: RecentOutages::default() }
     }
 
     /// Runs a round, and returns the number of the machines' open alerts.
@@ -51,15 +51,15 @@ impl Leader {
         let mut conditions = Vec::new();
         for (number, health) in (0..).zip(machines) {
             let enrollment = self.ledger.enrollment(&client(number)).unwrap();
-            let opening = self.outages.opening(state, enrollment, &health, alerted, time(now));
-            for issue in health.issues.into_iter().filter(|issue| !is_of_storage(issue)) {
+            let opening = self.outages.alert_timing(state, enrollment, &health, alerted, time(now));
+            for issue in health.issues.into_iter().filter(|issue| !is_storage_issue(issue)) {
                 conditions.push((condition(Some(client(number)), issue), opening));
             }
         }
-        let holding = select(state, conditions, time(now)).into_iter().map(|it| (it.key(), it)).collect();
-        let changes = alerts::changes(&self.ledger, &self.records, holding, &[], time(now));
+        let holding = select_alerted(state, conditions, time(now)).into_iter().map(|it| (it.key(), it)).collect();
+        let changes = alerts::alert_changes(&self.ledger, &self.records, holding, &[], time(now));
         apply(&mut self.ledger, time(now).0, Command::UpdateAlerts { changes }).unwrap();
-        self.ledger.alerts(None).filter(|(_, alert)| alert.over.is_none()).count()
+        self.ledger.alerts_after(None).filter(|(_, alert)| alert.over.is_none()).count()
     }
 
     fn order(&mut self, author: u8, task: Task, now: u64) {

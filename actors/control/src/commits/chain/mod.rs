@@ -24,27 +24,27 @@ use protocol::{
 };
 
 pub use self::{
-    order::{Dates, sorted},
+    order::{DateEvidence, sort_oldest_first},
     skipped::{CommitState, commits_to_read},
 };
 
 /// A client's commits, ordered and classified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Chain {
+pub struct ClassifiedCommits {
     /// Its snapshots, oldest first.
     pub snapshots: Vec<SnapshotRecord>,
     /// Commits whose lease ended before the cluster accepted them, oldest first. Their data was fully uploaded, and may
     /// still be in the storage.
-    pub undecided: Vec<SnapshotRecord>,
+    pub unaccepted: Vec<SnapshotRecord>,
     /// The sequence numbers of snapshots whose commits were not found, ascending.
-    pub missing: Vec<RangeInclusive<u64>>,
+    pub missing_sequences: Vec<RangeInclusive<u64>>,
 }
 
-impl Chain {
+impl ClassifiedCommits {
     /// Classifies commits, given in any order.
-    pub fn of(commits: Vec<SnapshotRecord>, dates: &Dates) -> Self {
+    pub fn classify(commits: Vec<SnapshotRecord>, dates: &DateEvidence) -> Self {
         // Sequence numbers give no order: after a rebuild or a rollback, a client continues from an earlier snapshot.
-        let commits = order::sorted(commits, dates);
+        let commits = order::sort_oldest_first(commits, dates);
         let numbers: SequenceNumbers = commits.iter().map(|commit| (commit.id, commit.commit.sequence)).collect();
         let followed: BTreeSet<SnapshotId> = commits.iter().filter_map(|commit| commit.commit.previous).collect();
         let mut chain = Self::default();
@@ -54,14 +54,15 @@ impl Chain {
             let is_abandoned = !followed.contains(&commit.id)
                 && next.is_some_and(|next| was_abandoned(&commit.commit, &next.commit, &numbers));
             if is_abandoned {
-                chain.undecided.push(commit);
+                chain.unaccepted.push(commit);
             } else {
                 chain.snapshots.push(commit);
             }
         }
         chain.snapshots.reverse();
-        chain.undecided.reverse();
-        chain.missing = gaps(chain.snapshots.iter().map(|snapshot| snapshot.commit.sequence).collect());
+        chain.unaccepted.reverse();
+        chain.missing_sequences =
+            sequence_gaps(chain.snapshots.iter().map(|snapshot| snapshot.commit.sequence).collect());
         chain
     }
 
@@ -102,7 +103,7 @@ fn has_predecessor(commit: &CommitFacts, numbers: &SequenceNumbers) -> bool {
 }
 
 /// The numbers from 1 up to the highest of these that are not among them.
-fn gaps(numbers: BTreeSet<u64>) -> Vec<RangeInclusive<u64>> {
+fn sequence_gaps(numbers: BTreeSet<u64>) -> Vec<RangeInclusive<u64>> {
     let mut gaps = Vec::new();
     let mut previous = 0;
     for number in numbers {

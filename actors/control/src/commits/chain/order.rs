@@ -17,14 +17,14 @@ const CLOCK_TOLERANCE_SECS: u64 = 86_400;
 
 /// The evidence for the dates of commits.
 #[derive(Debug, Clone, Default)]
-pub struct Dates {
+pub struct DateEvidence {
     /// The cluster time of each commit that records it. The others are dated by the client's clock.
-    pub granted: BTreeMap<SnapshotId, UnixMillis>,
+    pub cluster_times: BTreeMap<SnapshotId, UnixMillis>,
     /// The time by the reader's clock.
     pub now: UnixMillis,
 }
 
-impl Dates {
+impl DateEvidence {
     /// Whether dates and leases put commits into the same order, so that other commits cannot change it.
     pub fn agree_with_leases(&self, commits: &[SnapshotRecord]) -> bool {
         let mut commits = commits.to_vec();
@@ -35,7 +35,7 @@ impl Dates {
 
     /// The dates of commits that are sorted by lease. One from the future gets the date of the commit before it.
     fn plausible_dates(&self, commits: &[SnapshotRecord]) -> Vec<UnixMillis> {
-        let date = |commit: &SnapshotRecord| self.granted.get(&commit.id).copied().unwrap_or(commit.at);
+        let date = |commit: &SnapshotRecord| self.cluster_times.get(&commit.id).copied().unwrap_or(commit.at);
         let horizon = self.now.plus_secs(CLOCK_TOLERANCE_SECS);
         let is_reader_behind = commits.last().is_some_and(|last| date(last) > horizon);
 
@@ -50,7 +50,7 @@ impl Dates {
 }
 
 /// Sorts commits, oldest first.
-pub fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRecord> {
+pub fn sort_oldest_first(mut commits: Vec<SnapshotRecord>, dates: &DateEvidence) -> Vec<SnapshotRecord> {
     commits.sort_by_key(|commit| commit.commit.lease);
     let times = dates.plausible_dates(&commits);
     let repeated_sequences = repeated_numbers(&commits);
@@ -64,7 +64,7 @@ pub fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRe
         let dated: Vec<&SnapshotRecord> = by_date[run.clone()].iter().map(|index| &commits[*index]).collect();
         let is_fork = dated.iter().any(|commit| repeated_sequences.contains(&commit.commit.sequence));
         // A fork repeats no number if the start of the lost history was pruned, so cluster times are evidence too.
-        let has_cluster_time = dated.iter().all(|commit| dates.granted.contains_key(&commit.id));
+        let has_cluster_time = dated.iter().all(|commit| dates.cluster_times.contains_key(&commit.id));
         if (is_fork || has_cluster_time) && follows_predecessors(&dated) {
             sorted.extend(dated.into_iter().cloned());
         } else {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{ids::SnapshotId, names::ObjectName, replicated::SnapshotRecord};
 
-use super::{Chain, Dates, gaps};
+use super::{ClassifiedCommits, DateEvidence, sequence_gaps};
 
 /// A reader's knowledge of a listed commit. One that it has failed to read is left out, like a lost one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,17 +58,17 @@ pub fn commits_to_read(commits: &BTreeMap<ObjectName, CommitState>) -> Vec<Objec
     wanted
 }
 
-impl Chain {
+impl ClassifiedCommits {
     /// Classifies the commits that `commits_to_read` has chosen, and does not count as missing the sequence numbers
     /// that the `skipped` ones explain. Those must be in ascending order.
-    pub fn with_skipped(mut commits: Vec<SnapshotRecord>, skipped: &[ObjectName], dates: &Dates) -> Self {
+    pub fn with_skipped(mut commits: Vec<SnapshotRecord>, skipped: &[ObjectName], dates: &DateEvidence) -> Self {
         commits.sort_by_key(|commit| commit.commit.object);
         let explained = skipped_numbers(&commits, skipped);
 
-        let mut chain = Self::of(commits, dates);
+        let mut chain = Self::classify(commits, dates);
         let mut numbers: BTreeSet<u64> = chain.snapshots.iter().map(|snapshot| snapshot.commit.sequence).collect();
         numbers.extend(explained);
-        chain.missing = gaps(numbers);
+        chain.missing_sequences = sequence_gaps(numbers);
         chain
     }
 }

@@ -7,7 +7,7 @@ use super::{
 };
 
 /// The chain of a reader that skips the purged commits, and the number of commits that it reads.
-fn read_sparingly(all: &[SnapshotRecord], purged: &BTreeSet<SnapshotId>) -> (Chain, usize) {
+fn read_sparingly(all: &[SnapshotRecord], purged: &BTreeSet<SnapshotId>) -> (ClassifiedCommits, usize) {
     let by_name: BTreeMap<ObjectName, &SnapshotRecord> = all.iter().map(|it| (it.commit.object, it)).collect();
     let mut states: BTreeMap<_, _> = by_name.keys().map(|name| (*name, CommitState::Skipped)).collect();
     let mut wanted: Vec<_> = all.iter().filter(|it| !purged.contains(&it.id)).map(|it| it.commit.object).collect();
@@ -26,19 +26,19 @@ fn read_sparingly(all: &[SnapshotRecord], purged: &BTreeSet<SnapshotId>) -> (Cha
     states.retain(|_, state| *state == CommitState::Skipped);
     let skipped: Vec<ObjectName> = states.into_keys().collect();
     let count = read.len();
-    (Chain::with_skipped(read, &skipped, &Dates::default()), count)
+    (ClassifiedCommits::with_skipped(read, &skipped, &DateEvidence::default()), count)
 }
 
-fn without(mut chain: Chain, purged: &BTreeSet<SnapshotId>) -> Chain {
+fn without(mut chain: ClassifiedCommits, purged: &BTreeSet<SnapshotId>) -> ClassifiedCommits {
     chain.snapshots.retain(|it| !purged.contains(&it.id));
-    chain.undecided.retain(|it| !purged.contains(&it.id));
+    chain.unaccepted.retain(|it| !purged.contains(&it.id));
     chain
 }
 
 /// Asserts that skipping changes no result.
 fn check(all: &[SnapshotRecord], is_purged: &[bool]) {
     let purged = all.iter().zip(is_purged).filter(|(_, is_purged)| **is_purged).map(|(it, _)| it.id).collect();
-    let exact = Chain::of(all.to_vec(), &Dates::default());
+    let exact = ClassifiedCommits::classify(all.to_vec(), &DateEvidence::default());
     assert_eq!(without(read_sparingly(all, &purged).0, &purged), without(exact, &purged));
 }
 
@@ -76,7 +76,7 @@ fn one_lost_commit_among_thousands_costs_a_binary_search() {
     all.remove(1234);
     let purged = ids(&all[..3990]).into_iter().collect();
     let (chain, count) = read_sparingly(&all, &purged);
-    assert_eq!(chain.missing, [1235..=1235]);
+    assert_eq!(chain.missing_sequences, [1235..=1235]);
     assert!(count <= 9 + 13, "{count} commits were read");
 }
 
@@ -85,7 +85,7 @@ fn abandoned_commit_does_not_hide_the_loss_of_its_retry() {
     let mut all: Vec<SnapshotRecord> = stored(&[true, false, true, true]).into_iter().map(|(it, _)| it).collect();
     all.remove(2);
     let (chain, _) = read_sparingly(&all, &BTreeSet::from([all[1].id]));
-    assert_eq!(chain.missing, [2..=2]);
+    assert_eq!(chain.missing_sequences, [2..=2]);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn numbering_that_goes_back_makes_the_reader_read_everything() {
 #[test]
 fn dates_reveal_a_rollback_whose_repeated_numbers_were_skipped() {
     let all = rolled_back(&[5, 5, 5], &[2, 2]);
-    let dates = Dates { now: protocol::time::UnixMillis::of_day(200), ..Dates::default() };
+    let dates = DateEvidence { now: protocol::time::UnixMillis::of_day(200), ..DateEvidence::default() };
     assert!(dates.agree_with_leases(&all[..4]));
     assert!(!dates.agree_with_leases(&[all[3].clone(), all[5].clone()]));
 }

@@ -43,8 +43,8 @@ pub(super) fn stored(decided: &[bool]) -> Vec<(SnapshotRecord, bool)> {
     stored
 }
 
-fn chain_of(commits: Vec<SnapshotRecord>) -> Chain {
-    Chain::of(commits, &Dates::default())
+fn chain_of(commits: Vec<SnapshotRecord>) -> ClassifiedCommits {
+    ClassifiedCommits::classify(commits, &DateEvidence::default())
 }
 
 pub(super) fn ids(commits: &[SnapshotRecord]) -> Vec<SnapshotId> {
@@ -63,8 +63,8 @@ proptest! {
         let of = |wanted: bool| -> Vec<SnapshotId> {
             (0..stored.len()).filter(|number| counts(*number) == wanted).map(|number| stored[number].0.id).collect()
         };
-        prop_assert_eq!((ids(&chain.snapshots), ids(&chain.undecided)), (of(true), of(false)));
-        prop_assert!(chain.missing.is_empty(), "{:?}", chain.missing);
+        prop_assert_eq!((ids(&chain.snapshots), ids(&chain.unaccepted)), (of(true), of(false)));
+        prop_assert!(chain.missing_sequences.is_empty(), "{:?}", chain.missing_sequences);
     }
 
     #[test]
@@ -76,11 +76,11 @@ proptest! {
         let kept: Vec<SnapshotRecord> = kept.map(|((commit, _), _)| commit).collect();
         let chain = chain_of(kept.clone());
         let there = chain.snapshots.iter().map(|snapshot| snapshot.commit.sequence);
-        let mut numbers: Vec<u64> = there.chain(chain.missing.iter().cloned().flatten()).collect();
+        let mut numbers: Vec<u64> = there.chain(chain.missing_sequences.iter().cloned().flatten()).collect();
         numbers.sort_unstable();
         let last = kept.iter().map(|commit| commit.commit.sequence).max().unwrap_or_default();
         prop_assert_eq!(numbers, (1..=last).collect::<Vec<u64>>());
-        prop_assert_eq!(chain.snapshots.len() + chain.undecided.len(), kept.len());
+        prop_assert_eq!(chain.snapshots.len() + chain.unaccepted.len(), kept.len());
     }
 }
 
@@ -90,8 +90,8 @@ fn missing_snapshot_is_not_replaced_by_an_abandoned_commit() {
     let without_the_second = [0, 1, 3].map(|number| stored[number].0.clone());
     let chain = chain_of(without_the_second.to_vec());
     assert_eq!(ids(&chain.snapshots), [stored[0].0.id, stored[3].0.id]);
-    assert_eq!(ids(&chain.undecided), [stored[1].0.id]);
-    assert_eq!(chain.missing, [2..=2]);
+    assert_eq!(ids(&chain.unaccepted), [stored[1].0.id]);
+    assert_eq!(chain.missing_sequences, [2..=2]);
 }
 
 /// A rebuild missed the commits after the second, and they have since reappeared.
@@ -104,7 +104,7 @@ fn restarted_sequence_numbers_are_ordered_by_lease() {
     let again = commit(9, Some(&second));
     let chain = chain_of(vec![third.clone(), again.clone(), first.clone(), fourth.clone(), second.clone()]);
     assert_eq!(ids(&chain.snapshots), ids(&[first, second, third, fourth, again]));
-    assert_eq!((chain.undecided, chain.missing), (Vec::new(), Vec::new()));
+    assert_eq!((chain.unaccepted, chain.missing_sequences), (Vec::new(), Vec::new()));
 }
 
 #[test]
@@ -126,7 +126,10 @@ fn uploaded_commit_numbered_one_hides_no_snapshot() {
 
     real.push(commit(11, real.last()));
     let chain = chain_of([&real[..], &invented].concat());
-    assert_eq!((ids(&chain.snapshots), ids(&chain.undecided), chain.missing), (ids(&real), ids(&invented), vec![]));
+    assert_eq!(
+        (ids(&chain.snapshots), ids(&chain.unaccepted), chain.missing_sequences),
+        (ids(&real), ids(&invented), vec![])
+    );
 }
 
 #[test]
@@ -137,7 +140,7 @@ fn uploaded_commit_with_a_high_number_is_undecided_after_the_next_snapshot() {
     let second = commit(3, Some(&first));
     let chain = chain_of(vec![first.clone(), invented.clone(), second.clone()]);
     assert_eq!(ids(&chain.snapshots), ids(&[first, second]));
-    assert_eq!((ids(&chain.undecided), chain.missing), (vec![invented.id], vec![]));
+    assert_eq!((ids(&chain.unaccepted), chain.missing_sequences), (vec![invented.id], vec![]));
 }
 
 fn day(number: u32) -> UnixMillis {
@@ -152,8 +155,8 @@ fn dated(lease: u64, after: Option<&SnapshotRecord>, number: u32) -> SnapshotRec
     commit
 }
 
-fn read_on(number: u32) -> Dates {
-    Dates { now: day(number), ..Dates::default() }
+fn read_on(number: u32) -> DateEvidence {
+    DateEvidence { now: day(number), ..DateEvidence::default() }
 }
 
 /// One backup a day from day 100 on: a shared snapshot, then two histories whose leases advance by these steps.
@@ -177,9 +180,9 @@ proptest! {
         today in prop::sample::select(vec![0, 100, 200]),
     ) {
         let all = rolled_back(&lost, &later);
-        let chain = Chain::of(all.iter().rev().cloned().collect(), &read_on(today));
+        let chain = ClassifiedCommits::classify(all.iter().rev().cloned().collect(), &read_on(today));
         prop_assert_eq!(ids(&chain.snapshots), ids(&all));
-        prop_assert!(chain.missing.is_empty(), "{:?}", chain.missing);
+        prop_assert!(chain.missing_sequences.is_empty(), "{:?}", chain.missing_sequences);
     }
 
     #[test]
@@ -193,7 +196,7 @@ proptest! {
         for (commit, number) in all.iter_mut().zip(clock) {
 commit.at = day(number);
 }
-        let chain = Chain::of(all.clone(), &Dates { granted, now: day(200) });
+        let chain = ClassifiedCommits::classify(all.clone(), &DateEvidence { cluster_times: granted, now: day(200) });
         prop_assert_eq!(ids(&chain.snapshots), ids(&all));
     }
 
@@ -207,14 +210,14 @@ commit.at = day(number);
 kept.push(SnapshotRecord { at: day(number), ..commit });
 }
         }
-        prop_assert_eq!(ids(&Chain::of(kept.clone(), &read_on(200)).snapshots), ids(&kept));
+        prop_assert_eq!(ids(&ClassifiedCommits::classify(kept.clone(), &read_on(200)).snapshots), ids(&kept));
     }
 }
 
 #[test]
 fn single_snapshot_that_a_rollback_lost_is_not_called_interrupted() {
     let all = rolled_back(&[5], &[2]);
-    assert_eq!(ids(&Chain::of(all.clone(), &read_on(200)).snapshots), ids(&all));
+    assert_eq!(ids(&ClassifiedCommits::classify(all.clone(), &read_on(200)).snapshots), ids(&all));
 }
 
 #[test]
@@ -224,9 +227,9 @@ fn abandoned_commit_does_not_become_the_newest_by_a_wrong_clock() {
         let first = dated(1, None, 100);
         let abandoned = dated(2, Some(&first), abandoned_on);
         let retry = dated(3, Some(&first), retried_on);
-        let chain = Chain::of(vec![first.clone(), abandoned.clone(), retry.clone()], &read_on(200));
+        let chain = ClassifiedCommits::classify(vec![first.clone(), abandoned.clone(), retry.clone()], &read_on(200));
         assert_eq!(ids(&chain.snapshots), [first.id, retry.id]);
-        assert_eq!(ids(&chain.undecided), [abandoned.id]);
+        assert_eq!(ids(&chain.unaccepted), [abandoned.id]);
     }
 }
 
@@ -239,7 +242,7 @@ fn clock_that_was_wrong_earlier_does_not_hide_a_rollback() {
         let lost = dated(9, Some(&third), 103);
         let later = dated(5, Some(&third), 104);
         let all = [first, second, third, lost, later];
-        assert_eq!(ids(&Chain::of(all.to_vec(), &read_on(200)).snapshots), ids(&all));
+        assert_eq!(ids(&ClassifiedCommits::classify(all.to_vec(), &read_on(200)).snapshots), ids(&all));
     }
 }
 
@@ -248,7 +251,11 @@ fn cluster_time_orders_a_rollback_whose_lost_history_was_pruned() {
     let mut all = rolled_back(&[5, 5], &[2]);
     all.remove(1);
     let granted = all.iter().map(|commit| (commit.id, commit.at)).collect();
-    assert_eq!(ids(&Chain::of(all.clone(), &Dates { granted, now: day(200) }).snapshots), ids(&all));
+    assert_eq!(
+        ids(&ClassifiedCommits::classify(all.clone(), &DateEvidence { cluster_times: granted, now: day(200) })
+            .snapshots),
+        ids(&all)
+    );
 }
 
 #[test]

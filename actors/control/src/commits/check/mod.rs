@@ -16,7 +16,7 @@ use protocol::{
 
 /// The fields of a commit object whose form and signature were verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReadCommit {
+pub struct VerifiedCommit {
     /// SHA-256 of the bytes that were read.
     pub hash: Sha256,
     /// The repository that it names.
@@ -39,10 +39,10 @@ pub struct ReadCommit {
     pub imported: Option<UnixMillis>,
 }
 
-impl ReadCommit {
+impl VerifiedCommit {
     /// Decodes a commit object, and checks that one of `commit_keys` signed it.
     pub fn of(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<Self, Failure> {
-        let body = CommitObject::open(bytes, commit_keys)?;
+        let body = CommitObject::verify(bytes, commit_keys)?;
         Ok(Self {
             hash: Sha256::of(bytes),
             repository: body.repository,
@@ -52,7 +52,7 @@ impl ReadCommit {
             previous: body.previous,
             series: body.series,
             complete: body.complete,
-            imported: body.imported(),
+            imported: body.original_time(),
             segments: Some(body.segments),
         })
     }
@@ -60,7 +60,7 @@ impl ReadCommit {
 
 /// The expected contents of a commit, from the caller's enrollment and request.
 #[derive(Debug, Clone, Copy)]
-pub struct Expected<'a> {
+pub struct ExpectedCommit<'a> {
     /// The caller.
     pub client: &'a ClientId,
     /// The repository in the request.
@@ -70,8 +70,8 @@ pub struct Expected<'a> {
 }
 
 /// Checks that a commit object matches the caller and the claims in its request. The error names the first difference.
-pub fn agree(expected: Expected<'_>, stored: &ReadCommit) -> Result<(), Failure> {
-    let Expected { client, repository, claimed } = expected;
+pub fn check_matches(expected: ExpectedCommit<'_>, stored: &VerifiedCommit) -> Result<(), Failure> {
+    let ExpectedCommit { client, repository, claimed } = expected;
     let name = claimed.object;
     if stored.hash != name.hash {
         return Err(Failure::corrupt(format!(

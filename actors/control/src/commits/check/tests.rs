@@ -3,9 +3,9 @@ use protocol::failure::Code;
 use super::*;
 use crate::testing::{client, commit_of, enrolled, grant, repository};
 
-fn case() -> (CommitFacts, ReadCommit) {
+fn case() -> (CommitFacts, VerifiedCommit) {
     let claimed = commit_of(&grant(&mut enrolled(1), 0, 1), true);
-    let read = ReadCommit {
+    let read = VerifiedCommit {
         hash: claimed.object.hash,
         repository: repository(1),
         client: client(0),
@@ -20,9 +20,9 @@ fn case() -> (CommitFacts, ReadCommit) {
     (claimed, read)
 }
 
-fn check(claimed: &CommitFacts, read: &ReadCommit) -> Result<(), Failure> {
-    let expected = Expected { client: &client(0), repository: &repository(1), claimed };
-    agree(expected, read)
+fn check(claimed: &CommitFacts, read: &VerifiedCommit) -> Result<(), Failure> {
+    let expected = ExpectedCommit { client: &client(0), repository: &repository(1), claimed };
+    check_matches(expected, read)
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn matching_commit_is_accepted() {
 
 #[test]
 fn every_difference_is_refused_and_named() {
-    type Change<'a> = (&'a str, Code, &'a dyn Fn(&mut ReadCommit));
+    type Change<'a> = (&'a str, Code, &'a dyn Fn(&mut VerifiedCommit));
     let changes: [Change<'_>; 9] = [
         ("damaged", Code::Corrupt, &|read| read.hash.0[0] ^= 1),
         ("another client", Code::Denied, &|read| read.client = client(1)),

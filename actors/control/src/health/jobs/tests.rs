@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     alerts,
     health::{
-        Judge, Summaries,
+        ClientSummaries, HealthJudge,
         verdict::{MachineVerdict, without_texts},
     },
     testing::{self, ROOT, apply, back_up_in, client, enrolled, layer_with_jobs, series_id, series_of_job},
@@ -39,7 +39,7 @@ impl Machine {
         self.revision += 1;
         let records = testing::policy_records(self.revision, &[(Selector::Cluster, layer_with_jobs(settings))].into());
         let index = records.last().unwrap();
-        let after = self.ledger.amendments(0).next_back().map(|last| last.index.hash());
+        let after = self.ledger.amendments_after(0).next_back().map(|last| last.index.hash());
         apply(&mut self.ledger, hour * HOUR + 1, Command::AmendPolicies { after, index: index.signed().clone() })
             .unwrap();
         self.records.insert_all(records);
@@ -63,14 +63,14 @@ impl Machine {
     fn health(&self, hour: u64) -> Health {
         let enrollment = self.ledger.enrollment(&client(0)).unwrap();
         let now = UnixMillis(hour * HOUR);
-        let mut health = Judge::default().health(&self.records, &self.ledger, enrollment, now).unwrap().0;
+        let mut health = HealthJudge::default().health(&self.records, &self.ledger, enrollment, now).unwrap().0;
         // The fixture has no kit and no storage.
         health.issues.retain(|issue| !matches!(issue.kind, IssueKind::NoKit | IssueKind::Policy));
         health
     }
 
     fn states(&self, hour: u64) -> String {
-        let state = |job: &JobHealth| format!("{}:{}", job.name, MachineVerdict::of_job(job).word());
+        let state = |job: &JobHealth| format!("{}:{}", job.name, MachineVerdict::of_job(job).name());
         self.health(hour).jobs().iter().map(state).collect::<Vec<_>>().join(" ")
     }
 }
@@ -102,7 +102,7 @@ fn frequent_job_hides_the_lateness_of_no_other() {
 fn failure_of_a_job_ends_only_with_its_own_run() {
     let mut machine = Machine::new(&JOBS);
     let usb =
-        JobReport { job: series_of_job("usb").job(), backup: run(1, Some(Cause::BEFORE)), ..JobReport::default() };
+        JobReport { job: series_of_job("usb").job(), backup: run(1, Some(Cause::BEFORE_HOOK)), ..JobReport::default() };
     machine.report(1, run(1, Some(Cause::REFUSED)), &[usb]);
     machine.back_up(2, series_of_job("db"));
     assert_eq!(machine.states(2), "main:failing db:good usb:failing");
@@ -142,16 +142,16 @@ fn backups_of_other_paths_neither_protect_the_sources_nor_end_their_failure() {
     machine.back_up(1, series_id(0));
     machine.report(2, run(2, Some(Cause::REFUSED)), &[main]);
     machine.back_up(3, series_id(1));
-    assert_eq!(MachineVerdict::of(&machine.health(3)).word(), "failing");
+    assert_eq!(MachineVerdict::of(&machine.health(3)).name(), "failing");
 
     machine.report(4, run(4, None), &[main]);
     machine.back_up(700, series_id(1));
     let verdict = MachineVerdict::of(&machine.health(700));
-    assert_eq!((verdict.word(), verdict.is_protected), ("unscheduled", false));
+    assert_eq!((verdict.name(), verdict.is_protected), ("unscheduled", false));
     assert_eq!(verdict.last_good.time(), Some(UnixMillis(HOUR)));
 
     machine.back_up(701, series_id(0));
-    assert_eq!(MachineVerdict::of(&machine.health(701)).word(), "good");
+    assert_eq!(MachineVerdict::of(&machine.health(701)).name(), "good");
 }
 
 #[test]
@@ -166,11 +166,11 @@ fn open_alert_is_sent_again_when_a_further_job_becomes_late() {
         let tags = alerts::job_tags(&health.jobs(), &issue.kind);
         let late = Condition { client: Some(client(0)), about: "a".into(), tags, notify: Vec::new(), issue };
         let holding = [(late.key(), late)].into();
-        let changes = alerts::changes(&machine.ledger, &machine.records, holding, &[], UnixMillis(hour * HOUR));
+        let changes = alerts::alert_changes(&machine.ledger, &machine.records, holding, &[], UnixMillis(hour * HOUR));
         if !changes.is_empty() {
             apply(&mut machine.ledger, hour * HOUR, Command::UpdateAlerts { changes }).unwrap();
         }
-        let (_, alert) = machine.ledger.alerts(None).next().unwrap();
+        let (_, alert) = machine.ledger.alerts_after(None).next().unwrap();
         assert_eq!(alert.over, None);
         alert.entry
     };
@@ -198,7 +198,7 @@ fn snapshots_of_failed_runs_are_neither_the_last_good_backup_nor_good_days() {
     assert_eq!(of_jobs, [Some(1), None, Some(73)]);
     let good_days = |machine: &Machine| {
         let now = UnixMillis(74 * HOUR);
-        Summaries::default().activity(&machine.ledger, &client(0), Some(&machine.health(74)), now).good
+        ClientSummaries::default().activity(&machine.ledger, &client(0), Some(&machine.health(74)), now).good
     };
     assert_eq!(good_days(&machine), 0b1000);
 
@@ -249,6 +249,6 @@ fn job_beyond_the_limit_is_named() {
     let settings: Vec<String> = (10..27).map(|number| format!("sources@j{number}=/srv")).collect();
     let machine = Machine::new(&settings.iter().map(String::as_str).collect::<Vec<_>>());
     let enrollment = machine.ledger.enrollment(&client(0)).unwrap();
-    let terms = Judge::default().health(&machine.records, &machine.ledger, enrollment, UnixMillis(1)).unwrap().1;
+    let terms = HealthJudge::default().health(&machine.records, &machine.ledger, enrollment, UnixMillis(1)).unwrap().1;
     assert_eq!((terms.jobs.len(), terms.surplus_job.as_ref().map(JobName::as_str)), (17, Some("j26")));
 }

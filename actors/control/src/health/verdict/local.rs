@@ -11,10 +11,10 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{BEFORE_CHANGE, BEFORE_FAILURES, Grade, MachineVerdict, Tone};
+use super::{BEFORE_CHANGE_EXTENSION, BEFORE_FAILURES_EXTENSION, HealthGrade, MachineVerdict, Tone};
 use crate::{
-    health::table::{describe, new_issue},
-    local_users::Concern,
+    health::table::{describe_kind, new_issue},
+    local_users::LegacyConcern,
     run_outcome::{RunOutcome, is_mostly_unread},
 };
 
@@ -25,24 +25,24 @@ const OLD_AFTER_SECS: u64 = 30 * 86_400;
 
 /// The part of a machine's health that the machine may see. Texts are for admins, and may be about other machines.
 pub fn without_texts(health: Health) -> Health {
-    let before_change: Option<UnixMillis> = health.more.read("health", BEFORE_CHANGE).ok().flatten();
-    let before_failures: Option<EarlierGood> = health.more.read("health", BEFORE_FAILURES).ok().flatten();
+    let before_change: Option<UnixMillis> = health.more.read("health", BEFORE_CHANGE_EXTENSION).ok().flatten();
+    let before_failures: Option<EarlierGood> = health.more.read("health", BEFORE_FAILURES_EXTENSION).ok().flatten();
     let without_text = |issue| HealthIssue { text: String::new(), advice: String::new(), ..issue };
     let jobs = health.jobs();
     let issues = health.issues.into_iter().map(without_text).collect();
     let mut health = Health { issues, tags: Vec::new(), more: Default::default(), ..health }.with_jobs(&jobs);
     if let Some(at) = before_change {
-        health.more.set(BEFORE_CHANGE, &at);
+        health.more.set(BEFORE_CHANGE_EXTENSION, &at);
     }
     if let Some(earlier) = before_failures {
-        health.more.set(BEFORE_FAILURES, &earlier);
+        health.more.set(BEFORE_FAILURES_EXTENSION, &earlier);
     }
     health
 }
 
 /// The orchestrators' last answer to a machine about its own health. The agent saves it, and gives it to its users.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assessment {
+pub struct ClusterAssessment {
     /// The time of the answer, by the machine's clock.
     pub at: UnixMillis,
     /// The health, without the machine's report. None from an orchestrator that does not give it to a machine.
@@ -51,7 +51,7 @@ pub struct Assessment {
     pub reported_backup: Option<UnixMillis>,
 }
 
-impl Assessment {
+impl ClusterAssessment {
     /// The extension of a status that has it.
     pub const EXTENSION: u32 = 4;
 
@@ -67,7 +67,7 @@ impl Assessment {
         let reported_backup = last.as_ref().and_then(|last| last.reported_backup);
         let mut health = last.and_then(|last| last.health).unwrap_or_default();
         health.issues.retain(|issue| issue.kind != IssueKind::Failing);
-        health.issues.push(critical(IssueKind::Failing));
+        health.issues.push(critical_issue(IssueKind::Failing));
         Self { at, health: Some(health), reported_backup }
     }
 }
@@ -110,7 +110,7 @@ impl HomeCoverage {
 
 /// What a machine knows of the orchestrators' verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Knowledge {
+pub enum AssessmentAge {
     /// They have just given it.
     Current,
     /// They answer, but their release gives a machine only its holds and its damage.
@@ -123,7 +123,7 @@ pub enum Knowledge {
 
 /// The one thing that a user most needs to know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Headline {
+pub enum LocalHeadline {
     /// The machine is late.
     Late,
     /// It has another critical issue.
@@ -150,11 +150,11 @@ pub struct LocalVerdict {
     /// The verdict on the machine.
     pub machine: MachineVerdict,
     /// The age of the knowledge behind it.
-    pub knowledge: Knowledge,
+    pub knowledge: AssessmentAge,
     /// The coverage of the user's home, if the agent could determine it.
     pub home: Option<HomeCoverage>,
     /// The heading.
-    pub headline: Headline,
+    pub headline: LocalHeadline,
     /// Whether it is worth a desktop notification.
     pub is_urgent: bool,
 }
@@ -162,14 +162,15 @@ pub struct LocalVerdict {
 impl LocalVerdict {
     /// Judges an agent's status.
     pub fn of(status: &Status, now: UnixMillis) -> Self {
-        let assessment: Option<Assessment> = status.more.read("status", Assessment::EXTENSION).ok().flatten();
+        let assessment: Option<ClusterAssessment> =
+            status.more.read("status", ClusterAssessment::EXTENSION).ok().flatten();
         let home = status.more.read("status", HomeCoverage::EXTENSION).ok().flatten();
         let is_current = |at: UnixMillis| status.is_connected && at.0.abs_diff(now.0) <= CURRENT_SECS * 1000;
         let knowledge = match &assessment {
-            None => Knowledge::Absent,
-            Some(assessment) if !is_current(assessment.at) => Knowledge::AsOf(assessment.at),
-            Some(Assessment { health: None, .. }) => Knowledge::Limited,
-            Some(_) => Knowledge::Current,
+            None => AssessmentAge::Absent,
+            Some(assessment) if !is_current(assessment.at) => AssessmentAge::AsOf(assessment.at),
+            Some(ClusterAssessment { health: None, .. }) => AssessmentAge::Limited,
+            Some(_) => AssessmentAge::Current,
         };
 
         let assessed_health = assessment.as_ref().and_then(|answer| answer.health.clone());
@@ -177,10 +178,10 @@ impl LocalVerdict {
         let mut health = assessed_health.unwrap_or_default();
         add_later_runs(&mut health, assessment.as_ref(), status, now);
         // Releases up to 0.4.0 do not give the reason of a hold, which may be ransomware.
-        if !is_assessed && Concern::of(status) == Some(Concern::Held) {
-            health.issues.push(critical(IssueKind::Held));
+        if !is_assessed && LegacyConcern::of(status) == Some(LegacyConcern::Held) {
+            health.issues.push(critical_issue(IssueKind::Held));
         }
-        if knowledge != Knowledge::Current {
+        if knowledge != AssessmentAge::Current {
             add_own_findings(&mut health, status, now);
         }
         add_issues_of_jobs(&mut health, status);
@@ -189,16 +190,16 @@ impl LocalVerdict {
         let has_limit = health.overdue_secs.is_some() || status.late_from.is_some();
         let is_old = !has_limit && health.newest.is_some_and(|at| at.plus_secs(OLD_AFTER_SECS) < now);
         let headline = match machine.grade {
-            Grade::Late => Headline::Late,
-            Grade::Critical | Grade::Revoked => Headline::Unprotected,
-            Grade::Warning if status.backup.and_then(issue_of_run).is_some() => Headline::Failed,
-            Grade::Warning => Headline::NeedsAttention,
-            Grade::New => Headline::NotYet,
-            Grade::Good | Grade::Unknown => match home {
-                Some(home) if home != HomeCoverage::Covered => Headline::Home(home),
-                _ if is_old => Headline::Old,
-                _ if knowledge != Knowledge::Current => Headline::Unconfirmed,
-                _ => Headline::BackedUp,
+            HealthGrade::Late => LocalHeadline::Late,
+            HealthGrade::Critical | HealthGrade::Revoked => LocalHeadline::Unprotected,
+            HealthGrade::Warning if status.backup.and_then(issue_of_run).is_some() => LocalHeadline::Failed,
+            HealthGrade::Warning => LocalHeadline::NeedsAttention,
+            HealthGrade::New => LocalHeadline::NotYet,
+            HealthGrade::Good | HealthGrade::Unknown => match home {
+                Some(home) if home != HomeCoverage::Covered => LocalHeadline::Home(home),
+                _ if is_old => LocalHeadline::Old,
+                _ if knowledge != AssessmentAge::Current => LocalHeadline::Unconfirmed,
+                _ => LocalHeadline::BackedUp,
             },
         };
         let is_urgent = is_urgent(&health, status, now);
@@ -208,8 +209,8 @@ impl LocalVerdict {
     /// The colour of the heading.
     pub fn tone(&self) -> Tone {
         match self.headline {
-            Headline::Home(HomeCoverage::Outside) | Headline::Old => Tone::Warning,
-            Headline::Home(_) | Headline::Unconfirmed => Tone::Neutral,
+            LocalHeadline::Home(HomeCoverage::Outside) | LocalHeadline::Old => Tone::Warning,
+            LocalHeadline::Home(_) | LocalHeadline::Unconfirmed => Tone::Neutral,
             _ => self.machine.tone(),
         }
     }
@@ -221,17 +222,17 @@ impl MachineVerdict {
         let newest = RunOutcome::of(run).protects().then_some(run.at);
         let mut health = Health { newest, ..Health::default() };
         if overdue_secs.is_some_and(|limit| run.at.plus_secs(limit) < now) {
-            health.issues.push(critical(IssueKind::Late));
+            health.issues.push(critical_issue(IssueKind::Late));
         }
         if is_mostly_unread(run, 0) {
-            health.issues.push(critical(IssueKind::FileErrors));
+            health.issues.push(critical_issue(IssueKind::FileErrors));
         }
         Self::of(&health)
     }
 }
 
 /// Applies the runs of which the orchestrators did not know when they answered.
-fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: &Status, now: UnixMillis) {
+fn add_later_runs(health: &mut Health, assessment: Option<&ClusterAssessment>, status: &Status, now: UnixMillis) {
     let answered_at = assessment.filter(|answer| answer.health.is_some()).map(|answer| answer.at);
     let reported_backup = assessment.and_then(|answer| answer.reported_backup);
     // A backup that is dated in the future ran under a wrong clock, and may be older than the answer.
@@ -241,11 +242,11 @@ fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: 
     }
     if status.last_complete > reported_backup {
         health.newest = health.newest.max(status.last_complete);
-        health.more.remove(BEFORE_FAILURES);
+        health.more.remove(BEFORE_FAILURES_EXTENSION);
     }
 
     let unreported = status.backup.filter(|run| Some(run.at) != reported_backup);
-    add(health, unreported.and_then(issue_of_run));
+    add_issue_once(health, unreported.and_then(issue_of_run));
 }
 
 /// Adds the issues of the named jobs, which a backup of `main` does not end.
@@ -273,13 +274,13 @@ pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered_at: UnixMil
             remove_issues_that_a_backup_ends(&mut health);
         }
         health.issues.retain(|issue| issue.kind != IssueKind::Failing);
-        add(&mut health, own.backup.and_then(issue_of_run));
+        add_issue_once(&mut health, own.backup.and_then(issue_of_run));
         job.backup = own.backup;
     }
     // Lateness that began before the answer is in the answer.
     let late_from = job.newest.zip(job.overdue_secs).map(|(newest, limit)| newest.plus_secs(limit));
     if late_from.is_some_and(|from| answered_at < from && from < now) {
-        add(&mut health, Some(IssueKind::Late));
+        add_issue_once(&mut health, Some(IssueKind::Late));
     }
     JobHealth { next_run: own.next_run, waits: own.waits, issues: health.issues, ..job }
 }
@@ -289,8 +290,8 @@ fn add_own_findings(health: &mut Health, status: &Status, now: UnixMillis) {
     let late_from = health.newest.zip(health.overdue_secs).map(|(newest, limit)| newest.plus_secs(limit));
     // The agent's limit is from the newest policy, but a machine without an agent has none.
     let is_late = status.late_from.or(late_from).is_some_and(|from| from < now);
-    add(health, is_late.then_some(IssueKind::Late));
-    add(health, Concern::of(status).map(Concern::kind));
+    add_issue_once(health, is_late.then_some(IssueKind::Late));
+    add_issue_once(health, LegacyConcern::of(status).map(LegacyConcern::kind));
 }
 
 fn issue_of_run(run: Run) -> Option<IssueKind> {
@@ -303,19 +304,19 @@ fn issue_of_run(run: Run) -> Option<IssueKind> {
 }
 
 /// Adds an issue with its usual severity, unless the orchestrators have found it too.
-fn add(health: &mut Health, kind: Option<IssueKind>) {
+fn add_issue_once(health: &mut Health, kind: Option<IssueKind>) {
     let Some(kind) = kind else { return };
     if health.issues.iter().all(|issue| issue.kind != kind) {
         health.issues.push(new_issue(kind, "", ""));
     }
 }
 
-fn critical(kind: IssueKind) -> HealthIssue {
+fn critical_issue(kind: IssueKind) -> HealthIssue {
     HealthIssue { severity: Severity::Critical, ..new_issue(kind, "", "") }
 }
 
 fn remove_issues_that_a_backup_ends(health: &mut Health) {
-    health.issues.retain(|issue| !describe(issue.kind.clone()).ends_with_backup);
+    health.issues.retain(|issue| !describe_kind(issue.kind.clone()).ends_with_backup);
 }
 
 /// Whether the health deserves a desktop notification. A critical issue does, unless a running backup is about to end

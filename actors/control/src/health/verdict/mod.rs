@@ -15,17 +15,19 @@ use protocol::{
     wire::{ClientStatus, EarlierGood, Health, JobHealth, MachineReport},
 };
 
-pub use self::local::{Assessment, Headline, HomeCoverage, Knowledge, LocalVerdict, with_later_runs, without_texts};
-use super::table::describe;
+pub use self::local::{
+    AssessmentAge, ClusterAssessment, HomeCoverage, LocalHeadline, LocalVerdict, with_later_runs, without_texts,
+};
+use super::table::describe_kind;
 
 /// The extension of a `Health` that has the time of the held snapshot from before a loss of data.
-pub(super) const BEFORE_CHANGE: u32 = 8;
+pub(super) const BEFORE_CHANGE_EXTENSION: u32 = 8;
 /// The extension of a `Health` that has an `EarlierGood`, if runs that failed have made the newest snapshots.
-pub(super) const BEFORE_FAILURES: u32 = 64;
+pub(super) const BEFORE_FAILURES_EXTENSION: u32 = 64;
 
 /// The groups of machines, in the order in which they need attention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Grade {
+pub enum HealthGrade {
     /// Its newest snapshot is too old.
     Late,
     /// It has another critical issue.
@@ -79,7 +81,7 @@ impl Tone {
 /// The newest snapshot that is complete and undamaged, that precedes the current failures, and that no hold suspects of
 /// having lost data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LastGood {
+pub enum LastGoodBackup {
     /// There is none.
     Never,
     /// It is the newest complete and undamaged snapshot.
@@ -92,11 +94,11 @@ pub enum LastGood {
     Empty,
 }
 
-impl LastGood {
+impl LastGoodBackup {
     fn of(health: &Health) -> Self {
         let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
-        let before_change = health.more.read("health", BEFORE_CHANGE).ok().flatten();
-        if let Ok(Some(EarlierGood { at })) = health.more.read("health", BEFORE_FAILURES)
+        let before_change = health.more.read("health", BEFORE_CHANGE_EXTENSION).ok().flatten();
+        if let Ok(Some(EarlierGood { at })) = health.more.read("health", BEFORE_FAILURES_EXTENSION)
             && (before_change.is_none() || at < before_change)
         {
             return Self::BeforeFailures(at);
@@ -139,11 +141,11 @@ impl LastGood {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineVerdict {
     /// Its group.
-    pub grade: Grade,
+    pub grade: HealthGrade,
     /// The kinds of its warnings and critical issues, the worst first.
     pub issues: Vec<IssueKind>,
     /// Its last good backup.
-    pub last_good: LastGood,
+    pub last_good: LastGoodBackup,
     /// Whether it has a complete snapshot and no critical issue, and its last backup has files.
     pub is_protected: bool,
     /// Whether a critical issue stops its backups.
@@ -158,24 +160,25 @@ impl MachineVerdict {
     /// Sums up a machine's health.
     pub fn of(health: &Health) -> Self {
         let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
-        let stops_backups =
-            |issue: &HealthIssue| issue.severity == Severity::Critical && describe(issue.kind.clone()).stops_backups;
+        let stops_backups = |issue: &HealthIssue| {
+            issue.severity == Severity::Critical && describe_kind(issue.kind.clone()).stops_backups
+        };
         let mut serious: Vec<&HealthIssue> =
             health.issues.iter().filter(|issue| issue.severity > Severity::Info).collect();
         serious.sort_by_key(|issue| (Reverse(issue.severity), issue.kind.clone()));
 
         let grade = match serious.first() {
-            Some(worst) if worst.severity == Severity::Warning => Grade::Warning,
-            Some(worst) if worst.kind == IssueKind::Late => Grade::Late,
-            Some(_) => Grade::Critical,
-            None if health.newest.is_none() => Grade::New,
-            None => Grade::Good,
+            Some(worst) if worst.severity == Severity::Warning => HealthGrade::Warning,
+            Some(worst) if worst.kind == IssueKind::Late => HealthGrade::Late,
+            Some(_) => HealthGrade::Critical,
+            None if health.newest.is_none() => HealthGrade::New,
+            None => HealthGrade::Good,
         };
         Self {
             grade,
             issues: serious.iter().map(|issue| issue.kind.clone()).collect(),
-            last_good: LastGood::of(health),
-            is_protected: health.newest.is_some() && grade > Grade::Critical && !has(IssueKind::Empty),
+            last_good: LastGoodBackup::of(health),
+            is_protected: health.newest.is_some() && grade > HealthGrade::Critical && !has(IssueKind::Empty),
             is_blocked: health.issues.iter().any(stops_backups),
             is_manual: has(IssueKind::Manual),
             is_silenced: has(IssueKind::Silenced),
@@ -185,8 +188,8 @@ impl MachineVerdict {
     /// The verdict on a listed client.
     pub fn of_client(client: &ClientStatus) -> Self {
         match client.health() {
-            _ if client.is_ended() => Self::unjudged(Grade::Revoked, client.newest),
-            None => Self::unjudged(Grade::Unknown, client.newest),
+            _ if client.is_permanently_revoked() => Self::unjudged(HealthGrade::Revoked, client.newest),
+            None => Self::unjudged(HealthGrade::Unknown, client.newest),
             Some(health) => Self::of(&health),
         }
     }
@@ -196,8 +199,8 @@ impl MachineVerdict {
         let mut health = Health { newest: job.newest, issues: job.issues.clone(), ..Health::default() };
         let is_failing = job.issues.iter().any(|issue| issue.kind == IssueKind::Failing);
         match job.earlier_good {
-            Some(EarlierGood { at: Some(at) }) if !is_failing => health.more.set(BEFORE_CHANGE, &at),
-            Some(earlier) => health.more.set(BEFORE_FAILURES, &earlier),
+            Some(EarlierGood { at: Some(at) }) if !is_failing => health.more.set(BEFORE_CHANGE_EXTENSION, &at),
+            Some(earlier) => health.more.set(BEFORE_FAILURES_EXTENSION, &earlier),
             None => {}
         }
         Self::of(&health)
@@ -205,42 +208,44 @@ impl MachineVerdict {
 
     /// The verdict on a machine in a report.
     pub fn of_report(machine: &MachineReport) -> Self {
-        machine.health.as_ref().map_or_else(|| Self::unjudged(Grade::Revoked, None), Self::of)
+        machine.health.as_ref().map_or_else(|| Self::unjudged(HealthGrade::Revoked, None), Self::of)
     }
 
-    fn unjudged(grade: Grade, newest: Option<UnixMillis>) -> Self {
+    fn unjudged(grade: HealthGrade, newest: Option<UnixMillis>) -> Self {
         Self { grade, is_protected: false, ..Self::of(&Health { newest, ..Health::default() }) }
     }
 
     /// The verdict in one word, on which scripts match. For a machine that needs attention, it is the worst issue.
-    pub fn word(&self) -> &str {
+    pub fn name(&self) -> &str {
         match self.grade {
-            Grade::Late | Grade::Critical | Grade::Warning => self.issues.first().map_or("", IssueKind::name),
-            Grade::New => "new",
-            Grade::Unknown => "unknown",
-            Grade::Good => "good",
-            Grade::Revoked => "revoked",
+            HealthGrade::Late | HealthGrade::Critical | HealthGrade::Warning => {
+                self.issues.first().map_or("", IssueKind::name)
+            }
+            HealthGrade::New => "new",
+            HealthGrade::Unknown => "unknown",
+            HealthGrade::Good => "good",
+            HealthGrade::Revoked => "revoked",
         }
     }
 
     /// The colour in which it is shown.
     pub fn tone(&self) -> Tone {
         match self.grade {
-            Grade::Late | Grade::Critical => Tone::Critical,
-            Grade::Warning => Tone::Warning,
-            Grade::Good if !self.is_manual => Tone::Good,
-            Grade::Good | Grade::New | Grade::Unknown | Grade::Revoked => Tone::Neutral,
+            HealthGrade::Late | HealthGrade::Critical => Tone::Critical,
+            HealthGrade::Warning => Tone::Warning,
+            HealthGrade::Good if !self.is_manual => Tone::Good,
+            HealthGrade::Good | HealthGrade::New | HealthGrade::Unknown | HealthGrade::Revoked => Tone::Neutral,
         }
     }
 
     /// Whether it has a critical issue.
     pub fn is_critical(&self) -> bool {
-        self.grade <= Grade::Critical
+        self.grade <= HealthGrade::Critical
     }
 
     /// Whether it has a warning or a critical issue.
     pub fn needs_attention(&self) -> bool {
-        self.grade <= Grade::Warning
+        self.grade <= HealthGrade::Warning
     }
 }
 
@@ -251,7 +256,7 @@ pub fn leading_job(health: &Health) -> Option<JobHealth> {
 
 /// The verdicts on all machines that are expected to back up, counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Coverage {
+pub struct FleetCoverage {
     /// The machines that are protected.
     pub protected: u64,
     /// The machines that are not permanently revoked.
@@ -268,7 +273,7 @@ pub struct Coverage {
     pub manual: u64,
 }
 
-impl Coverage {
+impl FleetCoverage {
     /// Counts the clients. Returns `None` if the orchestrator did not report the health of all of them.
     pub fn of(clients: &[ClientStatus]) -> Option<Self> {
         Self::count(clients.iter().map(MachineVerdict::of_client))
@@ -277,15 +282,15 @@ impl Coverage {
     /// Counts verdicts. Returns `None` if one is unknown.
     pub fn count(verdicts: impl Iterator<Item = MachineVerdict>) -> Option<Self> {
         let mut coverage = Self::default();
-        for verdict in verdicts.filter(|verdict| verdict.grade != Grade::Revoked) {
-            if verdict.grade == Grade::Unknown {
+        for verdict in verdicts.filter(|verdict| verdict.grade != HealthGrade::Revoked) {
+            if verdict.grade == HealthGrade::Unknown {
                 return None;
             }
             coverage.total += 1;
             coverage.protected += u64::from(verdict.is_protected);
             coverage.with_issues += u64::from(verdict.needs_attention());
             coverage.critical += u64::from(verdict.is_critical());
-            coverage.late += u64::from(verdict.grade == Grade::Late);
+            coverage.late += u64::from(verdict.grade == HealthGrade::Late);
             coverage.blocked += u64::from(verdict.is_blocked);
             coverage.manual += u64::from(verdict.is_protected && verdict.is_manual);
         }

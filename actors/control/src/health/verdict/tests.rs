@@ -8,7 +8,7 @@ use protocol::{
 };
 
 use super::*;
-use crate::local_users::Concern;
+use crate::local_users::LegacyConcern;
 
 const BACKED_UP: UnixMillis = UnixMillis(1_799_999_000_000);
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
@@ -31,9 +31,10 @@ fn unassessed() -> Status {
 
 /// The status of an agent that has received this answer just now.
 fn assessed(health: Health) -> Status {
-    let assessment = Assessment { at: NOW, health: Some(without_texts(health)), reported_backup: Some(BACKED_UP) };
+    let assessment =
+        ClusterAssessment { at: NOW, health: Some(without_texts(health)), reported_backup: Some(BACKED_UP) };
     let mut status = unassessed();
-    status.more.set(Assessment::EXTENSION, &assessment);
+    status.more.set(ClusterAssessment::EXTENSION, &assessment);
     status
 }
 
@@ -48,12 +49,12 @@ fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
             let status = assessed(health);
             let online = LocalVerdict::of(&status, NOW);
             assert_eq!(online.machine, of_admin);
-            assert_eq!(online.headline == Headline::BackedUp, severity == Info, "{kind}");
+            assert_eq!(online.headline == LocalHeadline::BackedUp, severity == Info, "{kind}");
             assert_eq!(online.is_urgent, severity == Critical, "{kind}");
 
             let offline = LocalVerdict::of(&status, NOW.plus_secs(DAY));
             assert_eq!(offline.machine, of_admin);
-            assert_eq!(offline.knowledge, Knowledge::AsOf(NOW));
+            assert_eq!(offline.knowledge, AssessmentAge::AsOf(NOW));
             assert_ne!(offline.tone(), Tone::Good);
         }
     }
@@ -62,8 +63,8 @@ fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
 #[test]
 fn newest_snapshot_is_not_the_last_good_one_after_a_sudden_change() {
     let mut held = health(IssueKind::Held, Critical);
-    assert_eq!(MachineVerdict::of(&held).last_good, LastGood::BeforeChange(None));
-    held.more.set(BEFORE_CHANGE, &UnixMillis(5));
+    assert_eq!(MachineVerdict::of(&held).last_good, LastGoodBackup::BeforeChange(None));
+    held.more.set(BEFORE_CHANGE_EXTENSION, &UnixMillis(5));
     let for_machine = without_texts(held);
     assert_eq!(MachineVerdict::of(&for_machine).last_good.time(), Some(UnixMillis(5)));
     assert!(!format!("{for_machine:?}").contains("Secret"));
@@ -73,25 +74,25 @@ fn newest_snapshot_is_not_the_last_good_one_after_a_sudden_change() {
 fn snapshot_that_is_empty_or_has_shrunk_is_not_the_last_good_one() {
     assert_eq!(MachineVerdict::of(&health(IssueKind::Empty, Warning)).last_good.time(), None);
     let mut shrunk = health(IssueKind::Held, Warning);
-    shrunk.more.set(BEFORE_CHANGE, &UnixMillis(5));
+    shrunk.more.set(BEFORE_CHANGE_EXTENSION, &UnixMillis(5));
     assert_eq!(MachineVerdict::of(&shrunk).last_good.time(), Some(UnixMillis(5)));
 }
 
 #[test]
 fn offline_machine_updates_the_last_answer_with_its_runs_and_the_time() {
     let later = NOW.plus_secs(DAY);
-    let word = |status: &Status| LocalVerdict::of(status, later).machine.word().to_owned();
+    let word = |status: &Status| LocalVerdict::of(status, later).machine.name().to_owned();
     let run = Run { at: later, files: 3, ..Run::default() };
     let after_backup = |health| Status { backup: Some(run), last_complete: Some(later), ..assessed(health) };
     assert_eq!(word(&after_backup(health(IssueKind::StorageFull, Critical))), "good");
     assert_eq!(word(&after_backup(health(IssueKind::Held, Critical))), "held");
 
-    let failed = Run { failed: Some(Cause::BEFORE), ..run };
+    let failed = Run { failed: Some(Cause::BEFORE_HOOK), ..run };
     assert_eq!(word(&Status { backup: Some(failed), ..assessed(good()) }), "failing");
     assert_eq!(word(&Status { backup: Some(Run { files: 0, ..run }), ..assessed(good()) }), "empty");
     assert_eq!(word(&Status { late_from: Some(NOW), ..assessed(good()) }), "late");
     assert_eq!(word(&assessed(Health { overdue_secs: Some(DAY), ..good() })), "late");
-    assert_eq!(LocalVerdict::of(&assessed(good()), NOW.plus_secs(30 * DAY)).headline, Headline::Old);
+    assert_eq!(LocalVerdict::of(&assessed(good()), NOW.plus_secs(30 * DAY)).headline, LocalHeadline::Old);
 }
 
 #[test]
@@ -103,27 +104,30 @@ fn backup_under_a_clock_that_was_ahead_ends_no_issue() {
 #[test]
 fn machine_whose_keys_are_refused_is_not_protected() {
     let mut status = unassessed();
-    status.more.set(Assessment::EXTENSION, &Assessment::locked_out(NOW, Some(Assessment::new(NOW, Some(good())))));
+    status.more.set(
+        ClusterAssessment::EXTENSION,
+        &ClusterAssessment::locked_out(NOW, Some(ClusterAssessment::new(NOW, Some(good())))),
+    );
     let verdict = LocalVerdict::of(&status, NOW);
-    assert_eq!(verdict.headline, Headline::Unprotected);
+    assert_eq!(verdict.headline, LocalHeadline::Unprotected);
     assert!(verdict.machine.is_blocked && !verdict.machine.is_protected);
 }
 
 #[test]
 fn older_agents_and_orchestrators_still_warn_but_do_not_confirm() {
     let mut of_old_orchestrator = unassessed();
-    of_old_orchestrator.more.set(Assessment::EXTENSION, &Assessment::new(NOW, None));
+    of_old_orchestrator.more.set(ClusterAssessment::EXTENSION, &ClusterAssessment::new(NOW, None));
     for status in [unassessed(), of_old_orchestrator] {
-        assert_eq!(LocalVerdict::of(&status, NOW).headline, Headline::Unconfirmed);
-        for concern in [Concern::Held, Concern::Damaged, Concern::CheckFailed] {
-            let status = Concern::attach(Some(concern), status.clone());
+        assert_eq!(LocalVerdict::of(&status, NOW).headline, LocalHeadline::Unconfirmed);
+        for concern in [LegacyConcern::Held, LegacyConcern::Damaged, LegacyConcern::CheckFailed] {
+            let status = LegacyConcern::attach(Some(concern), status.clone());
             let verdict = LocalVerdict::of(&status, NOW).machine;
             assert_eq!(verdict.issues, [concern.kind()]);
-            assert_eq!(verdict.last_good.time().is_none(), concern == Concern::Held);
-            assert_eq!(verdict.is_protected, concern == Concern::CheckFailed);
+            assert_eq!(verdict.last_good.time().is_none(), concern == LegacyConcern::Held);
+            assert_eq!(verdict.is_protected, concern == LegacyConcern::CheckFailed);
         }
     }
-    assert_eq!(LocalVerdict::of(&Status::default(), NOW).headline, Headline::NotYet);
+    assert_eq!(LocalVerdict::of(&Status::default(), NOW).headline, LocalHeadline::NotYet);
 }
 
 #[test]
@@ -146,6 +150,7 @@ fn protected_machines_have_a_snapshot_and_no_critical_issue() {
         health(IssueKind::Quota, Critical),
         Health::default(),
     ];
-    let expected = Coverage { protected: 2, total: 5, with_issues: 3, critical: 2, late: 1, blocked: 1, manual: 0 };
-    assert_eq!(Coverage::count(machines.iter().map(MachineVerdict::of)), Some(expected));
+    let expected =
+        FleetCoverage { protected: 2, total: 5, with_issues: 3, critical: 2, late: 1, blocked: 1, manual: 0 };
+    assert_eq!(FleetCoverage::count(machines.iter().map(MachineVerdict::of)), Some(expected));
 }

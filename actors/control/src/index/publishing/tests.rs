@@ -9,8 +9,8 @@ use crate::{Ledger, testing::*};
 
 const OTHER: ClientId = ClientId([9; 16]);
 
-fn reuse(ledger: &Ledger) -> &Reuse {
-    ledger.reuse(&repository(1), &DOMAIN).unwrap()
+fn reuse(ledger: &Ledger) -> &DedupState {
+    ledger.dedup_state(&repository(1), &DOMAIN).unwrap()
 }
 
 fn claim(ledger: &mut Ledger) -> LeaseId {
@@ -23,7 +23,7 @@ fn claim(ledger: &mut Ledger) -> LeaseId {
 }
 
 /// Performs a chore by publishing one segment, counting `rows_of_own` rows for each client segment.
-fn carry_out(ledger: &mut Ledger, claim: LeaseId, salt: &mut u8, rows_of_own: u64, chore: Chore) {
+fn carry_out(ledger: &mut Ledger, claim: LeaseId, salt: &mut u8, rows_of_own: u64, chore: IndexTask) {
     *salt += 1;
     let mut publication = Publication {
         claim,
@@ -36,17 +36,17 @@ fn carry_out(ledger: &mut Ledger, claim: LeaseId, salt: &mut u8, rows_of_own: u6
         repairs: Vec::new(),
     };
     let rows = match chore {
-        Chore::Publish { scope, own } => {
+        IndexTask::Publish { scope, segments: own } => {
             publication.scope = scope;
             publication.covers_own = own;
             rows_of_own * publication.covers_own.len() as u64
         }
-        Chore::Merge { scope, runs } => {
+        IndexTask::Merge { scope, runs } => {
             publication.scope = scope;
             publication.covers = runs.concat();
             publication.covers.iter().map(|name| reuse(ledger).published()[name].rows).sum()
         }
-        Chore::Repair { scope, lost } => {
+        IndexTask::Repair { scope, leases: lost } => {
             publication.scope = scope;
             publication.repairs = lost;
             rows_of_own * publication.repairs.len() as u64
@@ -67,8 +67,8 @@ fn commit(ledger: &mut Ledger, number: u8) -> Vec<ObjectName> {
 fn only_trusting_members_are_published_in_one_run() {
     let mut ledger = enrolled(2);
     let written = [commit(&mut ledger, 0), commit(&mut ledger, 1)].concat();
-    let Some(Chore::Publish { scope: None, own }) =
-        next(reuse(&ledger), Trust::Trusting, &Deferred::default(), Duration::ZERO)
+    let Some(IndexTask::Publish { scope: None, segments: own }) =
+        next_task(reuse(&ledger), Trust::Trusting, &DeferredIndexWork::default(), Duration::ZERO)
     else {
         panic!()
     };
@@ -76,30 +76,33 @@ fn only_trusting_members_are_published_in_one_run() {
         own.iter().map(|(_, name)| *name).collect::<std::collections::BTreeSet<_>>(),
         written.into_iter().collect()
     );
-    let Some(Chore::Publish { scope: Some(one), own }) =
-        next(reuse(&ledger), Trust::Untrusting, &Deferred::default(), Duration::ZERO)
+    let Some(IndexTask::Publish { scope: Some(one), segments: own }) =
+        next_task(reuse(&ledger), Trust::Untrusting, &DeferredIndexWork::default(), Duration::ZERO)
     else {
         panic!()
     };
     assert!(own.iter().all(|(holder, _)| *holder == one));
-    let mut aside = Deferred::default();
+    let mut aside = DeferredIndexWork::default();
     for (holder, name) in own.iter() {
-        aside.never(Piece::Own(*holder, *name));
+        aside.defer_forever(IndexWorkItem::Own(*holder, *name));
     }
-    let left = next(reuse(&ledger), Trust::Untrusting, &aside, Duration::ZERO);
-    assert!(matches!(left, Some(Chore::Publish { scope: Some(other), .. }) if other != one), "what is set aside waits");
+    let left = next_task(reuse(&ledger), Trust::Untrusting, &aside, Duration::ZERO);
+    assert!(
+        matches!(left, Some(IndexTask::Publish { scope: Some(other), .. }) if other != one),
+        "what is set aside waits"
+    );
 }
 
 #[test]
 fn other_members_join_a_validation_unless_they_are_deferred() {
     let mut ledger = enrolled(3);
     let segments = [0, 1, 2].map(|number| commit(&mut ledger, number));
-    let mut aside = Deferred::default();
+    let mut aside = DeferredIndexWork::default();
     for name in segments[1].iter() {
-        aside.failed(Piece::Own(client(1), *name), Duration::ZERO, Duration::ZERO);
+        aside.record_failure(IndexWorkItem::Own(client(1), *name), Duration::ZERO, Duration::ZERO);
     }
 
-    let others = of_other_members(reuse(&ledger), &client(0), &aside, Duration::ZERO);
+    let others = segments_of_other_members(reuse(&ledger), &client(0), &aside, Duration::ZERO);
     assert!(!others.is_empty());
     assert_eq!(others, segments[2].iter().map(|name| (client(2), *name)).collect::<Vec<_>>());
 }
@@ -110,21 +113,21 @@ fn too_many_runs_are_merged_though_something_waits() {
     let claim = claim(&mut ledger);
     let publish = |ledger: &mut Ledger, salt: &mut u8| {
         let own = commit(ledger, 0).into_iter().map(|name| (client(0), name)).collect();
-        carry_out(ledger, claim, salt, 1, Chore::Publish { scope: None, own });
+        carry_out(ledger, claim, salt, 1, IndexTask::Publish { scope: None, own });
     };
     let mut salt = 0;
-    for _ in 0..RUNS_PRESSING {
+    for _ in 0..URGENT_MERGE_RUNS {
         publish(&mut ledger, &mut salt);
     }
     commit(&mut ledger, 0);
     assert!(matches!(
-        next(reuse(&ledger), Trust::Trusting, &Deferred::default(), Duration::ZERO),
-        Some(Chore::Publish { .. })
+        next_task(reuse(&ledger), Trust::Trusting, &DeferredIndexWork::default(), Duration::ZERO),
+        Some(IndexTask::Publish { .. })
     ));
     publish(&mut ledger, &mut salt);
     assert!(matches!(
-        next(reuse(&ledger), Trust::Trusting, &Deferred::default(), Duration::ZERO),
-        Some(Chore::Merge { .. })
+        next_task(reuse(&ledger), Trust::Trusting, &DeferredIndexWork::default(), Duration::ZERO),
+        Some(IndexTask::Merge { .. })
     ));
 }
 
@@ -141,8 +144,8 @@ fn lost_segments_are_reindexed_first() {
     let scope = Some(client(0));
     let lost = vec![(client(0), segments[0].lease)];
     assert_eq!(
-        next(reuse(&ledger), Trust::Untrusting, &Deferred::default(), Duration::ZERO),
-        Some(Chore::Repair { scope, lost })
+        next_task(reuse(&ledger), Trust::Untrusting, &DeferredIndexWork::default(), Duration::ZERO),
+        Some(IndexTask::Repair { scope, lost })
     );
 }
 
@@ -155,35 +158,36 @@ fn unreadable_segment_does_not_block_other_work() {
     assert_eq!(apply(&mut ledger, 1, suspect), Ok(Applied::SuspectMarked(1)));
     let lease = own[0].1.lease;
     let name = own[1].1;
-    let lost = Piece::Lost(own[0].0, lease);
-    let waits = Piece::Own(own[1].0, name);
-    let next = |aside: &Deferred, secs| next(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));
-    let repair = Some(Chore::Repair { scope: None, lost: vec![(own[0].0, lease)] });
-    let publish = Some(Chore::Publish { scope: None, own: vec![(own[1].0, name)] });
-    let mut aside = Deferred::default();
+    let lost = IndexWorkItem::Lost(own[0].0, lease);
+    let waits = IndexWorkItem::Own(own[1].0, name);
+    let next =
+        |aside: &DeferredIndexWork, secs| next_task(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));
+    let repair = Some(IndexTask::Repair { scope: None, lost: vec![(own[0].0, lease)] });
+    let publish = Some(IndexTask::Publish { scope: None, own: vec![(own[1].0, name)] });
+    let mut aside = DeferredIndexWork::default();
     assert_eq!(next(&aside, 0), repair);
-    aside.failed(lost, Duration::from_secs(1), Duration::ZERO);
+    aside.record_failure(lost, Duration::from_secs(1), Duration::ZERO);
     assert_eq!([next(&aside, 0), next(&aside, 10)], [publish.clone(), publish.clone()]);
-    aside.failed(waits, Duration::from_secs(2), Duration::ZERO);
+    aside.record_failure(waits, Duration::from_secs(2), Duration::ZERO);
     assert_eq!([next(&aside, 0), next(&aside, 10), next(&aside, 20)], [None, repair.clone(), repair]);
-    aside.failed(lost, Duration::from_secs(1), Duration::from_secs(20));
+    aside.record_failure(lost, Duration::from_secs(1), Duration::from_secs(20));
     assert_eq!(next(&aside, 30), publish, "who waits longest");
 }
 
 #[test]
 fn merge_fits_in_one_command() {
     let name = object(LeaseId { incarnation: 0, index: 1 }, 1);
-    let merged = |lens: &[usize]| fitting(lens.iter().map(|len| vec![name; *len]).collect()).len();
-    let half = MERGED_MAX / 2;
+    let merged = |lens: &[usize]| runs_fitting_command(lens.iter().map(|len| vec![name; *len]).collect()).len();
+    let half = MERGED_SEGMENTS_MAX / 2;
     let most = 2 * limits::RUNS_PER_CLASS_MAX;
     assert_eq!([merged(&[half, half]), merged(&[half, half, 1]), merged(&[half, half - 1, 1, 1])], [2, 2, 3]);
-    assert_eq!([merged(&[MERGED_MAX, MERGED_MAX, 1]), merged(&vec![1; most + 1])], [2, most]);
+    assert_eq!([merged(&[MERGED_SEGMENTS_MAX, MERGED_SEGMENTS_MAX, 1]), merged(&vec![1; most + 1])], [2, most]);
 }
 
 #[test]
 fn classes_grow_by_eight() {
-    assert_eq!([0, SMALL_ROWS - 1, SMALL_ROWS, 8 * SMALL_ROWS - 1, 8 * SMALL_ROWS].map(class), [0, 0, 1, 1, 2]);
-    assert_eq!(class(u64::MAX), class(u64::MAX - 1));
+    assert_eq!([0, SMALL_ROWS - 1, SMALL_ROWS, 8 * SMALL_ROWS - 1, 8 * SMALL_ROWS].map(size_class), [0, 0, 1, 1, 2]);
+    assert_eq!(size_class(u64::MAX), size_class(u64::MAX - 1));
 }
 
 proptest! {
@@ -203,9 +207,9 @@ proptest! {
         for number in 0..commits {
             commit(&mut ledger, (number % 2) as u8);
             let mut steps = 0;
-            while let Some(chore) = next(reuse(&ledger), trust, &Deferred::default(), Duration::ZERO) {
+            while let Some(chore) = next_task(reuse(&ledger), trust, &DeferredIndexWork::default(), Duration::ZERO) {
                 // A name's salt is a byte, and names of merged segments may come again.
-                if let Chore::Merge { runs, .. } = &chore {
+                if let IndexTask::Merge { runs, .. } = &chore {
                     prop_assert!(runs.len() > limits::RUNS_PER_CLASS_MAX);
                 }
                 carry_out(&mut ledger, claim, &mut salt, rows, chore);
@@ -216,7 +220,7 @@ proptest! {
         }
         let view = ledger.current_view(&client(0), &repository(1)).unwrap();
         prop_assert!(view.own.is_empty());
-        let classes = class(rows * commits as u64) as usize + 1;
+        let classes = size_class(rows * commits as u64) as usize + 1;
         let most = limits::RUNS_PER_CLASS_MAX * classes;
         prop_assert!(view.shared.len() <= most, "{} segments in {classes} classes", view.shared.len());
         let total: u64 = reuse(&ledger).published().values().map(|segment| segment.rows).sum();

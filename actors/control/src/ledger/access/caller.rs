@@ -10,16 +10,16 @@ use protocol::{
     replicated::{Command, cluster_version},
 };
 
-use crate::ledger::{Ledger, refused};
+use crate::ledger::{Ledger, decode_failure};
 
 /// The number of the key certificate with which a client enrolls.
-const FIRST: u64 = 1;
+const FIRST_CERTIFICATE: u64 = 1;
 
 impl Ledger {
     /// Binds a command to the key certificate of the client with this TLS key. First keys need no wrapper.
     pub fn with_key_certificate(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
-        let certificate_number = self.client_by_key(key).ok_or_else(replaced)?.certificate_number;
-        Ok(if certificate_number == FIRST || self.cluster_version() < cluster_version::FLEET {
+        let certificate_number = self.client_by_key(key).ok_or_else(keys_replaced_failure)?.certificate_number;
+        Ok(if certificate_number == FIRST_CERTIFICATE || self.cluster_version() < cluster_version::FLEET {
             command
         } else {
             Command::UseKeyCertificate { certificate_number, command: Blob(codec::encode(&command)) }
@@ -32,29 +32,29 @@ impl Ledger {
         certificate_number: u64,
         command: &Blob,
     ) -> Result<Command, Failure> {
-        let command: Command = codec::decode("command", &command.0).map_err(refused)?;
+        let command: Command = codec::decode("command", &command.0).map_err(decode_failure)?;
         self.check_cluster_version(&command)?;
         let client =
             command.caller().ok_or_else(|| Failure::invalid("this command is not one that a client can request"))?;
         if self.enrollment(&client).is_some_and(|enrollment| enrollment.certificate_number == certificate_number) {
             Ok(command)
         } else {
-            Err(replaced())
+            Err(keys_replaced_failure())
         }
     }
 
     /// Refuses an unwrapped command if its client's keys have been replaced.
-    pub(in crate::ledger) fn check_first_keys(&self, command: &Command) -> Result<(), Failure> {
+    pub(in crate::ledger) fn check_has_first_keys(&self, command: &Command) -> Result<(), Failure> {
         let enrollment = command.caller().and_then(|client| self.enrollment(&client));
-        let has_later_keys = enrollment.is_some_and(|enrollment| enrollment.certificate_number != FIRST);
+        let has_later_keys = enrollment.is_some_and(|enrollment| enrollment.certificate_number != FIRST_CERTIFICATE);
         if has_later_keys && self.cluster_version() >= cluster_version::FLEET {
-            return Err(replaced());
+            return Err(keys_replaced_failure());
         }
         Ok(())
     }
 }
 
 /// This failure is retryable: an orchestrator that has caught up serves new keys, and explains the refusal to old ones.
-fn replaced() -> Failure {
+fn keys_replaced_failure() -> Failure {
     Failure::retry("this client's keys changed while the request was in progress: try again")
 }

@@ -27,25 +27,25 @@ use protocol::{
     },
 };
 
-use crate::ledger::{Client, Ledger, refused};
+use crate::ledger::{ClientState, Ledger, decode_failure};
 
 /// The size limit of a box that wraps one key, with headroom for future algorithms.
 const BOX_BYTES_MAX: usize = 2048;
 
 /// The further causes for an unknown kit in a cluster that was rebuilt.
-const NEWER_KIT: &str = ". The kit may also be newer than the backup from which the cluster was rebuilt. Then use the \
+const NEWER_KIT_HINT: &str = ". The kit may also be newer than the backup from which the cluster was rebuilt. Then use the \
     previous kit, or a token from `nuthatch token create --recover NAME` with the recovery key or \
     on the machine itself";
-const NEWER_CLIENT: &str = ". Its machine may also have enrolled after the backup from which the cluster was rebuilt. \
+const NEWER_CLIENT_HINT: &str = ". Its machine may also have enrolled after the backup from which the cluster was rebuilt. \
     Then it must enroll again, and the kit reads its snapshots with --from-storage in a location that has them";
 
 /// Decodes a succession and its key certificate. The caller must check who signed it.
 fn read_succession(signed: &Signed, known_extensions: &[u32]) -> Result<(Succession, KeyCertificate), Failure> {
     const WHAT: &str = "succession";
-    check_len(WHAT, signed)?;
-    let succession: Succession = signed.open(WHAT, sign::SUCCESSION).map_err(refused)?;
-    succession.more.understood(WHAT, known_extensions).map_err(refused)?;
-    let key_certificate = KeyCertificate::open(&succession.ring.key_certificate).map_err(refused)?;
+    check_statement_len(WHAT, signed)?;
+    let succession: Succession = signed.verify_and_decode(WHAT, sign::SUCCESSION).map_err(decode_failure)?;
+    succession.more.check_critical(WHAT, known_extensions).map_err(decode_failure)?;
+    let key_certificate = KeyCertificate::verify(&succession.ring.key_certificate).map_err(decode_failure)?;
     let named = (ClusterId::of_root(&key_certificate.root), key_certificate.client, key_certificate.commit);
     if named == (succession.cluster, succession.client, succession.keys.commit) {
         Ok((succession, key_certificate))
@@ -55,7 +55,7 @@ fn read_succession(signed: &Signed, known_extensions: &[u32]) -> Result<(Success
 }
 
 /// Checks that the client's current recovery kit has signed a succession, and has certified a new kit in it.
-fn check_kit(
+fn check_signed_by_kit(
     signed: &Signed,
     key_certificate: &KeyCertificate,
     enrollment: &Enrollment,
@@ -72,7 +72,7 @@ fn check_kit(
     Ok(())
 }
 
-fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
+fn check_statement_len(what: &str, signed: &Signed) -> Result<(), Failure> {
     if signed.body.len() <= limits::DEPOSITION_BYTES_MAX {
         Ok(())
     } else {
@@ -80,36 +80,36 @@ fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
     }
 }
 
-impl Client {
+impl ClientState {
     /// All commit keys that the client has had, the current one first.
     pub(in crate::ledger) fn commit_keys(&self) -> impl Iterator<Item = PublicKey> {
-        [self.enrollment.keys.commit].into_iter().chain(self.tenures.iter().map(|tenure| tenure.keys.commit))
+        [self.enrollment.keys.commit].into_iter().chain(self.key_history.iter().map(|tenure| tenure.keys.commit))
     }
 
     /// The history entry for the current keys, which is created if it is missing.
-    fn tenure(&mut self) -> &mut Tenure {
+    fn current_tenure_mut(&mut self) -> &mut Tenure {
         let Enrollment { certificate_number: number, keys, kit, .. } = self.enrollment;
-        if self.tenures.last().is_none_or(|last| last.number != number) {
-            self.tenures.push(Tenure { number, keys, kit, ring: None });
+        if self.key_history.last().is_none_or(|last| last.number != number) {
+            self.key_history.push(Tenure { number, keys, kit, ring: None });
         }
-        let last = self.tenures.len() - 1;
-        &mut self.tenures[last]
+        let last = self.key_history.len() - 1;
+        &mut self.key_history[last]
     }
 }
 
 impl Ledger {
     /// Stores a client's key ring and custody state.
-    pub(in crate::ledger) fn deposit(&mut self, signed: &Signed) -> Result<(), Failure> {
+    pub(in crate::ledger) fn deposit_key_ring(&mut self, signed: &Signed) -> Result<(), Failure> {
         let Some(Deposition { client, ring, custody, .. }) = self.check_deposition(signed)? else { return Ok(()) };
         if self.cluster_version() >= cluster_version::ACCESS_AUDIT {
-            self.note_escrow_change(client, custody, signed)?;
+            self.record_escrow_change(client, custody, signed)?;
         }
-        let client_state = self.enrolled_mut(&client)?;
+        let client_state = self.enrolled_client_mut(&client)?;
         // A kit that was saved once stays saved, whatever a later deposition says.
         let kit_kept = custody.kit_kept || client_state.custody.is_some_and(|existing| existing.kit_kept);
         client_state.custody = Some(Custody { kit_kept, ..custody });
         let WrappedRing { key_certificate, ring, escrow } = ring;
-        let kept = &mut client_state.tenure().ring;
+        let kept = &mut client_state.current_tenure_mut().ring;
         let boxes = &mut kept.get_or_insert(WrappedRing { key_certificate, ring, escrow: Vec::new() }).escrow;
         for sealed in escrow {
             if boxes.iter().all(|existing| existing.to != sealed.to) {
@@ -120,7 +120,7 @@ impl Ledger {
             // The first box always stays, so the oldest of the others goes.
             boxes.remove(1);
         }
-        self.key_changes += 1;
+        self.urgent_changes += 1;
         Ok(())
     }
 
@@ -128,20 +128,20 @@ impl Ledger {
     ///
     /// Enrollments, and company machines that follow a new escrow key, get no audit entry. The domain's entry covers
     /// them, and a large fleet would flush the trail.
-    fn note_escrow_change(&mut self, client: ClientId, custody: Custody, signed: &Signed) -> Result<(), Failure> {
+    fn record_escrow_change(&mut self, client: ClientId, custody: Custody, signed: &Signed) -> Result<(), Failure> {
         let Some(previous) = self.custody(&client) else { return Ok(()) };
-        let mut rings = self.tenures(&client).iter().filter_map(|tenure| tenure.ring.as_ref());
+        let mut rings = self.key_history(&client).iter().filter_map(|tenure| tenure.ring.as_ref());
         let was_in_escrow = rings.any(|ring| !ring.escrow.is_empty());
         let was_company = previous.ownership == Ownership::Company;
         let uses_new_key = custody.escrow.is_some() && custody.escrow != previous.escrow;
 
         if custody.ownership == Ownership::Company {
-            self.enrolled_mut(&client)?.enrollment.more.remove(Enrollment::WAS_COMPANY);
+            self.enrolled_client_mut(&client)?.enrollment.more.remove(Enrollment::WAS_COMPANY);
         } else if was_company && was_in_escrow {
-            self.enrolled_mut(&client)?.enrollment.more.set(Enrollment::WAS_COMPANY, &());
+            self.enrolled_client_mut(&client)?.enrollment.more.set(Enrollment::WAS_COMPANY, &());
             self.record_access_change(client, AccessChange::BecamePersonal, signed);
         }
-        if uses_new_key && !was_company && self.last_taken(&client).is_some() {
+        if uses_new_key && !was_company && self.last_taken_at(&client).is_some() {
             self.record_access_change(client, AccessChange::EnteredEscrow, signed);
         }
         Ok(())
@@ -150,13 +150,13 @@ impl Ledger {
     /// Decodes and validates a deposition. Returns `None` if it adds nothing to the ledger.
     pub fn check_deposition(&self, signed: &Signed) -> Result<Option<Deposition>, Failure> {
         const WHAT: &str = "deposition";
-        check_len(WHAT, signed)?;
-        let deposition: Deposition = signed.open(WHAT, sign::DEPOSITION).map_err(refused)?;
-        deposition.more.understood(WHAT, &[]).map_err(refused)?;
+        check_statement_len(WHAT, signed)?;
+        let deposition: Deposition = signed.verify_and_decode(WHAT, sign::DEPOSITION).map_err(decode_failure)?;
+        deposition.more.check_critical(WHAT, &[]).map_err(decode_failure)?;
         let Deposition { client, ring, custody, .. } = &deposition;
-        let enrollment = self.signer(client, signed)?;
+        let enrollment = self.check_signed_by_client(client, signed)?;
 
-        let certificate = KeyCertificate::open(&ring.key_certificate).map_err(refused)?;
+        let certificate = KeyCertificate::verify(&ring.key_certificate).map_err(decode_failure)?;
         let named = (ClusterId::of_root(&certificate.root), certificate.client, certificate.number, certificate.commit);
         let is_for_current_keys = named == (self.cluster, *client, enrollment.certificate_number, signed.author);
         if !is_for_current_keys || certificate.kit != enrollment.kit {
@@ -174,12 +174,16 @@ impl Ledger {
         let has_boxes = |stored_ring: &WrappedRing| {
             ring.escrow.iter().all(|new| stored_ring.escrow.iter().any(|old| old.to == new.to))
         };
-        let is_known = self.custody(client).is_some_and(is_same) && self.ring(client).is_some_and(has_boxes);
+        let is_known = self.custody(client).is_some_and(is_same) && self.key_ring(client).is_some_and(has_boxes);
         Ok((!is_known).then_some(deposition))
     }
 
     /// The client's enrollment, provided that its current commit key is the author of `signed`.
-    pub(in crate::ledger) fn signer(&self, client: &ClientId, signed: &Signed) -> Result<&Enrollment, Failure> {
+    pub(in crate::ledger) fn check_signed_by_client(
+        &self,
+        client: &ClientId,
+        signed: &Signed,
+    ) -> Result<&Enrollment, Failure> {
         let enrollment = self.enrollment(client).filter(|enrollment| enrollment.keys.commit == signed.author);
         enrollment.ok_or_else(|| Failure::denied("the request is not signed with this client's current key"))
     }
@@ -205,7 +209,7 @@ impl Ledger {
 
         match approval {
             Some(terms) => self.check_approval(terms, &signed.author, enrollment, &certificate)?,
-            None => check_kit(signed, &certificate, enrollment, self.cluster_version())?,
+            None => check_signed_by_kit(signed, &certificate, enrollment, self.cluster_version())?,
         }
 
         if certificate.number != enrollment.certificate_number + 1 {
@@ -220,7 +224,7 @@ impl Ledger {
                 enrollment.certificate_number
             )));
         }
-        if self.is_taken(&succession.keys.tls) || !succession.ring.escrow.is_empty() {
+        if self.is_key_in_use(&succession.keys.tls) || !succession.ring.escrow.is_empty() {
             return Err(Failure::denied("a key replacement needs keys that are all new"));
         }
         Ok((succession, certificate, enrollment))
@@ -239,15 +243,15 @@ impl Ledger {
         }
 
         let recovered = (self.cluster_version() >= cluster_version::RETENTION).then(|| self.cluster_time());
-        let client_state = self.enrolled_mut(&client)?;
-        client_state.holds.recovered = recovered;
-        let new_kit = certificate.kit != client_state.tenure().kit;
+        let client_state = self.enrolled_client_mut(&client)?;
+        client_state.expiry_guards.recovered_at = recovered;
+        let new_kit = certificate.kit != client_state.current_tenure_mut().kit;
         client_state.enrollment.keys = keys;
         client_state.enrollment.kit = certificate.kit;
         client_state.enrollment.certificate_number = certificate.number;
-        client_state.tenure().ring = Some(ring);
+        client_state.current_tenure_mut().ring = Some(ring);
         if let Some(terms) = approval {
-            client_state.approvals.insert(certificate.number, terms.clone());
+            client_state.recovery_approvals.insert(certificate.number, terms.clone());
         }
         // Assume no escrow until the new machine reports its own custody state.
         client_state.custody = client_state.custody.map(|custody| Custody {
@@ -255,45 +259,45 @@ impl Ledger {
             escrow: None,
             ..custody
         });
-        client_state.machines = Default::default();
+        client_state.clone_tracker = Default::default();
 
-        let closed_leases: Vec<_> = client_state.chains.values_mut().filter_map(|chain| chain.close()).collect();
+        let closed_leases: Vec<_> = client_state.chains.values_mut().filter_map(|chain| chain.close_lease()).collect();
         let enrollment = client_state.enrollment.clone();
         for lease in closed_leases.iter() {
-            self.open.remove(lease);
+            self.open_lease_index.remove(lease);
         }
         // A thief of the old machine may have created shares to keep access.
         self.end_shares(&client);
-        self.put_readers(&client, Default::default());
+        self.set_readers(&client, Default::default());
 
-        self.later_keys.insert(keys.tls, client);
-        self.key_changes += 1;
+        self.clients_by_later_key.insert(keys.tls, client);
+        self.urgent_changes += 1;
         self.record_act(Act::Succeeded { client, name: enrollment.name.clone(), new_kit });
         Ok(enrollment)
     }
 
     /// Appends a tenure from a serialized ledger. Tenures must arrive oldest first. Returns `None` for an unknown
     /// client.
-    pub(in crate::ledger) fn put_tenure(&mut self, client: &ClientId, tenure: Tenure) -> Option<()> {
+    pub(in crate::ledger) fn load_tenure(&mut self, client: &ClientId, tenure: Tenure) -> Option<()> {
         let client_state = self.clients.get_mut(client).map(Arc::make_mut)?;
         if tenure.number > 1 {
-            self.later_keys.insert(tenure.keys.tls, *client);
+            self.clients_by_later_key.insert(tenure.keys.tls, *client);
         }
-        client_state.tenures.push(tenure);
+        client_state.key_history.push(tenure);
         Some(())
     }
 
     /// Whether this key belongs to an admin, an orchestrator, a guest or a reader, or has ever belonged to a client.
-    pub(in crate::ledger) fn is_taken(&self, key: &PublicKey) -> bool {
-        self.has_role(key)
-            || self.holder_of(key).is_some()
-            || self.guests.contains_key(key)
-            || self.reader_keys.contains_key(key)
+    pub(in crate::ledger) fn is_key_in_use(&self, key: &PublicKey) -> bool {
+        self.is_in_keyset(key)
+            || self.client_by_any_key(key).is_some()
+            || self.clients_by_guest_key.contains_key(key)
+            || self.clients_by_reader_key.contains_key(key)
     }
 
     /// The client that has this TLS key, or has had it.
-    pub fn holder_of(&self, key: &PublicKey) -> Option<&Enrollment> {
-        self.enrollment(&self.later_keys.get(key).copied().unwrap_or_else(|| ClientId::of_key(key)))
+    pub fn client_by_any_key(&self, key: &PublicKey) -> Option<&Enrollment> {
+        self.enrollment(&self.clients_by_later_key.get(key).copied().unwrap_or_else(|| ClientId::of_key(key)))
     }
 
     /// The client whose recovery kit has signed this proof.
@@ -306,7 +310,8 @@ impl Ledger {
             return Ok(&client.enrollment);
         }
         let if_rebuilt = |cause: &'static str| if self.incarnation > 1 { cause } else { "" };
-        let former_owner = candidates().find(|client| client.tenures.iter().any(|tenure| tenure.kit.signing == *kit));
+        let former_owner =
+            candidates().find(|client| client.key_history.iter().any(|tenure| tenure.kit.signing == *kit));
         Err(match former_owner {
             Some(client) => Failure::denied(format!(
                 "client {} has a newer recovery kit: use that one. With --from-storage, this kit still decrypts the \
@@ -316,24 +321,24 @@ impl Ledger {
             None if candidates().next().is_some() => Failure::not_found(format!(
                 "this recovery kit almost matches that of a client of this cluster: compare each word with your \
                  written copy{}",
-                if_rebuilt(NEWER_KIT)
+                if_rebuilt(NEWER_KIT_HINT)
             )),
             None => Failure::not_found(format!(
                 "no client of this cluster has this recovery kit: it belongs to another cluster, or one of its last \
                  words is mistyped{}",
-                if_rebuilt(NEWER_CLIENT)
+                if_rebuilt(NEWER_CLIENT_HINT)
             )),
         })
     }
 
     /// A client's key history, oldest first. It is empty until the client deposits a key ring.
-    pub fn tenures(&self, client: &ClientId) -> &[Tenure] {
-        self.clients.get(client).map_or(&[], |client| &client.tenures)
+    pub fn key_history(&self, client: &ClientId) -> &[Tenure] {
+        self.clients.get(client).map_or(&[], |client| &client.key_history)
     }
 
     /// The key ring for a client's current keys.
-    pub fn ring(&self, client: &ClientId) -> Option<&WrappedRing> {
-        self.tenures(client).last()?.ring.as_ref()
+    pub fn key_ring(&self, client: &ClientId) -> Option<&WrappedRing> {
+        self.key_history(client).last()?.ring.as_ref()
     }
 
     /// The state of a client's recovery kit and escrow, if it has reported one.
@@ -347,7 +352,7 @@ impl Ledger {
     }
 
     /// Counts changes that only the ledger records: to keys, custody and snapshot marks, and deletions of data.
-    pub fn key_changes(&self) -> u64 {
-        self.key_changes
+    pub fn urgent_changes(&self) -> u64 {
+        self.urgent_changes
     }
 }

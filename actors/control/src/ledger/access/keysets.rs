@@ -13,11 +13,11 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, refused};
+use crate::ledger::{Ledger, decode_failure};
 
 /// The keyset in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Admitted {
+pub(in crate::ledger) struct ActiveKeyset {
     /// The version of its record.
     pub number: u64,
     /// The record's hash.
@@ -27,8 +27,8 @@ pub(in crate::ledger) struct Admitted {
 
 impl Ledger {
     /// Activates a keyset unless a newer one is active. Returns the number of the active keyset.
-    pub(in crate::ledger) fn admit(&mut self, signed: &SignedRecord) -> Result<u64, Failure> {
-        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
+    pub(in crate::ledger) fn admit_keyset(&mut self, signed: &SignedRecord) -> Result<u64, Failure> {
+        let record = Record::verify(signed.clone(), &self.cluster).map_err(decode_failure)?;
         let Payload::Keyset(keyset) = record.payload() else {
             return Err(Failure::invalid("this record is not a keyset"));
         };
@@ -36,8 +36,8 @@ impl Ledger {
         let number = record.version().keyset;
         let is_earlier = self.keyset().is_some_and(|(current, _)| number < current);
         // An earlier keyset may be from before a rotation of the root key.
-        let root = if is_earlier { self.root } else { self.root() };
-        if record.keyset_under(&root).is_none() {
+        let root = if is_earlier { self.first_root } else { self.root() };
+        if record.keyset_trusted_by(&root).is_none() {
             return Err(Failure::denied("this keyset is not signed by the cluster's root key: sign it with that key"));
         }
 
@@ -55,7 +55,7 @@ impl Ledger {
         }
 
         check_roster(keyset)?;
-        self.keyset = Some(Admitted { number, hash: *record.hash(), keyset: keyset.clone() });
+        self.keyset = Some(ActiveKeyset { number, hash: *record.hash(), keyset: keyset.clone() });
         Ok(number)
     }
 
@@ -65,12 +65,12 @@ impl Ledger {
     }
 
     /// Whether the keyset in force gives this key a role.
-    pub(in crate::ledger) fn has_role(&self, key: &PublicKey) -> bool {
+    pub(in crate::ledger) fn is_in_keyset(&self, key: &PublicKey) -> bool {
         self.keyset.as_ref().is_some_and(|admitted| admitted.is_admin(key) || admitted.is_orchestrator(key))
     }
 }
 
-impl Admitted {
+impl ActiveKeyset {
     pub(in crate::ledger) fn is_admin(&self, key: &PublicKey) -> bool {
         self.keyset.admins.iter().any(|admin| admin.key == *key)
     }

@@ -16,20 +16,20 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, refused};
+use crate::ledger::{Ledger, decode_failure};
 
 /// The size limit of an admission, with headroom for extensions. The caller is unauthenticated.
 const ADMISSION_BYTES_MAX: usize = 1024;
 
 /// The readers of one client, by the key of the kit or token that admitted them.
-pub(in crate::ledger) type Readers = BTreeMap<PublicKey, Reader>;
+pub(in crate::ledger) type AdmittedReaders = BTreeMap<PublicKey, AdmittedReader>;
 
 /// An admitted reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Reader {
+pub(in crate::ledger) struct AdmittedReader {
     key: PublicKey,
     /// The time of the admission by the orchestrators' clocks. Unlike cluster time, they recover from a wrong clock.
-    admitted: UnixMillis,
+    admitted_at: UnixMillis,
     /// `None` if the recovery kit admitted it.
     token: Option<ReaderToken>,
 }
@@ -42,18 +42,18 @@ struct ReaderToken {
     recovery: RecoveryTerms,
 }
 
-impl Reader {
+impl AdmittedReader {
     /// Whether the admission is less than `secs` away from `now`. The distance counts in both directions, so that a
     /// clock that was far ahead cannot extend an admission.
     fn is_younger_than(&self, secs: u64, now: UnixMillis) -> bool {
-        now.0.abs_diff(self.admitted.0) < secs * 1000
+        now.0.abs_diff(self.admitted_at.0) < secs * 1000
     }
 }
 
 /// Evicts the oldest reader that a token has admitted. The kit's reader stays, because the warning about it needs it.
-fn remove_oldest_token_reader(readers: &mut Readers) {
+fn remove_oldest_token_reader(readers: &mut AdmittedReaders) {
     let by_token = readers.iter().filter(|(_, reader)| reader.token.is_some());
-    let oldest = by_token.min_by_key(|(_, reader)| reader.admitted).map(|(author, _)| *author);
+    let oldest = by_token.min_by_key(|(_, reader)| reader.admitted_at).map(|(author, _)| *author);
     if let Some(author) = oldest {
         readers.remove(&author);
     }
@@ -61,13 +61,13 @@ fn remove_oldest_token_reader(readers: &mut Readers) {
 
 impl Ledger {
     /// Decodes an admission for the current keys of a client. The caller must check who signed it.
-    pub fn read_admission(&self, signed: &Signed) -> Result<(Admission, &Enrollment), Failure> {
+    pub fn decode_admission(&self, signed: &Signed) -> Result<(Admission, &Enrollment), Failure> {
         const WHAT: &str = "admission";
         if signed.body.len() > ADMISSION_BYTES_MAX {
             return Err(Failure::invalid("the request to read snapshots is too long"));
         }
-        let admission: Admission = signed.open(WHAT, sign::ADMISSION).map_err(refused)?;
-        admission.more.understood(WHAT, &[]).map_err(refused)?;
+        let admission: Admission = signed.verify_and_decode(WHAT, sign::ADMISSION).map_err(decode_failure)?;
+        admission.more.check_critical(WHAT, &[]).map_err(decode_failure)?;
         let enrollment = if admission.cluster == self.cluster { self.enrollment(&admission.client) } else { None };
         let enrollment = enrollment
             .ok_or_else(|| Failure::denied("the request to read snapshots is not for a client of this cluster"))?;
@@ -96,7 +96,7 @@ impl Ledger {
             Some(current) if current.is_younger_than(limits::ADMISSION_RENEWAL_SECS, now) => {
                 Err(Failure::denied("this recovery kit or token has admitted another reader within the last day"))
             }
-            _ if self.is_taken(&admission.reader) => Err(Failure::denied("a reader needs a key of its own")),
+            _ if self.is_key_in_use(&admission.reader) => Err(Failure::denied("a reader needs a key of its own")),
             _ => Ok(true),
         }
     }
@@ -107,25 +107,25 @@ impl Ledger {
         signed: &Signed,
         terms: Option<&SignedRecord>,
     ) -> Result<(), Failure> {
-        let (admission, enrollment) = self.read_admission(signed)?;
-        let token = terms.map(|terms| self.read_reader_token(terms, &signed.author, &admission)).transpose()?;
+        let (admission, enrollment) = self.decode_admission(signed)?;
+        let token = terms.map(|terms| self.check_reader_token(terms, &signed.author, &admission)).transpose()?;
         if token.is_none() && signed.author != enrollment.kit.signing {
             return Err(Failure::denied("the request to read snapshots is not signed by the current recovery kit"));
         }
-        let now = self.time.clock();
+        let now = self.cluster_clock.wall_time();
         if !self.is_admission_due(&admission, &signed.author, now)? {
             return Ok(());
         }
 
         let client = admission.client;
-        let mut readers = self.enrolled_mut(&client)?.readers.clone();
+        let mut readers = self.enrolled_client_mut(&client)?.readers.clone();
         readers
             .retain(|author, reader| *author != signed.author && reader.is_younger_than(limits::ADMISSION_SECS, now));
         if readers.len() >= limits::READERS_MAX {
             remove_oldest_token_reader(&mut readers);
         }
-        readers.insert(signed.author, Reader { key: admission.reader, admitted: now, token });
-        self.put_readers(&client, readers);
+        readers.insert(signed.author, AdmittedReader { key: admission.reader, admitted_at: now, token });
+        self.set_readers(&client, readers);
 
         let name = if token.is_some() { format!("token {}", signed.author.short()) } else { "a recovery kit".into() };
         self.record_act(Act::Signed {
@@ -140,7 +140,7 @@ impl Ledger {
     }
 
     /// Checks that a recovery token is valid and is for the admission's client, and returns the terms to store.
-    fn read_reader_token(
+    fn check_reader_token(
         &self,
         signed: &SignedRecord,
         key: &PublicKey,
@@ -154,25 +154,25 @@ impl Ledger {
     }
 
     /// Replaces a client's readers, and updates the index of their keys. Returns `None` if the client is not enrolled.
-    pub(in crate::ledger) fn put_readers(&mut self, client: &ClientId, readers: Readers) -> Option<()> {
+    pub(in crate::ledger) fn set_readers(&mut self, client: &ClientId, readers: AdmittedReaders) -> Option<()> {
         let client_state = self.clients.get_mut(client).map(Arc::make_mut)?;
         for reader in client_state.readers.values() {
-            self.reader_keys.remove(&reader.key);
+            self.clients_by_reader_key.remove(&reader.key);
         }
-        self.reader_keys.extend(readers.values().map(|reader| (reader.key, *client)));
+        self.clients_by_reader_key.extend(readers.values().map(|reader| (reader.key, *client)));
         client_state.readers = readers;
         Some(())
     }
 
     /// The client whose reader has this TLS key. The admission may have expired.
     pub fn client_of_reader(&self, key: &PublicKey) -> Option<ClientId> {
-        self.reader_keys.get(key).copied()
+        self.clients_by_reader_key.get(key).copied()
     }
 
     /// Checks that a reader's admission holds at `now`, and returns its token if it has one. The caller must check
     /// revocations, which the ledger does not know.
     pub fn check_reader(&self, key: &PublicKey, now: UnixMillis) -> Result<Option<(TokenId, RecoveryTerms)>, Failure> {
-        let client = self.reader_keys.get(key).and_then(|client| self.clients.get(client));
+        let client = self.clients_by_reader_key.get(key).and_then(|client| self.clients.get(client));
         let entry = client.and_then(|client| client.readers.iter().find(|(_, reader)| reader.key == *key));
         let admitted = entry.filter(|(_, reader)| reader.is_younger_than(limits::ADMISSION_SECS, now));
         let Some((author, reader)) = admitted else {
@@ -182,7 +182,7 @@ impl Ledger {
         let Some(token) = reader.token else { return Ok(None) };
         let name = author.short();
         if token.expires <= now {
-            return Err(self.expired(&name, token.expires, now));
+            return Err(self.token_expired_failure(&name, token.expires, now));
         }
         if !self.is_admin(&token.author) {
             return Err(Failure::denied(format!(
@@ -193,8 +193,8 @@ impl Ledger {
     }
 
     /// The time at which a client's recovery kit last admitted a reader, if that was within the last day.
-    pub fn read_by_kit(&self, client: &ClientId, now: UnixMillis) -> Option<UnixMillis> {
+    pub fn last_read_by_kit(&self, client: &ClientId, now: UnixMillis) -> Option<UnixMillis> {
         let reader = self.clients.get(client)?.readers.values().find(|reader| reader.token.is_none())?;
-        reader.is_younger_than(limits::ADMISSION_RENEWAL_SECS, now).then_some(reader.admitted)
+        reader.is_younger_than(limits::ADMISSION_RENEWAL_SECS, now).then_some(reader.admitted_at)
     }
 }

@@ -14,11 +14,11 @@ use protocol::{
 
 use crate::{
     advice::Cure,
-    ledger::{Ledger, refused},
+    ledger::{Ledger, decode_failure},
 };
 
 /// The decoded terms of a recovery token.
-struct Approval {
+struct RecoveryApproval {
     author: PublicKey,
     terms: TokenTerms,
     recovery: RecoveryTerms,
@@ -33,7 +33,7 @@ impl Ledger {
         key: &PublicKey,
         now: UnixMillis,
     ) -> Result<(TokenTerms, RecoveryTerms), Failure> {
-        let Approval { author, terms, recovery } = self.read_approval(signed)?;
+        let RecoveryApproval { author, terms, recovery } = self.decode_approval(signed)?;
         let name = terms.token.short();
         if terms.token != TokenId(key.0) {
             return Err(Failure::denied("the request is not signed with its token's key"));
@@ -54,7 +54,7 @@ impl Ledger {
             )));
         }
         if terms.expires <= now {
-            return Err(self.expired(&name, terms.expires, now));
+            return Err(self.token_expired_failure(&name, terms.expires, now));
         }
         Ok((terms, recovery))
     }
@@ -85,10 +85,10 @@ impl Ledger {
 
     /// Whether this ledger holds the terms of a recovery token that was allowed to introduce this key certificate.
     /// Their author must have been an admin in this ledger, in the `earlier` one, or possibly in between.
-    pub(in crate::ledger) fn has_approved(&self, earlier: &Self, certificate: &KeyCertificate) -> bool {
+    pub(in crate::ledger) fn has_approval_for(&self, earlier: &Self, certificate: &KeyCertificate) -> bool {
         let Some(client) = self.clients.get(&certificate.client) else { return false };
-        let Some(signed) = client.approvals.get(&certificate.number) else { return false };
-        let Ok(Approval { author, terms, recovery }) = self.read_approval(signed) else { return false };
+        let Some(signed) = client.recovery_approvals.get(&certificate.number) else { return false };
+        let Ok(RecoveryApproval { author, terms, recovery }) = self.decode_approval(signed) else { return false };
 
         let was_admin = self.may_have_been_admin(earlier, &author);
         let is_next = recovery.certificate.checked_add(1) == Some(certificate.number);
@@ -100,20 +100,20 @@ impl Ledger {
     }
 
     /// The number of times that a token was used. A recovery token is spent once its client has new keys.
-    pub fn uses_of(&self, terms: &TokenTerms) -> u32 {
-        let Some(recovery) = terms.recovery() else { return self.redeemed(&terms.token) };
+    pub fn token_use_count(&self, terms: &TokenTerms) -> u32 {
+        let Some(recovery) = terms.recovery() else { return self.redemption_count(&terms.token) };
         let enrollment = self.enrollment(&recovery.client);
         enrollment.is_some_and(|enrollment| enrollment.certificate_number != recovery.certificate).into()
     }
 
-    fn read_approval(&self, signed: &SignedRecord) -> Result<Approval, Failure> {
-        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
+    fn decode_approval(&self, signed: &SignedRecord) -> Result<RecoveryApproval, Failure> {
+        let record = Record::verify(signed.clone(), &self.cluster).map_err(decode_failure)?;
         let Payload::Token(terms) = record.payload() else {
             return Err(Failure::invalid("this record does not contain a token's terms"));
         };
         let recovery = terms.recovery().ok_or_else(|| {
             Failure::denied(format!("this token only enrolls machines: ask an admin to run {}", Cure::RecoveryToken))
         })?;
-        Ok(Approval { author: *record.author(), terms: terms.clone(), recovery })
+        Ok(RecoveryApproval { author: *record.author(), terms: terms.clone(), recovery })
     }
 }

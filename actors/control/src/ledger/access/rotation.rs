@@ -10,17 +10,17 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, refused};
+use crate::ledger::{Ledger, decode_failure};
 
 /// The newest committed generation of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Rotation {
+pub(in crate::ledger) struct DomainGenerationRecord {
     generation: u32,
     /// `AdminSecrets`.
     secrets: SignedRecord,
 }
 
-impl Rotation {
+impl DomainGenerationRecord {
     fn author(&self) -> &PublicKey {
         &self.secrets.head.author
     }
@@ -28,8 +28,8 @@ impl Rotation {
 
 impl Ledger {
     /// Commits a domain's next generation unless its number is taken. Returns the newest committed secrets.
-    pub(in crate::ledger) fn rotate(&mut self, signed: &SignedRecord) -> Result<SignedRecord, Failure> {
-        let (domain, next) = self.read_rotation(signed)?;
+    pub(in crate::ledger) fn rotate_domain_secrets(&mut self, signed: &SignedRecord) -> Result<SignedRecord, Failure> {
+        let (domain, next) = self.decode_rotation(signed)?;
         // Ignore a removed admin's rotation, so that a stolen key cannot block generation numbers.
         let last = self.rotations.get(&domain).filter(|last| self.is_admin(last.author()));
         if let Some(last) = last.filter(|last| last.generation >= next.generation) {
@@ -39,14 +39,14 @@ impl Ledger {
         Ok(signed.clone())
     }
 
-    fn read_rotation(&self, signed: &SignedRecord) -> Result<(DomainId, Rotation), Failure> {
-        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
+    fn decode_rotation(&self, signed: &SignedRecord) -> Result<(DomainId, DomainGenerationRecord), Failure> {
+        let record = Record::verify(signed.clone(), &self.cluster).map_err(decode_failure)?;
         let Payload::AdminSecrets(secrets) = record.payload() else {
             return Err(Failure::invalid("this record does not contain a domain's secrets"));
         };
         if !self.is_admin(record.author()) {
             return Err(Failure::denied("the domain's secrets are not signed by an admin of this cluster"));
         }
-        Ok((secrets.domain, Rotation { generation: secrets.generation, secrets: signed.clone() }))
+        Ok((secrets.domain, DomainGenerationRecord { generation: secrets.generation, secrets: signed.clone() }))
     }
 }

@@ -15,19 +15,19 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, refused};
+use crate::ledger::{Ledger, decode_failure};
 
 /// The shares of one client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Shares {
+pub(in crate::ledger) struct ClientShares {
     /// The number of committed offers.
-    offers: u64,
+    offer_count: u64,
     by_guest: BTreeMap<PublicKey, Share>,
 }
 
-impl Shares {
+impl ClientShares {
     /// The guests whose shares have not expired.
-    pub fn open(&self, now: UnixMillis) -> impl Iterator<Item = &PublicKey> {
+    pub fn active_guests(&self, now: UnixMillis) -> impl Iterator<Item = &PublicKey> {
         self.by_guest.iter().filter(move |(_, share)| share.expires > now).map(|(guest, _)| guest)
     }
 }
@@ -45,13 +45,14 @@ impl Ledger {
     /// offer that would change nothing succeeds whatever its number, so that it can be retried.
     pub(in crate::ledger) fn update_share(&mut self, signed: &Signed) -> Result<(), Failure> {
         const WHAT: &str = "offer";
-        let Offer { client, number, guest, share, more } = signed.open(WHAT, sign::OFFER).map_err(refused)?;
-        more.understood(WHAT, &[]).map_err(refused)?;
+        let Offer { client, number, guest, share, more } =
+            signed.verify_and_decode(WHAT, sign::OFFER).map_err(decode_failure)?;
+        more.check_critical(WHAT, &[]).map_err(decode_failure)?;
         let is_ended_by_admin = share.is_none()
             && self.cluster_version() >= cluster_version::ACCESS_AUDIT
             && self.admin_name(&signed.author).is_some();
         if !is_ended_by_admin {
-            self.signer(&client, signed)?;
+            self.check_signed_by_client(&client, signed)?;
         }
 
         if share.as_ref().is_some_and(|share| share.sealed.0.len() > limits::SHARE_BYTES_MAX) {
@@ -59,17 +60,17 @@ impl Ledger {
                 "the description of this share is too large: share the parent directory instead",
             ));
         }
-        if self.guests.get(&guest) != Some(&client) && self.is_taken(&guest) {
+        if self.clients_by_guest_key.get(&guest) != Some(&client) && self.is_key_in_use(&guest) {
             return Err(Failure::denied("a share needs a key of its own"));
         }
 
         let now = self.cluster_time();
-        let mut shares = self.enrolled_mut(&client)?.shares.clone();
+        let mut shares = self.enrolled_client_mut(&client)?.shares.clone();
         if shares.by_guest.get(&guest) == share.as_ref() {
             return Ok(());
         }
         // An admin's offer takes the next number too, so that a renewal that is under way cannot revive the share.
-        let offers = shares.offers + 1;
+        let offers = shares.offer_count + 1;
         if number != offers && !is_ended_by_admin {
             return Err(Failure::superseded(
                 "this client's shares were changed in the meantime: run the command again",
@@ -89,14 +90,14 @@ impl Ledger {
         }
 
         if self.cluster_version() >= cluster_version::RETENTION {
-            let shared = &mut self.enrolled_mut(&client)?.holds.shared;
+            let shared = &mut self.enrolled_client_mut(&client)?.expiry_guards.shared_snapshots;
             shared.remove(&guest);
             if let Ok(Some(snapshot)) = more.read(WHAT, Offer::SNAPSHOT) {
                 shared.insert(guest, snapshot);
             }
             shared.retain(|guest, _| shares.by_guest.contains_key(guest));
         }
-        self.put_shares(&client, Shares { offers, ..shares });
+        self.set_shares(&client, ClientShares { offer_count: offers, ..shares });
         if let Some(change) = change {
             self.record_access_change(client, change, signed);
         }
@@ -105,24 +106,24 @@ impl Ledger {
 
     /// Ends all shares of a client.
     pub(super) fn end_shares(&mut self, client: &ClientId) {
-        let offers = self.clients.get(client).map_or(0, |client_state| client_state.shares.offers);
-        self.put_shares(client, Shares { offers, by_guest: BTreeMap::new() });
+        let offers = self.clients.get(client).map_or(0, |client_state| client_state.shares.offer_count);
+        self.set_shares(client, ClientShares { offer_count: offers, by_guest: BTreeMap::new() });
     }
 
     /// Replaces a client's shares, and updates the index of guests. Returns `None` if the client is not enrolled.
-    pub(in crate::ledger) fn put_shares(&mut self, client: &ClientId, shares: Shares) -> Option<()> {
+    pub(in crate::ledger) fn set_shares(&mut self, client: &ClientId, shares: ClientShares) -> Option<()> {
         let client_state = self.clients.get_mut(client).map(Arc::make_mut)?;
         for guest in client_state.shares.by_guest.keys() {
-            self.guests.remove(guest);
+            self.clients_by_guest_key.remove(guest);
         }
-        self.guests.extend(shares.by_guest.keys().map(|guest| (*guest, *client)));
+        self.clients_by_guest_key.extend(shares.by_guest.keys().map(|guest| (*guest, *client)));
         client_state.shares = shares;
         Some(())
     }
 
     /// The owner and the share for a guest key. The share may have expired.
-    pub fn share(&self, guest: &PublicKey) -> Option<(ClientId, &Share)> {
-        let owner = self.guests.get(guest)?;
+    pub fn share_of_guest(&self, guest: &PublicKey) -> Option<(ClientId, &Share)> {
+        let owner = self.clients_by_guest_key.get(guest)?;
         Some((*owner, self.clients.get(owner)?.shares.by_guest.get(guest)?))
     }
 
@@ -134,7 +135,7 @@ impl Ledger {
 
     /// The shares of a client.
     pub fn shares(&self, owner: &ClientId) -> wire::Shares {
-        let Shares { offers, by_guest } =
+        let ClientShares { offer_count: offers, by_guest } =
             self.clients.get(owner).map(|client_state| client_state.shares.clone()).unwrap_or_default();
         wire::Shares { owner: *owner, offers, shares: by_guest.into_values().collect() }
     }

@@ -16,10 +16,10 @@ use protocol::{
 };
 
 use crate::ledger::{
-    Client, Ledger,
+    ClientState, Ledger,
     snapshots::{
-        dispositions::{Series, series_of},
-        lease::Chain,
+        dispositions::{SeriesKey, series_key},
+        lease::SnapshotChain,
     },
 };
 
@@ -32,18 +32,23 @@ struct SignedActions {
 }
 
 impl SignedActions {
-    fn on(&self, snapshot: &SnapshotId) -> &[DispositionAction] {
+    fn for_snapshot(&self, snapshot: &SnapshotId) -> &[DispositionAction] {
         self.by_snapshot.get(snapshot).map_or(&[][..], Vec::as_slice)
     }
 }
 
 impl Ledger {
     /// The reason why the dispositions of a client cannot have come from those in an `earlier` ledger.
-    pub(super) fn disposition_contradiction(&self, earlier: &Self, now: &Client, was: &Client) -> Option<&'static str> {
+    pub(super) fn disposition_contradiction(
+        &self,
+        earlier: &Self,
+        now: &ClientState,
+        was: &ClientState,
+    ) -> Option<&'static str> {
         if was.statements.iter().any(|(number, statement)| now.statements.get(number) != Some(statement)) {
             return Some("has different statements about its snapshots");
         }
-        let Some(actions) = self.new_actions(earlier, now, was) else {
+        let Some(actions) = self.newly_signed_actions(earlier, now, was) else {
             return Some("has a statement about its snapshots that no admin or owner has signed");
         };
 
@@ -64,11 +69,11 @@ impl Ledger {
     }
 
     /// The actions in the statements that a client has gained since `was`. None if one of the statements is invalid.
-    fn new_actions(&self, earlier: &Self, now: &Client, was: &Client) -> Option<SignedActions> {
+    fn newly_signed_actions(&self, earlier: &Self, now: &ClientState, was: &ClientState) -> Option<SignedActions> {
         let mut actions = SignedActions::default();
         let first_new = was.statements.len() as u64 + 1;
         for (number, (signed, person)) in now.statements.range(first_new..) {
-            let statement = DispositionStatement::open(signed).ok()?;
+            let statement = DispositionStatement::verify(signed).ok()?;
             let is_expected = statement.cluster == self.cluster
                 && statement.incarnation == self.incarnation
                 && statement.client == now.enrollment.client
@@ -96,7 +101,7 @@ impl Ledger {
         owner_record: Option<&SignedRecord>,
     ) -> bool {
         let Some(owner_record) = owner_record else { return self.may_have_been_admin(earlier, &signed.author) };
-        let Ok(record) = Record::open(owner_record.clone(), &self.cluster) else { return false };
+        let Ok(record) = Record::verify(owner_record.clone(), &self.cluster) else { return false };
         let Payload::Person(person) = record.payload() else { return false };
 
         let is_owner = person.key == signed.author && person.role == Some(Role::Owner(statement.client));
@@ -106,11 +111,11 @@ impl Ledger {
     }
 }
 
-impl Chain {
+impl SnapshotChain {
     /// The sequence number of each series' newest complete snapshot, forgotten or not.
-    fn newest_committed(&self) -> BTreeMap<Series, u64> {
+    fn newest_committed_by_series(&self) -> BTreeMap<SeriesKey, u64> {
         let complete = self.snapshots.values().filter(|snapshot| snapshot.commit.complete);
-        complete.map(|snapshot| (series_of(snapshot), snapshot.commit.sequence)).collect()
+        complete.map(|snapshot| (series_key(snapshot), snapshot.commit.sequence)).collect()
     }
 
     /// Whether a statement names each link that `before` lacks.
@@ -130,8 +135,8 @@ impl Chain {
     }
 
     /// Whether a later complete snapshot follows this one, or an original in whose place it can have expired.
-    fn may_have_expired(&self, mut sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
-        while !self.is_followed(sequence, newest) {
+    fn may_have_expired(&self, mut sequence: u64, newest: &BTreeMap<SeriesKey, u64>) -> bool {
+        while !self.has_later_complete(sequence, newest) {
             // Only the record of a followed snapshot is dropped.
             let Some(snapshot) = self.snapshots.get(&sequence) else { return true };
             let Some(original) = snapshot.replaces().filter(|original| *original < sequence) else { return false };
@@ -145,11 +150,11 @@ impl Chain {
         if before.is_some_and(|before| before.dispositions == self.dispositions) {
             return true;
         }
-        let newest = self.newest_committed();
+        let newest = self.newest_committed_by_series();
         self.snapshots.iter().all(|(sequence, snapshot)| {
             let was = before.and_then(|before| before.dispositions.get(sequence));
             let now = self.dispositions.get(sequence);
-            may_change(was, now, actions.on(&snapshot.id), self.may_have_expired(*sequence, &newest))
+            is_change_explained(was, now, actions.for_snapshot(&snapshot.id), self.may_have_expired(*sequence, &newest))
         })
     }
 
@@ -161,15 +166,15 @@ impl Chain {
             return true;
         }
 
-        let newest = self.newest_committed();
+        let newest = self.newest_committed_by_series();
         let last_sequence = self.newest().map_or(0, |last| last.commit.sequence);
         for snapshot in gone {
             let sequence = snapshot.commit.sequence;
-            let is_followed = newest.get(&series_of(snapshot)).is_some_and(|newest| *newest > sequence);
+            let is_followed = newest.get(&series_key(snapshot)).is_some_and(|newest| *newest > sequence);
             let is_newest = sequence > last_sequence || (snapshot.commit.complete && !is_followed);
-            let actions = actions.on(&snapshot.id);
+            let actions = actions.for_snapshot(&snapshot.id);
             let was_purged = may_be_purged(before.dispositions.get(&sequence), actions, is_followed);
-            if !was_purged || is_newest || snapshot.imported().is_some() {
+            if !was_purged || is_newest || snapshot.original_time().is_some() {
                 return false;
             }
         }
@@ -184,13 +189,13 @@ fn may_be_purged(was: Option<&Disposition>, actions: &[DispositionAction], is_fo
     let mut causes = [ForgottenBy::Policy(0), ForgottenBy::Admin, ForgottenBy::AdminNow].into_iter().chain(earlier);
     causes.any(|by| {
         let now = Disposition::Forgotten(Forgotten { at: UnixMillis(0), by, purged: None });
-        may_change(was, Some(&now), actions, is_followed)
+        is_change_explained(was, Some(&now), actions, is_followed)
     })
 }
 
-/// Whether these signed actions, expiry and purging can turn the disposition `was` into `now`. `is_followed` says that
+/// Whether these signed actions, expiry and purging can turn the disposition `was` into `now`. `has_later_complete` says that
 /// the series has a later complete snapshot, without which a snapshot cannot expire.
-fn may_change(
+fn is_change_explained(
     was: Option<&Disposition>,
     now: Option<&Disposition>,
     actions: &[DispositionAction],

@@ -17,7 +17,7 @@ use protocol::{
     replicated::{Enrollment, Findings, SnapshotRecord, Tenure, cluster_version},
 };
 
-use super::{Client, Ledger};
+use super::{ClientState, Ledger};
 
 /// Whether a record differs from its earlier state only by a corrected time, the findings of its measurement, and a new
 /// link to its original. `disposition_contradiction` checks that the link is signed.
@@ -66,9 +66,9 @@ impl Ledger {
     }
 
     /// The reason why a client's state cannot have come from `was`, which is its state in the `earlier` ledger.
-    fn client_contradiction(&self, earlier: &Self, id: &ClientId, was: &Client) -> Option<&'static str> {
+    fn client_contradiction(&self, earlier: &Self, id: &ClientId, was: &ClientState) -> Option<&'static str> {
         let Some(now) = self.clients.get(id) else { return Some("is missing") };
-        let is_approved = |certificate: &KeyCertificate| self.has_approved(earlier, certificate);
+        let is_approved = |certificate: &KeyCertificate| self.has_approval_for(earlier, certificate);
         now.contradiction(was, earlier.cluster_version(), &is_approved)
             .or_else(|| self.disposition_contradiction(earlier, now, was))
     }
@@ -84,7 +84,7 @@ impl Ledger {
 /// Decides whether a recovery token has approved a key certificate.
 type IsApproved<'a> = &'a dyn Fn(&KeyCertificate) -> bool;
 
-impl Client {
+impl ClientState {
     /// The reason, if any, why this client's enrollment, snapshots or keys cannot have come from its earlier state
     /// `earlier_state`. `version` is the cluster version of that state.
     fn contradiction(&self, earlier_state: &Self, version: u8, is_approved: IsApproved<'_>) -> Option<&'static str> {
@@ -103,13 +103,13 @@ impl Client {
         // Clock corrections only move timestamps back.
         if fixed_fields(now) != fixed_fields(then) || now.at > then.at {
             Some("has a different enrollment")
-        } else if !self.has_snapshots_of(earlier_state) {
+        } else if !self.keeps_snapshots_of(earlier_state) {
             Some("has different snapshots")
-        } else if !self.has_floors_after(earlier_state) {
+        } else if !self.are_floors_explained(earlier_state) {
             Some("has a floor that no dropped records explain")
-        } else if !self.has_tenures_of(earlier_state) {
+        } else if !self.keeps_key_history_of(earlier_state) {
             Some("has different key rings")
-        } else if version >= cluster_version::FLEET && !self.has_keys_after(earlier_state, is_approved) {
+        } else if version >= cluster_version::FLEET && !self.are_new_keys_certified(earlier_state, is_approved) {
             Some("has keys that neither its recovery kit nor a recovery token has signed")
         } else {
             None
@@ -117,7 +117,7 @@ impl Client {
     }
 
     /// Whether every snapshot of `was` is unchanged, or lies below the floor of dropped records.
-    fn has_snapshots_of(&self, was: &Self) -> bool {
+    fn keeps_snapshots_of(&self, was: &Self) -> bool {
         let is_kept_or_dropped = |then: &SnapshotRecord| {
             let Some(chain) = self.chains.get(&then.repository) else { return false };
             match chain.snapshots.get(&then.commit.sequence) {
@@ -129,26 +129,27 @@ impl Client {
         was.chains.values().flat_map(|chain| chain.snapshots.values()).all(is_kept_or_dropped)
     }
 
-    fn has_floors_after(&self, was: &Self) -> bool {
+    fn are_floors_explained(&self, was: &Self) -> bool {
         let earlier = |repository| was.chains.get(repository).and_then(|chain| chain.floor);
         self.chains.iter().all(|(repository, chain)| chain.has_floor_after(earlier(repository)))
     }
 
     /// Whether the key history and the approvals of `was` are unchanged. Escrow boxes may be added and evicted.
-    fn has_tenures_of(&self, was: &Self) -> bool {
-        let has_approvals = was.approvals.iter().all(|(number, terms)| self.approvals.get(number) == Some(terms));
-        let has_tenure = |then: &Tenure| self.tenures.iter().any(|now| is_same_tenure(now, then));
-        has_approvals && was.tenures.iter().all(has_tenure)
+    fn keeps_key_history_of(&self, was: &Self) -> bool {
+        let has_approvals =
+            was.recovery_approvals.iter().all(|(number, terms)| self.recovery_approvals.get(number) == Some(terms));
+        let has_tenure = |then: &Tenure| self.key_history.iter().any(|now| is_same_tenure(now, then));
+        has_approvals && was.key_history.iter().all(has_tenure)
     }
 
     /// Whether every key replacement since `was` is certified by the recovery kit that was current before it, or
     /// approved by an admin.
-    fn has_keys_after(&self, was: &Self, is_approved: IsApproved<'_>) -> bool {
+    fn are_new_keys_certified(&self, was: &Self, is_approved: IsApproved<'_>) -> bool {
         let Enrollment { client, certificate_number: mut number, mut keys, mut kit, .. } = was.enrollment;
         let mut certified_keys: Vec<PublicKey> = was.commit_keys().collect();
-        for tenure in self.tenures.iter().filter(|tenure| tenure.number > was.enrollment.certificate_number) {
+        for tenure in self.key_history.iter().filter(|tenure| tenure.number > was.enrollment.certificate_number) {
             let Some(ring) = &tenure.ring else { return false };
-            let Ok(certificate) = KeyCertificate::open(&ring.key_certificate) else { return false };
+            let Ok(certificate) = KeyCertificate::verify(&ring.key_certificate) else { return false };
             let is_next = certificate.client == client
                 && certificate.number == number + 1
                 && certificate.commit == tenure.keys.commit;

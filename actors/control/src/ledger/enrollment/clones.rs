@@ -16,8 +16,8 @@ use crate::ledger::snapshots::lease::keep_newest;
 
 /// The machines of one client, least recently seen first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Machines {
-    known: Vec<KnownMachine>,
+pub(in crate::ledger) struct CloneTracker {
+    machines: Vec<KnownMachine>,
     /// The last time that a known machine reported after a different one had, which proves that there are clones.
     clones_proven_at: Option<UnixMillis>,
 }
@@ -28,42 +28,43 @@ struct KnownMachine {
     markers: Vec<MarkerId>,
     machine: Machine,
     /// The number of reports from other machines since its last one.
-    missed: u32,
+    reports_missed: u32,
 }
 
 impl KnownMachine {
     fn is_active(&self, now: UnixMillis) -> bool {
-        self.missed <= limits::MACHINE_MISSED_MAX && now.since(self.machine.seen) <= limits::MACHINE_SILENT_SECS * 1000
+        self.reports_missed <= limits::MACHINE_MISSED_MAX
+            && now.millis_since(self.machine.seen) <= limits::MACHINE_SILENT_SECS * 1000
     }
 }
 
-impl Machines {
+impl CloneTracker {
     /// Records a machine's presence, and returns its clones.
     pub fn record_presence(&mut self, presence: &Presence, now: UnixMillis) -> Clones {
         let Presence { last, next, host } = presence;
-        if self.known.iter().any(|known| known.markers.contains(next)) {
+        if self.machines.iter().any(|known| known.markers.contains(next)) {
             probe::sometimes("a machine says again that it is there");
             return self.clones_of(next, now);
         }
 
         // Forget clones that have gone silent, so that a later disk rollback is not mistaken for a clone.
-        if !self.have_clones(now) {
+        if !self.has_clones(now) {
             self.clones_proven_at = None;
         }
         let mut reporter = self.take_reporter(*last, now).unwrap_or_else(|| {
             let machine = Machine { host: host.clone(), since: now, seen: now };
-            KnownMachine { markers: Vec::new(), machine, missed: 0 }
+            KnownMachine { markers: Vec::new(), machine, reports_missed: 0 }
         });
         reporter.markers.push(*next);
         keep_newest(&mut reporter.markers, limits::MARKERS_KEPT);
         reporter.machine = Machine { host: host.clone(), seen: now, ..reporter.machine };
-        reporter.missed = 0;
+        reporter.reports_missed = 0;
 
-        for other in &mut self.known {
-            other.missed = other.missed.saturating_add(1);
+        for other in &mut self.machines {
+            other.reports_missed = other.reports_missed.saturating_add(1);
         }
-        self.known.push(reporter);
-        keep_newest(&mut self.known, limits::MACHINES_MAX);
+        self.machines.push(reporter);
+        keep_newest(&mut self.machines, limits::MACHINES_PER_CLIENT_MAX);
         self.clones_of(next, now)
     }
 
@@ -71,59 +72,59 @@ impl Machines {
     /// recorded as clones.
     fn take_reporter(&mut self, marker: Option<MarkerId>, now: UnixMillis) -> Option<KnownMachine> {
         let marker = marker?;
-        let index = self.known.iter().position(|known| known.markers.last() == Some(&marker))?;
-        if index + 1 < self.known.len() {
+        let index = self.machines.iter().position(|known| known.markers.last() == Some(&marker))?;
+        if index + 1 < self.machines.len() {
             self.clones_proven_at = Some(now);
         }
-        Some(self.known.remove(index))
+        Some(self.machines.remove(index))
     }
 
     /// The clones of the machine with the marker `own_marker`.
     fn clones_of(&self, own_marker: &MarkerId, now: UnixMillis) -> Clones {
-        let others = || self.known.iter().filter(|known| !known.markers.contains(own_marker));
-        if self.have_clones(now) {
+        let others = || self.machines.iter().filter(|known| !known.markers.contains(own_marker));
+        if self.has_clones(now) {
             let others = others().filter(|other| other.is_active(now)).map(|other| other.machine.clone()).collect();
             return Clones { others, are_concurrent: true };
         }
         // A new machine has probably replaced the previous one, so report that only on its first appearance.
-        let is_new = self.known.last().is_some_and(|known| known.markers == [*own_marker]);
+        let is_new = self.machines.last().is_some_and(|known| known.markers == [*own_marker]);
         let replaced = if is_new { others().next_back() } else { None };
         Clones { others: replaced.into_iter().map(|other| other.machine.clone()).collect(), are_concurrent: false }
     }
 
     /// Whether several machines are active as clones.
-    fn have_clones(&self, now: UnixMillis) -> bool {
-        self.clones_proven_at.is_some() && self.known.iter().filter(|known| known.is_active(now)).count() > 1
+    fn has_clones(&self, now: UnixMillis) -> bool {
+        self.clones_proven_at.is_some() && self.machines.iter().filter(|known| known.is_active(now)).count() > 1
     }
 
     /// The active machines if there are clones, and otherwise none.
     pub fn active_clones(&self, now: UnixMillis) -> impl Iterator<Item = &Machine> {
-        let active = self.known.iter().filter(move |known| self.have_clones(now) && known.is_active(now));
+        let active = self.machines.iter().filter(move |known| self.has_clones(now) && known.is_active(now));
         active.map(|known| &known.machine)
     }
 
     /// Forgets the machine with this marker.
-    pub fn leave(&mut self, marker: &MarkerId) {
-        self.known.retain(|known| !known.markers.contains(marker));
-        if self.known.len() < 2 {
+    pub fn forget_machine(&mut self, marker: &MarkerId) {
+        self.machines.retain(|known| !known.markers.contains(marker));
+        if self.machines.len() < 2 {
             self.clones_proven_at = None;
         }
     }
 
     /// The time of the last report from any machine.
-    pub fn last(&self) -> Option<UnixMillis> {
-        self.newest().map(|machine| machine.seen)
+    pub fn last_seen(&self) -> Option<UnixMillis> {
+        self.last_machine().map(|machine| machine.seen)
     }
 
     /// The machine that reported last.
-    pub fn newest(&self) -> Option<&Machine> {
-        self.known.last().map(|known| &known.machine)
+    pub fn last_machine(&self) -> Option<&Machine> {
+        self.machines.last().map(|known| &known.machine)
     }
 
     /// Applies a clock correction to all timestamps.
-    pub fn correct(&mut self, correct: impl Fn(UnixMillis) -> UnixMillis) {
+    pub fn correct_dates(&mut self, correct: impl Fn(UnixMillis) -> UnixMillis) {
         self.clones_proven_at = self.clones_proven_at.map(&correct);
-        for KnownMachine { machine, .. } in &mut self.known {
+        for KnownMachine { machine, .. } in &mut self.machines {
             machine.since = correct(machine.since);
             machine.seen = correct(machine.seen);
         }

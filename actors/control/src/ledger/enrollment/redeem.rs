@@ -20,24 +20,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     advice::Cure,
-    ledger::{Client, Ledger, refused},
+    ledger::{ClientState, Ledger, decode_failure},
 };
 
 /// The redemption state of one token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::ledger) struct TokenUse {
     /// The newest terms that any redemption brought.
-    terms: TermsRank,
+    newest_terms: TermsRank,
     /// The number of clients that have enrolled with it.
-    pub redeemed: u32,
+    pub redemption_count: u32,
     /// The number of those that have acknowledged the welcome.
-    pub welcomed: u32,
-    pub refused: Option<Refusals>,
+    pub welcomed_count: u32,
+    pub refusals: Option<RefusedRedemptions>,
 }
 
 /// Attempts to redeem a token that had no uses left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusals {
+pub struct RefusedRedemptions {
     /// The number of refused attempts.
     pub count: u64,
     /// The cluster time of the last attempt.
@@ -65,18 +65,18 @@ impl TermsRank {
 /// Decodes a redemption, and checks the token's signature and the client's name. It does not check the token's terms.
 pub fn read_redemption(signed: &Signed) -> Result<Redemption, Failure> {
     const WHAT: &str = "redemption";
-    signed.verify(WHAT, sign::REDEMPTION).map_err(refused)?;
-    let redemption: Redemption = codec::decode(WHAT, &signed.body).map_err(refused)?;
-    redemption.more.understood(WHAT, &[]).map_err(refused)?;
+    signed.verify(WHAT, sign::REDEMPTION).map_err(decode_failure)?;
+    let redemption: Redemption = codec::decode(WHAT, &signed.body).map_err(decode_failure)?;
+    redemption.more.check_critical(WHAT, &[]).map_err(decode_failure)?;
     if redemption.token.0 != signed.author.0 {
         return Err(Failure::denied("the enrollment request is not signed with its token's key"));
     }
-    check_name(&redemption.name)?;
+    check_client_name(&redemption.name)?;
     Ok(redemption)
 }
 
 /// Refuses a client name that is empty, is too long or contains control characters.
-pub fn check_name(name: &str) -> Result<(), Failure> {
+pub fn check_client_name(name: &str) -> Result<(), Failure> {
     if name.is_empty() || name.len() > limits::LABEL_BYTES_MAX {
         return Err(Failure::invalid(format!(
             "a client's name must have 1 to {} bytes, but this one has {}: choose another",
@@ -92,7 +92,7 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
 
 impl Ledger {
     /// Enrolls the keys that redeem a token.
-    pub(in crate::ledger) fn redeem(
+    pub(in crate::ledger) fn redeem_token(
         &mut self,
         terms: &SignedRecord,
         redemption: &Signed,
@@ -109,34 +109,34 @@ impl Ledger {
             return repeated_redemption(enrollment, &redemption.token, &redemption.keys);
         }
 
-        if self.has_role(&redemption.keys.tls) {
+        if self.is_in_keyset(&redemption.keys.tls) {
             return Err(Failure::denied("this key belongs to an orchestrator or an admin: a client needs its own"));
         }
-        if self.later_keys.contains_key(&redemption.keys.tls) {
+        if self.clients_by_later_key.contains_key(&redemption.keys.tls) {
             return Err(Failure::denied("these keys are already enrolled: to enroll again, create new keys"));
         }
 
-        let kit = self.read_key_certificate(&redemption.key_certificate, &client, &redemption.keys)?;
-        let terms = self.read_terms(terms, &redemption.token)?;
+        let kit = self.check_first_certificate(&redemption.key_certificate, &client, &redemption.keys)?;
+        let terms = self.accept_token_terms(terms, &redemption.token)?;
         let now = self.cluster_time();
         let name = redemption.token.short();
         if terms.expires <= now {
-            return Err(self.expired(&name, terms.expires, now));
+            return Err(self.token_expired_failure(&name, terms.expires, now));
         }
 
         let Some(token) = self.tokens.get_mut(&redemption.token) else {
             return Err(Failure::internal(format!("the terms of token {name} were not stored: this is a bug")));
         };
-        if token.redeemed >= terms.uses {
+        if token.redemption_count >= terms.uses {
             probe::sometimes("a token is shown by more keys than it has uses");
-            token.refuse(now, &redemption);
+            token.record_refusal(now, &redemption);
             return Err(Failure::denied(format!(
                 "token {name} is spent: it was valid for {} and has no uses left; ask an admin for a new one",
                 if terms.uses == 1 { "one client".into() } else { format!("{} clients", terms.uses) }
             )));
         }
 
-        token.redeemed = token.redeemed.saturating_add(1);
+        token.redemption_count = token.redemption_count.saturating_add(1);
         let enrollment = Enrollment {
             client,
             keys: redemption.keys,
@@ -150,18 +150,18 @@ impl Ledger {
             former: None,
             more: Default::default(),
         };
-        self.clients.insert(client, Arc::new(Client::new(enrollment.clone(), false)));
+        self.clients.insert(client, Arc::new(ClientState::new(enrollment.clone(), false)));
         Ok(enrollment)
     }
 
     /// Checks a new client's first key certificate, and returns the public keys of its recovery kit.
-    pub(super) fn read_key_certificate(
+    pub(super) fn check_first_certificate(
         &self,
         signed: &Signed,
         client: &ClientId,
         keys: &ClientKeys,
     ) -> Result<KitKeys, Failure> {
-        let key_certificate = KeyCertificate::open(signed).map_err(refused)?;
+        let key_certificate = KeyCertificate::verify(signed).map_err(decode_failure)?;
         let named = (
             ClusterId::of_root(&key_certificate.root),
             key_certificate.client,
@@ -176,8 +176,8 @@ impl Ledger {
     }
 
     /// The error for an expired token. It states both times, since either may be wrong.
-    pub(in crate::ledger) fn expired(&self, name: &str, expires: UnixMillis, now: UnixMillis) -> Failure {
-        let is_clock_fault = expires > self.time.clock() && self.time.is_ahead();
+    pub(in crate::ledger) fn token_expired_failure(&self, name: &str, expires: UnixMillis, now: UnixMillis) -> Failure {
+        let is_clock_fault = expires > self.cluster_clock.wall_time() && self.cluster_clock.is_ahead();
         let expires = expires.utc();
         let now = now.utc();
         if is_clock_fault {
@@ -195,26 +195,26 @@ impl Ledger {
 
     /// Notes that a client has opened the welcome of the token that it redeemed.
     /// Noting it again changes nothing.
-    pub(in crate::ledger) fn acknowledge(&mut self, client: &ClientId, token: &TokenId) -> Result<(), Failure> {
+    pub(in crate::ledger) fn acknowledge_welcome(&mut self, client: &ClientId, token: &TokenId) -> Result<(), Failure> {
         let not_redeemed = || Failure::denied(format!("this client did not enroll with token {}", token.short()));
         let client_state = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(not_redeemed)?;
         if client_state.enrollment.token != *token {
             return Err(not_redeemed());
         }
-        if client_state.welcomed {
+        if client_state.is_welcomed {
             return Ok(());
         }
-        client_state.welcomed = true;
+        client_state.is_welcomed = true;
         if let Some(token_use) = self.tokens.get_mut(token) {
-            token_use.welcomed += 1;
+            token_use.welcomed_count += 1;
         }
         Ok(())
     }
 
     /// Decodes a token's terms, which must be signed by a current admin and be the newest that the log has seen. Their
     /// rank is stored even if the redemption then fails, so that replaying older terms cannot extend the token.
-    fn read_terms(&mut self, signed: &SignedRecord, token: &TokenId) -> Result<TokenTerms, Failure> {
-        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
+    fn accept_token_terms(&mut self, signed: &SignedRecord, token: &TokenId) -> Result<TokenTerms, Failure> {
+        let record = Record::verify(signed.clone(), &self.cluster).map_err(decode_failure)?;
         let Payload::Token(terms) = record.payload() else {
             return Err(Failure::invalid("this record does not contain a token's terms"));
         };
@@ -245,28 +245,34 @@ impl Ledger {
         let rank = TermsRank::of(&record);
         match self.tokens.get_mut(token) {
             None => {
-                self.tokens.insert(*token, TokenUse { terms: rank, redeemed: 0, welcomed: 0, refused: None });
+                self.tokens.insert(
+                    *token,
+                    TokenUse { newest_terms: rank, redemption_count: 0, welcomed_count: 0, refusals: None },
+                );
             }
             // Newer terms take precedence only while their author is still an admin.
             Some(token_use)
-                if token_use.terms > rank
-                    && self.keyset.as_ref().is_some_and(|admitted| admitted.is_admin(&token_use.terms.author)) =>
+                if token_use.newest_terms > rank
+                    && self
+                        .keyset
+                        .as_ref()
+                        .is_some_and(|admitted| admitted.is_admin(&token_use.newest_terms.author)) =>
             {
                 return Err(Failure::retry(format!(
                     "this orchestrator does not have the newest terms of token {} yet: try another orchestrator",
                     token.short()
                 )));
             }
-            Some(token_use) => token_use.terms = rank,
+            Some(token_use) => token_use.newest_terms = rank,
         }
         Ok(terms.clone())
     }
 }
 
 impl TokenUse {
-    fn refuse(&mut self, at: UnixMillis, redemption: &Redemption) {
-        self.refused = Some(Refusals {
-            count: self.refused.as_ref().map_or(0, |refusals| refusals.count).saturating_add(1),
+    fn record_refusal(&mut self, at: UnixMillis, redemption: &Redemption) {
+        self.refusals = Some(RefusedRedemptions {
+            count: self.refusals.as_ref().map_or(0, |refusals| refusals.count).saturating_add(1),
             last_at: at,
             last_key: redemption.keys.tls,
             last_name: redemption.name.clone(),

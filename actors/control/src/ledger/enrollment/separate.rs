@@ -17,8 +17,8 @@ use protocol::{
     },
 };
 
-use super::redeem::check_name;
-use crate::ledger::{Client, Ledger, LogPosition, refused};
+use super::redeem::check_client_name;
+use crate::ledger::{ClientState, Ledger, LogPosition, decode_failure};
 
 impl Ledger {
     /// Records that a machine acts as this client, and returns its clones.
@@ -27,25 +27,30 @@ impl Ledger {
         client: &ClientId,
         presence: &Presence,
     ) -> Result<Clones, Failure> {
-        check_name(&presence.host)?;
+        check_client_name(&presence.host)?;
         let now = self.cluster_time();
         let client = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
-        Ok(client.machines.record_presence(presence, now))
+        Ok(client.clone_tracker.record_presence(presence, now))
     }
 
     /// The machines that act as this client if it has clones, and otherwise none.
-    pub fn machines(&self, client: &ClientId) -> Vec<Machine> {
+    pub fn active_clones(&self, client: &ClientId) -> Vec<Machine> {
         let now = self.cluster_time();
-        self.clients.get(client).into_iter().flat_map(|client| client.machines.active_clones(now)).cloned().collect()
+        self.clients
+            .get(client)
+            .into_iter()
+            .flat_map(|client| client.clone_tracker.active_clones(now))
+            .cloned()
+            .collect()
     }
 
     /// The machine that last worked as a client.
     pub fn last_machine(&self, client: &ClientId) -> Option<&Machine> {
-        self.clients.get(client)?.machines.newest()
+        self.clients.get(client)?.clone_tracker.last_machine()
     }
 
     /// The clients that separated from this one, directly or indirectly.
-    pub fn copies(&self, client: &ClientId) -> impl Iterator<Item = &Enrollment> {
+    pub fn separated_clients(&self, client: &ClientId) -> impl Iterator<Item = &Enrollment> {
         let has_separated =
             |other: &&Enrollment| self.former_identities(&other.client).any(|former| former.client == *client);
         self.enrollments().filter(|other| other.former.is_some()).filter(has_separated)
@@ -56,21 +61,21 @@ impl Ledger {
         let now = self.cluster_time();
         self.clients
             .iter()
-            .filter(move |(_, client)| client.machines.active_clones(now).next().is_some())
+            .filter(move |(_, client)| client.clone_tracker.active_clones(now).next().is_some())
             .map(|(id, _)| id)
     }
 
     /// Makes a machine a client of its own.
-    pub(in crate::ledger) fn separate(
+    pub(in crate::ledger) fn separate_clone(
         &mut self,
         log_position: LogPosition,
         client: &ClientId,
         signed: &Signed,
     ) -> Result<Enrollment, Failure> {
         const WHAT: &str = "separation";
-        signed.verify(WHAT, sign::SEPARATION).map_err(refused)?;
-        let separation: Separation = codec::decode(WHAT, &signed.body).map_err(refused)?;
-        separation.more.understood(WHAT, &[]).map_err(refused)?;
+        signed.verify(WHAT, sign::SEPARATION).map_err(decode_failure)?;
+        let separation: Separation = codec::decode(WHAT, &signed.body).map_err(decode_failure)?;
+        separation.more.check_critical(WHAT, &[]).map_err(decode_failure)?;
         let Separation { cluster, client: from, marker, keys, key_certificate, name, warrant, .. } = separation;
 
         if (cluster, from, signed.author) != (self.cluster, *client, keys.tls) {
@@ -79,24 +84,24 @@ impl Ledger {
             ));
         }
         let old = &self.enrollment(client).ok_or_else(|| not_enrolled(client))?.keys;
-        sign::verify(WHAT, sign::WARRANT, &old.commit, &keys.tls.0, &warrant).map_err(refused)?;
-        check_name(&name)?;
+        sign::verify(WHAT, sign::WARRANT, &old.commit, &keys.tls.0, &warrant).map_err(decode_failure)?;
+        check_client_name(&name)?;
 
         let id = ClientId::of_key(&keys.tls);
         if self.enrollment(&id).is_some() {
-            return self.separate_again(log_position, &from, (&id, keys), marker);
+            return self.repeat_separation(log_position, &from, (&id, keys), marker);
         }
-        if self.is_taken(&keys.tls) {
+        if self.is_key_in_use(&keys.tls) {
             return Err(Failure::denied("this key is already in use: a client needs its own"));
         }
 
-        let kit = self.read_key_certificate(&key_certificate, &id, &keys)?;
+        let kit = self.check_first_certificate(&key_certificate, &id, &keys)?;
         let original = self.original_client(&from);
         let separated = self
             .enrollments()
             .filter(|enrollment| enrollment.former.is_some() && self.original_client(&enrollment.client) == original)
             .count();
-        let until = self.lease_id(log_position)?;
+        let until = self.lease_id_at(log_position)?;
         let old = self.clients.get_mut(&from).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
         if separated >= limits::SEPARATED_MAX {
             return Err(Failure::denied(format!(
@@ -107,7 +112,7 @@ impl Ledger {
         }
 
         if let Some(marker) = &marker {
-            old.machines.leave(marker);
+            old.clone_tracker.forget_machine(marker);
         }
         let former = Some(Former { client: from, until });
         let enrollment = Enrollment {
@@ -116,19 +121,19 @@ impl Ledger {
             kit,
             certificate_number: 1,
             name,
-            at: self.time.cluster_time(),
+            at: self.cluster_clock.cluster_time(),
             former,
             ..old.enrollment.clone()
         };
         // The machine already has the domain's secrets, so it counts as welcomed.
-        self.clients.insert(id, Arc::new(Client::new(enrollment.clone(), true)));
+        self.clients.insert(id, Arc::new(ClientState::new(enrollment.clone(), true)));
         self.record_act(Act::Separated { from, client: id, name: enrollment.name.clone() });
         Ok(enrollment)
     }
 
     /// Answers a repeated separation whose first reply was lost. The machine may have continued as the old client, so
     /// its read access is extended unless it has already begun a backup as the new one.
-    fn separate_again(
+    fn repeat_separation(
         &mut self,
         log_position: LogPosition,
         from: &ClientId,
@@ -136,8 +141,8 @@ impl Ledger {
         marker: Option<MarkerId>,
     ) -> Result<Enrollment, Failure> {
         probe::sometimes("a machine separates again, with the same keys");
-        let has_begun = !self.history(id).is_empty() || self.leases(id).next().is_some();
-        let until = self.lease_id(log_position)?;
+        let has_begun = !self.history(id).is_empty() || self.open_leases_of(id).next().is_some();
+        let until = self.lease_id_at(log_position)?;
         let new = self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(|| not_enrolled(id))?;
         let has_same_keys = new.enrollment.keys == keys;
         let former = new.enrollment.former.as_mut().filter(|former| former.client == *from && has_same_keys);
@@ -152,7 +157,7 @@ impl Ledger {
         if let Some(old) = self.clients.get_mut(from).map(Arc::make_mut)
             && let Some(marker) = &marker
         {
-            old.machines.leave(marker);
+            old.clone_tracker.forget_machine(marker);
         }
         Ok(enrollment)
     }
@@ -180,16 +185,17 @@ impl Ledger {
         let mut view = self.current_view(client, repository)?;
         let formers: Vec<ClientId> = self.former_identities(client).map(|former| former.client).collect();
         let domain = self.enrollment(client)?.domain;
-        let Some(dedup) = self.reuse(repository, &domain) else { return Some(view) };
+        let Some(dedup) = self.dedup_state(repository, &domain) else { return Some(view) };
         for (name, segment) in dedup.published() {
             if segment.scope.is_some_and(|scope| formers.contains(&scope)) {
-                view.shared.push(segment.listed_as(*name));
+                view.shared.push(segment.view_entry(*name));
             }
         }
 
         let may_read = |scope: ClientId| scope == *client || formers.contains(&scope);
-        let replaced = dedup.pruning.replaced().iter().filter(|(_, segment)| segment.scope.is_none_or(may_read));
-        let replaced = replaced.map(|(name, segment)| segment.listed_as(*name));
+        let replaced =
+            dedup.pruning.replaced_segments().iter().filter(|(_, segment)| segment.scope.is_none_or(may_read));
+        let replaced = replaced.map(|(name, segment)| segment.view_entry(*name));
         // A reader searches the last segments first, so the last resort goes to the front.
         view.shared.splice(0..0, replaced);
         Some(view)

@@ -25,23 +25,23 @@ pub(in crate::ledger) type UsageDays = BTreeMap<u32, u64>;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::ledger) struct FailedDays {
     /// The day of the last failure.
-    last: u32,
+    last_day: u32,
     /// Bit `n` stands for the day `n` days before `last_day`.
     bits: u32,
 }
 
 impl FailedDays {
     /// The bits, counted back from `today`. That is before `last_day` only if the clocks were set back.
-    fn as_of(self, today: u32) -> u32 {
-        let shifted = match today.checked_sub(self.last) {
+    fn bits_as_of(self, today: u32) -> u32 {
+        let shifted = match today.checked_sub(self.last_day) {
             Some(age) => self.bits.checked_shl(age),
-            None => self.bits.checked_shr(self.last - today),
+            None => self.bits.checked_shr(self.last_day - today),
         };
         shifted.unwrap_or(0) & ((1 << Activity::DAYS) - 1)
     }
 
-    pub fn add(&mut self, today: u32) {
-        *self = Self { last: today, bits: self.as_of(today) | 1 };
+    pub fn record_failure(&mut self, today: u32) {
+        *self = Self { last_day: today, bits: self.bits_as_of(today) | 1 };
     }
 }
 
@@ -55,7 +55,7 @@ impl Ledger {
     /// The same, where only the series that `is_selected` accepts make a day good. Any job's failure marks its day.
     pub fn activity_by(&self, client: &ClientId, now: UnixMillis, is_selected: impl Fn(&SeriesId) -> bool) -> Activity {
         let today = now.day();
-        let age = |at: UnixMillis| today.saturating_sub(self.corrected(at).day());
+        let age = |at: UnixMillis| today.saturating_sub(self.corrected_time(at).day());
         let mut good = 0;
         for chain in self.chains(client) {
             let recent = chain.snapshots.values().rev().take_while(|snapshot| age(snapshot.at) < Activity::DAYS);
@@ -66,7 +66,7 @@ impl Ledger {
                 }
             }
         }
-        let failed = self.clients.get(client).map_or(0, |client_state| client_state.failed_days.as_of(today));
+        let failed = self.clients.get(client).map_or(0, |client_state| client_state.failed_days.bits_as_of(today));
         Activity { today, good, failed, bytes: self.bytes_of_client(client) }
     }
 
@@ -75,11 +75,11 @@ impl Ledger {
         if self.cluster_version() < cluster_version::HISTORY {
             return;
         }
-        let Some(dedup) = self.reuse(&repository, &domain) else { return };
+        let Some(dedup) = self.dedup_state(&repository, &domain) else { return };
         let measured = dedup.usage().map_or(0, |usage| usage.stored);
         let stored = measured.saturating_add(dedup.committed_since_measurement());
 
-        let today = self.time.clock().day();
+        let today = self.cluster_clock.wall_time().day();
         let days = Arc::make_mut(self.usage_days.entry((repository, domain)).or_default());
         // Later days come from clocks that were wrong.
         days.retain(|day, _| *day < today);
@@ -94,7 +94,7 @@ impl Ledger {
         let mut days = BTreeMap::<u32, u64>::new();
         for chain in self.clients.values().filter_map(|client| client.chains.get(repository)) {
             for snapshot in chain.snapshots.values() {
-                let bytes = days.entry(self.corrected(snapshot.at).day()).or_default();
+                let bytes = days.entry(self.corrected_time(snapshot.at).day()).or_default();
                 *bytes = bytes.saturating_add(snapshot.commit.bytes_stored);
                 if is_complete_backup(snapshot) {
                     break;

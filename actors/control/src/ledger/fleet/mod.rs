@@ -25,7 +25,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, is_complete_backup, refused};
+use super::{Ledger, decode_failure, is_complete_backup};
 
 /// The time for which an expired order is still listed.
 const ORDER_SHOWN_SECS: u64 = 7 * 24 * 3600;
@@ -38,10 +38,10 @@ const _: () = assert!(ORDER_BYTES_MAX + RESTORE_PATH_BYTES_MAX <= limits::AUDIT_
 
 /// Cluster-wide fleet state. Values are shared copy-on-write between clones of the ledger.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Fleet {
+pub(super) struct LedgerFleetState {
     /// Keyed by `Amendment::entry`.
     pub amendments: BTreeMap<u64, Arc<(Version, Amendment)>>,
-    pub orders: BTreeMap<OrderId, Arc<KeptOrder>>,
+    pub orders: BTreeMap<OrderId, Arc<StoredOrder>>,
     /// Keyed by `Condition::key`.
     pub alerts: BTreeMap<Hash, Arc<Alert>>,
     /// The end of the week whose report each target has received, by the id of the target's record. Cluster version 9.
@@ -50,9 +50,9 @@ pub(super) struct Fleet {
 
 /// A committed order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptOrder {
+pub struct StoredOrder {
     /// The time of the commit. The order does not apply to clients that enroll later.
-    pub at: UnixMillis,
+    pub committed_at: UnixMillis,
     /// The decoded order.
     pub order: Order,
     /// The signed record.
@@ -60,28 +60,28 @@ pub struct KeptOrder {
 }
 
 /// The time until which an order can be started or, for a pause, has an effect.
-fn end_of(order: &Order) -> UnixMillis {
+fn order_end(order: &Order) -> UnixMillis {
     if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires }
 }
 
 /// A client's latest report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reported {
+pub struct StoredReport {
     /// The cluster time at which it was recorded.
-    pub at: UnixMillis,
+    pub received_at: UnixMillis,
     /// The client's newest complete snapshot of the job `main` when it first reported its last backup.
-    pub newest: Option<SnapshotId>,
+    pub newest_at_backup: Option<SnapshotId>,
     /// The cluster time since which its policy backups have been failing.
-    pub failing: Option<UnixMillis>,
+    pub failing_since: Option<UnixMillis>,
     /// The report.
     pub report: ClientReport,
 }
 
 impl Ledger {
     /// Replaces the policy index, provided that `after` is the hash of the last committed one.
-    pub(super) fn amend(&mut self, after: Option<Hash>, signed: &SignedRecord) -> Result<(), Failure> {
-        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
-        let is_retry = self.amendments(0).any(|amendment| amendment.index == *signed);
+    pub(super) fn amend_policies(&mut self, after: Option<Hash>, signed: &SignedRecord) -> Result<(), Failure> {
+        let record = Record::verify(signed.clone(), &self.cluster).map_err(decode_failure)?;
+        let is_retry = self.amendments_after(0).any(|amendment| amendment.index == *signed);
         if is_retry {
             return Ok(());
         }
@@ -113,41 +113,46 @@ impl Ledger {
     }
 
     /// The retained policy changes with a number above `after`, oldest first.
-    pub fn amendments(&self, after: u64) -> impl DoubleEndedIterator<Item = &Amendment> {
+    pub fn amendments_after(&self, after: u64) -> impl DoubleEndedIterator<Item = &Amendment> {
         self.fleet.amendments.range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, stored)| &stored.1)
     }
 
     /// Stores a client's report, and tracks its failed backups.
-    pub(super) fn record_runs(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
+    pub(super) fn record_report(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
         check_report(report)?;
-        self.keep_results(client, report);
-        self.keep_runs(client, report);
+        self.store_results(client, report);
+        self.store_runs(client, report);
 
-        let previous = self.reported(client);
+        let previous = self.last_report(client);
         let is_new_backup = previous.is_none_or(|previous| previous.report.backup != report.backup);
         let has_main_failed = report.backup.is_some_and(|run| run.failed.is_some());
         let at = self.cluster_time();
         let newest = match previous {
-            Some(previous) if !is_new_backup => previous.newest,
+            Some(previous) if !is_new_backup => previous.newest_at_backup,
             _ => self.newest_of_main(client).map(|newest| newest.id),
         };
-        let failing_since = previous.and_then(|previous| previous.failing).unwrap_or(at);
+        let failing_since = previous.and_then(|previous| previous.failing_since).unwrap_or(at);
         let failing = has_main_failed.then_some(failing_since);
 
         let has_job_failed =
             self.cluster_version() >= cluster_version::JOBS && self.has_new_job_failure(client, report);
         let has_new_failure = (is_new_backup && has_main_failed) || has_job_failed;
         if has_new_failure && self.cluster_version() >= cluster_version::HISTORY {
-            let today = self.time.clock().day();
-            self.enrolled_mut(client)?.failed_days.add(today);
+            let today = self.cluster_clock.wall_time().day();
+            self.enrolled_client_mut(client)?.failed_days.record_failure(today);
         }
-        self.enrolled_mut(client)?.reported = Some(Reported { at, newest, failing, report: report.clone() });
+        self.enrolled_client_mut(client)?.last_report = Some(StoredReport {
+            received_at: at,
+            newest_at_backup: newest,
+            failing_since: failing,
+            report: report.clone(),
+        });
         Ok(())
     }
 
     /// Whether a report has a failed run of a named job that the last report did not have.
     fn has_new_job_failure(&self, client: &ClientId, report: &ClientReport) -> bool {
-        let previous = self.reported(client).map(|previous| previous.report.jobs()).unwrap_or_default();
+        let previous = self.last_report(client).map(|previous| previous.report.jobs()).unwrap_or_default();
         let is_known =
             |job: &JobReport| previous.iter().any(|previous| previous.job == job.job && previous.backup == job.backup);
         let has_failed = |job: &JobReport| job.job.is_some() && job.backup.is_some_and(|run| run.failed.is_some());
@@ -167,20 +172,20 @@ impl Ledger {
     }
 
     /// A client's latest report.
-    pub fn reported(&self, client: &ClientId) -> Option<&Reported> {
-        self.clients.get(client)?.reported.as_ref()
+    pub fn last_report(&self, client: &ClientId) -> Option<&StoredReport> {
+        self.clients.get(client)?.last_report.as_ref()
     }
 
     /// Stores an order signed by an admin, or by a person whose role allows it.
     pub(super) fn add_order(&mut self, signed: &SignedRecord, person: Option<&SignedRecord>) -> Result<(), Failure> {
-        let open = |signed: &SignedRecord| Record::open(signed.clone(), &self.cluster).map_err(refused);
+        let open = |signed: &SignedRecord| Record::verify(signed.clone(), &self.cluster).map_err(decode_failure);
         let record = open(signed)?;
         let person = person.map(open).transpose()?;
         let order = match record.payload() {
             Payload::Order(order) if self.is_valid_order(order, signed.len_max()) => order,
             _ => return Err(Failure::invalid("this record is not a valid order")),
         };
-        let Some(author_name) = self.authorized_name(record.author(), person.as_ref(), order) else {
+        let Some(author_name) = self.authorized_author_name(record.author(), person.as_ref(), order) else {
             return Err(Failure::denied("the signer of this order is not allowed to give it"));
         };
 
@@ -195,29 +200,29 @@ impl Ledger {
         self.drop_old_orders();
         self.check_order_count(record.author())?;
 
-        let stored = KeptOrder { at: self.cluster_time(), order: order.clone(), record: signed.clone() };
+        let stored = StoredOrder { committed_at: self.cluster_time(), order: order.clone(), record: signed.clone() };
         self.fleet.orders.insert(order.id, Arc::new(stored));
-        if self.is_audited(order.task) {
+        if self.is_order_audited(order.task) {
             self.record_signed_act(&record, author_name);
         }
         Ok(())
     }
 
     /// The name of an order's author, if that is an admin, or a person whose record from an admin allows the order.
-    fn authorized_name(&self, author: &PublicKey, person: Option<&Record>, order: &Order) -> Option<String> {
+    fn authorized_author_name(&self, author: &PublicKey, person: Option<&Record>, order: &Order) -> Option<String> {
         if let Some(name) = self.admin_name(author) {
             return Some(name);
         }
         let record = person.filter(|record| self.is_admin(record.author()))?;
         let Payload::Person(person) = record.payload() else { return None };
-        let may_order = person.key == *author && person.may_order(&order.to, self.time.clock());
+        let may_order = person.key == *author && person.may_order(&order.to, self.cluster_clock.wall_time());
         may_order.then(|| person.name.clone())
     }
 
     /// Refuses an order that was dated by a wrong clock, lasts too long, or expired before it was given.
     fn check_order_times(&self, order: &Order) -> Result<(), Failure> {
-        let is_clock_right = order.given.0.abs_diff(self.time.clock().0) <= limits::CLOCKS_APART_MS_MAX;
-        if !is_clock_right || end_of(order) > order.given.plus_secs(limits::ORDER_SECS_MAX) {
+        let is_clock_right = order.given.0.abs_diff(self.cluster_clock.wall_time().0) <= limits::CLOCKS_APART_MS_MAX;
+        if !is_clock_right || order_end(order) > order.given.plus_secs(limits::ORDER_SECS_MAX) {
             return Err(Failure::invalid(
                 "an order's expiry and a pause are limited to 30 days, and the sender's clock must be correct",
             ));
@@ -232,10 +237,10 @@ impl Ledger {
 
     /// Drops the orders that expired long ago, or all expired ones if the table is full.
     fn drop_old_orders(&mut self) {
-        let now = self.time.clock();
+        let now = self.cluster_clock.wall_time();
         // A pause withholds alerts while it lasts. Older programs drop it sooner, and replicas must agree.
         let keeps_pauses = self.cluster_version() >= cluster_version::SEPARATE_JOBS;
-        let end = |order: &Order| if keeps_pauses { end_of(order) } else { order.expires };
+        let end = |order: &Order| if keeps_pauses { order_end(order) } else { order.expires };
         let orders = &mut self.fleet.orders;
         let shown_secs = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
         orders.retain(|_, stored| end(&stored.order).plus_secs(shown_secs) > now);
@@ -261,7 +266,7 @@ impl Ledger {
 
     /// Whether an order enters the audit trail. Programs below cluster version 10 enter no pause, and replicas must
     /// agree.
-    fn is_audited(&self, task: Task) -> bool {
+    fn is_order_audited(&self, task: Task) -> bool {
         match task {
             Task::Restore => true,
             Task::Pause(_) | Task::Resume => self.cluster_version() >= cluster_version::RUNS,
@@ -282,13 +287,13 @@ impl Ledger {
     }
 
     /// The orders, by their ids.
-    pub fn orders(&self) -> impl Iterator<Item = &KeptOrder> {
+    pub fn orders(&self) -> impl Iterator<Item = &StoredOrder> {
         self.fleet.orders.values().map(Arc::as_ref)
     }
 
     /// Applies an alert change from the log entry at `index`. Updates to alerts that no longer exist are ignored.
     pub(super) fn update_alert(&mut self, index: u64, change: &AlertChange) {
-        let now = self.time.clock();
+        let now = self.cluster_clock.wall_time();
         let alerts = &mut self.fleet.alerts;
         match change {
             AlertChange::Holds(condition) => self.raise_alert(index, condition),
@@ -325,14 +330,14 @@ impl Ledger {
             }
             open.condition = condition.clone();
         } else if alerts.contains_key(&key) || alerts.len() < limits::ALERTS_MAX {
-            let since = self.time.clock();
+            let since = self.cluster_clock.wall_time();
             let alert = Alert { condition: condition.clone(), entry: index, since, over: None, notified: Vec::new() };
             alerts.insert(key, Arc::new(alert));
         }
     }
 
     /// The alerts in the order of their condition keys, starting after the key `after`.
-    pub fn alerts(&self, after: Option<Hash>) -> impl Iterator<Item = (&Hash, &Alert)> {
+    pub fn alerts_after(&self, after: Option<Hash>) -> impl Iterator<Item = (&Hash, &Alert)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.fleet.alerts.range((start, Bound::Unbounded)).map(|(key, alert)| (key, alert.as_ref()))
     }

@@ -15,16 +15,16 @@ impl Ledger {
     /// The chains with a commit from before `time` whose index segments are not published yet.
     pub fn unpublished_before(&self, time: UnixMillis) -> BTreeSet<(ClientId, RepositoryId)> {
         let mut chains = BTreeSet::new();
-        for ((repository, _), dedup) in &self.reuse {
+        for ((repository, _), dedup) in &self.dedup_states {
             // The segments are sorted by client, and each client's oldest comes first.
             let mut previous = None;
-            for (client, segment) in dedup.own() {
+            for (client, segment) in dedup.unpublished() {
                 if previous == Some(client) {
                     continue;
                 }
                 previous = Some(client);
                 let snapshot = self.chain(client, repository).and_then(|chain| chain.committed_under(segment.lease));
-                if snapshot.is_some_and(|snapshot| self.corrected(snapshot.at) < time) {
+                if snapshot.is_some_and(|snapshot| self.corrected_time(snapshot.at) < time) {
                     chains.insert((*client, *repository));
                 }
             }
@@ -39,16 +39,16 @@ impl Ledger {
             let through = client_state.attestation.attested_through(repository);
             let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > through;
             let mut unattested = self.history_in(client, repository).take_while(is_new);
-            unattested.any(|snapshot| self.corrected(snapshot.at) < time && !self.is_forgotten(snapshot))
+            unattested.any(|snapshot| self.corrected_time(snapshot.at) < time && !self.is_forgotten(snapshot))
         };
-        self.unattested(None).filter(is_overdue).collect()
+        self.due_for_attestation(None).filter(is_overdue).collect()
     }
 
     /// The work that a domain's unfinished prune run has done so far, in full batches.
     pub fn batches_of_unfinished_prune(&self, repository: &RepositoryId, domain: &DomainId) -> u64 {
-        let Some(dedup) = self.reuse(repository, domain) else { return 0 };
-        let state = &dedup.pruning.state;
-        let reported = state.last.as_ref().map(|(totals, _)| *totals).unwrap_or_default();
+        let Some(dedup) = self.dedup_state(repository, domain) else { return 0 };
+        let state = &dedup.pruning.core;
+        let reported = state.last_run.as_ref().map(|(totals, _)| *totals).unwrap_or_default();
         let done = state.totals.since(&reported);
         let by_objects = done.objects / self.prune_batch_max() as u64;
         by_objects.max(done.bytes_copied / limits::PRUNE_COPY_BYTES_MAX)

@@ -8,7 +8,7 @@ use protocol::{
     replicated::Attest,
 };
 
-use crate::ledger::{Client, Ledger, Reuse};
+use crate::ledger::{ClientState, DedupState, Ledger};
 
 /// The suspect objects of a repository, and their effect on its snapshots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub struct KnownDamage {
     /// data can make them complete.
     pub incomplete: BTreeMap<DomainId, BTreeSet<SnapshotId>>,
     /// Whether attestation has yet to check the effect of a loss or a repair, so that `incomplete` may be wrong.
-    pub is_unchecked: bool,
+    pub awaits_attestation: bool,
 }
 
 impl KnownDamage {
     /// Whether every snapshot that has a commit is known to be complete without the suspect objects.
     pub fn is_harmless(&self) -> bool {
-        self.incomplete.is_empty() && !self.is_unchecked
+        self.incomplete.is_empty() && !self.awaits_attestation
     }
 }
 
@@ -33,7 +33,7 @@ impl Ledger {
     /// Whether a client's snapshots are known to lack data, or may need a suspect object of its domain.
     pub fn may_have_lost_data(&self, client: &ClientId, repository: &RepositoryId) -> bool {
         let Some(client_state) = self.clients.get(client) else { return false };
-        let dedup = self.reuse(repository, &client_state.enrollment.domain);
+        let dedup = self.dedup_state(repository, &client_state.enrollment.domain);
         let has_suspects = dedup.is_some_and(|dedup| dedup.suspects().next().is_some());
         has_suspects || !self.incomplete_snapshots(client).is_empty()
     }
@@ -43,25 +43,26 @@ impl Ledger {
     pub fn known_damage(&self, repository: &RepositoryId) -> KnownDamage {
         let mut damage = KnownDamage::default();
         let mut newest_losses = BTreeMap::new();
-        for ((_, domain), dedup) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
+        for ((_, domain), dedup) in self.dedup_states.iter().filter(|((stored_in, _), _)| stored_in == repository) {
             damage.suspects.extend(dedup.suspects().map(|suspect| suspect.key));
-            newest_losses.insert(*domain, dedup.suspects.newest_shared());
+            newest_losses.insert(*domain, dedup.suspects.newest_shared_epoch());
         }
 
-        let attests = self.attests(None, None).filter(|result| result.repository == *repository);
+        let attests = self.attestation_results(None, None).filter(|result| result.repository == *repository);
         let mut attests: BTreeMap<ClientId, Attest> = attests.map(|result| (result.client, result.attest)).collect();
         for (id, client) in &self.clients {
             let domain = client.enrollment.domain;
-            let Some((dedup, newest_loss)) = self.reuse(repository, &domain).zip(newest_losses.get(&domain)) else {
+            let Some((dedup, newest_loss)) = self.dedup_state(repository, &domain).zip(newest_losses.get(&domain))
+            else {
                 continue;
             };
 
             let attest = attests.remove(id).unwrap_or_default();
             let incomplete = repairable_snapshots(client, dedup, &attest);
             let awaits_recheck = attest.again && !incomplete.is_empty();
-            let can_be_attested = !self.keepers(id).is_empty();
+            let can_be_attested = !self.keeper_keys(id).is_empty();
             if can_be_attested && (awaits_recheck || has_unattested_before(client, repository, &attest, *newest_loss)) {
-                damage.is_unchecked = true;
+                damage.awaits_attestation = true;
             }
             if !incomplete.is_empty() {
                 damage.incomplete.entry(domain).or_default().extend(incomplete);
@@ -72,7 +73,7 @@ impl Ledger {
 }
 
 /// The incomplete snapshots whose commit is intact, so that returned data can complete them.
-fn repairable_snapshots(client: &Client, dedup: &Reuse, attest: &Attest) -> BTreeSet<SnapshotId> {
+fn repairable_snapshots(client: &ClientState, dedup: &DedupState, attest: &Attest) -> BTreeSet<SnapshotId> {
     let mut incomplete: BTreeSet<SnapshotId> = attest.lacking.iter().map(|incomplete| incomplete.snapshot).collect();
     for commit in dedup.suspects.commits_of(&client.enrollment.client) {
         incomplete.remove(&SnapshotId(commit.hash.0));
@@ -81,8 +82,9 @@ fn repairable_snapshots(client: &Client, dedup: &Reuse, attest: &Attest) -> BTre
 }
 
 /// Whether a snapshot from before the suspect epoch `epoch` has no valid result of attestation.
-fn has_unattested_before(client: &Client, repository: &RepositoryId, attest: &Attest, epoch: u64) -> bool {
+fn has_unattested_before(client: &ClientState, repository: &RepositoryId, attest: &Attest, epoch: u64) -> bool {
     let Some(chain) = client.chains.get(repository) else { return false };
-    let mut unattested = chain.visible().rev().take_while(|snapshot| snapshot.commit.sequence > attest.through);
+    let mut unattested =
+        chain.visible_snapshots().rev().take_while(|snapshot| snapshot.commit.sequence > attest.through);
     unattested.any(|snapshot| snapshot.epoch < epoch)
 }

@@ -17,14 +17,14 @@ pub struct PackSources {
     previous: Option<LeaseId>,
     /// Whether `adopted` may be incomplete. A rebuild finds commits in the storage, but not the leases that were
     /// granted after the ledger's backup and ended without a commit.
-    is_rebuilt: bool,
+    predates_rebuild: bool,
 }
 
 impl PackSources {
     /// Whether the commit's segments may name a pack that was stored under this lease.
     pub fn contains(&self, lease: LeaseId) -> bool {
         let is_since_previous_commit = Some(lease) > self.previous && lease < self.lease && !lease.is_claim();
-        lease == self.lease || self.adopted.contains(&lease) || self.is_rebuilt && is_since_previous_commit
+        lease == self.lease || self.adopted.contains(&lease) || self.predates_rebuild && is_since_previous_commit
     }
 }
 
@@ -38,7 +38,7 @@ impl Ledger {
             lease,
             adopted: snapshots.next().map(|snapshot| snapshot.adopted.clone()).unwrap_or_default(),
             previous: snapshots.next().map(|snapshot| snapshot.commit.lease),
-            is_rebuilt: lease.incarnation < self.incarnation,
+            predates_rebuild: lease.incarnation < self.incarnation,
         }
     }
 }

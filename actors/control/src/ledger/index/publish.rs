@@ -20,36 +20,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     damage::{SuspectEntry, SuspectSet},
-    ledger::{Ledger, LogPosition, prune::state::Pruning, snapshots::lease::keep_newest, storage::usage::Measured},
+    ledger::{
+        Ledger, LogPosition, prune::state::DomainPruneState, snapshots::lease::keep_newest, storage::usage::UsageState,
+    },
 };
 
 /// The data that the members of a domain may deduplicate against in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reuse {
+pub struct DedupState {
     /// The suspect epoch, which increases whenever objects become suspect.
-    pub(in crate::ledger) epoch: u64,
-    pub(in crate::ledger) claim: Option<Claim>,
+    pub(in crate::ledger) suspect_epoch: u64,
+    pub(in crate::ledger) publisher_claim: Option<PublisherClaim>,
     /// Segments that clients have committed and that no published segment covers yet.
-    pub(in crate::ledger) own: BTreeSet<(ClientId, ObjectName)>,
+    pub(in crate::ledger) unpublished: BTreeSet<(ClientId, ObjectName)>,
     /// A suspect segment stays here for readers until other segments cover all that it may contain.
-    pub(in crate::ledger) published: BTreeMap<ObjectName, Published>,
+    pub(in crate::ledger) published: BTreeMap<ObjectName, PublishedSegment>,
     pub(in crate::ledger) suspects: SuspectSet,
     /// Leases that lost a segment before it was published. Their packs must be reindexed from the pack tables.
-    pub(in crate::ledger) lost: BTreeSet<(ClientId, LeaseId)>,
-    pub(in crate::ledger) pruning: Pruning,
-    pub(in crate::ledger) measured: Measured,
+    pub(in crate::ledger) leases_to_reindex: BTreeSet<(ClientId, LeaseId)>,
+    pub(in crate::ledger) pruning: DomainPruneState,
+    pub(in crate::ledger) usage_state: UsageState,
 }
 
 /// The orchestrator that publishes segments, and the id with which their names begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Claim {
+pub(in crate::ledger) struct PublisherClaim {
     id: LeaseId,
     node: NodeId,
 }
 
 /// A published segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Published {
+pub struct PublishedSegment {
     /// The only client that may use it, or `None` for all members of the domain.
     pub scope: Option<ClientId>,
     /// The publication that it belongs to. The chunk id ranges within one overlap only at their boundaries.
@@ -57,42 +59,42 @@ pub struct Published {
     /// The number of rows.
     pub rows: u64,
     /// The first 32 bits, big-endian, of its first chunk id.
-    pub first: u32,
+    pub first_prefix: u32,
     /// The first 32 bits, big-endian, of its last chunk id.
-    pub last: u32,
+    pub last_prefix: u32,
 }
 
-impl Published {
+impl PublishedSegment {
     /// Whether this client may use the segment.
     fn is_usable_by(&self, client: &ClientId) -> bool {
         self.scope.is_none_or(|scope| scope == *client)
     }
 
     /// The segment as a view lists it.
-    pub(in crate::ledger) fn listed_as(&self, name: ObjectName) -> SharedSegment {
-        SharedSegment { name, first: self.first, last: self.last, private: self.scope.is_some() }
+    pub(in crate::ledger) fn view_entry(&self, name: ObjectName) -> SharedSegment {
+        SharedSegment { name, first: self.first_prefix, last: self.last_prefix, private: self.scope.is_some() }
     }
 }
 
-impl Reuse {
+impl DedupState {
     /// The current claim, and the node that has it.
-    pub fn claim(&self) -> Option<(LeaseId, NodeId)> {
-        self.claim.map(|claim| (claim.id, claim.node))
+    pub fn publisher_claim(&self) -> Option<(LeaseId, NodeId)> {
+        self.publisher_claim.map(|claim| (claim.id, claim.node))
     }
 
     /// Own segments that wait to be published.
-    pub fn own(&self) -> &BTreeSet<(ClientId, ObjectName)> {
-        &self.own
+    pub fn unpublished(&self) -> &BTreeSet<(ClientId, ObjectName)> {
+        &self.unpublished
     }
 
     /// The published segments.
-    pub fn published(&self) -> &BTreeMap<ObjectName, Published> {
+    pub fn published(&self) -> &BTreeMap<ObjectName, PublishedSegment> {
         &self.published
     }
 
     /// Leases whose packs are to be indexed again.
-    pub fn lost(&self) -> &BTreeSet<(ClientId, LeaseId)> {
-        &self.lost
+    pub fn leases_to_reindex(&self) -> &BTreeSet<(ClientId, LeaseId)> {
+        &self.leases_to_reindex
     }
 
     /// The objects that are missing or damaged.
@@ -101,8 +103,8 @@ impl Reuse {
     }
 
     /// The suspect epoch, which increases whenever objects become suspect.
-    pub fn epoch(&self) -> u64 {
-        self.epoch
+    pub fn suspect_epoch(&self) -> u64 {
+        self.suspect_epoch
     }
 
     /// Whether an object is suspect, so that backups must not reuse it.
@@ -116,41 +118,44 @@ impl Reuse {
     }
 
     /// Whether an object is suspect because it is corrupt rather than missing.
-    pub fn is_damaged(&self, key: &ObjectKey) -> bool {
+    pub fn is_corrupt(&self, key: &ObjectKey) -> bool {
         self.suspects.get(key).is_some_and(|entry| !entry.suspect.is_missing)
     }
 
     /// The epoch in which an object became suspect.
-    pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
+    pub fn epoch_of_suspect(&self, key: &ObjectKey) -> Option<u64> {
         self.suspects.get(key).map(|entry| entry.epoch)
     }
 
     /// Queues the segments of a new commit for publication.
     pub(in crate::ledger) fn queue_segments(&mut self, client: &ClientId, segments: &[ObjectName]) {
-        self.own.extend(segments.iter().map(|segment| (*client, *segment)));
+        self.unpublished.extend(segments.iter().map(|segment| (*client, *segment)));
     }
 
     /// A client's own segments, the oldest first.
-    pub fn own_of(&self, client: &ClientId) -> impl Iterator<Item = &ObjectName> {
+    pub fn unpublished_of(&self, client: &ClientId) -> impl Iterator<Item = &ObjectName> {
         let lowest_name =
             ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: protocol::ids::Sha256([0; 32]) };
-        self.own.range((*client, lowest_name)..).take_while(move |(owner, _)| owner == client).map(|(_, name)| name)
+        self.unpublished
+            .range((*client, lowest_name)..)
+            .take_while(move |(owner, _)| owner == client)
+            .map(|(_, name)| name)
     }
 
     /// The data that a client may reuse now. Only its newest `VIEW_SEGMENTS_MAX` unpublished segments are listed.
     pub(in crate::ledger) fn view(&self, client: &ClientId, epoch: u64, index: u64, closed_leases: &[LeaseId]) -> View {
-        let mut own: Vec<ObjectName> = self.own_of(client).copied().collect();
+        let mut own: Vec<ObjectName> = self.unpublished_of(client).copied().collect();
         keep_newest(&mut own, limits::VIEW_SEGMENTS_MAX);
 
         let usable = self.published.iter().filter(|(_, segment)| segment.is_usable_by(client));
-        let shared = usable.map(|(name, segment)| segment.listed_as(*name));
+        let shared = usable.map(|(name, segment)| segment.view_entry(*name));
 
         let uses = |name: &ObjectName| match self.published.get(name) {
             Some(segment) => segment.is_usable_by(client),
             // A pruned domain withdraws a lost segment, but keeps it suspect.
-            None => self.pruning.is_pruned(),
+            None => self.pruning.has_ever_run(),
         };
-        let suspects = self.suspects.view(client, uses);
+        let suspects = self.suspects.for_view(client, uses);
         View {
             epoch,
             index,
@@ -163,38 +168,46 @@ impl Reuse {
     }
 
     /// Exports the state as items for a rebuild.
-    pub(in crate::ledger) fn items(&self, repository: RepositoryId, domain: DomainId) -> impl Iterator<Item = Item> {
+    pub(in crate::ledger) fn export_items(
+        &self,
+        repository: RepositoryId,
+        domain: DomainId,
+    ) -> impl Iterator<Item = Item> {
         let suspects = self.suspects.all().map(move |entry| {
-            let SuspectEntry { suspect, epoch, own } = *entry;
+            let SuspectEntry { suspect, epoch, unindexed_owner: own } = *entry;
             Item::Suspect { repository, domain, suspect, epoch, own }
         });
-        let own = self.own.iter().map(move |&(client, name)| Item::Own { repository, domain, client, name });
+        let own = self.unpublished.iter().map(move |&(client, name)| Item::Own { repository, domain, client, name });
         let published = self.published.iter().map(move |(name, published)| {
-            let Published { scope, run, rows, first, last } = *published;
+            let PublishedSegment { scope, run, rows, first_prefix: first, last_prefix: last } = *published;
             let segment = NewSegment { name: *name, rows, first, last };
             Item::Published { repository, domain, scope, run, segment }
         });
-        let lost = self.lost.iter().map(move |&(client, lease)| Item::Lost { repository, domain, client, lease });
+        let lost =
+            self.leases_to_reindex.iter().map(move |&(client, lease)| Item::Lost { repository, domain, client, lease });
 
         // The rows of an open batch may be in replaced segments only, and those are not exported.
         let reindex = self.pruning.batch().is_some() || self.needs_reindex();
-        let pruned = self.pruning.is_pruned().then_some(Item::Pruned { repository, domain, reindex });
+        let pruned = self.pruning.has_ever_run().then_some(Item::Pruned { repository, domain, reindex });
         suspects.chain(own).chain(published).chain(lost).chain(pruned)
     }
 
     /// Imports an item that `export_items` exported.
-    pub(in crate::ledger) fn put(&mut self, item: &Item) {
+    pub(in crate::ledger) fn import_item(&mut self, item: &Item) {
         match item {
-            Item::Own { client, name, .. } => _ = self.own.insert((*client, *name)),
+            Item::Own { client, name, .. } => _ = self.unpublished.insert((*client, *name)),
             Item::Published { scope, run, segment, .. } => {
                 let NewSegment { name, rows, first, last } = *segment;
-                self.published.insert(name, Published { scope: *scope, run: *run, rows, first, last });
+                self.published.insert(
+                    name,
+                    PublishedSegment { scope: *scope, run: *run, rows, first_prefix: first, last_prefix: last },
+                );
             }
             Item::Suspect { suspect, epoch, own, .. } => {
-                self.epoch = self.epoch.max(*epoch);
-                self.suspects.insert(SuspectEntry { suspect: *suspect, epoch: *epoch, own: *own });
+                self.suspect_epoch = self.suspect_epoch.max(*epoch);
+                self.suspects.insert(SuspectEntry { suspect: *suspect, epoch: *epoch, unindexed_owner: *own });
             }
-            Item::Lost { client, lease, .. } => _ = self.lost.insert((*client, *lease)),
+            Item::Lost { client, lease, .. } => _ = self.leases_to_reindex.insert((*client, *lease)),
             Item::Client { .. }
             | Item::Tenure(..)
             | Item::Custody(..)
@@ -213,9 +226,10 @@ impl Reuse {
     /// Drops suspect published segments once everything has been republished, which makes them redundant. It waits
     /// while a client's own segment is suspect, because its packs may be temporarily missing too. In a pruned domain
     /// `Reindexed` does this instead.
-    fn forget_replaced(&mut self) {
-        let is_all_republished = self.own.is_empty() && self.lost.is_empty() && !self.suspects.has_own();
-        if !is_all_republished || self.pruning.is_pruned() {
+    fn drop_redundant_suspects(&mut self) {
+        let is_all_republished =
+            self.unpublished.is_empty() && self.leases_to_reindex.is_empty() && !self.suspects.has_unindexed();
+        if !is_all_republished || self.pruning.has_ever_run() {
             return;
         }
         let suspects = &mut self.suspects;
@@ -223,7 +237,7 @@ impl Reuse {
     }
 
     /// Refuses a publication whose segments, or the segments that it replaces, do not fit the present state.
-    fn check(&self, publication: &Publication) -> Result<(), Failure> {
+    fn check_publication(&self, publication: &Publication) -> Result<(), Failure> {
         let Publication { claim, scope, segments, covers_own, covers, repairs, .. } = publication;
         let invalid = |message: String| Err(Failure::invalid(message));
         let names: BTreeSet<&ObjectName> = segments.iter().map(|segment| &segment.name).collect();
@@ -235,19 +249,22 @@ impl Reuse {
         }
 
         let is_in_scope = |owner: &ClientId| scope.is_none_or(|scope| scope == *owner);
-        if let Some((_, name)) = covers_own.iter().find(|own| !is_in_scope(&own.0) || !self.own.contains(own)) {
+        if let Some((_, name)) = covers_own.iter().find(|own| !is_in_scope(&own.0) || !self.unpublished.contains(own)) {
             return invalid(format!("segment {name} is not waiting to be published for these members"));
         }
         let is_replaceable = |name: &ObjectName| self.published.get(name).is_some_and(|old| old.scope == *scope);
         if let Some(name) = covers.iter().find(|name| !is_replaceable(name)) {
             return invalid(format!("segment {name} is not published for these members"));
         }
-        if let Some((_, lease)) = repairs.iter().find(|lost| !is_in_scope(&lost.0) || !self.lost.contains(lost)) {
+        if let Some((_, lease)) =
+            repairs.iter().find(|lost| !is_in_scope(&lost.0) || !self.leases_to_reindex.contains(lost))
+        {
             return invalid(format!("no segment of lease {lease} is lost"));
         }
 
         // Merges are exempt from the limit, because they are how the number of segments falls.
-        if covers.is_empty() && self.usable_with(scope.as_ref(), segments.len()) > limits::SHARED_SEGMENTS_MAX {
+        if covers.is_empty() && self.view_len_after_adding(scope.as_ref(), segments.len()) > limits::SHARED_SEGMENTS_MAX
+        {
             return invalid(format!("a client may use at most {} published segments", limits::SHARED_SEGMENTS_MAX));
         }
         Ok(())
@@ -255,7 +272,7 @@ impl Reuse {
 
     /// An upper bound on the published segments in the view of any client in `scope`, after `added` are added to that
     /// scope. While the domain's total is within the limit, the total serves as the bound.
-    fn usable_with(&self, scope: Option<&ClientId>, added: usize) -> usize {
+    fn view_len_after_adding(&self, scope: Option<&ClientId>, added: usize) -> usize {
         let total = self.published.len() + added;
         if total <= limits::SHARED_SEGMENTS_MAX {
             return total;
@@ -275,48 +292,49 @@ impl Reuse {
 
 impl Ledger {
     /// The index and suspect state of a domain in a repository.
-    pub fn reuse(&self, repository: &RepositoryId, domain: &DomainId) -> Option<&Reuse> {
-        self.reuse.get(&(*repository, *domain))
+    pub fn dedup_state(&self, repository: &RepositoryId, domain: &DomainId) -> Option<&DedupState> {
+        self.dedup_states.get(&(*repository, *domain))
     }
 
     /// The state of every repository and domain that has been written to.
-    pub fn reuses(&self) -> impl Iterator<Item = (&(RepositoryId, DomainId), &Reuse)> {
-        self.reuse.iter()
+    pub fn dedup_states(&self) -> impl Iterator<Item = (&(RepositoryId, DomainId), &DedupState)> {
+        self.dedup_states.iter()
     }
 
     /// The view that a lease granted now would give the client. Reads use it too.
     pub fn current_view(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
         let client_state = self.clients.get(client)?;
-        let index = self.applied.unwrap_or_default();
-        let empty = Reuse::default();
-        let dedup = self.reuse.get(&(*repository, client_state.enrollment.domain)).unwrap_or(&empty);
-        let closed_leases = client_state.chains.get(repository).map_or(&[][..], |chain| &chain.left);
-        Some(dedup.view(client, dedup.epoch, index, closed_leases))
+        let index = self.applied_index.unwrap_or_default();
+        let empty = DedupState::default();
+        let dedup = self.dedup_states.get(&(*repository, client_state.enrollment.domain)).unwrap_or(&empty);
+        let closed_leases = client_state.chains.get(repository).map_or(&[][..], |chain| &chain.closed_leases);
+        Some(dedup.view(client, dedup.suspect_epoch, index, closed_leases))
     }
 
     /// Makes a node the publisher of a domain, which ends any earlier claim.
-    pub(in crate::ledger) fn claim(
+    pub(in crate::ledger) fn claim_publisher(
         &mut self,
         log_position: LogPosition,
         node: &NodeId,
         repository: &RepositoryId,
         domain: &DomainId,
     ) -> Result<LeaseId, Failure> {
-        let id = self.lease_id(log_position)?.of_claim();
-        self.reuse.entry((*repository, *domain)).or_default().claim = Some(Claim { id, node: *node });
+        let id = self.lease_id_at(log_position)?.of_claim();
+        self.dedup_states.entry((*repository, *domain)).or_default().publisher_claim =
+            Some(PublisherClaim { id, node: *node });
         Ok(id)
     }
 
     /// Adds published segments, and removes the segments that they cover.
-    pub(in crate::ledger) fn publish(
+    pub(in crate::ledger) fn publish_segments(
         &mut self,
         log_position: LogPosition,
         publication: &Publication,
     ) -> Result<(), Failure> {
         let Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs } = publication;
-        let run = self.lease_id(log_position)?;
-        let dedup = self.reuse.entry((*repository, *domain)).or_default();
-        if dedup.claim.is_none_or(|current| current.id != *claim) {
+        let run = self.lease_id_at(log_position)?;
+        let dedup = self.dedup_states.entry((*repository, *domain)).or_default();
+        if dedup.publisher_claim.is_none_or(|current| current.id != *claim) {
             probe::sometimes("segments are published under a claim that has ended");
             return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
         }
@@ -327,10 +345,10 @@ impl Ledger {
         if !segments.is_empty() && segments.iter().all(is_published) {
             return Ok(());
         }
-        dedup.check(publication)?;
+        dedup.check_publication(publication)?;
 
         for own in covers_own.iter() {
-            dedup.own.remove(own);
+            dedup.unpublished.remove(own);
         }
         for name in covers {
             if let Some(segment) = dedup.published.remove(name) {
@@ -338,15 +356,16 @@ impl Ledger {
             }
         }
         for (client, lease) in repairs {
-            dedup.lost.remove(&(*client, *lease));
+            dedup.leases_to_reindex.remove(&(*client, *lease));
             dedup.suspects.mark_reindexed(*client, *lease);
         }
 
         for NewSegment { name, rows, first, last } in segments {
-            let published = Published { scope: *scope, run, rows: *rows, first: *first, last: *last };
+            let published =
+                PublishedSegment { scope: *scope, run, rows: *rows, first_prefix: *first, last_prefix: *last };
             dedup.published.insert(*name, published);
         }
-        dedup.forget_replaced();
+        dedup.drop_redundant_suspects();
         self.recheck_incomplete(repository, domain);
         Ok(())
     }

@@ -15,10 +15,10 @@ use protocol::{
 
 use crate::{
     damage::SuspectEntry,
-    ledger::{Ledger, Reuse},
+    ledger::{DedupState, Ledger},
 };
 
-impl Reuse {
+impl DedupState {
     /// Whether a report about this object adds a suspect. It does not if a prune may have deleted the object.
     fn may_become_suspect(&self, key: &ObjectKey) -> bool {
         // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
@@ -38,7 +38,7 @@ impl Reuse {
             new_suspects.keys().filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
         // After a rebuild, two dishonest clients may have claimed the same segment.
         let own_count = own_segments.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
-        if self.suspects.shared() + shared.count() - own_count > limits::SUSPECT_OBJECTS_MAX {
+        if self.suspects.shared_count() + shared.count() - own_count > limits::SUSPECT_OBJECTS_MAX {
             return Err(Failure::invalid(format!(
                 "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
                  create a new domain and enroll the clients in it with new data directories. Keep the old data \
@@ -58,7 +58,7 @@ impl Ledger {
         domain: &DomainId,
         objects: &[Suspect],
     ) -> Result<u64, Failure> {
-        let dedup = self.reuse.entry((*repository, *domain)).or_default();
+        let dedup = self.dedup_states.entry((*repository, *domain)).or_default();
 
         for corrupt in objects.iter().filter(|suspect| !suspect.is_missing) {
             dedup.suspects.mark_corrupt(&corrupt.key);
@@ -66,30 +66,30 @@ impl Ledger {
         let new_suspects = objects.iter().filter(|suspect| dedup.may_become_suspect(&suspect.key));
         let new_suspects: BTreeMap<ObjectKey, Suspect> = new_suspects.map(|suspect| (suspect.key, *suspect)).collect();
         if new_suspects.is_empty() {
-            return Ok(dedup.epoch);
+            return Ok(dedup.suspect_epoch);
         }
 
         let is_new_suspect = |name: &ObjectName| new_suspects.contains_key(&ObjectPrefix::Index(*domain).object(*name));
         let lost_segments: BTreeSet<(ClientId, ObjectName)> =
-            dedup.own.iter().filter(|(_, name)| is_new_suspect(name)).copied().collect();
+            dedup.unpublished.iter().filter(|(_, name)| is_new_suspect(name)).copied().collect();
         dedup.check_suspect_limit(&new_suspects, &lost_segments)?;
 
         probe::sometimes("an object becomes suspect");
-        dedup.epoch += 1;
-        let epoch = dedup.epoch;
+        dedup.suspect_epoch += 1;
+        let epoch = dedup.suspect_epoch;
         let published = dedup.published.iter().filter(|(name, _)| is_new_suspect(name));
         let affected_scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
         for suspect in new_suspects.into_values() {
-            dedup.suspects.insert(SuspectEntry { suspect, epoch, own: None });
+            dedup.suspects.insert(SuspectEntry { suspect, epoch, unindexed_owner: None });
         }
 
         for (client, name) in lost_segments {
-            dedup.own.remove(&(client, name));
+            dedup.unpublished.remove(&(client, name));
             let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
-            let sources = chain.into_iter().flat_map(|chain| chain.sources(name.lease));
-            dedup.lost.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
+            let sources = chain.into_iter().flat_map(|chain| chain.pack_source_leases(name.lease));
+            dedup.leases_to_reindex.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
             if let Some(segment) = dedup.suspects.segment_mut(&name) {
-                segment.own = Some(client);
+                segment.unindexed_owner = Some(client);
             }
         }
         for scope in affected_scopes {
@@ -105,26 +105,26 @@ impl Ledger {
         domain: &DomainId,
         objects: &[ObjectKey],
     ) {
-        let Some(dedup) = self.reuse.get_mut(&(*repository, *domain)) else { return };
+        let Some(dedup) = self.dedup_states.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
             let Some(entry) = dedup.suspects.remove(key) else { continue };
             probe::sometimes("a suspect object is in use again");
             // It may hold chunks or rows that the published index lacks.
-            match (entry.own, key.prefix) {
-                (Some(client), ObjectPrefix::Pack(_)) => _ = dedup.lost.insert((client, key.name.lease)),
+            match (entry.unindexed_owner, key.prefix) {
+                (Some(client), ObjectPrefix::Pack(_)) => _ = dedup.leases_to_reindex.insert((client, key.name.lease)),
                 // Its packs may have been deleted since, so those that are left are indexed instead.
-                (Some(client), _) if dedup.pruning.is_pruned() => {
+                (Some(client), _) if dedup.pruning.has_ever_run() => {
                     let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
-                    let sources = chain.into_iter().flat_map(|chain| chain.sources(key.name.lease));
-                    dedup.lost.extend(sources.map(|lease| (client, lease)));
+                    let sources = chain.into_iter().flat_map(|chain| chain.pack_source_leases(key.name.lease));
+                    dedup.leases_to_reindex.extend(sources.map(|lease| (client, lease)));
                 }
                 // The index was rebuilt without it, and the packs that it names may have come back as well.
                 (None, ObjectPrefix::Index(_))
-                    if dedup.pruning.is_pruned() && !dedup.published.contains_key(&key.name) =>
+                    if dedup.pruning.has_ever_run() && !dedup.published.contains_key(&key.name) =>
                 {
-                    dedup.pruning.state.reindex = Some(key.name.lease);
+                    dedup.pruning.core.reindex_request = Some(key.name.lease);
                 }
-                (Some(client), _) => _ = dedup.own.insert((client, key.name)),
+                (Some(client), _) => _ = dedup.unpublished.insert((client, key.name)),
                 (None, _) => {}
             }
         }
@@ -135,8 +135,8 @@ impl Ledger {
     /// the ledger does not record which ones it covered. Lost ones are reindexed from their packs again. Rows may then
     /// be duplicated until the next merge. A pruned domain no longer has those segments, and is indexed from its packs.
     fn requeue_segments(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
-        let dedup = self.reuse.get_mut(&(*repository, *domain));
-        let Some(dedup) = dedup.filter(|dedup| !dedup.pruning.is_pruned()) else {
+        let dedup = self.dedup_states.get_mut(&(*repository, *domain));
+        let Some(dedup) = dedup.filter(|dedup| !dedup.pruning.has_ever_run()) else {
             return;
         };
         let members = self
@@ -145,13 +145,13 @@ impl Ledger {
             .filter(|(id, client)| client.enrollment.domain == *domain && scope.is_none_or(|scope| scope == **id));
         for (id, client) in members {
             let Some(chain) = client.chains.get(repository) else { continue };
-            for name in chain.segments() {
+            for name in chain.committed_segments() {
                 match dedup.suspects.segment_mut(&name) {
-                    None => _ = dedup.own.insert((*id, name)),
+                    None => _ = dedup.unpublished.insert((*id, name)),
                     Some(entry) => {
                         // If the segment reappears, it may be the only index of these packs.
-                        entry.own = Some(*id);
-                        dedup.lost.extend(chain.sources(name.lease).map(|lease| (*id, lease)));
+                        entry.unindexed_owner = Some(*id);
+                        dedup.leases_to_reindex.extend(chain.pack_source_leases(name.lease).map(|lease| (*id, lease)));
                     }
                 }
             }

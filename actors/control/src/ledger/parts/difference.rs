@@ -28,47 +28,47 @@ impl PartHash {
 
 /// One change that a lagging replica must apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum PartChange {
     /// Adds a part that the replica lacks.
-    Part(PartKey, Blob),
+    Add(PartKey, Blob),
     /// Removes a part that was deleted or has changed.
-    Gone(PartHash),
+    Remove(PartHash),
     /// Ends the stream, with a hash of all of the sender's fingerprints in key order.
-    Whole(Hash),
+    End(Hash),
 }
 
 /// Changes that have arrived.
 #[derive(Debug, Default)]
-pub struct Changes {
-    parts: BTreeMap<PartKey, Vec<u8>>,
-    gone: BTreeSet<PartHash>,
-    whole: Option<Hash>,
+pub struct ReceivedChanges {
+    added: BTreeMap<PartKey, Vec<u8>>,
+    removed: BTreeSet<PartHash>,
+    expected_hash: Option<Hash>,
 }
 
-impl Changes {
+impl ReceivedChanges {
     /// Adds a received change.
-    pub fn take(&mut self, change: Change) {
+    pub fn add(&mut self, change: PartChange) {
         match change {
-            Change::Part(key, Blob(part)) => _ = self.parts.insert(key, part),
-            Change::Gone(fingerprint) => _ = self.gone.insert(fingerprint),
-            Change::Whole(hash) => self.whole = Some(hash),
+            PartChange::Add(key, Blob(part)) => _ = self.added.insert(key, part),
+            PartChange::Remove(fingerprint) => _ = self.removed.insert(fingerprint),
+            PartChange::End(hash) => self.expected_hash = Some(hash),
         }
     }
 
     /// Whether the end of the stream has arrived.
     pub fn are_complete(&self) -> bool {
-        self.whole.is_some()
+        self.expected_hash.is_some()
     }
 }
 
 impl Ledger {
     /// The fingerprints of all parts.
-    pub fn fingerprints(&self) -> impl Iterator<Item = PartHash> {
+    pub fn part_hashes(&self) -> impl Iterator<Item = PartHash> {
         self.parts().map(|(key, part)| PartHash::of(&key, &part))
     }
 
     /// The changes for a replica with the fingerprints `replica`. Yields `None` for each part that it already has.
-    pub fn changes_for(&self, mut replica: BTreeSet<PartHash>) -> impl Iterator<Item = Option<Change>> {
+    pub fn changes_for(&self, mut replica: BTreeSet<PartHash>) -> impl Iterator<Item = Option<PartChange>> {
         let mut parts = self.parts();
         let mut hasher = blake3::Hasher::new();
         let mut is_finished = false;
@@ -77,30 +77,30 @@ impl Ledger {
                 let fingerprint = PartHash::of(&key, &part);
                 hasher.update(&fingerprint.0);
                 let is_in_replica = replica.remove(&fingerprint);
-                return Some(if is_in_replica { None } else { Some(Change::Part(key, Blob(part))) });
+                return Some(if is_in_replica { None } else { Some(PartChange::Add(key, Blob(part))) });
             }
             // The fingerprints that remain belong to parts that this ledger does not have.
             if let Some(fingerprint) = replica.pop_first() {
-                return Some(Some(Change::Gone(fingerprint)));
+                return Some(Some(PartChange::Remove(fingerprint)));
             }
             if is_finished {
                 return None;
             }
             is_finished = true;
-            Some(Some(Change::Whole(Hash(*hasher.finalize().as_bytes()))))
+            Some(Some(PartChange::End(Hash(*hasher.finalize().as_bytes()))))
         })
     }
 
     /// Builds the sender's ledger in `empty` from this one and the changes, and verifies the result.
-    pub fn changed_by(&self, changes: Changes, mut empty: Self) -> Result<Self, DecodeError> {
-        let Changes { parts, gone, whole } = changes;
+    pub fn with_changes(&self, changes: ReceivedChanges, mut empty: Self) -> Result<Self, DecodeError> {
+        let ReceivedChanges { added: parts, removed: gone, expected_hash: whole } = changes;
         let mut all_parts: BTreeMap<PartKey, Vec<u8>> =
             self.parts().filter(|(key, part)| !gone.contains(&PartHash::of(key, part))).collect();
         all_parts.extend(parts);
         let mut hasher = blake3::Hasher::new();
         for (key, part) in all_parts {
             hasher.update(&PartHash::of(&key, &part).0);
-            empty.put_part(&key, &part)?;
+            empty.load_part(&key, &part)?;
         }
         if whole == Some(Hash(*hasher.finalize().as_bytes())) {
             Ok(empty)
@@ -118,22 +118,22 @@ mod tests {
     use crate::testing::*;
 
     fn sent(from: &Ledger, to: &Ledger) -> (usize, Ledger) {
-        let all: Vec<Change> = from.changes_for(to.fingerprints().collect()).flatten().collect();
-        let take = |some: &[Change]| {
-            let mut changes = Changes::default();
+        let all: Vec<PartChange> = from.changes_for(to.part_hashes().collect()).flatten().collect();
+        let take = |some: &[PartChange]| {
+            let mut changes = ReceivedChanges::default();
             for change in some.iter().cloned() {
-                changes.take(change);
+                changes.add(change);
             }
             changes
         };
         let (last, others) = all.split_last().unwrap();
         assert!(take(&all).are_complete() && !take(others).are_complete());
-        assert!(to.changed_by(take(others), empty()).is_err());
+        assert!(to.with_changes(take(others), empty()).is_err());
         if let [_, rest @ ..] = others {
             let without_first = [rest, std::slice::from_ref(last)].concat();
-            assert!(to.changed_by(take(&without_first), empty()).is_err(), "one change was lost");
+            assert!(to.with_changes(take(&without_first), empty()).is_err(), "one change was lost");
         }
-        (others.len(), to.changed_by(take(&all), empty()).unwrap())
+        (others.len(), to.with_changes(take(&all), empty()).unwrap())
     }
 
     #[test]
@@ -145,7 +145,7 @@ mod tests {
         for (from, to) in [(&new, &old), (&old, &new), (&new, &empty()), (&empty(), &new), (&new, &new)] {
             let (count, now) = sent(from, to);
             assert_eq!(now, *from);
-            assert!(to.applied().is_none() || from.applied().is_none() || count < 20, "{count}");
+            assert!(to.applied_index().is_none() || from.applied_index().is_none() || count < 20, "{count}");
         }
         assert_eq!(sent(&new, &new).0, 0);
     }

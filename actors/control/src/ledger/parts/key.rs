@@ -12,7 +12,7 @@ pub enum PartKey {
     /// The cluster id, incarnation, applied index, current keyset and rebuild progress.
     Core,
     /// State added after cluster version 1. Absent at that version.
-    Later,
+    Versioned,
     /// The cluster time.
     Time,
     /// Audit entries, grouped by `number / AUDIT_ENTRIES_PER_PART`.
@@ -22,9 +22,9 @@ pub enum PartKey {
     /// A part of a client's state.
     Client(ClientId, ClientPart),
     /// A part of a domain's deduplication state in a repository.
-    Reuse(RepositoryId, DomainId, ReusePart),
+    Dedup(RepositoryId, DomainId, DedupPart),
     /// The number of changes that need a prompt ledger backup. Cluster version 3.
-    KeyChanges,
+    UrgentChanges,
     /// The newest generation of a domain. Cluster version 3.
     Rotation(DomainId),
     /// A change of the policies. Cluster version 4.
@@ -34,7 +34,7 @@ pub enum PartKey {
     /// An alert. Cluster version 4.
     Alert(Hash),
     /// The instructions about pruning a storage. Cluster version 5.
-    PruneOrders(RepositoryId),
+    PruneInstructions(RepositoryId),
     /// The space that a domain has used in a repository over time. Cluster version 6.
     UsageDays(RepositoryId, DomainId),
     /// The state of a location of a storage. Cluster version 8.
@@ -61,13 +61,13 @@ pub enum ClientPart {
     /// Its shares. Cluster version 3.
     Shares,
     /// Its last run report. Cluster version 4.
-    Reported,
+    LastReport,
     /// Dispositions of its snapshots in a repository, grouped by `sequence / DISPOSITIONS_PER_PART`. Cluster version 5.
     Dispositions(RepositoryId, u64),
     /// The statement about its snapshots that has this number. Cluster version 5.
     Statement(u64),
     /// Facts that keep its snapshots from expiring. Cluster version 5.
-    Holds,
+    ExpiryGuards,
     /// Its measured usage in a repository. Cluster version 5.
     Usage(RepositoryId),
     /// The recent days on which its backups failed. Cluster version 6.
@@ -93,17 +93,17 @@ pub enum ClientPart {
 /// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
 /// by the first byte of the client id, so that a change rewrites little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ReusePart {
+pub enum DedupPart {
     /// The publisher's claim and the suspect epoch.
     Claim,
     /// Own segments that wait to be published.
-    Own(u8),
+    Unpublished(u8),
     /// Published segments.
     Published(u8),
     /// Suspect objects.
     Suspect(u8),
     /// Leases whose packs are to be indexed again.
-    Lost(u8),
+    LeasesToReindex(u8),
     /// The state of pruning. Cluster version 5.
     Pruning,
     /// Packs of the open batch. Cluster version 5.

@@ -22,14 +22,14 @@ use protocol::{
 };
 use serde::Serialize;
 
-pub use self::key::{ClientPart, PartKey, ReusePart};
+pub use self::key::{ClientPart, DedupPart, PartKey};
 use super::{
-    Client, Ledger,
-    access::shares::Shares,
-    fleet::{Fleet, daily_history::FailedDays, results::Results, runs::Runs},
-    index::publish::Reuse,
-    prune::state::Pruning,
-    snapshots::{dispositions::Holds, lease::Chain},
+    ClientState, Ledger,
+    access::shares::ClientShares,
+    fleet::{LedgerFleetState, daily_history::FailedDays, results::ClientResults, runs::StoredRuns},
+    index::publish::DedupState,
+    prune::state::DomainPruneState,
+    snapshots::{dispositions::ExpiryGuards, lease::SnapshotChain},
 };
 
 /// Snapshots in one part. Each commit rewrites the newest part, which is half full on average.
@@ -41,40 +41,43 @@ const EXTENTS_PER_PART: u64 = 64;
 /// Entries of the audit trail in one part.
 const AUDIT_ENTRIES_PER_PART: u64 = 64;
 
-type Parts = BTreeMap<PartKey, Vec<u8>>;
+type EncodedParts = BTreeMap<PartKey, Vec<u8>>;
 
 impl Ledger {
     /// All parts.
     pub fn parts(&self) -> impl Iterator<Item = (PartKey, Vec<u8>)> {
-        self.changed_since(None).filter_map(|(key, part)| Some((key, part?)))
+        self.parts_changed_since(None).filter_map(|(key, part)| Some((key, part?)))
     }
 
     /// The parts that differ from those of an earlier state: their bytes, or none if they are gone.
-    pub fn changed_since<'a>(
+    pub fn parts_changed_since<'a>(
         &'a self,
         before: Option<&'a Self>,
     ) -> impl Iterator<Item = (PartKey, Option<Vec<u8>>)> + 'a {
         let tokens = changed_entries(before.map(|before| &before.tokens), &self.tokens, PartKey::Token);
-        let clients = differing(before.map(|before| &before.clients), &self.clients);
+        let clients = differing_entries(before.map(|before| &before.clients), &self.clients);
         let clients = clients.flat_map(|(id, before, now)| {
-            let parts = |client: Option<&Arc<Client>>| client.map(|client| client.parts(*id)).unwrap_or_default();
-            changed(parts(before), parts(now))
+            let parts = |client: Option<&Arc<ClientState>>| client.map(|client| client.parts(*id)).unwrap_or_default();
+            changed_parts(parts(before), parts(now))
         });
 
-        let dedup = differing(before.map(|before| &before.reuse), &self.reuse);
+        let dedup = differing_entries(before.map(|before| &before.dedup_states), &self.dedup_states);
         let dedup = dedup.flat_map(|((repository, domain), before, now)| {
             let parts =
-                |dedup: Option<&Reuse>| dedup.map(|dedup| dedup.parts(*repository, *domain)).unwrap_or_default();
-            changed(parts(before), parts(now))
+                |dedup: Option<&DedupState>| dedup.map(|dedup| dedup.parts(*repository, *domain)).unwrap_or_default();
+            changed_parts(parts(before), parts(now))
         });
 
-        let cluster_parts = changed(before.map(Self::cluster_parts).unwrap_or_default(), self.cluster_parts());
-        let key_parts = changed(before.map(Self::key_parts).unwrap_or_default(), self.key_parts());
+        let cluster_parts = changed_parts(before.map(Self::cluster_parts).unwrap_or_default(), self.cluster_parts());
+        let key_parts = changed_parts(before.map(Self::key_parts).unwrap_or_default(), self.key_parts());
 
-        let fleet = self.fleet.changed_since(before.map(|before| &before.fleet));
+        let fleet = self.fleet.parts_changed_since(before.map(|before| &before.fleet));
 
-        let prune_orders =
-            changed_entries(before.map(|before| &before.prune_orders), &self.prune_orders, PartKey::PruneOrders);
+        let prune_orders = changed_entries(
+            before.map(|before| &before.prune_instructions),
+            &self.prune_instructions,
+            PartKey::PruneInstructions,
+        );
         let usage_days =
             changed_entries(before.map(|before| &before.usage_days), &self.usage_days, |(repository, domain)| {
                 PartKey::UsageDays(repository, domain)
@@ -96,22 +99,24 @@ impl Ledger {
     }
 
     /// The cluster-wide parts.
-    fn cluster_parts(&self) -> Parts {
-        let core = codec::encode(&(self.cluster, self.incarnation, self.applied, &self.keyset, &self.import));
-        let mut parts = Parts::from([(PartKey::Core, core), (PartKey::Time, codec::encode(&self.time))]);
+    fn cluster_parts(&self) -> EncodedParts {
+        let core = codec::encode(&(self.cluster, self.incarnation, self.applied_index, &self.keyset, &self.rebuild));
+        let mut parts =
+            EncodedParts::from([(PartKey::Core, core), (PartKey::Time, codec::encode(&self.cluster_clock))]);
         if self.cluster_version() > cluster_version::FIRST {
-            parts.insert(PartKey::Later, codec::encode(&self.later));
+            parts.insert(PartKey::Versioned, codec::encode(&self.versioned));
         }
-        let audit = self.audit(0).map(|entry: &AuditEntry| (entry.number / AUDIT_ENTRIES_PER_PART, entry));
-        parts.extend(encoded(grouped(audit), PartKey::Audit));
+        let audit =
+            self.audit_entries_after(0).map(|entry: &AuditEntry| (entry.number / AUDIT_ENTRIES_PER_PART, entry));
+        parts.extend(encode_groups(group_by_key(audit), PartKey::Audit));
         parts
     }
 
     /// The cluster-wide parts about key changes. Cluster version 3.
-    fn key_parts(&self) -> Parts {
-        let mut parts = Parts::new();
-        if self.key_changes > 0 {
-            parts.insert(PartKey::KeyChanges, codec::encode(&self.key_changes));
+    fn key_parts(&self) -> EncodedParts {
+        let mut parts = EncodedParts::new();
+        if self.urgent_changes > 0 {
+            parts.insert(PartKey::UrgentChanges, codec::encode(&self.urgent_changes));
         }
         for (domain, rotation) in &self.rotations {
             parts.insert(PartKey::Rotation(*domain), codec::encode(rotation));
@@ -120,8 +125,8 @@ impl Ledger {
     }
 }
 
-impl Fleet {
-    fn changed_since<'a>(&'a self, before: Option<&'a Self>) -> impl Iterator<Item = (PartKey, Option<Vec<u8>>)> {
+impl LedgerFleetState {
+    fn parts_changed_since<'a>(&'a self, before: Option<&'a Self>) -> impl Iterator<Item = (PartKey, Option<Vec<u8>>)> {
         let amendments = changed_entries(before.map(|before| &before.amendments), &self.amendments, PartKey::Amendment);
         let orders = changed_entries(before.map(|before| &before.orders), &self.orders, PartKey::Order);
         let alerts = changed_entries(before.map(|before| &before.alerts), &self.alerts, PartKey::Alert);
@@ -131,28 +136,28 @@ impl Fleet {
     }
 }
 
-impl Client {
-    fn parts(&self, id: ClientId) -> Parts {
+impl ClientState {
+    fn parts(&self, id: ClientId) -> EncodedParts {
         let Self {
             enrollment,
-            welcomed,
-            machines,
+            is_welcomed: welcomed,
+            clone_tracker: machines,
             chains,
             attestation,
-            tenures,
-            approvals,
+            key_history: tenures,
+            recovery_approvals: approvals,
             custody,
             shares,
             readers,
-            reported,
+            last_report: reported,
             results,
             statements,
-            holds,
+            expiry_guards: holds,
             failed_days,
-            runs,
+            run_history: runs,
         } = self;
         let enrollment = codec::encode(&(enrollment, welcomed, machines));
-        let mut parts = Parts::new();
+        let mut parts = EncodedParts::new();
         let mut add = |part: ClientPart, bytes: Vec<u8>| _ = parts.insert(PartKey::Client(id, part), bytes);
 
         add(ClientPart::Enrollment, enrollment);
@@ -173,25 +178,25 @@ impl Client {
         if let Some(custody) = custody {
             add(ClientPart::Custody, codec::encode(custody));
         }
-        if *shares != Shares::default() {
+        if *shares != ClientShares::default() {
             add(ClientPart::Shares, codec::encode(shares));
         }
         if !readers.is_empty() {
             add(ClientPart::Readers, codec::encode(readers));
         }
         if let Some(reported) = reported {
-            add(ClientPart::Reported, codec::encode(reported));
+            add(ClientPart::LastReport, codec::encode(reported));
         }
-        if *results != Results::default() {
+        if *results != ClientResults::default() {
             add(ClientPart::Results, codec::encode(results));
         }
-        if *holds != Holds::default() {
-            add(ClientPart::Holds, codec::encode(holds));
+        if *holds != ExpiryGuards::default() {
+            add(ClientPart::ExpiryGuards, codec::encode(holds));
         }
         if *failed_days != FailedDays::default() {
             add(ClientPart::FailedDays, codec::encode(failed_days));
         }
-        if *runs != Runs::default() {
+        if *runs != StoredRuns::default() {
             add(ClientPart::Runs, codec::encode(runs));
         }
 
@@ -202,13 +207,24 @@ impl Client {
     }
 }
 
-impl Chain {
-    fn parts(&self, client: ClientId, repository: RepositoryId) -> Parts {
-        let Self { lease, snapshots, left, attempts, dispositions, usage, extents, comparisons, floor, summaries } =
-            self;
+impl SnapshotChain {
+    fn parts(&self, client: ClientId, repository: RepositoryId) -> EncodedParts {
+        let Self {
+            open_lease: lease,
+            snapshots,
+            closed_leases: left,
+            attempts,
+            dispositions,
+            usage,
+            extents,
+            comparisons,
+            floor,
+            summaries,
+        } = self;
         let key = |part| PartKey::Client(client, part);
 
-        let mut parts = Parts::from([(key(ClientPart::Chain(repository)), codec::encode(&(lease, left, attempts)))]);
+        let mut parts =
+            EncodedParts::from([(key(ClientPart::Chain(repository)), codec::encode(&(lease, left, attempts)))]);
         if let Some(usage) = usage {
             parts.insert(key(ClientPart::Usage(repository)), codec::encode(usage));
         }
@@ -220,57 +236,70 @@ impl Chain {
         }
 
         let snapshots = snapshots.iter().map(|(sequence, snapshot)| (sequence / SNAPSHOTS_PER_PART, snapshot));
-        parts.extend(encoded(grouped(snapshots), |number| key(ClientPart::Snapshots(repository, number))));
+        parts.extend(encode_groups(group_by_key(snapshots), |number| key(ClientPart::Snapshots(repository, number))));
         let dispositions = dispositions.iter().map(|entry| (entry.0 / DISPOSITIONS_PER_PART, entry));
-        parts.extend(encoded(grouped(dispositions), |number| key(ClientPart::Dispositions(repository, number))));
+        parts.extend(encode_groups(group_by_key(dispositions), |number| {
+            key(ClientPart::Dispositions(repository, number))
+        }));
         let extents = extents.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry));
-        parts.extend(encoded(grouped(extents), |number| key(ClientPart::Extents(repository, number))));
+        parts.extend(encode_groups(group_by_key(extents), |number| key(ClientPart::Extents(repository, number))));
         let comparisons = comparisons.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry));
-        parts.extend(encoded(grouped(comparisons), |number| key(ClientPart::Comparisons(repository, number))));
+        parts.extend(encode_groups(group_by_key(comparisons), |number| {
+            key(ClientPart::Comparisons(repository, number))
+        }));
         parts
     }
 }
 
-impl Reuse {
-    fn parts(&self, repository: RepositoryId, domain: DomainId) -> Parts {
-        let key = |part| PartKey::Reuse(repository, domain, part);
-        let mut parts = Parts::from([(key(ReusePart::Claim), codec::encode(&(self.epoch, &self.claim)))]);
+impl DedupState {
+    fn parts(&self, repository: RepositoryId, domain: DomainId) -> EncodedParts {
+        let key = |part| PartKey::Dedup(repository, domain, part);
+        let mut parts =
+            EncodedParts::from([(key(DedupPart::Claim), codec::encode(&(self.suspect_epoch, &self.publisher_claim)))]);
 
-        let own = self.own.iter().map(|own| (shard_of(&own.1), own));
-        parts.extend(encoded(grouped(own), |number| key(ReusePart::Own(number))));
+        let own = self.unpublished.iter().map(|own| (shard_of(&own.1), own));
+        parts.extend(encode_groups(group_by_key(own), |number| key(DedupPart::Unpublished(number))));
         let published = self.published.iter().map(|published| (shard_of(published.0), published));
-        parts.extend(encoded(grouped(published), |number| key(ReusePart::Published(number))));
+        parts.extend(encode_groups(group_by_key(published), |number| key(DedupPart::Published(number))));
         let suspects = self.suspects.all().map(|entry| (shard_of(&entry.suspect.key.name), entry));
-        parts.extend(encoded(grouped(suspects), |number| key(ReusePart::Suspect(number))));
-        let lost = self.lost.iter().map(|lost| (lost.0.0[0], lost));
-        parts.extend(encoded(grouped(lost), |number| key(ReusePart::Lost(number))));
+        parts.extend(encode_groups(group_by_key(suspects), |number| key(DedupPart::Suspect(number))));
+        let lost = self.leases_to_reindex.iter().map(|lost| (lost.0.0[0], lost));
+        parts.extend(encode_groups(group_by_key(lost), |number| key(DedupPart::LeasesToReindex(number))));
 
         parts.extend(self.pruning.parts(repository, domain));
-        if self.measured != Default::default() {
-            parts.insert(key(ReusePart::Usage), codec::encode(&self.measured));
+        if self.usage_state != Default::default() {
+            parts.insert(key(DedupPart::Usage), codec::encode(&self.usage_state));
         }
         parts
     }
 }
 
-impl Pruning {
-    fn parts(&self, repository: RepositoryId, domain: DomainId) -> Parts {
-        let Self { state, retired, spared, condemned, replaced, in_use, ignored } = self;
-        let key = |part| PartKey::Reuse(repository, domain, part);
-        let mut parts = Parts::new();
+impl DomainPruneState {
+    fn parts(&self, repository: RepositoryId, domain: DomainId) -> EncodedParts {
+        let Self {
+            core: state,
+            retired_packs: retired,
+            spared_packs: spared,
+            condemned_packs: condemned,
+            replaced_segments: replaced,
+            segments_at_fence: in_use,
+            ignored_commits: ignored,
+        } = self;
+        let key = |part| PartKey::Dedup(repository, domain, part);
+        let mut parts = EncodedParts::new();
 
-        parts.extend(encoded(sharded(retired), |shard| key(ReusePart::Retired(shard))));
-        parts.extend(encoded(sharded(spared), |shard| key(ReusePart::Spared(shard))));
-        parts.extend(encoded(sharded(condemned), |shard| key(ReusePart::Condemned(shard))));
-        parts.extend(encoded(sharded(in_use), |shard| key(ReusePart::InUse(shard))));
+        parts.extend(encode_groups(group_by_shard(retired), |shard| key(DedupPart::Retired(shard))));
+        parts.extend(encode_groups(group_by_shard(spared), |shard| key(DedupPart::Spared(shard))));
+        parts.extend(encode_groups(group_by_shard(condemned), |shard| key(DedupPart::Condemned(shard))));
+        parts.extend(encode_groups(group_by_shard(in_use), |shard| key(DedupPart::InUse(shard))));
         let replaced = replaced.iter().map(|(name, segment)| (shard_of(name), (name, segment)));
-        parts.extend(encoded(grouped(replaced), |shard| key(ReusePart::Replaced(shard))));
+        parts.extend(encode_groups(group_by_key(replaced), |shard| key(DedupPart::Replaced(shard))));
 
         if *state != Default::default() {
-            parts.insert(key(ReusePart::Pruning), codec::encode(state));
+            parts.insert(key(DedupPart::Pruning), codec::encode(state));
         }
         if !ignored.is_empty() {
-            parts.insert(key(ReusePart::Ignored), codec::encode(ignored));
+            parts.insert(key(DedupPart::Ignored), codec::encode(ignored));
         }
         parts
     }
@@ -280,13 +309,11 @@ fn shard_of(name: &ObjectName) -> u8 {
     name.hash.0[0]
 }
 
-/// Groups object names by their shards.
-fn sharded(names: &BTreeSet<ObjectName>) -> BTreeMap<u8, Vec<&ObjectName>> {
-    grouped(names.iter().map(|name| (shard_of(name), name)))
+fn group_by_shard(names: &BTreeSet<ObjectName>) -> BTreeMap<u8, Vec<&ObjectName>> {
+    group_by_key(names.iter().map(|name| (shard_of(name), name)))
 }
 
-/// Groups values by key.
-fn grouped<N: Ord, T>(all: impl Iterator<Item = (N, T)>) -> BTreeMap<N, Vec<T>> {
+fn group_by_key<N: Ord, T>(all: impl Iterator<Item = (N, T)>) -> BTreeMap<N, Vec<T>> {
     let mut grouped: BTreeMap<N, Vec<T>> = BTreeMap::new();
     for (number, value) in all {
         grouped.entry(number).or_default().push(value);
@@ -295,7 +322,7 @@ fn grouped<N: Ord, T>(all: impl Iterator<Item = (N, T)>) -> BTreeMap<N, Vec<T>> 
 }
 
 /// Encodes each group as one part.
-fn encoded<N, T: Serialize>(
+fn encode_groups<N, T: Serialize>(
     grouped: BTreeMap<N, Vec<T>>,
     key: impl Fn(N) -> PartKey,
 ) -> impl Iterator<Item = (PartKey, Vec<u8>)> {
@@ -303,7 +330,7 @@ fn encoded<N, T: Serialize>(
 }
 
 /// The entries that differ between two maps, as key, old value and new value.
-fn differing<'a, K: Ord, V: PartialEq>(
+fn differing_entries<'a, K: Ord, V: PartialEq>(
     before: Option<&'a BTreeMap<K, V>>,
     now: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
@@ -319,11 +346,11 @@ fn changed_entries<'a, K: Ord + Copy, V: PartialEq + Serialize>(
     now: &'a BTreeMap<K, V>,
     key: fn(K) -> PartKey,
 ) -> impl Iterator<Item = (PartKey, Option<Vec<u8>>)> {
-    differing(before, now).map(move |(id, _, now)| (key(*id), now.map(codec::encode)))
+    differing_entries(before, now).map(move |(id, _, now)| (key(*id), now.map(codec::encode)))
 }
 
 /// The parts that are new or different with their bytes, followed by those that are gone.
-fn changed(mut before: Parts, now: Parts) -> Vec<(PartKey, Option<Vec<u8>>)> {
+fn changed_parts(mut before: EncodedParts, now: EncodedParts) -> Vec<(PartKey, Option<Vec<u8>>)> {
     let mut changed = Vec::new();
     for (key, bytes) in now {
         let old_bytes = before.remove(&key);

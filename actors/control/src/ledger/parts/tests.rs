@@ -8,7 +8,7 @@ fn changed_by(ledger: &mut Ledger, command: Command) -> Vec<PartKey> {
     let before = ledger.clone();
     apply(ledger, 50, command).unwrap();
     ledger
-        .changed_since(Some(&before))
+        .parts_changed_since(Some(&before))
         .map(|(key, _)| key)
         .filter(|key| !matches!(key, PartKey::Core | PartKey::Time))
         .collect()
@@ -23,7 +23,7 @@ fn a_backup_writes_little_however_many_there_were() {
         let lease = grant(&mut ledger, 2, 1);
         let commit = Command::Commit { client: client(2), commit: commit_of(&lease, true) };
         let mut changed = changed_by(&mut ledger, commit);
-        changed.retain(|key| !matches!(key, PartKey::Reuse(..)));
+        changed.retain(|key| !matches!(key, PartKey::Dedup(..)));
         let snapshots = ClientPart::Snapshots(repository, sequence / SNAPSHOTS_PER_PART);
         assert_eq!(changed, [of(ClientPart::Chain(repository)), of(snapshots)]);
     }
@@ -36,23 +36,23 @@ fn removed_parts_are_reported_as_changed() {
     let name = object(grant(&mut ledger, 0, 1).id, 1);
     let repository = repository(1);
     let suspect = missing(name);
-    let part = PartKey::Reuse(repository, DOMAIN, ReusePart::Suspect(shard_of(&name)));
+    let part = PartKey::Dedup(repository, DOMAIN, DedupPart::Suspect(shard_of(&name)));
     let objects = vec![suspect];
     assert!(changed_by(&mut ledger, Command::MarkSuspect { repository, domain: DOMAIN, objects }).contains(&part));
     let before = ledger.clone();
     apply(&mut ledger, 50, Command::ClearSuspect { repository, domain: DOMAIN, objects: vec![suspect.key] }).unwrap();
-    assert!(ledger.changed_since(Some(&before)).any(|(key, bytes)| (key, bytes) == (part, None)));
+    assert!(ledger.parts_changed_since(Some(&before)).any(|(key, bytes)| (key, bytes) == (part, None)));
 }
 
 #[test]
 fn parts_that_make_no_sense_are_refused() {
     let ledger = enrolled(1);
     let stored = Stored::new(&ledger);
-    let put = |key: &PartKey, bytes: &[u8]| empty().put_part(key, bytes);
+    let put = |key: &PartKey, bytes: &[u8]| empty().load_part(key, bytes);
     let core = &stored.parts()[&PartKey::Core];
     assert_eq!(put(&PartKey::Core, core), Ok(()));
     let mut other = Ledger::new(ClusterId([9; 32]), key(ROOT), INCARNATION);
-    assert!(other.put_part(&PartKey::Core, core).is_err());
+    assert!(other.load_part(&PartKey::Core, core).is_err());
     for (key, bytes) in stored.parts() {
         assert!(put(key, &[]).is_err() && put(key, &[bytes, &[0][..]].concat()).is_err(), "{key:?}");
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: dropping a record changes no list of kept snapshots, ends no hold, and hides no commit that the ledger
 //! has lost (I23). A chain's floor covers all of its dropped records, lies below its newest one, and never falls. This
-//! module refuses what the ledger alone shows to be unsafe, and `prune::drops` adds what depends on signed records.
+//! module refuses what the ledger alone shows to be unsafe, and `prune::drop_steps` adds what depends on signed records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,44 +17,44 @@ use protocol::{
 };
 
 use crate::{
-    ledger::{Ledger, index::publish::Reuse, is_complete_backup, snapshots::lease::Chain},
+    ledger::{Ledger, index::publish::DedupState, is_complete_backup, snapshots::lease::SnapshotChain},
     retention::{SUDDEN_BACKUPS, purged_memory_secs},
 };
 
 /// The times up to which a snapshot must have been committed and purged for its record to be dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DropTimes {
+pub struct DropCutoffs {
     /// The latest time of its commit.
-    pub committed: UnixMillis,
+    pub committed_before: UnixMillis,
     /// The latest time of its purge.
-    pub purged: UnixMillis,
+    pub purged_before: UnixMillis,
 }
 
-impl DropTimes {
+impl DropCutoffs {
     /// The times that the ledger enforces at `now`.
     pub fn at(now: UnixMillis) -> Self {
         let age_secs = probe::limit(Limit::DropAgeSecs, limits::DROP_AGE_SECS as usize) as u64;
         let ago = |secs: u64| UnixMillis(now.0.saturating_sub(secs * 1000));
-        Self { committed: ago(age_secs), purged: ago(purged_memory_secs()) }
+        Self { committed_before: ago(age_secs), purged_before: ago(purged_memory_secs()) }
     }
 }
 
 /// The records that must still follow the last snapshot of a series that is not due.
 #[derive(Default)]
-struct Successors {
+struct NeededSuccessors {
     /// Whether the next complete snapshot is needed.
     needs_complete: bool,
     /// The number of further measured snapshots that are needed.
-    measured: usize,
+    measured_count: usize,
 }
 
-impl Chain {
+impl SnapshotChain {
     /// The records that describe the chain as a whole.
     ///
     /// The next commit signs the newest as its predecessor. The newest complete one of a series explains earlier
     /// expiries to voters. The first ones tell when the client began to back up, and a repeated import would bring
     /// imports back.
-    fn landmarks(&self) -> impl Iterator<Item = u64> {
+    fn landmark_records(&self) -> impl Iterator<Item = u64> {
         let first = self.snapshots.values().next();
         let backups = || self.snapshots.values().filter(|snapshot| is_complete_backup(snapshot));
         let newest_of_series: BTreeMap<SeriesId, &SnapshotRecord> =
@@ -63,21 +63,21 @@ impl Chain {
         let mut landmarks: Vec<&SnapshotRecord> =
             [first, backups().next(), self.newest()].into_iter().flatten().collect();
         landmarks.extend(newest_of_series.into_values());
-        landmarks.extend(self.snapshots.values().filter(|snapshot| snapshot.imported().is_some()));
+        landmarks.extend(self.snapshots.values().filter(|snapshot| snapshot.original_time().is_some()));
         landmarks.into_iter().map(|snapshot| snapshot.commit.sequence)
     }
 
     /// The records that follow a snapshot which is not due. Holds compare a snapshot with its next measured ones, and
     /// the next complete one separates a partial snapshot from later backups.
-    fn successors(&self, due: &BTreeSet<u64>) -> Vec<u64> {
-        let mut owed = BTreeMap::<SeriesId, Successors>::new();
+    fn needed_successors(&self, due: &BTreeSet<u64>) -> Vec<u64> {
+        let mut owed = BTreeMap::<SeriesId, NeededSuccessors>::new();
         let mut needed = Vec::new();
-        for (sequence, snapshot) in self.snapshots.iter().filter(|(_, snapshot)| snapshot.imported().is_none()) {
+        for (sequence, snapshot) in self.snapshots.iter().filter(|(_, snapshot)| snapshot.original_time().is_none()) {
             let owed = owed.entry(snapshot.commit.series).or_default();
             if snapshot.commit.complete {
-                let is_compared = owed.measured > 0 && self.extent(snapshot).is_some();
+                let is_compared = owed.measured_count > 0 && self.extent(snapshot).is_some();
                 if is_compared {
-                    owed.measured -= 1;
+                    owed.measured_count -= 1;
                 }
                 if owed.needs_complete || is_compared {
                     needed.push(*sequence);
@@ -85,23 +85,23 @@ impl Chain {
                 owed.needs_complete = false;
             }
             if !due.contains(sequence) {
-                *owed = Successors { needs_complete: true, measured: SUDDEN_BACKUPS };
+                *owed = NeededSuccessors { needs_complete: true, measured_count: SUDDEN_BACKUPS };
             }
         }
         needed
     }
 
     /// The records whose segments await publication or repair, and their predecessors. See `Ledger::pack_sources`.
-    fn segment_sources(&self, client: &ClientId, dedup: &Reuse) -> Vec<u64> {
-        let suspects = dedup.suspects.all().filter(|entry| entry.own == Some(*client));
+    fn records_awaiting_index(&self, client: &ClientId, dedup: &DedupState) -> Vec<u64> {
+        let suspects = dedup.suspects.all().filter(|entry| entry.unindexed_owner == Some(*client));
         let mut leases: BTreeSet<LeaseId> = suspects.map(|entry| entry.suspect.key.name.lease).collect();
-        leases.extend(dedup.own_of(client).map(|segment| segment.lease));
+        leases.extend(dedup.unpublished_of(client).map(|segment| segment.lease));
 
         let mut needed = Vec::new();
         let mut previous = None;
         for (sequence, snapshot) in &self.snapshots {
             let lease = snapshot.commit.lease;
-            if leases.contains(&lease) || dedup.lost.contains(&(*client, lease)) {
+            if leases.contains(&lease) || dedup.leases_to_reindex.contains(&(*client, lease)) {
                 needed.extend(previous);
                 needed.push(*sequence);
             }
@@ -118,7 +118,7 @@ impl Chain {
     }
 
     /// Stores a summary, unless a later one is stored.
-    fn summarize(&mut self, summary: &SeriesSummary) -> Result<(), Failure> {
+    fn store_summary(&mut self, summary: &SeriesSummary) -> Result<(), Failure> {
         if self.summaries.get(&summary.series).is_some_and(|stored| stored.through >= summary.through) {
             return Ok(());
         }
@@ -163,13 +163,18 @@ impl Ledger {
     }
 
     /// The corrected time from which the ledger has all of a client's records. None if it has always had them.
-    pub fn complete_from(&self, client: &ClientId) -> Option<UnixMillis> {
+    pub fn records_complete_from(&self, client: &ClientId) -> Option<UnixMillis> {
         let latest = self.chains(client).filter_map(|chain| chain.floor).map(|floor| floor.at).max()?;
-        Some(UnixMillis(self.corrected(latest).0.saturating_add(1)))
+        Some(UnixMillis(self.corrected_time(latest).0.saturating_add(1)))
     }
 
     /// The summary from which the holds of a series continue.
-    pub fn summary(&self, client: &ClientId, repository: &RepositoryId, series: &SeriesId) -> Option<&SeriesSummary> {
+    pub fn series_summary(
+        &self,
+        client: &ClientId,
+        repository: &RepositoryId,
+        series: &SeriesId,
+    ) -> Option<&SeriesSummary> {
         self.chain(client, repository)?.summaries.get(series)
     }
 
@@ -184,13 +189,18 @@ impl Ledger {
     }
 
     /// Sequence numbers of the records that are old enough at these times, and that the ledger needs no longer.
-    pub fn droppable(&self, client: &ClientId, repository: &RepositoryId, cutoffs: DropTimes) -> BTreeSet<u64> {
+    pub fn droppable_records(
+        &self,
+        client: &ClientId,
+        repository: &RepositoryId,
+        cutoffs: DropCutoffs,
+    ) -> BTreeSet<u64> {
         let Some(client_state) = self.clients.get(client) else { return BTreeSet::new() };
         let Some(chain) = client_state.chains.get(repository) else { return BTreeSet::new() };
         let newest = chain.newest().map(|newest| newest.commit.lease);
         let is_purged_long_ago = |sequence: u64| {
             let purge = chain.forgotten(sequence).filter(|forgotten| forgotten.purged.is_some());
-            purge.is_some_and(|purge| self.corrected(purge.at) < cutoffs.purged)
+            purge.is_some_and(|purge| self.corrected_time(purge.at) < cutoffs.purged_before)
         };
         // Retention judges a replacement by the record of its original.
         let replacements = chain.replacements();
@@ -198,7 +208,7 @@ impl Ledger {
             let sequence = snapshot.commit.sequence;
             is_purged_long_ago(sequence)
                 && replacements.get(&sequence).copied().is_none_or(is_purged_long_ago)
-                && self.corrected(snapshot.at) < cutoffs.committed
+                && self.corrected_time(snapshot.at) < cutoffs.committed_before
         };
         let due: BTreeSet<u64> =
             chain.snapshots.values().filter(is_due).map(|snapshot| snapshot.commit.sequence).collect();
@@ -206,9 +216,9 @@ impl Ledger {
             return due;
         }
 
-        let mut needed: BTreeSet<u64> = chain.landmarks().chain(chain.successors(&due)).collect();
-        if let Some(dedup) = self.reuse(repository, &client_state.enrollment.domain) {
-            needed.extend(chain.segment_sources(client, dedup));
+        let mut needed: BTreeSet<u64> = chain.landmark_records().chain(chain.needed_successors(&due)).collect();
+        if let Some(dedup) = self.dedup_state(repository, &client_state.enrollment.domain) {
+            needed.extend(chain.records_awaiting_index(client, dedup));
         }
         // A rebuild after a rollback can leave an earlier record with a higher lease than the newest.
         let later_leases = chain.snapshots.values().filter(|snapshot| Some(snapshot.commit.lease) >= newest);
@@ -223,10 +233,10 @@ impl Ledger {
         snapshots: &[u64],
         summary: Option<&SeriesSummary>,
     ) -> Result<(), Failure> {
-        let droppable = self.droppable(client, repository, DropTimes::at(self.time.clock()));
-        let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository) else { return Ok(()) };
+        let droppable = self.droppable_records(client, repository, DropCutoffs::at(self.cluster_clock.wall_time()));
+        let Some(chain) = self.enrolled_client_mut(client)?.chains.get_mut(repository) else { return Ok(()) };
         if let Some(summary) = summary {
-            chain.summarize(summary)?;
+            chain.store_summary(summary)?;
         }
 
         for sequence in snapshots.iter().filter(|sequence| droppable.contains(sequence)) {

@@ -14,7 +14,7 @@ use protocol::{
     replicated::{Floor, ForgottenBy, SnapshotRecord},
 };
 
-use crate::ledger::{Ledger, snapshots::lease::Chain};
+use crate::ledger::{Ledger, snapshots::lease::SnapshotChain};
 
 /// The commits that were purged or given up, and of which only their chain's floor is left.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl DroppedCommits {
     }
 }
 
-impl Chain {
+impl SnapshotChain {
     /// The record of the commit that ended a lease. Leases rise with the sequence numbers, except where a rebuild followed
     /// a rollback. A record may then be missed, so None must never justify a deletion.
     pub(in crate::ledger) fn committed_under(&self, lease: LeaseId) -> Option<&SnapshotRecord> {
@@ -56,7 +56,7 @@ impl Ledger {
     pub fn may_be_stray(&self, repository: &RepositoryId, domain: &DomainId, key: &ObjectKey) -> bool {
         let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         let is_foreign = self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain);
-        !is_foreign && !self.is_below_floor(repository, key) && !self.has_record(repository, key)
+        !is_foreign && !self.is_below_floor(repository, key) && !self.has_commit_record(repository, key)
     }
 
     /// Whether this is the commit of a snapshot that a rebuild has forgotten, and that is not purged yet.
@@ -86,7 +86,7 @@ impl Ledger {
         self.floor(&client, repository).is_some_and(|floor| floor.covers(key.name.lease))
     }
 
-    fn has_record(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
+    fn has_commit_record(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
         let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         let chain = self.chain(&client, repository);
         let snapshot = chain.and_then(|chain| chain.committed_under(key.name.lease));

@@ -12,8 +12,8 @@ use protocol::{
     replicated::{PruneProgress, PruneStep, cluster_version},
 };
 
-use super::state::bounded;
-use crate::ledger::{Ledger, LogPosition, OpenLease, index::publish::Reuse};
+use super::state::truncated_text;
+use crate::ledger::{Ledger, LogPosition, OpenLease, index::publish::DedupState};
 
 impl Ledger {
     /// Begins a run, or takes over the open batch, which needs no order from an admin. Returns the run's claim: the id
@@ -24,19 +24,19 @@ impl Ledger {
         repository: &RepositoryId,
         domain: &DomainId,
     ) -> Result<LeaseId, Failure> {
-        let claim = self.lease_id(log_position)?.of_claim();
+        let claim = self.lease_id_at(log_position)?.of_claim();
         let is_ordered = self.prune_options(repository, domain).is_some();
-        let dedup = self.reuse_mut(repository, domain)?;
-        let state = &mut dedup.pruning.state;
-        let request = match (state.run, &state.batch) {
+        let dedup = self.dedup_state_mut(repository, domain)?;
+        let state = &mut dedup.pruning.core;
+        let request = match (state.active_run, &state.batch) {
             (Some((_, request)), Some(_)) => request,
-            _ if is_ordered => state.wanted.map_or(0, |(number, _)| number),
+            _ if is_ordered => state.requested_run.map_or(0, |(number, _)| number),
             _ => return Err(Failure::fenced("no admin has asked for this storage to be pruned")),
         };
-        state.is_pruned = true;
-        state.run = Some((claim, request));
+        state.has_ever_run = true;
+        state.active_run = Some((claim, request));
         // Segments that were written under the old claim can no longer be published, so they are garbage.
-        dedup.claim = None;
+        dedup.publisher_claim = None;
         Ok(claim)
     }
 
@@ -50,21 +50,21 @@ impl Ledger {
     }
 
     /// Takes one step of a run.
-    pub(in crate::ledger) fn prune(
+    pub(in crate::ledger) fn apply_prune_step(
         &mut self,
         log_position: LogPosition,
         (repository, domain): (&RepositoryId, &DomainId),
         run: &LeaseId,
         step: &PruneStep,
     ) -> Result<(), Failure> {
-        let position = self.lease_id(log_position)?;
+        let position = self.lease_id_at(log_position)?;
         let at = self.cluster_time();
         let is_ordered = self.prune_options(repository, domain).is_some();
         let packs_max = self.prune_batch_max();
         let open_leases: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
 
-        let dedup = self.reuse_mut(repository, domain)?;
-        if dedup.pruning.run() != Some(*run) {
+        let dedup = self.dedup_state_mut(repository, domain)?;
+        if dedup.pruning.run_claim() != Some(*run) {
             return Err(Failure::fenced("another prune run has taken over"));
         }
         let removes_data = matches!(
@@ -81,49 +81,49 @@ impl Ledger {
                 return Err(Failure::invalid("nothing is purged while a batch is open"));
             }
             PruneStep::Purge { client, policy, snapshots } => {
-                self.check_member(client, domain)?;
-                let count = self.purge((client, repository), *policy, snapshots, position)?;
-                self.reuse_mut(repository, domain)?.pruning.state.totals.snapshots += count;
+                self.check_domain_member(client, domain)?;
+                let count = self.purge_snapshots((client, repository), *policy, snapshots, position)?;
+                self.dedup_state_mut(repository, domain)?.pruning.core.totals.snapshots += count;
             }
             PruneStep::Drop { client, snapshots, summary } => {
-                self.check_member(client, domain)?;
+                self.check_domain_member(client, domain)?;
                 self.drop_records((client, repository), snapshots, summary.as_ref())?;
             }
             PruneStep::Abandon { clients, commits } => {
-                pruning.ignore(commits);
+                pruning.ignore_commits(commits);
                 self.abandon_uploads(repository, domain, clients)?;
             }
             PruneStep::Retire { packs, copied, more } => {
-                pruning.retire(packs, *more, position, packs_max)?;
-                pruning.state.totals.bytes_copied = pruning.state.totals.bytes_copied.saturating_add(*copied);
+                pruning.retire_packs(packs, *more, position, packs_max)?;
+                pruning.core.totals.bytes_copied = pruning.core.totals.bytes_copied.saturating_add(*copied);
                 // A publication that was prepared before now may name these packs.
-                dedup.claim = None;
+                dedup.publisher_claim = None;
             }
-            PruneStep::Fence => dedup.fence(position, at, open_leases)?,
+            PruneStep::Fence => dedup.fence_batch(position, at, open_leases)?,
             PruneStep::Spare { packs } => {
-                pruning.spare(packs);
+                pruning.spare_packs(packs);
                 // A publication that was prepared before now leaves these packs out.
-                dedup.claim = None;
+                dedup.publisher_claim = None;
             }
             PruneStep::Condemn => {
-                let is_any_lease_open = open_leases.first().is_some_and(|first| Some(*first) < pruning.state.fence);
-                dedup.condemn(*domain, is_any_lease_open)?;
+                let is_any_lease_open = open_leases.first().is_some_and(|first| Some(*first) < pruning.core.fence);
+                dedup.condemn_batch(*domain, is_any_lease_open)?;
                 // A rebuild from an older backup would have to index everything again.
-                self.key_changes += 1;
+                self.urgent_changes += 1;
             }
             PruneStep::Finish { objects, bytes, is_recorded, more, problem } => {
-                let totals = &mut pruning.state.totals;
+                let totals = &mut pruning.core.totals;
                 totals.objects = totals.objects.saturating_add(*objects);
                 totals.bytes_deleted = totals.bytes_deleted.saturating_add(*bytes);
-                pruning.finish(at, *more, problem.as_deref())?;
+                pruning.close_batch(at, *more, problem.as_deref())?;
                 if *is_recorded {
-                    pruning.state.recorded = Some(position);
+                    pruning.core.recorded_through = Some(position);
                 }
             }
             PruneStep::Progress(progress) => {
-                let activity = bounded(&progress.activity);
-                let error = progress.error.as_deref().map(bounded);
-                pruning.state.progress = Some(PruneProgress { activity, error, ..*progress });
+                let activity = truncated_text(&progress.activity);
+                let error = progress.error.as_deref().map(truncated_text);
+                pruning.core.progress = Some(PruneProgress { activity, error, ..*progress });
             }
         }
         Ok(())
@@ -137,26 +137,26 @@ impl Ledger {
         clients: &[ClientId],
     ) -> Result<(), Failure> {
         for client in clients {
-            self.check_member(client, domain)?;
-            if let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository)
-                && chain.lease.is_none()
+            self.check_domain_member(client, domain)?;
+            if let Some(chain) = self.enrolled_client_mut(client)?.chains.get_mut(repository)
+                && chain.open_lease.is_none()
             {
-                chain.left.clear();
+                chain.closed_leases.clear();
             }
         }
         Ok(())
     }
 
     /// Records that all packs were indexed again, so that these damaged segments are no longer needed.
-    pub(in crate::ledger) fn reindexed(
+    pub(in crate::ledger) fn finish_reindex(
         &mut self,
         (repository, domain): (&RepositoryId, &DomainId),
         claim: &LeaseId,
         request: Option<LeaseId>,
         segments: &[ObjectName],
     ) -> Result<(), Failure> {
-        let dedup = self.reuse_mut(repository, domain)?;
-        if dedup.claim().is_none_or(|(current, _)| current != *claim) {
+        let dedup = self.dedup_state_mut(repository, domain)?;
+        if dedup.publisher_claim().is_none_or(|(current, _)| current != *claim) {
             return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
         }
         // The segments stay suspect, so that backups check what they reuse, and a segment that returns is noticed.
@@ -165,7 +165,7 @@ impl Ledger {
                 dedup.pruning.keep_replaced(*name, segment);
             }
         }
-        dedup.pruning.state.reindex.take_if(|requested| Some(*requested) == request);
+        dedup.pruning.core.reindex_request.take_if(|requested| Some(*requested) == request);
         self.recheck_incomplete(repository, domain);
         Ok(())
     }
@@ -175,16 +175,16 @@ impl Ledger {
         self.open_leases().filter(move |lease| (&lease.repository, &lease.domain) == (repository, domain))
     }
 
-    pub(in crate::ledger) fn reuse_mut(
+    pub(in crate::ledger) fn dedup_state_mut(
         &mut self,
         repository: &RepositoryId,
         domain: &DomainId,
-    ) -> Result<&mut Reuse, Failure> {
-        let dedup = self.reuse.get_mut(&(*repository, *domain));
+    ) -> Result<&mut DedupState, Failure> {
+        let dedup = self.dedup_states.get_mut(&(*repository, *domain));
         dedup.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))
     }
 
-    fn check_member(&self, client: &ClientId, domain: &DomainId) -> Result<(), Failure> {
+    fn check_domain_member(&self, client: &ClientId, domain: &DomainId) -> Result<(), Failure> {
         if self.enrollment(client).is_some_and(|enrollment| enrollment.domain == *domain) {
             Ok(())
         } else {

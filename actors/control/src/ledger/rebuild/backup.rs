@@ -8,38 +8,38 @@ use std::{collections::BTreeSet, time::Duration};
 use protocol::{ids::Hash, names::ObjectName};
 
 /// The backup interval after changes that cannot be recovered from anywhere else.
-const SOON: Duration = Duration::from_secs(5);
+const URGENT_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval after changes that a rebuild can recover from the commits in the storage.
-const LATER: Duration = Duration::from_secs(15 * 60);
+const ROUTINE_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// Replaces `ROUTINE_INTERVAL` when somebody has asked for the backup status.
-const ASKED: Duration = Duration::from_secs(60);
+const REQUESTED_INTERVAL: Duration = Duration::from_secs(60);
 /// The average bandwidth that backups may use.
 const BYTES_PER_SEC: u64 = 256 << 10;
 /// The interval between full backups. They run even without changes, to show that backups still work.
 const FULL_BACKUP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The limit on incremental volumes after a full backup.
-const CHANGES_MAX: usize = 256;
+const INCREMENTS_MAX: usize = 256;
 
 /// A summary of the ledger that shows whether it has changed since a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fingerprint {
+pub struct LedgerFingerprint {
     /// The digest of the records.
     pub records: Hash,
     /// The number of clients.
     pub clients: u64,
     /// The value of `Ledger::urgent_changes`.
-    pub key_changes: u64,
+    pub urgent_changes: u64,
     /// The number of suspect objects.
     pub suspects: u64,
     /// The last entry that was applied.
-    pub applied: u64,
+    pub applied_index: u64,
 }
 
 /// The last backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Last {
+pub struct LastLedgerBackup {
     /// The state that it saved.
-    pub of: Fingerprint,
+    pub fingerprint: LedgerFingerprint,
     /// The time since it started.
     pub age: Duration,
     /// The size that delays the next backup. It is 0 after a large full backup, since `BackupChain::needs_full_backup`
@@ -47,27 +47,27 @@ pub struct Last {
     pub bytes: u64,
 }
 
-impl Fingerprint {
+impl LedgerFingerprint {
     /// The fields that track state which a rebuild cannot recover from commits.
     fn unrecoverable(&self) -> (Hash, u64, u64, u64) {
-        (self.records, self.clients, self.key_changes, self.suspects)
+        (self.records, self.clients, self.urgent_changes, self.suspects)
     }
 }
 
 /// Whether a storage's last backup lacks unrecoverable changes, so that it joins any backup written to others.
-pub fn is_behind(last: Option<&Last>, current: &Fingerprint) -> bool {
-    last.is_none_or(|last| last.of.unrecoverable() != current.unrecoverable())
+pub fn lacks_urgent_changes(last: Option<&LastLedgerBackup>, current: &LedgerFingerprint) -> bool {
+    last.is_none_or(|last| last.fingerprint.unrecoverable() != current.unrecoverable())
 }
 
 /// Whether another backup is due. A status request (`is_requested`) shortens the wait, so that a storage which has
 /// filled up, and therefore refuses clients' backups too, is noticed.
-pub fn is_due(last: Option<&Last>, current: &Fingerprint, is_requested: bool) -> bool {
+pub fn is_backup_due(last: Option<&LastLedgerBackup>, current: &LedgerFingerprint, is_requested: bool) -> bool {
     let Some(last) = last else { return true };
-    let min_interval = SOON.max(time_for(last.bytes));
-    let interval = if last.of.unrecoverable() != current.unrecoverable() {
+    let min_interval = URGENT_INTERVAL.max(transfer_time(last.bytes));
+    let interval = if last.fingerprint.unrecoverable() != current.unrecoverable() {
         min_interval
-    } else if last.of.applied != current.applied {
-        min_interval.max(if is_requested { ASKED } else { LATER })
+    } else if last.fingerprint.applied_index != current.applied_index {
+        min_interval.max(if is_requested { REQUESTED_INTERVAL } else { ROUTINE_INTERVAL })
     } else {
         FULL_BACKUP_INTERVAL
     };
@@ -75,37 +75,37 @@ pub fn is_due(last: Option<&Last>, current: &Fingerprint, is_requested: bool) ->
 }
 
 /// The time that `bytes` take at the allowed bandwidth.
-pub fn time_for(bytes: u64) -> Duration {
+pub fn transfer_time(bytes: u64) -> Duration {
     Duration::from_secs(bytes / BYTES_PER_SEC)
 }
 
 /// A full backup in one storage, and the incremental backups that build on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Series {
+pub struct BackupChain {
     /// The age of the full backup.
     pub age: Duration,
     /// The size of the full backup in bytes.
-    pub whole: u64,
+    pub full_bytes: u64,
     /// The total size of the incremental volumes in bytes.
-    pub changes: u64,
+    pub incremental_bytes: u64,
     /// The number of incremental volumes.
-    pub volumes: usize,
+    pub incremental_volumes: usize,
 }
 
-impl Series {
+impl BackupChain {
     /// Whether the next backup is a full one: daily, and once the increments are too many or as large as the full
     /// backup, which bounds what a rebuild reads. A ledger of up to `small_bytes` is always written in full.
-    pub fn ends(&self, small_bytes: u64) -> bool {
-        let Self { age, whole, changes, volumes } = *self;
-        let is_long = changes >= whole || volumes >= CHANGES_MAX;
-        let fits_bandwidth = age >= time_for(whole);
+    pub fn needs_full_backup(&self, small_bytes: u64) -> bool {
+        let Self { age, full_bytes: whole, incremental_bytes: changes, incremental_volumes: volumes } = *self;
+        let is_long = changes >= whole || volumes >= INCREMENTS_MAX;
+        let fits_bandwidth = age >= transfer_time(whole);
         whole <= small_bytes || age >= FULL_BACKUP_INTERVAL || (is_long && fits_bandwidth)
     }
 }
 
 /// Selects the backups to keep: the last `newest`, and the latest backup of each of the last `newest / 4` series. Each
 /// backup is given as its list of volumes, oldest backup first.
-pub fn kept(backups: &[Vec<ObjectName>], newest: usize) -> Vec<bool> {
+pub fn backups_to_keep(backups: &[Vec<ObjectName>], newest: usize) -> Vec<bool> {
     let mut full_backups = BTreeSet::new();
     let mut kept = Vec::new();
     for (age, volumes) in backups.iter().rev().enumerate() {
@@ -126,18 +126,29 @@ mod tests {
 
     #[test]
     fn series_ends_by_age_size_or_volume_count() {
-        let chain = Series { age: Duration::from_secs(60), whole: 1000, changes: 0, volumes: 0 };
-        assert!(!chain.ends(999) && chain.ends(1000));
-        assert!(!Series { changes: 999, ..chain }.ends(0) && Series { changes: 1000, ..chain }.ends(0));
-        assert!(!Series { volumes: 255, ..chain }.ends(0) && Series { volumes: 256, ..chain }.ends(0));
-        let large = Series { whole: 61 * BYTES_PER_SEC, volumes: 256, ..chain };
+        let chain = BackupChain {
+            age: Duration::from_secs(60),
+            full_bytes: 1000,
+            incremental_bytes: 0,
+            incremental_volumes: 0,
+        };
+        assert!(!chain.needs_full_backup(999) && chain.needs_full_backup(1000));
         assert!(
-            !large.ends(0) && Series { age: Duration::from_secs(61), ..large }.ends(0),
+            !BackupChain { incremental_bytes: 999, ..chain }.needs_full_backup(0)
+                && BackupChain { incremental_bytes: 1000, ..chain }.needs_full_backup(0)
+        );
+        assert!(
+            !BackupChain { incremental_volumes: 255, ..chain }.needs_full_backup(0)
+                && BackupChain { incremental_volumes: 256, ..chain }.needs_full_backup(0)
+        );
+        let large = BackupChain { full_bytes: 61 * BYTES_PER_SEC, incremental_volumes: 256, ..chain };
+        assert!(
+            !large.needs_full_backup(0) && BackupChain { age: Duration::from_secs(61), ..large }.needs_full_backup(0),
             "wholes are not written often"
         );
         assert!(
-            !Series { age: FULL_BACKUP_INTERVAL / 2, ..chain }.ends(0)
-                && Series { age: FULL_BACKUP_INTERVAL, ..chain }.ends(0)
+            !BackupChain { age: FULL_BACKUP_INTERVAL / 2, ..chain }.needs_full_backup(0)
+                && BackupChain { age: FULL_BACKUP_INTERVAL, ..chain }.needs_full_backup(0)
         );
     }
 
@@ -147,52 +158,54 @@ mod tests {
         // Backups 0 to 9 begin with volume 0, 10 to 19 with volume 1, and so on.
         let backups: Vec<Vec<ObjectName>> =
             (0..60).map(|number| vec![name(number / 10), name(1000 + number)]).collect();
-        let kept = kept(&backups, 16);
+        let kept = backups_to_keep(&backups, 16);
         let indices: Vec<usize> = (0..60).filter(|index| kept[*index]).collect();
         assert_eq!(indices, [vec![29, 39], (44..60).collect()].concat());
-        assert!(super::kept(&backups[..16], 16).iter().all(|kept| *kept));
+        assert!(super::backups_to_keep(&backups[..16], 16).iter().all(|kept| *kept));
     }
 
-    const NOW: Fingerprint =
-        Fingerprint { records: Hash([1; 32]), clients: 3, key_changes: 0, suspects: 0, applied: 90 };
+    const NOW: LedgerFingerprint =
+        LedgerFingerprint { records: Hash([1; 32]), clients: 3, urgent_changes: 0, suspects: 0, applied_index: 90 };
 
-    fn last(of: Fingerprint, secs: u64, bytes: u64) -> Option<Last> {
-        Some(Last { of, age: Duration::from_secs(secs), bytes })
+    fn last(of: LedgerFingerprint, secs: u64, bytes: u64) -> Option<LastLedgerBackup> {
+        Some(LastLedgerBackup { fingerprint: of, age: Duration::from_secs(secs), bytes })
     }
 
     #[test]
     fn unrecoverable_changes_are_backed_up_soon() {
-        assert!(is_due(None, &NOW, false));
+        assert!(is_backup_due(None, &NOW, false));
         assert!(
-            !is_due(last(NOW, 86_399, 0).as_ref(), &NOW, false) && is_due(last(NOW, 86_400, 0).as_ref(), &NOW, false)
+            !is_backup_due(last(NOW, 86_399, 0).as_ref(), &NOW, false)
+                && is_backup_due(last(NOW, 86_400, 0).as_ref(), &NOW, false)
         );
         for before in [
-            Fingerprint { records: Hash([2; 32]), ..NOW },
-            Fingerprint { clients: 2, ..NOW },
-            Fingerprint { key_changes: 1, ..NOW },
-            Fingerprint { suspects: 1, ..NOW },
+            LedgerFingerprint { records: Hash([2; 32]), ..NOW },
+            LedgerFingerprint { clients: 2, ..NOW },
+            LedgerFingerprint { urgent_changes: 1, ..NOW },
+            LedgerFingerprint { suspects: 1, ..NOW },
         ] {
             assert!(
-                !is_due(last(before, 4, 1000).as_ref(), &NOW, false)
-                    && is_due(last(before, 5, 1000).as_ref(), &NOW, false)
+                !is_backup_due(last(before, 4, 1000).as_ref(), &NOW, false)
+                    && is_backup_due(last(before, 5, 1000).as_ref(), &NOW, false)
             );
-            assert!(is_behind(last(before, 0, 0).as_ref(), &NOW));
+            assert!(lacks_urgent_changes(last(before, 0, 0).as_ref(), &NOW));
         }
     }
 
     #[test]
     fn snapshots_can_wait_and_so_can_large_ledgers() {
-        let commits = Fingerprint { applied: 80, ..NOW };
+        let commits = LedgerFingerprint { applied_index: 80, ..NOW };
         assert!(
-            !is_due(last(commits, 899, 0).as_ref(), &NOW, false) && is_due(last(commits, 900, 0).as_ref(), &NOW, false)
+            !is_backup_due(last(commits, 899, 0).as_ref(), &NOW, false)
+                && is_backup_due(last(commits, 900, 0).as_ref(), &NOW, false)
         );
-        let asked = |secs, bytes| is_due(last(commits, secs, bytes).as_ref(), &NOW, true);
+        let asked = |secs, bytes| is_backup_due(last(commits, secs, bytes).as_ref(), &NOW, true);
         assert!(!asked(59, 0) && asked(60, 0) && !asked(60, 3600 * BYTES_PER_SEC), "somebody asks");
-        let clients = Fingerprint { clients: 2, ..NOW };
+        let clients = LedgerFingerprint { clients: 2, ..NOW };
         let large = 3600 * BYTES_PER_SEC;
         assert!(
-            !is_due(last(clients, 3599, large).as_ref(), &NOW, false)
-                && is_due(last(clients, 3600, large).as_ref(), &NOW, false)
+            !is_backup_due(last(clients, 3599, large).as_ref(), &NOW, false)
+                && is_backup_due(last(clients, 3600, large).as_ref(), &NOW, false)
         );
     }
 }

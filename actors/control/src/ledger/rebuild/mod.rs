@@ -27,10 +27,9 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Client, Ledger,
-    index::attest::Attestation,
-    refused,
-    snapshots::lease::{Chain, keep_newest},
+    ClientState, Ledger, decode_failure,
+    index::attest::AttestationState,
+    snapshots::lease::{SnapshotChain, keep_newest},
 };
 
 /// Low bits of a suspect epoch, which count within one incarnation.
@@ -38,38 +37,38 @@ const EPOCH_BITS: u32 = 32;
 
 /// The progress of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Import {
+pub(super) struct RebuildProgress {
     charter: Charter,
     /// The number of items imported so far.
-    imported: u64,
+    items_imported: u64,
     /// The running digest of those items.
     digest: Hash,
 }
 
-impl Import {
+impl RebuildProgress {
     fn is_complete(&self) -> bool {
-        (self.imported, self.digest) == (self.charter.items, self.charter.digest)
+        (self.items_imported, self.digest) == (self.charter.items, self.charter.digest)
     }
 }
 
 impl Ledger {
     /// Whether this ledger replaces a lost one.
     pub fn is_rebuilt(&self) -> bool {
-        self.import.is_some()
+        self.rebuild.is_some()
     }
 
     /// Whether a rebuild has begun and is not complete.
     pub fn is_importing(&self) -> bool {
-        self.import.as_ref().is_some_and(|import| !import.is_complete())
+        self.rebuild.as_ref().is_some_and(|import| !import.is_complete())
     }
 
     /// Begins or resumes a rebuild. Returns the number of items imported so far.
     pub(super) fn begin_rebuild(&mut self, signed: &Signed) -> Result<u64, Failure> {
-        let charter = Charter::open(signed, &self.cluster, &self.root()).map_err(refused)?;
-        if let Some(import) = self.import.as_ref().filter(|import| import.charter == charter) {
-            return Ok(import.imported);
+        let charter = Charter::verify(signed, &self.cluster, &self.root()).map_err(decode_failure)?;
+        if let Some(import) = self.rebuild.as_ref().filter(|import| import.charter == charter) {
+            return Ok(import.items_imported);
         }
-        let is_new = self.clients.is_empty() && self.tokens.is_empty() && self.reuse.is_empty();
+        let is_new = self.clients.is_empty() && self.tokens.is_empty() && self.dedup_states.is_empty();
         if !is_new && !self.is_importing() {
             return Err(Failure::invalid(
                 "this cluster is already in use: a ledger can be rebuilt only on new orchestrators",
@@ -89,18 +88,18 @@ impl Ledger {
     fn begin_import(&mut self, charter: Charter) {
         self.clients.clear();
         self.tokens.clear();
-        self.open.clear();
-        self.reuse.clear();
-        self.later_keys.clear();
-        self.import = Some(Import { charter, imported: 0, digest: EMPTY_DIGEST });
+        self.open_lease_index.clear();
+        self.dedup_states.clear();
+        self.clients_by_later_key.clear();
+        self.rebuild = Some(RebuildProgress { charter, items_imported: 0, digest: EMPTY_DIGEST });
     }
 
     /// Imports items that start at position `from`, skipping those already imported. Returns the new total.
-    pub(super) fn import(&mut self, from: u64, items: &[Item]) -> Result<u64, Failure> {
+    pub(super) fn import_items(&mut self, from: u64, items: &[Item]) -> Result<u64, Failure> {
         if items.len() > limits::IMPORT_ITEMS_MAX {
             return Err(Failure::invalid(format!("{} ledger items are too many for one import request", items.len())));
         }
-        let Some(Import { imported, .. }) = self.import.clone() else {
+        let Some(RebuildProgress { items_imported: imported, .. }) = self.rebuild.clone() else {
             return Err(Failure::invalid("this ledger is not being rebuilt, so nothing can be imported"));
         };
         let Some(already_imported) = imported.checked_sub(from) else {
@@ -111,31 +110,31 @@ impl Ledger {
         for item in fresh {
             self.import_item(item)?;
         }
-        self.end_import(was_importing)
+        self.complete_import_if_done(was_importing)
     }
 
     /// Fails if an import of these items into this empty ledger would.
     pub fn check_import(mut self, items: &[Item]) -> Result<(), Failure> {
-        items.iter().try_for_each(|item| self.put(item))
+        items.iter().try_for_each(|item| self.store_item(item))
     }
 
     /// Imports the next item, and adds it to the running digest.
     fn import_item(&mut self, item: &Item) -> Result<(), Failure> {
-        if self.import.as_ref().is_none_or(|import| import.imported >= import.charter.items) {
+        if self.rebuild.as_ref().is_none_or(|import| import.items_imported >= import.charter.items) {
             return Err(Failure::invalid("the import has more ledger items than the rebuild charter lists"));
         }
-        self.put(item)?;
-        if let Some(import) = &mut self.import {
-            import.digest = ledger::digest(&import.digest, item);
-            import.imported += 1;
+        self.store_item(item)?;
+        if let Some(import) = &mut self.rebuild {
+            import.digest = ledger::extend_digest(&import.digest, item);
+            import.items_imported += 1;
         }
         Ok(())
     }
 
     /// Once all items have arrived, completes the import, or restarts it if the digest does not match.
-    fn end_import(&mut self, was_importing: bool) -> Result<u64, Failure> {
-        let Some(import) = &self.import else { return Ok(0) };
-        let imported = import.imported;
+    fn complete_import_if_done(&mut self, was_importing: bool) -> Result<u64, Failure> {
+        let Some(import) = &self.rebuild else { return Ok(0) };
+        let imported = import.items_imported;
         if imported == import.charter.items && !import.is_complete() {
             let charter = import.charter.clone();
             self.begin_import(charter);
@@ -144,21 +143,21 @@ impl Ledger {
         if import.is_complete() && was_importing {
             self.record_act(Act::Rebuilt(self.incarnation));
             let first_epoch = u64::from(self.incarnation) << EPOCH_BITS;
-            for dedup in self.reuse.values_mut() {
-                dedup.epoch = dedup.epoch.max(first_epoch);
+            for dedup in self.dedup_states.values_mut() {
+                dedup.suspect_epoch = dedup.suspect_epoch.max(first_epoch);
             }
         }
         Ok(imported)
     }
 
     /// Stores the content of one item.
-    fn put(&mut self, item: &Item) -> Result<(), Failure> {
+    fn store_item(&mut self, item: &Item) -> Result<(), Failure> {
         let unknown = || Failure::invalid("a ledger item refers to a client that has not been imported");
         match item {
             Item::Client { enrollment, welcomed, keepers } => {
-                self.time.import_date(enrollment.at);
-                let attestation = Attestation::new(keepers.clone());
-                let client = Client { attestation, ..Client::new(enrollment.clone(), *welcomed) };
+                self.cluster_clock.import_date(enrollment.at);
+                let attestation = AttestationState::new(keepers.clone());
+                let client = ClientState { attestation, ..ClientState::new(enrollment.clone(), *welcomed) };
                 self.clients.insert(enrollment.client, Arc::new(client));
             }
             Item::Snapshot(snapshot) => {
@@ -173,31 +172,31 @@ impl Ledger {
                         snapshot.id.short()
                     )));
                 }
-                self.time.import_date(snapshot.at);
+                self.cluster_clock.import_date(snapshot.at);
                 chain.snapshots.insert(number, snapshot.clone());
             }
             Item::Left { client, repository, lease } => {
                 let client = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(unknown)?;
                 let chain = client.chains.entry(*repository).or_default();
-                chain.left.push(*lease);
-                keep_newest(&mut chain.left, limits::LEFT_LEASES_MAX);
+                chain.closed_leases.push(*lease);
+                keep_newest(&mut chain.closed_leases, limits::LEFT_LEASES_MAX);
             }
             Item::Own { repository, domain, .. }
             | Item::Published { repository, domain, .. }
             | Item::Suspect { repository, domain, .. }
             | Item::Lost { repository, domain, .. } => {
-                self.reuse.entry((*repository, *domain)).or_default().put(item);
+                self.dedup_states.entry((*repository, *domain)).or_default().import_item(item);
             }
-            Item::Tenure(client, tenure) => self.put_tenure(client, tenure.clone()).ok_or_else(unknown)?,
-            Item::Custody(client, custody) => self.enrolled_mut(client)?.custody = Some(*custody),
+            Item::Tenure(client, tenure) => self.load_tenure(client, tenure.clone()).ok_or_else(unknown)?,
+            Item::Custody(client, custody) => self.enrolled_client_mut(client)?.custody = Some(*custody),
             // Reports are not imported, so only the pause keeps the snapshots of a recovery until the next report.
             Item::Recovered(client) => {
                 let now = self.cluster_time();
-                self.enrolled_mut(client)?.holds.recovered = Some(now);
+                self.enrolled_client_mut(client)?.expiry_guards.recovered_at = Some(now);
             }
             Item::Disposition { client, repository, sequence, disposition } => {
-                let disposition = imported(*disposition, self.cluster_time());
-                let chain = self.enrolled_mut(client)?.chains.get_mut(repository);
+                let disposition = disposition_after_rebuild(*disposition, self.cluster_time());
+                let chain = self.enrolled_client_mut(client)?.chains.get_mut(repository);
                 let chain = chain.filter(|chain| chain.snapshots.contains_key(sequence));
                 let chain =
                     chain.ok_or_else(|| Failure::invalid("a snapshot mark was imported before its snapshot"))?;
@@ -206,67 +205,68 @@ impl Ledger {
             Item::Pruned { repository, domain, reindex } => {
                 // The lost ledger may have fenced any of its leases.
                 let start = LeaseId { incarnation: self.incarnation, index: 0 };
-                let state = &mut self.reuse.entry((*repository, *domain)).or_default().pruning.state;
-                state.is_pruned = true;
+                let state = &mut self.dedup_states.entry((*repository, *domain)).or_default().pruning.core;
+                state.has_ever_run = true;
                 state.fence = Some(start);
-                if *reindex && state.reindex.is_none() {
-                    state.reindex = Some(start);
+                if *reindex && state.reindex_request.is_none() {
+                    state.reindex_request = Some(start);
                 }
             }
             Item::Floor { client, repository, floor } => self.imported_chain(client, repository)?.floor = Some(*floor),
             Item::Summary { client, repository, summary } => {
                 self.imported_chain(client, repository)?.summaries.insert(summary.series, summary.clone());
             }
-            Item::Leap { from, to } => self.time.import_leap(*from, *to),
-            Item::Reading { decided, clock } => self.time.import_reading(*decided, *clock),
+            Item::Leap { from, to } => self.cluster_clock.import_jump(*from, *to),
+            Item::Reading { decided, clock } => self.cluster_clock.import_reading(*decided, *clock),
         }
         Ok(())
     }
 
-    fn imported_chain(&mut self, client: &ClientId, repository: &RepositoryId) -> Result<&mut Chain, Failure> {
-        let chain = self.enrolled_mut(client)?.chains.get_mut(repository);
+    fn imported_chain(&mut self, client: &ClientId, repository: &RepositoryId) -> Result<&mut SnapshotChain, Failure> {
+        let chain = self.enrolled_client_mut(client)?.chains.get_mut(repository);
         chain.ok_or_else(|| Failure::invalid("a floor or summary was imported before the snapshots of its client"))
     }
 
     /// Whether a client's snapshots are still kept for a recovery, because the pause after it lasts or its last report
     /// says that it is unfinished. The pause counts because new keys prompt a ledger backup, and a report does not.
     fn may_be_recovering(&self, client: &ClientId) -> bool {
-        let pause_ends = self.recovered(client).map(|at| at.plus_secs(limits::RECOVERY_HOLD_SECS));
-        let is_paused = pause_ends.is_some_and(|end| self.corrected(self.cluster_time()) < end);
-        let is_unfinished = self.reported(client).is_some_and(|last| last.report.unfinished_recovery().is_some());
+        let pause_ends = self.recovered_at(client).map(|at| at.plus_secs(limits::RECOVERY_HOLD_SECS));
+        let is_paused = pause_ends.is_some_and(|end| self.corrected_time(self.cluster_time()) < end);
+        let is_unfinished = self.last_report(client).is_some_and(|last| last.report.unfinished_recovery().is_some());
         self.cluster_version() >= cluster_version::JOBS && (is_paused || is_unfinished)
     }
 
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
-    pub fn items(&self) -> impl Iterator<Item = Item> {
-        let clients = self.clients.iter().flat_map(|(id, client)| self.client_items(*id, client));
-        let dedup = self.reuse.iter().flat_map(|((repository, domain), dedup)| dedup.items(*repository, *domain));
-        clients.chain(dedup).chain(self.time.items())
+    pub fn export_items(&self) -> impl Iterator<Item = Item> {
+        let clients = self.clients.iter().flat_map(|(id, client)| self.export_client(*id, client));
+        let dedup =
+            self.dedup_states.iter().flat_map(|((repository, domain), dedup)| dedup.export_items(*repository, *domain));
+        clients.chain(dedup).chain(self.cluster_clock.export_items())
     }
 
     /// Exports one client. Its enrollment comes first, because the import of the other items needs it.
-    fn client_items(&self, id: ClientId, client: &Client) -> impl Iterator<Item = Item> {
-        let keepers = client.attestation.keepers().to_vec();
-        let enrollment = Item::Client { enrollment: client.enrollment.clone(), welcomed: client.welcomed, keepers };
-        let tenures = client.tenures.iter().map(move |tenure| Item::Tenure(id, tenure.clone()));
+    fn export_client(&self, id: ClientId, client: &ClientState) -> impl Iterator<Item = Item> {
+        let keepers = client.attestation.keeper_keys().to_vec();
+        let enrollment = Item::Client { enrollment: client.enrollment.clone(), welcomed: client.is_welcomed, keepers };
+        let tenures = client.key_history.iter().map(move |tenure| Item::Tenure(id, tenure.clone()));
         let custody = client.custody.map(|custody| Item::Custody(id, custody));
         let recovered = self.may_be_recovering(&id).then_some(Item::Recovered(id));
-        let chains = client.chains.iter().flat_map(move |(repository, chain)| chain.items(id, *repository));
+        let chains = client.chains.iter().flat_map(move |(repository, chain)| chain.export_items(id, *repository));
         std::iter::once(enrollment).chain(tenures).chain(custody).chain(recovered).chain(chains)
     }
 }
 
-impl Chain {
+impl SnapshotChain {
     /// Exports the chain. Its snapshots come first, because the import of the other items needs them.
-    fn items(&self, client: ClientId, repository: RepositoryId) -> impl Iterator<Item = Item> {
-        let snapshots = self.snapshots.values().map(move |snapshot| Item::Snapshot(self.exported(snapshot)));
+    fn export_items(&self, client: ClientId, repository: RepositoryId) -> impl Iterator<Item = Item> {
+        let snapshots = self.snapshots.values().map(move |snapshot| Item::Snapshot(self.record_for_rebuild(snapshot)));
         let dispositions = self.dispositions.iter().map(move |(&sequence, &disposition)| Item::Disposition {
             client,
             repository,
             sequence,
             disposition,
         });
-        let uncommitted = self.left.iter().copied().chain(self.lease.as_ref().map(|open| open.id));
+        let uncommitted = self.closed_leases.iter().copied().chain(self.open_lease.as_ref().map(|open| open.id));
         let left = uncommitted.map(move |lease| Item::Left { client, repository, lease });
         let floor = self.floor.map(|floor| Item::Floor { client, repository, floor });
         let summaries =
@@ -276,7 +276,7 @@ impl Chain {
 }
 
 /// Converts a disposition for a rebuilt ledger. The grace period begins anew, because a recent undelete may be lost.
-fn imported(disposition: Disposition, now: UnixMillis) -> Disposition {
+fn disposition_after_rebuild(disposition: Disposition, now: UnixMillis) -> Disposition {
     let Disposition::Forgotten(Forgotten { at, by, purged }) = disposition else { return disposition };
     let by = match by {
         // The new ledger numbers its policy amendments from the start.

@@ -11,12 +11,12 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::lease::{OpenLease, fenced};
+use super::lease::{OpenLease, fenced_failure};
 use crate::ledger::Ledger;
 
 impl Ledger {
     /// Makes a commit object a snapshot and ends its lease. An import has an `original` time.
-    pub(in crate::ledger) fn commit(
+    pub(in crate::ledger) fn commit_snapshot(
         &mut self,
         client: &ClientId,
         commit: &CommitFacts,
@@ -35,9 +35,10 @@ impl Ledger {
 
         let repository = lease.repository;
         let domain = lease.domain;
-        let epoch = lease.epoch;
-        let at = self.time.cluster_time();
-        let unpublished = self.reuse.get(&(repository, domain)).map_or(0, |dedup| dedup.own_of(client).count());
+        let epoch = lease.suspect_epoch;
+        let at = self.cluster_clock.cluster_time();
+        let unpublished =
+            self.dedup_states.get(&(repository, domain)).map_or(0, |dedup| dedup.unpublished_of(client).count());
         if unpublished + commit.segments.len() > limits::VIEW_SEGMENTS_MAX {
             return Err(Failure::new(
                 Code::Unavailable,
@@ -50,12 +51,12 @@ impl Ledger {
         let Some(chain) =
             self.clients.get_mut(client).and_then(|client| Arc::make_mut(client).chains.get_mut(&repository))
         else {
-            return Err(fenced(&commit.lease));
+            return Err(fenced_failure(&commit.lease));
         };
-        chain.lease = None;
+        chain.open_lease = None;
         // The commit has adopted all useful packs of the closed leases.
-        let adopted = std::mem::take(&mut chain.left);
-        self.open.remove(&commit.lease);
+        let adopted = std::mem::take(&mut chain.closed_leases);
+        self.open_lease_index.remove(&commit.lease);
 
         let snapshot = SnapshotRecord {
             id,
@@ -70,10 +71,10 @@ impl Ledger {
         chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
 
         let tracks_usage = self.cluster_version() >= cluster_version::RETENTION;
-        let dedup = self.reuse.entry((repository, domain)).or_default();
+        let dedup = self.dedup_states.entry((repository, domain)).or_default();
         dedup.queue_segments(client, &commit.segments);
         if tracks_usage {
-            dedup.measured.committed = dedup.measured.committed.saturating_add(commit.bytes_stored);
+            dedup.usage_state.committed_bytes = dedup.usage_state.committed_bytes.saturating_add(commit.bytes_stored);
         }
         self.sample_usage(repository, domain);
         Ok(id)
@@ -86,7 +87,7 @@ impl Ledger {
             return Ok(SnapshotId(commit.object.hash.0));
         }
         probe::sometimes("a commit comes after its lease has ended");
-        Err(self.ended(client, &commit.lease))
+        Err(self.lease_ended_failure(client, &commit.lease))
     }
 
     /// Whether exactly this commit of this client is a snapshot already.

@@ -19,57 +19,57 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::lease::Chain;
-use crate::ledger::{Client, Ledger, refused, time::Time};
+use super::lease::SnapshotChain;
+use crate::ledger::{ClientState, Ledger, decode_failure, time::ClusterClock};
 
 /// A statement that was applied, with the record that gave its author the owner role.
-pub(in crate::ledger) type Statement = (Signed, Option<SignedRecord>);
+pub(in crate::ledger) type AppliedStatement = (Signed, Option<SignedRecord>);
 
 /// A series, and whether its imports or its ordinary snapshots are meant. A client chooses its series, so it could
 /// put both into one; neither kind may then displace the other.
-pub(in crate::ledger) type Series = (SeriesId, bool);
+pub(in crate::ledger) type SeriesKey = (SeriesId, bool);
 
-pub(in crate::ledger) fn series_of(snapshot: &SnapshotRecord) -> Series {
-    (snapshot.commit.series, snapshot.imported().is_some())
+pub(in crate::ledger) fn series_key(snapshot: &SnapshotRecord) -> SeriesKey {
+    (snapshot.commit.series, snapshot.original_time().is_some())
 }
 
 /// Facts about a client that keep its snapshots from expiring and from being purged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Holds {
+pub(in crate::ledger) struct ExpiryGuards {
     /// The time at which its recovery kit last gave it new keys.
-    pub recovered: Option<UnixMillis>,
+    pub recovered_at: Option<UnixMillis>,
     /// The snapshot that each guest reads, as far as the client has named it.
-    pub shared: BTreeMap<PublicKey, SnapshotId>,
+    pub shared_snapshots: BTreeMap<PublicKey, SnapshotId>,
 }
 
-impl Chain {
+impl SnapshotChain {
     /// When and by whom the snapshot with this sequence number was forgotten. None if it is visible.
     pub fn forgotten(&self, sequence: u64) -> Option<&Forgotten> {
         self.dispositions.get(&sequence)?.forgotten()
     }
 
     /// The snapshots that are not forgotten, oldest first.
-    pub fn visible(&self) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
+    pub fn visible_snapshots(&self) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
         self.snapshots.values().filter(|snapshot| self.forgotten(snapshot.commit.sequence).is_none())
     }
 
     /// The sequence number of each series' newest complete snapshot that is listed, itself or through a replacement.
-    fn newest_complete(&self) -> BTreeMap<Series, u64> {
+    fn newest_listed_by_series(&self) -> BTreeMap<SeriesKey, u64> {
         let mut newest = BTreeMap::new();
         for snapshot in self.listed_originals().filter(|snapshot| snapshot.commit.complete) {
-            newest.entry(series_of(snapshot)).or_insert(snapshot.commit.sequence);
+            newest.entry(series_key(snapshot)).or_insert(snapshot.commit.sequence);
         }
         newest
     }
 
     /// Whether a later complete snapshot of the same series follows this one.
-    pub(in crate::ledger) fn is_followed(&self, sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
-        let series = self.snapshots.get(&sequence).map(series_of);
+    pub(in crate::ledger) fn has_later_complete(&self, sequence: u64, newest: &BTreeMap<SeriesKey, u64>) -> bool {
+        let series = self.snapshots.get(&sequence).map(series_key);
         series.and_then(|series| newest.get(&series)).is_some_and(|newest| *newest > sequence)
     }
 }
 
-impl Client {
+impl ClientState {
     /// Sets or clears a disposition, and brings the attestation in line with it.
     fn set_disposition(&mut self, repository: &RepositoryId, sequence: u64, disposition: Option<Disposition>) {
         let Some(chain) = self.chains.get_mut(repository) else { return };
@@ -81,23 +81,25 @@ impl Client {
         let is_forgotten =
             |disposition: Option<Disposition>| disposition.is_some_and(|disposition| disposition.forgotten().is_some());
         match (is_forgotten(previous), is_forgotten(disposition)) {
-            (false, true) => self.attestation.forget(repository, &id),
-            (true, false) => self.attestation.attest_again(repository, sequence),
+            (false, true) => self.attestation.forget_snapshot(repository, &id),
+            (true, false) => self.attestation.reattest_from(repository, sequence),
             _ => {}
         }
     }
 
     /// Whether an open share may read this snapshot. A share that an older client made could be of any snapshot.
-    fn may_share(&self, snapshot: &SnapshotId, now: UnixMillis) -> bool {
-        self.shares.open(now).any(|guest| self.holds.shared.get(guest).is_none_or(|shared| shared == snapshot))
+    fn may_be_shared(&self, snapshot: &SnapshotId, now: UnixMillis) -> bool {
+        self.shares
+            .active_guests(now)
+            .any(|guest| self.expiry_guards.shared_snapshots.get(guest).is_none_or(|shared| shared == snapshot))
     }
 
     /// Sequence numbers of the forgotten snapshots that may be purged now.
-    fn purgeable(&self, repository: &RepositoryId, time: &Time, now: UnixMillis) -> BTreeSet<u64> {
+    fn purgeable_snapshots(&self, repository: &RepositoryId, time: &ClusterClock, now: UnixMillis) -> BTreeSet<u64> {
         let Some(chain) = self.chains.get(repository).filter(|chain| !chain.dispositions.is_empty()) else {
             return BTreeSet::new();
         };
-        let newest = chain.newest_complete();
+        let newest = chain.newest_listed_by_series();
         let originals: BTreeMap<u64, u64> =
             chain.replacements().into_iter().map(|(original, current)| (current, original)).collect();
         let is_due = |snapshot: &&SnapshotRecord| {
@@ -106,12 +108,14 @@ impl Client {
             if forgotten.purged.is_some() {
                 return false;
             }
-            let is_grace_over = Forgotten { at: time.corrected(forgotten.at), ..*forgotten }.grace_ends() <= now;
+            let is_grace_over = Forgotten { at: time.corrected_time(forgotten.at), ..*forgotten }.grace_ends() <= now;
             match forgotten.by {
                 ForgottenBy::AdminNow => true,
                 ForgottenBy::Policy(_) => {
                     let original = originals.get(&sequence).copied().unwrap_or(sequence);
-                    is_grace_over && chain.is_followed(original, &newest) && !self.may_share(&snapshot.id, now)
+                    is_grace_over
+                        && chain.has_later_complete(original, &newest)
+                        && !self.may_be_shared(&snapshot.id, now)
                 }
                 ForgottenBy::Admin | ForgottenBy::Owner | ForgottenBy::Rebuild => is_grace_over,
             }
@@ -168,7 +172,7 @@ impl Ledger {
         signed: &Signed,
         person: Option<&SignedRecord>,
     ) -> Result<(), Failure> {
-        let statement = DispositionStatement::open(signed).map_err(refused)?;
+        let statement = DispositionStatement::verify(signed).map_err(decode_failure)?;
         let DispositionStatement { cluster, incarnation, client, number, action, .. } = statement;
         if (cluster, incarnation) != (self.cluster, self.incarnation) {
             return Err(Failure::denied("this statement was signed for another cluster, or before a rebuild"));
@@ -188,7 +192,7 @@ impl Ledger {
         }
 
         let at = self.cluster_time();
-        let client_state = self.enrolled_mut(&client)?;
+        let client_state = self.enrolled_client_mut(&client)?;
         let is_retry = client_state.statements.get(&number).is_some_and(|(known, _)| known == signed);
         if is_retry {
             return Ok(());
@@ -231,7 +235,7 @@ impl Ledger {
         client_state.statements.insert(number, (signed.clone(), owner_record));
         let name = client_state.enrollment.name.clone();
         // A pin exists nowhere else, so the ledger is backed up soon.
-        self.key_changes += 1;
+        self.urgent_changes += 1;
         self.record_act(Act::DispositionChanged {
             by: author_name,
             client,
@@ -260,7 +264,7 @@ impl Ledger {
         let statements =
             self.clients.get(client).into_iter().flat_map(|client_state| client_state.statements.values().rev());
         let of_admins = statements.filter(|(_, owner_record)| owner_record.is_none());
-        let mut opened = of_admins.filter_map(|(signed, _)| DispositionStatement::open(signed).ok());
+        let mut opened = of_admins.filter_map(|(signed, _)| DispositionStatement::verify(signed).ok());
         opened.any(|statement| statement.gives_up_all_at() >= Some(since))
     }
 
@@ -272,24 +276,24 @@ impl Ledger {
     /// The person's name, if an admin's record makes this key the client's owner at present.
     fn owner_name(&self, signed: &SignedRecord, key: &PublicKey, client: &ClientId) -> Option<String> {
         let record =
-            Record::open(signed.clone(), &self.cluster).ok().filter(|record| self.is_admin(record.author()))?;
+            Record::verify(signed.clone(), &self.cluster).ok().filter(|record| self.is_admin(record.author()))?;
         let Payload::Person(person) = record.payload() else { return None };
         let is_owner = person.key == *key && person.role == Some(Role::Owner(*client));
-        (is_owner && self.time.clock() < person.expires).then(|| person.name.clone())
+        (is_owner && self.cluster_clock.wall_time() < person.expires).then(|| person.name.clone())
     }
 
     /// Applies the result of the retention policy. Snapshots that must not expire are left as they are.
-    pub(in crate::ledger) fn expire(&mut self, expiry: &Expiry) -> Result<(), Failure> {
+    pub(in crate::ledger) fn apply_expiry(&mut self, expiry: &Expiry) -> Result<(), Failure> {
         let Expiry { client, repository, policy, expire, restore } = expiry;
-        self.check_policy(*policy)?;
+        self.check_policy_is_current(*policy)?;
         let disposition = Disposition::Forgotten(Forgotten {
             at: self.cluster_time(),
             by: ForgottenBy::Policy(*policy),
             purged: None,
         });
-        let client_state = self.enrolled_mut(client)?;
+        let client_state = self.enrolled_client_mut(client)?;
         let Some(chain) = client_state.chains.get(repository) else { return Ok(()) };
-        let newest = chain.newest_complete();
+        let newest = chain.newest_listed_by_series();
         let is_expired =
             |forgotten: &Forgotten| matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none();
 
@@ -307,7 +311,7 @@ impl Ledger {
         for original in expire.iter().filter(|sequence| !replacement_sequences.contains(sequence)) {
             let sequence = current_of(original);
             let is_pinned_or_forgotten = chain.dispositions.contains_key(&sequence);
-            if !is_pinned_or_forgotten && chain.is_followed(*original, &newest) {
+            if !is_pinned_or_forgotten && chain.has_later_complete(*original, &newest) {
                 changes.push((sequence, Some(disposition)));
             }
         }
@@ -318,17 +322,17 @@ impl Ledger {
     }
 
     /// Purges those of these snapshots that are due, and returns their number.
-    pub(in crate::ledger) fn purge(
+    pub(in crate::ledger) fn purge_snapshots(
         &mut self,
         (client, repository): (&ClientId, &RepositoryId),
         policy: u64,
         snapshots: &[u64],
         position: LeaseId,
     ) -> Result<u64, Failure> {
-        self.check_policy(policy)?;
+        self.check_policy_is_current(policy)?;
         let at = self.cluster_time();
-        let mut due = self.purgeable(client, repository, self.time.clock());
-        let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository) else { return Ok(0) };
+        let mut due = self.purgeable_snapshots(client, repository, self.cluster_clock.wall_time());
+        let Some(chain) = self.enrolled_client_mut(client)?.chains.get_mut(repository) else { return Ok(0) };
         let mut count = 0;
         for sequence in snapshots {
             if !due.remove(sequence) {
@@ -347,7 +351,7 @@ impl Ledger {
     }
 
     /// Fails unless `policy` is the number of the last amendment, so that retention never acts on outdated policies.
-    fn check_policy(&self, policy: u64) -> Result<(), Failure> {
+    fn check_policy_is_current(&self, policy: u64) -> Result<(), Failure> {
         if policy == self.policy_entry() {
             Ok(())
         } else {
@@ -357,14 +361,14 @@ impl Ledger {
 
     /// The entry number of the last policy amendment, or 0.
     pub fn policy_entry(&self) -> u64 {
-        self.amendments(0).next_back().map_or(0, |last| last.entry)
+        self.amendments_after(0).next_back().map_or(0, |last| last.entry)
     }
 
     /// Sequence numbers of a client's forgotten snapshots that may be purged at `now`.
-    pub fn purgeable(&self, client: &ClientId, repository: &RepositoryId, now: UnixMillis) -> BTreeSet<u64> {
+    pub fn purgeable_snapshots(&self, client: &ClientId, repository: &RepositoryId, now: UnixMillis) -> BTreeSet<u64> {
         self.clients
             .get(client)
-            .map(|client_state| client_state.purgeable(repository, &self.time, now))
+            .map(|client_state| client_state.purgeable_snapshots(repository, &self.cluster_clock, now))
             .unwrap_or_default()
     }
 
@@ -380,23 +384,28 @@ impl Ledger {
     }
 
     /// The details of all forgotten snapshots of a client.
-    pub fn forgotten(&self, client: &ClientId) -> impl Iterator<Item = &Forgotten> {
+    pub fn forgotten_snapshots(&self, client: &ClientId) -> impl Iterator<Item = &Forgotten> {
         self.chains(client).flat_map(|chain| chain.dispositions.values()).filter_map(Disposition::forgotten)
     }
 
     /// The number of statements about a client's snapshots.
-    pub fn statements(&self, client: &ClientId) -> u64 {
+    pub fn statement_count(&self, client: &ClientId) -> u64 {
         self.clients.get(client).map_or(0, |client_state| client_state.statements.len() as u64)
     }
 
     /// The snapshots that a client's open shares read, as far as it has named them.
     pub fn shared_snapshots(&self, client: &ClientId, now: UnixMillis) -> BTreeSet<SnapshotId> {
         let Some(client_state) = self.clients.get(client) else { return BTreeSet::new() };
-        client_state.shares.open(now).filter_map(|guest| client_state.holds.shared.get(guest)).copied().collect()
+        client_state
+            .shares
+            .active_guests(now)
+            .filter_map(|guest| client_state.expiry_guards.shared_snapshots.get(guest))
+            .copied()
+            .collect()
     }
 
     /// The time at which a client's recovery kit last gave it new keys.
-    pub fn recovered(&self, client: &ClientId) -> Option<UnixMillis> {
-        self.clients.get(client)?.holds.recovered.map(|at| self.corrected(at))
+    pub fn recovered_at(&self, client: &ClientId) -> Option<UnixMillis> {
+        self.clients.get(client)?.expiry_guards.recovered_at.map(|at| self.corrected_time(at))
     }
 }

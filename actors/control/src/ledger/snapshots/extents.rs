@@ -8,7 +8,7 @@ use protocol::{
     replicated::{Comparison, Disposition, Extent, Findings, SnapshotRecord},
 };
 
-use super::lease::Chain;
+use super::lease::SnapshotChain;
 use crate::ledger::{HistoryEntry, Ledger, is_complete_backup};
 
 /// The extension in which the record of a forgotten snapshot carries its extent through a rebuild. The extent stays in
@@ -17,11 +17,11 @@ const CARRIED_EXTENT: u32 = 70;
 /// The extension in which the record of any snapshot carries its comparison through a rebuild.
 const CARRIED_COMPARISON: u32 = 72;
 
-impl Chain {
+impl SnapshotChain {
     /// A snapshot's record for a rebuild. A forgotten snapshot may never be measured again, and may be the only
     /// evidence of the loss for which an earlier one is held. A comparison cannot be repeated either, because its bases
     /// may be purged.
-    pub(in crate::ledger) fn exported(&self, snapshot: &SnapshotRecord) -> SnapshotRecord {
+    pub(in crate::ledger) fn record_for_rebuild(&self, snapshot: &SnapshotRecord) -> SnapshotRecord {
         let sequence = snapshot.commit.sequence;
         let mut record = snapshot.clone();
         let comparison = self.comparisons.get(&sequence);
@@ -57,10 +57,10 @@ impl Ledger {
         comparison: Option<&Comparison>,
         findings: Option<&Findings>,
     ) -> Result<(), Failure> {
-        let chain = self.enrolled_mut(client)?.chains.get_mut(repository);
+        let chain = self.enrolled_client_mut(client)?.chains.get_mut(repository);
         let chain = chain.filter(|chain| chain.snapshots.contains_key(&sequence));
         let chain = chain.ok_or_else(|| Failure::invalid("the measured snapshot does not exist"))?;
-        let entry = chain.entries().find(|entry| entry.original.commit.sequence == sequence);
+        let entry = chain.history_entries().find(|entry| entry.original.commit.sequence == sequence);
         let current = entry.map_or(sequence, |entry| entry.current.commit.sequence);
         let is_purged = chain.dispositions.get(&current).is_some_and(Disposition::is_purged);
         if is_purged || chain.extents.contains_key(&sequence) {
@@ -91,9 +91,12 @@ impl Ledger {
     }
 
     /// A client's complete backups with the extents of their originals, in the order of each chain. Imports are left out.
-    pub fn extents(&self, client: &ClientId) -> impl Iterator<Item = (HistoryEntry<'_>, Option<Cow<'_, Extent>>)> {
+    pub fn backups_with_extents(
+        &self,
+        client: &ClientId,
+    ) -> impl Iterator<Item = (HistoryEntry<'_>, Option<Cow<'_, Extent>>)> {
         self.chains(client).flat_map(|chain| {
-            let backups: Vec<_> = chain.entries().filter(|entry| is_complete_backup(entry.original)).collect();
+            let backups: Vec<_> = chain.history_entries().filter(|entry| is_complete_backup(entry.original)).collect();
             backups.into_iter().rev().map(|entry| (entry, chain.extent(entry.original)))
         })
     }

@@ -21,7 +21,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{HistoryEntry, Ledger, LogPosition, index::publish::Reuse, is_complete_backup};
+use crate::ledger::{HistoryEntry, Ledger, LogPosition, index::publish::DedupState, is_complete_backup};
 
 /// Bits of a lease id's `index` that number the commands within one entry.
 const POSITION_BITS: u32 = 16;
@@ -40,13 +40,13 @@ pub struct OpenLease {
     /// The domain whose packs it may write.
     pub domain: DomainId,
     /// The cluster time of the grant.
-    pub granted: UnixMillis,
+    pub granted_at: UnixMillis,
     /// The time from which orchestrators propose to close it.
     pub expires: UnixMillis,
     /// The suspect epoch of its view.
-    pub epoch: u64,
+    pub suspect_epoch: u64,
     /// The log index of the grant.
-    pub index: u64,
+    pub log_index: u64,
     /// The series that it continues.
     pub series: SeriesId,
     /// The snapshot it builds on, pinned.
@@ -71,13 +71,13 @@ pub(in crate::ledger) struct LeaseRequest<'a> {
 
 /// One client's leases and snapshots in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::ledger) struct Chain {
-    pub lease: Option<OpenLease>,
+pub(in crate::ledger) struct SnapshotChain {
+    pub open_lease: Option<OpenLease>,
     /// Committed snapshots by sequence number, from 1.
     pub snapshots: BTreeMap<u64, SnapshotRecord>,
     /// The newest `LEFT_LEASES_MAX` leases that were closed since the last commit, oldest first. The list does not
     /// change while a lease is open, so that lease's view can be derived from it.
-    pub left: Vec<LeaseId>,
+    pub closed_leases: Vec<LeaseId>,
     /// The attempts at leases, oldest first, and what was granted for each: the newest
     /// `ATTEMPTS_KEPT_MAX`.
     pub attempts: Vec<(AttemptId, LeaseId)>,
@@ -95,30 +95,30 @@ pub(in crate::ledger) struct Chain {
     pub summaries: BTreeMap<SeriesId, SeriesSummary>,
 }
 
-impl Chain {
+impl SnapshotChain {
     /// Opens a lease for this attempt. If another lease was still open, closes it and returns its id.
-    fn open(&mut self, attempt: AttemptId, lease: OpenLease) -> Option<LeaseId> {
-        let closed = self.close();
+    fn begin_lease(&mut self, attempt: AttemptId, lease: OpenLease) -> Option<LeaseId> {
+        let closed = self.close_lease();
         self.attempts.push((attempt, lease.id));
         keep_newest(&mut self.attempts, limits::ATTEMPTS_KEPT_MAX);
-        self.lease = Some(lease);
+        self.open_lease = Some(lease);
         closed
     }
 
     /// Ends the open lease without a commit. Its uploads remain available for reuse.
-    pub fn close(&mut self) -> Option<LeaseId> {
-        let closed = self.lease.take()?.id;
-        self.left.push(closed);
-        keep_newest(&mut self.left, limits::LEFT_LEASES_MAX);
+    pub fn close_lease(&mut self) -> Option<LeaseId> {
+        let closed = self.open_lease.take()?.id;
+        self.closed_leases.push(closed);
+        keep_newest(&mut self.closed_leases, limits::LEFT_LEASES_MAX);
         Some(closed)
     }
 
-    fn granted_last(&self) -> Option<LeaseId> {
+    fn last_granted_lease(&self) -> Option<LeaseId> {
         self.attempts.last().map(|(_, lease)| *lease)
     }
 
     /// The lease that was granted for this attempt, if the attempt is recent enough to be kept.
-    fn granted_for(&self, attempt: &AttemptId) -> Option<LeaseId> {
+    fn lease_of_attempt(&self, attempt: &AttemptId) -> Option<LeaseId> {
         self.attempts.iter().rev().find(|(recorded, _)| recorded == attempt).map(|(_, lease)| *lease)
     }
 
@@ -132,12 +132,12 @@ impl Chain {
     }
 
     /// The time at which the newest complete snapshot was taken. An import counts with its original time.
-    pub fn last_taken(&self) -> Option<UnixMillis> {
+    pub fn last_taken_at(&self) -> Option<UnixMillis> {
         let mut last = None;
-        for snapshot in self.visible().rev().filter(|snapshot| snapshot.commit.complete) {
+        for snapshot in self.visible_snapshots().rev().filter(|snapshot| snapshot.commit.complete) {
             last = last.max(Some(snapshot.taken_at()));
             // Imports that were committed before the newest backup were also taken before it.
-            if snapshot.imported().is_none() {
+            if snapshot.original_time().is_none() {
                 break;
             }
         }
@@ -151,13 +151,13 @@ impl Chain {
     }
 
     /// The leases whose packs this lease's segments may refer to: those it adopted, and itself.
-    pub fn sources(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
+    pub fn pack_source_leases(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
         let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.commit.lease == lease);
         snapshot.into_iter().flat_map(|snapshot| snapshot.adopted.iter().copied()).chain([lease])
     }
 
     /// All index segments that the client ever committed, oldest first.
-    pub fn segments(&self) -> impl Iterator<Item = ObjectName> {
+    pub fn committed_segments(&self) -> impl Iterator<Item = ObjectName> {
         self.snapshots.values().flat_map(|snapshot| snapshot.commit.segments.iter().copied())
     }
 
@@ -180,9 +180,9 @@ impl Chain {
         has_rewrites: bool,
         is_usable: impl Fn(&SnapshotRecord) -> bool,
     ) -> (Option<ParentSnapshot>, Option<ParentSnapshot>) {
-        let newest_first = || self.entries().filter(|entry| entry.is_listed() && is_usable(entry.current));
+        let newest_first = || self.history_entries().filter(|entry| entry.is_listed() && is_usable(entry.current));
         let members = || newest_first().filter(|entry| entry.original.commit.series == *series);
-        let is_backup = |entry: &HistoryEntry<'_>| entry.original.imported().is_none();
+        let is_backup = |entry: &HistoryEntry<'_>| entry.original.original_time().is_none();
         // A rewritten snapshot without a link is committed after the backups that followed its original, so an import
         // counts only if it was taken after the series' last backup.
         let last_backup = if has_rewrites { members().find(is_backup) } else { None };
@@ -201,7 +201,7 @@ impl Chain {
             let mut snapshots = newest_first().map(|entry| entry.current);
             snapshots.find(|snapshot| snapshot.commit.complete && snapshot.commit.series == partial.commit.series)
         });
-        (base.map(parent), last_complete.map(parent))
+        (base.map(parent_reference), last_complete.map(parent_reference))
     }
 }
 
@@ -209,19 +209,19 @@ pub(in crate::ledger) fn keep_newest<T>(list: &mut Vec<T>, len_max: usize) {
     list.drain(..list.len().saturating_sub(len_max));
 }
 
-fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
+fn parent_reference(snapshot: &SnapshotRecord) -> ParentSnapshot {
     ParentSnapshot { id: snapshot.id, object: snapshot.commit.object, epoch: snapshot.epoch }
 }
 
 impl Ledger {
     /// Grants a lease and closes the client's open one in this repository, unless the attempt is repeated or stale.
-    pub(in crate::ledger) fn grant(
+    pub(in crate::ledger) fn grant_lease(
         &mut self,
         log_position: LogPosition,
         request: LeaseRequest<'_>,
     ) -> Result<Lease, Failure> {
         let LeaseRequest { client, repository, series, attempt, after } = request;
-        let id = self.lease_id(log_position)?;
+        let id = self.lease_id_at(log_position)?;
         let has_rewrites = self.cluster_version() >= cluster_version::REWRITES;
         let Some(client_state) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
@@ -229,34 +229,36 @@ impl Ledger {
         let domain = client_state.enrollment.domain;
         let never_stored = client_state.attestation.never_stored(repository);
         let chain = client_state.chains.entry(*repository).or_default();
-        let dedup = self.reuse.entry((*repository, domain)).or_default();
+        let dedup = self.dedup_states.entry((*repository, domain)).or_default();
 
-        if let Some(granted) = chain.granted_for(attempt) {
+        if let Some(granted) = chain.lease_of_attempt(attempt) {
             probe::sometimes("a lease is asked for again, by the same attempt");
-            return match &chain.lease {
-                Some(lease) if lease.id == granted && lease.series == *series => Ok(with_view(lease, chain, dedup)),
+            return match &chain.open_lease {
+                Some(lease) if lease.id == granted && lease.series == *series => {
+                    Ok(lease_with_view(lease, chain, dedup))
+                }
                 Some(lease) if lease.id == granted => {
                     Err(Failure::invalid("this lease request was already used for another series"))
                 }
-                _ => Err(self.ended(client, &granted)),
+                _ => Err(self.lease_ended_failure(client, &granted)),
             };
         }
 
-        if let Some(after) = after.filter(|after| chain.granted_last().is_some_and(|last| last > *after)) {
+        if let Some(after) = after.filter(|after| chain.last_granted_lease().is_some_and(|last| last > *after)) {
             probe::sometimes("a lease is refused, since another backup has begun");
-            return Err(superseded(&after));
+            return Err(superseded_failure(&after));
         }
         // A backup that slept through a prune may rely on chunks that it reused before, and that no snapshot holds.
         let has_missed_prune = after.is_some_and(|after| {
-            Some(after) < dedup.pruning.state.fence
-                && !chain.visible().rev().any(|snapshot| snapshot.commit.lease == after)
+            Some(after) < dedup.pruning.core.fence
+                && !chain.visible_snapshots().rev().any(|snapshot| snapshot.commit.lease == after)
         });
         if has_missed_prune {
             return Err(Failure::fenced(
                 "a prune began while this backup was paused or waiting: start it again, and it keeps what it has uploaded",
             ));
         }
-        let now = self.time.cluster_time();
+        let now = self.cluster_clock.cluster_time();
         chain.check_daily_limit(now)?;
 
         // A parent with chunks that were never stored would pass its dangling references on to the new snapshot.
@@ -268,10 +270,10 @@ impl Ledger {
             client: *client,
             repository: *repository,
             domain,
-            granted: now,
+            granted_at: now,
             expires: now.plus_secs(limits::LEASE_SECS_MAX),
-            epoch: dedup.epoch,
-            index: log_position.index,
+            suspect_epoch: dedup.suspect_epoch,
+            log_index: log_position.index,
             series: *series,
             parent,
             parent_complete,
@@ -279,24 +281,24 @@ impl Ledger {
             sequence: newest.map_or(0, |snapshot| snapshot.commit.sequence) + 1,
         };
 
-        if let Some(closed) = chain.open(*attempt, lease.clone()) {
-            self.open.remove(&closed);
+        if let Some(closed) = chain.begin_lease(*attempt, lease.clone()) {
+            self.open_lease_index.remove(&closed);
         }
-        let granted = with_view(&lease, chain, dedup);
-        self.open.insert(id, (*client, *repository));
+        let granted = lease_with_view(&lease, chain, dedup);
+        self.open_lease_index.insert(id, (*client, *repository));
         Ok(granted)
     }
 
     /// Ends a lease without a snapshot. Closing a lease that has already ended succeeds.
-    pub(in crate::ledger) fn close(
+    pub(in crate::ledger) fn close_lease(
         &mut self,
         log_position: LogPosition,
         client: &ClientId,
         id: &LeaseId,
     ) -> Result<(), Failure> {
-        let Some((holder, repository)) = self.open.get(id).copied() else {
+        let Some((holder, repository)) = self.open_lease_index.get(id).copied() else {
             // Ids grow with the log, so only one from before this command can belong to a lease that has ended.
-            return if *id < self.lease_id(log_position)? {
+            return if *id < self.lease_id_at(log_position)? {
                 Ok(())
             } else {
                 Err(Failure::not_found(format!("no lease {id} was ever granted")))
@@ -309,37 +311,41 @@ impl Ledger {
         if let Some(chain) =
             self.clients.get_mut(client).and_then(|client| Arc::make_mut(client).chains.get_mut(&repository))
         {
-            chain.close();
+            chain.close_lease();
         }
-        self.open.remove(id);
+        self.open_lease_index.remove(id);
         Ok(())
     }
 
     /// The error for a client that uses a lease it does not hold. `Superseded` means that a later lease was granted, so
     /// the backup must stop. `Fenced` lets it continue under a new lease.
-    pub fn ended(&self, client: &ClientId, lease: &LeaseId) -> Failure {
-        let granted_last = || self.chains(client).filter_map(Chain::granted_last);
-        let is_latest = self.open.contains_key(lease) || granted_last().any(|last| last == *lease);
+    pub fn lease_ended_failure(&self, client: &ClientId, lease: &LeaseId) -> Failure {
+        let granted_last = || self.chains(client).filter_map(SnapshotChain::last_granted_lease);
+        let is_latest = self.open_lease_index.contains_key(lease) || granted_last().any(|last| last == *lease);
         let is_superseded = !is_latest && granted_last().any(|last| last > *lease);
-        if is_superseded { superseded(lease) } else { fenced(lease) }
+        if is_superseded { superseded_failure(lease) } else { fenced_failure(lease) }
     }
 
     /// The data that an open lease may reuse, as of its grant. Segments published since then stand in for those they
     /// replaced. Objects that have become suspect since are listed too, which only prevents a bad reuse.
-    pub fn view(&self, lease: &OpenLease) -> Option<View> {
+    pub fn lease_view(&self, lease: &OpenLease) -> Option<View> {
         let chain = self.clients.get(&lease.client)?.chains.get(&lease.repository)?;
-        let dedup = self.reuse.get(&(lease.repository, lease.domain))?;
-        Some(with_view(lease, chain, dedup).view)
+        let dedup = self.dedup_states.get(&(lease.repository, lease.domain))?;
+        Some(lease_with_view(lease, chain, dedup).view)
     }
 
     /// The newest snapshots of a client in a repository, the last first.
-    pub fn newest_of(&self, client: &ClientId, repository: &RepositoryId) -> impl Iterator<Item = &SnapshotRecord> {
+    pub fn snapshots_newest_first(
+        &self,
+        client: &ClientId,
+        repository: &RepositoryId,
+    ) -> impl Iterator<Item = &SnapshotRecord> {
         let chain = self.chain(client, repository);
         chain.into_iter().flat_map(|chain| chain.snapshots.values().rev())
     }
 
     /// The newest snapshots of a domain in a repository, at most one of each member.
-    pub fn newest(&self, repository: &RepositoryId, domain: &DomainId, count: usize) -> Vec<&SnapshotRecord> {
+    pub fn newest_in_domain(&self, repository: &RepositoryId, domain: &DomainId, count: usize) -> Vec<&SnapshotRecord> {
         let members = self.clients.values().filter(|client| client.enrollment.domain == *domain);
         let mut newest: Vec<_> = members.filter_map(|client| client.chains.get(repository)?.newest()).collect();
         let count = count.min(newest.len());
@@ -351,7 +357,7 @@ impl Ledger {
     }
 
     /// The id of a lease granted at this log position. Ids grow with the log.
-    pub(in crate::ledger) fn lease_id(&self, log_position: LogPosition) -> Result<LeaseId, Failure> {
+    pub(in crate::ledger) fn lease_id_at(&self, log_position: LogPosition) -> Result<LeaseId, Failure> {
         if log_position.index >> (u64::BITS - POSITION_BITS) != 0 {
             return Err(Failure::internal("the log has run out of lease numbers: rebuild the ledger"));
         }
@@ -363,14 +369,14 @@ impl Ledger {
 }
 
 /// The lease as its client receives it, with the view: the list of stored data that its backup may reuse.
-fn with_view(lease: &OpenLease, chain: &Chain, dedup: &Reuse) -> Lease {
+fn lease_with_view(lease: &OpenLease, chain: &SnapshotChain, dedup: &DedupState) -> Lease {
     Lease {
         id: lease.id,
         repository: lease.repository,
         domain: lease.domain,
-        granted: lease.granted,
+        granted: lease.granted_at,
         expires: lease.expires,
-        view: dedup.view(&lease.client, lease.epoch, lease.index, &chain.left),
+        view: dedup.view(&lease.client, lease.suspect_epoch, lease.log_index, &chain.closed_leases),
         series: lease.series,
         parent: lease.parent,
         parent_complete: lease.parent_complete,
@@ -379,14 +385,14 @@ fn with_view(lease: &OpenLease, chain: &Chain, dedup: &Reuse) -> Lease {
     }
 }
 
-pub(in crate::ledger) fn fenced(lease: &LeaseId) -> Failure {
+pub(in crate::ledger) fn fenced_failure(lease: &LeaseId) -> Failure {
     Failure::fenced(format!(
         "lease {lease} has ended because it expired or was closed: start the backup again, and it resumes where it \
          stopped"
     ))
 }
 
-fn superseded(lease: &LeaseId) -> Failure {
+fn superseded_failure(lease: &LeaseId) -> Failure {
     Failure::superseded(format!(
         "lease {lease} has ended because another backup of this client has started, so this backup stops"
     ))

@@ -14,9 +14,9 @@ use protocol::{
     replicated::{Disposition, SnapshotRecord},
 };
 
-use super::lease::Chain;
+use super::lease::SnapshotChain;
 use crate::{
-    ledger::{Client, Ledger},
+    ledger::{ClientState, Ledger},
     retention::is_judged,
 };
 
@@ -43,7 +43,7 @@ impl<'a> HistoryEntry<'a> {
     }
 
     /// The record that retention judges: the original's, under the id of the current snapshot.
-    pub fn record(&self) -> Cow<'a, SnapshotRecord> {
+    pub fn judged_record(&self) -> Cow<'a, SnapshotRecord> {
         if self.is_replaced() {
             Cow::Owned(SnapshotRecord { id: self.current.id, ..self.original.clone() })
         } else {
@@ -53,15 +53,15 @@ impl<'a> HistoryEntry<'a> {
 }
 
 /// A checked link that a statement adds.
-pub(in crate::ledger) struct Link {
+pub(in crate::ledger) struct ReplacementLink {
     pub repository: RepositoryId,
     pub original: u64,
     pub replacement: u64,
 }
 
-impl Chain {
+impl SnapshotChain {
     /// The entries of the history, newest first. A replacement is committed after its original, so one pass finds all.
-    pub fn entries(&self) -> impl Iterator<Item = HistoryEntry<'_>> {
+    pub fn history_entries(&self) -> impl Iterator<Item = HistoryEntry<'_>> {
         let mut replaced = BTreeMap::<u64, &SnapshotRecord>::new();
         self.snapshots.values().rev().filter_map(move |snapshot| {
             let current = replaced.remove(&snapshot.commit.sequence).unwrap_or(snapshot);
@@ -79,19 +79,19 @@ impl Chain {
 
     /// The originals of the entries that are listed, newest first.
     pub fn listed_originals(&self) -> impl Iterator<Item = &SnapshotRecord> {
-        self.entries().filter(HistoryEntry::is_listed).map(|entry| entry.original)
+        self.history_entries().filter(HistoryEntry::is_listed).map(|entry| entry.original)
     }
 
     /// The current snapshot of each original that is replaced, by their sequence numbers.
     pub fn replacements(&self) -> BTreeMap<u64, u64> {
-        let replaced = self.entries().filter(HistoryEntry::is_replaced);
+        let replaced = self.history_entries().filter(HistoryEntry::is_replaced);
         replaced.map(|entry| (entry.original.commit.sequence, entry.current.commit.sequence)).collect()
     }
 }
 
-impl Client {
+impl ClientState {
     /// Checks that each replacement can take the place of its original.
-    pub(super) fn check_links(&self, pairs: &[(SnapshotId, SnapshotId)]) -> Result<Vec<Link>, Failure> {
+    pub(super) fn check_links(&self, pairs: &[(SnapshotId, SnapshotId)]) -> Result<Vec<ReplacementLink>, Failure> {
         if pairs.is_empty() {
             return Ok(Vec::new());
         }
@@ -108,16 +108,16 @@ impl Client {
             record.ok_or_else(|| Failure::not_found(format!("this client has no snapshot {}", id.short())))
         };
 
-        let mut links: Vec<Link> = Vec::new();
+        let mut links: Vec<ReplacementLink> = Vec::new();
         for (original_id, replacement_id) in pairs {
             let (_, original) = find(original_id)?;
             let (chain, replacement) = find(replacement_id)?;
-            let link = Link {
+            let link = ReplacementLink {
                 repository: original.repository,
                 original: original.commit.sequence,
                 replacement: replacement.commit.sequence,
             };
-            let is_repeated = |other: &Link| {
+            let is_repeated = |other: &ReplacementLink| {
                 other.repository == link.repository
                     && (other.original == link.original || other.replacement == link.replacement)
             };
@@ -145,7 +145,7 @@ impl Client {
     }
 
     /// Records a link, and gives the original's pin to the replacement. The caller forgets the original.
-    pub(super) fn add_link(&mut self, link: &Link) {
+    pub(super) fn add_link(&mut self, link: &ReplacementLink) {
         let Some(chain) = self.chains.get_mut(&link.repository) else { return };
         if let Some(replacement) = chain.snapshots.get_mut(&link.replacement) {
             replacement.set_replaces(link.original);
@@ -158,15 +158,15 @@ impl Client {
 
 impl Ledger {
     /// A client's history in all repositories, oldest first, with each replacement in the place of its original.
-    pub fn entries(&self, client: &ClientId) -> Vec<HistoryEntry<'_>> {
-        let mut entries: Vec<_> = self.chains(client).flat_map(Chain::entries).collect();
+    pub fn history_entries(&self, client: &ClientId) -> Vec<HistoryEntry<'_>> {
+        let mut entries: Vec<_> = self.chains(client).flat_map(SnapshotChain::history_entries).collect();
         entries.sort_by_key(|entry| (entry.original.at, entry.original.commit.lease));
         entries
     }
 
     /// The sequence number under which retention judges the snapshot that has this one.
     pub fn original_sequence(&self, client: &ClientId, repository: &RepositoryId, sequence: u64) -> u64 {
-        let mut entries = self.chain(client, repository).into_iter().flat_map(Chain::entries);
+        let mut entries = self.chain(client, repository).into_iter().flat_map(SnapshotChain::history_entries);
         let entry = entries.find(|entry| entry.current.commit.sequence == sequence);
         entry.map_or(sequence, |entry| entry.original.commit.sequence)
     }

@@ -22,43 +22,42 @@ use protocol::{
 };
 
 use crate::{
-    copies::Holdings,
+    copies::CopyContents,
     ledger::{
         Ledger, LogPosition,
-        prune::state::{Phase, bounded},
+        prune::state::{BatchPhase, truncated_text},
     },
 };
 
 /// A value that changes whenever a prune in a repository purges snapshots or condemns a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PruneGeneration(Vec<DomainGeneration>);
+pub struct PruneGeneration(Vec<DomainPruneProgress>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct DomainGeneration {
-    purged: u64,
+struct DomainPruneProgress {
+    purged_count: u64,
     fence: Option<LeaseId>,
-    is_waiting: bool,
+    is_fenced: bool,
 }
 
-/// Corrects the dates of a location's state.
-pub(in crate::ledger) fn correct(state: &mut LocationState, correct: impl Fn(UnixMillis) -> UnixMillis) {
+pub(in crate::ledger) fn correct_dates(state: &mut LocationState, correct: impl Fn(UnixMillis) -> UnixMillis) {
     if let Some(round) = &mut state.round {
-        round.began = correct(round.began);
-        round.ended = correct(round.ended);
+        round.began = correct_dates(round.began);
+        round.ended = correct_dates(round.ended);
     }
     if let Some(error) = &mut state.error {
-        error.since = correct(error.since);
+        error.since = correct_dates(error.since);
     }
     if let Some(sweep) = &mut state.sweep {
-        sweep.at = correct(sweep.at);
+        sweep.at = correct_dates(sweep.at);
     }
     if let Some(repairs) = &mut state.repairs {
-        repairs.at = correct(repairs.at);
+        repairs.at = correct_dates(repairs.at);
     }
     state.scrub.at = state.scrub.at.map(&correct);
     state.scrub.completed = state.scrub.completed.map(&correct);
     if let Some(backups) = state.returned_backups() {
-        state.set_returned_backups(&ReturnedBackups { at: correct(backups.at), ..backups });
+        state.set_returned_backups(&ReturnedBackups { at: correct_dates(backups.at), ..backups });
     }
 }
 
@@ -73,7 +72,7 @@ fn add_unchecked(damage: &mut CopyDamage, objects: &[ObjectKey]) {
 }
 
 fn record_corrupt(state: &mut LocationState, objects: &[ObjectKey]) {
-    let mut damage = Holdings::of(state).damage().clone();
+    let mut damage = CopyContents::of(state).damage().clone();
     add_unchecked(&mut damage, objects);
     state.set_damage(&damage);
 }
@@ -86,14 +85,14 @@ fn record_check(state: &mut LocationState, mut damage: CopyDamage, examined: &[O
     state.set_damage(&damage);
 }
 
-fn record_returned(state: &mut LocationState, backups: &ReturnedBackups, now: UnixMillis) {
+fn record_returned_backups(state: &mut LocationState, backups: &ReturnedBackups, now: UnixMillis) {
     let shorten = |name: &String| name.chars().take(limits::LABEL_BYTES_MAX).collect();
     let newest = backups.newest.iter().map(|(name, id)| (shorten(name), *id)).collect();
     state.set_returned_backups(&ReturnedBackups { at: now, count: backups.count, newest });
 }
 
 /// Ends a run, and answers the request with this number if it is still open.
-fn finish(state: &mut LocationState, request: u64, error: Option<String>, now: UnixMillis) {
+fn finish_run(state: &mut LocationState, request: u64, error: Option<String>, now: UnixMillis) {
     if (state.answered + 1..=state.requested).contains(&request) {
         state.answered = request;
         state.answer.clone_from(&error);
@@ -120,7 +119,7 @@ impl Ledger {
     /// The state of a location, with corrected dates.
     pub fn location_state(&self, repository: &RepositoryId, slot: Slot) -> LocationState {
         let mut state = self.locations.get(&(*repository, slot)).cloned().unwrap_or_default();
-        correct(&mut state, |date| self.corrected(date));
+        correct_dates(&mut state, |date| self.corrected_time(date));
         state
     }
 
@@ -157,7 +156,7 @@ impl Ledger {
         repository: &RepositoryId,
         slot: Slot,
     ) -> Result<LeaseId, Failure> {
-        let claim = self.lease_id(position)?.of_claim();
+        let claim = self.lease_id_at(position)?.of_claim();
         let state = self.location_mut(repository, slot)?;
         state.claim = Some(claim);
         state.progress = None;
@@ -165,7 +164,7 @@ impl Ledger {
     }
 
     /// Applies a report of the leader that has claimed a location.
-    pub(in crate::ledger) fn copy_step(
+    pub(in crate::ledger) fn apply_copy_step(
         &mut self,
         (repository, slot): (&RepositoryId, Slot),
         claim: &LeaseId,
@@ -182,21 +181,23 @@ impl Ledger {
                 state.round = Some(CopyRound { began: round.began.min(now), ended: now, ..*round })
             }
             CopyStep::Sweep(sweep) => {
-                state.sweep = Some(CopySweep { problem: sweep.problem.as_deref().map(bounded), ..*sweep });
+                state.sweep = Some(CopySweep { problem: sweep.problem.as_deref().map(truncated_text), ..*sweep });
             }
             CopyStep::Scrub(scrub) => state.scrub = *scrub,
             CopyStep::Protection(protection) => {
                 state.protection = Some(match protection {
                     DeleteProtection::Delayed => DeleteProtection::Delayed,
-                    DeleteProtection::Immediate(why) => DeleteProtection::Immediate(bounded(why)),
-                    DeleteProtection::Refused(why) => DeleteProtection::Refused(bounded(why)),
+                    DeleteProtection::Immediate(why) => DeleteProtection::Immediate(truncated_text(why)),
+                    DeleteProtection::Refused(why) => DeleteProtection::Refused(truncated_text(why)),
                 });
             }
             CopyStep::Repaired { slot, objects } => count_repairs(self.location_mut(repository, *slot)?, *objects, now),
-            CopyStep::Finish { request, error } => finish(state, *request, error.as_deref().map(bounded), now),
+            CopyStep::Finish { request, error } => {
+                finish_run(state, *request, error.as_deref().map(truncated_text), now)
+            }
             CopyStep::Corrupt { slot, objects } => record_corrupt(self.location_mut(repository, *slot)?, objects),
             CopyStep::Checked { damage, examined } => record_check(state, CopyDamage::clone(damage), examined),
-            CopyStep::Returned(backups) => record_returned(state, backups, now),
+            CopyStep::Returned(backups) => record_returned_backups(state, backups, now),
         }
         Ok(())
     }
@@ -212,40 +213,40 @@ impl Ledger {
     }
 
     /// The corrected time of the newest commit in a repository.
-    pub fn last_commit(&self, repository: &RepositoryId) -> Option<UnixMillis> {
+    pub fn last_commit_at(&self, repository: &RepositoryId) -> Option<UnixMillis> {
         let newest = self.clients.values().filter_map(|client| client.chains.get(repository)?.newest());
-        newest.map(|snapshot| snapshot.at).max().map(|at| self.corrected(at))
+        newest.map(|snapshot| snapshot.at).max().map(|at| self.corrected_time(at))
     }
 
     /// The latest of the times at which each client committed its first complete snapshot in a repository. The time is
     /// corrected for wrong clocks.
-    pub fn last_first_backup(&self, repository: &RepositoryId) -> Option<UnixMillis> {
+    pub fn latest_first_backup_at(&self, repository: &RepositoryId) -> Option<UnixMillis> {
         let chains = self.clients.values().filter_map(|client| client.chains.get(repository));
         let first = chains.filter_map(|chain| chain.snapshots.values().find(|snapshot| snapshot.commit.complete));
-        first.map(|snapshot| snapshot.at).max().map(|at| self.corrected(at))
+        first.map(|snapshot| snapshot.at).max().map(|at| self.corrected_time(at))
     }
 
     /// The progress of pruning in a repository, as far as it invalidates a listing.
     pub fn prune_generation(&self, repository: &RepositoryId) -> PruneGeneration {
-        let domains = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
-        let generations = domains.map(|(_, dedup)| DomainGeneration {
-            purged: dedup.pruning.totals().snapshots,
-            fence: dedup.pruning.state.fence,
-            is_waiting: dedup.pruning.batch().is_some_and(|batch| matches!(batch.phase, Phase::Fenced(_))),
+        let domains = self.dedup_states.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        let generations = domains.map(|(_, dedup)| DomainPruneProgress {
+            purged_count: dedup.pruning.totals().snapshots,
+            fence: dedup.pruning.core.fence,
+            is_fenced: dedup.pruning.batch().is_some_and(|batch| matches!(batch.phase, BatchPhase::Fenced(_))),
         });
-        PruneGeneration(generations.filter(|domain| domain.purged > 0 || domain.fence.is_some()).collect())
+        PruneGeneration(generations.filter(|domain| domain.purged_count > 0 || domain.fence.is_some()).collect())
     }
 
     /// Whether a prune may have deleted this object on purpose.
     pub fn may_be_pruned(&self, repository: &RepositoryId, domain: &DomainId, key: &ObjectKey) -> bool {
-        self.reuse(repository, domain).is_some_and(|dedup| dedup.may_be_deleted(key))
+        self.dedup_state(repository, domain).is_some_and(|dedup| dedup.may_be_deleted(key))
     }
 
     /// The objects that the primary must have, apart from packs: the index segments in use, and the commits of the
     /// unpurged snapshots.
     pub fn required_objects(&self, repository: &RepositoryId) -> BTreeSet<ObjectKey> {
         let mut required = Vec::new();
-        for ((_, domain), dedup) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
+        for ((_, domain), dedup) in self.dedup_states.iter().filter(|((stored_in, _), _)| stored_in == repository) {
             required.extend(dedup.segments_in_use().into_iter().map(|name| ObjectPrefix::Index(*domain).object(name)));
             for member in self.mark_input(repository, domain, &[]).into_iter().flat_map(|input| input.members) {
                 let roots = member.roots.iter().filter(|root| !root.was_purged);
@@ -260,7 +261,7 @@ impl Ledger {
     pub fn retain_usable_segments(&self, client: &ClientId, repository: &RepositoryId, segments: &mut Vec<ObjectName>) {
         let own_segments: BTreeSet<_> =
             self.history_in(client, repository).flat_map(|snapshot| &snapshot.commit.segments).collect();
-        let dedup = self.enrollment(client).and_then(|enrollment| self.reuse(repository, &enrollment.domain));
+        let dedup = self.enrollment(client).and_then(|enrollment| self.dedup_state(repository, &enrollment.domain));
         segments.retain(|name| {
             let scope = dedup.and_then(|dedup| dedup.published().get(name)?.scope);
             // Published segments are named after the publisher's claim.

@@ -7,29 +7,29 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, index::publish::Reuse, prune::state::bounded};
+use crate::ledger::{Ledger, index::publish::DedupState, prune::state::truncated_text};
 
 /// The usage of one domain in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::ledger) struct Measured {
+pub(in crate::ledger) struct UsageState {
     /// The bytes that commits have added since cluster version 5, as their clients count them.
-    pub committed: u64,
+    pub committed_bytes: u64,
     /// The last measurement.
-    pub usage: Option<Usage>,
+    pub last_measurement: Option<Usage>,
     /// The reason why a later one failed.
     pub error: Option<String>,
 }
 
-impl Reuse {
+impl DedupState {
     /// The last measurement.
     pub fn usage(&self) -> Option<&Usage> {
-        self.measured.usage.as_ref()
+        self.usage_state.last_measurement.as_ref()
     }
 
     /// The bytes that commits have added since the last measurement.
     pub(in crate::ledger) fn committed_since_measurement(&self) -> u64 {
         let at_measurement = self.usage().map_or(0, |usage| usage.committed);
-        self.measured.committed.saturating_sub(at_measurement)
+        self.usage_state.committed_bytes.saturating_sub(at_measurement)
     }
 }
 
@@ -44,18 +44,18 @@ impl Ledger {
         match measurement {
             Measurement::Clients(clients) => {
                 for (client, usage) in clients {
-                    if let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository) {
+                    if let Some(chain) = self.enrolled_client_mut(client)?.chains.get_mut(repository) {
                         chain.usage = Some(*usage);
                     }
                 }
             }
             Measurement::Domain { request, result } => {
-                let dedup = self.reuse_mut(repository, domain)?;
-                dedup.pruning.state.measure.take_if(|(number, _)| number == request);
-                dedup.measured.error = result.as_ref().err().map(|error| bounded(error));
+                let dedup = self.dedup_state_mut(repository, domain)?;
+                dedup.pruning.core.requested_measurement.take_if(|(number, _)| number == request);
+                dedup.usage_state.error = result.as_ref().err().map(|error| truncated_text(error));
                 if let Ok(usage) = result {
-                    let blocked = usage.blocked.as_deref().map(bounded);
-                    dedup.measured.usage = Some(Usage { blocked, ..**usage });
+                    let blocked = usage.blocked.as_deref().map(truncated_text);
+                    dedup.usage_state.last_measurement = Some(Usage { blocked, ..**usage });
                     self.sample_usage(*repository, *domain);
                 }
             }
@@ -80,7 +80,7 @@ impl Ledger {
 
     /// The bytes that count against a domain's quota, in all repositories.
     pub fn bytes_of_domain(&self, domain: &DomainId) -> u64 {
-        let bytes = self.reuse.iter().filter(|((_, member), _)| member == domain).map(|(_, dedup)| {
+        let bytes = self.dedup_states.iter().filter(|((_, member), _)| member == domain).map(|(_, dedup)| {
             let live = dedup.usage().map_or(0, |usage| usage.live);
             live.saturating_add(dedup.committed_since_measurement())
         });

@@ -42,9 +42,9 @@ fn commit(ledger: &mut Ledger) -> SnapshotId {
 }
 
 fn due(ledger: &Ledger) -> Vec<SnapshotId> {
-    let due = ledger.to_attest(&client(0), &repository(1));
-    assert_eq!(due.is_some(), ledger.unattested(None).next().is_some());
-    due.into_iter().flat_map(|due| [due.fresh, due.again].concat()).map(|snapshot| snapshot.id).collect()
+    let due = ledger.attestation_work(&client(0), &repository(1));
+    assert_eq!(due.is_some(), ledger.due_for_attestation(None).next().is_some());
+    due.into_iter().flat_map(|due| [due.unattested, due.rechecks].concat()).map(|snapshot| snapshot.id).collect()
 }
 
 fn ready() -> Ledger {
@@ -62,7 +62,10 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
     assert!(due(&ledger).is_empty());
     let second = commit(&mut ledger);
     assert_eq!(due(&ledger), [second]);
-    assert_eq!(ledger.to_attest(&client(0), &repository(1)).unwrap().base.map(|base| base.id), Some(first));
+    assert_eq!(
+        ledger.attestation_work(&client(0), &repository(1)).unwrap().last_intact.map(|base| base.id),
+        Some(first)
+    );
     attest(&mut ledger, Found { through: 2, epoch: 0, ..NO_DAMAGE }).unwrap();
 
     let lost = object(grant(&mut ledger, 0, 1).id, 9);
@@ -77,9 +80,9 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
     let third = commit(&mut ledger);
     assert_eq!(due(&ledger), [third]);
     attest(&mut ledger, Found { through: 3, epoch: 1, incomplete: &[first], ..NO_DAMAGE }).unwrap();
-    let shown = |ledger: &Ledger| ledger.attests(None, None).next().map(|one| one.attest.through);
+    let shown = |ledger: &Ledger| ledger.attestation_results(None, None).next().map(|one| one.attest.through);
     assert_eq!((due(&ledger), shown(&ledger)), (Vec::new(), Some(3)));
-    let of = |number, after| ledger.attests(Some(client(number)), after).count();
+    let of = |number, after| ledger.attestation_results(Some(client(number)), after).count();
     assert_eq!((of(0, None), of(1, None), of(0, Some((client(0), repository(1))))), (1, 0, 0));
     let objects = vec![ObjectPrefix::Pack(DOMAIN).object(lost)];
     apply(&mut ledger, 1, Command::ClearSuspect { repository: domain_key.0, domain: domain_key.1, objects }).unwrap();
@@ -111,7 +114,7 @@ fn a_missing_object_needs_attention_until_no_snapshot_lacks_it() {
     let snapshot = commit(&mut ledger);
     attest(&mut ledger, Found { through: 1, epoch: 0, ..NO_DAMAGE }).unwrap();
     let unresolved = |ledger: &Ledger| ledger.unresolved_suspects(&repository(1), &DOMAIN);
-    let lease = ledger.snapshots(&client(0))[0].commit.lease;
+    let lease = ledger.visible_snapshots(&client(0))[0].commit.lease;
     let objects = vec![missing(object(lease, 8)), Suspect { is_missing: false, ..missing(object(lease, 9)) }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(unresolved(&ledger), 2, "the snapshot has not been checked since");
@@ -131,11 +134,12 @@ fn snapshot_is_lacking_while_its_commit_is_lost() {
     let snapshot = commit(&mut ledger);
     attest(&mut ledger, Found { through: 1, epoch: 0, ..NO_DAMAGE }).unwrap();
     let lacking = |ledger: &Ledger| {
-        let listed = ledger.attests(None, None).flat_map(|one| one.attest.lacking).map(|lacking| lacking.snapshot);
-        let protection = ledger.protection(&client(0));
-        (listed.collect::<Vec<_>>(), protection.incomplete, protection.is_present)
+        let listed =
+            ledger.attestation_results(None, None).flat_map(|one| one.attest.lacking).map(|lacking| lacking.snapshot);
+        let protection = ledger.restorable_summary(&client(0));
+        (listed.collect::<Vec<_>>(), protection.incomplete_count, protection.is_attested)
     };
-    let key = ObjectPrefix::Snapshot(client(0)).object(ledger.snapshots(&client(0))[0].commit.object);
+    let key = ObjectPrefix::Snapshot(client(0)).object(ledger.visible_snapshots(&client(0))[0].commit.object);
     let objects = vec![Suspect { key, is_missing: true }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(lacking(&ledger), (vec![snapshot], 1, false));
@@ -169,13 +173,13 @@ fn a_snapshot_that_comes_back_during_an_attestation_is_not_left_unchecked() {
     let ids = [(); 3].map(|()| commit(&mut ledger));
     let expiry = |expire, restore| Expiry { client: client(0), repository: repository(1), policy: 0, expire, restore };
     apply(&mut ledger, 1, Command::ExpireSnapshots { expiry: expiry(vec![1, 2], Vec::new()) }).unwrap();
-    let forgotten = ledger.to_attest(&client(0), &repository(1)).unwrap().forgotten;
+    let forgotten = ledger.attestation_work(&client(0), &repository(1)).unwrap().forgotten;
 
     apply(&mut ledger, 1, Command::ExpireSnapshots { expiry: expiry(Vec::new(), vec![2]) }).unwrap();
     attest(&mut ledger, Found { through: 3, ..NO_DAMAGE }).unwrap();
 
     let returned = |through| -> Vec<SnapshotId> {
-        let snapshots = ledger.returned_snapshots((&client(0), &repository(1)), &forgotten, through);
+        let snapshots = ledger.undeleted_snapshots((&client(0), &repository(1)), &forgotten, through);
         snapshots.iter().map(|snapshot| snapshot.id).collect()
     };
     assert!(due(&ledger).is_empty());

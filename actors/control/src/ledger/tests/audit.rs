@@ -21,16 +21,16 @@ fn acts_are_entered_once_with_who_and_when() {
     assert_eq!(witness(&mut ledger, 70, &revocation), Ok(Applied::AuditAppended));
     assert_eq!(witness(&mut ledger, 80, &revocation), Ok(Applied::AuditAppended));
     assert_eq!(witness(&mut ledger, 90, &keyset(2)), Ok(Applied::AuditAppended));
-    ledger.note_voters(vec![NodeId([1; 16])]);
-    ledger.note_voters(vec![NodeId([1; 16])]);
-    let entries: Vec<_> = ledger.audit(0).cloned().collect();
+    ledger.record_voters(vec![NodeId([1; 16])]);
+    ledger.record_voters(vec![NodeId([1; 16])]);
+    let entries: Vec<_> = ledger.audit_entries_after(0).cloned().collect();
     assert_eq!(entries.iter().map(|entry| (entry.number, entry.at.0)).collect::<Vec<_>>(), [(1, 70), (2, 90), (3, 90)]);
     let Act::Signed { author, name, subject, record, .. } = &entries[0].act else { panic!("{entries:?}") };
     assert_eq!((*author, name.as_str(), *subject), (key(ADMINS[1]), "admin 11", revocation.subject()));
     assert_eq!(record.as_ref(), Some(revocation.signed()), "its signature can be checked by anyone");
     assert!(matches!(&entries[1].act, Act::Signed { name, .. } if name == "root"));
     assert_eq!(entries[2].act, Act::Voters(vec![NodeId([1; 16])]));
-    assert_eq!(ledger.audit(2).count(), 1);
+    assert_eq!(ledger.audit_entries_after(2).count(), 1);
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn a_storage_with_certificates_is_kept_whole_from_version_9() {
         let mut ledger = admitted();
         raise_to(&mut ledger, version);
         witness(&mut ledger, 2, &record).unwrap();
-        let act = &ledger.audit(0).last().unwrap().act;
+        let act = &ledger.audit_entries_after(0).last().unwrap().act;
         assert!(matches!(act, Act::Signed { record, .. } if record.is_some() == is_kept), "{version}");
     }
 }
@@ -54,15 +54,15 @@ fn unauthorized_records_are_not_audited() {
     }
     let keyset = record(ADMINS[0], 2, protocol::record::Payload::Keyset(keyset_of(&ADMINS, &ORCHESTRATORS)));
     assert_eq!(witness(&mut ledger, 1, &keyset).unwrap_err().code, Code::Denied);
-    assert_eq!(ledger.audit(0).count(), 0);
+    assert_eq!(ledger.audit_entries_after(0).count(), 0);
 }
 
 #[test]
 fn audit_trail_keeps_the_newest_entries() {
     let mut ledger = admitted();
     for number in 0..limits::AUDIT_ENTRIES_MAX as u64 + 5 {
-        ledger.note_voters(vec![NodeId([number as u8; 16])]);
+        ledger.record_voters(vec![NodeId([number as u8; 16])]);
     }
-    let numbers: Vec<u64> = ledger.audit(0).map(|entry| entry.number).collect();
+    let numbers: Vec<u64> = ledger.audit_entries_after(0).map(|entry| entry.number).collect();
     assert_eq!((numbers.len(), numbers[0]), (limits::AUDIT_ENTRIES_MAX, 6));
 }

@@ -16,8 +16,8 @@ use protocol::{
 
 use super::{holds::Machine, retention::run_until};
 use crate::{
-    health::{Judge, verdict::MachineVerdict},
-    retention::{Changes, Holds, Step, confirm_exclusion, is_judged},
+    health::{HealthJudge, verdict::MachineVerdict},
+    retention::{ClientHolds, MeasuredBackup, SeriesChanges, confirm_exclusion, is_judged},
     testing::*,
 };
 
@@ -84,24 +84,24 @@ impl Series {
             self.machine.retain();
         }
         let Machine { ledger, records } = &self.machine;
-        let holds = Holds::of_jobs((records, ledger), &client(0), &[None]);
-        let held = ledger.snapshots(&client(0)).into_iter().filter(|it| holds.held.contains_key(&it.id));
+        let holds = ClientHolds::of_jobs((records, ledger), &client(0), &[None]);
+        let held = ledger.visible_snapshots(&client(0)).into_iter().filter(|it| holds.held.contains_key(&it.id));
         held.map(|it| it.commit.sequence).collect()
     }
 
     fn measure_newest(&mut self) {
         let Machine { ledger, records } = &self.machine;
-        let newest = ledger.snapshot_newest(&client(0)).unwrap();
+        let newest = ledger.newest_complete_backup(&client(0)).unwrap();
         let sequence = newest.commit.sequence;
         let chunks: BTreeSet<u64> = self.files.iter().copied().collect();
         let extent = Extent { size: size(chunks.len()), ..Extent::default() };
         let loss = |base| Loss { base, size: size(self.snapshots[&base].difference(&chunks).count()) };
         let data = size(std::mem::take(&mut self.excluded));
         let excluded = (data.chunks > 0).then(|| Excluded { base: sequence - 1, data, ..Excluded::default() });
-        let changes = Changes::before((records, ledger), newest);
+        let changes = SeriesChanges::before((records, ledger), newest);
         let mut losses = Vec::new();
         if sequence > 1 {
-            let mut earlier = ledger.entries(&client(0)).into_iter().rev().skip(1);
+            let mut earlier = ledger.history_entries(&client(0)).into_iter().rev().skip(1);
             let predecessor = earlier.find(|it| is_judged(it.disposition)).unwrap().original;
             losses.push(loss(predecessor.commit.sequence));
             let further = changes.further_bases(extent.size, &losses[0], excluded.is_some());
@@ -109,14 +109,14 @@ impl Series {
         }
         let comparison = Comparison { generation: 0, losses };
         let repository = newest.repository;
-        let looks_attacked = changes.looks_attacked(&Step {
+        let looks_attacked = changes.looks_attacked(&MeasuredBackup {
             sequence,
             at: newest.at,
             size: extent.size,
             comparison: Some(&comparison),
             is_released: false,
             excluded: excluded.as_ref(),
-            is_correction: false,
+            adopts_new_defaults: false,
         });
         let findings = Findings { excluded, looks_attacked };
         let client = client(0);
@@ -146,7 +146,7 @@ impl Series {
     fn health(&self) -> Health {
         let Machine { ledger, records } = &self.machine;
         let enrollment = ledger.enrollment(&client(0)).unwrap();
-        Judge::default().health(records, ledger, enrollment, UnixMillis(1)).unwrap().0
+        HealthJudge::default().health(records, ledger, enrollment, UnixMillis(1)).unwrap().0
     }
 
     fn issue(&self) -> Option<HealthIssue> {
@@ -395,7 +395,7 @@ fn confirm(series: &mut Series, revision: u64) -> Option<u64> {
     run_until(&mut series.machine.ledger, next);
     series.machine.commit((1, 1, false), None);
     let Machine { ledger, records } = &series.machine;
-    let newest = ledger.snapshot_newest(&client(0)).unwrap();
+    let newest = ledger.newest_complete_backup(&client(0)).unwrap();
     let SnapshotRecord { client, repository, .. } = *newest;
     let sequence = newest.commit.sequence;
     series.snapshots.insert(sequence, series.files.iter().copied().collect());
@@ -546,7 +546,7 @@ fn a_hold_and_a_watch_survive_a_restart_and_two_rebuilds() {
         series.replace(0..replaced).back_up(2);
         assert!(Stored::new(&series.machine.ledger).read() == series.machine.ledger);
         for _ in 0..2 {
-            let items: Vec<_> = series.machine.ledger.items().collect();
+            let items: Vec<_> = series.machine.ledger.export_items().collect();
             series.machine.ledger = admitted();
             raise(&mut series.machine.ledger);
             super::rebuild::begin(&mut series.machine.ledger, &items);

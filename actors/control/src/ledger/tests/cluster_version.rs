@@ -60,7 +60,7 @@ fn version_rises_when_all_orchestrators_support_it() {
     for level in [0, 1, 4, u8::MAX] {
         assert_eq!(code(raise(&mut ledger, level, all(u8::MAX))), Code::Invalid, "one at a time, and never down");
     }
-    let levels: Vec<&Act> = ledger.audit(0).map(|entry| &entry.act).collect();
+    let levels: Vec<&Act> = ledger.audit_entries_after(0).map(|entry| &entry.act).collect();
     assert_eq!(levels.last(), Some(&&Act::ClusterVersion(2)));
 }
 
@@ -81,27 +81,27 @@ fn command_is_refused_below_its_cluster_version() {
     let mut ledger = admitted();
     let early = apply(&mut ledger, 60, note(1)).unwrap_err();
     assert!(early.message.contains("needs cluster version 2, but the cluster is at version 1"), "{early}");
-    assert_eq!(ledger.backup(), None);
+    assert_eq!(ledger.last_ledger_backup(), None);
     raise(&mut ledger, 2, all(2)).unwrap();
-    let raised = ledger.applied();
+    let raised = ledger.applied_index();
     assert_eq!(apply(&mut ledger, 60, note(2)), Ok(Applied::BackupNoted));
-    assert_eq!(ledger.backup().map(|backup| (backup.at.0, backup.applied)), Some((70, 2)));
-    assert_eq!(ledger.changed(), raised, "a note is no reason for another backup");
-    assert!(ledger.applied() > raised);
+    assert_eq!(ledger.last_ledger_backup().map(|backup| (backup.at.0, backup.applied)), Some((70, 2)));
+    assert_eq!(ledger.last_changed_index(), raised, "a note is no reason for another backup");
+    assert!(ledger.applied_index() > raised);
     // An entry that also holds another command counts as a change.
-    let index = ledger.applied().unwrap() + 1;
+    let index = ledger.applied_index().unwrap() + 1;
     ledger.apply(index, &entry(61, vec![note(3), Command::AdmitKeyset { keyset: keyset(2).signed().clone() }]));
-    assert_eq!(ledger.changed(), Some(index));
+    assert_eq!(ledger.last_changed_index(), Some(index));
 }
 
 /// A ledger at cluster version 1 has no part that requires version 2.
 #[test]
 fn stored_parts_match_the_cluster_version() {
     let mut ledger = enrolled(2);
-    assert!(!Stored::new(&ledger).parts().contains_key(&PartKey::Later));
+    assert!(!Stored::new(&ledger).parts().contains_key(&PartKey::Versioned));
     raise(&mut ledger, 2, all(2)).unwrap();
     apply(&mut ledger, 60, note(2)).unwrap();
     let stored = Stored::new(&ledger);
-    assert!(stored.parts().contains_key(&PartKey::Later));
+    assert!(stored.parts().contains_key(&PartKey::Versioned));
     assert_eq!(stored.read(), ledger);
 }

@@ -14,8 +14,8 @@ fn ledger_in_use() -> Ledger {
     ledger
 }
 
-fn victim(ledger: &mut Ledger) -> &mut Client {
-    ledger.enrolled_mut(&client(0)).unwrap()
+fn victim(ledger: &mut Ledger) -> &mut ClientState {
+    ledger.enrolled_client_mut(&client(0)).unwrap()
 }
 
 fn snapshots(ledger: &mut Ledger) -> &mut BTreeMap<u64, SnapshotRecord> {
@@ -27,28 +27,28 @@ fn forgeries_that_hide_a_late_client_are_contradictions() {
     type Forgery = fn(&mut Ledger);
     let forgeries: [(Forgery, &str); 15] = [
         (|it| _ = it.clients.remove(&client(0)), "the client \"client 0\" is missing"),
-        (|it| it.later = Later::default(), "cluster version"),
+        (|it| it.versioned = VersionedState::default(), "cluster version"),
         (|it| it.incarnation += 1, "restarted"),
         (|it| victim(it).enrollment.tags.push("manual".into()), "different enrollment"),
         (|it| victim(it).enrollment.at.0 += 1, "different enrollment"),
         (|it| snapshots(it).clear(), "different snapshots"),
         (|it| snapshots(it).values_mut().for_each(|snapshot| snapshot.at.0 += 1), "different snapshots"),
         (|it| snapshots(it).values_mut().for_each(|it| it.adopted.push(it.commit.lease)), "different snapshots"),
-        (|it| victim(it).tenures.clear(), "key rings"),
-        (|it| victim(it).tenures[0].ring = None, "key rings"),
+        (|it| victim(it).key_history.clear(), "key rings"),
+        (|it| victim(it).key_history[0].ring = None, "key rings"),
         (|it| victim(it).enrollment.keys.commit = key(7), "keys"),
         (|it| victim(it).enrollment.keys.tls = key(7), "keys"),
         (
             |it| {
-                let first = victim(it).tenures[0].clone();
-                victim(it).tenures.push(Tenure { keys: keys(7), ..first });
+                let first = victim(it).key_history[0].clone();
+                victim(it).key_history.push(Tenure { keys: keys(7), ..first });
             },
             "keys",
         ),
-        (|it| victim(it).enrollment.kit = KITS[1].keys(), "keys"),
+        (|it| victim(it).enrollment.kit = KITS[1].public_keys(), "keys"),
         (
             |it| {
-                victim(it).enrollment.kit = KITS[1].keys();
+                victim(it).enrollment.kit = KITS[1].public_keys();
                 apply(it, 1, succeed(&KITS[1], 1, keys(7), &KITS[1])).unwrap();
             },
             "keys",
@@ -68,11 +68,11 @@ fn raft_snapshot_cannot_duplicate_or_redate_snapshots() {
     let copy = victim(&mut forged).chains[&repository(1)].clone();
     victim(&mut forged).chains.insert(repository(2), copy);
     let mut read = empty();
-    forged.parts().try_for_each(|(key, part)| read.put_part(&key, &part)).unwrap_err();
+    forged.parts().try_for_each(|(key, part)| read.load_part(&key, &part)).unwrap_err();
 
-    forged.time.follow(Some(UnixMillis(1000)));
-    forged.time.import_reading(UnixMillis(0), UnixMillis(1000));
-    assert_eq!(forged.corrected(UnixMillis(1)), UnixMillis(1));
+    forged.cluster_clock.follow(Some(UnixMillis(1000)));
+    forged.cluster_clock.import_reading(UnixMillis(0), UnixMillis(1000));
+    assert_eq!(forged.corrected_time(UnixMillis(1)), UnixMillis(1));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn raft_snapshot_with_mismatched_client_id_is_refused() {
     let mut forged = ledger_in_use();
     victim(&mut forged).enrollment.client = ClientId([u8::MAX; 16]);
     let mut read = empty();
-    forged.parts().try_for_each(|(key, part)| read.put_part(&key, &part)).unwrap_err();
+    forged.parts().try_for_each(|(key, part)| read.load_part(&key, &part)).unwrap_err();
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn only_a_signed_policy_index_is_taken_from_the_ledger() {
     let mut unsigned = index.clone();
     unsigned.head.signature = keyset(1).signed().head.signature;
     let sent = [index, unsigned, revocation(ADMINS[0], 0).signed().clone()];
-    assert_eq!(sent.map(|signed| records.committed_index(signed).is_some()), [true, false, false]);
+    assert_eq!(sent.map(|signed| records.verified_new_index(signed).is_some()), [true, false, false]);
 }
 
 #[test]

@@ -290,7 +290,7 @@ impl History {
 fn invariant_tokens_have_no_more_clients_than_uses(ledger: &Ledger) {
     for (number, uses) in (0..TOKENS).zip(USES) {
         let clients = ledger.enrollments().filter(|e| e.token == token(number)).count();
-        assert_eq!(clients, ledger.redeemed(&token(number)) as usize);
+        assert_eq!(clients, ledger.redemption_count(&token(number)) as usize);
         assert!(clients <= uses as usize, "token {number} has {clients} clients");
     }
 }
@@ -307,7 +307,7 @@ fn invariant_one_open_lease_per_client_and_repository(ledger: &Ledger) {
         assert_eq!(ledger.lease(&lease.client, &lease.repository), Some(lease));
         assert_eq!(ledger.open_lease(&lease.id), Some(lease));
     }
-    let by_client: usize = ledger.enrollments().map(|e| ledger.leases(&e.client).count()).sum();
+    let by_client: usize = ledger.enrollments().map(|e| ledger.open_leases_of(&e.client).count()).sum();
     assert_eq!(by_client, seen.len(), "the two ways to find a lease disagree");
 }
 
@@ -316,7 +316,7 @@ fn invariant_a_lease_ends_once(history: &History, ledger: &Ledger) {
     assert_eq!(ids.len(), history.leases.len(), "two leases have one id");
     for (client, lease) in &history.leases {
         assert_eq!(ledger.open_lease(&lease.id).is_none(), history.ended.contains(&lease.id), "{}", lease.id);
-        let snapshots = ledger.snapshots(client).iter().filter(|s| s.commit.lease == lease.id).count();
+        let snapshots = ledger.visible_snapshots(client).iter().filter(|s| s.commit.lease == lease.id).count();
         assert!(snapshots <= 1, "a lease ended in two snapshots");
     }
 }
@@ -326,7 +326,7 @@ fn invariant_snapshots_stay(history: &mut History, ledger: &Ledger) {
     let kept: usize = ledger.enrollments().map(|e| ledger.snapshots_count(&e.client)).sum();
     assert_eq!(kept, decided, "an acknowledged commit is no snapshot, or a snapshot was never acknowledged");
     for enrollment in ledger.enrollments() {
-        let now: Vec<_> = ledger.snapshots(&enrollment.client).into_iter().cloned().collect();
+        let now: Vec<_> = ledger.visible_snapshots(&enrollment.client).into_iter().cloned().collect();
         let before = history.snapshots.entry(enrollment.client).or_default();
         assert!(before.iter().all(|snapshot| now.contains(snapshot)), "a snapshot disappeared");
         *before = now;
@@ -336,7 +336,7 @@ fn invariant_snapshots_stay(history: &mut History, ledger: &Ledger) {
 fn invariant_chains_have_no_gaps(ledger: &Ledger) {
     for enrollment in ledger.enrollments() {
         let mut chains: BTreeMap<RepositoryId, Vec<&SnapshotRecord>> = BTreeMap::new();
-        for snapshot in ledger.snapshots(&enrollment.client) {
+        for snapshot in ledger.visible_snapshots(&enrollment.client) {
             chains.entry(snapshot.repository).or_default().push(snapshot);
         }
         for chain in chains.values() {
@@ -374,7 +374,7 @@ fn run(entries: Vec<(u64, Vec<Event>)>) {
     let mut ledger = POOL.start.clone();
     let mut stored = Stored::new(&ledger);
     let mut history = History::new(&POOL.start);
-    let mut index = ledger.applied().unwrap();
+    let mut index = ledger.applied_index().unwrap();
     for (at, events) in entries {
         let commands: Vec<_> = events.iter().filter_map(|event| history.command(event)).collect();
         let entry = Entry { at: Some(protocol::time::UnixMillis(at)), commands };

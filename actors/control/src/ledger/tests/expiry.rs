@@ -14,17 +14,17 @@ use protocol::{
 use super::imports::{ledger, records};
 use crate::{
     Ledger, RecordSet,
-    policy::Change,
-    retention::{History, Reason},
+    policy::FieldChange,
+    retention::{KeepReason, RetentionHistory},
     testing::*,
 };
 
-fn history(records: &RecordSet, ledger: &Ledger) -> Result<History, Failure> {
-    History::of((records, ledger), &client(0), &[], UnixMillis(1))
+fn history(records: &RecordSet, ledger: &Ledger) -> Result<RetentionHistory, Failure> {
+    RetentionHistory::of((records, ledger), &client(0), &[], UnixMillis(1))
 }
 
 /// The history of a client with one snapshot.
-fn backed_up(settings: &[&str]) -> History {
+fn backed_up(settings: &[&str]) -> RetentionHistory {
     let mut ledger = ledger();
     let commit = commit_of(&grant(&mut ledger, 0, 1), true);
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
@@ -34,7 +34,7 @@ fn backed_up(settings: &[&str]) -> History {
 /// A layer with `keep_last=1` and a field that this program does not know.
 fn layer_with(field: &str) -> Layer {
     let mut layer = Layer::default();
-    Change::apply_all(&[Change::parse("keep_last=1").unwrap()], &mut layer, None, None);
+    FieldChange::apply_all(&[FieldChange::parse("keep_last=1").unwrap()], &mut layer, None, None);
     layer.settings.insert(field.into(), layer.settings["keep_last"].clone());
     layer
 }
@@ -49,7 +49,7 @@ fn retention_waits_for_a_policy_change_that_only_the_ledger_has() {
     assert_eq!(history(&records, &ledger).unwrap_err().code, Code::Retry);
 
     records.insert_all(newer);
-    assert!(history(&records, &ledger).unwrap().keep.is_off());
+    assert!(history(&records, &ledger).unwrap().rules.is_off());
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn an_unknown_policy_field_stops_retention_only_if_it_is_a_retention_rule() {
     for (field, expected) in [("keep_decades", Err(Code::Invalid)), ("colour", Ok(vec!["keep_last=1".to_owned()]))] {
         let mut records = records(&[]);
         records.insert_all(policy_records(2, &[(Selector::Cluster, layer_with(field))].into()));
-        let rules = history(&records, &ledger()).map(|history| history.keep.texts());
+        let rules = history(&records, &ledger()).map(|history| history.rules.texts());
         assert_eq!(rules.map_err(|failure| failure.code), expected, "{field}");
     }
 }
@@ -121,7 +121,7 @@ fn a_damaged_snapshot_that_has_come_back_expires_together_with_the_other_damaged
 #[test]
 fn a_review_gives_only_the_reasons_that_it_lists() {
     let record = backed_up(&[]).snapshots.remove(0).0;
-    let reviewed = ReviewedSnapshot { record, disposition: None, keep: Some(vec![Reason::Newest.to_string()]) };
-    assert!(Reason::Newest.keeps(&reviewed));
-    assert!(!Reason::BeforeShrinking.keeps(&reviewed));
+    let reviewed = ReviewedSnapshot { record, disposition: None, keep: Some(vec![KeepReason::Newest.to_string()]) };
+    assert!(KeepReason::Newest.keeps(&reviewed));
+    assert!(!KeepReason::BeforeShrinking.keeps(&reviewed));
 }

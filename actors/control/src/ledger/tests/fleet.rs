@@ -39,7 +39,7 @@ fn concurrent_policy_change_is_superseded() {
         Some(Code::Superseded),
         "one that had lost is proposed again"
     );
-    assert!(ledger.amendments(0).map(|amendment| &amendment.index).eq([&first, &second]));
+    assert!(ledger.amendments_after(0).map(|amendment| &amendment.index).eq([&first, &second]));
 }
 
 #[test]
@@ -82,11 +82,11 @@ fn owner_orders_are_limited_in_target_and_number() {
     // An owner's later orders do not crowd out an admin's.
     assert!(order(ADMINS[0], 80, 201, 0));
     let enrollment = ledger.enrollment(&client(0)).unwrap();
-    let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };
+    let member = crate::policy::ClientAttributes { client: client(0), domain: enrollment.domain, tags: Vec::new() };
     let mut later = ledger.clone();
     let others = later.fleet.orders.values_mut().filter(|kept| kept.order.id != OrderId([201; 16]));
     for kept in others {
-        std::sync::Arc::make_mut(kept).at.0 += 1;
+        std::sync::Arc::make_mut(kept).committed_at.0 += 1;
     }
     let sent = crate::orders::to_send(&later, enrollment, &member, UnixMillis(2));
     assert_eq!((sent.len(), sent[0].order.id), (limits::ANSWERS_MAX, OrderId([201; 16])));
@@ -115,7 +115,7 @@ fn restore_order_needs_version_6_and_one_client_and_is_audited() {
     assert_eq!(code(decide(&mut ledger, restore_order(Selector::Cluster))), Code::Invalid);
     decide(&mut ledger, order.clone()).unwrap();
     decide(&mut ledger, order).unwrap();
-    let audited = ledger.audit(0).filter_map(|entry| match &entry.act {
+    let audited = ledger.audit_entries_after(0).filter_map(|entry| match &entry.act {
         Act::Signed { name, subject: Subject::Order(_), record: Some(_), .. } => Some(name.as_str()),
         _ => None,
     });
@@ -129,7 +129,7 @@ fn older_client_is_not_sent_restore_orders() {
     let sent = [ClientReport::default(), ClientReport::default().with_restore_orders()].map(|report| {
         decide(&mut ledger, Command::RecordRuns { client: client(0), report: Box::new(report) }).unwrap();
         let enrollment = ledger.enrollment(&client(0)).unwrap();
-        let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };
+        let member = crate::policy::ClientAttributes { client: client(0), domain: enrollment.domain, tags: Vec::new() };
         crate::orders::to_send(&ledger, enrollment, &member, UnixMillis(2)).len()
     });
     assert_eq!(sent, [0, 1]);

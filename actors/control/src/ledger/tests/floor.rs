@@ -22,10 +22,10 @@ use super::{
 };
 use crate::{
     Ledger,
-    health::Judge,
-    ledger::{DropTimes, snapshots::lease::Chain},
-    prune::drops,
-    report::Reporter,
+    health::HealthJudge,
+    ledger::{DropCutoffs, snapshots::lease::SnapshotChain},
+    prune::drop_steps,
+    report::ReportCollector,
     testing::*,
 };
 
@@ -47,8 +47,8 @@ impl Machine {
     }
 
     pub fn publish(&mut self) {
-        for reuse in self.ledger.reuse.values_mut() {
-            reuse.own.clear();
+        for reuse in self.ledger.dedup_states.values_mut() {
+            reuse.unpublished.clear();
         }
     }
 
@@ -84,7 +84,7 @@ impl Machine {
 
     pub fn purge(&mut self) {
         let run = self.begin();
-        let snapshots = self.ledger.purgeable(&client(0), &repository(1), self.ledger.cluster_time());
+        let snapshots = self.ledger.purgeable_snapshots(&client(0), &repository(1), self.ledger.cluster_time());
         let snapshots = snapshots.into_iter().collect();
         self.step(run, PruneStep::Purge { client: client(0), policy: 0, snapshots }).unwrap();
     }
@@ -99,7 +99,7 @@ impl Machine {
     }
 
     fn plan(&self) -> Vec<PruneStep> {
-        drops(&self.records, &self.ledger, &client(0), &repository(1), DropTimes::at(self.ledger.cluster_time()))
+        drop_steps(&self.records, &self.ledger, &client(0), &repository(1), DropCutoffs::at(self.ledger.cluster_time()))
     }
 
     /// Drops what an honest leader would, and returns the sequence numbers of the records that are left.
@@ -120,7 +120,7 @@ impl Machine {
 
     /// Replaces the ledger with one that was rebuilt from its items.
     pub fn rebuild(&mut self) {
-        let items: Vec<_> = Stored::new(&self.ledger).read().items().collect();
+        let items: Vec<_> = Stored::new(&self.ledger).read().export_items().collect();
         self.ledger = admitted();
         raise(&mut self.ledger);
         super::rebuild::begin(&mut self.ledger, &items);
@@ -135,8 +135,8 @@ impl Machine {
     }
 }
 
-fn chain(ledger: &mut Ledger) -> &mut Chain {
-    ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap()
+fn chain(ledger: &mut Ledger) -> &mut SnapshotChain {
+    ledger.enrolled_client_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap()
 }
 
 fn with_backups(count: usize) -> Machine {
@@ -183,9 +183,9 @@ fn a_drop_leaves_only_the_floor_and_the_chain_continues() {
     assert_eq!((floor.lease, floor.at), (last.commit.lease, last.at));
     assert_eq!(ledger.record_counts(&repository(1)), RecordCounts { records: 2, dropped: 8 });
     assert_eq!((chain(ledger).dispositions.len(), chain(ledger).extents.len()), (1, 2));
-    assert_eq!(ledger.snapshots(&client(0)), before.snapshots(&client(0)));
+    assert_eq!(ledger.visible_snapshots(&client(0)), before.visible_snapshots(&client(0)));
     assert_eq!(ledger.snapshots_count(&client(0)), 1);
-    assert_eq!(ledger.first_committed(&client(0)), before.first_committed(&client(0)));
+    assert_eq!(ledger.first_committed_at(&client(0)), before.first_committed_at(&client(0)));
     assert_eq!(ledger.first_backup_bytes(&repository(1)), before.first_backup_bytes(&repository(1)));
     stored.follow(Some(&before), ledger);
     assert_eq!(stored.read(), *ledger);
@@ -243,15 +243,15 @@ fn a_record_stays_with_its_predecessor_while_its_segment_awaits_publication_or_r
     let segment = machine.record(5).commit.segments[0];
     let sources = |machine: &Machine| machine.ledger.pack_sources(&client(0), &repository(1), segment.lease);
     let before = sources(&machine);
-    for reuse in machine.ledger.reuse.values_mut() {
-        reuse.own.insert((client(0), segment));
+    for reuse in machine.ledger.dedup_states.values_mut() {
+        reuse.unpublished.insert((client(0), segment));
     }
     assert_eq!(machine.drop_all(), [1, 4, 5, 10]);
 
     let objects = vec![missing_segment(segment)];
     machine.apply(Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects });
-    for reuse in machine.ledger.reuse.values_mut() {
-        reuse.lost.clear();
+    for reuse in machine.ledger.dedup_states.values_mut() {
+        reuse.leases_to_reindex.clear();
     }
     assert_eq!(machine.drop_all(), [1, 4, 5, 10], "the segment may come back");
 
@@ -260,8 +260,8 @@ fn a_record_stays_with_its_predecessor_while_its_segment_awaits_publication_or_r
     assert_eq!(machine.drop_all(), [1, 4, 5, 10], "its packs wait to be indexed");
     assert_eq!(sources(&machine), before);
 
-    for reuse in machine.ledger.reuse.values_mut() {
-        reuse.lost.clear();
+    for reuse in machine.ledger.dedup_states.values_mut() {
+        reuse.leases_to_reindex.clear();
     }
     assert_eq!(machine.drop_all(), [1, 10]);
 }
@@ -296,7 +296,7 @@ fn nothing_is_dropped_and_batches_stay_small_below_version_9() {
     machine.age();
     let run = machine.begin();
     let step = machine.plan().remove(0);
-    let times = |it: &Machine| DropTimes::of(&it.records, &it.ledger, &repository(1), it.ledger.cluster_time());
+    let times = |it: &Machine| DropCutoffs::of(&it.records, &it.ledger, &repository(1), it.ledger.cluster_time());
     assert_eq!(times(&machine), None);
     assert_eq!(code(machine.step(run, step.clone())), Code::Invalid);
 
@@ -355,8 +355,8 @@ fn a_record_stays_until_every_copy_has_learned_of_the_purge_and_its_delay_has_pa
         machine.apply(Command::Copy { repository, slot, claim, step });
     };
     let has_drops = |Machine { records, ledger }: &Machine| {
-        let times = DropTimes::of(records, ledger, &repository(1), now);
-        times.is_some_and(|times| !drops(records, ledger, &client(0), &repository(1), times).is_empty())
+        let times = DropCutoffs::of(records, ledger, &repository(1), now);
+        times.is_some_and(|times| !drop_steps(records, ledger, &client(0), &repository(1), times).is_empty())
     };
     let [mut disk, cloud] = storage.copies().try_into().unwrap();
 
@@ -380,8 +380,8 @@ fn a_rebuild_carries_the_floor_and_needs_version_9_for_it() {
     let mut machine = aged();
     machine.drop_planned();
     let floor = machine.ledger.floor(&client(0), &repository(1));
-    let items = machine.ledger.items().collect();
-    assert_eq!(Command::ImportItems { from: 0, items }.level(), cluster_version::FLOORS);
+    let items = machine.ledger.export_items().collect();
+    assert_eq!(Command::ImportItems { from: 0, items }.min_cluster_version(), cluster_version::FLOORS);
 
     machine.rebuild();
     assert_eq!(machine.ledger.floor(&client(0), &repository(1)), floor);
@@ -424,7 +424,7 @@ fn a_voter_refuses_the_loss_of_a_record_that_no_drop_explains() {
     machine.back_up_times(2);
     let honest = machine.ledger;
 
-    let forged = |forge: &dyn Fn(&mut Chain)| {
+    let forged = |forge: &dyn Fn(&mut SnapshotChain)| {
         let mut ledger = honest.clone();
         forge(chain(&mut ledger));
         ledger.contradictions(&honest)
@@ -440,7 +440,7 @@ fn a_voter_refuses_the_loss_of_a_record_that_no_drop_explains() {
     assert_eq!(forged(&|chain| chain.floor = None).len(), 1);
     for sequence in [9, 16] {
         let move_floor =
-            |chain: &mut Chain| chain.floor.as_mut().unwrap().lease = chain.snapshots[&sequence].commit.lease;
+            |chain: &mut SnapshotChain| chain.floor.as_mut().unwrap().lease = chain.snapshots[&sequence].commit.lease;
         assert_eq!(forged(&move_floor).len(), 1, "{sequence}");
     }
 }
@@ -461,7 +461,10 @@ fn a_report_counts_no_dropped_backup_as_missed_and_says_from_when_it_is_complete
     let now = machine.ledger.cluster_time();
     let report = |machine: &Machine, from: u64| {
         let period = ReportPeriod { from: UnixMillis(from), until: now };
-        Reporter::new(&machine.records, &machine.ledger, Judge::default(), period, now).page(None).items.remove(0)
+        ReportCollector::new(&machine.records, &machine.ledger, HealthJudge::default(), period, now)
+            .page(None)
+            .items
+            .remove(0)
     };
     let whole = report(&machine, 0);
     let month = report(&machine, now.0 - 30 * DAY);

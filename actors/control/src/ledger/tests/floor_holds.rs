@@ -10,12 +10,12 @@ use protocol::{
 
 use super::{changes::Series, holds::Machine, imports::records};
 use crate::{
-    retention::{Holds, Reason},
+    retention::{ClientHolds, KeepReason},
     testing::*,
 };
 
-fn held(machine: &Machine) -> BTreeMap<u64, Reason> {
-    let holds = Holds::of_jobs((&machine.records, &machine.ledger), &client(0), &[None]);
+fn held(machine: &Machine) -> BTreeMap<u64, KeepReason> {
+    let holds = ClientHolds::of_jobs((&machine.records, &machine.ledger), &client(0), &[None]);
     let history = machine.ledger.history(&client(0));
     let sequence = |id: &SnapshotId| history.iter().find(|it| it.id == *id).unwrap().commit.sequence;
     holds.held.iter().map(|(id, reason)| (sequence(id), *reason)).collect()
@@ -64,7 +64,7 @@ fn weeks(series: &mut Series, count: usize) -> Vec<u64> {
 fn a_sudden_loss_stays_held_and_a_slow_one_does_not_become_sudden() {
     let mut machine = aged(sizes(&[100, 100, 10, 10, 10, 10, 10, 10]), &[2]);
     assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 8]);
-    assert_eq!(held(&machine), [(2, Reason::BeforeShrinking)].into());
+    assert_eq!(held(&machine), [(2, KeepReason::BeforeShrinking)].into());
 
     let mut machine = aged(sizes(&[100, 100, 85, 72, 61, 52, 44, 37]), &[2]);
     assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 8]);
@@ -77,7 +77,7 @@ fn the_record_that_shows_that_lost_data_came_back_stays() {
     assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 7, 11]);
     assert_eq!(held(&machine), [].into());
     machine.drop_all();
-    assert_eq!(held(&machine), [(2, Reason::BeforeShrinking)].into(), "without it the hold returns");
+    assert_eq!(held(&machine), [(2, KeepReason::BeforeShrinking)].into(), "without it the hold returns");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn the_record_that_shows_that_a_replaced_disk_was_filled_again_stays() {
     assert_eq!(prune(&mut machine), [1, 2, 3, 4, 5, 7, 9]);
     assert_eq!(held(&machine), [].into());
     machine.drop_all();
-    assert_eq!(held(&machine), [(2, Reason::BeforeMissingSource)].into(), "without it the hold returns");
+    assert_eq!(held(&machine), [(2, KeepReason::BeforeMissingSource)].into(), "without it the hold returns");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_hold_on_replaced_data_outlasts_its_comparisons_and_a_rebuild_until_it_is_re
     let mut series = Series::calm();
     assert_eq!(series.replace(0..90).back_up(1), [3]);
     assert_eq!(weeks(&mut series, 7), [3]);
-    let summary = series.machine.ledger.summary(&client(0), &repository(1), &series_id(1)).unwrap();
+    let summary = series.machine.ledger.series_summary(&client(0), &repository(1), &series_id(1)).unwrap();
     assert!(summary.through > 10 && summary.changes.0.len() < 200, "{summary:?}");
     assert!(series.machine.sequences().len() < 40);
 
@@ -120,7 +120,7 @@ fn a_release_does_not_end_a_later_hold_after_records_are_dropped() {
     assert_eq!(series.replace(0..90).back_up(1), [6]);
 
     assert_eq!(weeks(&mut series, 7), [6]);
-    let summary = series.machine.ledger.summary(&client(0), &repository(1), &series_id(1)).unwrap();
+    let summary = series.machine.ledger.series_summary(&client(0), &repository(1), &series_id(1)).unwrap();
     assert!(summary.through > 7, "the hold does not come from the summary: {summary:?}");
     assert!(series.kept().contains(&6));
 }
@@ -142,7 +142,7 @@ fn a_hold_from_a_summary_remembers_later_exclusions() {
     series.replace(0..60).back_up(5);
     series.exclude(30);
     assert_eq!(weeks(&mut series, 7), [3]);
-    let summary = series.machine.ledger.summary(&client(0), &repository(1), &series_id(1)).unwrap();
+    let summary = series.machine.ledger.series_summary(&client(0), &repository(1), &series_id(1)).unwrap();
     assert!(summary.through > 9, "{summary:?}");
     series.files = clean;
     assert_eq!(series.back_up(1), []);
@@ -221,6 +221,6 @@ proptest! {
             prop_assert_eq!(held(&dropping.machine), held(&keeping.machine), "backup {}", number);
             prop_assert_eq!(dropping.kept(), keeping.kept(), "backup {}", number);
         }
-        prop_assert!(twins[0].machine.ledger.summary(&client(0), &repository(1), &series_id(1)).is_some());
+        prop_assert!(twins[0].machine.ledger.series_summary(&client(0), &repository(1), &series_id(1)).is_some());
     }
 }

@@ -16,7 +16,7 @@ use super::{
     keys::{FIRST_DEPOSIT, KITS, deposit, succeed},
     retention::{change_disposition, run_until},
 };
-use crate::{Ledger, RecordSet, health::Judge, policy::Change, retention::History, testing::*};
+use crate::{Ledger, RecordSet, health::HealthJudge, policy::FieldChange, retention::RetentionHistory, testing::*};
 
 const DAY: u64 = 86_400_000;
 
@@ -76,8 +76,8 @@ impl Machine {
         self.retain().iter().map(|it| it.commit.sequence).collect()
     }
 
-    pub fn history(&self) -> History {
-        History::of((&self.records, &self.ledger), &client(0), &[], self.ledger.cluster_time()).unwrap()
+    pub fn history(&self) -> RetentionHistory {
+        RetentionHistory::of((&self.records, &self.ledger), &client(0), &[], self.ledger.cluster_time()).unwrap()
     }
 
     pub fn retain(&mut self) -> Vec<&SnapshotRecord> {
@@ -86,31 +86,32 @@ impl Machine {
         for expiry in history.expiries(&signed) {
             self.apply(Command::ExpireSnapshots { expiry });
         }
-        assert_eq!(self.history().unjustified(&signed, self.ledger.cluster_time()), []);
-        self.ledger.snapshots(&client(0))
+        assert_eq!(self.history().unjustified_expiries(&signed, self.ledger.cluster_time()), []);
+        self.ledger.visible_snapshots(&client(0))
     }
 
     /// Replaces the cluster's policy by the revision with this number.
     pub fn amend(&mut self, number: u64, settings: &[&str]) {
-        let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
+        let changes: Vec<FieldChange> = settings.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
         let mut layer = Layer::default();
-        Change::apply_all(&changes, &mut layer, None, None);
+        FieldChange::apply_all(&changes, &mut layer, None, None);
         let records = policy_records(number, &[(Selector::Cluster, layer)].into());
         let index = records.last().unwrap().signed().clone();
-        let after = self.ledger.amendments(0).next_back().map(|last| last.index.hash());
+        let after = self.ledger.amendments_after(0).next_back().map(|last| last.index.hash());
         self.apply(Command::AmendPolicies { after, index });
         self.records.insert_all(records);
     }
 
     pub fn release(&mut self) {
-        let through = self.ledger.snapshot_newest(&client(0)).unwrap().commit.lease;
+        let through = self.ledger.newest_complete_backup(&client(0)).unwrap().commit.lease;
         let released = ReleasedHolds { client: client(0), through, more: Default::default() };
         self.records.insert(record(ADMINS[0], 1, Payload::ReleasedHolds(released)));
     }
 
     fn is_reported(&self) -> bool {
         let enrollment = self.ledger.enrollment(&client(0)).unwrap();
-        let (health, _) = Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(1)).unwrap();
+        let (health, _) =
+            HealthJudge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(1)).unwrap();
         health.issues.iter().any(|it| it.kind == protocol::replicated::IssueKind::Held)
     }
 }
@@ -148,12 +149,12 @@ fn the_data_stays_without_an_alert_if_the_snapshot_that_brought_it_back_is_forgo
 fn a_rebuild_keeps_the_extent_of_the_expired_snapshot_that_caused_a_hold() {
     let mut machine = Machine::new();
     assert_eq!(machine.back_up([100, 33, 58].map(megabytes)), [1, 3]);
-    let items: Vec<_> = machine.ledger.items().collect();
+    let items: Vec<_> = machine.ledger.export_items().collect();
     machine.ledger = admitted();
     raise(&mut machine.ledger);
     super::rebuild::begin(&mut machine.ledger, &items);
     let id = client(0);
-    let extents = machine.ledger.extents(&id).map(|(.., extent)| extent.map(|it| it.into_owned()));
+    let extents = machine.ledger.backups_with_extents(&id).map(|(.., extent)| extent.map(|it| it.into_owned()));
     // The leader measures the other two again.
     assert_eq!(extents.collect::<Vec<_>>(), [None, Some(megabytes(33)), None]);
 }
@@ -189,7 +190,7 @@ fn a_release_of_one_series_leaves_the_hold_of_another() {
     }
     assert_eq!(machine.back_up([]), [1, 2, 3, 4]);
 
-    let through = machine.ledger.snapshot_newest(&client(0)).unwrap().commit.lease;
+    let through = machine.ledger.newest_complete_backup(&client(0)).unwrap().commit.lease;
     let released = ReleasedHolds::none(client(0)).with_release(Some(series_id(1)), through);
     machine.records.insert(record(ADMINS[0], 1, Payload::ReleasedHolds(released)));
     assert_eq!(machine.back_up([]), [2, 3, 4]);

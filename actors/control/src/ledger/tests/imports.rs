@@ -13,9 +13,9 @@ use protocol::{
 use super::code;
 use crate::{
     Ledger, RecordSet,
-    health::Judge,
-    policy::Change,
-    retention::{ACCEPT_IMPORTS, History, SignedDates},
+    health::HealthJudge,
+    policy::FieldChange,
+    retention::{ACCEPT_IMPORTS, RetentionHistory, SignedDates},
     snapshots::in_time_order,
     testing::*,
 };
@@ -30,7 +30,7 @@ pub(super) fn ledger() -> Ledger {
 
 fn lease(ledger: &mut Ledger, series_number: u8) -> Lease {
     let mut attempt = [0; 16];
-    attempt[..8].copy_from_slice(&ledger.applied().unwrap().to_le_bytes());
+    attempt[..8].copy_from_slice(&ledger.applied_index().unwrap().to_le_bytes());
     let client = client(0);
     let repository = repository(1);
     let series = series_id(series_number);
@@ -60,9 +60,9 @@ fn commit(ledger: &mut Ledger, Snapshot { series, day, original }: Snapshot) -> 
 }
 
 pub(super) fn records(settings: &[&str]) -> RecordSet {
-    let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
+    let changes: Vec<FieldChange> = settings.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
     let mut layer = Layer::default();
-    Change::apply_all(&changes, &mut layer, None, None);
+    FieldChange::apply_all(&changes, &mut layer, None, None);
     let mut records = RecordSet::new(cluster(), key(ROOT));
     records.insert(keyset(1));
     records.insert_all(policy_records(1, &[(Selector::Cluster, layer)].into()));
@@ -76,14 +76,14 @@ pub(super) fn accept(records: &mut RecordSet, through: LeaseId) {
 
 /// The sequence numbers of the snapshots that retention lets expire.
 fn expiring(records: &RecordSet, ledger: &Ledger, overrides: &[(String, String)]) -> Vec<u64> {
-    let history = History::of((records, ledger), &client(0), overrides, UnixMillis(1000 * DAY)).unwrap();
+    let history = RetentionHistory::of((records, ledger), &client(0), overrides, UnixMillis(1000 * DAY)).unwrap();
     let signed: SignedDates = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
     history.expiries(&signed).into_iter().flat_map(|expiry| expiry.expire).collect()
 }
 
 fn is_late(ledger: &Ledger, day: u64) -> bool {
     let enrollment = ledger.enrollment(&client(0)).unwrap();
-    let (health, _) = Judge::default().health(&records(&[]), ledger, enrollment, UnixMillis(day * DAY)).unwrap();
+    let (health, _) = HealthJudge::default().health(&records(&[]), ledger, enrollment, UnixMillis(day * DAY)).unwrap();
     health.issues.iter().any(|issue| issue.kind == protocol::replicated::IssueKind::Late)
 }
 
@@ -95,9 +95,13 @@ fn import_needs_cluster_version_6() {
     assert_eq!(code(apply(&mut ledger, 1, import.clone())), Code::Invalid);
     raise(&mut ledger);
     apply(&mut ledger, 1, import).unwrap();
-    assert_eq!(Stored::new(&ledger).read().snapshots(&client(0))[0].imported(), Some(UnixMillis(0)));
-    let items: Vec<Item> = ledger.items().collect();
-    assert_eq!(Command::ImportItems { from: 0, items }.level(), cluster_version::HISTORY, "also in a rebuild");
+    assert_eq!(Stored::new(&ledger).read().visible_snapshots(&client(0))[0].original_time(), Some(UnixMillis(0)));
+    let items: Vec<Item> = ledger.export_items().collect();
+    assert_eq!(
+        Command::ImportItems { from: 0, items }.min_cluster_version(),
+        cluster_version::HISTORY,
+        "also in a rebuild"
+    );
 }
 
 #[test]
@@ -116,13 +120,13 @@ fn import_never_ends_lateness() {
     let mut ledger = ledger();
     commit(&mut ledger, Snapshot { series: 0, day: 90, original: None });
     commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(20) });
-    assert_eq!(ledger.protection(&client(0)).newest, Some(UnixMillis(90 * DAY)));
-    assert_eq!(ledger.last_taken(&client(0)), Some(UnixMillis(90 * DAY)));
+    assert_eq!(ledger.restorable_summary(&client(0)).newest, Some(UnixMillis(90 * DAY)));
+    assert_eq!(ledger.last_taken_at(&client(0)), Some(UnixMillis(90 * DAY)));
     // A date in the future counts as the time of the commit.
     commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(999) });
     commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(30) });
-    assert_eq!(ledger.protection(&client(0)).newest, Some(UnixMillis(100 * DAY)));
-    assert_eq!(ledger.last_taken(&client(0)), Some(UnixMillis(100 * DAY)));
+    assert_eq!(ledger.restorable_summary(&client(0)).newest, Some(UnixMillis(100 * DAY)));
+    assert_eq!(ledger.last_taken_at(&client(0)), Some(UnixMillis(100 * DAY)));
     assert!(is_late(&ledger, 100));
     commit(&mut ledger, Snapshot { series: 0, day: 100, original: None });
     assert!(!is_late(&ledger, 100));
@@ -135,7 +139,7 @@ fn import_with_a_future_date_is_older_than_later_backups() {
         commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(999) }),
         commit(&mut ledger, Snapshot { series: 0, day: 101, original: None }),
     ];
-    let ordered = in_time_order(ledger.snapshots(&client(0)));
+    let ordered = in_time_order(ledger.visible_snapshots(&client(0)));
     assert_eq!(ordered.iter().map(|it| it.id).collect::<Vec<_>>(), committed);
 }
 
@@ -148,7 +152,7 @@ fn imports_expire_by_original_time_once_accepted() {
     }
     assert_eq!(expiring(&records, &ledger, &[]), [0; 0]);
     assert_eq!(expiring(&records, &ledger, &[(ACCEPT_IMPORTS.into(), "true".into())]), [2, 3], "the preview");
-    accept(&mut records, ledger.snapshots(&client(0))[3].commit.lease);
+    accept(&mut records, ledger.visible_snapshots(&client(0))[3].commit.lease);
     assert_eq!(expiring(&records, &ledger, &[]), [2, 3]);
     // Malware can invent days for its imports, so later ones must not displace the accepted ones.
     for original in 50..55 {
@@ -180,7 +184,7 @@ fn import_in_a_series_counts_as_no_later_than_its_last_backup() {
     let mut ledger = ledger();
     commit(&mut ledger, Snapshot { series: 0, day: 90, original: None });
     commit(&mut ledger, Snapshot { series: 0, day: 100, original: Some(100) });
-    assert_eq!(ledger.protection(&client(0)).newest_own, Some(UnixMillis(90 * DAY)));
+    assert_eq!(ledger.restorable_summary(&client(0)).newest_backup, Some(UnixMillis(90 * DAY)));
 }
 
 #[test]
@@ -199,6 +203,6 @@ fn imports_in_an_ordinary_series_displace_none_of_its_snapshots() {
     let expiry =
         Expiry { client: client(0), repository: repository(1), policy: 0, expire: vec![2, 3], restore: vec![] };
     apply(&mut ledger, 20 * DAY, Command::ExpireSnapshots { expiry }).unwrap();
-    let visible: BTreeSet<u64> = ledger.snapshots(&client(0)).iter().map(|it| it.commit.sequence).collect();
+    let visible: BTreeSet<u64> = ledger.visible_snapshots(&client(0)).iter().map(|it| it.commit.sequence).collect();
     assert_eq!(visible, BTreeSet::from([1, 2, 4, 5, 6]));
 }

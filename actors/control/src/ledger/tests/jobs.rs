@@ -5,7 +5,7 @@ use protocol::{record::Selector, time::UnixMillis};
 use super::imports::ledger;
 use crate::{
     RecordSet,
-    retention::{History, SignedDates},
+    retention::{RetentionHistory, SignedDates},
     testing::*,
 };
 
@@ -24,9 +24,9 @@ fn kept(settings: &[&str], overrides: &[(&str, &str)]) -> [usize; 2] {
     let layer = layer_with_jobs(&[&["retention_holds=false"], settings].concat());
     records.insert_all(policy_records(1, &[(Selector::Cluster, layer)].into()));
     let overrides: Vec<_> = overrides.iter().map(|(key, text)| (key.to_string(), text.to_string())).collect();
-    let history = History::of((&records, &ledger), &client(0), &overrides, UnixMillis(5 * DAY)).unwrap();
+    let history = RetentionHistory::of((&records, &ledger), &client(0), &overrides, UnixMillis(5 * DAY)).unwrap();
 
-    let reasons = history.reasons(&signed);
+    let reasons = history.keep_reasons(&signed);
     [0, 1].map(|series| ids.iter().filter(|of_day| !reasons[&of_day[series].0].is_empty()).count())
 }
 

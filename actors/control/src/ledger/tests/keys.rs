@@ -11,7 +11,7 @@ use protocol::{
 };
 
 use super::*;
-use crate::{RecordSet, Standing, testing::raise};
+use crate::{CallerRole, RecordSet, testing::raise};
 
 /// The kit that all test clients use, and a second one.
 pub(super) const KITS: [Kit; 2] = [Kit([5; 32]), Kit([6; 32])];
@@ -33,12 +33,12 @@ pub(super) fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
     outcome
 }
 
-fn standing(ledger: &Ledger, more: &[Record], key: &PublicKey) -> Standing {
+fn standing(ledger: &Ledger, more: &[Record], key: &PublicKey) -> CallerRole {
     let mut records = RecordSet::new(cluster(), crate::testing::key(ROOT));
     for record in [keyset(1)].iter().chain(more) {
         records.insert(record.clone());
     }
-    Standing::of(&records, ledger, key)
+    CallerRole::of(&records, ledger, key)
 }
 
 fn ring(key_certificate: Signed, content: u8) -> WrappedRing {
@@ -72,8 +72,8 @@ pub(super) fn deposit(Deposit { by, content, escrow, ownership }: Deposit) -> Co
 /// A key replacement for client 0, signed by `by`, that follows certificate `last` and names `keys` and `kit`.
 pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Command {
     let last =
-        KeyCertificate { number: last, ..KeyCertificate::open(&key_certificate(&crate::testing::keys(0))).unwrap() };
-    let ring = ring(by.authorize_next(&last, keys.commit, kit), 9);
+        KeyCertificate { number: last, ..KeyCertificate::verify(&key_certificate(&crate::testing::keys(0))).unwrap() };
+    let ring = ring(by.issue_next_certificate(&last, keys.commit, kit), 9);
     let succession = Succession { cluster: cluster(), client: client(0), keys, ring, more: Default::default() };
     Command::ReplaceKeys { succession: by.sign(sign::SUCCESSION, &succession) }
 }
@@ -94,7 +94,7 @@ fn offer(by: u8, number: u64, guest: PublicKey, expires: Option<u64>) -> Command
 /// The changes of access in the audit trail, each with its author.
 fn access_changes(ledger: &Ledger) -> Vec<(&str, protocol::replicated::audit::AccessChange)> {
     use protocol::{record::Subject, replicated::audit::Act};
-    let changes = ledger.audit(0).filter_map(|entry| match &entry.act {
+    let changes = ledger.audit_entries_after(0).filter_map(|entry| match &entry.act {
         Act::Signed { name, subject: Subject::Access(_, change), .. } => Some((name.as_str(), *change)),
         _ => None,
     });
@@ -132,7 +132,7 @@ fn admin_can_end_a_share_but_not_create_one() {
     decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
     assert_eq!(code(decide(&mut ledger, offer(1, 2, key(90), None))), Code::Denied, "another client");
     decide(&mut ledger, by_admin(None)).unwrap();
-    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Unauthenticated);
+    assert_eq!(standing(&ledger, &[], &key(90)), CallerRole::Unauthenticated);
     assert_eq!(code(decide(&mut ledger, offer(0, 2, key(90), Some(9)))), Code::Superseded, "a renewal under way");
     assert_ne!(access_changes(&ledger)[1].0, "a machine");
 
@@ -177,13 +177,13 @@ fn stolen_machine_cannot_overwrite_its_deposits() {
     for key in 2..20 {
         decide(&mut ledger, deposit(Deposit { content: 2, escrow: Some(key), ..FIRST_DEPOSIT })).unwrap();
     }
-    let kept = ledger.ring(&client(0)).unwrap();
+    let kept = ledger.key_ring(&client(0)).unwrap();
     assert_eq!((&kept.ring.0[..], &kept.escrow[0].ciphertext[..]), (&[1][..], &[1][..]));
     assert_eq!(kept.escrow.len(), limits::ESCROWS_MAX);
     assert!(ledger.custody(&client(0)).unwrap().kit_kept);
-    let changes = ledger.key_changes();
+    let changes = ledger.urgent_changes();
     decide(&mut ledger, deposit(Deposit { content: 3, escrow: Some(19), ..FIRST_DEPOSIT })).unwrap();
-    assert_eq!(ledger.key_changes(), changes, "nothing is new in it");
+    assert_eq!(ledger.urgent_changes(), changes, "nothing is new in it");
 }
 
 #[test]
@@ -199,14 +199,18 @@ fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
     let of = |key: &PublicKey| standing(&ledger, &[], key);
     assert_eq!(
         [keys(0).tls, keys(7).tls, key(90)].map(|key| of(&key)),
-        [Standing::Replaced, Standing::Client(client(0)), Standing::Unauthenticated]
+        [CallerRole::Replaced, CallerRole::Client(client(0)), CallerRole::Unauthenticated]
     );
     assert!([0, 7].iter().all(|machine| ledger.commit_keys(&client(0)).contains(&keys(*machine).commit)));
     // Requests that the old machine had in flight are refused.
     assert!(decide(&mut ledger, Command::Commit { client: client(0), commit: commit_of(&lease, true) }).is_err());
     assert_eq!(code(decide(&mut ledger, deposit(Deposit { content: 2, ..FIRST_DEPOSIT }))), Code::Denied);
     assert_eq!(code(decide(&mut ledger, offer(0, 2, key(90), Some(9)))), Code::Denied);
-    assert_eq!(ledger.tenures(&client(0))[0].ring.as_ref().unwrap().escrow.len(), 1, "escrow still opens what it made");
+    assert_eq!(
+        ledger.key_history(&client(0))[0].ring.as_ref().unwrap().escrow.len(),
+        1,
+        "escrow still opens what it made"
+    );
 }
 
 #[test]
@@ -237,7 +241,7 @@ fn replaced_kit_is_refused_with_an_explanation() {
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[1])).unwrap();
     assert!(!ledger.custody(&client(0)).unwrap().kit_kept, "the new one was not read back yet");
     let proof = KitProof { client: *client(0).0.first_chunk().unwrap(), exporter: [0; 32] };
-    let [old, new] = KITS.map(|kit| ledger.client_of_kit(&kit.keys().signing, &proof).map(|found| found.client));
+    let [old, new] = KITS.map(|kit| ledger.client_of_kit(&kit.public_keys().signing, &proof).map(|found| found.client));
     assert!(old.unwrap_err().message.contains(&format!("client {} has a newer recovery kit", client(0).short())));
     assert_eq!(new, Ok(client(0)));
     assert_eq!(code(decide(&mut ledger, succeed(&KITS[0], 2, keys(8), &KITS[0]))), Code::Denied);
@@ -246,13 +250,18 @@ fn replaced_kit_is_refused_with_an_explanation() {
 #[test]
 fn revoked_keys_can_be_replaced_but_a_revoked_client_cannot() {
     let mut ledger = ledger();
-    let keys_only = [record(ADMINS[0], 1, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through(1)))];
+    let keys_only =
+        [record(ADMINS[0], 1, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through_certificate(1)))];
     decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
-    assert_eq!(standing(&ledger, &keys_only, &keys(0).tls), Standing::Revoked);
-    assert_eq!(standing(&ledger, &keys_only, &key(90)), Standing::Unauthenticated, "the thief has shared with himself");
+    assert_eq!(standing(&ledger, &keys_only, &keys(0).tls), CallerRole::Revoked);
+    assert_eq!(
+        standing(&ledger, &keys_only, &key(90)),
+        CallerRole::Unauthenticated,
+        "the thief has shared with himself"
+    );
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
-    assert_eq!(standing(&ledger, &keys_only, &keys(7).tls), Standing::Client(client(0)));
-    assert_eq!(standing(&ledger, &[revocation(ADMINS[0], 0)], &keys(7).tls), Standing::Revoked);
+    assert_eq!(standing(&ledger, &keys_only, &keys(7).tls), CallerRole::Client(client(0)));
+    assert_eq!(standing(&ledger, &[revocation(ADMINS[0], 0)], &keys(7).tls), CallerRole::Revoked);
 }
 
 #[test]
@@ -261,10 +270,10 @@ fn a_share_that_was_ended_stays_ended() {
     assert_eq!(code(decide(&mut ledger, offer(1, 1, key(90), Some(9)))), Code::Denied, "another member");
     assert_eq!(code(decide(&mut ledger, offer(0, 1, keys(1).tls, Some(9)))), Code::Denied, "a client's key");
     decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
-    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Guest(client(0)));
+    assert_eq!(standing(&ledger, &[], &key(90)), CallerRole::Guest(client(0)));
     decide(&mut ledger, offer(0, 2, key(90), None)).unwrap();
     assert_eq!(code(decide(&mut ledger, offer(0, 1, key(90), Some(9)))), Code::Superseded);
-    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Unauthenticated);
+    assert_eq!(standing(&ledger, &[], &key(90)), CallerRole::Unauthenticated);
 }
 
 #[test]
@@ -306,25 +315,26 @@ fn generation_number_is_unique_unless_its_admin_was_removed() {
 fn rotated_root_key_is_refused() {
     let mut ledger = ledger();
     let mut followed = keyset_of(&ADMINS, &ORCHESTRATORS);
-    followed.follow_root(cluster(), &signer(ROOT), key(2)).unwrap();
+    followed.append_next_root(cluster(), &signer(ROOT), key(2)).unwrap();
     let followed = record(2, 2, Payload::Keyset(followed));
     decide(&mut ledger, Command::AdmitKeyset { keyset: followed.signed().clone() }).unwrap();
     let mut thiefs = keyset_of(&[99], &ORCHESTRATORS);
     let plain = record(ROOT, 9, Payload::Keyset(thiefs.clone()));
-    thiefs.follow_root(cluster(), &signer(ROOT), key(3)).unwrap();
+    thiefs.append_next_root(cluster(), &signer(ROOT), key(3)).unwrap();
     for thiefs in [plain, record(3, 9, Payload::Keyset(thiefs))] {
         assert_eq!(code(admit(&mut ledger, &thiefs)), Code::Denied);
-        assert_eq!(standing(&ledger, &[followed.clone(), thiefs], &key(99)), Standing::Unauthenticated);
+        assert_eq!(standing(&ledger, &[followed.clone(), thiefs], &key(99)), CallerRole::Unauthenticated);
     }
 }
 
 #[test]
 fn narrower_revocation_does_not_undo_a_broader_one() {
-    let less = |by| record(by, 9, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through(0)));
+    let less =
+        |by| record(by, 9, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through_certificate(0)));
     for records in
         ADMINS.into_iter().flat_map(|by| [[revocation(ADMINS[0], 0), less(by)], [less(by), revocation(ADMINS[0], 0)]])
     {
-        assert_eq!(standing(&ledger(), &records, &keys(0).tls), Standing::Revoked);
+        assert_eq!(standing(&ledger(), &records, &keys(0).tls), CallerRole::Revoked);
     }
 }
 
@@ -334,10 +344,10 @@ fn stolen_machine_cannot_use_up_the_keeper_key_slots() {
     let keep = |byte| Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([byte; 32]) };
     assert_eq!((0..100).filter(|byte| apply(&mut ledger, 1, keep(*byte)).is_ok()).count(), 1);
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
-    let changes = ledger.key_changes();
+    let changes = ledger.urgent_changes();
     let next = ledger.with_key_certificate(&keys(7).tls, keep(200)).unwrap();
     decide(&mut ledger, next).unwrap();
-    assert!(ledger.key_changes() > changes, "without it, snapshots seem not to be whole after a rebuild");
+    assert!(ledger.urgent_changes() > changes, "without it, snapshots seem not to be whole after a rebuild");
 }
 
 #[test]
@@ -347,11 +357,14 @@ fn key_history_survives_a_rebuild() {
     decide(&mut old, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     let mut new = admitted();
     raise(&mut new);
-    super::rebuild::begin(&mut new, &old.items().collect::<Vec<_>>());
-    assert_eq!((new.tenures(&client(0)), new.custody(&client(0))), (old.tenures(&client(0)), old.custody(&client(0))));
+    super::rebuild::begin(&mut new, &old.export_items().collect::<Vec<_>>());
+    assert_eq!(
+        (new.key_history(&client(0)), new.custody(&client(0))),
+        (old.key_history(&client(0)), old.custody(&client(0)))
+    );
     assert_eq!(
         [0, 7].map(|machine| standing(&new, &[], &keys(machine).tls)),
-        [Standing::Replaced, Standing::Client(client(0))]
+        [CallerRole::Replaced, CallerRole::Client(client(0))]
     );
 }
 
@@ -360,8 +373,8 @@ fn rebuild_renews_the_pause_of_a_recent_or_unfinished_recovery() {
     let is_paused_after_rebuild = |old: &Ledger| {
         let mut new = admitted();
         raise(&mut new);
-        super::rebuild::begin(&mut new, &old.items().collect::<Vec<_>>());
-        [0, 1].map(|number| new.recovered(&client(number)).is_some())
+        super::rebuild::begin(&mut new, &old.export_items().collect::<Vec<_>>());
+        [0, 1].map(|number| new.recovered_at(&client(number)).is_some())
     };
     let mut old = ledger();
     decide(&mut old, deposit(Deposit { escrow: Some(1), ..FIRST_DEPOSIT })).unwrap();

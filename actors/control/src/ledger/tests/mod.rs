@@ -88,7 +88,7 @@ fn missing_object_that_returns_corrupt_counts_as_damaged() {
         let objects = vec![Suspect { is_missing, ..suspect }];
         let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects };
         assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::SuspectMarked(1)), "it was suspect already");
-        assert_eq!(ledger.reuse(&repository(1), &DOMAIN).unwrap().is_damaged(&suspect.key), !is_missing);
+        assert_eq!(ledger.dedup_state(&repository(1), &DOMAIN).unwrap().is_corrupt(&suspect.key), !is_missing);
     }
 }
 
@@ -120,7 +120,7 @@ fn first_keys_win_and_the_same_keys_get_the_same_answer() {
     let (id, refusals) = ledger.refused_redemptions().next().unwrap();
     assert_eq!((*id, refusals.count, refusals.last_name.as_str()), (token(1), 1, "thief"));
     assert_eq!(refusals.last_key, keys(2).tls);
-    assert_eq!(ledger.redeemed(&token(1)), 1);
+    assert_eq!(ledger.redemption_count(&token(1)), 1);
     assert!(ledger.has_redeemed(&client(1), &token(1)));
     assert!(!ledger.has_redeemed(&client(2), &token(1)) && !ledger.has_redeemed(&client(1), &token(2)));
     assert_eq!(ledger.client_by_key(&keys(1).tls).map(|enrollment| enrollment.client), Some(client(1)));
@@ -145,17 +145,17 @@ fn key_certificate_must_match_the_enrolling_keys() {
         apply(&mut ledger, 1, redeem(terms.clone(), signed)).map_err(|failure| failure.code)
     };
     let commit = keys(1).commit;
-    let first = KeyCertificate::open(&kit.authorize(key(ROOT), client(1), keys(2).commit)).unwrap();
+    let first = KeyCertificate::verify(&kit.issue_first_certificate(key(ROOT), client(1), keys(2).commit)).unwrap();
     for forged in [
-        kit.authorize(key(ADMINS[0]), client(1), commit),
-        kit.authorize(key(ROOT), client(2), commit),
-        kit.authorize_next(&first, commit, &kit),
-        kit.authorize(key(ROOT), client(1), keys(2).commit),
-        Signed { author: key(1), ..kit.authorize(key(ROOT), client(1), commit) },
+        kit.issue_first_certificate(key(ADMINS[0]), client(1), commit),
+        kit.issue_first_certificate(key(ROOT), client(2), commit),
+        kit.issue_next_certificate(&first, commit, &kit),
+        kit.issue_first_certificate(key(ROOT), client(1), keys(2).commit),
+        Signed { author: key(1), ..kit.issue_first_certificate(key(ROOT), client(1), commit) },
     ] {
         assert_eq!(with(forged), Err(Code::Denied));
     }
-    assert!(with(kit.authorize(key(ROOT), client(1), commit)).is_ok());
+    assert!(with(kit.issue_first_certificate(key(ROOT), client(1), commit)).is_ok());
 }
 
 #[test]
@@ -163,12 +163,12 @@ fn uses_are_counted() {
     let mut ledger = admitted();
     let terms_of = terms(1, 2, 100);
     let signed = terms_record(ADMINS[0], 1, terms_of.clone());
-    assert_eq!(ledger.redeemed(&terms_of.token), 0);
+    assert_eq!(ledger.redemption_count(&terms_of.token), 0);
     for number in 1..=3 {
         let outcome = apply(&mut ledger, 1, redeem(signed.clone(), redemption(1, keys(number), "x")));
         assert_eq!(outcome.is_ok(), number <= 2, "{outcome:?}");
     }
-    assert_eq!(ledger.redeemed(&terms_of.token), 2);
+    assert_eq!(ledger.redemption_count(&terms_of.token), 2);
 }
 
 #[test]
@@ -181,14 +181,14 @@ fn welcomes_are_counted_once_for_each_client_of_a_token() {
     let acknowledge = |number, of| Command::AcknowledgeToken { client: client(number), token: token(of) };
     for _ in 0..3 {
         assert_eq!(apply(&mut ledger, 1, acknowledge(1, 1)), Ok(Applied::Acknowledged));
-        assert_eq!((ledger.welcomed(&token(1)), ledger.is_welcomed(&client(2))), (1, false));
+        assert_eq!((ledger.welcomed_count(&token(1)), ledger.is_welcomed(&client(2))), (1, false));
     }
     // An acknowledgement for another token, or from an unknown client, is refused.
     assert_eq!(code(apply(&mut ledger, 1, acknowledge(2, 3))), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 1, acknowledge(7, 1))), Code::Denied);
-    assert_eq!(ledger.welcomed(&token(1)), 1);
+    assert_eq!(ledger.welcomed_count(&token(1)), 1);
     assert_eq!(apply(&mut ledger, 1000, acknowledge(2, 1)), Ok(Applied::Acknowledged));
-    assert_eq!((ledger.welcomed(&token(1)), ledger.is_welcomed(&client(2))), (2, true));
+    assert_eq!((ledger.welcomed_count(&token(1)), ledger.is_welcomed(&client(2))), (2, true));
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn a_key_enrolls_once_and_as_one_thing() {
         keys.tls = key(taken);
         assert_eq!(code(apply(&mut ledger, 1, redeem(terms.clone(), redemption(1, keys, "x")))), Code::Denied);
     }
-    assert_eq!(ledger.redeemed(&token(1)), 0);
+    assert_eq!(ledger.redemption_count(&token(1)), 0);
 }
 
 #[test]
@@ -286,9 +286,9 @@ fn a_name_is_bounded_and_printable() {
 fn lease_has_a_bounded_lifetime() {
     let mut ledger = enrolled(1);
     let lease = grant(&mut ledger, 0, 1);
-    assert_eq!(lease.expires.since(lease.granted), limits::LEASE_SECS_MAX * 1000);
+    assert_eq!(lease.expires.millis_since(lease.granted), limits::LEASE_SECS_MAX * 1000);
     assert_eq!((lease.domain, lease.sequence, lease.parent, lease.view.epoch), (DOMAIN, 1, None, 0));
-    assert_eq!(Some(lease.view.index), ledger.applied());
+    assert_eq!(Some(lease.view.index), ledger.applied_index());
     assert_eq!(ledger.lease(&client(0), &repository(1)).map(|open| open.id), Some(lease.id));
     assert_eq!(ledger.overdue_leases(UnixMillis(lease.expires.0 - 1)).count(), 0);
     assert_eq!(ledger.overdue_leases(lease.expires).count(), 1);
@@ -354,13 +354,13 @@ fn a_commit_becomes_the_next_parent() {
     assert_eq!(third.sequence, 3);
     assert_eq!(third.view.own, [whole_commit.segments, part_commit.segments].concat());
     let open = ledger.open_lease(&third.id).unwrap();
-    assert_eq!(ledger.view(open), Some(third.view));
+    assert_eq!(ledger.lease_view(open), Some(third.view));
     let elsewhere = grant(&mut ledger, 0, 2);
     assert_eq!((elsewhere.parent, elsewhere.sequence, elsewhere.view.own), (None, 1, vec![]));
-    let listed: Vec<_> = ledger.snapshots(&client(0)).iter().map(|snapshot| snapshot.id).collect();
+    let listed: Vec<_> = ledger.visible_snapshots(&client(0)).iter().map(|snapshot| snapshot.id).collect();
     assert_eq!(listed, [whole, part]);
     assert_eq!(ledger.snapshots_count(&client(0)), 2);
-    assert_eq!(ledger.snapshot_newest(&client(0)).map(|snapshot| snapshot.id), Some(whole), "one is a part");
+    assert_eq!(ledger.newest_complete_backup(&client(0)).map(|snapshot| snapshot.id), Some(whole), "one is a part");
 }
 
 #[test]
@@ -514,10 +514,10 @@ fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
     for _ in 0..2 {
         let command = follow(&ledger, &mine);
         assert_eq!(code(apply(&mut ledger, 1, command)), Code::Superseded);
-        assert_eq!(ledger.ended(&client(0), &mine.id).code, Code::Superseded);
+        assert_eq!(ledger.lease_ended_failure(&client(0), &mine.id).code, Code::Superseded);
         apply(&mut ledger, 1, Command::CloseLease { client: client(0), lease: theirs.id }).unwrap();
     }
-    assert_eq!(ledger.ended(&client(0), &theirs.id).code, Code::Fenced);
+    assert_eq!(ledger.lease_ended_failure(&client(0), &theirs.id).code, Code::Fenced);
 }
 
 #[test]
@@ -544,7 +544,7 @@ fn view_lists_uncommitted_leases_until_the_next_commit() {
 fn a_view_is_bounded_and_keeps_the_newest_segments() {
     let mut ledger = enrolled(1);
     grant(&mut ledger, 0, 1);
-    let reuse = ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap();
+    let reuse = ledger.dedup_states.get_mut(&(repository(1), DOMAIN)).unwrap();
     // Names with the longest encoding, and one more than a view may hold.
     let name = |index| {
         object(LeaseId { incarnation: u32::MAX, index: u64::MAX - limits::VIEW_SEGMENTS_MAX as u64 + index }, 1)

@@ -39,7 +39,7 @@ fn segment_may_name_a_lease_that_a_rebuild_interrupted() {
     let mut old = enrolled(2);
     let interrupted = grant(&mut old, 0, 1).id;
     let other_client = grant(&mut old, 1, 1).id;
-    let mut new = again(&old.items().collect::<Vec<_>>());
+    let mut new = again(&old.export_items().collect::<Vec<_>>());
     let committed = commit(&mut new);
     assert_eq!(allows(&new, committed, [interrupted, other_client]), [true, false]);
 }
@@ -52,7 +52,7 @@ fn segment_found_by_a_rebuild_may_name_leases_since_the_previous_snapshot() {
     let committed = commit(&mut old);
     let later = grant(&mut old, 0, 1).id;
     // The storage does not say which leases a commit adopted.
-    let mut items: Vec<Item> = old.items().collect();
+    let mut items: Vec<Item> = old.export_items().collect();
     for item in &mut items {
         if let Item::Snapshot(snapshot) = item {
             snapshot.adopted.clear();

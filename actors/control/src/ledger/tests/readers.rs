@@ -10,7 +10,7 @@ use super::{
     keys::{KITS, decide, ledger, succeed},
     *,
 };
-use crate::{RecordSet, Standing, access::readers::may_read};
+use crate::{CallerRole, RecordSet, access::readers::check_reader_access};
 
 const DAY: u64 = 86_400_000;
 const TOKEN_EXPIRES: u64 = 2 * DAY;
@@ -45,12 +45,15 @@ fn records(more: impl IntoIterator<Item = Record>) -> RecordSet {
 }
 
 fn reads(ledger: &Ledger, records: &RecordSet, reader: u8, now: u64) -> bool {
-    Standing::of(records, ledger, &key(reader)) == Standing::Reader(client(0))
-        && may_read(records, ledger, &client(0), &key(reader), UnixMillis(now)).is_ok()
+    CallerRole::of(records, ledger, &key(reader)) == CallerRole::Reader(client(0))
+        && check_reader_access(records, ledger, &client(0), &key(reader), UnixMillis(now)).is_ok()
 }
 
 fn audited(ledger: &Ledger) -> usize {
-    ledger.audit(0).filter(|entry| matches!(entry.act, Act::Signed { subject: Subject::Reader(_), .. })).count()
+    ledger
+        .audit_entries_after(0)
+        .filter(|entry| matches!(entry.act, Act::Signed { subject: Subject::Reader(_), .. }))
+        .count()
 }
 
 #[test]
@@ -61,7 +64,10 @@ fn an_admission_lasts_a_week_and_is_audited_at_most_daily() {
     apply(&mut ledger, DAY, by_kit()).unwrap();
     assert_eq!(audited(&ledger), 1);
     assert_eq!(ledger.enrollment(&client(0)).cloned(), before);
-    assert_eq!([DAY, DAY + 1].map(|now| ledger.read_by_kit(&client(0), UnixMillis(now))), [Some(UnixMillis(1)), None]);
+    assert_eq!(
+        [DAY, DAY + 1].map(|now| ledger.last_read_by_kit(&client(0), UnixMillis(now))),
+        [Some(UnixMillis(1)), None]
+    );
     assert_eq!([7 * DAY, 7 * DAY + 1].map(|now| reads(&ledger, &records([]), READER, now)), [true, false]);
 
     apply(&mut ledger, DAY + 1, by_kit()).unwrap();
@@ -108,7 +114,7 @@ fn revocations_end_readers_as_the_table_says() {
     // The columns are the kit, and tokens created before any revocation, after that of the keys, and after the client's.
     for (revocation, now, expected) in [
         (None, 1, [true, true, true, true]),
-        (of_client(stolen().through(1)), 1, [true, false, true, true]),
+        (of_client(stolen().through_certificate(1)), 1, [true, false, true, true]),
         (of_client(stolen()), 1, [false, false, false, true]),
         (of_token, 1, [true, true, false, true]),
         (None, TOKEN_EXPIRES, [true, false, false, false]),
@@ -128,7 +134,7 @@ fn new_keys_end_all_readers_and_a_replaced_kit_admits_none() {
     decide(&mut ledger, by_token(1, 0, Revoked::No)).unwrap();
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[1])).unwrap();
     assert_eq!([READER, READER + 1].map(|reader| ledger.client_of_reader(&key(reader))), [None; 2]);
-    assert_eq!(ledger.read_by_kit(&client(0), UnixMillis(1)), None);
+    assert_eq!(ledger.last_read_by_kit(&client(0), UnixMillis(1)), None);
 
     for command in [by_kit(), signed_by(&KITS[0], &admission(2, key(READER))), by_token(1, 0, Revoked::No)] {
         assert_eq!(code(decide(&mut ledger, command)), Code::Denied);

@@ -13,7 +13,7 @@ use protocol::{
 use crate::{Ledger, testing::*};
 
 fn charter_of(items: &[Item], incarnation: u32) -> Charter {
-    let digest = items.iter().fold(EMPTY_DIGEST, |before, item| ledger::digest(&before, item));
+    let digest = items.iter().fold(EMPTY_DIGEST, |before, item| ledger::extend_digest(&before, item));
     Charter { cluster: cluster(), incarnation, items: items.len() as u64, digest, more: Default::default() }
 }
 
@@ -61,7 +61,7 @@ fn lost() -> Ledger {
 fn rebuild_restores_committed_state_in_a_new_incarnation() {
     let old = lost();
     let open = old.lease(&client(0), &repository(1)).unwrap().clone();
-    let items: Vec<Item> = old.items().collect();
+    let items: Vec<Item> = old.export_items().collect();
     let mut new = admitted();
     let charter = charter_of(&items, INCARNATION + 1);
     assert_eq!(found(&mut new, &charter), Ok(Applied::Imported(0)));
@@ -71,7 +71,7 @@ fn rebuild_restores_committed_state_in_a_new_incarnation() {
     }
     assert!(!new.is_importing());
     assert!(new.enrollments().eq(old.enrollments()));
-    assert_eq!(new.snapshots(&client(0)), old.snapshots(&client(0)));
+    assert_eq!(new.visible_snapshots(&client(0)), old.visible_snapshots(&client(0)));
     assert!(new.is_welcomed(&client(0)) == old.is_welcomed(&client(0)));
     let view = |ledger: &Ledger, number| ledger.current_view(&client(number), &repository(1)).unwrap();
     assert_eq!((view(&new, 0).own, view(&new, 0).suspects), (view(&old, 0).own, view(&old, 0).suspects));
@@ -91,7 +91,7 @@ fn rebuild_restores_committed_state_in_a_new_incarnation() {
         code(apply(&mut new, 6, Command::Commit { client: client(0), commit: commit_of_open(&open) })),
         Code::Superseded
     );
-    let again: Vec<Item> = new.items().collect();
+    let again: Vec<Item> = new.export_items().collect();
     assert_ne!(again, items, "the lease that was just granted is among what is left");
 }
 
@@ -111,7 +111,7 @@ fn commit_of_open(open: &crate::OpenLease) -> protocol::format::commit::CommitFa
 
 #[test]
 fn an_import_goes_on_where_it_stopped_and_is_whole_or_nothing() {
-    let items: Vec<Item> = lost().items().collect();
+    let items: Vec<Item> = lost().export_items().collect();
     let mut ledger = admitted();
     let charter = charter_of(&items, INCARNATION + 1);
     found(&mut ledger, &charter).unwrap();
@@ -141,7 +141,7 @@ fn an_import_goes_on_where_it_stopped_and_is_whole_or_nothing() {
 
 #[test]
 fn another_backup_may_take_the_place_of_one_that_is_not_whole() {
-    let items: Vec<Item> = lost().items().collect();
+    let items: Vec<Item> = lost().export_items().collect();
     let mut ledger = admitted();
     found(&mut ledger, &charter_of(&items, INCARNATION + 1)).unwrap();
     import(&mut ledger, 0, &items[..2]).unwrap();
@@ -154,7 +154,7 @@ fn another_backup_may_take_the_place_of_one_that_is_not_whole() {
 
 #[test]
 fn only_the_root_begins_a_ledger_again_and_only_a_new_one() {
-    let items: Vec<Item> = lost().items().collect();
+    let items: Vec<Item> = lost().export_items().collect();
     let charter = charter_of(&items, INCARNATION + 1);
     let mut ledger = admitted();
     let forged = Command::BeginRebuild { charter: charter.sign(&signer(ADMINS[0])) };
@@ -171,7 +171,7 @@ fn only_the_root_begins_a_ledger_again_and_only_a_new_one() {
 
 #[test]
 fn pieces_that_make_no_sense_are_refused() {
-    let items: Vec<Item> = lost().items().collect();
+    let items: Vec<Item> = lost().export_items().collect();
     let snapshot = items.iter().find(|item| matches!(item, Item::Snapshot(_))).unwrap().clone();
     let mut ledger = admitted();
     let charter = Charter { items: 10, digest: Hash([1; 32]), ..charter_of(&[], INCARNATION + 1) };

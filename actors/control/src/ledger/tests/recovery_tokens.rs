@@ -47,8 +47,9 @@ const VALID_TAKEOVER: Takeover = Takeover { signed_by: TOKEN, handed_over_by: TO
 /// A succession of client 0 to new keys and the second kit.
 fn succession(Takeover { signed_by, handed_over_by, after_certificate, machine }: Takeover) -> Signed {
     let last =
-        KeyCertificate { number: after_certificate, ..KeyCertificate::open(&key_certificate(&keys(0))).unwrap() };
-    let key_certificate = KITS[1].take_over(&last, keys(machine).commit, &token_signer(handed_over_by));
+        KeyCertificate { number: after_certificate, ..KeyCertificate::verify(&key_certificate(&keys(0))).unwrap() };
+    let key_certificate =
+        KITS[1].issue_handover_certificate(&last, keys(machine).commit, &token_signer(handed_over_by));
     let ring = WrappedRing { key_certificate, ring: Blob(vec![9]), escrow: Vec::new() };
     let mut succession =
         Succession { cluster: cluster(), client: client(0), keys: keys(machine), ring, more: Default::default() };
@@ -73,14 +74,14 @@ fn assert_refused(ledger: &mut Ledger, at: u64, command: Command, words: &str) {
 fn a_token_replaces_keys_and_kit_once() {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(FIRST_DEPOSIT)).unwrap();
-    assert_eq!(ledger.uses_of(&terms_with(&recovery())), 0);
+    assert_eq!(ledger.token_use_count(&terms_with(&recovery())), 0);
     let first = decide(&mut ledger, replace(approval(&recovery()))).unwrap();
     let now = ledger.enrollment(&client(0)).unwrap();
-    assert_eq!((now.keys, now.kit, now.certificate_number), (keys(7), KITS[1].keys(), 2));
+    assert_eq!((now.keys, now.kit, now.certificate_number), (keys(7), KITS[1].public_keys(), 2));
     assert_eq!((&*now.name, &now.tags[..]), ("client 0", &["tag".to_owned()][..]));
-    assert!(matches!(ledger.audit(0).last().unwrap().act, Act::Succeeded { new_kit: true, .. }));
+    assert!(matches!(ledger.audit_entries_after(0).last().unwrap().act, Act::Succeeded { new_kit: true, .. }));
     assert!(!ledger.custody(&client(0)).unwrap().kit_kept);
-    assert_eq!(ledger.uses_of(&terms_with(&recovery())), 1);
+    assert_eq!(ledger.token_use_count(&terms_with(&recovery())), 1);
 
     let again = Command::ReplaceKeysByToken {
         terms: approval(&recovery()),
@@ -145,7 +146,8 @@ fn a_lagging_voter_accepts_a_replacement_only_with_an_admins_terms() {
         Some(approval(&RecoveryTerms { may_replace: false, ..recovery() })),
     ] {
         let mut forged = later.clone();
-        forged.enrolled_mut(&client(0)).unwrap().approvals = forged_terms.map(|terms| (2, terms)).into_iter().collect();
+        forged.enrolled_client_mut(&client(0)).unwrap().recovery_approvals =
+            forged_terms.map(|terms| (2, terms)).into_iter().collect();
         let found = forged.contradictions(&earlier);
         assert!(matches!(&found[..], [one] if one.contains("neither its recovery kit nor")), "{found:?}");
         assert_eq!(forged.contradictions(&later).len(), 1, "terms that a voter has seen must stay");
@@ -165,8 +167,8 @@ fn a_revocation_ends_the_tokens_that_were_created_before_it() {
     };
     let of_client = || Revocation::new(client(0), "stolen");
     assert_eq!(valid_under(None), [true; 3]);
-    assert_eq!(valid_under(Some(revoke(of_client().through(1)))), [true; 3], "earlier keys do not matter");
-    assert_eq!(valid_under(Some(revoke(of_client().through(2)))), [false, true, true]);
+    assert_eq!(valid_under(Some(revoke(of_client().through_certificate(1)))), [true; 3], "earlier keys do not matter");
+    assert_eq!(valid_under(Some(revoke(of_client().through_certificate(2)))), [false, true, true]);
     assert_eq!(valid_under(Some(revoke(of_client()))), [false, false, true]);
     let of_token = record(ADMINS[0], 1, Payload::TokenRevocation(Revocation::new(token(TOKEN), "lost")));
     assert_eq!(valid_under(Some(of_token)), [false; 3]);

@@ -18,7 +18,7 @@ use super::{changes::Series, code, holds::Machine, imports::records};
 use crate::{
     Ledger,
     prune::{DuePurges, InheritedSnapshots},
-    retention::Reason,
+    retention::KeepReason,
     testing::*,
 };
 
@@ -39,7 +39,7 @@ impl Machine {
             cluster: cluster(),
             incarnation: self.ledger.incarnation(),
             client: client(0),
-            number: self.ledger.statements(&client(0)) + 1,
+            number: self.ledger.statement_count(&client(0)) + 1,
             action,
             snapshots: snapshots.to_vec(),
             more: Default::default(),
@@ -86,7 +86,7 @@ impl Machine {
     }
 
     fn listed(&self) -> Vec<SnapshotRecord> {
-        let entries = self.ledger.entries(&client(0)).into_iter().filter(|entry| entry.is_listed());
+        let entries = self.ledger.history_entries(&client(0)).into_iter().filter(|entry| entry.is_listed());
         entries.map(|entry| entry.current.clone()).collect()
     }
 
@@ -96,12 +96,12 @@ impl Machine {
     }
 
     /// The reasons for keeping the snapshot of each day that retention judges, and the day of the next backup's parent.
-    fn verdicts(&self) -> (BTreeMap<u64, BTreeSet<Reason>>, Option<u64>) {
+    fn verdicts(&self) -> (BTreeMap<u64, BTreeSet<KeepReason>>, Option<u64>) {
         let history = self.history();
         let signed = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
         let all = self.ledger.history(&client(0));
         let day_of = |id: SnapshotId| all.iter().find(|it| it.id == id).unwrap().taken_at().0 / DAY;
-        let reasons = history.reasons(&signed).into_iter().map(|(id, reasons)| (day_of(id), reasons)).collect();
+        let reasons = history.keep_reasons(&signed).into_iter().map(|(id, reasons)| (day_of(id), reasons)).collect();
 
         let mut ledger = self.ledger.clone();
         let now = ledger.cluster_time().0;
@@ -245,7 +245,7 @@ fn a_voter_refuses_a_link_that_no_admin_has_signed() {
     let (mut machine, [(first, _), _]) = rewritten();
     machine.mark(DispositionAction::Forget, &[first]);
     let mut forged: Ledger = machine.ledger.clone();
-    let chain = forged.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
+    let chain = forged.enrolled_client_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
     chain.snapshots.get_mut(&3).unwrap().set_replaces(1);
     assert!(forged.contradictions(&machine.ledger)[0].contains("without a signed statement"));
 }
@@ -275,7 +275,7 @@ fn a_replacement_outlasts_the_time_after_which_its_original_would_be_dropped() {
     let verdicts = series.machine.verdicts();
     play(&mut series, &Event::Prune);
     assert_eq!(series.machine.verdicts(), verdicts);
-    assert!(verdicts.0.values().all(|reasons| reasons.contains(&Reason::Daily)), "{verdicts:?}");
+    assert!(verdicts.0.values().all(|reasons| reasons.contains(&KeepReason::Daily)), "{verdicts:?}");
 }
 
 /// A storage whose copy is in slot 1.

@@ -9,7 +9,7 @@ use protocol::{
 use super::{keys::decide, *};
 use crate::{
     RecordSet,
-    orders::{Participation, participation},
+    orders::{OrderParticipation, participation},
 };
 
 const ORDER: OrderId = OrderId([1; 16]);
@@ -43,21 +43,21 @@ fn first_answer_stays_whatever_the_client_reports_later() {
     report_answers(&mut ledger, vec![answer(ORDER, None), answer(unknown, None)]);
     for later in [vec![], vec![answer(ORDER, Some(Cause::DAMAGED))], vec![]] {
         report_answers(&mut ledger, later);
-        assert_eq!(ledger.answer(&client(0), &ORDER), Some(answer(ORDER, None)));
+        assert_eq!(ledger.order_answer(&client(0), &ORDER), Some(answer(ORDER, None)));
     }
-    assert_eq!(ledger.answer(&client(0), &unknown), None);
+    assert_eq!(ledger.order_answer(&client(0), &unknown), None);
 }
 
 #[test]
 fn older_cluster_version_uses_the_report_and_keeps_it_once_it_rises() {
     let mut ledger = with_order(cluster_version::COPIES);
     report_answers(&mut ledger, vec![answer(ORDER, None)]);
-    assert_eq!(ledger.answer(&client(0), &ORDER), Some(answer(ORDER, None)));
+    assert_eq!(ledger.order_answer(&client(0), &ORDER), Some(answer(ORDER, None)));
     assert!(!ledger.parts().any(|(key, _)| key == PartKey::Client(client(0), parts::ClientPart::Results)));
 
     raise(&mut ledger);
     report_answers(&mut ledger, Vec::new());
-    assert_eq!(ledger.answer(&client(0), &ORDER), Some(answer(ORDER, None)));
+    assert_eq!(ledger.order_answer(&client(0), &ORDER), Some(answer(ORDER, None)));
 }
 
 #[test]
@@ -70,11 +70,11 @@ fn answer_still_counts_after_a_revocation() {
     let parts = |records: &RecordSet| {
         [0, 1].map(|number| participation(records, &ledger, kept, ledger.enrollment(&client(number)).unwrap()))
     };
-    let answered = Participation::Answered(answer(ORDER, None));
-    assert_eq!(parts(&records), [answered.clone(), Participation::Waiting]);
+    let answered = OrderParticipation::Answered(answer(ORDER, None));
+    assert_eq!(parts(&records), [answered.clone(), OrderParticipation::Waiting]);
 
     records.insert_all([revocation(ADMINS[0], 0), revocation(ADMINS[0], 1)]);
-    assert_eq!(parts(&records), [answered, Participation::None]);
+    assert_eq!(parts(&records), [answered, OrderParticipation::NotAddressed]);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn statement(ledger: &Ledger, author: u8, action: DispositionAction, snapshots: 
     let client = client(0);
     let snapshots = snapshots.to_vec();
     let cluster = cluster();
-    let number = ledger.statements(&client) + 1;
+    let number = ledger.statement_count(&client) + 1;
     let more = Default::default();
     DispositionStatement { cluster, incarnation: INCARNATION, client, number, action, snapshots, more }
         .sign(&signer(author))
@@ -224,7 +224,7 @@ fn the_grace_period_lasts_seven_days_for_everyone_also_across_a_leap_of_the_cloc
             AdminNow => _ = change_disposition(&mut ledger, ADMIN, DispositionAction::ForgetNow, &ids[..1]),
             Owner => _ = change_disposition(&mut ledger, OWNER, DispositionAction::Forget, &ids[..1]),
             Rebuild => {
-                for chain in ledger.enrolled_mut(&client(0)).unwrap().chains.values_mut() {
+                for chain in ledger.enrolled_client_mut(&client(0)).unwrap().chains.values_mut() {
                     chain.dispositions.insert(1, expected);
                 }
             }
@@ -355,8 +355,9 @@ fn a_pack_counts_as_deleted_only_after_a_complete_deletion() {
     for (ending, is_deleted) in [(finish(), true), (interrupted, false), (failed, false)] {
         let (mut ledger, _) = with_snapshots();
         let run = run(&mut ledger, NOW);
-        let has_deleted =
-            |ledger: &Ledger| ledger.reuse(&repository(1), &DOMAIN).unwrap().pruning().has_deleted(&object(run, 9));
+        let has_deleted = |ledger: &Ledger| {
+            ledger.dedup_state(&repository(1), &DOMAIN).unwrap().pruning().has_deleted(&object(run, 9))
+        };
         for next in [retire(run), PruneStep::Fence, PruneStep::Condemn] {
             step(&mut ledger, 1, run, next).unwrap();
             assert!(!has_deleted(&ledger));
@@ -417,7 +418,7 @@ fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
     let (covers_own, covers, repairs) = Default::default();
     let publication = Publication { claim, repository, domain, scope: None, segments, covers_own, covers, repairs };
     decide(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
-    let needs_reindex = |ledger: &Ledger| ledger.reuse(&repository, &domain).unwrap().needs_reindex();
+    let needs_reindex = |ledger: &Ledger| ledger.dedup_state(&repository, &domain).unwrap().needs_reindex();
 
     decide(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects: vec![missing_segment(name)] }).unwrap();
     assert!(needs_reindex(&ledger));

@@ -61,7 +61,7 @@ fn failure_outlasts_any_number_of_good_runs_and_is_entered_once() {
 
     let mut loaded = Ledger::new(cluster(), key(ROOT), ledger.incarnation());
     for (key, bytes) in ledger.parts() {
-        loaded.put_part(&key, &bytes).unwrap();
+        loaded.load_part(&key, &bytes).unwrap();
     }
     assert_eq!(loaded, ledger);
 }
@@ -69,14 +69,15 @@ fn failure_outlasts_any_number_of_good_runs_and_is_entered_once() {
 #[test]
 fn repeated_failure_keeps_its_number() {
     let mut ledger = at_version(cluster_version::RUNS);
-    let first = RunRecord::new(None, run(1, Some(Cause::BEFORE)));
+    let first = RunRecord::new(None, run(1, Some(Cause::BEFORE_HOOK)));
     let of_job = RunRecord::new(Some(JobId([1; 4])), run(2, None));
     send_runs(&mut ledger, 10, &[first, of_job]);
 
-    let both = run_history::repeated(&first, &RunRecord::new(None, run(3, Some(Cause::BEFORE)))).unwrap();
+    let both =
+        run_history::merge_repeated_failure(&first, &RunRecord::new(None, run(3, Some(Cause::BEFORE_HOOK)))).unwrap();
     send_runs(&mut ledger, 20, &[of_job, both]);
     send_runs(&mut ledger, 30, &[first, of_job]);
-    assert_eq!(listed(&ledger), [(Some(1), 2, Some(Cause::BEFORE)), (Some(2), 1, None)]);
+    assert_eq!(listed(&ledger), [(Some(1), 2, Some(Cause::BEFORE_HOOK)), (Some(2), 1, None)]);
 }
 
 #[test]
@@ -120,8 +121,9 @@ fn runs_and_pauses_are_kept_only_from_version_10() {
         }
         send_runs(&mut ledger, 10, &[RunRecord::new(None, run(1, Some(Cause::OTHER)))]);
 
-        let audited = ledger.audit(0).filter_map(|entry| orders::of_act(&cluster(), &entry.act));
-        let actions: Vec<_> = audited.map(|order| orders::action(order.task)).collect();
+        let audited =
+            ledger.audit_entries_after(0).filter_map(|entry| orders::from_audit_entry(&cluster(), &entry.act));
+        let actions: Vec<_> = audited.map(|order| orders::audit_label(order.task)).collect();
         assert_eq!(actions, if is_kept { vec!["backups paused", "backups resumed"] } else { vec![] });
         assert_eq!(ledger.parts().any(|(key, _)| key == PartKey::Client(client(0), ClientPart::Runs)), is_kept);
     }

@@ -13,7 +13,7 @@ use protocol::{
     wire::MintGets,
 };
 
-use crate::{Ledger, access::tickets, ledger::enrollment::clones::Machines, testing::*};
+use crate::{Ledger, access::tickets, ledger::enrollment::clones::CloneTracker, testing::*};
 
 const DAY: u64 = 86_400_000;
 
@@ -52,7 +52,7 @@ impl Disk {
         self.next = None;
     }
 
-    fn work(&mut self, markers: &mut Markers, machines: &mut Machines, now: u64) -> Clones {
+    fn work(&mut self, markers: &mut Markers, machines: &mut CloneTracker, now: u64) -> Clones {
         let clones = machines.record_presence(&self.presence(markers), UnixMillis(now));
         self.answered();
         clones
@@ -62,7 +62,7 @@ impl Disk {
 #[test]
 fn clones_are_both_warned_and_a_rolled_back_disk_once() {
     let mut markers = Markers::default();
-    let mut machines = Machines::default();
+    let mut machines = CloneTracker::default();
     let mut now = 0;
     let mut work = |disk: &mut Disk| {
         now += DAY;
@@ -113,7 +113,7 @@ proptest! {
         1..60,
     )) {
         let mut markers = Markers::default();
-        let mut machines = Machines::default();
+        let mut machines = CloneTracker::default();
         let mut disk = Disk::default();
         let mut past = vec![disk.clone()];
         let mut said = Vec::new();
@@ -197,7 +197,7 @@ fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     for turn in [0, 1, 0, 1] {
         appear(&mut ledger, &mut disks[turn], &mut markers, 0);
     }
-    assert_eq!((ledger.machines(&client(0)).len(), ledger.cloned_clients().count()), (2, 1));
+    assert_eq!((ledger.active_clones(&client(0)).len(), ledger.cloned_clients().count()), (2, 1));
     let before = snapshot(&mut ledger, 0);
 
     let request = separation(0, 5, disks[1].last);
@@ -210,7 +210,7 @@ fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     let missed = snapshot(&mut ledger, 0);
     let again = apply(&mut ledger, 1, request.clone()).unwrap();
     assert!(matches!(&again, Applied::Separated(again) if again.keys == enrollment.keys), "{again:?}");
-    assert_eq!((ledger.machines(&client(0)).len(), ledger.cloned_clients().count()), (0, 0));
+    assert_eq!((ledger.active_clones(&client(0)).len(), ledger.cloned_clients().count()), (0, 0));
     assert!(!appear(&mut ledger, &mut disks[0], &mut markers, 0).are_concurrent);
 
     let after = snapshot(&mut ledger, 0);
@@ -218,10 +218,10 @@ fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     apply(&mut ledger, 1, request).unwrap();
     let read: Vec<_> = ledger.readable_snapshots(&client(5)).iter().map(|snapshot| snapshot.commit.object).collect();
     assert_eq!(read, [before, missed, own]);
-    assert_eq!(ledger.snapshots(&client(0)).len(), 3, "the other has them all");
+    assert_eq!(ledger.visible_snapshots(&client(0)).len(), 3, "the other has them all");
     let may = |ledger: &Ledger, number: u8, whose: u8, object| {
         let objects = vec![ObjectPrefix::Snapshot(client(whose)).object(object)];
-        tickets::may_get(ledger, &client(number), &MintGets { repository: repository(1), objects }).is_ok()
+        tickets::authorize_downloads(ledger, &client(number), &MintGets { repository: repository(1), objects }).is_ok()
     };
     assert!(may(&ledger, 5, 0, before) && may(&ledger, 5, 5, own));
     assert!(!may(&ledger, 5, 0, after) && !may(&ledger, 0, 5, own) && !may(&ledger, 1, 0, before));

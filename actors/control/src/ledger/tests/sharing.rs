@@ -82,7 +82,7 @@ struct Model {
 impl Model {
     fn command(&mut self, ledger: &mut Ledger, event: &Event) -> Option<Command> {
         self.salt = self.salt.wrapping_add(1);
-        let reuse = ledger.reuse(&repository(1), &DOMAIN);
+        let reuse = ledger.dedup_state(&repository(1), &DOMAIN);
         Some(match event.clone() {
             Event::Commit { client: number } => {
                 let lease = grant(ledger, number, 1);
@@ -107,12 +107,18 @@ impl Model {
                     domain: DOMAIN,
                     scope,
                     segments: (0..segments).map(name).map(segment).collect(),
-                    covers_own: reuse.own().iter().filter(|(holder, _)| fits(holder)).take(own).copied().collect(),
+                    covers_own: reuse
+                        .unpublished()
+                        .iter()
+                        .filter(|(holder, _)| fits(holder))
+                        .take(own)
+                        .copied()
+                        .collect(),
                     covers: (reuse.published().iter().filter(|(_, old)| old.scope == scope).take(covers))
                         .map(|(name, _)| *name)
                         .collect(),
                     repairs: reuse
-                        .lost()
+                        .leases_to_reindex()
                         .iter()
                         .filter(|(holder, _)| repair && fits(holder))
                         .take(1)
@@ -157,7 +163,7 @@ impl Model {
     }
 
     fn note(&mut self, before: &Ledger, command: &Command, outcome: &Outcome) {
-        let reuse = before.reuse(&repository(1), &DOMAIN);
+        let reuse = before.dedup_state(&repository(1), &DOMAIN);
         match (command, outcome) {
             (Command::Commit { client, commit }, Ok(_)) => {
                 self.committed.extend(commit.segments.iter().map(|segment| (*client, *segment)));
@@ -209,7 +215,7 @@ impl Model {
     }
 
     fn check(&self, ledger: &Ledger, all_is_back: Option<AllIsBack>) {
-        let Some(reuse) = ledger.reuse(&repository(1), &DOMAIN) else { return };
+        let Some(reuse) = ledger.dedup_state(&repository(1), &DOMAIN) else { return };
         for number in 0..CLIENTS {
             let client = client(number);
             let view = ledger.current_view(&client, &repository(1)).unwrap();
@@ -226,7 +232,8 @@ impl Model {
             for own in self.committed.iter().filter(|(holder, _)| *holder == client) {
                 let excused = self.refuted.contains(own)
                     || all_is_back.is_none()
-                        && (reuse.lost().contains(&(own.0, own.1.lease)) || reuse.is_segment_suspect(&own.1));
+                        && (reuse.leases_to_reindex().contains(&(own.0, own.1.lease))
+                            || reuse.is_segment_suspect(&own.1));
                 assert!(excused || found.contains(own), "{} cannot be found any more", own.1);
             }
             let suspects: BTreeSet<_> = view.suspects.iter().map(|object| object.name).collect();
@@ -242,7 +249,7 @@ impl Model {
 
     /// I16: once all suspect objects are back in the storage, everything can be found again.
     fn check_all_back(&self, ledger: &Ledger) {
-        let Some(reuse) = ledger.reuse(&repository(1), &DOMAIN) else { return };
+        let Some(reuse) = ledger.dedup_state(&repository(1), &DOMAIN) else { return };
         let objects = reuse.suspects().map(|suspect| suspect.key).collect();
         let mut ledger = ledger.clone();
         let end = Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects };
@@ -263,7 +270,7 @@ proptest! {
             let Some(command) = model.command(&mut ledger, &event) else { continue };
             let mut replica = Stored::new(&ledger).read();
             let before = ledger.clone();
-            let index = ledger.applied().unwrap() + 1;
+            let index = ledger.applied_index().unwrap() + 1;
             let outcomes = ledger.apply(index, &entry(1, vec![command.clone()]));
             prop_assert_eq!(&replica.apply(index, &entry(1, vec![command.clone()])), &outcomes);
             prop_assert_eq!(&replica, &ledger);
@@ -347,7 +354,7 @@ fn lost_segment_reindexes_adopted_leases() {
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let objects = vec![missing_segment(segment)];
     apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
-    let lost = ledger.reuse(&repository(1), &DOMAIN).unwrap().lost();
+    let lost = ledger.dedup_state(&repository(1), &DOMAIN).unwrap().leases_to_reindex();
     assert_eq!(lost.iter().copied().collect::<Vec<_>>(), [first.id, second.id, last.id].map(|id| (client(0), id)));
 }
 
@@ -373,7 +380,7 @@ fn private_suspects_are_exempt_from_the_limit_and_only_in_their_clients_view() {
     grant(&mut ledger, 0, 1);
     let names: Vec<ObjectName> =
         (0..=limits::SUSPECT_OBJECTS_MAX as u64).map(|index| object(LeaseId { incarnation: 0, index }, 1)).collect();
-    ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap().queue_segments(&client(0), &names);
+    ledger.dedup_states.get_mut(&(repository(1), DOMAIN)).unwrap().queue_segments(&client(0), &names);
     let mut suspect = |objects: Vec<Suspect>| {
         apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
@@ -400,12 +407,12 @@ fn suspect_does_not_affect_other_objects_of_the_same_name() {
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let repository = repository(1);
     let domain = DOMAIN;
-    let before = ledger.reuse(&repository, &domain).unwrap().own().clone();
+    let before = ledger.dedup_state(&repository, &domain).unwrap().unpublished().clone();
     let mut suspect = |prefix: ObjectPrefix| {
         let objects = vec![Suspect { key: prefix.object(own), is_missing: true }];
         apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
-        let reuse = ledger.reuse(&repository, &domain).unwrap();
-        (reuse.is_segment_suspect(&own), *reuse.own() == before, reuse.suspects().count())
+        let reuse = ledger.dedup_state(&repository, &domain).unwrap();
+        (reuse.is_segment_suspect(&own), *reuse.unpublished() == before, reuse.suspects().count())
     };
     assert_eq!(suspect(ObjectPrefix::Snapshot(client(1))), (false, true, 1));
     assert_eq!(suspect(ObjectPrefix::Pack(DOMAIN)), (false, true, 2));
@@ -436,9 +443,9 @@ fn pack_missed_by_reindexing_is_indexed_when_it_returns() {
     let covers = vec![];
     let publication = Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs };
     apply(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
-    assert!(ledger.reuse(&repository, &domain).unwrap().lost().is_empty());
+    assert!(ledger.dedup_state(&repository, &domain).unwrap().leases_to_reindex().is_empty());
     apply(&mut ledger, 1, Command::ClearSuspect { repository, domain, objects: vec![pack] }).unwrap();
-    let reuse = ledger.reuse(&repository, &domain).unwrap();
-    assert_eq!(reuse.lost().iter().collect::<Vec<_>>(), [&(client(0), lease.id)]);
-    assert!(reuse.own().is_empty());
+    let reuse = ledger.dedup_state(&repository, &domain).unwrap();
+    assert_eq!(reuse.leases_to_reindex().iter().collect::<Vec<_>>(), [&(client(0), lease.id)]);
+    assert!(reuse.unpublished().is_empty());
 }

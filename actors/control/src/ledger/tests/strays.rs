@@ -3,7 +3,7 @@
 use protocol::{
     format::commit::CommitFacts,
     ids::SeriesId,
-    limits::ABANDON_SECS,
+    limits::ABANDON_UPLOADS_SECS,
     names::{ObjectKey, ObjectPrefix},
     replicated::{Command, CopyRound, Floor, LocationState},
     time::UnixMillis,
@@ -35,14 +35,17 @@ fn a_complete_commit_is_unknown_until_it_is_replaced_or_old() {
     let is_unknown = |ledger: &Ledger, commit: &CommitFacts, signed: UnixMillis, secs: u64| {
         ledger.may_be_lost_snapshot((&client(0), &repository(1)), (commit, signed), made.plus_secs(secs))
     };
-    assert!(is_unknown(&ledger, &stray, made, ABANDON_SECS - 1));
-    assert!(!is_unknown(&ledger, &stray, made, ABANDON_SECS));
+    assert!(is_unknown(&ledger, &stray, made, ABANDON_UPLOADS_SECS - 1));
+    assert!(!is_unknown(&ledger, &stray, made, ABANDON_UPLOADS_SECS));
     assert!(!is_unknown(&ledger, &CommitFacts { complete: false, ..stray.clone() }, made, 0));
 
     back_up(&mut ledger, 1, COMPLETE);
     back_up(&mut ledger, 0, PARTIAL);
     assert!(is_unknown(&ledger, &stray, made, 0), "neither another client nor a part replaces it");
-    assert!(!is_unknown(&ledger, &stray, made.plus_secs(ABANDON_SECS), ABANDON_SECS), "its date lies in the future");
+    assert!(
+        !is_unknown(&ledger, &stray, made.plus_secs(ABANDON_UPLOADS_SECS), ABANDON_UPLOADS_SECS),
+        "its date lies in the future"
+    );
     back_up(&mut ledger, 0, COMPLETE);
     assert!(!is_unknown(&ledger, &stray, made, 0));
     assert!(is_unknown(&ledger, &CommitFacts { series: SeriesId([99; 16]), ..stray }, made, 0));
@@ -65,7 +68,7 @@ fn with_floor() -> (Ledger, Vec<ObjectKey>) {
     }
     let commits = ledger.history(&client(0)).into_iter().map(|snapshot| snapshot.commit.object);
     let commits: Vec<ObjectKey> = commits.map(|name| ObjectPrefix::Snapshot(client(0)).object(name)).collect();
-    let chain = ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
+    let chain = ledger.enrolled_client_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
     chain.snapshots.retain(|sequence, _| ![2, 3, 4, 6].contains(sequence));
     chain.floor = Some(Floor { lease: commits[5].name.lease, at: UnixMillis(1), dropped: 4 });
     (ledger, commits)
@@ -79,7 +82,7 @@ fn dropped_positions(ledger: &Ledger, listed: &[ObjectKey]) -> Vec<usize> {
 #[test]
 fn a_recorded_commit_is_not_dropped_if_a_rollback_has_left_the_leases_out_of_order() {
     let (mut ledger, listed) = with_floor();
-    let chain = ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
+    let chain = ledger.enrolled_client_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
     let lowest = chain.snapshots.remove(&1).unwrap();
     chain.snapshots.insert(10, lowest);
     assert_eq!(dropped_positions(&ledger, &listed), [1, 2, 3, 5]);
@@ -91,7 +94,7 @@ fn a_floor_explains_the_dropped_commits_of_its_own_chain_and_no_later_one() {
     assert_eq!(dropped_positions(&ledger, &listed), [1, 2, 3, 5]);
 
     // The ledger loses a record above the floor, and never knew a second commit under a recorded lease.
-    ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap().snapshots.remove(&8);
+    ledger.enrolled_client_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap().snapshots.remove(&8);
     let twin = listed[8].prefix.object(object(listed[8].name.lease, 7));
     let of_other_client = ObjectPrefix::Snapshot(client(1)).object(listed[1].name);
     listed.extend([twin, of_other_client]);

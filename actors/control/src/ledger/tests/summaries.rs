@@ -11,7 +11,7 @@ use protocol::{
 
 use super::{holds::Machine, retention::change_disposition};
 use crate::{
-    health::{Judge, Summaries, verdict::MachineVerdict},
+    health::{ClientSummaries, HealthJudge, verdict::MachineVerdict},
     testing::*,
 };
 
@@ -23,13 +23,13 @@ fn back_up(machine: &mut Machine, megabytes: u64) {
 }
 
 /// Whether the machine has an issue of this kind. The judge must agree with one that has no cache.
-fn has(judge: &mut Judge, Machine { ledger, records }: &Machine, kind: &IssueKind, now: u64) -> bool {
+fn has(judge: &mut HealthJudge, Machine { ledger, records }: &Machine, kind: &IssueKind, now: u64) -> bool {
     let enrollment = ledger.enrollment(&client(0)).unwrap();
     let now = UnixMillis(now);
     let (health, _) = judge.health(records, ledger, enrollment, now).unwrap();
-    assert_eq!(health, Judge::default().health(records, ledger, enrollment, now).unwrap().0);
+    assert_eq!(health, HealthJudge::default().health(records, ledger, enrollment, now).unwrap().0);
     assert_eq!(judge.summaries().activity(ledger, &client(0), None, now), ledger.activity(&client(0), now));
-    assert_eq!(judge.summaries().totals(ledger, &client(0)), Summaries::default().totals(ledger, &client(0)));
+    assert_eq!(judge.summaries().totals(ledger, &client(0)), ClientSummaries::default().totals(ledger, &client(0)));
     health.issues.iter().any(|issue| issue.kind == *kind)
 }
 
@@ -38,9 +38,9 @@ fn only_a_client_that_has_changed_is_summarized_again() {
     let Machine { records, .. } = Machine::new();
     let mut ledger = enrolled(2);
     raise(&mut ledger);
-    let summaries = Summaries::default();
+    let summaries = ClientSummaries::default();
     let totals = [0, 1].map(|number| summaries.totals(&ledger, &client(number)));
-    let held = [0, 1].map(|number| summaries.held((&records, &ledger), &client(number), &[None]));
+    let held = [0, 1].map(|number| summaries.held_snapshots((&records, &ledger), &client(number), &[None]));
 
     // A clone, as for a ledger backup, shares the clients that do not change.
     let clone = ledger.clone();
@@ -48,22 +48,22 @@ fn only_a_client_that_has_changed_is_summarized_again() {
     for (number, is_reused) in [(0, true), (1, false)] {
         let id = client(number as u8);
         assert_eq!(Arc::ptr_eq(&totals[number], &summaries.totals(&ledger, &id)), is_reused);
-        assert_eq!(Arc::ptr_eq(&held[number], &summaries.held((&records, &ledger), &id, &[None])), is_reused);
+        assert_eq!(Arc::ptr_eq(&held[number], &summaries.held_snapshots((&records, &ledger), &id, &[None])), is_reused);
     }
 
     drop(clone);
-    let stamp = ledger.stamp(&client(0));
+    let stamp = ledger.client_stamp(&client(0));
     grant(&mut ledger, 0, 1);
-    assert_ne!(ledger.stamp(&client(0)), stamp, "a client that nothing else shares changes its stamp too");
+    assert_ne!(ledger.client_stamp(&client(0)), stamp, "a client that nothing else shares changes its stamp too");
 }
 
 #[test]
 fn a_cached_hold_follows_suspect_commits_and_releases() {
     let mut machine = Machine::new();
-    let mut judge = Judge::default();
+    let mut judge = HealthJudge::default();
     back_up(&mut machine, 100);
     assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
-    let held = machine.ledger.snapshot_newest(&client(0)).unwrap().commit.object;
+    let held = machine.ledger.newest_complete_backup(&client(0)).unwrap().commit.object;
     back_up(&mut machine, 1);
     assert!(has(&mut judge, &machine, &IssueKind::Held, 1));
 
@@ -71,7 +71,9 @@ fn a_cached_hold_follows_suspect_commits_and_releases() {
     let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(held), is_missing: true }];
     machine.apply(Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects });
     assert!(has(&mut judge, &machine, &IssueKind::Held, 1));
-    assert!(judge.summaries().held((&machine.records, &machine.ledger), &client(0), &[None]).held[0].is_damaged);
+    assert!(
+        judge.summaries().held_snapshots((&machine.records, &machine.ledger), &client(0), &[None]).held[0].is_damaged
+    );
     machine.release();
     assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
 }
@@ -85,16 +87,17 @@ fn hold_is_the_state_of_its_own_job() {
     back_up(&mut machine, 1);
 
     let enrollment = machine.ledger.enrollment(&client(0)).unwrap();
-    let (health, _) = Judge::default().health(&machine.records, &machine.ledger, enrollment, UnixMillis(1)).unwrap();
+    let (health, _) =
+        HealthJudge::default().health(&machine.records, &machine.ledger, enrollment, UnixMillis(1)).unwrap();
     let verdicts: Vec<MachineVerdict> = health.jobs().iter().map(MachineVerdict::of_job).collect();
-    assert_eq!(verdicts.iter().map(MachineVerdict::word).collect::<Vec<_>>(), ["held", "new"]);
+    assert_eq!(verdicts.iter().map(MachineVerdict::name).collect::<Vec<_>>(), ["held", "new"]);
     assert!(verdicts[0].last_good.time().is_some());
 }
 
 #[test]
 fn machine_without_a_report_since_a_rebuild_is_only_judged_by_its_snapshots() {
     let mut machine = Machine::new();
-    let mut judge = Judge::default();
+    let mut judge = HealthJudge::default();
     back_up(&mut machine, 100);
     assert!(has(&mut judge, &machine, &IssueKind::Manual, 1));
     machine.rebuild();
@@ -103,20 +106,20 @@ fn machine_without_a_report_since_a_rebuild_is_only_judged_by_its_snapshots() {
 
     let policies = [(Selector::Cluster, layer_with_jobs(&["overdue=never"]))].into();
     machine.records.insert_all(policy_records(2, &policies));
-    assert!(!has(&mut Judge::default(), &machine, &IssueKind::Unchecked, 100 * DAY));
+    assert!(!has(&mut HealthJudge::default(), &machine, &IssueKind::Unchecked, 100 * DAY));
 
     // A machine without an agent may back up and never report.
     back_up(&mut machine, 100);
-    assert!(has(&mut Judge::default(), &machine, &IssueKind::Unchecked, 100 * DAY));
+    assert!(has(&mut HealthJudge::default(), &machine, &IssueKind::Unchecked, 100 * DAY));
 }
 
 #[test]
 fn cached_results_age_without_a_change() {
     let mut machine = Machine::new();
-    let mut judge = Judge::default();
+    let mut judge = HealthJudge::default();
     back_up(&mut machine, 1);
     assert!(!has(&mut judge, &machine, &IssueKind::Forgotten, 1));
-    let id = machine.ledger.snapshot_newest(&client(0)).unwrap().id;
+    let id = machine.ledger.newest_complete_backup(&client(0)).unwrap().id;
     change_disposition(&mut machine.ledger, 50, DispositionAction::Forget, &[id]).unwrap();
     assert!(has(&mut judge, &machine, &IssueKind::Forgotten, 1));
     assert!(!has(&mut judge, &machine, &IssueKind::Forgotten, 2 * DAY));

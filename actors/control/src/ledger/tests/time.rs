@@ -13,7 +13,7 @@ use protocol::{
     wire::TimeAhead,
 };
 
-use crate::{Ledger, ledger::time::Time, testing::*};
+use crate::{Ledger, ledger::time::ClusterClock, testing::*};
 
 const HOUR: u64 = 3_600_000;
 const YEARS: u64 = 10 * 365 * 24 * HOUR;
@@ -67,7 +67,7 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
     let refused = join(&mut ledger, now, 2, now + HOUR).unwrap_err();
     assert_eq!(refused.code, Code::Denied);
     assert!(refused.message.contains("set-time") && refused.message.contains("2036"), "{refused}");
-    assert_eq!(ledger.misdated(UnixMillis(now)), Some(TimeAhead { clients: 0, snapshots: 4, leases: 1 }));
+    assert_eq!(ledger.count_misdated(UnixMillis(now)), Some(TimeAhead { clients: 0, snapshots: 4, leases: 1 }));
 
     // Only the root can set the time, and only to the current time.
     let check = TimeCheck { cluster: cluster(), now: UnixMillis(now), more: Default::default() };
@@ -77,7 +77,7 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
     assert!(ledger.cluster_time().0 > NOW + YEARS);
 
     assert_eq!(set_time(&mut ledger, now, now + 1000), Ok(Applied::TimeSet(UnixMillis(now))));
-    let dates: Vec<u64> = ledger.snapshots(&client(1)).iter().map(|snapshot| snapshot.at.0 - NOW).collect();
+    let dates: Vec<u64> = ledger.visible_snapshots(&client(1)).iter().map(|snapshot| snapshot.at.0 - NOW).collect();
     // Timestamps from the wrong clock get their latest possible value, here up to ten seconds too late.
     let expected = [1000, 10_000, 20_000, 20_000 + HOUR, 20_000 + 2 * HOUR];
     assert_eq!(dates.len(), expected.len());
@@ -85,10 +85,10 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
         assert!(date.abs_diff(expected) <= 10, "{dates:?}");
     }
     let lease = ledger.lease(&client(1), &repository(2)).unwrap();
-    assert!(lease.granted.0.abs_diff(NOW + 20_000) <= 10);
-    assert_eq!(lease.expires.since(lease.granted), limits::LEASE_SECS_MAX * 1000);
-    assert_eq!(ledger.misdated(UnixMillis(now)), None);
-    assert!(matches!(ledger.audit(0).last().unwrap().act, Act::TimeSet { to, .. } if to.0 == now));
+    assert!(lease.granted_at.0.abs_diff(NOW + 20_000) <= 10);
+    assert_eq!(lease.expires.millis_since(lease.granted_at), limits::LEASE_SECS_MAX * 1000);
+    assert_eq!(ledger.count_misdated(UnixMillis(now)), None);
+    assert!(matches!(ledger.audit_entries_after(0).last().unwrap().act, Act::TimeSet { to, .. } if to.0 == now));
 
     join(&mut ledger, now, 2, now + HOUR).unwrap();
     // The same again changes nothing.
@@ -109,14 +109,14 @@ fn leases_end_by_the_clocks_while_the_time_is_ahead() {
 #[test]
 fn clock_corrections_survive_a_rebuild() {
     let mut old = once_wrong();
-    let items: Vec<Item> = old.items().collect();
+    let items: Vec<Item> = old.export_items().collect();
     let mut new = super::rebuild::again(&items);
     assert_eq!(new.cluster_time(), old.cluster_time());
     let now = NOW + 4 * HOUR;
     for ledger in [&mut old, &mut new] {
         set_time(ledger, now, now).unwrap();
     }
-    assert_eq!(new.snapshots(&client(1)), old.snapshots(&client(1)));
+    assert_eq!(new.visible_snapshots(&client(1)), old.visible_snapshots(&client(1)));
     assert_eq!(new.cluster_time().0, now);
 }
 
@@ -132,7 +132,7 @@ proptest! {
     fn every_date_is_set_right(
         before in pauses(), wrong in pauses(), after in pauses(), ahead in 36 * HOUR..2 * YEARS,
     ) {
-        let mut time = Time::default();
+        let mut time = ClusterClock::default();
         let mut now = NOW;
         let mut dated = Vec::new();
         let mut slack = limits::READING_MS;
@@ -152,7 +152,7 @@ proptest! {
         prop_assume!(time.is_ahead());
         let mut last = UnixMillis::default();
         for (right, date) in dated {
-            let corrected = time.corrected(date);
+            let corrected = time.corrected_time(date);
             prop_assert!(corrected.0.abs_diff(right) <= slack, "{right}: {date:?} became {corrected:?}");
             prop_assert!(corrected >= last, "their order has changed");
             last = corrected;
@@ -162,7 +162,7 @@ proptest! {
     /// With arbitrary clocks, cluster time never decreases, and no timestamp lies in the future.
     #[test]
     fn cluster_time_never_decreases(clocks in prop::collection::vec(prop::option::of(0..2 * YEARS), 1..100)) {
-        let mut time = Time::default();
+        let mut time = ClusterClock::default();
         let mut dates = Vec::new();
         for clock in clocks {
             let last = time.cluster_time();
@@ -171,7 +171,7 @@ proptest! {
             dates.push(time.cluster_time());
         }
         if time.is_ahead() {
-            prop_assert!(dates.iter().all(|date| time.corrected(*date) <= time.clock()));
+            prop_assert!(dates.iter().all(|date| time.corrected_time(*date) <= time.wall_time()));
         }
     }
 }

@@ -13,9 +13,8 @@ use super::imports::{ledger, records};
 use crate::{
     Ledger, RecordSet,
     health::{
-        Judge,
-        verdict::{Coverage, MachineVerdict},
-        words,
+        HealthJudge, describe_cause,
+        verdict::{FleetCoverage, MachineVerdict},
     },
     testing::*,
 };
@@ -47,7 +46,7 @@ impl Machine {
 
     fn health(&self, hour: u64) -> Health {
         let enrollment = self.ledger.enrollment(&client(0)).unwrap();
-        Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(hour * HOUR)).unwrap().0
+        HealthJudge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(hour * HOUR)).unwrap().0
     }
 
     fn issue(&self, hour: u64, kind: IssueKind) -> Option<HealthIssue> {
@@ -74,10 +73,10 @@ impl Machine {
 #[test]
 fn the_verdict_names_the_worst_issue_and_a_missing_kit_counts_after_a_day() {
     let mut machine = Machine::new(&[]);
-    assert_eq!(MachineVerdict::of(&machine.health(1)).word(), "new");
+    assert_eq!(MachineVerdict::of(&machine.health(1)).name(), "new");
     machine.back_up();
     for (hour, expected) in [(23, "good"), (25, "no_kit"), (40, "late")] {
-        assert_eq!(MachineVerdict::of(&machine.health(hour)).word(), expected);
+        assert_eq!(MachineVerdict::of(&machine.health(hour)).name(), expected);
     }
 }
 
@@ -88,11 +87,12 @@ fn coverage_counts_the_machines_with_a_snapshot_and_no_critical_issue() {
     machine.back_up();
     let revoked = ClientStatus { revoked: true, ..machine.status(40) };
     let mut clients = vec![new, machine.status(23), machine.status(25), machine.status(40), revoked];
-    let expected = Coverage { protected: 2, total: 4, with_issues: 2, critical: 1, late: 1, blocked: 0, manual: 2 };
-    assert_eq!(Coverage::of(&clients), Some(expected));
+    let expected =
+        FleetCoverage { protected: 2, total: 4, with_issues: 2, critical: 1, late: 1, blocked: 0, manual: 2 };
+    assert_eq!(FleetCoverage::of(&clients), Some(expected));
 
     clients[0].more = Default::default();
-    assert_eq!(Coverage::of(&clients), None, "a count that omits a machine would look too good");
+    assert_eq!(FleetCoverage::of(&clients), None, "a count that omits a machine would look too good");
 }
 
 #[test]
@@ -130,6 +130,6 @@ fn every_cause_has_a_description_of_its_own() {
     let numbers = (Cause::OTHER.0..=Cause::STORAGE_FULL.0).chain([Cause::FS_SNAPSHOT.0, Cause::NOT_SELF_TESTED.0]);
     let mut descriptions = BTreeSet::new();
     for cause in numbers.map(Cause) {
-        assert!(descriptions.insert(words(cause).0), "{cause:?}");
+        assert!(descriptions.insert(describe_cause(cause).0), "{cause:?}");
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     Ledger, RecordSet,
     cluster_health::{
         describe_storages,
-        limits::{Backlog, of_cluster},
+        limits::{LeaderBacklog, cluster_issues},
     },
     testing::*,
 };
@@ -60,7 +60,7 @@ fn a_half_full_ledger_backup_names_the_steps_that_are_left() {
     let records = with_storage();
     let mut ledger = enrolled(1);
     back_up(&mut ledger, true);
-    let issue = |ledger: &Ledger, volumes| of_cluster((&records, ledger), volumes).pop();
+    let issue = |ledger: &Ledger, volumes| cluster_issues((&records, ledger), volumes).pop();
     let steps = |issue: &HealthIssue| ["Upgrade", "prune main --enable", "divide"].map(|it| issue.advice.contains(it));
     assert_eq!(issue(&ledger, 511), None);
     assert_eq!(steps(&issue(&ledger, 512).unwrap()), [true, true, true]);
@@ -80,15 +80,15 @@ fn a_machine_that_runs_out_of_key_certificates_is_named_until_it_is_revoked() {
     let mut records = with_storage();
     let mut ledger = ledger();
     for (certificate_number, expected) in [(47, 0), (48, 1)] {
-        ledger.enrolled_mut(&client(0)).unwrap().enrollment.certificate_number = certificate_number;
-        assert_eq!(of_cluster((&records, &ledger), 0).len(), expected);
+        ledger.enrolled_client_mut(&client(0)).unwrap().enrollment.certificate_number = certificate_number;
+        assert_eq!(cluster_issues((&records, &ledger), 0).len(), expected);
     }
     records.insert(revocation(ADMINS[0], 0));
-    assert_eq!(of_cluster((&records, &ledger), 0), []);
+    assert_eq!(cluster_issues((&records, &ledger), 0), []);
 }
 
 /// The text of the issue after an update at this many seconds.
-fn update(backlog: &mut Backlog, state: (&RecordSet, &Ledger), secs: u64) -> Option<String> {
+fn update(backlog: &mut LeaderBacklog, state: (&RecordSet, &Ledger), secs: u64) -> Option<String> {
     backlog.update(state, UnixMillis(secs * 1000), Duration::from_secs(secs));
     backlog.issue().map(|issue| issue.text)
 }
@@ -99,7 +99,7 @@ fn a_backlog_is_reported_only_while_it_lasts() {
     let mut ledger = ledger();
     apply(&mut ledger, 1, Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([9; 32]) }).unwrap();
     back_up(&mut ledger, false);
-    let mut backlog = Backlog::default();
+    let mut backlog = LeaderBacklog::default();
     for secs in [HOUR, 2 * HOUR, 5 * HOUR - 1] {
         assert_eq!(update(&mut backlog, (&records, &ledger), secs), None);
     }
@@ -131,7 +131,7 @@ fn a_scheduled_prune_that_never_finishes_is_reported_until_it_catches_up() {
     };
     let delete_batch = |ledger: &mut Ledger, more: bool| {
         begin(ledger).unwrap();
-        let run = ledger.reuse(&repository(1), &DOMAIN).unwrap().pruning().run().unwrap();
+        let run = ledger.dedup_state(&repository(1), &DOMAIN).unwrap().pruning().run_claim().unwrap();
         let objects = limits::PRUNE_BATCH_LARGE_MAX as u64;
         step(ledger, 1, run, PruneStep::Finish { objects, bytes: 0, is_recorded: true, more, problem: None }).unwrap();
     };

@@ -16,7 +16,7 @@ fn entries(additional: [&str; 3]) -> Vec<String> {
 /// The book of a new process that has received the keyset and no address records.
 fn book() -> AddressBook {
     let mut book = AddressBook::default();
-    book.note_keyset(&roster());
+    book.set_roster(&roster());
     book
 }
 
@@ -29,13 +29,13 @@ fn book_with_announcement([named, seen, earlier]: [&str; 3]) -> AddressBook {
     records.insert(keyset(1));
     records.insert(record(ORCHESTRATORS[0], 1, Payload::Address(said)));
     let mut book = AddressBook::default();
-    book.note_records(&records);
+    book.update_from_records(&records);
     book
 }
 
 fn after_proof(known: &[String], node: usize, address: &str) -> Vec<String> {
     let mut book = book();
-    book.note_proof(&roster()[node].key, address);
+    book.record_handshake(&roster()[node].key, address);
     book.entries(known)
 }
 
@@ -83,7 +83,7 @@ fn an_address_passes_to_the_orchestrator_that_proves_its_key_there() {
     let known = entries(["a:1", "b:1", ""]);
     assert_eq!(after_proof(&known, 1, "a:1"), entries(["", "a:1,b:1", ""]));
     let mut book = book();
-    book.note_proof(&key(ADMINS[0]), "a:1");
+    book.record_handshake(&key(ADMINS[0]), "a:1");
     assert_eq!(book.entries(&known), known, "that key is not an orchestrator's");
 }
 
@@ -93,10 +93,10 @@ fn the_keyset_replaces_a_public_address_unless_it_is_in_use() {
     let mut roster = roster();
     roster[0].set_public_address(TunnelUrl::parse("wss://new:443").as_ref());
     let mut book = AddressBook::default();
-    book.note_keyset(&roster);
-    book.note_proof(&roster[0].key, "wss://new:443");
+    book.set_roster(&roster);
+    book.record_handshake(&roster[0].key, "wss://new:443");
     assert_eq!(book.entries(&known), entries(["wss://new:443,a:1", "", ""]));
-    book.note_proof(&roster[0].key, "wss://old:443");
+    book.record_handshake(&roster[0].key, "wss://old:443");
     assert_eq!(book.entries(&known), entries(["wss://new:443,wss://old:443,a:1", "", ""]));
 }
 

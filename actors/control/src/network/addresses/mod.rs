@@ -19,7 +19,7 @@ use protocol::{
 };
 
 /// Splits an address list.
-pub fn each(address: &str) -> impl Iterator<Item = &str> {
+pub fn split_list(address: &str) -> impl Iterator<Item = &str> {
     address.split(',')
 }
 
@@ -44,7 +44,7 @@ pub fn with_public(node: &Orchestrator) -> String {
 /// Joins addresses into a bounded list without duplicates.
 pub fn join<'a>(addresses: impl IntoIterator<Item = &'a str>) -> String {
     let mut joined: Vec<&str> = Vec::new();
-    for address in addresses.into_iter().flat_map(each) {
+    for address in addresses.into_iter().flat_map(split_list) {
         if joined.len() < limits::ADDRESSES_PER_NODE_MAX && !joined.contains(&address) {
             joined.push(address);
         }
@@ -71,7 +71,8 @@ pub fn candidates_from(from: SocketAddr, known_addresses: &str) -> String {
         SocketAddr::V4(from) => from.ip().to_string(),
         SocketAddr::V6(from) => format!("[{}]", from.ip()),
     };
-    let ports = each(known_addresses).filter_map(|address| Some(format!("{host}:{}", address.rsplit_once(':')?.1)));
+    let ports =
+        split_list(known_addresses).filter_map(|address| Some(format!("{host}:{}", address.rsplit_once(':')?.1)));
     let candidates: Vec<String> = ports.chain([from.to_string()]).collect();
     join(candidates.iter().map(String::as_str))
 }
@@ -83,7 +84,7 @@ pub fn is_agreed(sightings: &BTreeMap<NodeId, String>, address: &str, peer_count
 
 /// Classifies an own `address` that no majority of the peers reports. It is disputed if any of their `sightings`
 /// names another address, and otherwise unconfirmed.
-pub fn minority_report<'a>(sightings: &'a BTreeMap<NodeId, String>, address: &'a str) -> OwnAddress<'a> {
+pub fn classify_minority_address<'a>(sightings: &'a BTreeMap<NodeId, String>, address: &'a str) -> OwnAddress<'a> {
     match sightings.values().find(|seen| *seen != address) {
         Some(other) => OwnAddress::Disputed(address, other),
         None => OwnAddress::Unconfirmed(address),
@@ -104,7 +105,7 @@ pub enum OwnAddress<'a> {
 
 /// The address record that an orchestrator should announce, if it differs from its last one (`last_record`). `named`
 /// comes from its configuration. An unconfirmed address is announced beside the last proved one.
-pub fn announcement(
+pub fn next_announcement(
     own: &Orchestrator,
     last_record: Option<&NodeAddress>,
     named: Option<&str>,
@@ -122,7 +123,7 @@ pub fn announcement(
         }
     };
 
-    let is_in_keyset = |address: &str| each(&own.address).any(|listed| listed == address);
+    let is_in_keyset = |address: &str| split_list(&own.address).any(|listed| listed == address);
     let named = named.filter(|address| !is_in_keyset(address));
     let seen = seen.filter(|address| !is_in_keyset(address) && Some(*address) != named);
     let earlier = earlier.filter(|address| Some(*address) != named && Some(*address) != seen);

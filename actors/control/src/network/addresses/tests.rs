@@ -69,15 +69,15 @@ fn new_address_needs_a_majority_of_sightings() {
 fn address_is_announced_only_when_it_changes() {
     let own = &roster()[0];
     let at_home = own.address.as_str();
-    assert_eq!(announcement(own, None, None, None), None);
-    assert_eq!(announcement(own, None, Some(at_home), Some(Proved(at_home))), None);
-    let moved = announcement(own, None, None, Some(Proved(NEW))).unwrap();
+    assert_eq!(next_announcement(own, None, None, None), None);
+    assert_eq!(next_announcement(own, None, Some(at_home), Some(Proved(at_home))), None);
+    let moved = next_announcement(own, None, None, Some(Proved(NEW))).unwrap();
     assert_eq!(moved, said(own, None, Some(NEW)));
-    assert_eq!(announcement(own, Some(&moved), None, Some(Proved(NEW))), None);
-    assert_eq!(announcement(own, Some(&moved), None, None), None, "nobody has seen it anew");
-    let named = announcement(own, Some(&moved), Some("one.example.org:7300"), None).unwrap();
+    assert_eq!(next_announcement(own, Some(&moved), None, Some(Proved(NEW))), None);
+    assert_eq!(next_announcement(own, Some(&moved), None, None), None, "nobody has seen it anew");
+    let named = next_announcement(own, Some(&moved), Some("one.example.org:7300"), None).unwrap();
     assert_eq!(named, said(own, Some("one.example.org:7300"), Some(NEW)));
-    let back = announcement(own, Some(&named), None, Some(Proved(at_home))).unwrap();
+    let back = next_announcement(own, Some(&named), None, Some(Proved(at_home))).unwrap();
     assert_eq!(back, said(own, None, None));
 }
 
@@ -85,16 +85,16 @@ fn address_is_announced_only_when_it_changes() {
 fn unconfirmed_addresses_never_replace_a_proved_address() {
     let own = &roster()[0];
     let mut record = said(own, None, Some(NEW));
-    assert_eq!(announcement(own, Some(&record), None, Some(Unconfirmed(NEW))), None);
+    assert_eq!(next_announcement(own, Some(&record), None, Some(Unconfirmed(NEW))), None);
     for guess in ["10.0.0.1:7300", "10.0.0.2:7300", "10.0.0.3:7300"] {
-        record = announcement(own, Some(&record), None, Some(Unconfirmed(guess))).unwrap();
+        record = next_announcement(own, Some(&record), None, Some(Unconfirmed(guess))).unwrap();
         assert_eq!(of(own, Some(&record)), format!("{guess},{NEW},{}", own.address));
-        assert_eq!(announcement(own, Some(&record), None, Some(Unconfirmed(guess))), None);
-        assert_eq!(announcement(own, Some(&record), None, None), None);
+        assert_eq!(next_announcement(own, Some(&record), None, Some(Unconfirmed(guess))), None);
+        assert_eq!(next_announcement(own, Some(&record), None, None), None);
     }
-    let at_home = announcement(own, Some(&record), None, Some(Unconfirmed(&own.address))).unwrap();
+    let at_home = next_announcement(own, Some(&record), None, Some(Unconfirmed(&own.address))).unwrap();
     assert_eq!(of(own, Some(&at_home)), format!("{NEW},{}", own.address));
-    let proved = announcement(own, Some(&record), None, Some(Proved("192.0.2.10:7300")));
+    let proved = next_announcement(own, Some(&record), None, Some(Proved("192.0.2.10:7300")));
     assert_eq!(proved, Some(said(own, None, Some("192.0.2.10:7300"))));
 }
 
@@ -105,7 +105,7 @@ fn one_peer_cannot_displace_the_address_that_another_reports() {
     let mut sightings = BTreeMap::new();
     for (peer, at) in [(honest, NEW), (compromised, "127.0.0.1:7300"), (compromised, "127.0.0.2:7300")] {
         sightings.insert(peer.id(), at.to_owned());
-        record = announcement(own, Some(&record), None, Some(minority_report(&sightings, at))).unwrap();
+        record = next_announcement(own, Some(&record), None, Some(classify_minority_address(&sightings, at))).unwrap();
         assert!(announced(&record).contains(&NEW.to_owned()), "{record:?}");
     }
 }

@@ -12,27 +12,27 @@ use protocol::{backoff::Backoff, limits};
 
 /// The orchestrators that a client knows, with their recent failures. Times are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidates {
+pub struct FailoverCandidates {
     /// In the order in which they are tried.
-    candidates: Vec<Candidate>,
+    candidates: Vec<FailoverCandidate>,
     /// The one that answered last and has not failed since.
     working: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Candidate {
+struct FailoverCandidate {
     address: String,
     /// Consecutive failures, which determine the backoff.
     failures: u32,
     /// None if it never failed.
     last_failure: Option<Duration>,
     /// The end of its backoff.
-    ready: Duration,
+    ready_at: Duration,
 }
 
 /// The next step of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next<'a> {
+pub enum FailoverStep<'a> {
     /// Try this address now.
     Try(&'a str),
     /// Ask again at this time.
@@ -41,11 +41,11 @@ pub enum Next<'a> {
     Nobody,
 }
 
-impl Candidates {
+impl FailoverCandidates {
     /// Untried candidates. The random `spread` selects the first, which spreads a fleet over the orchestrators.
     pub fn new(addresses: &[String], spread: u64) -> Self {
         let mut candidates = Self { candidates: Vec::new(), working: None };
-        candidates.replace(addresses);
+        candidates.set_addresses(addresses);
         if let Some(start) = spread.checked_rem(candidates.candidates.len() as u64) {
             candidates.candidates.rotate_left(start as usize);
         }
@@ -54,16 +54,16 @@ impl Candidates {
 
     /// Replaces the roster, keeping the state of remaining addresses. It ignores duplicates, and addresses beyond
     /// `limits::ROSTER_MAX`.
-    pub fn replace(&mut self, addresses: &[String]) {
-        let mut kept: Vec<Candidate> = Vec::new();
+    pub fn set_addresses(&mut self, addresses: &[String]) {
+        let mut kept: Vec<FailoverCandidate> = Vec::new();
         kept.extend(self.candidates.drain(..).filter(|candidate| addresses.contains(&candidate.address)));
         for address in addresses {
             if kept.len() < limits::ROSTER_MAX && kept.iter().all(|candidate| candidate.address != *address) {
-                kept.push(Candidate {
+                kept.push(FailoverCandidate {
                     address: address.clone(),
                     failures: 0,
                     last_failure: None,
-                    ready: Duration::ZERO,
+                    ready_at: Duration::ZERO,
                 });
             }
         }
@@ -78,32 +78,32 @@ impl Candidates {
 
     /// Chooses the working orchestrator, if there is one. Among those not in backoff it otherwise prefers untried ones,
     /// then those whose failures were reset, then the one that failed longest ago.
-    pub fn next(&self, now: Duration) -> Next<'_> {
+    pub fn next_step(&self, now: Duration) -> FailoverStep<'_> {
         if let Some(working) = &self.working {
-            return Next::Try(working);
+            return FailoverStep::Try(working);
         }
-        let ready = self.candidates.iter().filter(|candidate| candidate.ready <= now);
+        let ready = self.candidates.iter().filter(|candidate| candidate.ready_at <= now);
         if let Some(candidate) = ready.min_by_key(|candidate| (candidate.failures > 0, candidate.last_failure)) {
-            return Next::Try(&candidate.address);
+            return FailoverStep::Try(&candidate.address);
         }
-        match self.candidates.iter().map(|candidate| candidate.ready).min() {
-            Some(ready) => Next::WaitUntil(ready),
-            None => Next::Nobody,
+        match self.candidates.iter().map(|candidate| candidate.ready_at).min() {
+            Some(ready) => FailoverStep::WaitUntil(ready),
+            None => FailoverStep::Nobody,
         }
     }
 
     /// Records that an address answered.
-    pub fn worked(&mut self, address: &str) {
+    pub fn record_success(&mut self, address: &str) {
         if let Some(candidate) = self.candidates.iter_mut().find(|candidate| candidate.address == address) {
             candidate.failures = 0;
-            candidate.ready = Duration::ZERO;
+            candidate.ready_at = Duration::ZERO;
             self.working = Some(candidate.address.clone());
         }
     }
 
     /// Records a failed or broken connection. The backoff doubles from `limits::FAILOVER_BACKOFF_MIN_MS` to
     /// `limits::FAILOVER_BACKOFF_MAX_MS`, and the random `jitter` shortens it by up to half.
-    pub fn failed(&mut self, address: &str, now: Duration, jitter: u64) {
+    pub fn record_failure(&mut self, address: &str, now: Duration, jitter: u64) {
         let was_working = self.working.as_deref() == Some(address);
         if was_working {
             self.working = None;
@@ -112,11 +112,11 @@ impl Candidates {
             if candidate.address == address {
                 candidate.failures = candidate.failures.saturating_add(1);
                 candidate.last_failure = Some(now);
-                candidate.ready = now + backoff(candidate.failures, jitter);
+                candidate.ready_at = now + backoff(candidate.failures, jitter);
             } else if was_working {
                 // The others may have recovered long ago, so reset their backoff.
                 candidate.failures = 0;
-                candidate.ready = Duration::ZERO;
+                candidate.ready_at = Duration::ZERO;
             }
         }
     }

@@ -23,17 +23,17 @@ use protocol::{
 pub use self::{
     main_only::keep_new_exclusions_to_main,
     refusals::{adds_job_settings, check_job_limits, check_job_names},
-    section::{divide_for_job, job_section, set_job_section},
+    section::{job_section, set_job_section, split_preset_for_job},
 };
 pub(super) use self::{
     main_only::{MAIN_ONLY, update_main_only},
     refusals::{changed_jobs, check_job_count},
 };
-use super::{Layers, Values};
+use super::{PolicyLayers, Values};
 
 const SEPARATOR: char = '@';
 /// The fields that describe the machine's own sources. A job never inherits them.
-const OF_MAIN: [&str; 5] = ["sources", "wait_for", "before", "after", "after_upload"];
+const UNINHERITED_FIELDS: [&str; 5] = ["sources", "wait_for", "before", "after", "after_upload"];
 
 /// The key under which a layer stores a setting of a named job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl<'a> JobKey<'a> {
     }
 
     /// Whether a key is meant for a named job.
-    pub fn is_one(key: &str) -> bool {
+    pub fn is_of_named_job(key: &str) -> bool {
         key.contains(SEPARATOR)
     }
 
@@ -79,23 +79,23 @@ impl<'a> JobKey<'a> {
 
     /// The named jobs for which a layer has settings.
     pub fn jobs_in(layer: &Layer) -> BTreeSet<JobName> {
-        let keys = layer.settings.keys().filter(|key| Self::is_one(key));
+        let keys = layer.settings.keys().filter(|key| Self::is_of_named_job(key));
         keys.filter_map(|key| Some(JobKey::parse(key).ok()?.job)).collect()
     }
 }
 
 /// One job of one machine.
 #[derive(Debug, Clone)]
-pub struct Job {
+pub struct PolicyJob {
     /// Its name.
     pub name: JobName,
     /// Its layers, which resolve like those of a machine.
-    pub layers: Layers,
+    pub layers: PolicyLayers,
     /// Its effective values.
     pub values: Values,
 }
 
-impl Job {
+impl PolicyJob {
     /// Whether it is a named job that only `backup --job` or an order starts. Every such run is a run of the job.
     pub fn is_run_by_hand(&self) -> bool {
         !self.name.is_main() && self.values.schedule.is_manual()
@@ -107,10 +107,10 @@ impl Job {
     }
 }
 
-impl Layers {
+impl PolicyLayers {
     /// The machine's jobs. `main` comes first, unless it has no sources and another job exists. If layers add up to too
     /// many jobs, those with the last names are left out.
-    pub fn jobs(&self) -> Vec<Job> {
+    pub fn jobs(&self) -> Vec<PolicyJob> {
         let mut jobs = self.named_jobs();
         jobs.truncate(limits::JOBS_MAX);
         let main = self.resolve_job(JobName::main());
@@ -121,15 +121,15 @@ impl Layers {
     }
 
     /// The machine's job of this name.
-    pub fn job(&self, name: &JobName) -> Option<Job> {
+    pub fn job(&self, name: &JobName) -> Option<PolicyJob> {
         self.jobs().into_iter().find(|job| job.name == *name)
     }
 
     /// The machine's named jobs, also those beyond the limit.
-    pub fn named_jobs(&self) -> Vec<Job> {
+    pub fn named_jobs(&self) -> Vec<PolicyJob> {
         let names: BTreeSet<JobName> = self.layers.iter().flat_map(|(_, layer)| JobKey::jobs_in(layer)).collect();
-        let has_schedule = |job: &Job| self.keys().any(|key| *key == JobKey::of("schedule", &job.name));
-        let exists = |job: &Job| !job.needs_sources() || (job.values.schedule.is_manual() && has_schedule(job));
+        let has_schedule = |job: &PolicyJob| self.keys().any(|key| *key == JobKey::of("schedule", &job.name));
+        let exists = |job: &PolicyJob| !job.needs_sources() || (job.values.schedule.is_manual() && has_schedule(job));
         names.into_iter().map(|name| self.resolve_job(name)).filter(exists).collect()
     }
 
@@ -142,12 +142,12 @@ impl Layers {
             self.layers.iter().map(|(selector, layer)| (selector.clone(), own_settings(layer, job))).collect();
         let own_fields = || own.iter().flat_map(|(_, layer)| layer.settings.keys());
         // Otherwise a job that is to keep two days would also keep the machine's three years.
-        let has_retention = own_fields().any(|name| is_keep(name));
+        let has_retention = own_fields().any(|name| is_keep_field(name));
         // The machine's lateness fits the machine's schedule.
         let has_schedule = own_fields().any(|name| name == "schedule");
         let is_inherited = |name: &str, setting: &Setting| {
-            let is_replaced = (has_schedule && name == "overdue") || (has_retention && is_keep(name));
-            !JobKey::is_one(name) && !OF_MAIN.contains(&name) && (setting.fixed || !is_replaced)
+            let is_replaced = (has_schedule && name == "overdue") || (has_retention && is_keep_field(name));
+            !JobKey::is_of_named_job(name) && !UNINHERITED_FIELDS.contains(&name) && (setting.fixed || !is_replaced)
         };
 
         let mut layers = vec![(Selector::Cluster, without_default_sources())];
@@ -160,9 +160,9 @@ impl Layers {
         Self { layers, token_tags: self.token_tags.clone(), system: self.system }
     }
 
-    fn resolve_job(&self, name: JobName) -> Job {
+    fn resolve_job(&self, name: JobName) -> PolicyJob {
         let layers = self.of_job(&name);
-        Job { name, values: layers.resolve().values(), layers }
+        PolicyJob { name, values: layers.resolve().values(), layers }
     }
 
     fn keys(&self) -> impl Iterator<Item = &String> {
@@ -170,14 +170,14 @@ impl Layers {
     }
 }
 
-fn is_keep(name: &str) -> bool {
+fn is_keep_field(name: &str) -> bool {
     name.starts_with("keep_")
 }
 
 /// A layer's settings of one job, under the names of their fields. Fields of the whole machine are left out.
 fn own_settings(layer: &Layer, job: &JobName) -> Layer {
     let mut own = job_section(layer, job);
-    own.settings.retain(|name, _| super::Field::named(name).is_none_or(|field| field.scope.allows_jobs()));
+    own.settings.retain(|name, _| super::PolicyField::named(name).is_none_or(|field| field.scope.allows_jobs()));
     own
 }
 

@@ -13,7 +13,7 @@ use protocol::{
 
 use super::JobKey;
 use crate::{
-    policy::{Layers, Policies, abbreviate},
+    policy::{Policies, PolicyLayers, abbreviate},
     text,
 };
 
@@ -21,7 +21,7 @@ use crate::{
 pub(in crate::policy) fn changed_jobs(layer: &Layer, before: Option<&Layer>) -> BTreeSet<JobName> {
     let mut jobs = BTreeSet::new();
     for (key, setting) in &layer.settings {
-        if JobKey::is_one(key) && before.and_then(|before| before.settings.get(key)) != Some(setting) {
+        if JobKey::is_of_named_job(key) && before.and_then(|before| before.settings.get(key)) != Some(setting) {
             jobs.extend(JobKey::parse(key).map(|key| key.job));
         }
     }
@@ -39,37 +39,44 @@ pub(in crate::policy) fn check_job_count(layer: &Layer, before: Option<&Layer>) 
     if count <= JOBS_MAX || count <= before.map_or(0, |before| JobKey::jobs_in(before).len()) {
         return Ok(());
     }
-    Err(too_many("this policy", count))
+    Err(too_many_jobs_message("this policy", count))
 }
 
-fn too_many(subject: &str, count: usize) -> String {
+fn too_many_jobs_message(subject: &str, count: usize) -> String {
     format!("{subject} would have {count} named jobs, and the limit is {JOBS_MAX}: combine or remove some of them")
 }
 
 /// Refuses a change after which two jobs would share their snapshots, or layers add up to too many jobs.
 pub fn check_job_limits(before: &Policies, after: &Policies, clients: &[ClientStatus]) -> Result<(), String> {
-    let names = all_names(after);
-    check_ids(&all_names(before), &names)?;
+    let names = all_job_names(after);
+    check_id_collisions(&all_job_names(before), &names)?;
     if names.len() <= JOBS_MAX {
         return Ok(());
     }
 
-    for client in clients.iter().filter(|client| !client.is_ended()) {
-        if let Some(count) = excess(&Layers::as_read_by(before, client), &Layers::as_read_by(after, client)) {
-            return Err(too_many(&format!("the machine {}", text::safe(&client.enrollment.name)), count));
+    for client in clients.iter().filter(|client| !client.is_permanently_revoked()) {
+        if let Some(count) =
+            count_if_over_limit(&PolicyLayers::as_read_by(before, client), &PolicyLayers::as_read_by(after, client))
+        {
+            return Err(too_many_jobs_message(
+                &format!("the machine {}", text::escape_controls(&client.enrollment.name)),
+                count,
+            ));
         }
     }
     // A machine that enrolls later gets at least these layers.
     for selector in after.keys().filter(|selector| !matches!(selector, Selector::Client(_))) {
-        if let Some(count) = excess(&Layers::shared_by(before, selector), &Layers::shared_by(after, selector)) {
-            return Err(too_many("together with the jobs of the cluster, a policy", count));
+        if let Some(count) =
+            count_if_over_limit(&PolicyLayers::shared_by(before, selector), &PolicyLayers::shared_by(after, selector))
+        {
+            return Err(too_many_jobs_message("together with the jobs of the cluster, a policy", count));
         }
     }
     Ok(())
 }
 
 /// The new number of named jobs, if it has grown beyond the limit.
-fn excess(old: &Layers, new: &Layers) -> Option<usize> {
+fn count_if_over_limit(old: &PolicyLayers, new: &PolicyLayers) -> Option<usize> {
     if old == new {
         return None;
     }
@@ -77,13 +84,13 @@ fn excess(old: &Layers, new: &Layers) -> Option<usize> {
     (count > JOBS_MAX && count > old.named_jobs().len()).then_some(count)
 }
 
-fn all_names(policies: &Policies) -> BTreeSet<JobName> {
+fn all_job_names(policies: &Policies) -> BTreeSet<JobName> {
     policies.values().flat_map(JobKey::jobs_in).collect()
 }
 
 /// Refuses a new job name whose id collides with that of another job. The names that the change removes count too,
 /// because their snapshots remain.
-fn check_ids(before: &BTreeSet<JobName>, after: &BTreeSet<JobName>) -> Result<(), String> {
+fn check_id_collisions(before: &BTreeSet<JobName>, after: &BTreeSet<JobName>) -> Result<(), String> {
     let mut by_id: BTreeMap<_, _> = before.iter().map(|name| (name.id(), name)).collect();
     for name in after.difference(before) {
         if let Some(other) = by_id.insert(name.id(), name) {
@@ -131,7 +138,7 @@ fn defined_jobs(policies: &Policies, selector: &Selector) -> BTreeSet<JobName> {
     };
     let mut jobs = BTreeSet::new();
     for (_, layer) in policies.iter().filter(|(other, _)| can_meet(other)) {
-        for (key, setting) in layer.settings.iter().filter(|(key, _)| JobKey::is_one(key)) {
+        for (key, setting) in layer.settings.iter().filter(|(key, _)| JobKey::is_of_named_job(key)) {
             let Ok(JobKey { field, job }) = JobKey::parse(key) else { continue };
             let defines = match &setting.value {
                 Value::List { add, .. } => field == "sources" && !add.is_empty(),

@@ -3,7 +3,7 @@
 use protocol::{job::JobName, record::Layer};
 
 use super::JobKey;
-use crate::policy::Field;
+use crate::policy::PolicyField;
 
 /// Returns the settings that a layer has for a job. For `main`, that is the layer itself.
 pub fn job_section(layer: &Layer, job: &JobName) -> Layer {
@@ -32,8 +32,8 @@ pub fn set_job_section(layer: &mut Layer, job: &JobName, section: Layer) {
 }
 
 /// Divides a preset into the settings that a named job can have, and the rest.
-pub fn divide_for_job(mut preset: Layer) -> (Layer, Layer) {
-    let allows_jobs = |name: &str| Field::named(name).is_some_and(|field| field.scope.allows_jobs());
+pub fn split_preset_for_job(mut preset: Layer) -> (Layer, Layer) {
+    let allows_jobs = |name: &str| PolicyField::named(name).is_some_and(|field| field.scope.allows_jobs());
     let settings = preset.settings.extract_if(.., |name, _| allows_jobs(name)).collect();
     (Layer { settings, ..Layer::default() }, preset)
 }

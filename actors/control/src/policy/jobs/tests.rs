@@ -4,20 +4,23 @@ use protocol::system::System;
 
 use super::*;
 use crate::{
-    policy::{Change, Policies, check},
-    retention::Keep,
+    policy::{FieldChange, Policies, check_layer},
+    retention::KeepRules,
     testing::{client, layer_with_jobs as layer},
 };
 
-fn layers(cluster: Layer, own: Layer) -> Layers {
-    Layers { layers: vec![(Selector::Cluster, cluster), (Selector::Client(client(1)), own)], ..Layers::default() }
+fn layers(cluster: Layer, own: Layer) -> PolicyLayers {
+    PolicyLayers {
+        layers: vec![(Selector::Cluster, cluster), (Selector::Client(client(1)), own)],
+        ..PolicyLayers::default()
+    }
 }
 
-fn names(layers: &Layers) -> Vec<String> {
+fn names(layers: &PolicyLayers) -> Vec<String> {
     layers.jobs().iter().map(|job| job.name.to_string()).collect()
 }
 
-fn values(layers: &Layers, name: &str) -> Values {
+fn values(layers: &PolicyLayers, name: &str) -> Values {
     layers.job(&name.parse().unwrap()).unwrap().values
 }
 
@@ -31,7 +34,7 @@ fn job_inherits_all_but_sources_and_hooks() {
     assert_eq!((db.schedule.text(), db.keep_daily), ("02:00", 7));
     assert!(db.before.is_empty() && db.exclude.contains(&"*.iso".to_owned()));
     assert_eq!(values(&layers, "main").before, ["stop"]);
-    assert_eq!(layers.resolve().not_understood(), 0);
+    assert_eq!(layers.resolve().not_understood_count(), 0);
 }
 
 #[test]
@@ -39,7 +42,7 @@ fn exclusion_of_main_reaches_no_other_job() {
     let mut own = layer(&["sources@photos=/photos", "exclude+=*.iso"]);
     let mut excluding_jobs = |job: Option<&str>, change: &str, pattern: &str| {
         let before = own.clone();
-        Change::apply_all(&[Change::parse(change).unwrap()], &mut own, None, None);
+        FieldChange::apply_all(&[FieldChange::parse(change).unwrap()], &mut own, None, None);
         if job.is_some() {
             keep_new_exclusions_to_main(&before, &mut own);
         }
@@ -75,7 +78,7 @@ fn own_retention_replaces_all_that_is_not_fixed() {
     let mut cluster = layer(&["keep_daily=7", "keep_yearly=3"]);
     cluster.settings.get_mut("keep_daily").unwrap().fixed = true;
     let layers = layers(cluster, layer(&["sources@db=/dumps", "keep_last@db=2", "keep_daily@db=1"]));
-    assert_eq!(Keep::of(&values(&layers, "db")).texts(), ["keep_last=2", "keep_daily=7"]);
+    assert_eq!(KeepRules::of(&values(&layers, "db")).texts(), ["keep_last=2", "keep_daily=7"]);
 }
 
 #[test]
@@ -88,7 +91,7 @@ fn job_exists_only_with_sources_or_its_own_manual_schedule() {
 #[test]
 fn job_with_the_sources_of_another_system_does_not_exist() {
     let on_linux = layers(layer(&["sources@db=/var/backups"]), Layer::default());
-    assert_eq!(names(&Layers { system: System::Windows, ..on_linux }), ["main"]);
+    assert_eq!(names(&PolicyLayers { system: System::Windows, ..on_linux }), ["main"]);
 }
 
 #[test]
@@ -100,12 +103,12 @@ fn main_is_off_without_sources_only_beside_another_job() {
 #[test]
 fn field_of_the_machine_is_refused_and_ignored_in_a_job() {
     let own = layer(&["sources@db=/dumps", "storage@db=other"]);
-    let refusal = check(&Selector::Cluster, &own, None).unwrap_err();
+    let refusal = check_layer(&Selector::Cluster, &own, None).unwrap_err();
     assert!(refusal.contains("cannot be set for a job"), "{refusal}");
 
     let layers = layers(Layer::default(), own);
     assert_eq!(values(&layers, "db").storage, None);
-    assert_eq!(layers.resolve().not_understood(), 1);
+    assert_eq!(layers.resolve().not_understood_count(), 1);
 }
 
 fn policies(layers: &[(Selector, &[&str])]) -> Policies {

@@ -5,15 +5,15 @@ use std::time::Duration;
 use jiff::tz::TimeZone;
 use protocol::{job::JobName, record::Selector};
 
-use super::{Effect, Effective, EffectiveJob, Finding, warnings::set_command};
+use super::{ChangeEffect, EffectiveJob, EffectivePolicy, PreviewFinding, warnings::set_command};
 use crate::{
-    policy::{Origin, Overdue, Resolved, Values},
+    policy::{OverdueRule, ResolvedSettings, SettingOrigin, Values},
     units::duration_text,
 };
 
 /// Two settings that cannot both have their effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Contradiction {
+pub struct SettingsContradiction {
     /// The stable name that scripts match on.
     pub name: &'static str,
     /// The two settings and their consequence, as a clause.
@@ -23,16 +23,16 @@ pub struct Contradiction {
 }
 
 /// The contradictions that a change causes.
-pub(super) fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
+pub(super) fn findings(old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Vec<PreviewFinding> {
     let existing = old.contradictions();
     let mut new_findings = new.contradictions();
     new_findings.retain(|finding| !existing.contains(finding));
     new_findings
 }
 
-impl Effective<'_> {
-    fn contradictions(&self) -> Vec<Finding> {
-        let finding = |contradiction, job| Finding { effect: Effect::Contradicts(contradiction), job };
+impl EffectivePolicy<'_> {
+    fn contradictions(&self) -> Vec<PreviewFinding> {
+        let finding = |contradiction, job| PreviewFinding { effect: ChangeEffect::Contradicts(contradiction), job };
         let mut findings =
             Vec::from_iter(self.upgrade_below_minimum().map(|contradiction| finding(contradiction, None)));
         for job in &self.jobs {
@@ -44,7 +44,7 @@ impl Effective<'_> {
     }
 
     /// Finds an `upgrade` that applies to this machine and is older than its `least_version` or `wanted_version`.
-    fn upgrade_below_minimum(&self) -> Option<Contradiction> {
+    fn upgrade_below_minimum(&self) -> Option<SettingsContradiction> {
         let Values { upgrade, least_version, wanted_version, .. } = &self.values;
         let version = &upgrade.as_ref().filter(|rollout| rollout.includes(&self.client.enrollment.client))?.version;
         let minimums = [
@@ -53,22 +53,25 @@ impl Effective<'_> {
         ];
         minimums.into_iter().find_map(|(name, field, minimum, consequence)| {
             let minimum = minimum.as_ref().filter(|minimum| version < *minimum)?;
-            Some(Contradiction {
+            Some(SettingsContradiction {
                 name,
                 text: format!(
                     "upgrade={version} is below {field}={minimum}, so a machine that installs it {consequence}"
                 ),
-                cure: self.cure(&self.resolved, &JobName::main(), field, &version.to_string()),
+                cure: self.cure_command(&self.resolved, &JobName::main(), field, &version.to_string()),
             })
         })
     }
 
     /// Finds an `overdue` limit that is shorter than the longest gap in the job's schedule.
-    fn late_between_runs(&self, job: &EffectiveJob) -> Option<Contradiction> {
-        let Overdue::After(limit) = job.values.overdue else { return None };
+    fn late_between_runs(&self, job: &EffectiveJob) -> Option<SettingsContradiction> {
+        let OverdueRule::After(limit) = job.values.overdue else { return None };
         let in_utc = Values { time_zone: None, jitter: Duration::ZERO, ..job.values.clone() };
-        let gap = in_utc.backups(&self.client.enrollment.client, TimeZone::UTC).gap_max().filter(|gap| *gap > limit)?;
-        Some(Contradiction {
+        let gap = in_utc
+            .backup_timetable(&self.client.enrollment.client, TimeZone::UTC)
+            .longest_gap()
+            .filter(|gap| *gap > limit)?;
+        Some(SettingsContradiction {
             name: "overdue_below_schedule",
             text: format!(
                 "overdue={} is shorter than the {} between scheduled backups, so they are reported as late although \
@@ -76,24 +79,24 @@ impl Effective<'_> {
                 duration_text(limit),
                 duration_text(gap)
             ),
-            cure: self.cure(&job.resolved, &job.name, "overdue", "auto"),
+            cure: self.cure_command(&job.resolved, &job.name, "overdue", "auto"),
         })
     }
 
-    fn unread_ignore_files(&self, job: &EffectiveJob) -> Option<Contradiction> {
+    fn unread_ignore_files(&self, job: &EffectiveJob) -> Option<SettingsContradiction> {
         let has_unread_names = !job.values.ignore_files && !job.values.ignore_file_names.is_empty();
-        has_unread_names.then(|| Contradiction {
+        has_unread_names.then(|| SettingsContradiction {
             name: "ignore_files_off",
             text: "ignore_files=false turns off the files of ignore_file_names too".into(),
-            cure: self.cure(&job.resolved, &job.name, "ignore_files", "true"),
+            cure: self.cure_command(&job.resolved, &job.name, "ignore_files", "true"),
         })
     }
 
     /// The command that changes a field in the policy that has set it.
-    fn cure(&self, resolved: &Resolved, job: &JobName, field: &str, value: &str) -> String {
-        let selector = match resolved.emptied_by(field) {
-            Origin::Policy(selector, _) => selector,
-            Origin::Default | Origin::Token => &Selector::Cluster,
+    fn cure_command(&self, resolved: &ResolvedSettings, job: &JobName, field: &str, value: &str) -> String {
+        let selector = match resolved.last_set_by(field) {
+            SettingOrigin::Policy(selector, _) => selector,
+            SettingOrigin::Default | SettingOrigin::Token => &Selector::Cluster,
         };
         // A job's own setting cannot override a fixed one that it inherits.
         let is_inherited = self.resolved.items(field) == resolved.items(field);

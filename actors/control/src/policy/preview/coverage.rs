@@ -9,12 +9,12 @@ use crate::policy::values::has_wildcard;
 
 impl EffectiveJob {
     /// Whether a source contains all of `path`, whatever is excluded.
-    pub(super) fn covers(&self, path: &str) -> bool {
+    pub(super) fn has_source_above(&self, path: &str) -> bool {
         self.sources().iter().any(|source| covers(&source.text, path, self.layers.system))
     }
 
     /// Whether a source contains all of `path`, and no pattern excludes it.
-    pub(super) fn reaches(&self, path: &str) -> bool {
+    pub(super) fn backs_up(&self, path: &str) -> bool {
         let mut sources = self.sources().iter().filter(|source| covers(&source.text, path, self.layers.system));
         sources.any(|source| !self.excludes(&source.text, path))
     }
@@ -28,7 +28,9 @@ impl EffectiveJob {
         }
         let patterns = self.layers.resolve_at(Path::new(path)).texts("exclude");
         let last_match = |names: &[&str]| {
-            patterns.iter().rfind(|pattern| matches(pattern.trim_start_matches('!'), names, self.layers.system))
+            patterns
+                .iter()
+                .rfind(|pattern| certainly_matches(pattern.trim_start_matches('!'), names, self.layers.system))
         };
         let is_excluded = |names: &[&str]| last_match(names).is_some_and(|pattern| !pattern.starts_with('!'));
         // The last step finds a pattern for the whole content of the path.
@@ -38,7 +40,7 @@ impl EffectiveJob {
 }
 
 /// Whether an exclude pattern is certain to match the absolute path with these names.
-fn matches(pattern: &str, names: &[&str], system: System) -> bool {
+fn certainly_matches(pattern: &str, names: &[&str], system: System) -> bool {
     let pattern = unescaped(pattern.trim_start_matches("**/").trim_end_matches('/')).replace("**", "*");
     // An absolute pattern begins with an empty name, as the path does.
     let Some(start) = names.len().checked_sub(pattern.split('/').count()) else { return false };
@@ -50,7 +52,7 @@ fn unescaped(pattern: &str) -> String {
 }
 
 /// The pattern that excludes a source. Its wildcards stay.
-pub(super) fn exclusion(source: &str) -> String {
+pub(super) fn pattern_for_source(source: &str) -> String {
     let mut pattern = String::new();
     for letter in source.chars() {
         if r"\{} ".contains(letter) {

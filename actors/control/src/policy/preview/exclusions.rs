@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use patterns::{ANY_NAME, DeadExceptions, Finding, Patterns, Review, Usage};
+use patterns::{ANY_NAME, DeadExceptions, PatternFinding, PatternReview, PatternUsage, Patterns};
 use protocol::{
     job::JobName,
     path::Path,
@@ -11,27 +11,30 @@ use protocol::{
 };
 
 use super::{
-    Fleet,
+    FleetFacts,
     coverage::covers,
-    warnings::{only_main, set_command},
+    warnings::{main_only_arguments, set_command},
 };
-use crate::policy::{Item, Layers, Origin, Resolved, jobs::MAIN_ONLY};
+use crate::policy::{PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin, jobs::MAIN_ONLY};
 
-const FIELD: &str = "exclude";
+const EXCLUDE_FIELD: &str = "exclude";
 
 /// One effective list of exclusions: that of a machine, of one of its jobs, or of one of its paths.
-struct List {
+struct ExclusionList {
     job: JobName,
     section: Option<String>,
-    resolved: Resolved,
+    resolved: ResolvedSettings,
 }
 
 /// The findings for each set of patterns, sources and case rule. Most machines of a fleet have the same.
-type Reviewed = BTreeMap<(Vec<String>, Vec<String>, bool), Vec<Finding>>;
+type ReviewCache = BTreeMap<(Vec<String>, Vec<String>, bool), Vec<PatternFinding>>;
 
 /// The warnings for machines that are given by their layers before and after a change.
-pub(super) fn warnings<'a>(machines: impl Iterator<Item = &'a [Layers; 2]>, fleet: Option<&Fleet<'_>>) -> Vec<String> {
-    let mut cache = Reviewed::new();
+pub(super) fn warnings<'a>(
+    machines: impl Iterator<Item = &'a [PolicyLayers; 2]>,
+    fleet: Option<&FleetFacts<'_>>,
+) -> Vec<String> {
+    let mut cache = ReviewCache::new();
     let mut warnings = BTreeSet::new();
     for [old, new] in machines.filter(|[old, new]| old != new) {
         let old_findings = findings(old, fleet, &mut cache);
@@ -39,13 +42,13 @@ pub(super) fn warnings<'a>(machines: impl Iterator<Item = &'a [Layers; 2]>, flee
         warnings.extend(
             new_findings.into_iter().filter(|(finding, _)| !old_findings.contains_key(finding)).map(|(_, text)| text),
         );
-        warnings.extend(displaced(old, new).map(|finding| finding.to_string()));
+        warnings.extend(displaced_patterns(old, new).map(|finding| finding.to_string()));
     }
     warnings.into_iter().collect()
 }
 
 /// The pattern that excludes the whole content of a source, if the layers have one.
-pub(super) fn emptying(layers: &Layers, source: &str) -> Option<String> {
+pub(super) fn pattern_emptying_source(layers: &PolicyLayers, source: &str) -> Option<String> {
     // Compiling takes too long for each machine of a fleet, so only the patterns that can matter are compiled.
     let depth = source.split_terminator('/').count();
     let may_match_all = |pattern: &String| {
@@ -60,29 +63,33 @@ pub(super) fn emptying(layers: &Layers, source: &str) -> Option<String> {
 
     let patterns = Patterns::parse(&texts, layers.system.ignores_case()).ok()?;
     let example = source.replace('*', ANY_NAME);
-    let review = Review::new(&patterns, Usage::Policy, Path::new("/"));
-    review.emptying(Path::new(&example)).map(|pattern| pattern.text.clone())
+    let review = PatternReview::new(&patterns, PatternUsage::Policy, Path::new("/"));
+    review.pattern_that_empties(Path::new(&example)).map(|pattern| pattern.text.clone())
 }
 
 /// The findings for one machine, each with its wording.
-fn findings(layers: &Layers, fleet: Option<&Fleet<'_>>, cache: &mut Reviewed) -> BTreeMap<Finding, String> {
+fn findings(
+    layers: &PolicyLayers,
+    fleet: Option<&FleetFacts<'_>>,
+    cache: &mut ReviewCache,
+) -> BTreeMap<PatternFinding, String> {
     let mut wordings = BTreeMap::new();
     let mut sources = Vec::new();
-    let mut lists = vec![List { job: JobName::main(), section: None, resolved: layers.resolve() }];
+    let mut lists = vec![ExclusionList { job: JobName::main(), section: None, resolved: layers.resolve() }];
     for job in layers.jobs() {
         let resolved = job.layers.resolve();
         for source in resolved.texts("sources") {
-            if let Some(pattern) = emptying(&job.layers, &source) {
-                let finding = Finding::LeavesNothing { pattern, directory: crate::policy::shown_value(&source) };
+            if let Some(pattern) = pattern_emptying_source(&job.layers, &source) {
+                let finding = PatternFinding::LeavesNothing { pattern, directory: crate::policy::shown_value(&source) };
                 wordings.insert(finding.clone(), finding.to_string());
             }
             sources.push(source);
         }
-        lists.push(List { job: job.name, section: None, resolved });
+        lists.push(ExclusionList { job: job.name, section: None, resolved });
     }
     for path in layers.paths() {
         let section = Some(path.to_string_lossy().into_owned());
-        lists.push(List { job: JobName::main(), section, resolved: layers.resolve_at(&path) });
+        lists.push(ExclusionList { job: JobName::main(), section, resolved: layers.resolve_at(&path) });
     }
 
     // The machine's list comes first, so that a mistake which the others inherit is corrected there.
@@ -90,14 +97,14 @@ fn findings(layers: &Layers, fleet: Option<&Fleet<'_>>, cache: &mut Reviewed) ->
         let starts = list.section.clone().map_or_else(|| sources.clone(), |section| vec![section]);
         let key = (list.resolved.values().exclude, starts, layers.system.ignores_case());
         for finding in cache.entry(key).or_insert_with_key(|(texts, starts, _)| review(texts, starts, layers.system)) {
-            wordings.entry(finding.clone()).or_insert_with(|| list.wording(finding, fleet));
+            wordings.entry(finding.clone()).or_insert_with(|| list.describe_finding(finding, fleet));
         }
     }
     wordings
 }
 
 /// Reviews a list that applies below the directories `starts`, which may have wildcards.
-fn review(texts: &[String], starts: &[String], system: System) -> Vec<Finding> {
+fn review(texts: &[String], starts: &[String], system: System) -> Vec<PatternFinding> {
     if !texts.iter().any(|text| text.starts_with('!')) {
         return Vec::new();
     }
@@ -108,20 +115,21 @@ fn review(texts: &[String], starts: &[String], system: System) -> Vec<Finding> {
         let depth = path.split_terminator('/').count();
         starts.iter().any(|start| start.split_terminator('/').count() == depth && covers(start, &path, system))
     };
-    Review { is_source: &is_source, ..Review::new(&patterns, Usage::Policy, Path::new("/")) }.findings()
+    PatternReview { is_source: &is_source, ..PatternReview::new(&patterns, PatternUsage::Policy, Path::new("/")) }
+        .findings()
 }
 
-impl List {
-    fn wording(&self, finding: &Finding, fleet: Option<&Fleet<'_>>) -> String {
+impl ExclusionList {
+    fn describe_finding(&self, finding: &PatternFinding, fleet: Option<&FleetFacts<'_>>) -> String {
         match finding {
-            Finding::DeadExceptions(dead) => format!("{} {}", dead.problem(), self.advice(dead, fleet)),
+            PatternFinding::DeadExceptions(dead) => format!("{} {}", dead.problem(), self.advice(dead, fleet)),
             other => other.to_string(),
         }
     }
 
     /// The command that corrects the list. Adding a pattern again moves it to the end.
-    fn advice(&self, dead: &DeadExceptions, fleet: Option<&Fleet<'_>>) -> String {
-        let items = self.resolved.items(FIELD);
+    fn advice(&self, dead: &DeadExceptions, fleet: Option<&FleetFacts<'_>>) -> String {
+        let items = self.resolved.items(EXCLUDE_FIELD);
         let compiled = self.resolved.values().exclude;
         let item = |pattern: &String| {
             let position = compiled.iter().position(|text| text == pattern)?;
@@ -138,27 +146,27 @@ impl List {
         if let Some(path) = &self.section {
             words.extend(["--path".into(), path.clone()]);
         } else if self.resolved.texts(MAIN_ONLY).contains(&written(&dead.exclusion)) {
-            words.extend(only_main());
+            words.extend(main_only_arguments());
         }
         if dead.is_replaced {
-            words.push(format!("{FIELD}-={}", written(&dead.exclusion)));
+            words.push(format!("{EXCLUDE_FIELD}-={}", written(&dead.exclusion)));
         }
-        words.extend(dead.correction().iter().map(|pattern| format!("{FIELD}+={}", written(pattern))));
+        words.extend(dead.correction().iter().map(|pattern| format!("{EXCLUDE_FIELD}+={}", written(pattern))));
         format!("To correct that, run {}.", set_command(fleet, selector, &self.job, &words))
     }
 }
 
-fn selector_of(item: &Item) -> Option<&Selector> {
+fn selector_of(item: &ResolvedItem) -> Option<&Selector> {
     match &item.origin {
-        Origin::Policy(selector, _) => Some(selector),
-        Origin::Default | Origin::Token => None,
+        SettingOrigin::Policy(selector, _) => Some(selector),
+        SettingOrigin::Default | SettingOrigin::Token => None,
     }
 }
 
 /// The inherited patterns that a machine loses because a policy has begun to replace the list with its own.
-fn displaced(old: &Layers, new: &Layers) -> Option<Finding> {
+fn displaced_patterns(old: &PolicyLayers, new: &PolicyLayers) -> Option<PatternFinding> {
     let replaces = |layer: &Layer| {
-        let value = layer.settings.get(FIELD).map(|setting| &setting.value);
+        let value = layer.settings.get(EXCLUDE_FIELD).map(|setting| &setting.value);
         matches!(value, Some(Value::List { replace: true, add, .. }) if !add.is_empty())
     };
     let (selector, _) = new.layers.iter().rfind(|(_, layer)| replaces(layer))?;
@@ -166,36 +174,37 @@ fn displaced(old: &Layers, new: &Layers) -> Option<Finding> {
         return None;
     }
 
-    let remaining = new.resolve().texts(FIELD);
+    let remaining = new.resolve().texts(EXCLUDE_FIELD);
     let resolved = old.resolve();
-    let inherited = resolved.items(FIELD).iter().filter(|item| selector_of(item) < Some(selector));
+    let inherited = resolved.items(EXCLUDE_FIELD).iter().filter(|item| selector_of(item) < Some(selector));
     // The patterns that an admin has written come first, because the sentence names only a few.
     let patterns: Vec<String> =
         inherited.rev().map(|item| item.text.clone()).filter(|pattern| !remaining.contains(pattern)).collect();
-    (!patterns.is_empty()).then_some(Finding::Displaced { patterns })
+    (!patterns.is_empty()).then_some(PatternFinding::Displaced { patterns })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::Change;
+    use crate::policy::FieldChange;
 
     /// A machine with the source `/src`, and with these settings for the cluster and for its tag.
-    fn machine(cluster: &str, tag: &str) -> Layers {
+    fn machine(cluster: &str, tag: &str) -> PolicyLayers {
         let layer = |settings: &str| {
-            let changes: Vec<Change> = settings.split_whitespace().map(|text| Change::parse(text).unwrap()).collect();
+            let changes: Vec<FieldChange> =
+                settings.split_whitespace().map(|text| FieldChange::parse(text).unwrap()).collect();
             let mut layer = Layer::default();
-            Change::apply_all(&changes, &mut layer, None, None);
+            FieldChange::apply_all(&changes, &mut layer, None, None);
             layer
         };
         let cluster = layer(&format!("sources=/src {cluster}"));
-        Layers {
+        PolicyLayers {
             layers: vec![(Selector::Cluster, cluster), (Selector::Tag("a".into()), layer(tag))],
-            ..Layers::default()
+            ..PolicyLayers::default()
         }
     }
 
-    fn warned(old: Layers, new: Layers) -> Vec<String> {
+    fn warned(old: PolicyLayers, new: PolicyLayers) -> Vec<String> {
         warnings([[old, new]].iter(), None)
     }
 
@@ -206,7 +215,10 @@ mod tests {
         let [warning] = &warned(machine(cluster, ""), machine(cluster, tag))[..] else { panic!() };
         let (_, settings) = warning.trim_end_matches("`.").split_once("`nuthatch policy set tag:a ").unwrap();
         let corrected = machine(cluster, &format!("{tag} {}", settings.replace(['\'', '"'], "")));
-        assert!(corrected.resolve().texts(FIELD).ends_with(&["/src/v/*".into(), "!/src/v/a".into()]), "{warning}");
+        assert!(
+            corrected.resolve().texts(EXCLUDE_FIELD).ends_with(&["/src/v/*".into(), "!/src/v/a".into()]),
+            "{warning}"
+        );
         assert_eq!(warned(machine("", ""), corrected), [""; 0]);
         assert_eq!(warned(machine(cluster, tag), machine(cluster, &format!("{tag} nice=1"))), [""; 0]);
     }

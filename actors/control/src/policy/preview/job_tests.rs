@@ -1,12 +1,12 @@
 use protocol::{record::Selector, system::System};
 
 use super::{
-    Effect::{AddsJob, ChangesJob, DropsSources, MayStop, Overlaps, RemovesJob, Stops},
+    ChangeEffect::{AddsJob, ChangesJob, DropsSources, MayStop, Overlaps, RemovesJob, Stops},
     tests::{fleet, machine, records},
     *,
 };
 use crate::{
-    policy::{check, check_job_limits},
+    policy::{check_job_limits, check_layer},
     testing::{self, layer_with_jobs},
 };
 
@@ -18,21 +18,21 @@ fn policies(settings: &str) -> Policies {
     [(Selector::Cluster, layer(&format!("storage=main sources=/srv {settings}")))].into()
 }
 
-fn preview_at(version: Option<&str>, before: &Policies, after: &Policies) -> Preview {
-    Preview::new(before, after, Some(&fleet(&[machine(version, System::Linux)], &records())))
+fn preview_at(version: Option<&str>, before: &Policies, after: &Policies) -> ChangePreview {
+    ChangePreview::new(before, after, Some(&fleet(&[machine(version, System::Linux)], &records())))
 }
 
-fn preview(before: &str, after: &str) -> Preview {
+fn preview(before: &str, after: &str) -> ChangePreview {
     preview_at(Some("0.6.0"), &policies(before), &policies(after))
 }
 
 /// Each effect after the name of its job, which is empty for the whole machine.
-fn effects(preview: Preview) -> Vec<(String, Effect)> {
+fn effects(preview: ChangePreview) -> Vec<(String, ChangeEffect)> {
     let name = |job: Option<JobName>| job.map(|job| job.to_string()).unwrap_or_default();
     preview.effects.into_keys().map(|finding| (name(finding.job), finding.effect)).collect()
 }
 
-fn overlap(before: &str, after: &str) -> Option<Overlap> {
+fn overlap(before: &str, after: &str) -> Option<JobOverlap> {
     let mut all = effects(preview(before, after)).into_iter();
     all.find_map(|(_, effect)| if let Overlaps(overlap) = effect { Some(overlap) } else { None })
 }
@@ -49,14 +49,14 @@ fn exclude(words: &str) -> OverlapCure {
 #[test]
 fn each_job_has_its_own_effects() {
     let added = AddsJob { schedule: "daily".into(), keep: vec!["keep_last=2".into()] };
-    let hook = MayStop(Obstacle::HookMissing("dump".into()));
+    let hook = MayStop(BackupObstacle::HookMissing("dump".into()));
     let db = "sources@db=/dumps keep_last@db=2 before@db=dump";
     assert_eq!(effects(preview("", db)), [("db".into(), hook), ("db".into(), added)]);
 
     let inherited = ChangesJob(vec!["schedule=hourly".into()]);
     assert_eq!(effects(preview(db, &format!("{db} schedule=hourly keep_daily=1"))), [("db".into(), inherited)]);
     let stopped = effects(preview(db, &format!("{db} schedule@db=manual")));
-    assert_eq!(stopped[0], ("db".into(), Stops(Obstacle::NoSchedule)));
+    assert_eq!(stopped[0], ("db".into(), Stops(BackupObstacle::NoSchedule)));
     assert!(matches!(effects(preview("", "schedule@cron=manual"))[..], [(_, AddsJob { .. })]));
 }
 
@@ -72,7 +72,7 @@ fn source_is_dropped_only_if_no_job_reaches_it() {
     assert!(matches!(&moved[..], [(main, RemovesJob), (_, AddsJob { .. })] if main == "main"), "{moved:?}");
     assert_eq!(
         effects(preview("sources= sources@all=/srv", "sources="))[0],
-        (String::new(), Stops(Obstacle::NoSources))
+        (String::new(), Stops(BackupObstacle::NoSources))
     );
 }
 
@@ -113,9 +113,10 @@ fn exclusion_is_advised_only_if_it_loses_no_file_and_no_history() {
 
 #[test]
 fn exclusion_of_a_source_gets_the_command_that_removes_the_source() {
-    let cures_in = |preview: Preview| -> Vec<Option<String>> {
+    let cures_in = |preview: ChangePreview| -> Vec<Option<String>> {
         let all = effects(preview).into_iter();
-        all.filter_map(|(_, it)| if let Effect::ExcludesSource { cure, .. } = it { Some(cure) } else { None }).collect()
+        all.filter_map(|(_, it)| if let ChangeEffect::ExcludesSource { cure, .. } = it { Some(cure) } else { None })
+            .collect()
     };
     let cures = |before: &str, change: &str| cures_in(preview(before, &format!("{before} {change}")));
     let set = |words: &str| [Some(format!("`nuthatch policy set cluster {words}`"))];
@@ -137,7 +138,7 @@ fn exclusion_of_a_source_gets_the_command_that_removes_the_source() {
 
 #[test]
 fn client_that_is_too_old_for_jobs_is_named() {
-    let too_old = Obstacle::JobsNeedUpgrade(semver::Version::new(0, 6, 0));
+    let too_old = BackupObstacle::JobsNeedUpgrade(semver::Version::new(0, 6, 0));
     let at = |version, after| effects(preview_at(version, &policies(""), &policies(after)));
     assert_eq!(at(Some("0.5.0"), "sources@db=/a")[0], ("db".into(), Stops(too_old.clone())));
     assert_eq!(at(None, "sources@db=/a")[0], ("db".into(), MayStop(too_old.clone())));
@@ -191,8 +192,8 @@ fn probable_mistakes_in_a_job_get_warnings() {
 #[test]
 fn seventeenth_job_is_refused_in_a_layer_and_on_a_machine() {
     let jobs = |numbers: std::ops::Range<u8>| layer(&String::from_iter(numbers.map(|it| format!("sources@j{it}=/a "))));
-    assert_eq!(check(&Selector::Cluster, &jobs(0..16), None), Ok(()));
-    assert!(check(&Selector::Cluster, &jobs(0..17), None).unwrap_err().contains("17 named jobs"));
+    assert_eq!(check_layer(&Selector::Cluster, &jobs(0..16), None), Ok(()));
+    assert!(check_layer(&Selector::Cluster, &jobs(0..17), None).unwrap_err().contains("17 named jobs"));
 
     let clients = [machine(None, System::Linux)];
     let own = Selector::Client(testing::client(0));
@@ -202,8 +203,8 @@ fn seventeenth_job_is_refused_in_a_layer_and_on_a_machine() {
     let mut tagged = with(&own, layer("tags+=a"));
     assert_eq!(check_job_limits(&tags, &tagged, &clients), Ok(()));
 
-    let both = crate::policy::Change::parse("tags+=b").unwrap();
-    crate::policy::Change::apply_all(&[both], tagged.get_mut(&own).unwrap(), None, None);
+    let both = crate::policy::FieldChange::parse("tags+=b").unwrap();
+    crate::policy::FieldChange::apply_all(&[both], tagged.get_mut(&own).unwrap(), None, None);
     assert!(check_job_limits(&tags, &tagged, &clients).unwrap_err().starts_with("the machine"));
     assert_eq!(check_job_limits(&tagged, &tagged, &clients), Ok(()));
     assert!(check_job_limits(&tags, &with(&Selector::Cluster, jobs(20..28)), &[]).is_err());

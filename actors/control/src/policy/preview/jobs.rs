@@ -6,19 +6,22 @@ use jiff::tz::TimeZone;
 use protocol::{job::JobName, record::Selector};
 
 use super::{
-    Effect, Effective, EffectiveJob, Finding, Obstacle,
-    coverage::{covers, exclusion},
+    BackupObstacle, ChangeEffect, EffectiveJob, EffectivePolicy, PreviewFinding,
+    coverage::{covers, pattern_for_source},
     reported_agent,
-    warnings::{only_main, set_command},
+    warnings::{main_only_arguments, set_command},
 };
 use crate::{
-    policy::{FIELDS, Item, JOBS_SINCE, JobKey, MAIN_ONLY_SINCE, Origin, is_older, shown_value, values::has_wildcard},
-    retention::{self, Keep},
+    policy::{
+        FIELDS, JOBS_SINCE, JobKey, MAIN_ONLY_SINCE, ResolvedItem, SettingOrigin, is_older, shown_value,
+        values::has_wildcard,
+    },
+    retention::{self, KeepRules},
 };
 
 /// Sources of one job that another job backs up too.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Overlap {
+pub struct JobOverlap {
     /// The job whose sources contain them.
     pub outer: JobName,
     /// The sources.
@@ -39,21 +42,22 @@ pub enum OverlapCure {
 }
 
 /// Compares the jobs before and after a change. On a machine without named jobs, no finding names a job.
-pub(super) fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
+pub(super) fn findings(old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Vec<PreviewFinding> {
     let mut findings = Vec::new();
     for job in &new.jobs {
         let name = new.has_named_jobs().then(|| job.name.clone());
-        findings.extend(effects_on(job, old, new).into_iter().map(|effect| Finding { effect, job: name.clone() }));
+        findings
+            .extend(effects_on(job, old, new).into_iter().map(|effect| PreviewFinding { effect, job: name.clone() }));
     }
     for job in old.jobs.iter().filter(|job| new.job(&job.name).is_none()) {
-        findings.push(Finding { effect: Effect::RemovesJob, job: Some(job.name.clone()) });
+        findings.push(PreviewFinding { effect: ChangeEffect::RemovesJob, job: Some(job.name.clone()) });
     }
     findings
 }
 
 /// The effects of a change on one job of the `new` policy: new obstacles, changed settings or the job's creation, and
 /// sources that another job has begun to back up too.
-fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> Vec<Effect> {
+fn effects_on(job: &EffectiveJob, old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Vec<ChangeEffect> {
     let mut effects = new.job_obstacles(job);
     let earlier = old.job(&job.name);
     if let Some(earlier) = earlier {
@@ -65,10 +69,14 @@ fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> V
         // A job that cron runs is meant to have no schedule, and needs no sources.
         let is_manual = job.values.schedule.is_manual();
         if is_manual {
-            effects.retain(|effect| !matches!(effect, Effect::Stops(Obstacle::NoSources | Obstacle::NoSchedule)));
+            effects.retain(|effect| {
+                !matches!(effect, ChangeEffect::Stops(BackupObstacle::NoSources | BackupObstacle::NoSchedule))
+            });
         }
-        effects
-            .push(Effect::AddsJob { schedule: job.values.schedule.text().into(), keep: Keep::of(&job.values).texts() });
+        effects.push(ChangeEffect::AddsJob {
+            schedule: job.values.schedule.text().into(),
+            keep: KeepRules::of(&job.values).texts(),
+        });
     }
 
     for outer in new.jobs.iter().filter(|outer| outer.name != job.name) {
@@ -81,7 +89,7 @@ fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> V
 }
 
 /// The effective settings of a named job that change, also those that it inherits. A list is only named.
-fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<Effect> {
+fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<ChangeEffect> {
     let mut settings = Vec::new();
     for field in FIELDS.iter().filter(|field| field.scope.allows_jobs()) {
         let texts = new.resolved.texts(field.name);
@@ -90,88 +98,95 @@ fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<Effect> {
         }
         settings.push(if field.is_list { field.name.into() } else { format!("{}={}", field.name, texts.concat()) });
     }
-    (!new.name.is_main() && !settings.is_empty()).then_some(Effect::ChangesJob(settings))
+    (!new.name.is_main() && !settings.is_empty()).then_some(ChangeEffect::ChangesJob(settings))
 }
 
 /// The sources of a job that a new exclusion names in vain.
-fn excluded_sources(old: &EffectiveJob, new: &EffectiveJob, machine: &Effective<'_>) -> Vec<Effect> {
+fn excluded_sources(old: &EffectiveJob, new: &EffectiveJob, machine: &EffectivePolicy<'_>) -> Vec<ChangeEffect> {
     let old_patterns = old.resolved.texts("exclude");
     let machine_patterns = machine.resolved.texts("exclude");
     let main = if new.name.is_main() { None } else { machine.job(&JobName::main()) };
 
     let mut effects = Vec::new();
     for pattern in new.resolved.items("exclude").iter().filter(|pattern| !old_patterns.contains(&pattern.text)) {
-        let Origin::Policy(pattern_layer, _) = &pattern.origin else { continue };
+        let SettingOrigin::Policy(pattern_layer, _) = &pattern.origin else { continue };
         // The matches of a wildcard can be excluded.
-        let is_named = |source: &&Item| {
+        let is_named = |source: &&ResolvedItem| {
             let wanted = pattern.text.trim_end_matches('/');
-            !has_wildcard(&source.text) && (source.text == wanted || exclusion(&source.text) == wanted)
+            !has_wildcard(&source.text) && (source.text == wanted || pattern_for_source(&source.text) == wanted)
         };
         let Some(source) = new.sources().iter().find(is_named) else { continue };
         // Such an exclusion is meant for main, and a named job only inherits it.
-        if machine_patterns.contains(&pattern.text) && main.is_some_and(|main| main.covers(&source.text)) {
+        if machine_patterns.contains(&pattern.text) && main.is_some_and(|main| main.has_source_above(&source.text)) {
             continue;
         }
 
         // A more general policy cannot remove the source.
         let layer = match &source.origin {
-            Origin::Policy(source_layer, _) => source_layer.max(pattern_layer).clone(),
-            Origin::Default => pattern_layer.clone(),
-            Origin::Token => Selector::Client(machine.client.enrollment.client),
+            SettingOrigin::Policy(source_layer, _) => source_layer.max(pattern_layer).clone(),
+            SettingOrigin::Default => pattern_layer.clone(),
+            SettingOrigin::Token => Selector::Client(machine.client.enrollment.client),
         };
         let path = shown_value(&source.text);
         let can_remove = new.name.is_main() || new.sources().len() > 1;
         let cure =
             can_remove.then(|| set_command(Some(machine.fleet), &layer, &new.name, &[format!("sources-={path}")]));
-        effects.push(Effect::ExcludesSource { path, cure });
+        effects.push(ChangeEffect::ExcludesSource { path, cure });
     }
     effects
 }
 
 /// The sources of `inner` that `outer` backs up too. A source that both jobs name is reported only once: for the job
 /// that sorts later, with `main` first.
-fn shared_sources<'a>(inner: &'a EffectiveJob, outer: &EffectiveJob) -> Vec<&'a Item> {
+fn shared_sources<'a>(inner: &'a EffectiveJob, outer: &EffectiveJob) -> Vec<&'a ResolvedItem> {
     let is_inner_later = outer.name.is_main() || (!inner.name.is_main() && outer.name < inner.name);
     let is_shared =
-        |source: &&Item| outer.reaches(&source.text) && (is_inner_later || !names_source(outer, &source.text));
+        |source: &&ResolvedItem| outer.backs_up(&source.text) && (is_inner_later || !names_source(outer, &source.text));
     inner.sources().iter().filter(is_shared).collect()
 }
 
 /// Whether `path` is itself one of the job's sources or matches one, as opposed to lying below one.
 fn names_source(job: &EffectiveJob, path: &str) -> bool {
     let depth = |path: &str| path.split_terminator('/').count();
-    let is_same = |source: &Item| depth(&source.text) == depth(path) && covers(&source.text, path, job.layers.system);
+    let is_same =
+        |source: &ResolvedItem| depth(&source.text) == depth(path) && covers(&source.text, path, job.layers.system);
     job.sources().iter().any(is_same)
 }
 
 /// Groups the `shared` sources by the layer that names them, and gives each group the command that excludes it from
 /// `outer`. In that layer, the exclusion applies only to machines on which `inner` backs the source up.
-fn overlaps(shared: &[&Item], inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective<'_>) -> Vec<Effect> {
+fn overlaps(
+    shared: &[&ResolvedItem],
+    inner: &EffectiveJob,
+    outer: &EffectiveJob,
+    machine: &EffectivePolicy<'_>,
+) -> Vec<ChangeEffect> {
     let mut by_layer = BTreeMap::<Option<Selector>, Vec<&str>>::new();
     for source in shared {
         let layer = match &source.origin {
             _ if names_source(outer, &source.text) => None,
-            Origin::Policy(selector, _) => Some(selector.clone()),
-            Origin::Default | Origin::Token => Some(Selector::Client(machine.client.enrollment.client)),
+            SettingOrigin::Policy(selector, _) => Some(selector.clone()),
+            SettingOrigin::Default | SettingOrigin::Token => Some(Selector::Client(machine.client.enrollment.client)),
         };
         by_layer.entry(layer).or_default().push(&source.text);
     }
 
     let mut effects = Vec::new();
     for (layer, sources) in by_layer {
-        let cure = layer.map_or(OverlapCure::RemoveSource, |layer| cure(&sources, [inner, outer], &layer, machine));
+        let cure =
+            layer.map_or(OverlapCure::RemoveSource, |layer| overlap_cure(&sources, [inner, outer], &layer, machine));
         let paths = sources.into_iter().map(shown_value).collect();
-        effects.push(Effect::Overlaps(Overlap { outer: outer.name.clone(), paths, cure }));
+        effects.push(ChangeEffect::Overlaps(JobOverlap { outer: outer.name.clone(), paths, cure }));
     }
     effects
 }
 
 /// The command that excludes these sources of `inner` from `outer` in the policy `layer`, if nothing is lost by it.
-fn cure(
+fn overlap_cure(
     sources: &[&str],
     [inner, outer]: [&EffectiveJob; 2],
     layer: &Selector,
-    machine: &Effective<'_>,
+    machine: &EffectivePolicy<'_>,
 ) -> OverlapCure {
     let agent = reported_agent(machine.client);
     let is_before = |version: &semver::Version| agent.is_some() && is_older(agent.as_deref(), version);
@@ -182,18 +197,18 @@ fn cure(
         return OverlapCure::KeepBoth;
     }
 
-    let mut words = if outer.name.is_main() && !is_inherited { only_main() } else { Vec::new() };
-    words.extend(sources.iter().map(|source| format!("exclude+={}", exclusion(source))));
+    let mut words = if outer.name.is_main() && !is_inherited { main_only_arguments() } else { Vec::new() };
+    words.extend(sources.iter().map(|source| format!("exclude+={}", pattern_for_source(source))));
     OverlapCure::Exclude(set_command(Some(machine.fleet), layer, &outer.name, &words))
 }
 
 /// Whether `inner` is certain to store the same files as `outer`, at least as often and for at least as long.
-fn keeps_as_much(inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective<'_>) -> bool {
+fn keeps_as_much(inner: &EffectiveJob, outer: &EffectiveJob, machine: &EffectivePolicy<'_>) -> bool {
     let longest_gap = |job: &EffectiveJob| {
-        let gap = job.values.backups(&machine.client.enrollment.client, TimeZone::UTC).gap_max();
+        let gap = job.values.backup_timetable(&machine.client.enrollment.client, TimeZone::UTC).longest_gap();
         gap.unwrap_or(Duration::MAX)
     };
-    let [of_inner, of_outer] = [inner, outer].map(|job| Keep::of(&job.values));
+    let [of_inner, of_outer] = [inner, outer].map(|job| KeepRules::of(&job.values));
     let has_periods = of_inner.periods.iter().zip(of_outer.periods).all(|(of_inner, of_outer)| *of_inner >= of_outer);
     let has_rules =
         !of_outer.is_off() && has_periods && of_inner.last >= of_outer.last && of_inner.within >= of_outer.within;
@@ -204,7 +219,7 @@ fn keeps_as_much(inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective
 }
 
 /// The complete rules of each named job that is new or whose rules change, as overrides of its retention.
-pub(super) fn changed_retention(old: &Effective<'_>, new: &Effective<'_>) -> Vec<(String, String)> {
+pub(super) fn changed_retention(old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Vec<(String, String)> {
     let mut changed = Vec::new();
     for job in new.jobs.iter().filter(|job| !job.name.is_main()) {
         let rules = rules_of(job);

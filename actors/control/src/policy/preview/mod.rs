@@ -25,17 +25,17 @@ use protocol::{
 };
 
 pub use self::{
-    contradictions::Contradiction,
-    jobs::{Overlap, OverlapCure},
-    obstacles::Obstacle,
-    reach::Overridden,
+    contradictions::SettingsContradiction,
+    jobs::{JobOverlap, OverlapCure},
+    obstacles::BackupObstacle,
+    reach::OverriddenEdits,
 };
-use super::{FIELDS, Item, Job, Layers, Policies, Resolved, Values, shown_value};
+use super::{FIELDS, Policies, PolicyJob, PolicyLayers, ResolvedItem, ResolvedSettings, Values, shown_value};
 use crate::{RecordSet, retention};
 
 /// The facts about a cluster on which the effects of a change depend.
 #[derive(Debug)]
-pub struct Fleet<'a> {
+pub struct FleetFacts<'a> {
     /// All clients, including revoked ones.
     pub clients: &'a [ClientStatus],
     /// The records of the storages and domains.
@@ -45,7 +45,7 @@ pub struct Fleet<'a> {
     /// The bytes that count towards each domain's quota, if they are known.
     pub domain_bytes: Option<BTreeMap<DomainId, u64>>,
     /// The storages that accept no backups, if they are known.
-    pub unusable: Option<UnusableStorages>,
+    pub unusable_storages: Option<UnusableStorages>,
 }
 
 /// The names of the storages that accept no backups at present.
@@ -59,7 +59,7 @@ pub struct UnusableStorages {
 
 /// A machine that a change affects. Machines are ordered by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Machine {
+pub struct AffectedMachine {
     /// Its name, which need not be unique.
     pub name: String,
     /// Its id.
@@ -68,15 +68,15 @@ pub struct Machine {
 
 /// A consequence of a change for one machine. The most serious ones come first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effect {
+pub enum ChangeEffect {
     /// It stops backing up.
-    Stops(Obstacle),
+    Stops(BackupObstacle),
     /// It stops backing up if it meets this obstacle, which the known facts do not decide.
-    MayStop(Obstacle),
+    MayStop(BackupObstacle),
     /// Two of its settings contradict each other.
-    Contradicts(Contradiction),
+    Contradicts(SettingsContradiction),
     /// Another of its policies overrides a part of the change.
-    Overridden(Overridden),
+    Overridden(OverriddenEdits),
     /// A new exclusion names a source, which is never excluded.
     ExcludesSource {
         /// The source.
@@ -105,7 +105,7 @@ pub enum Effect {
     /// It no longer has the job, whose snapshots stay.
     RemovesJob,
     /// Another job backs up sources of the job too.
-    Overlaps(Overlap),
+    Overlaps(JobOverlap),
     /// It gets the job.
     AddsJob {
         /// The job's schedule.
@@ -119,9 +119,9 @@ pub enum Effect {
 
 /// An effect, and the part of a machine that it concerns.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Finding {
+pub struct PreviewFinding {
     /// The effect.
-    pub effect: Effect,
+    pub effect: ChangeEffect,
     /// The job, or `None` for the whole machine.
     pub job: Option<JobName>,
 }
@@ -130,48 +130,48 @@ pub struct Finding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetentionChange {
     /// The machine. It may be revoked, because retention still applies then.
-    pub machine: Machine,
+    pub machine: AffectedMachine,
     /// The key and the new value of each setting.
     pub rules: Vec<(String, String)>,
 }
 
 /// Everything that an admin should know about a policy change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Preview {
+pub struct ChangePreview {
     /// The machines whose effective policies differ, or `None` if the fleet is unknown. A mistyped tag affects none.
-    pub affected: Option<BTreeSet<Machine>>,
+    pub affected: Option<BTreeSet<AffectedMachine>>,
     /// Each effect, with the machines that it applies to.
-    pub effects: BTreeMap<Finding, BTreeSet<Machine>>,
+    pub effects: BTreeMap<PreviewFinding, BTreeSet<AffectedMachine>>,
     /// The machines whose snapshots are kept by other rules.
     pub retention: Vec<RetentionChange>,
     /// Probable mistakes, and settings that some clients are too old for.
     pub warnings: Vec<String>,
 }
 
-impl Preview {
+impl ChangePreview {
     /// Compares two sets of policies. `fleet` is `None` if the cluster could not list its machines.
-    pub fn new(before: &Policies, after: &Policies, fleet: Option<&Fleet<'_>>) -> Self {
+    pub fn new(before: &Policies, after: &Policies, fleet: Option<&FleetFacts<'_>>) -> Self {
         let warnings = warnings::about_change(before, after, fleet);
         let mut preview = Self { warnings, ..Self::default() };
         let Some(fleet) = fleet else { return preview };
 
         let mut affected = BTreeSet::new();
         for client in fleet.clients {
-            let old = Layers::of(before, &client.enrollment);
-            let new = Layers::of(after, &client.enrollment);
+            let old = PolicyLayers::of(before, &client.enrollment);
+            let new = PolicyLayers::of(after, &client.enrollment);
             if old == new {
                 continue;
             }
-            let old = Effective::new(before, client, fleet);
-            let new = Effective::new(after, client, fleet);
-            let machine = Machine { name: client.enrollment.name.clone(), client: client.enrollment.client };
+            let old = EffectivePolicy::new(before, client, fleet);
+            let new = EffectivePolicy::new(after, client, fleet);
+            let machine = AffectedMachine { name: client.enrollment.name.clone(), client: client.enrollment.client };
 
             let mut rules = changed_retention(&old.resolved, &new.resolved);
             rules.extend(jobs::changed_retention(&old, &new));
             if !rules.is_empty() {
                 preview.retention.push(RetentionChange { machine: machine.clone(), rules });
             }
-            if client.is_ended() {
+            if client.is_permanently_revoked() {
                 continue;
             }
 
@@ -185,18 +185,18 @@ impl Preview {
         Self { affected: Some(affected), ..preview }
     }
 
-    /// Whether any machine gets another storage. Only then does [`Fleet::unusable`] matter.
+    /// Whether any machine gets another storage. Only then does [`FleetFacts::unusable_storages`] matter.
     pub fn has_moves(&self) -> bool {
-        self.effects.keys().any(|finding| matches!(finding.effect, Effect::Moves { .. }))
+        self.effects.keys().any(|finding| matches!(finding.effect, ChangeEffect::Moves { .. }))
     }
 }
 
 /// One machine under one set of policies.
-struct Effective<'a> {
+struct EffectivePolicy<'a> {
     client: &'a ClientStatus,
-    fleet: &'a Fleet<'a>,
-    layers: Layers,
-    resolved: Resolved,
+    fleet: &'a FleetFacts<'a>,
+    layers: PolicyLayers,
+    resolved: ResolvedSettings,
     values: Values,
     storage: Option<&'a Storage>,
     jobs: Vec<EffectiveJob>,
@@ -205,24 +205,24 @@ struct Effective<'a> {
 /// One job of that machine.
 struct EffectiveJob {
     name: JobName,
-    layers: Layers,
-    resolved: Resolved,
+    layers: PolicyLayers,
+    resolved: ResolvedSettings,
     values: Values,
 }
 
 impl EffectiveJob {
-    fn new(Job { name, layers, values }: Job) -> Self {
+    fn new(PolicyJob { name, layers, values }: PolicyJob) -> Self {
         Self { name, resolved: layers.resolve(), layers, values }
     }
 
-    fn sources(&self) -> &[Item] {
+    fn sources(&self) -> &[ResolvedItem] {
         self.resolved.items("sources")
     }
 }
 
-impl<'a> Effective<'a> {
-    fn new(policies: &Policies, client: &'a ClientStatus, fleet: &'a Fleet<'a>) -> Self {
-        let layers = Layers::as_read_by(policies, client);
+impl<'a> EffectivePolicy<'a> {
+    fn new(policies: &Policies, client: &'a ClientStatus, fleet: &'a FleetFacts<'a>) -> Self {
+        let layers = PolicyLayers::as_read_by(policies, client);
         let resolved = layers.resolve();
         let values = resolved.values();
         let storage = fleet.records.storage_for(values.storage.as_deref(), &client.enrollment.domain).ok();
@@ -239,7 +239,7 @@ impl<'a> Effective<'a> {
     }
 }
 
-fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
+fn findings(old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Vec<PreviewFinding> {
     let existing = old.obstacles();
     let mut effects = new.obstacles();
     effects.retain(|effect| !existing.contains(effect));
@@ -248,19 +248,20 @@ fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
 
     let mut findings = jobs::findings(old, new);
     findings.extend(contradictions::findings(old, new));
-    findings.extend(reach::overridden(old, new));
-    findings.extend(effects.into_iter().map(|effect| Finding { effect, job: None }));
+    findings.extend(reach::overridden_findings(old, new));
+    findings.extend(effects.into_iter().map(|effect| PreviewFinding { effect, job: None }));
     findings
 }
 
 /// The sources that no job covers after the change, if there are any. A source that moves to another job is not
 /// dropped, unless that job excludes it.
-fn dropped_sources(old: &Effective<'_>, new: &Effective<'_>) -> Option<Effect> {
+fn dropped_sources(old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Option<ChangeEffect> {
     let mut dropped = Vec::new();
     for earlier in &old.jobs {
-        for Item { text, .. } in earlier.sources() {
-            let keeps =
-                |job: &EffectiveJob| if job.name == earlier.name { job.covers(text) } else { job.reaches(text) };
+        for ResolvedItem { text, .. } in earlier.sources() {
+            let keeps = |job: &EffectiveJob| {
+                if job.name == earlier.name { job.has_source_above(text) } else { job.backs_up(text) }
+            };
             if !new.jobs.iter().any(keeps) && !dropped.contains(&shown_value(text)) {
                 dropped.push(shown_value(text));
             }
@@ -268,20 +269,20 @@ fn dropped_sources(old: &Effective<'_>, new: &Effective<'_>) -> Option<Effect> {
     }
     // A machine without any source or job has an obstacle instead.
     let backs_up = new.has_named_jobs() || !new.resolved.items("sources").is_empty();
-    (!dropped.is_empty() && backs_up).then_some(Effect::DropsSources(dropped))
+    (!dropped.is_empty() && backs_up).then_some(ChangeEffect::DropsSources(dropped))
 }
 
-fn storage_effects(from: Option<&Storage>, to: &Storage) -> Vec<Effect> {
+fn storage_effects(from: Option<&Storage>, to: &Storage) -> Vec<ChangeEffect> {
     if from.is_some_and(|from| from.repository == to.repository) {
         return Vec::new();
     }
-    let moves = Effect::Moves { from: from.map(|from| from.name.clone()), to: to.name.clone() };
-    let mut effects = vec![moves, Effect::NeedsNewKit];
+    let moves = ChangeEffect::Moves { from: from.map(|from| from.name.clone()), to: to.name.clone() };
+    let mut effects = vec![moves, ChangeEffect::NeedsNewKit];
 
     let before = from.map(copy_names).unwrap_or_default();
     let after = copy_names(to);
     if after.len() < before.len() {
-        effects.push(Effect::LosesCopy { before, after });
+        effects.push(ChangeEffect::LosesCopy { before, after });
     }
     effects
 }
@@ -290,7 +291,7 @@ fn copy_names(storage: &Storage) -> Vec<String> {
     storage.copies().into_iter().map(|copy| copy.storage.name).collect()
 }
 
-fn changed_retention(old: &Resolved, new: &Resolved) -> Vec<(String, String)> {
+fn changed_retention(old: &ResolvedSettings, new: &ResolvedSettings) -> Vec<(String, String)> {
     let names = FIELDS.iter().map(|field| field.name).filter(|name| retention::depends_on(name));
     let changed = names.filter(|name| old.texts(name) != new.texts(name));
     changed.map(|name| (name.into(), new.texts(name).concat())).collect()

@@ -4,12 +4,12 @@ use jiff::tz::TimeZone;
 use protocol::{job::JobName, system::System};
 use semver::Version;
 
-use super::{Effect, Effective, EffectiveJob, exclusions::emptying, reported_agent};
+use super::{ChangeEffect, EffectiveJob, EffectivePolicy, exclusions::pattern_emptying_source, reported_agent};
 use crate::policy::{FsSnapshot, JOBS_SINCE, check_version_for, is_older};
 
 /// A reason why a machine or one of its jobs makes no backups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
+pub enum BackupObstacle {
     /// Its program is older than this minimum.
     MinVersion(Version),
     /// Its program runs only the job `main`, because it is older than this release.
@@ -38,7 +38,7 @@ pub enum Obstacle {
     HookMissing(String),
 }
 
-impl Obstacle {
+impl BackupObstacle {
     /// The stable name that scripts match on.
     pub fn name(&self) -> &'static str {
         match self {
@@ -59,73 +59,75 @@ impl Obstacle {
     }
 
     /// The effect of this obstacle. `applies` is `None` if the fact that decides it is unknown.
-    fn effect(self, applies: Option<bool>) -> Option<Effect> {
+    fn effect(self, applies: Option<bool>) -> Option<ChangeEffect> {
         match applies {
-            Some(true) => Some(Effect::Stops(self)),
+            Some(true) => Some(ChangeEffect::Stops(self)),
             Some(false) => None,
-            None => Some(Effect::MayStop(self)),
+            None => Some(ChangeEffect::MayStop(self)),
         }
     }
 }
 
-impl Effective<'_> {
+impl EffectivePolicy<'_> {
     /// Every obstacle that stops all of the machine's backups, or may stop them.
-    pub(super) fn obstacles(&self) -> Vec<Effect> {
+    pub(super) fn obstacles(&self) -> Vec<ChangeEffect> {
         [self.version_obstacles(), self.storage_obstacles(), self.quota_obstacles()].concat()
     }
 
     /// Every obstacle that stops the backups of one job, or may stop them. Those of the whole machine are in
     /// `obstacles`. Each `before` hook may stop the job, because the preview does not know which hooks are installed.
-    pub(super) fn job_obstacles(&self, job: &EffectiveJob) -> Vec<Effect> {
+    pub(super) fn job_obstacles(&self, job: &EffectiveJob) -> Vec<ChangeEffect> {
         let mut effects = Vec::new();
         if !job.name.is_main() {
             effects.extend(self.too_old_for_jobs());
         }
 
         if job.sources().is_empty() {
-            effects.push(Effect::Stops(Obstacle::NoSources));
-        } else if job.sources().iter().all(|source| emptying(&job.layers, &source.text).is_some()) {
-            effects.push(Effect::Stops(Obstacle::AllExcluded));
+            effects.push(ChangeEffect::Stops(BackupObstacle::NoSources));
+        } else if job.sources().iter().all(|source| pattern_emptying_source(&job.layers, &source.text).is_some()) {
+            effects.push(ChangeEffect::Stops(BackupObstacle::AllExcluded));
         }
 
-        let timetable = job.values.backups(&self.client.enrollment.client, TimeZone::UTC);
+        let timetable = job.values.backup_timetable(&self.client.enrollment.client, TimeZone::UTC);
         if timetable.slot_after(self.fleet.now).is_none() {
-            effects.push(Effect::Stops(Obstacle::NoSchedule));
+            effects.push(ChangeEffect::Stops(BackupObstacle::NoSchedule));
         }
 
         if job.values.fs_snapshot == FsSnapshot::Required {
             // macOS cannot take them. Elsewhere the answer is unknown (`None`), because it depends on the disks,
             // which machines do not report.
             let is_impossible = (job.layers.system == System::MacOs).then_some(true);
-            effects.extend(Obstacle::NoFsSnapshots.effect(is_impossible));
+            effects.extend(BackupObstacle::NoFsSnapshots.effect(is_impossible));
         }
-        effects.extend(job.values.before.iter().map(|hook| Effect::MayStop(Obstacle::HookMissing(hook.clone()))));
+        effects.extend(
+            job.values.before.iter().map(|hook| ChangeEffect::MayStop(BackupObstacle::HookMissing(hook.clone()))),
+        );
         effects
     }
 
-    fn too_old_for_jobs(&self) -> Option<Effect> {
+    fn too_old_for_jobs(&self) -> Option<ChangeEffect> {
         let is_too_old = reported_agent(self.client).map(|agent| is_older(Some(&agent), &JOBS_SINCE));
-        Obstacle::JobsNeedUpgrade(JOBS_SINCE).effect(is_too_old)
+        BackupObstacle::JobsNeedUpgrade(JOBS_SINCE).effect(is_too_old)
     }
 
     /// The obstacles from a program that is too old for the policy's minimum, for the storage, or for named jobs. The
     /// last stops the whole machine only if it has no job `main`.
-    fn version_obstacles(&self) -> Vec<Effect> {
+    fn version_obstacles(&self) -> Vec<ChangeEffect> {
         let agent = reported_agent(self.client);
         let agent = agent.as_deref();
         // A machine that has not reported yet may turn out to be new enough.
-        let effect = if agent.is_some() { Effect::Stops } else { Effect::MayStop };
+        let effect = if agent.is_some() { ChangeEffect::Stops } else { ChangeEffect::MayStop };
 
         let mut effects = Vec::new();
         if let Some(least) = &self.values.least_version
             && self.values.check_version(agent).is_err()
         {
-            effects.push(effect(Obstacle::MinVersion(least.clone())));
+            effects.push(effect(BackupObstacle::MinVersion(least.clone())));
         }
         if let Some(storage) = self.storage
             && check_version_for(storage, agent).is_err()
         {
-            effects.push(effect(Obstacle::StorageNeedsUpgrade(storage.name.clone())));
+            effects.push(effect(BackupObstacle::StorageNeedsUpgrade(storage.name.clone())));
         }
         if self.job(&JobName::main()).is_none() {
             effects.extend(self.too_old_for_jobs());
@@ -133,26 +135,26 @@ impl Effective<'_> {
         effects
     }
 
-    fn storage_obstacles(&self) -> Vec<Effect> {
-        let Some(storage) = self.storage else { return vec![Effect::Stops(Obstacle::StorageMissing)] };
+    fn storage_obstacles(&self) -> Vec<ChangeEffect> {
+        let Some(storage) = self.storage else { return vec![ChangeEffect::Stops(BackupObstacle::StorageMissing)] };
         let name = &storage.name;
-        let unusable = self.fleet.unusable.as_ref();
+        let unusable = self.fleet.unusable_storages.as_ref();
         if unusable.is_some_and(|unusable| unusable.full.contains(name)) {
-            return vec![Effect::Stops(Obstacle::StorageFull(name.clone()))];
+            return vec![ChangeEffect::Stops(BackupObstacle::StorageFull(name.clone()))];
         }
         let is_unreachable = unusable.map(|unusable| unusable.unreachable.contains(name));
-        Vec::from_iter(Obstacle::StorageUnreachable(name.clone()).effect(is_unreachable))
+        Vec::from_iter(BackupObstacle::StorageUnreachable(name.clone()).effect(is_unreachable))
     }
 
-    fn quota_obstacles(&self) -> Vec<Effect> {
+    fn quota_obstacles(&self) -> Vec<ChangeEffect> {
         let mut effects = Vec::new();
         if let Some(limit) = self.values.quota {
             let is_reached = self.client.activity().map(|activity| activity.bytes >= limit);
-            effects.extend(Obstacle::Quota.effect(is_reached));
+            effects.extend(BackupObstacle::Quota.effect(is_reached));
         }
         if let Some(limit) = self.values.domain_quota {
             let bytes = self.fleet.domain_bytes.as_ref().and_then(|all| all.get(&self.client.enrollment.domain));
-            effects.extend(Obstacle::DomainQuota.effect(bytes.map(|bytes| *bytes >= limit)));
+            effects.extend(BackupObstacle::DomainQuota.effect(bytes.map(|bytes| *bytes >= limit)));
         }
         effects
     }

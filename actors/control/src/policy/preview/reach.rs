@@ -9,17 +9,20 @@ use protocol::{
 };
 
 use super::{
-    Effect, Effective, Finding,
-    warnings::{only_main, set_command, who},
+    ChangeEffect, EffectivePolicy, PreviewFinding,
+    warnings::{main_only_arguments, selector_argument, set_command},
 };
-use crate::policy::{FIELDS, Field, Item, JobKey, Layers, Origin, Resolved, Scope, jobs::MAIN_ONLY, shown_value};
+use crate::policy::{
+    FIELDS, FieldScope, JobKey, PolicyField, PolicyLayers, ResolvedItem, ResolvedSettings, SettingOrigin,
+    jobs::MAIN_ONLY, shown_value,
+};
 
 /// The fields whose default behaves differently from the same value in a policy.
 const DEPEND_ON_ORIGIN: [&str; 5] = ["sources", "exclude", "exclude_caches", "transfers", "verify_read"];
 
 /// Edits of one field that do not reach a machine.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Overridden {
+pub struct OverriddenEdits {
     /// The edits, as `policy set` takes them.
     pub settings: Vec<String>,
     /// The policy that overrides them.
@@ -30,41 +33,47 @@ pub struct Overridden {
     pub cure: String,
 }
 
-impl Effective<'_> {
+impl EffectivePolicy<'_> {
     /// Whether the machine does anything differently under the `other` policies.
     pub(super) fn differs_from(&self, other: &Self) -> bool {
         let has_main = self.job(&JobName::main()).is_some();
-        let applies = |field: &Field| has_main || field.scope != Scope::Job;
+        let applies = |field: &PolicyField| has_main || field.scope != FieldScope::Job;
         let has_changed_job = self.jobs.iter().any(|job| match other.job(&job.name) {
-            Some(other_job) => differ(&job.layers, &other_job.layers, |_| true),
+            Some(other_job) => values_differ(&job.layers, &other_job.layers, |_| true),
             None => true,
         });
         let has_other_job = self.jobs.len() != other.jobs.len() || has_changed_job;
-        has_other_job || differ(&self.layers, &other.layers, applies) || unknown(&self.layers) != unknown(&other.layers)
+        has_other_job
+            || values_differ(&self.layers, &other.layers, applies)
+            || unknown_settings(&self.layers) != unknown_settings(&other.layers)
     }
 }
 
 /// Whether a field that `applies` accepts has different effective values, at the root or at any path with settings.
-fn differ(one: &Layers, other: &Layers, applies: impl Fn(&Field) -> bool) -> bool {
+fn values_differ(one: &PolicyLayers, other: &PolicyLayers, applies: impl Fn(&PolicyField) -> bool) -> bool {
     let paths: BTreeSet<PathBuf> = one.paths().into_iter().chain(other.paths()).chain(["/".into()]).collect();
     paths.iter().any(|path| {
         let one = one.resolve_at(path);
         let other = other.resolve_at(path);
-        FIELDS.iter().filter(|field| applies(field)).any(|field| meaning(&one, field) != meaning(&other, field))
+        FIELDS
+            .iter()
+            .filter(|field| applies(field))
+            .any(|field| comparable_items(&one, field) != comparable_items(&other, field))
     })
 }
 
 /// The items of a field in a form that can be compared: the text, whether it is fixed, and whether it is a default of a
 /// field in `DEPEND_ON_ORIGIN`. The policy that has set an item is left out.
-fn meaning<'a>(resolved: &'a Resolved, field: &Field) -> Vec<(&'a str, bool, bool)> {
-    let is_default = |item: &Item| item.origin == Origin::Default && DEPEND_ON_ORIGIN.contains(&field.name);
+fn comparable_items<'a>(resolved: &'a ResolvedSettings, field: &PolicyField) -> Vec<(&'a str, bool, bool)> {
+    let is_default =
+        |item: &ResolvedItem| item.origin == SettingOrigin::Default && DEPEND_ON_ORIGIN.contains(&field.name);
     resolved.items(field.name).iter().map(|item| (item.text.as_str(), item.fixed, is_default(item))).collect()
 }
 
 /// The settings that only a later release understands, which the machine may run.
-fn unknown(layers: &Layers) -> Vec<(&String, &Setting)> {
+fn unknown_settings(layers: &PolicyLayers) -> Vec<(&String, &Setting)> {
     let settings = layers.layers.iter().flat_map(|(_, layer)| sections(layer)).flat_map(|(_, settings)| settings);
-    settings.filter(|(key, _)| Field::named(JobKey::field_of(key)).is_none()).collect()
+    settings.filter(|(key, _)| PolicyField::named(JobKey::field_of(key)).is_none()).collect()
 }
 
 fn sections(layer: &Layer) -> impl Iterator<Item = (Option<&String>, &BTreeMap<String, Setting>)> {
@@ -73,23 +82,23 @@ fn sections(layer: &Layer) -> impl Iterator<Item = (Option<&String>, &BTreeMap<S
 }
 
 /// One edit of a field.
-struct Edit<'a> {
+struct WrittenEdit<'a> {
     operator: &'static str,
     text: &'a str,
 }
 
-impl Edit<'_> {
+impl WrittenEdit<'_> {
     /// Whether the resolved field shows this edit: it lacks a removed item, or has any other.
-    fn is_in_force(&self, resolved: &Resolved, field: &str) -> bool {
+    fn is_in_force(&self, resolved: &ResolvedSettings, field: &str) -> bool {
         let has_item = resolved.items(field).iter().any(|item| item.text == self.text);
         has_item == (self.operator != "-=")
     }
 }
 
 /// The edits that lead from one setting to another.
-fn edits<'a>(old: Option<&'a Setting>, new: &'a Setting) -> Vec<Edit<'a>> {
+fn edits_between<'a>(old: Option<&'a Setting>, new: &'a Setting) -> Vec<WrittenEdit<'a>> {
     let (new_adds, new_removes) = match &new.value {
-        Value::One(text) => return vec![Edit { operator: "=", text }],
+        Value::One(text) => return vec![WrittenEdit { operator: "=", text }],
         Value::List { add, remove, .. } => (add, remove),
     };
     let (old_adds, old_removes) = match old.map(|setting| &setting.value) {
@@ -99,18 +108,18 @@ fn edits<'a>(old: Option<&'a Setting>, new: &'a Setting) -> Vec<Edit<'a>> {
 
     let mut edits = Vec::new();
     for text in new_adds.iter().filter(|text| !old_adds.contains(text)) {
-        edits.push(Edit { operator: "+=", text });
+        edits.push(WrittenEdit { operator: "+=", text });
     }
     let no_longer_added = old_adds.iter().filter(|text| !new_adds.contains(text) && !new_removes.contains(text));
     let newly_removed = new_removes.iter().filter(|text| !old_removes.contains(text));
     for text in no_longer_added.chain(newly_removed) {
-        edits.push(Edit { operator: "-=", text });
+        edits.push(WrittenEdit { operator: "-=", text });
     }
     edits
 }
 
 /// The edits in a machine's policies that another of its policies overrides.
-pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
+pub(super) fn overridden_findings(old: &EffectivePolicy<'_>, new: &EffectivePolicy<'_>) -> Vec<PreviewFinding> {
     let empty = Layer::default();
     let mut findings = Vec::new();
     for (selector, layer) in &new.layers.layers {
@@ -125,8 +134,8 @@ pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Findin
                 let earlier = earlier.and_then(|settings| settings.get(key));
                 let Ok(key) = JobKey::parse(key) else { continue };
                 if earlier != Some(setting) {
-                    let origin = Origin::Policy(selector.clone(), path.cloned());
-                    findings.extend(finding(new, &key, &origin, edits(earlier, setting)));
+                    let origin = SettingOrigin::Policy(selector.clone(), path.cloned());
+                    findings.extend(override_finding(new, &key, &origin, edits_between(earlier, setting)));
                 }
             }
         }
@@ -135,26 +144,31 @@ pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Findin
 }
 
 /// Whether a policy keeps this exclusion from the named jobs.
-fn is_main_only(layers: &Layers, selector: &Selector, pattern: &str) -> bool {
+fn is_main_only(layers: &PolicyLayers, selector: &Selector, pattern: &str) -> bool {
     let mut own = layers.clone();
     own.layers.retain(|(other, _)| other == selector);
     own.resolve().items(MAIN_ONLY).iter().any(|item| item.text == pattern)
 }
 
 /// Reports those of the edits in the policy at `origin` that are not in force on a machine.
-fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits: Vec<Edit<'_>>) -> Option<Finding> {
-    let Origin::Policy(selector, path) = origin else { return None };
+fn override_finding(
+    machine: &EffectivePolicy<'_>,
+    key: &JobKey<'_>,
+    origin: &SettingOrigin,
+    mut edits: Vec<WrittenEdit<'_>>,
+) -> Option<PreviewFinding> {
+    let SettingOrigin::Policy(selector, path) = origin else { return None };
     if !key.job.is_main() && machine.job(&key.job).is_none() {
         return None;
     }
-    let resolve = |layers: &Layers| {
+    let resolve = |layers: &PolicyLayers| {
         let layers = layers.of_job(&key.job);
         path.as_ref().map_or_else(|| layers.resolve(), |path| layers.resolve_at(Path::new(path)))
     };
     let resolved = resolve(&machine.layers);
     edits.retain(|edit| !edit.is_in_force(&resolved, key.field));
 
-    let ignored = resolved.unheeded.iter().find(|ignored| ignored.field == key.field && ignored.origin == *origin);
+    let ignored = resolved.unapplied.iter().find(|ignored| ignored.field == key.field && ignored.origin == *origin);
     let fixed_by = ignored.and_then(|ignored| ignored.fixed_by.as_ref());
     if fixed_by.is_none() {
         // A path of another system, for example, is not in force without the more specific policies either.
@@ -163,12 +177,14 @@ fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits
         let general = resolve(&general);
         edits.retain(|edit| edit.is_in_force(&general, key.field));
     }
-    let Origin::Policy(by, by_path) = fixed_by.unwrap_or_else(|| resolved.emptied_by(key.field)) else { return None };
+    let SettingOrigin::Policy(by, by_path) = fixed_by.unwrap_or_else(|| resolved.last_set_by(key.field)) else {
+        return None;
+    };
     if edits.is_empty() || (by, by_path) == (selector, path) {
         return None;
     }
 
-    let word = |edit: &Edit<'_>| format!("{}{}{}", key.field, edit.operator, shown_value(edit.text));
+    let word = |edit: &WrittenEdit<'_>| format!("{}{}{}", key.field, edit.operator, shown_value(edit.text));
     let settings: Vec<String> = edits.iter().map(word).collect();
     let mut arguments: Vec<String> = Vec::new();
     if let Some(path) = by_path {
@@ -177,7 +193,7 @@ fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits
         && key.field == "exclude"
         && edits.iter().any(|edit| is_main_only(&machine.layers, selector, edit.text))
     {
-        arguments.extend(only_main());
+        arguments.extend(main_only_arguments());
     }
     arguments.extend(settings.iter().cloned());
     // The advice changes the job's own setting only if the overriding policy has one.
@@ -188,7 +204,7 @@ fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits
 
     let fleet = Some(machine.fleet);
     let cure = set_command(fleet, by, &job, &arguments);
-    let overridden = Overridden { settings, by: who(fleet, by), is_fixed: fixed_by.is_some(), cure };
+    let overridden = OverriddenEdits { settings, by: selector_argument(fleet, by), is_fixed: fixed_by.is_some(), cure };
     let named_job = if key.job.is_main() { None } else { Some(key.job.clone()) };
-    Some(Finding { effect: Effect::Overridden(overridden), job: named_job })
+    Some(PreviewFinding { effect: ChangeEffect::Overridden(overridden), job: named_job })
 }

@@ -6,11 +6,11 @@ use protocol::{
 };
 
 use super::{
-    Effect::{DropsSources, LosesCopy, MayStop, Moves, NeedsNewKit, Stops},
+    ChangeEffect::{DropsSources, LosesCopy, MayStop, Moves, NeedsNewKit, Stops},
     coverage::covers,
     *,
 };
-use crate::{policy::Change, testing};
+use crate::{policy::FieldChange, testing};
 
 /// A machine that stores 1,000 bytes, and has reported this version.
 pub(super) fn machine(version: Option<&str>, system: System) -> ClientStatus {
@@ -36,7 +36,7 @@ pub(super) fn records() -> RecordSet {
     records.insert_all([testing::keyset(1)]);
     for (name, number) in ["main", "copied", "full", "down", "plain"].into_iter().zip(1..) {
         let mut storage = Storage { repository: testing::repository(number), ..testing::storage_named(name) };
-        storage.set(StorageFlag::PlainHttp, name == "plain");
+        storage.set_flag(StorageFlag::PlainHttp, name == "plain");
         if name == "copied" {
             let usb = Storage { repository: storage.repository, ..testing::storage_named("usb") };
             let settings = LocationSettings::default();
@@ -48,19 +48,19 @@ pub(super) fn records() -> RecordSet {
     records
 }
 
-pub(super) fn fleet<'a>(clients: &'a [ClientStatus], records: &'a RecordSet) -> Fleet<'a> {
-    Fleet {
+pub(super) fn fleet<'a>(clients: &'a [ClientStatus], records: &'a RecordSet) -> FleetFacts<'a> {
+    FleetFacts {
         clients,
         records,
         now: UnixMillis(1_800_000_000_000),
         domain_bytes: Some([(testing::DOMAIN, 5000)].into()),
-        unusable: Some(UnusableStorages { full: ["full".into()].into(), unreachable: ["down".into()].into() }),
+        unusable_storages: Some(UnusableStorages { full: ["full".into()].into(), unreachable: ["down".into()].into() }),
     }
 }
 
 fn with(mut policies: Policies, selector: Selector, settings: &str) -> Policies {
-    let changes: Vec<Change> = settings.split_whitespace().map(|text| Change::parse(text).unwrap()).collect();
-    Change::apply_all(&changes, policies.entry(selector).or_default(), None, None);
+    let changes: Vec<FieldChange> = settings.split_whitespace().map(|text| FieldChange::parse(text).unwrap()).collect();
+    FieldChange::apply_all(&changes, policies.entry(selector).or_default(), None, None);
     policies
 }
 
@@ -68,30 +68,34 @@ fn policies(settings: &str) -> Policies {
     with(Policies::new(), Selector::Cluster, &format!("storage=main {settings}"))
 }
 
-fn effects_on(client: &ClientStatus, before: &str, after: &str) -> Vec<Effect> {
+fn effects_on(client: &ClientStatus, before: &str, after: &str) -> Vec<ChangeEffect> {
     let records = records();
     let fleet = fleet(std::slice::from_ref(client), &records);
-    Preview::new(&policies(before), &policies(after), Some(&fleet)).effects.into_keys().map(|it| it.effect).collect()
+    ChangePreview::new(&policies(before), &policies(after), Some(&fleet))
+        .effects
+        .into_keys()
+        .map(|it| it.effect)
+        .collect()
 }
 
 #[test]
 fn an_obstacle_is_reported_only_by_the_change_that_introduces_it() {
     let client = machine(Some("0.1.0"), System::Linux);
     for (setting, effect) in [
-        ("min_version=0.2.0", Stops(Obstacle::MinVersion(semver::Version::new(0, 2, 0)))),
-        ("sources=", Stops(Obstacle::NoSources)),
-        ("exclude+=*", Stops(Obstacle::AllExcluded)),
-        ("sources=/srv exclude+=/srv/**", Stops(Obstacle::AllExcluded)),
-        ("schedule=manual", Stops(Obstacle::NoSchedule)),
-        ("schedule=2027-01-05", Stops(Obstacle::NoSchedule)),
-        ("storage=gone", Stops(Obstacle::StorageMissing)),
-        ("storage=plain", Stops(Obstacle::StorageNeedsUpgrade("plain".into()))),
-        ("storage=full", Stops(Obstacle::StorageFull("full".into()))),
-        ("storage=down", Stops(Obstacle::StorageUnreachable("down".into()))),
-        ("quota=1kB", Stops(Obstacle::Quota)),
-        ("domain_quota=5kB", Stops(Obstacle::DomainQuota)),
-        ("fs_snapshot=required", MayStop(Obstacle::NoFsSnapshots)),
-        ("before+=dump", MayStop(Obstacle::HookMissing("dump".into()))),
+        ("min_version=0.2.0", Stops(BackupObstacle::MinVersion(semver::Version::new(0, 2, 0)))),
+        ("sources=", Stops(BackupObstacle::NoSources)),
+        ("exclude+=*", Stops(BackupObstacle::AllExcluded)),
+        ("sources=/srv exclude+=/srv/**", Stops(BackupObstacle::AllExcluded)),
+        ("schedule=manual", Stops(BackupObstacle::NoSchedule)),
+        ("schedule=2027-01-05", Stops(BackupObstacle::NoSchedule)),
+        ("storage=gone", Stops(BackupObstacle::StorageMissing)),
+        ("storage=plain", Stops(BackupObstacle::StorageNeedsUpgrade("plain".into()))),
+        ("storage=full", Stops(BackupObstacle::StorageFull("full".into()))),
+        ("storage=down", Stops(BackupObstacle::StorageUnreachable("down".into()))),
+        ("quota=1kB", Stops(BackupObstacle::Quota)),
+        ("domain_quota=5kB", Stops(BackupObstacle::DomainQuota)),
+        ("fs_snapshot=required", MayStop(BackupObstacle::NoFsSnapshots)),
+        ("before+=dump", MayStop(BackupObstacle::HookMissing("dump".into()))),
     ] {
         assert_eq!(effects_on(&client, "", setting).first(), Some(&effect), "{setting}");
         assert_eq!(effects_on(&client, setting, &format!("{setting} nice=1")), [], "{setting}");
@@ -149,20 +153,20 @@ fn a_policy_is_read_as_on_the_system_of_the_machine() {
     assert_eq!(effects_on(&windows, "", r"sources=D:\Work"), [DropsSources(vec![r"C:\Users".into()])]);
     assert_eq!(effects_on(&windows, "", r"sources=C:\users"), []);
     assert_eq!(effects_on(&linux, "sources=/srv2", "sources=/srv"), [DropsSources(vec!["/srv2".into()])]);
-    assert_eq!(effects_on(&mac, "", "fs_snapshot=required"), [Stops(Obstacle::NoFsSnapshots)]);
+    assert_eq!(effects_on(&mac, "", "fs_snapshot=required"), [Stops(BackupObstacle::NoFsSnapshots)]);
 }
 
 #[test]
 fn unknown_facts_are_not_taken_for_good_ones() {
     let clients = [machine(None, System::Linux)];
     let records = records();
-    let fleet = Fleet { domain_bytes: None, unusable: None, ..fleet(&clients, &records) };
+    let fleet = FleetFacts { domain_bytes: None, unusable_storages: None, ..fleet(&clients, &records) };
     for setting in ["min_version=0.1.0", "domain_quota=1TB", "storage=copied"] {
-        let preview = Preview::new(&policies(""), &policies(setting), Some(&fleet));
-        assert!(matches!(preview.effects.keys().next(), Some(Finding { effect: MayStop(_), .. })), "{setting}");
+        let preview = ChangePreview::new(&policies(""), &policies(setting), Some(&fleet));
+        assert!(matches!(preview.effects.keys().next(), Some(PreviewFinding { effect: MayStop(_), .. })), "{setting}");
     }
 
-    let preview = Preview::new(&policies(""), &policies("nice=1"), None);
+    let preview = ChangePreview::new(&policies(""), &policies("nice=1"), None);
     assert_eq!(preview.affected, None);
     assert!(preview.warnings.concat().contains("could not be listed"));
 }
@@ -171,9 +175,10 @@ fn unknown_facts_are_not_taken_for_good_ones() {
 fn reach(own: &str, before: &str, after: &str) -> (usize, Vec<String>) {
     let clients = [machine(Some("0.6.0"), System::Linux)];
     let with_own = |settings| with(policies(settings), Selector::Client(testing::client(0)), own);
-    let preview = Preview::new(&with_own(before), &with_own(after), Some(&fleet(&clients, &records())));
+    let preview = ChangePreview::new(&with_own(before), &with_own(after), Some(&fleet(&clients, &records())));
     let cures = preview.effects.into_keys().filter_map(|finding| match finding.effect {
-        Effect::Overridden(Overridden { cure, .. }) | Effect::Contradicts(Contradiction { cure, .. }) => Some(cure),
+        ChangeEffect::Overridden(OverriddenEdits { cure, .. })
+        | ChangeEffect::Contradicts(SettingsContradiction { cure, .. }) => Some(cure),
         _ => None,
     });
     let name = testing::client(0).short();
@@ -213,10 +218,12 @@ fn a_fixed_setting_is_named_as_the_reason() {
     let mut before = policies("nice=5");
     before.get_mut(&Selector::Cluster).unwrap().settings.get_mut("nice").unwrap().fixed = true;
     let after = with(before.clone(), Selector::Client(testing::client(0)), "nice=1");
-    let preview = Preview::new(&before, &after, Some(&fleet(&clients, &records())));
+    let preview = ChangePreview::new(&before, &after, Some(&fleet(&clients, &records())));
     assert!(preview.affected.unwrap().is_empty());
-    let effects: Vec<Effect> = preview.effects.into_keys().map(|finding| finding.effect).collect();
-    assert!(matches!(&effects[..], [Effect::Overridden(Overridden { is_fixed: true, by, .. })] if by == "cluster"));
+    let effects: Vec<ChangeEffect> = preview.effects.into_keys().map(|finding| finding.effect).collect();
+    assert!(
+        matches!(&effects[..], [ChangeEffect::Overridden(OverriddenEdits { is_fixed: true, by, .. })] if by == "cluster")
+    );
 }
 
 #[test]
@@ -239,7 +246,10 @@ fn an_exclusion_is_announced_as_a_hold_only_for_an_old_client() {
         let clients = [machine(Some(version), System::Linux)];
         let before = policies("keep_last=1 exclude+=old");
         let after = with(before.clone(), Selector::Cluster, after);
-        Preview::new(&before, &after, Some(&fleet(&clients, &records()))).warnings.concat().contains("causes a hold")
+        ChangePreview::new(&before, &after, Some(&fleet(&clients, &records())))
+            .warnings
+            .concat()
+            .contains("causes a hold")
     };
     assert!(warns("0.5.0", "exclude+=node_modules"));
     assert!(warns("0.5.0", "largest_file=1GB"));
@@ -250,7 +260,8 @@ fn an_exclusion_is_announced_as_a_hold_only_for_an_old_client() {
 #[test]
 fn only_retention_applies_to_a_revoked_machine() {
     let clients = [ClientStatus { revoked: true, ..machine(None, System::Linux) }];
-    let preview = Preview::new(&policies(""), &policies("keep_last=1 sources="), Some(&fleet(&clients, &records())));
+    let preview =
+        ChangePreview::new(&policies(""), &policies("keep_last=1 sources="), Some(&fleet(&clients, &records())));
     assert!(preview.effects.is_empty() && preview.affected.unwrap().is_empty());
     assert_eq!(preview.retention[0].rules, [("keep_last".into(), "1".into())]);
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use protocol::{ids::ClientId, job::JobName, record::Selector, wire::ClientStatus};
 
-use super::{Fleet, reported_agent};
+use super::{FleetFacts, reported_agent};
 use crate::{
     advice,
     policy::{
-        self, Job, Layers, Origin, Overdue, Policies,
+        self, OverdueRule, Policies, PolicyJob, PolicyLayers, SettingOrigin,
         jobs::changed_jobs,
-        review::{self, Requirement},
+        review::{self, VersionRequirement},
     },
     retention, text,
 };
@@ -19,35 +19,35 @@ use crate::{
 const LISTED_MAX: usize = 20;
 
 /// Returns the warnings about a change. `fleet` is `None` if the cluster could not list its machines.
-pub fn about_change(before: &Policies, after: &Policies, fleet: Option<&Fleet<'_>>) -> Vec<String> {
+pub fn about_change(before: &Policies, after: &Policies, fleet: Option<&FleetFacts<'_>>) -> Vec<String> {
     let clients = fleet.map(|fleet| fleet.clients);
     let mut warnings = Vec::new();
     if clients.is_none() && before != after {
         warnings.push("The machines could not be listed, so the effects of this change on them are unknown.".into());
     }
     for (selector, layer) in after {
-        warnings.extend(limited(review::warnings(layer, before.get(selector)), "values"));
+        warnings.extend(truncate_warnings(review::warnings(layer, before.get(selector)), "values"));
         for requirement in review::requirements(layer, before.get(selector)) {
-            let programs = clients.map(|clients| programs(clients, after, selector));
-            warnings.extend(ignored_by(&requirement, programs.as_deref()));
+            let programs = clients.map(|clients| reported_programs(clients, after, selector));
+            warnings.extend(old_clients_warning(&requirement, programs.as_deref()));
         }
     }
 
-    let machines = clients.unwrap_or_default().iter().filter(|client| !client.is_ended());
-    let machines: Vec<[Layers; 2]> =
-        machines.map(|client| [before, after].map(|policies| Layers::as_read_by(policies, client))).collect();
-    warnings.extend(unused_jobs(before, after, &machines, fleet));
-    warnings.extend(held_for_exclusions(before, after, clients.unwrap_or_default()));
-    warnings.extend(never_late(before, after, &machines, fleet));
+    let machines = clients.unwrap_or_default().iter().filter(|client| !client.is_permanently_revoked());
+    let machines: Vec<[PolicyLayers; 2]> =
+        machines.map(|client| [before, after].map(|policies| PolicyLayers::as_read_by(policies, client))).collect();
+    warnings.extend(unused_job_warnings(before, after, &machines, fleet));
+    warnings.extend(exclusion_hold_warning(before, after, clients.unwrap_or_default()));
+    warnings.extend(never_late_warnings(before, after, &machines, fleet));
 
     let future = future_machines(before, after, &machines);
     let about_patterns = super::exclusions::warnings(machines.iter().chain(&future), fleet);
-    warnings.extend(limited(about_patterns, "patterns"));
+    warnings.extend(truncate_warnings(about_patterns, "patterns"));
     warnings
 }
 
 /// Keeps the first `LISTED_MAX` warnings, and counts the rest. `subjects` is what they are about, in the plural.
-fn limited(mut warnings: Vec<String>, subjects: &str) -> Vec<String> {
+fn truncate_warnings(mut warnings: Vec<String>, subjects: &str) -> Vec<String> {
     if warnings.len() > LISTED_MAX {
         let more = warnings.len() - LISTED_MAX;
         warnings.truncate(LISTED_MAX);
@@ -57,16 +57,16 @@ fn limited(mut warnings: Vec<String>, subjects: &str) -> Vec<String> {
 }
 
 /// Names the clients that are too old to state what a new exclusion removes, so that it can look like a loss.
-fn held_for_exclusions(before: &Policies, after: &Policies, clients: &[ClientStatus]) -> Option<String> {
+fn exclusion_hold_warning(before: &Policies, after: &Policies, clients: &[ClientStatus]) -> Option<String> {
     let since = &policy::EXCLUSIONS_STATED_SINCE;
     let mut names = Vec::new();
-    for client in clients.iter().filter(|client| !client.is_ended() && client.snapshots > 0) {
+    for client in clients.iter().filter(|client| !client.is_permanently_revoked() && client.snapshots > 0) {
         if reported_agent(client).is_none_or(|agent| !policy::is_older(Some(&agent), since)) {
             continue;
         }
-        let [old, new] = [before, after].map(|policies| Layers::as_read_by(policies, client));
+        let [old, new] = [before, after].map(|policies| PolicyLayers::as_read_by(policies, client));
         if old != new && retention::wants_holds(&new.resolve().values()) && new.may_exclude_more_than(&old) {
-            names.push(text::safe(&client.enrollment.name).into_owned());
+            names.push(text::escape_controls(&client.enrollment.name).into_owned());
         }
     }
     let clients = text::counted(names.len() as u64, "client");
@@ -81,36 +81,36 @@ fn held_for_exclusions(before: &Policies, after: &Policies, clients: &[ClientSta
 }
 
 /// The machines that a policy applies to. Each is given by its layers before and after the change.
-fn selected<'a>(machines: &'a [[Layers; 2]], selector: &Selector) -> Vec<&'a [Layers; 2]> {
+fn machines_of_policy<'a>(machines: &'a [[PolicyLayers; 2]], selector: &Selector) -> Vec<&'a [PolicyLayers; 2]> {
     machines.iter().filter(|[_, new]| new.layers.iter().any(|(of, _)| of == selector)).collect()
 }
 
 /// One machine for each changed policy that has none. A policy is often written before its first machine enrolls.
-fn future_machines(before: &Policies, after: &Policies, machines: &[[Layers; 2]]) -> Vec<[Layers; 2]> {
+fn future_machines(before: &Policies, after: &Policies, machines: &[[PolicyLayers; 2]]) -> Vec<[PolicyLayers; 2]> {
     let changed = after.keys().filter(|selector| before.get(selector) != after.get(selector));
-    let unused = changed.filter(|selector| selected(machines, selector).is_empty());
-    unused.map(|selector| [before, after].map(|policies| Layers::shared_by(policies, selector))).collect()
+    let unused = changed.filter(|selector| machines_of_policy(machines, selector).is_empty());
+    unused.map(|selector| [before, after].map(|policies| PolicyLayers::shared_by(policies, selector))).collect()
 }
 
 /// Finds new settings of a job that only other machines have.
-fn unused_jobs(
+fn unused_job_warnings(
     before: &Policies,
     after: &Policies,
-    machines: &[[Layers; 2]],
-    fleet: Option<&Fleet<'_>>,
+    machines: &[[PolicyLayers; 2]],
+    fleet: Option<&FleetFacts<'_>>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     for (selector, layer) in after {
         for job in changed_jobs(layer, before.get(selector)) {
-            let selected = selected(machines, selector);
+            let selected = machines_of_policy(machines, selector);
             // A change that turns a job off has its own effect.
-            let has_job = |layers: &Layers| layers.job(&job).is_some();
+            let has_job = |layers: &PolicyLayers| layers.job(&job).is_some();
             if selected.is_empty() || selected.into_iter().flatten().any(has_job) {
                 continue;
             }
             warnings.push(format!(
                 "No machine of {} has the job {job}, because it has no sources there. These settings have no effect.",
-                who(fleet, selector)
+                selector_argument(fleet, selector)
             ));
         }
     }
@@ -118,7 +118,12 @@ fn unused_jobs(
 }
 
 /// Warns of the jobs that the change leaves with a manual schedule and without an `overdue` limit.
-fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fleet: Option<&Fleet<'_>>) -> Vec<String> {
+fn never_late_warnings(
+    before: &Policies,
+    after: &Policies,
+    machines: &[[PolicyLayers; 2]],
+    fleet: Option<&FleetFacts<'_>>,
+) -> Vec<String> {
     let future = future_machines(before, after, machines);
     let mut unwatched_jobs = BTreeSet::new();
     for [old, new] in machines.iter().chain(&future).filter(|[old, new]| old != new) {
@@ -133,7 +138,7 @@ fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fle
 
     let mut warnings = Vec::new();
     for (selector, job, is_alone) in unwatched_jobs.iter().take(LISTED_MAX) {
-        let policy = who(fleet, selector);
+        let policy = selector_argument(fleet, selector);
         let subject = match selector {
             _ if !is_alone => format!("the job {job} of {policy}"),
             Selector::Client(_) => policy,
@@ -154,32 +159,32 @@ fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fle
 
 /// Whether a job is never reported as late, because its schedule is manual and `overdue` is `auto`. An admin who writes
 /// `overdue=never` has decided, and needs no warning.
-fn lacks_lateness(job: &Job) -> bool {
-    job.values.schedule.is_manual() && job.values.overdue == Overdue::Auto
+fn lacks_lateness(job: &PolicyJob) -> bool {
+    job.values.schedule.is_manual() && job.values.overdue == OverdueRule::Auto
 }
 
 /// The layer in which `overdue` takes effect for a job, without reaching machines that lack the job or its schedule.
-fn layer_for_lateness(job: &Job) -> Selector {
+fn layer_for_lateness(job: &PolicyJob) -> Selector {
     let resolved = job.layers.resolve();
     let mut items = [resolved.items("schedule"), resolved.items("overdue")].concat();
     if !job.name.is_main() {
         items.extend(resolved.items("sources").first().cloned());
     }
     let selectors = items.into_iter().filter_map(|item| match item.origin {
-        Origin::Policy(selector, _) => Some(selector),
-        Origin::Default | Origin::Token => None,
+        SettingOrigin::Policy(selector, _) => Some(selector),
+        SettingOrigin::Default | SettingOrigin::Token => None,
     });
     selectors.max().unwrap_or(Selector::Cluster)
 }
 
 /// The command that gives a job these settings in one policy, in backticks.
 pub(super) fn set_command(
-    fleet: Option<&Fleet<'_>>,
+    fleet: Option<&FleetFacts<'_>>,
     selector: &Selector,
     job: &JobName,
     settings: &[String],
 ) -> String {
-    let mut words = vec![who(fleet, selector)];
+    let mut words = vec![selector_argument(fleet, selector)];
     if !job.is_main() {
         words.extend(["--job".into(), job.to_string()]);
     }
@@ -188,7 +193,7 @@ pub(super) fn set_command(
 }
 
 /// The arguments with which a command adds exclusions to `main` alone.
-pub(super) fn only_main() -> Vec<String> {
+pub(super) fn main_only_arguments() -> Vec<String> {
     vec!["--job".into(), JobName::main().to_string()]
 }
 
@@ -200,7 +205,7 @@ fn unique_name<'a>(clients: &'a [ClientStatus], id: &ClientId) -> Option<&'a str
 }
 
 /// A selector as commands take it, with an id if the name is unknown or ambiguous.
-pub(super) fn who(fleet: Option<&Fleet<'_>>, selector: &Selector) -> String {
+pub(super) fn selector_argument(fleet: Option<&FleetFacts<'_>>, selector: &Selector) -> String {
     match selector {
         Selector::Cluster => "cluster".into(),
         Selector::Tag(tag) => format!("tag:{tag}"),
@@ -219,16 +224,24 @@ pub(super) fn who(fleet: Option<&Fleet<'_>>, selector: &Selector) -> String {
 }
 
 /// Lists the name and the reported program of each client that a policy applies to.
-fn programs(clients: &[ClientStatus], policies: &Policies, selector: &Selector) -> Vec<(String, Option<String>)> {
+fn reported_programs(
+    clients: &[ClientStatus],
+    policies: &Policies,
+    selector: &Selector,
+) -> Vec<(String, Option<String>)> {
     let is_selected = |client: &&ClientStatus| {
-        !client.is_ended() && Layers::of(policies, &client.enrollment).layers.iter().any(|(of, _)| of == selector)
+        !client.is_permanently_revoked()
+            && PolicyLayers::of(policies, &client.enrollment).layers.iter().any(|(of, _)| of == selector)
     };
     clients.iter().filter(is_selected).map(|client| (client.enrollment.name.clone(), reported_agent(client))).collect()
 }
 
 /// Names the clients that will ignore a setting, or may ignore it because they have reported no version.
-fn ignored_by(requirement: &Requirement, programs: Option<&[(String, Option<String>)]>) -> Option<String> {
-    let Requirement { field, version } = requirement;
+fn old_clients_warning(
+    requirement: &VersionRequirement,
+    programs: Option<&[(String, Option<String>)]>,
+) -> Option<String> {
+    let VersionRequirement { field, version } = requirement;
     let needs = format!("This {field} setting needs Nuthatch {version} or later.");
     let effect = if *field == "sources" { "fail with a missing source" } else { "ignore it" };
     let Some(programs) = programs else {
@@ -237,8 +250,8 @@ fn ignored_by(requirement: &Requirement, programs: Option<&[(String, Option<Stri
     let older = programs.iter().filter(|(_, agent)| policy::is_older(agent.as_deref(), version));
     let mut names: Vec<String> = older
         .map(|(name, agent)| match agent.as_deref().and_then(policy::version_of) {
-            Some(reported_version) => format!("{} ({reported_version})", text::safe(name)),
-            None => format!("{} (version unknown)", text::safe(name)),
+            Some(reported_version) => format!("{} ({reported_version})", text::escape_controls(name)),
+            None => format!("{} (version unknown)", text::escape_controls(name)),
         })
         .collect();
     let count = names.len();
@@ -257,14 +270,14 @@ mod tests {
 
     #[test]
     fn clients_that_are_too_old_for_a_setting_are_named() {
-        let requirement = Requirement { field: "example", version: "0.2.0".parse().unwrap() };
+        let requirement = VersionRequirement { field: "example", version: "0.2.0".parse().unwrap() };
         let programs = [("new", Some("nuthatch/0.2.0")), ("old", Some("nuthatch/0.1.0")), ("silent", None)]
             .map(|(name, agent)| (name.to_owned(), agent.map(str::to_owned)));
-        let warning = ignored_by(&requirement, Some(&programs)).unwrap();
+        let warning = old_clients_warning(&requirement, Some(&programs)).unwrap();
         assert!(warning.ends_with("2 clients will ignore it until upgraded: old (0.1.0), silent (version unknown)."));
-        assert_eq!(ignored_by(&requirement, Some(&programs[..1])), None);
-        assert!(ignored_by(&requirement, None).unwrap().contains("Older clients will ignore it"));
+        assert_eq!(old_clients_warning(&requirement, Some(&programs[..1])), None);
+        assert!(old_clients_warning(&requirement, None).unwrap().contains("Older clients will ignore it"));
         let many = vec![programs[1].clone(); 1000];
-        assert!(ignored_by(&requirement, Some(&many)).unwrap().contains("and 980 more"));
+        assert!(old_clients_warning(&requirement, Some(&many)).unwrap().contains("and 980 more"));
     }
 }

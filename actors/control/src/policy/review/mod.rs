@@ -13,9 +13,9 @@ use protocol::{
 };
 use semver::Version;
 
-use super::{FIELDS, Field, JobKey, spelling, systems, values};
+use super::{FIELDS, JobKey, PolicyField, spelling, systems, values};
 
-type Settings = BTreeMap<String, Setting>;
+type SectionSettings = BTreeMap<String, Setting>;
 
 /// Characters of a message that quotes input: enough for the cause, and a few lines at most.
 const MESSAGE_CHARS_MAX: usize = 400;
@@ -51,10 +51,11 @@ pub fn normalize_path(text: &str) -> String {
     spelling::path(text).unwrap_or_else(|_| text.into())
 }
 
-fn normalize_settings(settings: Settings) -> Result<Settings, String> {
-    let mut normalized = Settings::new();
+fn normalize_settings(settings: SectionSettings) -> Result<SectionSettings, String> {
+    let mut normalized = SectionSettings::new();
     for (name, mut setting) in settings {
-        let parsed = JobKey::parse(&name).ok().and_then(|key| Some((Field::spelled(key.field)?, key.job)));
+        let parsed =
+            JobKey::parse(&name).ok().and_then(|key| Some((PolicyField::by_any_spelling(key.field)?, key.job)));
         let Some((field, job)) = parsed else {
             normalized.insert(name, setting);
             continue;
@@ -86,7 +87,7 @@ pub fn abbreviate(message: String) -> String {
 
 /// A setting that older clients ignore.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Requirement {
+pub struct VersionRequirement {
     /// The name of the field.
     pub field: &'static str,
     /// The first release that reads the setting.
@@ -95,13 +96,13 @@ pub struct Requirement {
 
 /// Returns the changed settings of a layer that have no form which release 0.1.0 reads. Those of jobs are left out,
 /// because a client that knows jobs reads all of today's fields.
-pub fn requirements(layer: &Layer, before: Option<&Layer>) -> Vec<Requirement> {
+pub fn requirements(layer: &Layer, before: Option<&Layer>) -> Vec<VersionRequirement> {
     requirements_among(FIELDS, layer, before)
 }
 
-fn requirements_among(fields: &[Field], layer: &Layer, before: Option<&Layer>) -> Vec<Requirement> {
+fn requirements_among(fields: &[PolicyField], layer: &Layer, before: Option<&Layer>) -> Vec<VersionRequirement> {
     let mut needed = BTreeMap::new();
-    for (name, setting, _) in changed(layer, before) {
+    for (name, setting, _) in changed_settings(layer, before) {
         let Some(field) = fields.iter().find(|field| field.name == name) else { continue };
         let Some(since) = &field.since else { continue };
         // A client ignores a whole list if it cannot read one item, so unchanged items count too.
@@ -112,13 +113,13 @@ fn requirements_among(fields: &[Field], layer: &Layer, before: Option<&Layer>) -
             needed.insert(field.name, Version::new(0, 3, 0));
         }
     }
-    needed.into_iter().map(|(field, version)| Requirement { field, version }).collect()
+    needed.into_iter().map(|(field, version)| VersionRequirement { field, version }).collect()
 }
 
 /// Returns a warning for each new value that is valid but probably does not do what its author meant.
 pub fn warnings(layer: &Layer, before: Option<&Layer>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (key, setting, previous) in changed(layer, before) {
+    for (key, setting, previous) in changed_settings(layer, before) {
         let name = JobKey::field_of(key);
         let job = JobKey::label(key);
         let previous_texts: BTreeSet<&String> = previous.into_iter().flat_map(texts).collect();
@@ -153,7 +154,7 @@ fn displaced_sources(setting: &Setting, previous: &Setting) -> Option<String> {
 
 /// Explains why a valid value probably does not do what its author meant. Returns `None` if it looks right.
 fn pitfall(field: &str, text: &str) -> Option<&'static str> {
-    let is_list = Field::named(field).is_some_and(|field| field.is_list);
+    let is_list = PolicyField::named(field).is_some_and(|field| field.is_list);
     match field {
         "bandwidth" if ["Kb", "Mb", "Gb"].iter().any(|unit| text.trim_end_matches("/s").ends_with(unit)) => {
             Some("this rate is read as bytes per second. For bits, write the unit as in 10Mbit.")
@@ -161,7 +162,7 @@ fn pitfall(field: &str, text: &str) -> Option<&'static str> {
         "schedule" | "verify" if text.split(';').any(has_times_after_day) => Some(
             "after a day, a comma separates minutes, as in systemd. For two times of day, write mon 08:00; mon 20:00.",
         ),
-        _ if Field::has_patterns(field) => Misspelling::of(text).map(Misspelling::advice),
+        _ if PolicyField::has_patterns(field) => Misspelling::of(text).map(Misspelling::advice),
         "sources" if unexpanded_variable(text).is_some() => {
             Some("a policy does not expand variables. Write the path in full, with * for the name of each user.")
         }
@@ -187,7 +188,10 @@ fn has_times_after_day(rule: &str) -> bool {
 }
 
 /// Lists the settings that differ from the layer before, each with its field's name and the setting that it replaces.
-fn changed<'a>(layer: &'a Layer, before: Option<&'a Layer>) -> Vec<(&'a str, &'a Setting, Option<&'a Setting>)> {
+fn changed_settings<'a>(
+    layer: &'a Layer,
+    before: Option<&'a Layer>,
+) -> Vec<(&'a str, &'a Setting, Option<&'a Setting>)> {
     let mut sections = vec![(&layer.settings, before.map(|before| &before.settings))];
     for (path, settings) in &layer.paths {
         sections.push((settings, before.and_then(|before| before.paths.get(path))));

@@ -2,19 +2,19 @@ use proptest::prelude::*;
 use protocol::record::Selector;
 
 use super::*;
-use crate::policy::{Change, check, fields::Since};
+use crate::policy::{FieldChange, check_layer, fields::FirstRelease};
 
 fn layer(changes: &[&str]) -> Layer {
-    let changes: Vec<Change> = changes.iter().map(|text| Change::parse(text).unwrap()).collect();
+    let changes: Vec<FieldChange> = changes.iter().map(|text| FieldChange::parse(text).unwrap()).collect();
     let mut layer = Layer::default();
-    Change::apply_all(&changes, &mut layer, None, None);
+    FieldChange::apply_all(&changes, &mut layer, None, None);
     layer
 }
 
 /// Returns the setting as it would be signed.
 fn signed(change: &str) -> Result<String, String> {
     let layer = layer(&[change]);
-    check(&Selector::Cluster, &layer, None)?;
+    check_layer(&Selector::Cluster, &layer, None)?;
     let (name, setting) = layer.settings.first_key_value().unwrap();
     Ok(format!("{name}={}", texts(setting)[0]))
 }
@@ -80,7 +80,7 @@ fn released_spellings_are_signed_unchanged() {
 #[test]
 fn unconverted_spellings_cannot_be_signed() {
     for (name, text) in [("overdue", "2w"), ("largest_file", "1.5GB"), ("schedule", "@daily"), ("on_metered", "no")] {
-        Field::named(name).unwrap().check(text).unwrap_err();
+        PolicyField::named(name).unwrap().check(text).unwrap_err();
     }
 }
 
@@ -140,15 +140,17 @@ fn valid_values_that_are_probably_mistakes_get_a_warning() {
 fn oversized_input_is_refused_briefly() {
     let patterns: Vec<String> = (0..100_000).map(|number| format!("exclude+=*.{number}")).collect();
     let large = layer(&patterns.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(check(&Selector::Cluster, &large, None).unwrap_err().contains("too long"));
+    assert!(check_layer(&Selector::Cluster, &large, None).unwrap_err().contains("too long"));
     let why = signed(&format!("overdue={}", "9".repeat(50_000))).unwrap_err();
     assert!(why.len() < 500 && why.starts_with("overdue"), "{why}");
 }
 
 #[test]
 fn settings_without_a_released_form_require_a_newer_client() {
-    let since =
-        |name, only_if| Field { since: Some(Since { version: "0.2.0", only_if }), ..*Field::named(name).unwrap() };
+    let since = |name, only_if| PolicyField {
+        since: Some(FirstRelease { version: "0.2.0", only_if }),
+        ..*PolicyField::named(name).unwrap()
+    };
     let fields = [since("nice", None), since("sources", Some(|text: &str| text == "/new"))];
     let needed = |changes: &[&str], before: &[&str]| -> Vec<String> {
         let found = requirements_among(&fields, &layer(changes), Some(&layer(before)));

@@ -16,10 +16,10 @@ use protocol::{
     limits,
     record::reconcile::{Part, Probe},
 };
-pub use session::{Direction, Found, Session};
-pub use trie::{Hashed, Trie};
+pub use session::{HashDifference, ReconcileSession, ScanDirection};
+pub use trie::{Hashed, MerkleTrie};
 
-impl<T: Hashed> Trie<T> {
+impl<T: Hashed> MerkleTrie<T> {
     /// Returns the contents of the probed ranges whose fingerprints differ, in the order of the probes.
     pub fn answer(&self, probes: &[Probe]) -> Result<Vec<Part>, Failure> {
         if probes.len() > limits::PROBES_MAX {

@@ -12,12 +12,12 @@ use protocol::{
     record::reconcile::{Content, FANOUT, Part, Prefix, Probe},
 };
 
-use super::trie::{Hashed, Trie};
+use super::trie::{Hashed, MerkleTrie};
 
 /// The order in which a session visits ranges. Two nodes that reconcile with each other concurrently should use
 /// opposite directions, so that they do not duplicate work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
+pub enum ScanDirection {
     /// From the lowest hash.
     Up,
     /// From the highest.
@@ -26,7 +26,7 @@ pub enum Direction {
 
 /// The differences found in one answer.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct HashDifference {
     /// Hashes that only the peer has.
     pub missing: Vec<Hash>,
     /// Hashes that only this node has.
@@ -35,30 +35,34 @@ pub struct Found {
 
 /// One reconciliation with one peer.
 #[derive(Debug)]
-pub struct Session {
-    direction: Direction,
+pub struct ReconcileSession {
+    direction: ScanDirection,
     /// A stack of the ranges that differ.
-    differing: Vec<Prefix>,
+    differing_ranges: Vec<Prefix>,
     /// Ranges of the call under way, in order.
-    asked: Vec<Prefix>,
+    probed_ranges: Vec<Prefix>,
     calls_left: usize,
 }
 
-impl Session {
+impl ReconcileSession {
     /// A reconciliation of these ranges, in order, which do not overlap.
-    pub fn new(ranges: impl IntoIterator<Item = Prefix>, direction: Direction) -> Self {
-        let mut session =
-            Self { direction, differing: Vec::new(), asked: Vec::new(), calls_left: limits::RECONCILE_CALLS_MAX };
+    pub fn new(ranges: impl IntoIterator<Item = Prefix>, direction: ScanDirection) -> Self {
+        let mut session = Self {
+            direction,
+            differing_ranges: Vec::new(),
+            probed_ranges: Vec::new(),
+            calls_left: limits::RECONCILE_CALLS_MAX,
+        };
         session.push_ranges(ranges.into_iter().collect());
         session
     }
 
     /// The next probes, or `None` if the session is complete or has reached its call limit.
-    pub fn ask<T: Hashed>(&mut self, own: &Trie<T>) -> Option<Vec<Probe>> {
+    pub fn next_probes<T: Hashed>(&mut self, own: &MerkleTrie<T>) -> Option<Vec<Probe>> {
         self.calls_left = self.calls_left.checked_sub(1)?;
         let mut probes = Vec::new();
         while probes.len() + FANOUT <= limits::PROBES_MAX
-            && let Some(range) = self.differing.pop()
+            && let Some(range) = self.differing_ranges.pop()
         {
             match own.content(range) {
                 // Probe the subranges directly, which halves the number of calls.
@@ -69,19 +73,23 @@ impl Session {
                 Content::Hashes(_) => probes.push(Probe { range, fingerprint: own.fingerprint(range) }),
             }
         }
-        self.asked = probes.iter().map(|probe| probe.range).collect();
+        self.probed_ranges = probes.iter().map(|probe| probe.range).collect();
         (!probes.is_empty()).then_some(probes)
     }
 
     /// Processes an answer. One that does not match the probes ends the session.
-    pub fn take<T: Hashed>(&mut self, own: &Trie<T>, answer: Vec<Part>) -> Result<Found, Failure> {
-        let mut asked = mem::take(&mut self.asked).into_iter();
-        let mut difference = Found::default();
+    pub fn process_answer<T: Hashed>(
+        &mut self,
+        own: &MerkleTrie<T>,
+        answer: Vec<Part>,
+    ) -> Result<HashDifference, Failure> {
+        let mut asked = mem::take(&mut self.probed_ranges).into_iter();
+        let mut difference = HashDifference::default();
         let mut subranges = Vec::new();
         for Part { range, content } in answer {
             let was_asked = asked.any(|asked| asked == range);
-            if !was_asked || !is_possible(range, &content) {
-                self.differing.clear();
+            if !was_asked || !is_well_formed(range, &content) {
+                self.differing_ranges.clear();
                 return Err(Failure::corrupt(
                     "a peer's records could not be compared: its reply does not match the request",
                 ));
@@ -105,20 +113,20 @@ impl Session {
 
     /// Queues these ranges to be visited next.
     fn push_ranges(&mut self, mut ranges: Vec<Prefix>) {
-        if self.direction == Direction::Up {
+        if self.direction == ScanDirection::Up {
             ranges.reverse();
         }
-        self.differing.append(&mut ranges);
+        self.differing_ranges.append(&mut ranges);
     }
 }
 
 /// Whether the content is well-formed for its range.
-fn is_possible(range: Prefix, content: &Content) -> bool {
+fn is_well_formed(range: Prefix, content: &Content) -> bool {
     match content {
         Content::Hashes(hashes) => {
             hashes.len() <= limits::RANGE_HASHES_MAX
                 && hashes.is_sorted_by(|one, next| one < next)
-                && hashes.iter().all(|hash| range.holds(hash))
+                && hashes.iter().all(|hash| range.contains(hash))
         }
         Content::Parts(parts) => parts.len() == FANOUT && range.digits() < Prefix::DIGITS_MAX,
     }

@@ -18,8 +18,8 @@ impl Hashed for Hash {
 
 type Set = BTreeSet<Hash>;
 
-fn trie(set: &Set) -> Trie<Hash> {
-    let mut trie = Trie::default();
+fn trie(set: &Set) -> MerkleTrie<Hash> {
+    let mut trie = MerkleTrie::default();
     assert!(set.iter().all(|hash| trie.insert(*hash)));
     trie
 }
@@ -30,7 +30,7 @@ fn numbered(numbers: std::ops::Range<u32>) -> Set {
 
 /// An independent implementation of range fingerprints, from WIRE.md.
 fn by_rule(set: &Set, range: Prefix) -> Hash {
-    let held: Set = set.iter().copied().filter(|hash| range.holds(hash)).collect();
+    let held: Set = set.iter().copied().filter(|hash| range.contains(hash)).collect();
     if held.len() <= limits::RANGE_HASHES_MAX || range.digits() == Prefix::DIGITS_MAX {
         return fingerprint_of_hashes(&held);
     }
@@ -48,14 +48,14 @@ struct Cost {
 }
 
 /// Runs a session to its end.
-fn reconcile(own: &Trie<Hash>, peer: &Trie<Hash>, direction: Direction) -> Cost {
-    let mut session = Session::new([Prefix::ALL], direction);
+fn reconcile(own: &MerkleTrie<Hash>, peer: &MerkleTrie<Hash>, direction: ScanDirection) -> Cost {
+    let mut session = ReconcileSession::new([Prefix::ALL], direction);
     let mut cost = Cost::default();
-    while let Some(probes) = session.ask(own) {
+    while let Some(probes) = session.next_probes(own) {
         cost.bytes += codec::encode(&Request::from(Reconcile { probes: probes.clone() })).len();
         let parts = peer.answer(&probes).unwrap();
         cost.bytes += codec::encode::<Answer>(&Ok(Reply::Reconciled(parts.clone()))).len();
-        let found = session.take(own, parts).unwrap();
+        let found = session.process_answer(own, parts).unwrap();
         assert!(found.missing.iter().all(|hash| cost.lacking.insert(*hash)), "told twice");
         assert!(found.surplus.iter().all(|hash| cost.surplus.insert(*hash)), "told twice");
         cost.calls += 1;
@@ -68,20 +68,20 @@ fn reconcile(own: &Trie<Hash>, peer: &Trie<Hash>, direction: Direction) -> Cost 
 fn ten_records_of_a_hundred_thousand_are_found_cheaply() {
     let own = trie(&numbered(0..99_995));
     let peer = trie(&numbered(5..100_000));
-    let cost = reconcile(&own, &peer, Direction::Up);
+    let cost = reconcile(&own, &peer, ScanDirection::Up);
     assert_eq!((cost.lacking, cost.surplus), (numbered(99_995..100_000), numbered(0..5)));
     assert!(cost.calls < 6, "{} calls", cost.calls);
     assert!(cost.bytes < 64 << 10, "{} bytes", cost.bytes);
 
     // The same difference in a set a tenth as large costs much the same.
-    let small = reconcile(&trie(&numbered(0..9_995)), &trie(&numbered(5..10_000)), Direction::Down);
+    let small = reconcile(&trie(&numbered(0..9_995)), &trie(&numbered(5..10_000)), ScanDirection::Down);
     assert!(cost.bytes < 3 * small.bytes, "{} and {} bytes", cost.bytes, small.bytes);
 }
 
 #[test]
 fn equal_sets_reconcile_in_one_call() {
     let set = trie(&numbered(0..10_000));
-    let cost = reconcile(&set, &set.clone(), Direction::Up);
+    let cost = reconcile(&set, &set.clone(), ScanDirection::Up);
     assert_eq!(cost.calls, 1);
     assert!(cost.bytes < 1 << 10, "{} bytes", cost.bytes);
     assert!(cost.lacking.is_empty() && cost.surplus.is_empty());
@@ -91,12 +91,12 @@ fn equal_sets_reconcile_in_one_call() {
 #[test]
 fn empty_set_reconciles_with_little_overhead() {
     let all = numbered(0..20_000);
-    let none = Trie::default();
-    let fetched = reconcile(&none, &trie(&all), Direction::Up);
+    let none = MerkleTrie::default();
+    let fetched = reconcile(&none, &trie(&all), ScanDirection::Up);
     assert_eq!((&fetched.lacking, fetched.surplus.len()), (&all, 0));
     assert!(fetched.bytes < all.len() * (Hash::LEN + 16), "{} bytes", fetched.bytes);
     assert!(fetched.calls < 12, "{} calls", fetched.calls);
-    let pushed = reconcile(&trie(&all), &none, Direction::Down);
+    let pushed = reconcile(&trie(&all), &none, ScanDirection::Down);
     assert_eq!((pushed.lacking.len(), &pushed.surplus), (0, &all));
     assert!(pushed.bytes < 4 << 10, "{} bytes", pushed.bytes);
 }
@@ -122,20 +122,20 @@ fn a_full_call_fits_a_frame() {
 /// Two nodes that reconcile concurrently start from opposite ends.
 #[test]
 fn the_direction_says_what_is_found_first() {
-    let own = Trie::<Hash>::default();
+    let own = MerkleTrie::<Hash>::default();
     let peer = trie(&numbered(0..50_000));
     let first = |direction| {
-        let mut session = Session::new(Prefix::ALL.children(), direction);
+        let mut session = ReconcileSession::new(Prefix::ALL.children(), direction);
         loop {
-            let probes = session.ask(&own).unwrap();
-            let found = session.take(&own, peer.answer(&probes).unwrap()).unwrap();
+            let probes = session.next_probes(&own).unwrap();
+            let found = session.process_answer(&own, peer.answer(&probes).unwrap()).unwrap();
             if !found.missing.is_empty() {
                 return found.missing;
             }
         }
     };
-    let lowest = first(Direction::Up);
-    let highest = first(Direction::Down);
+    let lowest = first(ScanDirection::Up);
+    let highest = first(ScanDirection::Down);
     assert!(lowest.iter().all(|hash| hash.0[0] < 0x80));
     assert!(highest.iter().all(|hash| hash.0[0] >= 0x80));
 }
@@ -143,10 +143,10 @@ fn the_direction_says_what_is_found_first() {
 /// A peer whose answers never agree does not keep a session for ever.
 #[test]
 fn a_session_with_a_liar_ends() {
-    let own = Trie::<Hash>::default();
-    let mut session = Session::new(Prefix::ALL.children(), Direction::Up);
+    let own = MerkleTrie::<Hash>::default();
+    let mut session = ReconcileSession::new(Prefix::ALL.children(), ScanDirection::Up);
     let mut calls = 0;
-    while let Some(probes) = session.ask(&own) {
+    while let Some(probes) = session.next_probes(&own) {
         assert!(probes.len() <= limits::PROBES_MAX);
         let lie = |probe: Probe| {
             let content = if probe.range.digits() < Prefix::DIGITS_MAX {
@@ -156,7 +156,7 @@ fn a_session_with_a_liar_ends() {
             };
             Part { range: probe.range, content }
         };
-        session.take(&own, probes.into_iter().map(lie).collect()).unwrap();
+        session.process_answer(&own, probes.into_iter().map(lie).collect()).unwrap();
         calls += 1;
     }
     assert_eq!(calls, limits::RECONCILE_CALLS_MAX);
@@ -188,13 +188,13 @@ fn answers_to_something_else_are_refused() {
         vec![part(0, Content::Parts(vec![]))],
     ];
     for lie in lies {
-        let mut session = Session::new(ranges.clone(), Direction::Up);
-        let probes = session.ask(&own).unwrap();
+        let mut session = ReconcileSession::new(ranges.clone(), ScanDirection::Up);
+        let probes = session.next_probes(&own).unwrap();
         assert!(probes.iter().map(|probe| &probe.range).eq(&ranges[..probes.len()]));
         let honest = peer.answer(&probes).unwrap();
-        assert!(session.take(&own, lie.clone()).is_err(), "{lie:?}");
-        assert!(session.ask(&own).is_none(), "the session goes on after {lie:?}");
-        assert!(session.take(&own, honest).is_err(), "an answer without a question was taken");
+        assert!(session.process_answer(&own, lie.clone()).is_err(), "{lie:?}");
+        assert!(session.next_probes(&own).is_none(), "the session goes on after {lie:?}");
+        assert!(session.process_answer(&own, honest).is_err(), "an answer without a question was taken");
     }
 }
 
@@ -270,12 +270,12 @@ proptest! {
         prop_assert_eq!(set.fingerprint(range), by_rule(&left, range));
         prop_assert_eq!(set.fingerprint(Prefix::ALL), by_rule(&left, Prefix::ALL));
         prop_assert_eq!(set.range(range).copied().collect::<Vec<_>>(),
-            left.iter().copied().filter(|hash| range.holds(hash)).collect::<Vec<_>>());
+            left.iter().copied().filter(|hash| range.contains(hash)).collect::<Vec<_>>());
     }
 
     #[test]
     fn a_session_finds_the_difference(a in some_hashes(), b in some_hashes(), up in any::<bool>()) {
-        let direction = if up { Direction::Up } else { Direction::Down };
+        let direction = if up { ScanDirection::Up } else { ScanDirection::Down };
         let cost = reconcile(&trie(&a), &trie(&b), direction);
         prop_assert_eq!(cost.lacking, b.difference(&a).copied().collect::<Set>());
         prop_assert_eq!(cost.surplus, a.difference(&b).copied().collect::<Set>());
@@ -286,13 +286,13 @@ proptest! {
     fn a_session_survives_changes(a in some_hashes(), b in some_hashes(), late in some_hashes()) {
         let mut own = trie(&a);
         let mut peer = trie(&b);
-        let mut session = Session::new([Prefix::ALL], Direction::Up);
+        let mut session = ReconcileSession::new([Prefix::ALL], ScanDirection::Up);
         let mut late = late.into_iter();
-        while let Some(probes) = session.ask(&own) {
+        while let Some(probes) = session.next_probes(&own) {
             let answer = peer.answer(&probes).unwrap();
             late.next().map(|hash| own.insert(hash));
             late.next().map(|hash| peer.remove(&hash));
-            let found = session.take(&own, answer).unwrap();
+            let found = session.process_answer(&own, answer).unwrap();
             prop_assert!(found.missing.iter().all(|hash| own.get(hash).is_none()));
             prop_assert!(found.surplus.iter().all(|hash| own.get(hash).is_some()));
         }
@@ -313,16 +313,16 @@ proptest! {
             Ok(parts) => prop_assert!(parts.len() <= probes.len() && codec::encode(&parts).len() <= 1100 * probes.len() + 1),
             Err(_) => prop_assert!(probes.iter().any(|probe| !probe.range.is_valid())),
         }
-        let mut session = Session::new(Prefix::ALL.children(), Direction::Down);
+        let mut session = ReconcileSession::new(Prefix::ALL.children(), ScanDirection::Down);
         for answer in answers {
-            let Some(asked) = session.ask(&set) else { break };
+            let Some(asked) = session.next_probes(&set) else { break };
             // About half of the parts answer a range that was probed.
             let mut ranges = asked.iter().map(|probe| probe.range);
             let answer = answer.into_iter().map(|(range, content, fits)| {
                 Part { range: if fits { ranges.next().unwrap_or(range) } else { range }, content }
             });
-            if session.take(&set, answer.collect()).is_err() {
-                prop_assert!(session.ask(&set).is_none());
+            if session.process_answer(&set, answer.collect()).is_err() {
+                prop_assert!(session.next_probes(&set).is_none());
             }
         }
     }

@@ -19,37 +19,37 @@ pub trait Hashed {
 
 /// A set of items, keyed by hash.
 #[derive(Debug, Clone)]
-pub struct Trie<T>(Node<T>);
+pub struct MerkleTrie<T>(TrieNode<T>);
 
 #[derive(Debug, Clone)]
-struct Node<T> {
+struct TrieNode<T> {
     count: usize,
     /// Cached until the subtree changes.
     fingerprint: OnceLock<Hash>,
-    below: Below<T>,
+    contents: NodeContents<T>,
 }
 
 #[derive(Debug, Clone)]
-enum Below<T> {
+enum NodeContents<T> {
     /// Sorted by hash.
-    Few(Vec<T>),
+    Leaf(Vec<T>),
     /// By the next digit.
-    Parts(Box<[Node<T>; FANOUT]>),
+    Branch(Box<[TrieNode<T>; FANOUT]>),
 }
 
-impl<T> Default for Trie<T> {
+impl<T> Default for MerkleTrie<T> {
     fn default() -> Self {
-        Self(Node::default())
+        Self(TrieNode::default())
     }
 }
 
-impl<T> Default for Node<T> {
+impl<T> Default for TrieNode<T> {
     fn default() -> Self {
-        Self { count: 0, fingerprint: OnceLock::new(), below: Below::Few(Vec::new()) }
+        Self { count: 0, fingerprint: OnceLock::new(), contents: NodeContents::Leaf(Vec::new()) }
     }
 }
 
-impl<T: Hashed> Trie<T> {
+impl<T: Hashed> MerkleTrie<T> {
     /// The number of items.
     pub fn len(&self) -> usize {
         self.0.count
@@ -65,9 +65,9 @@ impl<T: Hashed> Trie<T> {
         let mut node = &self.0;
         let mut digits = 0;
         loop {
-            match &node.below {
-                Below::Few(items) => return items.get(position(items, hash).ok()?),
-                Below::Parts(parts) => node = &parts[digit_of(hash, digits)],
+            match &node.contents {
+                NodeContents::Leaf(items) => return items.get(position(items, hash).ok()?),
+                NodeContents::Branch(parts) => node = &parts[digit_of(hash, digits)],
             }
             digits += 1;
         }
@@ -86,12 +86,12 @@ impl<T: Hashed> Trie<T> {
     /// The items in a range, sorted by hash.
     pub fn range(&self, range: Prefix) -> impl Iterator<Item = &T> {
         // A leaf may cover more than the range.
-        self.node(range).0.iter().filter(move |item| range.holds(item.hash()))
+        self.covering_node(range).0.iter().filter(move |item| range.contains(item.hash()))
     }
 
     /// The fingerprint of a range.
     pub fn fingerprint(&self, range: Prefix) -> Hash {
-        match self.node(range) {
+        match self.covering_node(range) {
             (node, true) => node.fingerprint(),
             _ => fingerprint_of_hashes(self.range(range).map(Hashed::hash)),
         }
@@ -99,21 +99,21 @@ impl<T: Hashed> Trie<T> {
 
     /// The hashes in a range if they are few, and otherwise the fingerprints of its subranges.
     pub fn content(&self, range: Prefix) -> Content {
-        match self.node(range) {
-            (Node { below: Below::Parts(parts), .. }, true) => {
-                Content::Parts(parts.iter().map(Node::fingerprint).collect())
+        match self.covering_node(range) {
+            (TrieNode { contents: NodeContents::Branch(parts), .. }, true) => {
+                Content::Parts(parts.iter().map(TrieNode::fingerprint).collect())
             }
             _ => Content::Hashes(self.range(range).map(|item| *item.hash()).collect()),
         }
     }
 
     /// The lowest node that holds all of a range, and whether it holds nothing else.
-    fn node(&self, range: Prefix) -> (&Node<T>, bool) {
+    fn covering_node(&self, range: Prefix) -> (&TrieNode<T>, bool) {
         let mut node = &self.0;
         for position in 0..range.digits() {
-            match &node.below {
-                Below::Few(_) => return (node, false),
-                Below::Parts(parts) => node = &parts[range.digit(position)],
+            match &node.contents {
+                NodeContents::Leaf(_) => return (node, false),
+                NodeContents::Branch(parts) => node = &parts[range.digit(position)],
             }
         }
         (node, true)
@@ -124,41 +124,41 @@ fn position<T: Hashed>(items: &[T], hash: &Hash) -> Result<usize, usize> {
     items.binary_search_by(|item| item.hash().cmp(hash))
 }
 
-impl<T: Hashed> Node<T> {
+impl<T: Hashed> TrieNode<T> {
     /// `digits` is the depth of this node.
     fn insert(&mut self, item: T, digits: u8) -> bool {
-        let inserted = match &mut self.below {
-            Below::Few(items) => match position(items, item.hash()) {
+        let inserted = match &mut self.contents {
+            NodeContents::Leaf(items) => match position(items, item.hash()) {
                 Ok(_) => false,
                 Err(index) => {
                     items.insert(index, item);
                     true
                 }
             },
-            Below::Parts(parts) => parts[digit_of(item.hash(), digits)].insert(item, digits + 1),
+            NodeContents::Branch(parts) => parts[digit_of(item.hash(), digits)].insert(item, digits + 1),
         };
         if inserted {
             self.count += 1;
             self.fingerprint.take();
-            self.divide(digits);
+            self.split_if_large(digits);
         }
         inserted
     }
 
     fn remove(&mut self, hash: &Hash, digits: u8) -> Option<T> {
-        let removed = match &mut self.below {
-            Below::Few(items) => items.remove(position(items, hash).ok()?),
-            Below::Parts(parts) => parts[digit_of(hash, digits)].remove(hash, digits + 1)?,
+        let removed = match &mut self.contents {
+            NodeContents::Leaf(items) => items.remove(position(items, hash).ok()?),
+            NodeContents::Branch(parts) => parts[digit_of(hash, digits)].remove(hash, digits + 1)?,
         };
         self.count -= 1;
         self.fingerprint.take();
-        self.gather();
+        self.merge_if_small();
         Some(removed)
     }
 
     /// Splits a leaf that has grown too long into sixteen children.
-    fn divide(&mut self, digits: u8) {
-        if let Below::Few(items) = &mut self.below
+    fn split_if_large(&mut self, digits: u8) {
+        if let NodeContents::Leaf(items) = &mut self.contents
             && items.len() > RANGE_HASHES_MAX
             && digits < Prefix::DIGITS_MAX
         {
@@ -166,30 +166,30 @@ impl<T: Hashed> Node<T> {
             for item in items.drain(..) {
                 parts[digit_of(item.hash(), digits)].insert(item, digits + 1);
             }
-            self.below = Below::Parts(parts);
+            self.contents = NodeContents::Branch(parts);
         }
     }
 
     /// Merges the children into one leaf once they hold few enough items.
-    fn gather(&mut self) {
-        if let Below::Parts(parts) = &mut self.below
+    fn merge_if_small(&mut self) {
+        if let NodeContents::Branch(parts) = &mut self.contents
             && self.count <= RANGE_HASHES_MAX
         {
             let mut all = Vec::with_capacity(self.count);
             for part in parts.iter_mut() {
                 // With so few items, every child is a leaf.
-                if let Below::Few(items) = &mut part.below {
+                if let NodeContents::Leaf(items) = &mut part.contents {
                     all.append(items);
                 }
             }
-            self.below = Below::Few(all);
+            self.contents = NodeContents::Leaf(all);
         }
     }
 
     fn fingerprint(&self) -> Hash {
-        *self.fingerprint.get_or_init(|| match &self.below {
-            Below::Few(items) => fingerprint_of_hashes(items.iter().map(Hashed::hash)),
-            Below::Parts(parts) => {
+        *self.fingerprint.get_or_init(|| match &self.contents {
+            NodeContents::Leaf(items) => fingerprint_of_hashes(items.iter().map(Hashed::hash)),
+            NodeContents::Branch(parts) => {
                 let parts: [Hash; FANOUT] = array::from_fn(|digit| parts[digit].fingerprint());
                 fingerprint_of_parts(&parts)
             }
@@ -197,9 +197,9 @@ impl<T: Hashed> Node<T> {
     }
 
     fn iter(&self) -> Box<dyn Iterator<Item = &T> + '_> {
-        match &self.below {
-            Below::Few(items) => Box::new(items.iter()),
-            Below::Parts(parts) => Box::new(parts.iter().flat_map(Self::iter)),
+        match &self.contents {
+            NodeContents::Leaf(items) => Box::new(items.iter()),
+            NodeContents::Branch(parts) => Box::new(parts.iter().flat_map(Self::iter)),
         }
     }
 }

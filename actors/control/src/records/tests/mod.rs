@@ -79,11 +79,11 @@ fn keyset_with(number: u64, admins: &[u8], orchestrators: &[u8]) -> Record {
 #[test]
 fn the_highest_version_of_an_author_is_kept() {
     let mut set = set_of(&[keyset(1)]);
-    assert_eq!(set.insert(domain(10, 2, 1, "b")), Inserted::New);
-    assert_eq!(set.insert(domain(10, 2, 1, "b")), Inserted::Known);
-    assert_eq!(set.insert(domain(10, 1, 1, "a")), Inserted::Superseded);
-    assert_eq!(set.insert(domain(10, 3, 1, "c")), Inserted::New);
-    assert_eq!(set.insert(domain(11, 1, 1, "other author")), Inserted::New);
+    assert_eq!(set.insert(domain(10, 2, 1, "b")), InsertOutcome::New);
+    assert_eq!(set.insert(domain(10, 2, 1, "b")), InsertOutcome::Known);
+    assert_eq!(set.insert(domain(10, 1, 1, "a")), InsertOutcome::Superseded);
+    assert_eq!(set.insert(domain(10, 3, 1, "c")), InsertOutcome::New);
+    assert_eq!(set.insert(domain(11, 1, 1, "other author")), InsertOutcome::New);
     assert_eq!(set.count(), 3);
     assert_eq!(set.iter().count(), 3);
 }
@@ -97,27 +97,27 @@ fn a_record_of_another_cluster_is_no_record_here() {
 #[test]
 fn only_what_the_keyset_admits_is_kept() {
     let mut set = set();
-    assert_eq!(set.insert(domain(10, 1, 1, "too early")), Inserted::Refused);
+    assert_eq!(set.insert(domain(10, 1, 1, "too early")), InsertOutcome::Refused);
     set.insert(keyset_with(1, &[10], &ORCHESTRATORS));
-    assert_eq!(set.insert(domain(10, 1, 1, "by admin")), Inserted::New);
-    assert_eq!(set.insert(domain(99, 9, 1, "by stranger")), Inserted::Refused);
-    assert_eq!(set.insert(domain(ORCHESTRATORS[0], 9, 1, "by orchestrator")), Inserted::Refused);
+    assert_eq!(set.insert(domain(10, 1, 1, "by admin")), InsertOutcome::New);
+    assert_eq!(set.insert(domain(99, 9, 1, "by stranger")), InsertOutcome::Refused);
+    assert_eq!(set.insert(domain(ORCHESTRATORS[0], 9, 1, "by orchestrator")), InsertOutcome::Refused);
     assert_eq!(set.domain(&DomainId([1; 16])).unwrap().name, "by admin");
     // A new keyset replaces the admin: the old admin's record is dropped, and the new one's is accepted.
     set.insert(keyset_with(2, &[99], &ORCHESTRATORS));
     assert_eq!((set.domain(&DomainId([1; 16])), set.count()), (None, 1));
-    assert_eq!(set.insert(domain(99, 9, 1, "by stranger")), Inserted::New);
-    assert_eq!(set.insert(domain(10, 1, 1, "by admin")), Inserted::Refused);
+    assert_eq!(set.insert(domain(99, 9, 1, "by stranger")), InsertOutcome::New);
+    assert_eq!(set.insert(domain(10, 1, 1, "by admin")), InsertOutcome::Refused);
 }
 
 #[test]
 fn stolen_keys_record_is_superseded_under_the_next_keyset() {
     let mut set = set_of(&[keyset(1), domain(10, u64::MAX, 1, "the thief's")]);
     let next = Record::sign(&signer(11), cluster(), Version::first(2), domain_named(1, "the owner's"));
-    assert_eq!(set.insert(next.clone()), Inserted::Refused, "there is no such keyset yet");
+    assert_eq!(set.insert(next.clone()), InsertOutcome::Refused, "there is no such keyset yet");
     // This holds even while the stolen key is still an admin's.
     set.insert(keyset(2));
-    assert_eq!(set.insert(next), Inserted::New);
+    assert_eq!(set.insert(next), InsertOutcome::New);
     assert_eq!(set.domain(&DomainId([1; 16])).unwrap().name, "the owner's");
 }
 
@@ -125,11 +125,11 @@ fn stolen_keys_record_is_superseded_under_the_next_keyset() {
 fn the_root_alone_makes_keysets() {
     let mut set = set();
     set.insert(keyset_with(1, &[10], &ORCHESTRATORS));
-    assert_eq!(set.insert(record(10, 9, Payload::Keyset(keyset_of(&[10, 66], &[66])))), Inserted::Refused);
+    assert_eq!(set.insert(record(10, 9, Payload::Keyset(keyset_of(&[10, 66], &[66])))), InsertOutcome::Refused);
     // A keyset with a non-zero counter is refused, so a number cannot be reused.
     let again = Version { keyset: 1, counter: 1 };
     let again = Record::sign(&signer(ROOT), cluster(), again, Payload::Keyset(keyset_of(&[66], &[66])));
-    assert_eq!(set.insert(again), Inserted::Refused);
+    assert_eq!(set.insert(again), InsertOutcome::Refused);
     assert_eq!(set.keyset().map(|(number, keyset)| (number, keyset.admins.len())), Some((1, 1)));
     assert_eq!(set.winner(&Subject::Keyset), set.keyset_record());
     assert_eq!(set.winners().count(), 1);
@@ -138,7 +138,7 @@ fn the_root_alone_makes_keysets() {
 #[test]
 fn orchestrators_may_only_reencrypt_secrets() {
     let mut set = set_of(&[keyset_with(1, &[10], &ORCHESTRATORS)]);
-    assert_eq!(set.insert(secret(ORCHESTRATORS[0], 1)), Inserted::Refused, "nobody knows such a storage");
+    assert_eq!(set.insert(secret(ORCHESTRATORS[0], 1)), InsertOutcome::Refused, "nobody knows such a storage");
     set.insert_all([secret(10, 1), storage(10, 1, "a")]);
     let id = SecretId::StorageMinting(RepositoryId([1; 16]));
     let subject = Subject::Secret(id);
@@ -146,9 +146,9 @@ fn orchestrators_may_only_reencrypt_secrets() {
     assert_eq!(set.winner(&subject).map(|record| record.version().counter), Some(1));
     set.insert(secret(ORCHESTRATORS[2], 2));
     assert_eq!(set.winner(&subject).map(|record| *record.author()), Some(key(ORCHESTRATORS[2])));
-    assert!(set.secrets().eq([id]));
+    assert!(set.secret_ids().eq([id]));
     set.insert(revocation(ORCHESTRATORS[0], 1));
-    assert!(!set.client_revoked(&client(1)));
+    assert!(!set.is_client_revoked(&client(1)));
 }
 
 /// Its boxes may be the only ones that a node can decrypt.
@@ -159,10 +159,10 @@ fn secret_from_a_removed_orchestrator_stays_available() {
     let id = SecretId::StorageMinting(RepositoryId([1; 16]));
     set.insert(keyset_with(2, &[10], &ORCHESTRATORS[..2]));
     assert_eq!((set.winner(&Subject::Secret(id)), set.count()), (None, 2));
-    assert!(set.secrets().eq([id]));
-    assert_eq!(set.sealed(id), [&records[2]]);
-    let restored = RecordSet::restore(cluster(), key(ROOT), set.held().cloned());
-    assert!(restored == set && restored.sealed(id) == [&records[2]]);
+    assert!(set.secret_ids().eq([id]));
+    assert_eq!(set.secret_records(id), [&records[2]]);
+    let restored = RecordSet::restore(cluster(), key(ROOT), set.stored_records().cloned());
+    assert!(restored == set && restored.secret_records(id) == [&records[2]]);
 }
 
 #[test]
@@ -170,14 +170,14 @@ fn records_of_unknown_kinds_are_kept() {
     let mut set = set_of(&[keyset(1)]);
     let orchestrator = ORCHESTRATORS[0];
     for (author, kind, expected) in [
-        (10, 70, Inserted::New),
-        (orchestrator, 70, Inserted::Refused),
-        (10, 1, Inserted::Refused),
-        (ROOT, 1, Inserted::New),
-        (10, 170, Inserted::New),
-        (orchestrator, 170, Inserted::Refused),
-        (orchestrator, 200, Inserted::Refused),
-        (10, 224, Inserted::Refused),
+        (10, 70, InsertOutcome::New),
+        (orchestrator, 70, InsertOutcome::Refused),
+        (10, 1, InsertOutcome::Refused),
+        (ROOT, 1, InsertOutcome::New),
+        (10, 170, InsertOutcome::New),
+        (orchestrator, 170, InsertOutcome::Refused),
+        (orchestrator, 200, InsertOutcome::Refused),
+        (10, 224, InsertOutcome::Refused),
     ] {
         assert_eq!(set.insert(unknown(author, kind, 9)), expected, "{kind} by {author}");
     }
@@ -187,28 +187,28 @@ fn records_of_unknown_kinds_are_kept() {
 fn batch_may_contain_its_own_dependencies() {
     let set = set_of(&[keyset_with(1, &[10], &ORCHESTRATORS)]);
     let both = [secret(10, 1), storage(10, 1, "a")];
-    assert_eq!((set.refused(&both), set.refused(&both[..1])), (None, Some(&both[0])));
+    assert_eq!((set.first_refused(&both), set.first_refused(&both[..1])), (None, Some(&both[0])));
     let next = Record::sign(&signer(11), cluster(), Version::first(2), domain_named(1, "a"));
     let with_keyset = [next.clone(), keyset_with(2, &[11], &ORCHESTRATORS)];
-    assert_eq!((set.refused(&with_keyset), set.refused(&with_keyset[..1])), (None, Some(&next)));
+    assert_eq!((set.first_refused(&with_keyset), set.first_refused(&with_keyset[..1])), (None, Some(&next)));
 }
 
 #[test]
 fn a_revocation_stays() {
     let mut set = set_of(&[keyset(1), revocation(ADMINS[0], 1)]);
-    assert!(set.client_revoked(&client(1)));
-    assert!(!set.client_revoked(&client(2)));
+    assert!(set.is_client_revoked(&client(1)));
+    assert!(!set.is_client_revoked(&client(2)));
     // A later record for this subject can only be another revocation.
     let payload = Payload::ClientRevocation(Revocation::new(client(1), "by mistake"));
-    assert_eq!(set.insert(record(ADMINS[0], 2, payload)), Inserted::New);
-    assert!(set.client_revoked(&client(1)));
+    assert_eq!(set.insert(record(ADMINS[0], 2, payload)), InsertOutcome::New);
+    assert!(set.is_client_revoked(&client(1)));
     // It survives its author's removal if another admin has signed it too.
     set.insert(revocation(ADMINS[1], 1));
     set.insert(keyset_with(2, &ADMINS[1..], &ORCHESTRATORS));
-    assert!(set.client_revoked(&client(1)));
+    assert!(set.is_client_revoked(&client(1)));
     let payload = Payload::TokenRevocation(Revocation::new(token(1), ""));
     set.insert(record(ADMINS[1], 1, payload));
-    assert!(set.token_revoked(&token(1)) && !set.token_revoked(&token(2)));
+    assert!(set.is_token_revoked(&token(1)) && !set.is_token_revoked(&token(2)));
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn large_records_are_fetched_in_parts() {
     while !rest.is_empty() {
         let given: Vec<_> = set.fetch(rest).map(|record| record.signed().clone()).collect();
         assert!(protocol::codec::encode(&given).len() <= limits::RECORDS_BYTES_MAX);
-        rest = &rest[served(rest, given.last().map(|signed| signed.hash()))..];
+        rest = &rest[settled_count(rest, given.last().map(|signed| signed.hash()))..];
         assert!(given.iter().all(|signed| fetched.insert(signed.hash())), "fetched twice");
         frames += 1;
     }
@@ -294,11 +294,11 @@ fn merge_separates_records_to_write_from_records_to_drop() {
         let records =
             [(10, 1, 1, 1), (10, 2, 1, 2), (10, 4, 1, 4), (10, 3, 1, 3), (11, 1, 2, 5), (11, 1, 2, 5), (99, 1, 1, 1)];
         let records = records.map(|(author, counter, id, uses)| make(author, counter, id, uses));
-        let Sifted { fresh, replaced } = set.sift(records.to_vec());
+        let DiskChanges { to_write: fresh, to_delete: replaced } = set.plan_insert(records.to_vec());
         let hashes = |records: &[Record]| records.iter().map(|record| *record.hash()).collect::<BTreeSet<_>>();
         assert_eq!(hashes(&fresh), hashes(&[make(10, 4, 1, 4), make(11, 1, 2, 5)]));
         assert_eq!(replaced, [*make(10, 2, 1, 2).hash()]);
-        assert!(set.sift(fresh_of(&set)).fresh.is_empty());
+        assert!(set.plan_insert(fresh_of(&set)).to_write.is_empty());
     }
 }
 
@@ -318,7 +318,7 @@ fn digests_are_the_fingerprints_of_ranges() {
     let few = [keyset(1), domain(10, 1, 1, "a"), domain(10, 1, 2, "b"), domain(11, 1, 2, "b")];
     let set = set_of(&few);
     let by_rule = |range: Prefix| {
-        let held = few.iter().map(|record| *record.hash()).filter(|hash| range.holds(hash));
+        let held = few.iter().map(|record| *record.hash()).filter(|hash| range.contains(hash));
         fingerprint_of_hashes(&held.collect::<BTreeSet<_>>())
     };
     assert_eq!(set.digest(), by_rule(Prefix::ALL));
@@ -457,8 +457,8 @@ proptest! {
         let all: Vec<Record> = before.iter().chain(&after).cloned().collect();
         let before = merged(&keyset, &before);
         let after = merged(&keyset, &all);
-        prop_assert!(after.client_revoked(&client(1)) || !before.client_revoked(&client(1)));
-        prop_assert!(after.token_revoked(&token(1)) || !before.token_revoked(&token(1)));
+        prop_assert!(after.is_client_revoked(&client(1)) || !before.is_client_revoked(&client(1)));
+        prop_assert!(after.is_token_revoked(&token(1)) || !before.is_token_revoked(&token(1)));
     }
 
     #[test]
@@ -467,10 +467,10 @@ proptest! {
         let mixed = records.chunks(4).zip(keysets.iter().cycle());
         let mixed = mixed.flat_map(|(records, keyset)| [keyset].into_iter().chain(records));
         for record in mixed.cloned() {
-            let judged = set.judge(&record);
+            let judged = set.insert_outcome(&record);
             let before = set.digest();
             prop_assert_eq!(set.insert(record), judged);
-            prop_assert_eq!(set.digest() != before, judged == Inserted::New);
+            prop_assert_eq!(set.digest() != before, judged == InsertOutcome::New);
             prop_assert_eq!(set.digest(), set_of(set.iter()).digest(), "a kept digest was stale");
         }
     }
@@ -486,7 +486,7 @@ proptest! {
             batch.extend(keysets.into_iter().map(|pick| KEYSETS[pick].clone()));
             let mut whole = set.clone();
             whole.insert_all(batch.clone());
-            let Sifted { fresh, replaced } = set.sift(batch);
+            let DiskChanges { to_write: fresh, to_delete: replaced } = set.plan_insert(batch);
             for hash in replaced {
                 prop_assert!(disk.remove(&hash).is_some());
             }
@@ -495,7 +495,7 @@ proptest! {
             }
             set.insert_all(fresh);
             same(&set, &whole);
-            let held: BTreeSet<Hash> = set.held().map(|record| *record.hash()).collect();
+            let held: BTreeSet<Hash> = set.stored_records().map(|record| *record.hash()).collect();
             prop_assert!(disk.keys().eq(&held));
             same(&set, &RecordSet::restore(cluster(), key(ROOT), disk.values().cloned()));
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use protocol::record::reconcile::{Part, Probe};
 
 use super::*;
-use crate::records::reconcile::{Direction, Session};
+use crate::records::reconcile::{ReconcileSession, ScanDirection};
 
 const REPLICAS: usize = 3;
 
@@ -37,7 +37,7 @@ enum Event {
 struct Network {
     replicas: Vec<RecordSet>,
     /// Keyed by caller and callee.
-    sessions: BTreeMap<(usize, usize), Session>,
+    sessions: BTreeMap<(usize, usize), ReconcileSession>,
     packets: Vec<Packet>,
     submitted: Vec<Record>,
 }
@@ -52,7 +52,7 @@ impl Network {
         match event {
             Event::Submit(replica, record) => {
                 let record = POOL[record].clone();
-                if self.replicas[replica].insert(record.clone()) != Inserted::Refused {
+                if self.replicas[replica].insert(record.clone()) != InsertOutcome::Refused {
                     self.submitted.push(record);
                 }
             }
@@ -73,14 +73,14 @@ impl Network {
     }
 
     fn begin(&mut self, from: usize, to: usize) {
-        let direction = if from < to { Direction::Up } else { Direction::Down };
-        self.sessions.insert((from, to), Session::new(Prefix::ALL.children(), direction));
+        let direction = if from < to { ScanDirection::Up } else { ScanDirection::Down };
+        self.sessions.insert((from, to), ReconcileSession::new(Prefix::ALL.children(), direction));
         self.ask(from, to);
     }
 
     fn ask(&mut self, from: usize, to: usize) {
         let Some(session) = self.sessions.get_mut(&(from, to)) else { return };
-        match session.ask(self.replicas[from].by_hash()) {
+        match session.next_probes(self.replicas[from].by_hash()) {
             Some(probes) => self.packets.push(Packet::Ask { from, to, probes }),
             None => _ = self.sessions.remove(&(from, to)),
         }
@@ -95,7 +95,7 @@ impl Network {
             Packet::Sent { from, to, parts } => {
                 let Some(session) = self.sessions.get_mut(&(from, to)) else { return };
                 // It may be the answer to an earlier question.
-                let Ok(found) = session.take(self.replicas[from].by_hash(), parts) else {
+                let Ok(found) = session.process_answer(self.replicas[from].by_hash(), parts) else {
                     self.sessions.remove(&(from, to));
                     return;
                 };

@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 
 /// The latest promise of each voter that made one here.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promises(BTreeMap<u64, Promise>);
+pub struct VoterPromises(BTreeMap<u64, Promise>);
 
-impl Promises {
+impl VoterPromises {
     /// Records a promise, and returns whether it is later than the known one. At the limit, the voters with the oldest
     /// promises are dropped, since they left long ago.
-    pub fn note(&mut self, voter: u64, promise: Promise) -> bool {
+    pub fn record(&mut self, voter: u64, promise: Promise) -> bool {
         if self.0.get(&voter).is_some_and(|recorded| *recorded >= promise) {
             return false;
         }
@@ -36,12 +36,12 @@ impl Promises {
     }
 
     /// The latest promise of a voter.
-    pub fn of(&self, voter: u64) -> Option<Promise> {
+    pub fn latest_of(&self, voter: u64) -> Option<Promise> {
         self.0.get(&voter).copied()
     }
 }
 
 /// Whether a voter whose disk held `on_disk` at its start has forgotten a promise.
-pub fn is_forgotten(on_disk: Promise, promised: Option<Promise>) -> bool {
+pub fn has_forgotten_promise(on_disk: Promise, promised: Option<Promise>) -> bool {
     promised.is_some_and(|promised| promised > on_disk)
 }

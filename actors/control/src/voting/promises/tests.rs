@@ -8,33 +8,33 @@ fn promise(term: u64, index: u64) -> Promise {
 
 #[test]
 fn recorded_promise_only_increases() {
-    let mut promises = Promises::default();
-    assert!(promises.note(7, promise(2, 10)));
-    assert!(!promises.note(7, promise(2, 10)));
-    assert!(!promises.note(7, promise(1, 99)), "an older term, whatever was sent in it");
-    assert!(promises.note(7, promise(3, 0)), "a vote in a later term");
-    assert_eq!((promises.of(7), promises.of(8)), (Some(promise(3, 0)), None));
+    let mut promises = VoterPromises::default();
+    assert!(promises.record(7, promise(2, 10)));
+    assert!(!promises.record(7, promise(2, 10)));
+    assert!(!promises.record(7, promise(1, 99)), "an older term, whatever was sent in it");
+    assert!(promises.record(7, promise(3, 0)), "a vote in a later term");
+    assert_eq!((promises.latest_of(7), promises.latest_of(8)), (Some(promise(3, 0)), None));
 }
 
 #[test]
 fn a_disk_is_old_if_a_later_promise_is_remembered() {
     let kept = promise(3, 20);
     for kept_promise in [None, Some(promise(3, 20)), Some(promise(3, 0)), Some(promise(2, 99))] {
-        assert!(!is_forgotten(kept, kept_promise), "{kept_promise:?}");
+        assert!(!has_forgotten_promise(kept, kept_promise), "{kept_promise:?}");
     }
     let other_candidate = Promise { candidate: 6, ..promise(3, 0) };
     for forgotten in [promise(3, 21), promise(4, 0), other_candidate] {
-        assert!(is_forgotten(kept, Some(forgotten)), "{forgotten:?}");
+        assert!(has_forgotten_promise(kept, Some(forgotten)), "{forgotten:?}");
     }
 }
 
 #[test]
 fn those_who_left_long_ago_are_forgotten_first() {
-    let mut promises = Promises::default();
+    let mut promises = VoterPromises::default();
     for voter in 0..=limits::PROMISES_KEPT_MAX as u64 {
-        promises.note(voter, promise(1 + voter, 0));
+        promises.record(voter, promise(1 + voter, 0));
     }
-    assert_eq!((promises.of(0), promises.of(1)), (None, Some(promise(2, 0))));
+    assert_eq!((promises.latest_of(0), promises.latest_of(1)), (None, Some(promise(2, 0))));
     // The others keep what they have.
     assert_eq!(promises.0.len(), limits::PROMISES_KEPT_MAX);
 }
@@ -68,29 +68,29 @@ proptest! {
         let mut disk = promise(0, 0);
         let mut copy = disk;
         let mut since_copy = false;
-        let mut promises = Promises::default();
+        let mut promises = VoterPromises::default();
         prop_assert!(copy == disk && !since_copy);
         for event in events {
             match event {
                 Event::Vote(terms) => {
                     disk.term += terms;
-                    promises.note(1, promise(disk.term, 0));
+                    promises.record(1, promise(disk.term, 0));
                     since_copy = true;
                 }
                 Event::Append(entries) => {
                     disk.index += entries;
-                    promises.note(1, disk);
+                    promises.record(1, disk);
                     since_copy = true;
                 }
                 Event::Truncate(terms, entries) => {
                     disk = promise(disk.term + terms, disk.index.saturating_sub(entries));
-                    promises.note(1, disk);
+                    promises.record(1, disk);
                     since_copy = true;
                 }
                 Event::Copy => (copy, since_copy) = (disk, false),
             }
-            prop_assert!(!is_forgotten(disk, promises.of(1)));
-            prop_assert_eq!(is_forgotten(copy, promises.of(1)), since_copy);
+            prop_assert!(!has_forgotten_promise(disk, promises.latest_of(1)));
+            prop_assert_eq!(has_forgotten_promise(copy, promises.latest_of(1)), since_copy);
         }
     }
 }

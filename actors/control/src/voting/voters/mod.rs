@@ -12,7 +12,7 @@ use protocol::ids::NodeId;
 
 /// The Raft membership, as the leader sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Voters {
+pub struct RaftMembership {
     /// The current sets of voters: two during joint consensus.
     pub configs: Vec<BTreeSet<u64>>,
     /// Everyone that the log is replicated to, learners included.
@@ -23,7 +23,7 @@ pub struct Voters {
 
 /// The leader's next membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum MembershipChange {
     /// Replicate the log to a newcomer that does not vote yet.
     Learn(u64, NodeId),
     /// Let these vote, and no others.
@@ -34,9 +34,13 @@ pub enum Step {
 
 /// The next step towards a roster (voter ids and their nodes), if one can be taken
 /// now. `alive` are the nodes that answer, the leader among them.
-pub fn next_step(membership: &Voters, roster: &BTreeMap<u64, NodeId>, alive: &BTreeSet<NodeId>) -> Option<Step> {
+pub fn next_step(
+    membership: &RaftMembership,
+    roster: &BTreeMap<u64, NodeId>,
+    alive: &BTreeSet<NodeId>,
+) -> Option<MembershipChange> {
     if let Some((voter, node)) = roster.iter().find(|(voter, _)| !membership.members.contains_key(voter)) {
-        return Some(Step::Learn(*voter, *node));
+        return Some(MembershipChange::Learn(*voter, *node));
     }
     let voting = membership.configs.last()?;
     let answers = |voter: &u64| roster.get(voter).is_some_and(|node| alive.contains(node));
@@ -48,12 +52,12 @@ pub fn next_step(membership: &Voters, roster: &BTreeMap<u64, NodeId>, alive: &BT
         // If a replacement is catching up, wait and swap in one step: fewer voters would tolerate fewer failures.
         let awaits_replacement = removes_voter && is_learner_catching_up && membership.configs.len() == 1;
         let has_quorum = target.iter().filter(|voter| answers(voter)).count() > target.len() / 2;
-        return (has_quorum && !awaits_replacement).then_some(Step::Vote(target));
+        return (has_quorum && !awaits_replacement).then_some(MembershipChange::Vote(target));
     }
 
     let removed: BTreeSet<u64> =
         membership.members.keys().copied().filter(|voter| !roster.contains_key(voter)).collect();
-    (!removed.is_empty()).then_some(Step::Forget(removed))
+    (!removed.is_empty()).then_some(MembershipChange::Forget(removed))
 }
 
 /// Whether the `leaving` nodes can be removed. The reachable nodes that remain must be a majority both of the current

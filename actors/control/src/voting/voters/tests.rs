@@ -18,15 +18,15 @@ fn set(numbers: &[u64]) -> BTreeSet<u64> {
     numbers.iter().copied().collect()
 }
 
-fn voters(voting: &[u64]) -> Voters {
-    Voters { configs: vec![set(voting)], members: roster(voting), caught_up: set(voting) }
+fn voters(voting: &[u64]) -> RaftMembership {
+    RaftMembership { configs: vec![set(voting)], members: roster(voting), caught_up: set(voting) }
 }
 
 /// Applies a step as openraft does, through joint consensus.
-fn take(now: &mut Voters, step: Step) {
+fn take(now: &mut RaftMembership, step: MembershipChange) {
     match step {
-        Step::Learn(voter, node) => _ = now.members.insert(voter, node),
-        Step::Vote(target) => {
+        MembershipChange::Learn(voter, node) => _ = now.members.insert(voter, node),
+        MembershipChange::Vote(target) => {
             let last = now.configs.last().unwrap().clone();
             let gone: Vec<u64> = now.configs.iter().flatten().filter(|v| !target.contains(v)).copied().collect();
             if last == target || now.configs.len() > 1 && now.configs.contains(&target) {
@@ -38,7 +38,7 @@ fn take(now: &mut Voters, step: Step) {
                 now.configs = vec![last, target];
             }
         }
-        Step::Forget(over) => now.members.retain(|voter, _| !over.contains(voter)),
+        MembershipChange::Forget(over) => now.members.retain(|voter, _| !over.contains(voter)),
     }
 }
 
@@ -47,22 +47,22 @@ fn a_newcomer_learns_first_and_votes_when_it_has_caught_up() {
     let four = roster(&[1, 2, 3, 4]);
     let all = nodes(&[1, 2, 3, 4]);
     let mut now = voters(&[1, 2, 3]);
-    assert_eq!(next_step(&now, &four, &all), Some(Step::Learn(4, node(4))));
+    assert_eq!(next_step(&now, &four, &all), Some(MembershipChange::Learn(4, node(4))));
     now.members = four.clone();
     assert_eq!(next_step(&now, &four, &all), None);
     now.caught_up.insert(4);
     assert_eq!(next_step(&now, &four, &nodes(&[1, 2, 3])), None, "it is gone again");
-    assert_eq!(next_step(&now, &four, &all), Some(Step::Vote(set(&[1, 2, 3, 4]))));
+    assert_eq!(next_step(&now, &four, &all), Some(MembershipChange::Vote(set(&[1, 2, 3, 4]))));
     // A change that was interrupted in joint consensus is completed.
     now.configs.push(set(&[1, 2, 3, 4]));
-    assert_eq!(next_step(&now, &four, &all), Some(Step::Vote(set(&[1, 2, 3, 4]))));
+    assert_eq!(next_step(&now, &four, &all), Some(MembershipChange::Vote(set(&[1, 2, 3, 4]))));
 }
 
 #[test]
 fn a_newcomer_that_is_ready_does_not_wait_for_one_that_is_not() {
     let five = roster(&[1, 2, 3, 4, 5]);
-    let now = Voters { members: five.clone(), caught_up: set(&[1, 2, 3, 4]), ..voters(&[1, 2, 3]) };
-    assert_eq!(next_step(&now, &five, &nodes(&[1, 2, 3, 4, 5])), Some(Step::Vote(set(&[1, 2, 3, 4]))));
+    let now = RaftMembership { members: five.clone(), caught_up: set(&[1, 2, 3, 4]), ..voters(&[1, 2, 3]) };
+    assert_eq!(next_step(&now, &five, &nodes(&[1, 2, 3, 4, 5])), Some(MembershipChange::Vote(set(&[1, 2, 3, 4]))));
 }
 
 #[test]
@@ -72,10 +72,10 @@ fn lost_voter_is_replaced_in_one_step() {
     now.members.insert(4, node(4));
     assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2, 4])), None, "4 has not caught up");
     now.caught_up.insert(4);
-    assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2, 4])), Some(Step::Vote(set(&[1, 2, 4]))));
+    assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2, 4])), Some(MembershipChange::Vote(set(&[1, 2, 4]))));
     // The change does not wait for a new node that is offline.
     now.caught_up.remove(&4);
-    assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2])), Some(Step::Vote(set(&[1, 2]))));
+    assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2])), Some(MembershipChange::Vote(set(&[1, 2]))));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn learners_that_the_roster_does_not_name_are_forgotten() {
     let mut now = voters(&[1, 2, 3]);
     now.members.insert(9, node(9));
     let wanted = roster(&[1, 2, 3]);
-    assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2, 3])), Some(Step::Forget(set(&[9]))));
+    assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2, 3])), Some(MembershipChange::Forget(set(&[9]))));
     assert_eq!(next_step(&voters(&[1, 2, 3]), &wanted, &nodes(&[1])), None);
 }
 
@@ -119,7 +119,7 @@ proptest! {
             let alive: Vec<u64> = alive.into_iter().collect();
             now.caught_up = now.members.keys().filter(|voter| alive.contains(voter)).copied().collect();
             let Some(step) = next_step(&now, &goal, &nodes(&alive)) else { continue };
-            if let Step::Vote(target) = &step {
+            if let MembershipChange::Vote(target) = &step {
                 prop_assert!(target.iter().filter(|voter| alive.contains(voter)).count() > target.len() / 2);
                 let newcomers = target.iter().filter(|voter| !now.configs.last().unwrap().contains(voter));
                 prop_assert!(newcomers.into_iter().all(|voter| now.caught_up.contains(voter)));

@@ -8,8 +8,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_net::unreadable::UNREAD_MIN;
-use control::commits::chain::{self, Dates};
+use actors_net::unreadable::GIVE_UP_AFTER;
+use control::commits::chain::{self, DateEvidence};
 use env::{Clock, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
@@ -21,7 +21,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::objects::{self, unusable};
+use super::objects::{self, storage_failure};
 
 /// Commits that are read at the same time: a large fleet makes tens of thousands between two
 /// backups of its ledger, and a storage takes some time for each.
@@ -33,25 +33,25 @@ const KNOWN_READ: usize = 4;
 
 /// The result of scanning one storage.
 #[derive(Default)]
-pub struct Roots {
+pub struct LaterCommits {
     /// The highest incarnation that any name bears.
-    pub incarnation: u32,
+    pub highest_incarnation: u32,
     /// The number of recovered snapshots.
-    pub snapshots: usize,
+    pub snapshot_count: usize,
     /// Clients that are not in the backup.
-    pub unknown: BTreeSet<ClientId>,
+    pub unknown_clients: BTreeSet<ClientId>,
     /// Names of clients with commits under later keys than it has.
-    pub succeeded: BTreeSet<String>,
+    pub rekeyed_clients: BTreeSet<String>,
     /// Commits that cannot be read.
     pub damaged: Vec<String>,
     /// Commits without a record that were not read, because a floor covers them.
-    pub covered: Vec<(ClientId, ObjectName)>,
+    pub below_floor: Vec<(ClientId, ObjectName)>,
     items: Vec<Item>,
     /// The chains that gained a snapshot.
-    gained: BTreeSet<(ClientId, RepositoryId)>,
+    extended_chains: BTreeSet<(ClientId, RepositoryId)>,
 }
 
-impl Roots {
+impl LaterCommits {
     /// The recovered snapshots and their segments.
     pub fn items(&self) -> &[Item] {
         &self.items
@@ -61,7 +61,7 @@ impl Roots {
     pub fn add_to(self, items: &mut Vec<Item>) {
         // A commit adopts the uncommitted leases before it, but only those of its own repository.
         items.retain(|item| match item {
-            Item::Left { client, repository, .. } => !self.gained.contains(&(*client, *repository)),
+            Item::Left { client, repository, .. } => !self.extended_chains.contains(&(*client, *repository)),
             _ => true,
         });
         items.extend(self.items);
@@ -76,60 +76,60 @@ pub async fn find(
     items: &[Item],
     clock: &dyn Clock,
     incarnation_max: u32,
-) -> Result<Roots, Failure> {
-    let mut scan = Scan::new(repository, items);
+) -> Result<LaterCommits, Failure> {
+    let mut scan = CommitScan::new(repository, items);
     let unrecorded = scan.list_unrecorded(store, incarnation_max).await?;
     scan.read_commits(store, clock, unrecorded).await?;
     Ok(scan.finish(clock))
 }
 
 /// A commit object that the ledger backup has no record of: its path, its name and its client.
-type Unrecorded<'a> = (String, ObjectName, &'a Enrollment);
+type UnrecordedCommit<'a> = (String, ObjectName, &'a Enrollment);
 
 /// The ledger backup's state of one repository, and the results of scanning that repository so far.
-struct Scan<'a> {
+struct CommitScan<'a> {
     repository: RepositoryId,
     clients: BTreeMap<ClientId, &'a Enrollment>,
     /// The commit keys in each client's key history.
     commit_keys: BTreeMap<ClientId, Vec<PublicKey>>,
     /// Each client's newest snapshot in the backup.
-    tips: BTreeMap<ClientId, &'a SnapshotRecord>,
+    newest_snapshots: BTreeMap<ClientId, &'a SnapshotRecord>,
     floors: BTreeMap<ClientId, Floor>,
     /// Each client's leases that ended without a commit.
-    left: BTreeMap<ClientId, Vec<LeaseId>>,
+    uncommitted_leases: BTreeMap<ClientId, Vec<LeaseId>>,
     /// The commit objects that have a record, or were read.
-    known: BTreeSet<ObjectKey>,
+    known_commits: BTreeSet<ObjectKey>,
     /// The valid commits that have no record.
     candidates: BTreeMap<ClientId, Vec<SnapshotRecord>>,
-    roots: Roots,
+    result: LaterCommits,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> CommitScan<'a> {
     fn new(repository: RepositoryId, items: &'a [Item]) -> Self {
         let mut scan = Self {
             repository,
             clients: BTreeMap::new(),
             commit_keys: BTreeMap::new(),
-            tips: BTreeMap::new(),
+            newest_snapshots: BTreeMap::new(),
             floors: BTreeMap::new(),
-            left: BTreeMap::new(),
-            known: BTreeSet::new(),
+            uncommitted_leases: BTreeMap::new(),
+            known_commits: BTreeSet::new(),
             candidates: BTreeMap::new(),
-            roots: Roots::default(),
+            result: LaterCommits::default(),
         };
         for item in items {
             match item {
                 Item::Tenure(client, tenure) => scan.commit_keys.entry(*client).or_default().push(tenure.keys.commit),
                 Item::Client { enrollment, .. } => _ = scan.clients.insert(enrollment.client, enrollment),
                 Item::Snapshot(snapshot) if snapshot.repository == repository => {
-                    scan.known.insert(ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object));
-                    scan.tips.insert(snapshot.client, snapshot);
+                    scan.known_commits.insert(ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object));
+                    scan.newest_snapshots.insert(snapshot.client, snapshot);
                 }
                 Item::Floor { client, repository: stored_in, floor } if *stored_in == repository => {
                     scan.floors.insert(*client, *floor);
                 }
                 Item::Left { client, repository: stored_in, lease } if *stored_in == repository => {
-                    scan.left.entry(*client).or_default().push(*lease);
+                    scan.uncommitted_leases.entry(*client).or_default().push(*lease);
                 }
                 _ => {}
             }
@@ -142,24 +142,24 @@ impl<'a> Scan<'a> {
         &mut self,
         store: &dyn ObjectStore,
         incarnation_max: u32,
-    ) -> Result<Vec<Unrecorded<'a>>, Failure> {
+    ) -> Result<Vec<UnrecordedCommit<'a>>, Failure> {
         let mut unrecorded = Vec::new();
-        for (path, _) in store.list("client").await.map_err(unusable)? {
+        for (path, _) in store.list("client").await.map_err(storage_failure)? {
             let Some(key) = path.parse::<ObjectKey>().ok().filter(|key| key.name.lease.incarnation <= incarnation_max)
             else {
                 continue;
             };
-            self.roots.incarnation = self.roots.incarnation.max(key.name.lease.incarnation);
+            self.result.highest_incarnation = self.result.highest_incarnation.max(key.name.lease.incarnation);
             let ObjectPrefix::Snapshot(client) = key.prefix else { continue };
             let Some(&enrollment) = self.clients.get(&client) else {
-                self.roots.unknown.insert(client);
+                self.result.unknown_clients.insert(client);
                 continue;
             };
-            if self.known.contains(&key) {
+            if self.known_commits.contains(&key) {
                 continue;
             }
             if self.floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) {
-                self.roots.covered.push((client, key.name));
+                self.result.below_floor.push((client, key.name));
             } else {
                 unrecorded.push((path, key.name, enrollment));
             }
@@ -172,17 +172,17 @@ impl<'a> Scan<'a> {
         &mut self,
         store: &dyn ObjectStore,
         clock: &dyn Clock,
-        mut unread: Vec<Unrecorded<'a>>,
+        mut unread: Vec<UnrecordedCommit<'a>>,
     ) -> Result<(), Failure> {
         for is_last_attempt in [false, true] {
             let mut denied = Vec::new();
             let mut denial = None;
             for batch in unread.chunks(READS_AT_ONCE) {
-                let results = join_all(batch.iter().map(|(path, ..)| objects::read(store, path, clock))).await;
+                let results = join_all(batch.iter().map(|(path, ..)| objects::read_verified(store, path, clock))).await;
                 for ((path, name, enrollment), result) in batch.iter().zip(results) {
                     match result {
                         Ok(bytes) => self.add_commit(enrollment, *name, &bytes),
-                        Err(failure) if failure.code == Code::Corrupt => self.roots.damaged.push(path.clone()),
+                        Err(failure) if failure.code == Code::Corrupt => self.result.damaged.push(path.clone()),
                         Err(failure) if failure.code == Code::Invalid => {
                             denial = Some(failure);
                             denied.push((path.clone(), *name, *enrollment));
@@ -195,26 +195,26 @@ impl<'a> Scan<'a> {
             unread = denied;
             let Some(failure) = denial else { break };
             // Single objects may be archived or re-encrypted. If all are denied, access must be fixed first.
-            if !gives_any(store, &self.known).await {
+            if !can_read_any(store, &self.known_commits).await {
                 return Err(failure);
             }
             if !is_last_attempt {
-                clock.sleep(UNREAD_MIN).await;
+                clock.sleep(GIVE_UP_AFTER).await;
             }
         }
-        self.roots.damaged.extend(unread.into_iter().map(|(path, ..)| path));
+        self.result.damaged.extend(unread.into_iter().map(|(path, ..)| path));
         Ok(())
     }
 
     /// Makes a commit object a candidate, if its client has signed it for this repository and lease.
     fn add_commit(&mut self, enrollment: &Enrollment, name: ObjectName, bytes: &[u8]) {
         let client = enrollment.client;
-        self.known.insert(ObjectPrefix::Snapshot(client).object(name));
+        self.known_commits.insert(ObjectPrefix::Snapshot(client).object(name));
         let keys = self.commit_keys.get(&client).map_or(std::slice::from_ref(&enrollment.keys.commit), Vec::as_slice);
-        let Ok(body) = CommitObject::open(bytes, keys) else {
-            let certified = CommitBody::with_key_certificate(bytes, &client);
+        let Ok(body) = CommitObject::verify(bytes, keys) else {
+            let certified = CommitBody::verify_self_certified(bytes, &client);
             if certified.is_ok_and(|(_, certificate)| certificate.number > enrollment.certificate_number) {
-                self.roots.succeeded.insert(enrollment.name.clone());
+                self.result.rekeyed_clients.insert(enrollment.name.clone());
             }
             return;
         };
@@ -238,17 +238,19 @@ impl<'a> Scan<'a> {
             adopted: Vec::new(),
             more: Default::default(),
         };
-        self.candidates.entry(client).or_default().push(record.with_imported(body.imported()));
+        self.candidates.entry(client).or_default().push(record.with_imported(body.original_time()));
     }
 
     /// Turns the candidates that continue each client's chain into items.
-    fn finish(self, clock: &dyn Clock) -> Roots {
-        let Self { repository, clients, tips, left: mut uncommitted_leases, candidates, roots: mut result, .. } = self;
+    fn finish(self, clock: &dyn Clock) -> LaterCommits {
+        let Self {
+            repository, clients, newest_snapshots: tips, mut uncommitted_leases, candidates, mut result, ..
+        } = self;
         for (client, commits) in candidates {
             let tip = tips.get(&client).copied();
             let Some(domain) = clients.get(&client).map(|enrollment| enrollment.domain) else { continue };
             let mut latest = tip.map(|tip| tip.at).unwrap_or_default();
-            for record in after(tip, commits, clock.now()) {
+            for record in commits_after_tip(tip, commits, clock.now()) {
                 let own =
                     record.commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
                 let own: Vec<Item> = own.collect();
@@ -258,8 +260,8 @@ impl<'a> Scan<'a> {
                 latest = latest.max(record.at).min(clock.now());
                 result.items.push(Item::Snapshot(SnapshotRecord { at: latest, adopted, ..record }));
                 result.items.extend(own);
-                result.snapshots += 1;
-                result.gained.insert((client, repository));
+                result.snapshot_count += 1;
+                result.extended_chains.insert((client, repository));
             }
         }
         result
@@ -268,14 +270,18 @@ impl<'a> Scan<'a> {
 
 /// Selects the commits that continue a client's chain after `tip`, its last snapshot in the backup, oldest first. The
 /// result may have gaps where commits were lost.
-fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: UnixMillis) -> Vec<SnapshotRecord> {
+fn commits_after_tip(
+    tip: Option<&SnapshotRecord>,
+    mut commits: Vec<SnapshotRecord>,
+    now: UnixMillis,
+) -> Vec<SnapshotRecord> {
     let tip_id = tip.map(|tip| tip.id);
     let tip_sequence = tip.map_or(0, |tip| tip.commit.sequence);
     commits.retain(|record| tip.is_none_or(|tip| tip.commit.lease != record.commit.lease));
     commits.extend(tip.cloned());
     // A rolled-back ledger grants leases again, so they alone give no order. The cluster's time in a commit is
     // encrypted.
-    let sorted = chain::sorted(commits, &Dates { now, ..Dates::default() });
+    let sorted = chain::sort_oldest_first(commits, &DateEvidence { now, ..DateEvidence::default() });
 
     let mut chain: Vec<SnapshotRecord> = Vec::new();
     for record in sorted.into_iter().rev().take_while(|record| Some(record.id) != tip_id) {
@@ -301,7 +307,7 @@ fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: Un
 }
 
 /// Whether the storage can read at least one of the newest of these commits.
-async fn gives_any(store: &dyn ObjectStore, known: &BTreeSet<ObjectKey>) -> bool {
+async fn can_read_any(store: &dyn ObjectStore, known: &BTreeSet<ObjectKey>) -> bool {
     let mut newest: Vec<&ObjectKey> = known.iter().collect();
     newest.sort_unstable_by_key(|key| std::cmp::Reverse(key.name));
     for key in newest.into_iter().take(KNOWN_READ) {

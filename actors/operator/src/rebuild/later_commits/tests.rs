@@ -114,13 +114,13 @@ impl Shelf {
             held: Vec::new(),
             segments,
             bytes_stored: 0,
-            key_certificate: KIT.authorize(PublicKey([2; 32]), client.id(), client.signer.public()),
+            key_certificate: KIT.issue_first_certificate(PublicKey([2; 32]), client.id(), client.signer.public()),
             ring: Blob(Vec::new()),
             own: 1,
             manifest: Blob(Vec::new()),
             more: Default::default(),
         };
-        let bytes = CommitObject::seal(&body, &client.signer);
+        let bytes = CommitObject::sign(&body, &client.signer);
         let hash = Sha256::of(&bytes);
         let name = ObjectName { lease, hash };
         self.objects.insert(ObjectKey { prefix: ObjectPrefix::Snapshot(client.id()), name }.to_string(), bytes);
@@ -150,7 +150,7 @@ impl Member {
         let enrollment = Enrollment {
             client: self.id(),
             keys: ClientKeys { tls: key, commit: key, sealing: EncryptionKey([4; 32]) },
-            kit: KIT.keys(),
+            kit: KIT.public_keys(),
             certificate_number: 1,
             name: "member".into(),
             token: TokenId([5; 32]),
@@ -180,9 +180,9 @@ async fn later_commits_are_read_with_bounded_concurrency() {
 
     let items: Vec<Item> = members.iter().map(Member::item).collect();
     let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
-    assert_eq!(found.snapshots as u64, 2 * EACH - 1);
+    assert_eq!(found.snapshot_count as u64, 2 * EACH - 1);
     assert_eq!(found.damaged, [damaged]);
-    assert_eq!(found.incarnation, 1);
+    assert_eq!(found.highest_incarnation, 1);
     for member in &members {
         let sequences: Vec<u64> = found
             .items
@@ -213,7 +213,7 @@ async fn commits_in_the_backup_are_not_read() {
         bytes.clear();
     }
     let again = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
-    assert_eq!((again.snapshots, again.damaged.len()), (0, 0));
+    assert_eq!((again.snapshot_count, again.damaged.len()), (0, 0));
 }
 
 #[tokio::test]
@@ -277,7 +277,7 @@ fn commit(link: Link) -> SnapshotRecord {
 /// The ids of the commits that a rebuild adds to a backup that ends with `tip`.
 fn recovered(tip: &SnapshotRecord, commits: &[&SnapshotRecord]) -> Vec<u8> {
     let commits = commits.iter().copied().cloned().collect();
-    after(Some(tip), commits, UnixMillis(100)).iter().map(|found| found.id.0[0]).collect()
+    commits_after_tip(Some(tip), commits, UnixMillis(100)).iter().map(|found| found.id.0[0]).collect()
 }
 
 #[test]
@@ -323,7 +323,7 @@ async fn a_bad_sector_costs_what_is_on_it_and_a_storage_out_of_order_is_waited_f
     let second = shelf.objects.keys().next_back().cloned();
     shelf.unreadable.clone_from(&second);
     let found = find(&shelf, REPOSITORY, &items, &clock, 1000).await.unwrap();
-    assert_eq!((found.snapshots, found.damaged), (1, second.into_iter().collect()));
+    assert_eq!((found.snapshot_count, found.damaged), (1, second.into_iter().collect()));
     assert!(clock.monotonic() >= Duration::from_secs(120), "busy storages refuse some, for a while");
     shelf.unreadable = Some(String::new());
     let failed = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await;
@@ -342,7 +342,7 @@ async fn denied_commit_is_skipped_unless_all_are_denied() {
     let second = shelf.objects.keys().next_back().cloned();
     shelf.refused.clone_from(&second);
     let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
-    assert_eq!((found.snapshots, found.damaged), (0, second.into_iter().collect()));
+    assert_eq!((found.snapshot_count, found.damaged), (0, second.into_iter().collect()));
     shelf.refused = Some(String::new());
     let failed = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await;
     assert_eq!(failed.err().map(|failure| failure.code), Some(Code::Invalid));
@@ -356,7 +356,7 @@ async fn commits_that_the_ledger_would_reject_are_skipped() {
     shelf.commit_with(&member, 1, None, DomainId([9; 16]), Vec::new());
     shelf.commit_with(&member, 1, None, DOMAIN, vec![foreign]);
     let found = find(&shelf, REPOSITORY, &[member.item()], &FakeClock::at(9), 1000).await.unwrap();
-    assert_eq!((found.snapshots, found.damaged.len()), (0, 0));
+    assert_eq!((found.snapshot_count, found.damaged.len()), (0, 0));
 }
 
 #[tokio::test]
@@ -389,7 +389,7 @@ async fn commits_below_the_floor_are_not_read_and_later_ones_are() {
     }
 
     let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
-    assert_eq!((found.snapshots, found.damaged.len()), (1, 0));
+    assert_eq!((found.snapshot_count, found.damaged.len()), (1, 0));
 }
 
 #[tokio::test]
@@ -407,7 +407,7 @@ async fn a_floor_hides_no_commit_that_the_location_holds_without_a_prune_record(
         let mut items = vec![member.item(), floor(35)];
 
         let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
-        floors::adjust(&shelf, REPOSITORY, &[DOMAIN], found.covered, &mut items).await.unwrap();
+        floors::lower_below_unpurged(&shelf, REPOSITORY, &[DOMAIN], found.below_floor, &mut items).await.unwrap();
         assert_eq!(items[1], floor(expected), "{recorded} recorded");
     }
 }

@@ -10,7 +10,7 @@ mod snapshot_transfer;
 
 use std::{pin::pin, time::Duration};
 
-use actors_net::{Peers, Process};
+use actors_net::{PeerDialer, PeerProcess};
 use openraft::{
     OptionalSend, RaftNetwork, RaftNetworkFactory,
     error::{Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable},
@@ -22,86 +22,86 @@ use protocol::{codec, failure::Failure, ids::NodeId, limits, time::UnixMillis, w
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::task::JoinSet;
 
-pub use self::snapshot_transfer::Arrivals;
-use self::snapshot_transfer::Step;
+pub use self::snapshot_transfer::SnapshotReceiver;
+use self::snapshot_transfer::SnapshotStep;
 use super::{
-    clocks::Clocks,
+    clocks::VoterClocks,
     cluster_version::VersionMarker,
-    promises::Memory,
-    quorum::Acknowledgements,
-    types::{LogId, Member, Raft, TypeConfig},
+    promises::PromiseTracker,
+    quorum::AcknowledgementTracker,
+    types::{LogId, Raft, RaftMember, TypeConfig},
 };
 
 /// The delay after a peer was unreachable.
-const BACKOFF: Duration = Duration::from_millis(200);
+const UNREACHABLE_DELAY: Duration = Duration::from_millis(200);
 /// Enough for the largest message of entries at 2 Mbit/s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A Raft message. On the wire it is prefixed with the sender's cluster version, which says whether it can be decoded,
 /// and with cluster time. The reply is prefixed with the callee's clock reading.
 #[derive(Serialize, Deserialize)]
-enum Message {
+enum RaftMessage {
     Append(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<u64>),
-    Snapshot(Step),
+    Snapshot(SnapshotStep),
 }
 
 /// Makes connections to voters.
 #[derive(Clone)]
-pub struct Network {
-    pub peers: Peers,
+pub struct ReplicationNetwork {
+    pub peers: PeerDialer,
     /// The peers' votes and acknowledgements.
-    pub memory: Memory,
+    pub promises: PromiseTracker,
     /// The highest cluster version in this node's log.
-    pub marker: VersionMarker,
-    pub clocks: Clocks,
+    pub version_marker: VersionMarker,
+    pub clocks: VoterClocks,
     /// Incoming Raft snapshots.
-    pub arrivals: Arrivals,
-    pub acknowledgements: Acknowledgements,
+    pub snapshot_receiver: SnapshotReceiver,
+    pub acknowledgements: AcknowledgementTracker,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Voter;
-    async fn new_client(&mut self, target: u64, member: &Member) -> Voter {
-        Voter { route: Route { network: self.clone(), target, member: member.clone() }, transfer: None }
+impl RaftNetworkFactory<TypeConfig> for ReplicationNetwork {
+    type Network = VoterClient;
+    async fn new_client(&mut self, target: u64, member: &RaftMember) -> VoterClient {
+        VoterClient { route: VoterRoute { network: self.clone(), target, member: member.clone() }, transfer: None }
     }
 }
 
 /// The Raft client for one peer.
-pub struct Voter {
-    route: Route,
-    transfer: Option<Transfer>,
+pub struct VoterClient {
+    route: VoterRoute,
+    transfer: Option<EntryTransfer>,
 }
 
 /// Sends messages to one voter.
 #[derive(Clone)]
-struct Route {
-    network: Network,
+struct VoterRoute {
+    network: ReplicationNetwork,
     target: u64,
-    member: Member,
+    member: RaftMember,
 }
 
 type Vote = openraft::Vote<u64>;
-type Appended = Result<AppendEntriesResponse<u64>, RPCError<u64, Member, RaftError<u64>>>;
+type AppendResult = Result<AppendEntriesResponse<u64>, RPCError<u64, RaftMember, RaftError<u64>>>;
 
 /// Entries in flight to a voter. Dropping it cancels the transfer.
-struct Transfer {
+struct EntryTransfer {
     vote: Vote,
-    prev: Option<LogId>,
-    last: Option<LogId>,
+    prev_log_id: Option<LogId>,
+    last_log_id: Option<LogId>,
     /// The one task that sends them.
-    task: JoinSet<Appended>,
+    task: JoinSet<AppendResult>,
 }
 
-impl Transfer {
+impl EntryTransfer {
     /// Whether this transfer carries the request's entries, or a prefix of them.
-    fn begins(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let has_last = || request.entries.iter().any(|entry| Some(entry.log_id) == self.last);
-        self.vote == request.vote && self.prev == request.prev_log_id && has_last()
+    fn carries_prefix_of(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let has_last = || request.entries.iter().any(|entry| Some(entry.log_id) == self.last_log_id);
+        self.vote == request.vote && self.prev_log_id == request.prev_log_id && has_last()
     }
 
     /// Waits for the result. Cancel-safe.
-    async fn answer(&mut self) -> Appended {
+    async fn await_response(&mut self) -> AppendResult {
         match self.task.join_next().await {
             Some(Ok(answer)) => answer,
             _ => Err(unreachable(&Failure::retry("sending the log entries was cancelled"))),
@@ -109,27 +109,27 @@ impl Transfer {
     }
 }
 
-fn unreachable<E: std::error::Error>(failure: &Failure) -> RPCError<u64, Member, E> {
+fn unreachable<E: std::error::Error>(failure: &Failure) -> RPCError<u64, RaftMember, E> {
     RPCError::Unreachable(Unreachable::new(failure))
 }
 
-impl Route {
-    async fn send<T, E>(&self, message: &Message, timeout: Duration) -> Result<T, RPCError<u64, Member, E>>
+impl VoterRoute {
+    async fn send<T, E>(&self, message: &RaftMessage, timeout: Duration) -> Result<T, RPCError<u64, RaftMember, E>>
     where
         T: DeserializeOwned,
         E: DeserializeOwned + std::error::Error,
     {
-        let Network { peers, memory: promises, marker: version_marker, clocks, .. } = &self.network;
+        let ReplicationNetwork { peers, promises, version_marker, clocks, .. } = &self.network;
         // The mark is raised before an entry is stored as durable, so it covers this message.
-        let mut bytes = vec![version_marker.get()];
-        bytes.extend(clocks.majority().unwrap_or_default().0.to_be_bytes());
+        let mut bytes = vec![version_marker.highest_version()];
+        bytes.extend(clocks.majority_time().unwrap_or_default().0.to_be_bytes());
         bytes.extend(codec::encode(message));
         let call = wire::Raft { to: self.target, message: bytes };
-        promises.consult(peers, self.member.node).await.map_err(|failure| unreachable(&failure))?;
+        promises.check_for_rollback(peers, self.member.node).await.map_err(|failure| unreachable(&failure))?;
         let answer = peers.call(self.member.node, call, timeout).await;
         let bytes = answer.map_err(|failure| unreachable(&failure))?;
         let (clock, reply) = split_time(&bytes).map_err(|failure| unreachable(&failure))?;
-        clocks.note(self.member.node, clock);
+        clocks.record_reading(self.member.node, clock);
         match codec::decode::<Result<T, E>>("replication reply", reply) {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(error)) => Err(RPCError::RemoteError(RemoteError::new(self.target, error))),
@@ -138,53 +138,53 @@ impl Route {
     }
 
     /// Sends entries, and records the voter's acknowledgement.
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>, timeout: Duration) -> Appended {
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>, timeout: Duration) -> AppendResult {
         let own_vote = request.vote;
-        let promise = promised(&own_vote, last_of(&request));
-        let answer = self.send(&Message::Append(request), timeout).await?;
+        let promise = promise_for(&own_vote, last_log_id_of(&request));
+        let answer = self.send(&RaftMessage::Append(request), timeout).await?;
         if let AppendEntriesResponse::HigherVote(vote) = &answer {
             self.network.check_term(vote).map_err(|failure| unreachable(&failure))?;
         } else {
             self.network.acknowledgements.record(self.target, own_vote);
         }
         match answer {
-            AppendEntriesResponse::Success => self.network.memory.note(self.target, promise),
+            AppendEntriesResponse::Success => self.network.promises.record(self.target, promise),
             AppendEntriesResponse::PartialSuccess(Some(matched)) => {
-                self.network.memory.note(self.target, Promise { index: matched.index, ..promise });
+                self.network.promises.record(self.target, Promise { index: matched.index, ..promise });
             }
             _ => {}
         }
         Ok(answer)
     }
 
-    fn transfer(&self, request: AppendEntriesRequest<TypeConfig>) -> Transfer {
+    fn start_transfer(&self, request: AppendEntriesRequest<TypeConfig>) -> EntryTransfer {
         let vote = request.vote;
         let prev_log_id = request.prev_log_id;
-        let last_log_id = last_of(&request);
+        let last_log_id = last_log_id_of(&request);
         let route = self.clone();
         let mut task = JoinSet::new();
         task.spawn(async move { route.append(request, TRANSFER_TIMEOUT).await });
-        Transfer { vote, prev: prev_log_id, last: last_log_id, task }
+        EntryTransfer { vote, prev_log_id, last_log_id, task }
     }
 }
 
-impl RaftNetwork<TypeConfig> for Voter {
-    async fn append_entries(&mut self, request: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> Appended {
+impl RaftNetwork<TypeConfig> for VoterClient {
+    async fn append_entries(&mut self, request: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> AppendResult {
         // Time out before openraft drops the future at its hard limit, so that the missing reply is counted.
         let timeout = option.soft_ttl();
         if request.entries.is_empty() {
             return self.route.append(request, timeout).await;
         }
-        let running_transfer = self.transfer.take().filter(|transfer| transfer.begins(&request));
+        let running_transfer = self.transfer.take().filter(|transfer| transfer.carries_prefix_of(&request));
         let vote = request.vote;
         let prev_log_id = request.prev_log_id;
-        let last = last_of(&request);
+        let last = last_log_id_of(&request);
         // A resend waits for the transfer in flight. Its heartbeat shows meanwhile that both sides are alive.
         let heartbeat = running_transfer.is_some().then(|| {
             probe::sometimes("entries travel for longer than a heartbeat interval");
             AppendEntriesRequest { vote, prev_log_id, leader_commit: request.leader_commit, entries: Vec::new() }
         });
-        let transfer = self.transfer.insert(running_transfer.unwrap_or_else(|| self.route.transfer(request)));
+        let transfer = self.transfer.insert(running_transfer.unwrap_or_else(|| self.route.start_transfer(request)));
         let timed_out = || unreachable(&Failure::retry(format!("no reply to log entries within {timeout:?}")));
         // This ends only at the deadline, so that the transfer has the whole timeout to finish first.
         let heartbeat_reply = async {
@@ -197,10 +197,10 @@ impl RaftNetwork<TypeConfig> for Voter {
         };
         let answer = tokio::select! {
             biased;
-            arrived = transfer.answer() => match arrived {
+            arrived = transfer.await_response() => match arrived {
                 // The request may now have more entries than the transfer carried.
-                Ok(AppendEntriesResponse::Success) if transfer.last != last => {
-                    Ok(AppendEntriesResponse::PartialSuccess(transfer.last))
+                Ok(AppendEntriesResponse::Success) if transfer.last_log_id != last => {
+                    Ok(AppendEntriesResponse::PartialSuccess(transfer.last_log_id))
                 }
                 answer => answer,
             },
@@ -244,27 +244,27 @@ impl RaftNetwork<TypeConfig> for Voter {
         &mut self,
         request: VoteRequest<u64>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RPCError<u64, Member, RaftError<u64>>> {
+    ) -> Result<VoteResponse<u64>, RPCError<u64, RaftMember, RaftError<u64>>> {
         let vote = request.vote;
-        let answer: VoteResponse<u64> = self.route.send(&Message::Vote(request), option.soft_ttl()).await?;
+        let answer: VoteResponse<u64> = self.route.send(&RaftMessage::Vote(request), option.soft_ttl()).await?;
         self.route.network.check_term(&answer.vote).map_err(|failure| unreachable(&failure))?;
         if answer.vote_granted {
-            self.route.network.memory.note(self.route.target, promised(&vote, None));
+            self.route.network.promises.record(self.route.target, promise_for(&vote, None));
         }
         Ok(answer)
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(BACKOFF))
+        Backoff::new(std::iter::repeat(UNREACHABLE_DELAY))
     }
 }
 
-impl Network {
+impl ReplicationNetwork {
     /// Rejects a term above the current time in milliseconds, since `u64::MAX` would prevent all future elections. Real
     /// terms never come close, because an election takes over a millisecond. The limit keeps rising, so a peer that
     /// claims the highest allowed term blocks elections only for a moment.
     fn check_term(&self, vote: &Vote) -> Result<(), Failure> {
-        if vote.leader_id().term <= self.clocks.own().0.max(limits::CLOCK_MS_MIN) {
+        if vote.leader_id().term <= self.clocks.local_time().0.max(limits::CLOCK_MS_MIN) {
             Ok(())
         } else {
             Err(Failure::invalid("a replication message has an implausibly high term"))
@@ -273,13 +273,13 @@ impl Network {
 }
 
 /// The promise that a voter makes by accepting `vote` and the entries up to `last`.
-fn promised(vote: &Vote, last: Option<LogId>) -> Promise {
+fn promise_for(vote: &Vote, last: Option<LogId>) -> Promise {
     let leader = vote.leader_id();
     let candidate = leader.voted_for().unwrap_or_default();
     Promise { term: leader.term, candidate, index: last.map_or(0, |last| last.index) }
 }
 
-fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+fn last_log_id_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
@@ -288,45 +288,45 @@ fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
 fn is_in_order(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let first = request.prev_log_id.map_or(0, |last| last.index.saturating_add(1));
     let is_consecutive = request.entries.iter().zip(first..=u64::MAX).all(|(entry, index)| entry.log_id.index == index);
-    let (Some(commit), Some(last)) = (request.leader_commit, last_of(request)) else { return is_consecutive };
+    let (Some(commit), Some(last)) = (request.leader_commit, last_log_id_of(request)) else { return is_consecutive };
     // Log ids compare by term first. An entry with an older term cannot have a higher index.
     let is_commit_impossible = commit < last && commit.index > last.index;
     is_consecutive && !is_commit_impossible
 }
 
 /// Handles a Raft message from node `from`, and returns the encoded reply.
-pub async fn take(
+pub async fn handle_message(
     raft: &Raft,
-    network: &Network,
-    (from, process): (NodeId, Process),
+    network: &ReplicationNetwork,
+    (from, process): (NodeId, PeerProcess),
     message: &[u8],
 ) -> Result<Vec<u8>, Failure> {
-    let (sender_version, message) = message.split_first().ok_or_else(too_short)?;
-    network.marker.check(*sender_version)?;
+    let (sender_version, message) = message.split_first().ok_or_else(truncated_message)?;
+    network.version_marker.check_supported(*sender_version)?;
     let (time, message) = split_time(message)?;
     let message = codec::decode("replication message", message)?;
-    if let Message::Append(request) = &message {
-        network.marker.check_entries(&request.entries)?;
+    if let RaftMessage::Append(request) = &message {
+        network.version_marker.check_entries(&request.entries)?;
         if !is_in_order(request) {
             return Err(Failure::invalid("the log entries and the commit index in this message are inconsistent"));
         }
     }
-    network.memory.consult(&network.peers, from).await?;
+    network.promises.check_for_rollback(&network.peers, from).await?;
     // `check_for_rollback` may have opened the first connection to that node, which may lead to a different process.
-    network.peers.admit(from, process).await?;
+    network.peers.refuse_duplicate_process(from, process).await?;
     // A message is also a promise by its sender: a candidate has voted for itself, and a leader has its own entries.
     let (vote, last) = match &message {
-        Message::Append(request) => (&request.vote, last_of(request)),
-        Message::Vote(request) => (&request.vote, None),
-        Message::Snapshot(step) => (&step.vote, None),
+        RaftMessage::Append(request) => (&request.vote, last_log_id_of(request)),
+        RaftMessage::Vote(request) => (&request.vote, None),
+        RaftMessage::Snapshot(step) => (&step.vote, None),
     };
-    let promise = promised(vote, last);
+    let promise = promise_for(vote, last);
     network.check_term(vote)?;
     // Record a promise only for the sender's own voter id. (A voter can still lie about others' promises when asked.)
     let is_own = network.peers.others().iter().any(|other| (other.id(), other.voter) == (from, promise.candidate));
     if is_own {
-        network.memory.note(promise.candidate, promise);
-    } else if matches!(message, Message::Snapshot(_)) {
+        network.promises.record(promise.candidate, promise);
+    } else if matches!(message, RaftMessage::Snapshot(_)) {
         return Err(Failure::denied("only the leader may send a Raft snapshot"));
     }
     // A sender that knows no majority time sends zero.
@@ -334,27 +334,27 @@ pub async fn take(
         network.clocks.record_majority(time);
     }
     let answer = match message {
-        Message::Append(request) => {
+        RaftMessage::Append(request) => {
             let has_entries = !request.entries.is_empty();
             let answer = raft.append_entries(request).await;
             if has_entries && matches!(answer, Ok(AppendEntriesResponse::Success)) {
-                network.arrivals.forget();
+                network.snapshot_receiver.discard_transfer();
             }
             codec::encode(&answer)
         }
-        Message::Vote(request) => codec::encode(&raft.vote(request).await),
-        Message::Snapshot(step) => codec::encode(&network.arrivals.take(raft, step).await?),
+        RaftMessage::Vote(request) => codec::encode(&raft.vote(request).await),
+        RaftMessage::Snapshot(step) => codec::encode(&network.snapshot_receiver.handle_step(raft, step).await?),
     };
-    Ok([&network.clocks.own().0.to_be_bytes()[..], &answer].concat())
+    Ok([&network.clocks.local_time().0.to_be_bytes()[..], &answer].concat())
 }
 
 /// Splits off the eight-byte timestamp.
 fn split_time(bytes: &[u8]) -> Result<(UnixMillis, &[u8]), Failure> {
-    let (time, rest) = bytes.split_first_chunk().ok_or_else(too_short)?;
+    let (time, rest) = bytes.split_first_chunk().ok_or_else(truncated_message)?;
     Ok((UnixMillis(u64::from_be_bytes(*time)), rest))
 }
 
-fn too_short() -> Failure {
+fn truncated_message() -> Failure {
     Failure::invalid("a replication message is truncated")
 }
 

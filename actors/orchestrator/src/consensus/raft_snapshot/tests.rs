@@ -1,4 +1,4 @@
-use actors_net::db::{Guarded, open};
+use actors_net::db::{PanicSafeDb, open};
 use openraft::CommittedLeaderId;
 use protocol::{
     crypto::sign::Signer,
@@ -18,7 +18,7 @@ fn empty() -> Ledger {
 /// Applies one more entry.
 fn go_on(ledger: &mut Ledger, index: u64) {
     ledger.apply(index, &Entry { at: Some(UnixMillis(index * 1000)), commands: Vec::new() });
-    ledger.note_voters(vec![NodeId([index as u8; 16])]);
+    ledger.record_voters(vec![NodeId([index as u8; 16])]);
 }
 
 fn after(ledger: &Ledger, index: u64) -> Ledger {
@@ -27,21 +27,23 @@ fn after(ledger: &Ledger, index: u64) -> Ledger {
     ledger
 }
 
-fn kept(ledger: &Ledger) -> Kept {
-    let index = ledger.applied().unwrap();
+fn kept(ledger: &Ledger) -> SavedRaftSnapshot {
+    let index = ledger.applied_index().unwrap();
     let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 2), index));
     let meta = SnapshotMeta { last_log_id, snapshot_id: index.to_string(), ..SnapshotMeta::default() };
-    Kept { meta, snapshot: RaftSnapshot(Arc::new(ledger.clone())) }
+    SavedRaftSnapshot { meta, snapshot: RaftSnapshot(Arc::new(ledger.clone())) }
 }
 
-fn put(database: &Guarded, before: Option<&Ledger>, now: &Ledger) {
+fn put(database: &PanicSafeDb, before: Option<&Ledger>, now: &Ledger) {
     let before = before.map(|before| RaftSnapshot(Arc::new(before.clone())));
-    database.write(Durability::Immediate, |transaction| write(transaction, before.as_ref(), &kept(now))).unwrap();
+    database
+        .write(Durability::Immediate, |transaction| write_changed_parts(transaction, before.as_ref(), &kept(now)))
+        .unwrap();
 }
 
-fn found(database: &Guarded) -> Option<(SnapshotMeta, Ledger)> {
-    let kept = database.read(|transaction| read(transaction, empty())).unwrap();
-    kept.map(|Kept { meta, snapshot: image }| (meta, Ledger::clone(&image.0)))
+fn found(database: &PanicSafeDb) -> Option<(SnapshotMeta, Ledger)> {
+    let kept = database.read(|transaction| read_snapshot(transaction, empty())).unwrap();
+    kept.map(|SavedRaftSnapshot { meta, snapshot: image }| (meta, Ledger::clone(&image.0)))
 }
 
 #[test]
@@ -75,6 +77,6 @@ fn a_part_that_cannot_be_read_is_damage() {
         Ok(())
     };
     database.write(Durability::Immediate, spoil).unwrap();
-    let read = database.read(|transaction| read(transaction, empty()));
+    let read = database.read(|transaction| read_snapshot(transaction, empty()));
     assert!(matches!(read, Err(redb::Error::Corrupted(_))));
 }

@@ -10,27 +10,27 @@ use tokio::sync::Mutex;
 
 /// The barrier's sequence numbers.
 #[derive(Debug, Default)]
-pub struct Syncs {
+pub struct ReadBarrier {
     /// The latest round trip that started.
-    begun: AtomicU64,
+    last_started: AtomicU64,
     /// The latest round trip that succeeded. Locked while one is in flight.
-    succeeded: Mutex<u64>,
+    last_succeeded: Mutex<u64>,
 }
 
-impl Syncs {
+impl ReadBarrier {
     /// Makes a round trip, unless one that started after this call has succeeded meanwhile.
-    pub async fn join<L, F>(&self, round_trip: L) -> Result<(), Failure>
+    pub async fn share_round_trip<L, F>(&self, round_trip: L) -> Result<(), Failure>
     where
         L: FnOnce() -> F,
         F: Future<Output = Result<(), Failure>>,
     {
-        let on_arrival = self.begun.load(Ordering::SeqCst);
-        let mut succeeded = self.succeeded.lock().await;
+        let on_arrival = self.last_started.load(Ordering::SeqCst);
+        let mut succeeded = self.last_succeeded.lock().await;
         if *succeeded > on_arrival {
             probe::sometimes("a look at the leader is shared");
             return Ok(());
         }
-        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let number = self.last_started.fetch_add(1, Ordering::SeqCst) + 1;
         round_trip().await?;
         *succeeded = number;
         Ok(())

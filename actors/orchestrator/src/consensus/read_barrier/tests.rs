@@ -7,18 +7,18 @@ use futures_util::future::join_all;
 use protocol::failure::Failure;
 use tokio::sync::Semaphore;
 
-use super::Syncs;
+use super::ReadBarrier;
 
 /// Counts round trips, and lets each finish when it is given a permit.
 struct RoundTrips {
-    syncs: Syncs,
+    syncs: ReadBarrier,
     begun: AtomicU32,
     finish: Semaphore,
 }
 
 impl RoundTrips {
     fn new() -> Arc<Self> {
-        Arc::new(Self { syncs: Syncs::default(), begun: AtomicU32::new(0), finish: Semaphore::new(0) })
+        Arc::new(Self { syncs: ReadBarrier::default(), begun: AtomicU32::new(0), finish: Semaphore::new(0) })
     }
 
     async fn join(self: Arc<Self>, works: bool) -> Result<(), Failure> {
@@ -27,7 +27,7 @@ impl RoundTrips {
             self.finish.acquire().await.unwrap().forget();
             if works { Ok(()) } else { Err(Failure::retry("no")) }
         };
-        self.syncs.join(round_trip).await
+        self.syncs.share_round_trip(round_trip).await
     }
 }
 

@@ -10,7 +10,7 @@ use protocol::{
 };
 
 use super::CHECKS_IN_FLIGHT;
-use crate::index::store::{DomainStore, unanswered};
+use crate::index::store::{DomainStore, retryable_failure};
 
 /// An object that should be in the storage.
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ impl From<ObjectKey> for ExpectedObject {
 
 impl ExpectedObject {
     pub fn pack(store: &DomainStore, pack: &PackRow) -> Self {
-        Self { key: store.pack(pack.name), len: Some(pack.len), was_read: false }
+        Self { key: store.pack_key(pack.name), len: Some(pack.len), was_read: false }
     }
 
     /// Whether `len` is plausible. A power loss can leave an object truncated or empty.
@@ -39,7 +39,7 @@ impl ExpectedObject {
     }
 }
 
-pub struct CheckResult {
+pub struct ObjectCheck {
     /// The objects that are missing, damaged or unreadable.
     pub bad: Vec<Suspect>,
     /// The error of an inconclusive check, if there was one.
@@ -48,11 +48,11 @@ pub struct CheckResult {
 
 /// Scrubs an object. Fails if the result is inconclusive.
 pub async fn scrub(store: &DomainStore, key: ObjectKey) -> Result<Option<Suspect>, Failure> {
-    store.judge(key).await.map(|judged| judged.map(|(suspect, _)| suspect))
+    store.confirm_damage(key).await.map(|judged| judged.map(|(suspect, _)| suspect))
 }
 
 /// Checks that these objects exist with the expected lengths.
-pub async fn check_objects(store: &DomainStore, objects: Vec<ExpectedObject>) -> Result<CheckResult, Failure> {
+pub async fn check_objects(store: &DomainStore, objects: Vec<ExpectedObject>) -> Result<ObjectCheck, Failure> {
     // The outer error ends all checks. The inner one means that only this object's check was inconclusive.
     let checks = stream::iter(objects).map(|expected| async move {
         let key = expected.key;
@@ -64,14 +64,14 @@ pub async fn check_objects(store: &DomainStore, objects: Vec<ExpectedObject>) ->
             // Scrub it if the storage otherwise responds, so that one failing object cannot block backups forever.
             Err(error) => match store.objects.head(MARKER).await {
                 Ok(_) => Ok(scrub(store, key).await),
-                Err(_) => Err(unanswered(&error)),
+                Err(_) => Err(retryable_failure(&error)),
             },
         }
     });
     let results: Vec<Result<Option<Suspect>, Failure>> =
         checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
 
-    let mut checked = CheckResult { bad: Vec::new(), inconclusive: None };
+    let mut checked = ObjectCheck { bad: Vec::new(), inconclusive: None };
     for result in results {
         match result {
             Ok(suspect) => checked.bad.extend(suspect),

@@ -10,16 +10,16 @@ use protocol::{
 
 use super::{
     ClientClaim,
-    expected::{CheckResult, ExpectedObject, check_objects, scrub},
+    expected::{ExpectedObject, ObjectCheck, check_objects, scrub},
     mark_suspect,
 };
 use crate::index::{
     lookup,
-    store::{DomainStore, unanswered},
+    store::{DomainStore, retryable_failure},
 };
 
 /// The lengths of a domain's stored objects.
-type Listing = BTreeMap<ObjectName, u64>;
+type ListedLengths = BTreeMap<ObjectName, u64>;
 
 /// Compares the objects that these index segments reference with the storage's listing.
 pub(super) async fn compare_with_listing(
@@ -32,27 +32,27 @@ pub(super) async fn compare_with_listing(
     let mut last_failure = None;
     loop {
         let suspect_keys = store.suspect_keys();
-        let epoch = store.epoch();
+        let epoch = store.suspect_epoch();
         let own_segments = claim.map(|claim| store.own_segments(&claim.client)).unwrap_or_default();
-        let mut unlisted = Unlisted::new(&listing, &suspect_keys);
+        let mut unlisted = UnlistedObjects::new(&listing, &suspect_keys);
         let mut damaged_segments = Vec::new();
 
         for segment in segments().into_iter().filter(|segment| seen.insert(*segment)) {
-            let key = store.segment(segment);
-            unlisted.check(key.into(), Evidence::Verified);
+            let key = store.segment_key(segment);
+            unlisted.add_if_unlisted(key.into(), ExistenceEvidence::Verified);
             if !listing.contains_key(&segment) {
                 continue;
             }
 
-            match lookup::packs(store, segment).await {
+            match lookup::packs_in_segment(store, segment).await {
                 Ok(Some(packs)) if own_segments.binary_search(&segment).is_ok() => {
                     for pack in packs.iter() {
-                        unlisted.check(store.pack(pack.name).into(), Evidence::Claimed);
+                        unlisted.add_if_unlisted(store.pack_key(pack.name).into(), ExistenceEvidence::Claimed);
                     }
                 }
                 Ok(Some(packs)) => {
                     for pack in packs.iter() {
-                        unlisted.check(ExpectedObject::pack(store, pack), Evidence::Verified);
+                        unlisted.add_if_unlisted(ExpectedObject::pack(store, pack), ExistenceEvidence::Verified);
                     }
                 }
                 Ok(None) if suspect_keys.contains(&key) => {}
@@ -67,7 +67,7 @@ pub(super) async fn compare_with_listing(
         }
 
         // Ask for each unlisted object, because it may have been stored after the listing.
-        let CheckResult { mut bad, inconclusive } = check_objects(store, unlisted.objects()).await?;
+        let ObjectCheck { mut bad, inconclusive } = check_objects(store, unlisted.objects()).await?;
         last_failure = inconclusive.or(last_failure);
         bad.append(&mut damaged_segments);
         if !bad.is_empty() {
@@ -80,21 +80,21 @@ pub(super) async fn compare_with_listing(
         }
 
         // Repeat after a change: a suspect segment reactivates those that it had replaced.
-        if store.epoch() == epoch {
+        if store.suspect_epoch() == epoch {
             return last_failure.map_or(Ok(()), Err);
         }
     }
 }
 
-async fn list_domain(store: &DomainStore) -> Result<Listing, Failure> {
+async fn list_domain(store: &DomainStore) -> Result<ListedLengths, Failure> {
     let listed = store.objects.list_readable(&format!("domain/{}", store.domain)).await;
-    let listed = listed.map_err(|error| unanswered(&error))?;
+    let listed = listed.map_err(|error| retryable_failure(&error))?;
     Ok(listed.into_iter().filter_map(|(path, len)| Some((path.parse::<ObjectKey>().ok()?.name, len))).collect())
 }
 
 /// The evidence that an object has existed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Evidence {
+enum ExistenceEvidence {
     /// The ledger or a published segment names it.
     Verified,
     /// Only a client's unpublished segment names it.
@@ -102,35 +102,35 @@ enum Evidence {
 }
 
 /// Collects the expected objects that the listing lacks or shows with a wrong length, unless they are suspect already.
-struct Unlisted<'a> {
-    listing: &'a Listing,
+struct UnlistedObjects<'a> {
+    listing: &'a ListedLengths,
     suspect_keys: &'a BTreeSet<ObjectKey>,
-    by_name: BTreeMap<ObjectName, (ExpectedObject, Evidence)>,
-    /// The number of objects that were added as `Evidence::Claimed`.
-    claimed: usize,
+    by_name: BTreeMap<ObjectName, (ExpectedObject, ExistenceEvidence)>,
+    /// The number of objects that were added as `ExistenceEvidence::Claimed`.
+    claimed_count: usize,
 }
 
-impl<'a> Unlisted<'a> {
-    fn new(listing: &'a Listing, suspect_keys: &'a BTreeSet<ObjectKey>) -> Self {
-        Self { listing, suspect_keys, by_name: BTreeMap::new(), claimed: 0 }
+impl<'a> UnlistedObjects<'a> {
+    fn new(listing: &'a ListedLengths, suspect_keys: &'a BTreeSet<ObjectKey>) -> Self {
+        Self { listing, suspect_keys, by_name: BTreeMap::new(), claimed_count: 0 }
     }
 
     /// Adds an object unless it is listed with a plausible length or is already suspect. Verified evidence replaces a
     /// claim.
-    fn check(&mut self, expected: ExpectedObject, evidence: Evidence) {
+    fn add_if_unlisted(&mut self, expected: ExpectedObject, evidence: ExistenceEvidence) {
         let is_listed = self.listing.get(&expected.key.name).is_some_and(|len| expected.is_plausible_len(*len));
         if is_listed || self.suspect_keys.contains(&expected.key) {
             return;
         }
 
-        let is_claimed = evidence == Evidence::Claimed;
+        let is_claimed = evidence == ExistenceEvidence::Claimed;
         match self.by_name.entry(expected.key.name) {
             Entry::Occupied(_) if is_claimed => {}
-            Entry::Occupied(mut entry) => entry.get_mut().1 = Evidence::Verified,
+            Entry::Occupied(mut entry) => entry.get_mut().1 = ExistenceEvidence::Verified,
             // The client's quota is already exceeded, so save the memory.
-            Entry::Vacant(_) if is_claimed && self.claimed > limits::SUSPECTS_OWN_MAX => {}
+            Entry::Vacant(_) if is_claimed && self.claimed_count > limits::UNVERIFIED_SUSPECTS_MAX => {}
             Entry::Vacant(entry) => {
-                self.claimed += usize::from(is_claimed);
+                self.claimed_count += usize::from(is_claimed);
                 entry.insert((expected, evidence));
             }
         }
@@ -141,6 +141,6 @@ impl<'a> Unlisted<'a> {
     }
 
     fn is_only_claimed(&self, name: &ObjectName) -> bool {
-        self.by_name.get(name).is_some_and(|(_, evidence)| *evidence == Evidence::Claimed)
+        self.by_name.get(name).is_some_and(|(_, evidence)| *evidence == ExistenceEvidence::Claimed)
     }
 }

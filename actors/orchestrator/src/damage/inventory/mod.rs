@@ -11,7 +11,7 @@ mod listing;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use control::ledger::Published;
+use control::ledger::PublishedSegment;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
     failure::Failure,
@@ -21,15 +21,15 @@ use protocol::{
 };
 
 use self::{
-    expected::{CheckResult, ExpectedObject, check_objects},
+    expected::{ExpectedObject, ObjectCheck, check_objects},
     listing::compare_with_listing,
 };
-use super::{prefetch::Prefetched, recheck::clear_reappeared};
+use super::{prefetch::PrefetchedAnswers, recheck::clear_reappeared};
 use crate::{
     context::Context,
     index::{
         lookup,
-        store::{DomainStore, READS_IN_FLIGHT, unanswered},
+        store::{DomainStore, READS_IN_FLIGHT, retryable_failure},
     },
 };
 
@@ -50,23 +50,23 @@ const CROWDED_INTERVAL: Duration = Duration::from_secs(1);
 /// Fails if the storage does not hold the repository.
 pub async fn require_marker(context: &Context, repository: &RepositoryId) -> Result<(), Failure> {
     let store = context.secrets.verified_store(repository)?;
-    store.require(store.marker().await.map_err(|error| unanswered(&error))?)
+    store.require_ours(store.refresh_marker().await.map_err(|error| retryable_failure(&error))?)
 }
 
 /// The results of earlier checks.
 #[derive(Debug, Default)]
-pub struct CheckHistory {
+pub struct InventoryHistory {
     /// The monotonic start time of the last successful check.
     checked_at: Option<Duration>,
     /// The suspect epoch of the last full comparison. That can outlast a call, and a retry must not repeat it.
-    epoch: Option<u64>,
+    compared_epoch: Option<u64>,
 }
 
-impl CheckHistory {
+impl InventoryHistory {
     /// Whether a full comparison has run since the last of these objects became suspect.
-    fn covers(&self, store: &DomainStore, newest: &[ExpectedObject]) -> bool {
-        let since = newest.iter().filter_map(|expected| store.suspects_since(&expected.key)).max();
-        since.is_none() || since <= self.epoch
+    fn has_compared_since(&self, store: &DomainStore, newest: &[ExpectedObject]) -> bool {
+        let since = newest.iter().filter_map(|expected| store.suspect_since(&expected.key)).max();
+        since.is_none() || since <= self.compared_epoch
     }
 }
 
@@ -76,8 +76,8 @@ pub async fn check_shared(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
     requested_at: Duration,
-    prefetched: &Prefetched,
-    history: &mut CheckHistory,
+    prefetched: &PrefetchedAnswers,
+    history: &mut InventoryHistory,
 ) -> Result<(), Failure> {
     if history.checked_at.is_some_and(|began| began > requested_at) {
         return Ok(());
@@ -96,7 +96,7 @@ pub async fn check_shared(
     let mut newest: Vec<ExpectedObject> =
         newest_commits(context, &store).into_iter().map(ExpectedObject::from).collect();
     newest.extend(segments_and_packs(&store, newest_published(&store, None), prefetched).await?);
-    let shared_segments = || names(store.published(Option::is_none));
+    let shared_segments = || segment_names(store.published_segments(Option::is_none));
     check_newest(&store, newest, prefetched, history, None, &shared_segments).await?;
 
     history.checked_at = Some(began);
@@ -109,12 +109,12 @@ pub async fn check_own(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
     client: ClientId,
-    prefetched: &Prefetched,
-    history: &mut CheckHistory,
+    prefetched: &PrefetchedAnswers,
+    history: &mut InventoryHistory,
     charge: &(dyn Fn(&[ObjectName]) -> bool + Sync),
 ) -> Result<(), Failure> {
     let store = DomainStore::open(context, repository, domain)?;
-    let (commits, segments) = newest_own(context, &store, client);
+    let (commits, segments) = newest_of_client(context, &store, client);
 
     let mut newest = segments_and_packs(&store, newest_published(&store, Some(client)), prefetched).await?;
     // Ignore the lengths in the client's own segments, which are unverified.
@@ -123,8 +123,8 @@ pub async fn check_own(
     newest.extend(commits.into_iter().map(ExpectedObject::from));
 
     let private_segments = || {
-        let published = store.published(|scope| *scope == Some(client));
-        names(published).into_iter().chain(store.own_segments(&client)).collect()
+        let published = store.published_segments(|scope| *scope == Some(client));
+        segment_names(published).into_iter().chain(store.own_segments(&client)).collect()
     };
     check_newest(&store, newest, prefetched, history, Some(ClientClaim { client, charge }), &private_segments).await
 }
@@ -137,7 +137,7 @@ struct ClientClaim<'a> {
     charge: &'a (dyn Fn(&[ObjectName]) -> bool + Sync),
 }
 
-fn names(published: Vec<(ObjectName, Published)>) -> Vec<ObjectName> {
+fn segment_names(published: Vec<(ObjectName, PublishedSegment)>) -> Vec<ObjectName> {
     published.into_iter().map(|(name, _)| name).collect()
 }
 
@@ -147,7 +147,7 @@ pub(super) fn newest_objects(
     store: &DomainStore,
     client: ClientId,
 ) -> (Vec<ObjectKey>, Vec<ObjectName>) {
-    let (mut commits, mut segments) = newest_own(context, store, client);
+    let (mut commits, mut segments) = newest_of_client(context, store, client);
     commits.extend(newest_commits(context, store));
     segments.extend(newest_published(store, None));
     segments.extend(newest_published(store, Some(client)));
@@ -163,17 +163,17 @@ fn is_given_up(ledger: &control::Ledger, snapshot: &SnapshotRecord) -> bool {
 /// Returns the commit objects of the domain's newest snapshots.
 fn newest_commits(context: &Context, store: &DomainStore) -> Vec<ObjectKey> {
     let ledger = context.log.ledger().read();
-    let newest = ledger.newest(&store.repository, &store.domain, MEMBERS_CHECKED).into_iter();
+    let newest = ledger.newest_in_domain(&store.repository, &store.domain, MEMBERS_CHECKED).into_iter();
     let newest = newest.filter(|snapshot| !is_given_up(&ledger, snapshot));
     newest.map(|snapshot| ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)).collect()
 }
 
 /// Returns the commit objects of a client's newest snapshots, and the last index segment of each.
-fn newest_own(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<ObjectKey>, Vec<ObjectName>) {
+fn newest_of_client(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<ObjectKey>, Vec<ObjectName>) {
     let snapshots: Vec<SnapshotRecord> = {
         let ledger = context.log.ledger().read();
         ledger
-            .newest_of(&client, &store.repository)
+            .snapshots_newest_first(&client, &store.repository)
             .filter(|snapshot| !is_given_up(&ledger, snapshot))
             .take(OWN_SNAPSHOTS_CHECKED)
             .cloned()
@@ -183,7 +183,7 @@ fn newest_own(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<
     let segments = snapshots.iter().filter_map(|snapshot| snapshot.commit.segments.last().copied());
     // Pruning deletes a client's segments once they are published, and some of the packs that they name.
     let unpublished =
-        store.reuse(|reuse| reuse.pruning().is_pruned()).unwrap_or(false).then(|| store.own_segments(&client));
+        store.with_reuse(|reuse| reuse.pruning().has_ever_run()).unwrap_or(false).then(|| store.own_segments(&client));
     let segments = segments.filter(|name| unpublished.as_ref().is_none_or(|own| own.contains(name)));
 
     let commits = snapshots.iter().map(|snapshot| ObjectPrefix::Snapshot(client).object(snapshot.commit.object));
@@ -192,36 +192,37 @@ fn newest_own(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<
 
 /// The newest segments that were published for the client `scope` alone, or with `None` for all members.
 fn newest_published(store: &DomainStore, scope: Option<ClientId>) -> Vec<ObjectName> {
-    let mut published = store.published(|published_for| *published_for == scope);
+    let mut published = store.published_segments(|published_for| *published_for == scope);
     published.sort_by_key(|(_, segment)| std::cmp::Reverse(segment.run));
     published.truncate(SEGMENTS_CHECKED);
-    names(published)
+    segment_names(published)
 }
 
 /// The objects to check for these segments: each segment itself, and the newest packs that it names.
 async fn segments_and_packs(
     store: &DomainStore,
     segments: Vec<ObjectName>,
-    prefetched: &Prefetched,
+    prefetched: &PrefetchedAnswers,
 ) -> Result<Vec<ExpectedObject>, Failure> {
-    let packs =
-        stream::iter(segments.clone()).map(|segment| packs_of(store, segment, prefetched)).buffered(READS_IN_FLIGHT);
+    let packs = stream::iter(segments.clone())
+        .map(|segment| newest_packs_of(store, segment, prefetched))
+        .buffered(READS_IN_FLIGHT);
     let packs: Vec<Vec<ExpectedObject>> = packs.try_collect().await?;
     let mut expected = Vec::new();
     for (segment, packs) in segments.into_iter().zip(&packs) {
-        expected.push(ExpectedObject { key: store.segment(segment), len: None, was_read: !packs.is_empty() });
+        expected.push(ExpectedObject { key: store.segment_key(segment), len: None, was_read: !packs.is_empty() });
     }
     expected.extend(packs.into_iter().flatten());
     Ok(expected)
 }
 
 /// The newest packs that a segment names. The list is empty if the segment is unreadable while the storage responds.
-async fn packs_of(
+async fn newest_packs_of(
     store: &DomainStore,
     segment: ObjectName,
-    prefetched: &Prefetched,
+    prefetched: &PrefetchedAnswers,
 ) -> Result<Vec<ExpectedObject>, Failure> {
-    if let Some(packs) = prefetched.packs(&segment, store.env.clock.monotonic()) {
+    if let Some(packs) = prefetched.fresh_packs(&segment, store.env.clock.monotonic()) {
         return Ok(packs.iter().map(|pack| ExpectedObject::pack(store, pack)).collect());
     }
 
@@ -231,8 +232,8 @@ async fn packs_of(
         Ok(packs) => packs,
         // An unreadable segment does not fail the check, as long as the storage responds.
         Err(failure) => {
-            store.objects.head(MARKER).await.map_err(|error| unanswered(&error))?;
-            tracing::warn!(segment = %store.segment(segment), %failure, "cannot read an index segment");
+            store.objects.head(MARKER).await.map_err(|error| retryable_failure(&error))?;
+            tracing::warn!(segment = %store.segment_key(segment), %failure, "cannot read an index segment");
             Vec::new()
         }
     };
@@ -243,8 +244,8 @@ async fn packs_of(
 async fn check_newest(
     store: &DomainStore,
     newest: Vec<ExpectedObject>,
-    prefetched: &Prefetched,
-    history: &mut CheckHistory,
+    prefetched: &PrefetchedAnswers,
+    history: &mut InventoryHistory,
     claim: Option<ClientClaim<'_>>,
     segments: &(dyn Fn() -> Vec<ObjectName> + Sync),
 ) -> Result<(), Failure> {
@@ -253,13 +254,14 @@ async fn check_newest(
         newest.into_iter().partition(|expected| suspect_keys.contains(&expected.key));
     let now = store.env.clock.monotonic();
     let is_confirmed = |expected: &ExpectedObject| {
-        expected.was_read || prefetched.length(&expected.key, now).is_some_and(|len| expected.is_plausible_len(len))
+        expected.was_read
+            || prefetched.fresh_length(&expected.key, now).is_some_and(|len| expected.is_plausible_len(len))
     };
     unchecked.retain(|expected| !is_confirmed(expected));
 
-    let CheckResult { bad, inconclusive } = check_objects(store, unchecked).await?;
+    let ObjectCheck { bad, inconclusive } = check_objects(store, unchecked).await?;
     // An earlier check may have marked objects as suspect without finishing the full comparison.
-    if bad.is_empty() && history.covers(store, &already_suspect) {
+    if bad.is_empty() && history.has_compared_since(store, &already_suspect) {
         return inconclusive.map_or(Ok(()), Err);
     }
 
@@ -278,7 +280,7 @@ async fn check_newest(
     let unindexed: Vec<Suspect> = bad.into_iter().filter(|suspect| !suspect_keys.contains(&suspect.key)).collect();
     mark_suspect(store, &unindexed, claim, |_| true).await?;
 
-    history.epoch = Some(store.epoch());
+    history.compared_epoch = Some(store.suspect_epoch());
     inconclusive.map_or(Ok(()), Err)
 }
 
@@ -303,7 +305,7 @@ async fn mark_suspect(
 pub async fn check_all(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
     require_marker(context, &repository).await?;
     let store = DomainStore::open(context, repository, domain)?;
-    compare_with_listing(&store, &|| names(store.published(|_| true)), None).await
+    compare_with_listing(&store, &|| segment_names(store.published_segments(|_| true)), None).await
 }
 
 /// Drops reported objects that no backup could reuse, so that invented names cannot fill the suspect set. `charge`
@@ -316,7 +318,7 @@ pub async fn retain_reusable(
     charge: impl Fn(ObjectName) -> bool,
 ) -> Result<Vec<Suspect>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
-    let segments = store.segments(client);
+    let segments = store.usable_segments(client);
     let is_pack = |suspect: &&Suspect| matches!(suspect.key.prefix, ObjectPrefix::Pack(_));
     let packs: Vec<ObjectName> = suspects.iter().filter(is_pack).map(|suspect| suspect.key.name).collect();
     let references = find_references(&store, &segments, &packs).await;
@@ -355,9 +357,10 @@ async fn find_references(store: &DomainStore, segments: &[ObjectName], packs: &[
         return references;
     }
 
-    let published: BTreeSet<ObjectName> = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
+    let published: BTreeSet<ObjectName> =
+        store.published_segments(|_| true).into_iter().map(|(name, _)| name).collect();
     let lookups = stream::iter(segments.to_vec())
-        .map(|segment| async move { (segment, lookup::named(store, segment, packs).await) });
+        .map(|segment| async move { (segment, lookup::named_among(store, segment, packs).await) });
     let mut lookups = lookups.buffer_unordered(READS_IN_FLIGHT);
     while let Some((segment, named)) = lookups.next().await {
         match named {

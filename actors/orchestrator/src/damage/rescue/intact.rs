@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use protocol::{
     failure::Failure,
-    format::{chunk, pack::Row},
+    format::{chunk, pack::PackedChunk},
     ids::ChunkId,
     limits,
     names::ObjectName,
@@ -34,9 +34,9 @@ pub struct IntactChunks {
 pub async fn read_intact(
     source: &dyn PackSource,
     (pack, len): (ObjectName, u64),
-    rows: Vec<Row>,
+    rows: Vec<PackedChunk>,
 ) -> Result<IntactChunks, Failure> {
-    let groups = join_ranges(plausible(rows, len), RangeLimits::ORCHESTRATOR, |row| ((), row.offset, row.len, 0));
+    let groups = join_ranges(plausible_rows(rows, len), RangeLimits::ORCHESTRATOR, |row| ((), row.offset, row.len, 0));
     let mut groups = VecDeque::from(groups);
     let mut intact = Vec::new();
     let mut failed_reads = 0;
@@ -70,7 +70,7 @@ pub async fn read_intact(
 
 /// Sorts rows, and keeps those that lie within the pack, do not overlap, and fit into one new pack. The index repeats
 /// rows, and has taken those of a suspect pack on a client's word.
-fn plausible(mut rows: Vec<Row>, pack_len: u64) -> Vec<Row> {
+fn plausible_rows(mut rows: Vec<PackedChunk>, pack_len: u64) -> Vec<PackedChunk> {
     rows.sort_unstable_by_key(|row| (row.offset, row.len));
     let mut end = 0;
     let mut bytes = 0;
@@ -87,7 +87,7 @@ fn plausible(mut rows: Vec<Row>, pack_len: u64) -> Vec<Row> {
     rows
 }
 
-fn end_of(row: &Row) -> u64 {
+fn end_of(row: &PackedChunk) -> u64 {
     u64::from(row.offset) + u64::from(row.len)
 }
 
@@ -109,7 +109,7 @@ mod tests {
 
     struct DamagedPack {
         bytes: Vec<u8>,
-        rows: Vec<Row>,
+        rows: Vec<PackedChunk>,
         unreadable: Range<u64>,
         reads: AtomicU32,
     }
@@ -171,8 +171,8 @@ mod tests {
     async fn repeated_and_impossible_rows_are_ignored() {
         let mut pack = DamagedPack::new();
         pack.rows.extend_from_within(..);
-        pack.rows.push(Row { offset: u32::MAX, len: u32::MAX, ..pack.rows[0] });
-        pack.rows.push(Row { len: 0, ..pack.rows[0] });
+        pack.rows.push(PackedChunk { offset: u32::MAX, len: u32::MAX, ..pack.rows[0] });
+        pack.rows.push(PackedChunk { len: 0, ..pack.rows[0] });
         assert_eq!(pack.lost().await, (Vec::new(), true));
     }
 }

@@ -16,7 +16,7 @@ use std::{
 
 use protocol::{
     failure::Failure,
-    format::pack::{PackWriter, Row},
+    format::pack::{PackWriter, PackedChunk},
     ids::{ChunkId, DomainId, RepositoryId},
     names::ObjectName,
 };
@@ -29,31 +29,31 @@ use crate::{
         lookup,
         new_pack::store_pack,
         reindex::publish_rows,
-        store::{DomainStore, Publisher, Read, Whole, with_retries},
+        store::{DomainStore, IndexPublisher, ObjectRead, WholeSegment, with_retries},
     },
     mark::{PackSource as _, download_table},
     rounds,
-    state::rescues::{Damage, Pass},
+    state::rescues::{DomainDamage, RescueOutcome},
 };
 
 /// The packs without a table whose rows one scan of the index collects. It bounds the rows in memory.
 const PACKS_PER_SCAN: usize = 64;
 
 /// A damaged pack.
-struct Source {
+struct RescueSource {
     name: ObjectName,
     /// Its length in the storage.
     len: u64,
     /// The number of the index key for the new pack's table. The recovery kits that open the source must open it too.
-    key: u32,
+    key_number: u32,
     /// The chunks that it should hold.
-    rows: Vec<Row>,
+    rows: Vec<PackedChunk>,
 }
 
 /// A domain's damage, if a rescue pass is due.
-pub fn due_damage(context: &Context, (repository, domain): (RepositoryId, DomainId)) -> Option<Damage> {
-    let damage = Damage::of(&context.log.ledger().read(), (repository, domain));
-    let has_copies = damage.packs().next().is_some()
+pub fn due_damage(context: &Context, (repository, domain): (RepositoryId, DomainId)) -> Option<DomainDamage> {
+    let damage = DomainDamage::of(&context.log.ledger().read(), (repository, domain));
+    let has_copies = damage.damaged_packs().next().is_some()
         && context.records.set().read().storage(&repository).is_some_and(|storage| !storage.copies().is_empty());
     let now = context.env.clock.monotonic();
     context.rescues.is_due((repository, domain), &damage, has_copies, now).then_some(damage)
@@ -61,28 +61,28 @@ pub fn due_damage(context: &Context, (repository, domain): (RepositoryId, Domain
 
 /// Whether work that judges a domain's snapshots should wait for a rescue pass.
 pub fn is_pending(context: &Context, domain_key: (RepositoryId, DomainId)) -> bool {
-    let damage = Damage::of(&context.log.ledger().read(), domain_key);
+    let damage = DomainDamage::of(&context.log.ledger().read(), domain_key);
     context.rescues.is_awaited(domain_key, &damage, context.env.clock.monotonic())
 }
 
 /// Waits until new damage has had its rescue pass, the time for that is over, or this node stops leading.
 pub async fn wait_while_pending(context: &Context, domain_key: (RepositoryId, DomainId)) {
-    while context.log.leads() && is_pending(context, domain_key) {
+    while context.log.is_leader() && is_pending(context, domain_key) {
         rounds::wait(&*context.env.clock, Duration::from_secs(1)).await;
     }
 }
 
 /// Rescues the chunks of a domain's damaged packs that have no other usable location. Repeating it stores nothing twice.
-pub async fn rescue(
+pub async fn rescue_domain(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
-    damage: &Damage,
-) -> Result<Pass, Failure> {
+    damage: &DomainDamage,
+) -> Result<RescueOutcome, Failure> {
     inventory::require_marker(context, &repository).await?;
     let store = DomainStore::open(context, repository, domain)?;
-    let mut packs: Vec<_> = damage.packs().collect();
+    let mut packs: Vec<_> = damage.damaged_packs().collect();
     // The older ones have had their turn, and may be slow to read.
-    packs.sort_by_cached_key(|key| Reverse(store.suspects_since(key)));
+    packs.sort_by_cached_key(|key| Reverse(store.suspect_since(key)));
 
     let mut is_complete = true;
     let mut without_table = Vec::new();
@@ -92,8 +92,13 @@ pub async fn rescue(
             is_complete = false;
             continue;
         };
-        if let Some((table, _)) = download_table(&store, &store.index, (name, len)).await? {
-            is_complete &= rescue_pack(context, &store, Source { name, len, key: table.key, rows: table.rows }).await?;
+        if let Some((table, _)) = download_table(&store, &store.index_keys, (name, len)).await? {
+            is_complete &= rescue_pack(
+                context,
+                &store,
+                RescueSource { name, len, key_number: table.key_number, rows: table.rows },
+            )
+            .await?;
         } else if store.read_range(name, 0..1).await?.is_some() {
             without_table.push((name, len));
         } else {
@@ -103,7 +108,7 @@ pub async fn rescue(
     }
 
     // The key of a lost table is unknown, and every recovery kit has the oldest one.
-    let key = store.index.iter().last().unwrap_or(store.index.newest()).number;
+    let key = store.index_keys.iter().last().unwrap_or(store.index_keys.newest()).number;
     for batch in without_table.chunks(PACKS_PER_SCAN) {
         let names: Vec<ObjectName> = batch.iter().map(|(name, _)| *name).collect();
         let mut indexed = indexed_rows(&store, &names).await?;
@@ -113,27 +118,32 @@ pub async fn rescue(
                 is_complete = false;
                 continue;
             };
-            is_complete &= rescue_pack(context, &store, Source { name, len, key, rows }).await?;
+            is_complete &= rescue_pack(context, &store, RescueSource { name, len, key_number: key, rows }).await?;
         }
     }
-    Ok(if is_complete { Pass::Complete } else { Pass::Partial })
+    Ok(if is_complete { RescueOutcome::Complete } else { RescueOutcome::Partial })
 }
 
 /// The chunks that the published segments locate in these packs.
-async fn indexed_rows(store: &DomainStore, packs: &[ObjectName]) -> Result<BTreeMap<ObjectName, Vec<Row>>, Failure> {
-    let mut rows: BTreeMap<ObjectName, Vec<Row>> = BTreeMap::new();
-    for (segment, _) in store.published(|_| true) {
-        let named = lookup::named(store, segment, packs).await?.unwrap_or_default();
+async fn indexed_rows(
+    store: &DomainStore,
+    packs: &[ObjectName],
+) -> Result<BTreeMap<ObjectName, Vec<PackedChunk>>, Failure> {
+    let mut rows: BTreeMap<ObjectName, Vec<PackedChunk>> = BTreeMap::new();
+    for (segment, _) in store.published_segments(|_| true) {
+        let named = lookup::named_among(store, segment, packs).await?.unwrap_or_default();
         if named.is_empty() {
             continue;
         }
-        let Read::Sound(bytes) = with_retries(&store.env, || store.read(store.segment(segment))).await? else {
+        let ObjectRead::Sound(bytes) =
+            with_retries(&store.env, || store.read_verified(store.segment_key(segment))).await?
+        else {
             continue;
         };
-        let index = store.index.clone();
-        let locations = store.run(move || Whole::open(bytes, &index)?.all_locations()).await?;
+        let index = store.index_keys.clone();
+        let locations = store.run_blocking(move || WholeSegment::open(bytes, &index)?.all_locations()).await?;
         for location in locations.into_iter().filter(|location| named.contains(&location.pack.name)) {
-            let row = Row { id: location.id, offset: location.offset, len: location.len };
+            let row = PackedChunk { id: location.id, offset: location.offset, len: location.len };
             rows.entry(location.pack.name).or_default().push(row);
         }
     }
@@ -142,8 +152,8 @@ async fn indexed_rows(store: &DomainStore, packs: &[ObjectName]) -> Result<BTree
 
 /// Copies the intact chunks that have no other usable location into a new pack, and publishes it. Returns whether the
 /// storage answered every read, so that another attempt would find nothing more.
-async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> Result<bool, Failure> {
-    let Source { name, len, key: key_number, mut rows } = source;
+async fn rescue_pack(context: &Context, store: &DomainStore, source: RescueSource) -> Result<bool, Failure> {
+    let RescueSource { name, len, key_number, mut rows } = source;
     let usable = lookup::usable_by_all(store, rows.iter().map(|row| row.id).collect()).await?;
     let usable: BTreeSet<ChunkId> = usable.into_iter().map(|location| location.id).collect();
     rows.retain(|row| !usable.contains(&row.id));
@@ -154,8 +164,8 @@ async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> 
     }
 
     // A temporary fault must not double the data (I16).
-    let pack = store.pack(name);
-    if chunks.len() == wanted_count && matches!(store.judge(pack).await, Ok(None)) {
+    let pack = store.pack_key(name);
+    if chunks.len() == wanted_count && matches!(store.confirm_damage(pack).await, Ok(None)) {
         return store.clear_suspect(&[pack]).await.map(|()| true);
     }
 
@@ -164,9 +174,9 @@ async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> 
     for (id, encrypted) in chunks {
         writer.push(id, &encrypted);
     }
-    let _publishing = context.publishing.lock().await;
+    let _publishing = context.publish_lock.lock().await;
     // Under an earlier claim, the same chunks could get the name of a pack that is damaged by now.
-    let publisher = Publisher::with_new_claim(context, store.repository, store.domain).await?;
+    let publisher = IndexPublisher::with_new_claim(context, store.repository, store.domain).await?;
     let Some((_, locations)) = store_pack(&publisher, publisher.claim, writer, key_number).await? else {
         return Err(Failure::retry("the storage is full"));
     };

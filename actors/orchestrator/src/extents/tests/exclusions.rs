@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn patterns(patterns: &[&str]) -> Rules {
-    Rules { patterns: patterns.iter().map(ToString::to_string).collect(), ..Rules::default() }
+fn patterns(patterns: &[&str]) -> BackupRules {
+    BackupRules { patterns: patterns.iter().map(ToString::to_string).collect(), ..BackupRules::default() }
 }
 
 impl Machine {
@@ -26,8 +26,9 @@ impl Machine {
         machine
     }
 
-    fn set_policy(&mut self, rules: Rules) {
-        self.rules = Rules { path_rules: vec![("/".into(), rules)], policy_revision: Some(2), ..Rules::default() };
+    fn set_policy(&mut self, rules: BackupRules) {
+        self.rules =
+            BackupRules { path_rules: vec![("/".into(), rules)], policy_revision: Some(2), ..BackupRules::default() };
     }
 }
 
@@ -38,9 +39,9 @@ async fn each_kind_of_exclusion_explains_exactly_its_own_loss() {
     for rules in [
         patterns(&["modules", "*.iso"]),
         patterns(&["*.js", "!/data/project/modules/7/*", "/data/*.iso"]),
-        Rules { largest_file, ..patterns(&["/data/project/*"]) },
-        Rules { largest_file, if_present: vec![".nobackup".into()], ..Rules::default() },
-        Rules { largest_file, ignore_file_names: vec![".gitignore".into()], ..Rules::default() },
+        BackupRules { largest_file, ..patterns(&["/data/project/*"]) },
+        BackupRules { largest_file, marker_files: vec![".nobackup".into()], ..BackupRules::default() },
+        BackupRules { largest_file, ignore_file_names: vec![".gitignore".into()], ..BackupRules::default() },
     ] {
         let before = machine.predecessor.unwrap().sequence;
         machine.set_policy(rules.clone());
@@ -49,7 +50,7 @@ async fn each_kind_of_exclusion_explains_exactly_its_own_loss() {
         assert!((1..5000).contains(&machine.unexplained.bytes), "{:?} {rules:?}", machine.unexplained);
         assert!(machine.changes.before_exclusions().contains(&before));
 
-        machine.set_policy(Rules::default());
+        machine.set_policy(BackupRules::default());
         machine.write_documents(0..1);
         assert_eq!(machine.back_up().await, NONE);
     }
@@ -77,7 +78,7 @@ async fn an_attack_in_the_same_backup_is_held_until_the_documents_are_back() {
 async fn a_new_ignore_file_or_marker_explains_nothing() {
     for name in [".nuthatchignore", "documents/.nobackup"] {
         let mut machine = Machine::with_project().await;
-        machine.set_policy(Rules { if_present: vec![".nobackup".into()], ..patterns(&["*.iso"]) });
+        machine.set_policy(BackupRules { marker_files: vec![".nobackup".into()], ..patterns(&["*.iso"]) });
         machine.write(name, b"documents\n".to_vec());
         assert_eq!(machine.back_up().await, [3], "{name}");
     }

@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::retention::{Changes, Step};
+use control::retention::{MeasuredBackup, SeriesChanges};
 use protocol::{
     failure::Failure,
     format::{
@@ -29,10 +29,13 @@ use protocol::{
     replicated::TreeSize,
     time::UnixMillis,
 };
-use repo::{BackupJob, Keys, Rules};
+use repo::{BackupRules, BackupRun, RepoKeys};
 
 use self::support::{World, noise};
-use super::{Measurement, NodeBatch, OnNode, Predecessor, Reach, Tree, Trees, measure, tree_of};
+use super::{
+    MeasuredPredecessor, MeasuredTree, NodeBatch, NodeVisitor, SnapshotMeasurement, TreeSource, WalkReach,
+    measure_tree, tree_of,
+};
 
 /// Chunks are 256 times smaller than by default, so a megabyte here stands for a quarter of a gigabyte.
 const CHUNKER: Chunker = Chunker { min: 1 << 10, average: 4 << 10, max: 16 << 10 };
@@ -41,32 +44,32 @@ const NONE: [u64; 0] = [];
 
 struct MemoryTrees {
     keeper: KeeperKey,
-    trees: BTreeMap<u64, Tree>,
+    trees: BTreeMap<u64, MeasuredTree>,
     chunks: BTreeMap<ChunkId, Bytes>,
     /// The number of index lookups for nodes.
     lookups: AtomicUsize,
 }
 
 #[env::boxed]
-impl Trees for MemoryTrees {
-    async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
+impl TreeSource for MemoryTrees {
+    async fn tree(&self, sequence: u64) -> Result<Option<MeasuredTree>, Failure> {
         Ok(self.trees.get(&sequence).cloned())
     }
 
-    async fn locate(&self, nodes: &[ChunkId], _: Reach) -> Result<Option<Vec<NodeBatch>>, Failure> {
+    async fn locate_nodes(&self, nodes: &[ChunkId], _: WalkReach) -> Result<Option<Vec<NodeBatch>>, Failure> {
         self.lookups.fetch_add(1, Ordering::Relaxed);
         let homes = nodes.iter().map(|id| (*id, Vec::new())).collect();
         Ok(Some(vec![NodeBatch { homes, node_cost: 0 }]))
     }
 
-    async fn needs(&self, batch: NodeBatch, on_node: OnNode<'_>) -> Result<bool, Failure> {
+    async fn visit_references(&self, batch: NodeBatch, on_node: NodeVisitor<'_>) -> Result<bool, Failure> {
         for id in batch.homes.keys() {
-            on_node(*id, node::needs(&self.keeper, &self.chunks[id]).unwrap())?;
+            on_node(*id, node::decrypt_needs(&self.keeper, &self.chunks[id]).unwrap())?;
         }
         Ok(true)
     }
 
-    async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
+    async fn stored_lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
         Ok(ids.iter().map(|id| (*id, self.chunks[id].len() as u32)).collect())
     }
 }
@@ -76,10 +79,10 @@ struct Machine {
     world: World,
     trees: MemoryTrees,
     indexed_packs: BTreeSet<String>,
-    changes: Changes,
-    predecessor: Option<Predecessor>,
+    changes: SeriesChanges,
+    predecessor: Option<MeasuredPredecessor>,
     ever_held: BTreeSet<u64>,
-    rules: Rules,
+    rules: BackupRules,
     /// The loss of the last backup that no exclusion explains.
     unexplained: TreeSize,
 }
@@ -91,10 +94,10 @@ fn index_keys() -> IndexKeys {
 impl Machine {
     fn new() -> Self {
         let world = World::with_chunker(CHUNKER);
-        let keeper = world.context.keys.keeper();
+        let keeper = world.context.keys.keeper_key();
         let trees =
             MemoryTrees { keeper, trees: BTreeMap::new(), chunks: BTreeMap::new(), lookups: AtomicUsize::new(0) };
-        let changes = Changes::default();
+        let changes = SeriesChanges::default();
         Self {
             world,
             trees,
@@ -102,7 +105,7 @@ impl Machine {
             changes,
             predecessor: None,
             ever_held: BTreeSet::new(),
-            rules: Rules::default(),
+            rules: BackupRules::default(),
             unexplained: TreeSize::default(),
         }
     }
@@ -132,47 +135,48 @@ impl Machine {
         let generations = [support::generation(), Generation { number: 1, secret: [8; 32], ..support::generation() }];
         let domain = Domain { generation: 1, ..support::domain(CHUNKER) };
         let author = support::author(self.world.context.keys.client(), 4, 7);
-        self.world.context.keys = Arc::new(Keys::new(domain, author, &generations, index_keys()).unwrap());
+        self.world.context.keys = Arc::new(RepoKeys::new(domain, author, &generations, index_keys()).unwrap());
     }
 
     /// Backs up, and returns the days whose snapshots are held afterwards.
     async fn back_up(&mut self) -> Vec<u64> {
-        let job = BackupJob { rules: self.rules.clone(), ..self.world.job(&["/data"]) };
+        let job = BackupRun { rules: self.rules.clone(), ..self.world.job(&["/data"]) };
         let outcome = self.world.try_backup(job).await.unwrap();
-        let facts = outcome.facts.clone();
+        let facts = outcome.commit_facts.clone();
         self.world.history.push(outcome);
         self.world.clock.wall_ms.fetch_add(60_000, Ordering::SeqCst);
 
         let objects = &self.world.objects;
         for path in objects.paths("/pack/").into_iter().filter(|path| self.indexed_packs.insert(path.clone())) {
             let bytes = objects.whole(&path);
-            for row in pack::open(&index_keys(), &bytes).unwrap().0 {
+            for row in pack::decrypt_table(&index_keys(), &bytes).unwrap().0 {
                 self.trees.chunks.insert(row.id, bytes.slice(row.offset as usize..(row.offset + row.len) as usize));
             }
         }
         let keys = &self.world.context.keys;
         let commit = objects.whole(&objects.paths(&facts.object.to_string())[0]);
-        let tree = tree_of(&CommitObject::open(&commit, keys.commit_keys()).unwrap());
+        let tree = tree_of(&CommitObject::verify(&commit, keys.commit_keys()).unwrap());
 
         let sequence = facts.sequence;
         let at = UnixMillis::of_day(sequence as u32);
-        let measured = measure(&self.trees, &tree, at, self.predecessor, &self.changes, keys.domain().generation).await;
-        let Measurement { size, comparison, excluded } = measured.unwrap().unwrap();
-        let lost = comparison.of_snapshots().first().map(|loss| loss.size).unwrap_or_default();
+        let measured =
+            measure_tree(&self.trees, &tree, at, self.predecessor, &self.changes, keys.domain().generation).await;
+        let SnapshotMeasurement { size, comparison, excluded } = measured.unwrap().unwrap();
+        let lost = comparison.snapshot_losses().first().map(|loss| loss.size).unwrap_or_default();
         self.unexplained = lost.minus(excluded.as_ref().map(|excluded| excluded.data).unwrap_or_default());
         self.trees.trees.insert(sequence, tree);
-        self.predecessor = Some(Predecessor { sequence, size });
-        self.changes.add(&Step {
+        self.predecessor = Some(MeasuredPredecessor { sequence, size });
+        self.changes.add(&MeasuredBackup {
             sequence,
             at,
             size,
             comparison: Some(&comparison),
             is_released: false,
             excluded: excluded.as_ref(),
-            is_correction: false,
+            adopts_new_defaults: false,
         });
-        self.ever_held.extend(self.changes.held());
-        self.changes.held().into_iter().collect()
+        self.ever_held.extend(self.changes.bases_to_hold());
+        self.changes.bases_to_hold().into_iter().collect()
     }
 
     /// A machine with 60 documents and three ordinary days behind it.
@@ -343,5 +347,5 @@ async fn a_source_tree_is_held_only_at_its_first_switch_to_a_very_different_bran
         machine.back_up().await;
     }
     assert_eq!(machine.ever_held, BTreeSet::from([7]));
-    assert_eq!(machine.changes.held(), BTreeSet::new(), "the switch back has ended the hold");
+    assert_eq!(machine.changes.bases_to_hold(), BTreeSet::new(), "the switch back has ended the hold");
 }

@@ -126,10 +126,10 @@ async fn replaced_directories_stay_for_thirty_days_whatever_the_client_counts() 
     }
     for _ in 0..=30 {
         assert_eq!(machine.back_up().await, NONE);
-        assert_eq!(machine.changes.wiped(), BTreeSet::from([3]));
+        assert_eq!(machine.changes.before_wiped_directories(), BTreeSet::from([3]));
     }
     machine.back_up().await;
-    assert_eq!(machine.changes.wiped(), BTreeSet::new());
+    assert_eq!(machine.changes.before_wiped_directories(), BTreeSet::new());
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn deleted_and_moved_directories_do_not_stay() {
         }
     }
     assert_eq!(machine.back_up().await, NONE);
-    assert_eq!(machine.changes.wiped(), BTreeSet::new());
+    assert_eq!(machine.changes.before_wiped_directories(), BTreeSet::new());
 }
 
 #[tokio::test]
@@ -190,7 +190,7 @@ async fn a_desktop_with_upgrades_a_browser_mail_and_builds_is_never_held() {
             }
         }
         machine.back_up().await;
-        most_kept = most_kept.max(machine.changes.wiped().len());
+        most_kept = most_kept.max(machine.changes.before_wiped_directories().len());
     }
     assert_eq!(machine.ever_held, BTreeSet::new());
     assert!((1..=2).contains(&most_kept), "{most_kept} snapshots stayed without an alert");

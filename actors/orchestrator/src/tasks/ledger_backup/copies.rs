@@ -9,17 +9,17 @@ use std::{
     time::Duration,
 };
 
-use control::ledger::backup::{Fingerprint, is_behind, is_due, time_for};
+use control::ledger::backup::{LedgerFingerprint, is_backup_due, lacks_urgent_changes, transfer_time};
 use protocol::{failure::Failure, ids::RepositoryId, record::Slot};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::{
-    BackupTarget, Newest, RETRY_DELAY,
-    writing::{self, Content, Failed},
+    LedgerBackupTarget, NewestLedgerBackup, RETRY_DELAY,
+    writing::{self, FailedLedgerBackup, LedgerBackupContent},
 };
 use crate::{
-    context::Context, copy::backups::check_owner, index::store::with_retries, marker_check::VerifiedStore,
-    state::CopyBackup,
+    context::Context, copy::backups::check_not_taken_over, index::store::with_retries, marker_check::VerifiedStore,
+    state::CopyBackupState,
 };
 
 type CopyKey = (RepositoryId, Slot);
@@ -27,17 +27,17 @@ type CopyKey = (RepositoryId, Slot);
 /// The state of the backups to all copies since this node became the leader.
 #[derive(Default)]
 pub struct CopyTargets {
-    idle: BTreeMap<CopyKey, BackupTarget>,
+    idle: BTreeMap<CopyKey, LedgerBackupTarget>,
     busy: BTreeMap<CopyKey, AbortHandle>,
-    tasks: JoinSet<(CopyKey, BackupTarget)>,
+    tasks: JoinSet<(CopyKey, LedgerBackupTarget)>,
 }
 
 impl CopyTargets {
     /// The copies to back up now. If a storage is due, all copies that are behind are backed up with it.
-    pub fn due(
+    pub fn due_copies(
         &mut self,
         context: &Context,
-        fingerprint: &Fingerprint,
+        fingerprint: &LedgerFingerprint,
         is_storage_due: bool,
         now: Duration,
     ) -> Vec<CopyKey> {
@@ -55,13 +55,13 @@ impl CopyTargets {
         let mut due = Vec::new();
         for copy in all_copies.into_iter().filter(|copy| !self.busy.contains_key(copy)) {
             let target = self.idle.entry(copy).or_default();
-            if let Some(last) = &mut target.last {
-                last.written.free_ledger_if_ended(now);
+            if let Some(last) = &mut target.newest {
+                last.chain.free_ledger_if_ended(now);
             }
-            let last = target.last(now);
-            let is_outdated =
-                is_due(last.as_ref(), fingerprint, false) || (is_storage_due && is_behind(last.as_ref(), fingerprint));
-            let is_wanted = context.copy_backups.read().get(&copy) == Some(&CopyBackup::Wanted);
+            let last = target.newest_summary(now);
+            let is_outdated = is_backup_due(last.as_ref(), fingerprint, false)
+                || (is_storage_due && lacks_urgent_changes(last.as_ref(), fingerprint));
+            let is_wanted = context.copy_backups.read().get(&copy) == Some(&CopyBackupState::Wanted);
             if is_wanted || (is_outdated && target.retry_at <= now) {
                 due.push(copy);
             }
@@ -70,15 +70,17 @@ impl CopyTargets {
     }
 
     /// Starts a backup to a copy that is due.
-    pub fn begin(&mut self, context: &Context, copy: CopyKey, content: &Arc<Content>) {
+    pub fn begin_backup(&mut self, context: &Context, copy: CopyKey, content: &Arc<LedgerBackupContent>) {
         let Some(mut target) = self.idle.remove(&copy) else { return };
         context.copy_backups.write(|backups| backups.remove(&copy));
         let context = context.clone();
         let content = content.clone();
         let task = self.tasks.spawn(async move {
-            if let Err(Failed { why: reason, bytes }) = Box::pin(write(&context, copy, &mut target, &content)).await {
-                target.retry_at = context.env.clock.monotonic() + RETRY_DELAY.max(time_for(bytes));
-                publish(&context, copy, CopyBackup::Failed(reason.text));
+            if let Err(FailedLedgerBackup { reason, bytes_uploaded: bytes }) =
+                Box::pin(write_to_copy(&context, copy, &mut target, &content)).await
+            {
+                target.retry_at = context.env.clock.monotonic() + RETRY_DELAY.max(transfer_time(bytes));
+                publish_result(&context, copy, CopyBackupState::Failed(reason.text));
             }
             (copy, target)
         });
@@ -86,27 +88,32 @@ impl CopyTargets {
     }
 }
 
-async fn write(context: &Context, copy: CopyKey, target: &mut BackupTarget, content: &Content) -> Result<(), Failed> {
+async fn write_to_copy(
+    context: &Context,
+    copy: CopyKey,
+    target: &mut LedgerBackupTarget,
+    content: &LedgerBackupContent,
+) -> Result<(), FailedLedgerBackup> {
     let began = context.env.clock.monotonic();
-    let store = open(context, copy).await.map_err(|failure| failure.message)?;
-    let before = target.last.as_ref().map(|last| &last.written);
+    let store = open_copy(context, copy).await.map_err(|failure| failure.message)?;
+    let before = target.newest.as_ref().map(|last| &last.chain);
     let chain = writing::write(&context.env, &*store, &copy.0, content, before).await?;
     let head = chain.head;
-    target.last = Some(Newest { fingerprint: content.fingerprint, began, written: chain });
+    target.newest = Some(NewestLedgerBackup { fingerprint: content.fingerprint, began, chain });
     target.retry_at = Duration::ZERO;
     // Old backups are removed first, because a disk may be unplugged as soon as its round has ended.
     target.heads.delete_old(&context.env, &*store, &content.head.cluster, &head).await;
-    publish(context, copy, CopyBackup::Written(head, content.fingerprint));
+    publish_result(context, copy, CopyBackupState::Written(head, content.fingerprint));
     Ok(())
 }
 
-async fn open(context: &Context, (repository, slot): CopyKey) -> Result<Arc<VerifiedStore>, Failure> {
+async fn open_copy(context: &Context, (repository, slot): CopyKey) -> Result<Arc<VerifiedStore>, Failure> {
     let store = context.secrets.location_store(&repository, Some(slot))?;
-    with_retries(&context.env, || check_owner(context, &store)).await?;
+    with_retries(&context.env, || check_not_taken_over(context, &store)).await?;
     Ok(store)
 }
 
 /// Publishes a result, unless a round has asked for another backup since this one began.
-fn publish(context: &Context, copy: CopyKey, result: CopyBackup) {
+fn publish_result(context: &Context, copy: CopyKey, result: CopyBackupState) {
     context.copy_backups.write(|backups| _ = backups.entry(copy).or_insert(result));
 }

@@ -16,11 +16,11 @@ use std::{
 
 use control::{
     RecordSet,
-    ledger::backup::{Fingerprint, Last, is_behind, is_due, time_for},
+    ledger::backup::{LastLedgerBackup, LedgerFingerprint, is_backup_due, lacks_urgent_changes, transfer_time},
 };
 use protocol::{
     codec::extensions::Extensions,
-    format::ledger::{Head, sealing_key},
+    format::ledger::{LedgerBackupHead, encryption_key},
     ids::{Hash, RepositoryId},
     record::{Committed, SecretId, Subject},
     replicated::{Command, LedgerBackup, cluster_version},
@@ -32,10 +32,10 @@ use tokio::{
 };
 
 use self::{
-    cleanup::Heads,
+    cleanup::BackupHeads,
     copies::CopyTargets,
     status::OngoingFailure,
-    writing::{Content, Failed, Reason, Written},
+    writing::{BackupChain, FailedLedgerBackup, LedgerBackupContent, WriteFailureReason},
 };
 use crate::{context::Context, rounds};
 
@@ -46,29 +46,29 @@ const SHORT_RETRY_DELAY: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The status of the ledger backups. `None` unless this node is the leader.
-pub type Report = watch::Receiver<Option<BackupStatus>>;
+pub type BackupStatusReceiver = watch::Receiver<Option<BackupStatus>>;
 
 /// Creates the status channel.
-pub fn report() -> (watch::Sender<Option<BackupStatus>>, Report) {
+pub fn status_channel() -> (watch::Sender<Option<BackupStatus>>, BackupStatusReceiver) {
     watch::channel(None)
 }
 
 /// Runs the task.
 pub async fn run(context: Context, status: watch::Sender<Option<BackupStatus>>) {
-    let mut task = BackupJob::new(context, status);
+    let mut task = LedgerBackupTask::new(context, status);
     loop {
         let delay = task.round().await;
         rounds::wait(&*task.context.env.clock, delay).await;
     }
 }
 
-struct BackupJob {
+struct LedgerBackupTask {
     context: Context,
-    report: watch::Sender<Option<BackupStatus>>,
+    status: watch::Sender<Option<BackupStatus>>,
     /// The idle storages.
-    targets: BTreeMap<RepositoryId, BackupTarget>,
+    targets: BTreeMap<RepositoryId, LedgerBackupTarget>,
     /// The tasks of the other storages. `busy` maps each task to its storage.
-    tasks: JoinSet<(BackupTarget, TaskResult)>,
+    writes: JoinSet<(LedgerBackupTarget, BackupStepResult)>,
     busy: BTreeMap<task::Id, RepositoryId>,
     /// The newest backup in each storage, and the digest of its records.
     newest: BTreeMap<RepositoryId, (LedgerBackup, Hash)>,
@@ -82,64 +82,73 @@ struct BackupJob {
 
 /// The state of one storage's backups since this node became the leader.
 #[derive(Default)]
-struct BackupTarget {
-    last: Option<Newest>,
+struct LedgerBackupTarget {
+    newest: Option<NewestLedgerBackup>,
     /// The monotonic time before which it is not retried.
     retry_at: Duration,
     /// The hash of the storage's record when it was last considered.
-    record: Option<Hash>,
-    heads: Heads,
+    record_hash: Option<Hash>,
+    heads: BackupHeads,
 }
 
 /// The newest backup in a storage.
-struct Newest {
-    fingerprint: Fingerprint,
+struct NewestLedgerBackup {
+    fingerprint: LedgerFingerprint,
     /// The monotonic start time.
     began: Duration,
-    written: Written,
+    chain: BackupChain,
 }
 
 /// The result of a storage's task.
-enum TaskResult {
+enum BackupStepResult {
     Written(LedgerBackup, Hash),
-    Failed(Failed),
+    Failed(FailedLedgerBackup),
     CleanedUp,
 }
 
-impl BackupTarget {
-    fn last(&self, now: Duration) -> Option<Last> {
-        let Newest { fingerprint, began, written: chain } = self.last.as_ref()?;
-        Some(Last { of: *fingerprint, age: now.saturating_sub(*began), bytes: chain.bytes_awaited() })
+impl LedgerBackupTarget {
+    fn newest_summary(&self, now: Duration) -> Option<LastLedgerBackup> {
+        let NewestLedgerBackup { fingerprint, began, chain } = self.newest.as_ref()?;
+        Some(LastLedgerBackup {
+            fingerprint: *fingerprint,
+            age: now.saturating_sub(*began),
+            bytes: chain.bytes_for_delay(),
+        })
     }
 
-    async fn write(mut self, context: &Context, storage: &RepositoryId, content: &Content) -> (Self, TaskResult) {
+    async fn write(
+        mut self,
+        context: &Context,
+        storage: &RepositoryId,
+        content: &LedgerBackupContent,
+    ) -> (Self, BackupStepResult) {
         let began = context.env.clock.monotonic();
-        let before = self.last.as_ref().map(|last| &last.written);
-        let chain = match context.secrets.store(storage) {
+        let before = self.newest.as_ref().map(|last| &last.chain);
+        let chain = match context.secrets.primary_store(storage) {
             Ok(store) => writing::write(&context.env, &*store, storage, content, before).await,
             Err(failure) => Err(failure.message.into()),
         };
         match chain {
             Ok(chain) => {
-                let Head { at, applied, clients, snapshots, .. } = content.head;
-                tracing::debug!(applied, bytes = chain.bytes, "backed up the ledger");
+                let LedgerBackupHead { at, applied, clients, snapshots, .. } = content.head;
+                tracing::debug!(applied, bytes = chain.last_bytes, "backed up the ledger");
                 context.health.ledger_volumes.write(|volumes| *volumes = chain.full_volumes);
-                self.last = Some(Newest { fingerprint: content.fingerprint, began, written: chain });
+                self.newest = Some(NewestLedgerBackup { fingerprint: content.fingerprint, began, chain });
                 let backup = LedgerBackup { at, applied, clients, snapshots };
-                (self, TaskResult::Written(backup, content.fingerprint.records))
+                (self, BackupStepResult::Written(backup, content.fingerprint.records))
             }
-            Err(failed) => (self, TaskResult::Failed(failed)),
+            Err(failed) => (self, BackupStepResult::Failed(failed)),
         }
     }
 }
 
-impl BackupJob {
+impl LedgerBackupTask {
     fn new(context: Context, status: watch::Sender<Option<BackupStatus>>) -> Self {
         Self {
             context,
-            report: status,
+            status,
             targets: BTreeMap::new(),
-            tasks: JoinSet::new(),
+            writes: JoinSet::new(),
             busy: BTreeMap::new(),
             newest: BTreeMap::new(),
             failures: BTreeMap::new(),
@@ -152,19 +161,19 @@ impl BackupJob {
     /// Starts the backups that are due. Returns the delay before the next round.
     async fn round(&mut self) -> Duration {
         self.collect_finished_tasks();
-        if !self.context.log.leads() {
+        if !self.context.log.is_leader() {
             // Let running backups finish, since they are still valid. Then drop the state, which the next leader's
             // backups make stale.
-            if self.tasks.is_empty() {
-                *self = Self::new(self.context.clone(), self.report.clone());
+            if self.writes.is_empty() {
+                *self = Self::new(self.context.clone(), self.status.clone());
             }
-            self.report.send_replace(None);
+            self.status.send_replace(None);
             self.context.records_backed_up.write(|digest| *digest = None);
             return INTERVAL;
         }
         let now = self.context.env.clock.monotonic();
-        for last in self.targets.values_mut().filter_map(|target| target.last.as_mut()) {
-            last.written.free_ledger_if_ended(now);
+        for last in self.targets.values_mut().filter_map(|target| target.newest.as_mut()) {
+            last.chain.free_ledger_if_ended(now);
         }
         let delay = self.begin_due_backups(now);
         self.publish_status(now);
@@ -177,27 +186,29 @@ impl BackupJob {
         let Some(fingerprint) = self.fingerprint() else { return INTERVAL };
         self.update_targets();
         let storages = self.due_storages(&fingerprint, now);
-        let copies = self.copies.due(&self.context, &fingerprint, !storages.is_empty(), now);
+        let copies = self.copies.due_copies(&self.context, &fingerprint, !storages.is_empty(), now);
         if storages.is_empty() && copies.is_empty() {
             return INTERVAL;
         }
 
-        let Some(content) = self.content(fingerprint, now) else { return SHORT_RETRY_DELAY };
+        let Some(content) = self.collect_content(fingerprint, now) else { return SHORT_RETRY_DELAY };
         for storage in storages {
-            self.begin(storage, &content);
+            self.begin_backup(storage, &content);
         }
         for copy in copies {
-            self.copies.begin(&self.context, copy, &content);
+            self.copies.begin_backup(&self.context, copy, &content);
         }
         INTERVAL
     }
 
     fn collect_finished_tasks(&mut self) {
-        while let Some(joined) = self.tasks.try_join_next_with_id() {
+        while let Some(joined) = self.writes.try_join_next_with_id() {
             let (task, (target, result)) = match joined {
                 Ok(finished) => finished,
                 // The task has panicked, and the state of its storage is lost.
-                Err(error) => (error.id(), (BackupTarget::default(), TaskResult::Failed(error.to_string().into()))),
+                Err(error) => {
+                    (error.id(), (LedgerBackupTarget::default(), BackupStepResult::Failed(error.to_string().into())))
+                }
             };
             if let Some(storage) = self.busy.remove(&task) {
                 self.handle_result(storage, target, result);
@@ -223,19 +234,19 @@ impl BackupJob {
 
     /// The storages to back up now. If a healthy one is due, all that are behind join it, so that each is equally good
     /// for a rebuild. Retries of a failing storage do not trigger the others.
-    fn due_storages(&self, fingerprint: &Fingerprint, now: Duration) -> Vec<RepositoryId> {
-        let is_requested = self.context.backups_asked.load(Ordering::Relaxed);
+    fn due_storages(&self, fingerprint: &LedgerFingerprint, now: Duration) -> Vec<RepositoryId> {
+        let is_requested = self.context.is_backup_requested.load(Ordering::Relaxed);
         let mut due = Vec::new();
         let mut due_or_behind = Vec::new();
         for (storage, target) in &self.targets {
             if now < target.retry_at {
                 continue;
             }
-            let last = target.last(now);
-            if is_due(last.as_ref(), fingerprint, is_requested) {
+            let last = target.newest_summary(now);
+            if is_backup_due(last.as_ref(), fingerprint, is_requested) {
                 due.push(*storage);
                 due_or_behind.push(*storage);
-            } else if is_behind(last.as_ref(), fingerprint) {
+            } else if lacks_urgent_changes(last.as_ref(), fingerprint) {
                 due_or_behind.push(*storage);
             }
         }
@@ -250,47 +261,47 @@ impl BackupJob {
         let records = self.context.records.set().read();
         for (storage, target) in &mut self.targets {
             let record = records.winner(&Subject::Storage(*storage)).map(|record| *record.hash());
-            if target.record != record {
-                target.record = record;
+            if target.record_hash != record {
+                target.record_hash = record;
                 target.retry_at = Duration::ZERO;
                 self.failures.remove(&Some(*storage));
             }
         }
     }
 
-    fn begin(&mut self, storage: RepositoryId, content: &Arc<Content>) {
-        self.context.backups_asked.store(false, Ordering::Relaxed);
+    fn begin_backup(&mut self, storage: RepositoryId, content: &Arc<LedgerBackupContent>) {
+        self.context.is_backup_requested.store(false, Ordering::Relaxed);
         let Some(target) = self.targets.remove(&storage) else { return };
         let context = self.context.clone();
         let content = content.clone();
-        let task = self.tasks.spawn(async move { target.write(&context, &storage, &content).await });
+        let task = self.writes.spawn(async move { target.write(&context, &storage, &content).await });
         self.busy.insert(task.id(), storage);
     }
 
     /// Handles the result of a storage's task. After a written backup, the storage stays busy while old backups are
     /// deleted.
-    fn handle_result(&mut self, storage: RepositoryId, mut target: BackupTarget, result: TaskResult) {
+    fn handle_result(&mut self, storage: RepositoryId, mut target: LedgerBackupTarget, result: BackupStepResult) {
         let now = self.context.env.clock.monotonic();
         match result {
-            TaskResult::CleanedUp => {}
-            TaskResult::Failed(Failed { why: reason, bytes }) => {
+            BackupStepResult::CleanedUp => {}
+            BackupStepResult::Failed(FailedLedgerBackup { reason, bytes_uploaded: bytes }) => {
                 // Retry sooner while there is no backup at all, or while `status` would call the storage full.
                 let delay = if self.newest.is_empty() || reason.is_full { SHORT_RETRY_DELAY } else { RETRY_DELAY };
-                target.retry_at = now + delay.max(time_for(bytes));
+                target.retry_at = now + delay.max(transfer_time(bytes));
                 self.set_failure(Some(storage), Some(reason), now);
             }
-            TaskResult::Written(backup, records) => {
+            BackupStepResult::Written(backup, records) => {
                 self.newest.insert(storage, (backup, records));
                 self.set_failure(Some(storage), None, now);
-                if let Ok(store) = self.context.secrets.store(&storage)
-                    && let Some(last) = &target.last
+                if let Ok(store) = self.context.secrets.primary_store(&storage)
+                    && let Some(last) = &target.newest
                 {
                     let env = self.context.env.clone();
-                    let newest = last.written.head;
+                    let newest = last.chain.head;
                     let cluster = *self.context.log.ledger().read().cluster();
-                    let task = self.tasks.spawn(async move {
+                    let task = self.writes.spawn(async move {
                         target.heads.delete_old(&env, &*store, &cluster, &newest).await;
-                        (target, TaskResult::CleanedUp)
+                        (target, BackupStepResult::CleanedUp)
                     });
                     self.busy.insert(task.id(), storage);
                     return;
@@ -323,37 +334,37 @@ impl BackupJob {
 
     /// The ledger's current fingerprint. `None` if there is no storage, or the ledger is being imported or was
     /// superseded.
-    fn fingerprint(&self) -> Option<Fingerprint> {
+    fn fingerprint(&self) -> Option<LedgerFingerprint> {
         let records = self.context.records.set().read();
         let ledger = self.context.log.ledger().read();
         let has_storage = records.storages().next().is_some();
-        if !has_storage || ledger.is_importing() || self.context.is_rebuilt_later(&ledger) {
+        if !has_storage || ledger.is_importing() || self.context.awaits_rebuild(&ledger) {
             return None;
         }
-        Some(Fingerprint {
+        Some(LedgerFingerprint {
             records: records.digest(),
             clients: ledger.enrollments().len() as u64,
-            key_changes: ledger.key_changes(),
-            suspects: ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
-            applied: ledger.changed().unwrap_or_default(),
+            urgent_changes: ledger.urgent_changes(),
+            suspects: ledger.dedup_states().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
+            applied_index: ledger.last_changed_index().unwrap_or_default(),
         })
     }
 
     /// Collects the content of a backup. Returns `None` while a missing secret may still arrive.
-    fn content(&mut self, fingerprint: Fingerprint, now: Duration) -> Option<Arc<Content>> {
+    fn collect_content(&mut self, fingerprint: LedgerFingerprint, now: Duration) -> Option<Arc<LedgerBackupContent>> {
         let records = self.context.records.set().read().clone();
         let ledger = self.context.log.ledger().read().clone();
-        let (secrets, missing) = self.secrets(&records);
-        self.set_failure(None, missing.clone().map(Reason::from), now);
+        let (secrets, missing) = self.decrypt_secrets(&records);
+        self.set_failure(None, missing.clone().map(WriteFailureReason::from), now);
         // A secret that stays missing may be lost, so back up the rest without it.
         let is_lasting = self.failures.get(&None).is_some_and(|failure| failure.is_lasting(now));
         if missing.is_some() && !is_lasting {
             return None;
         }
-        let head = Head {
+        let head = LedgerBackupHead {
             cluster: *ledger.cluster(),
             incarnation: ledger.incarnation(),
-            applied: ledger.applied().unwrap_or_default(),
+            applied: ledger.applied_index().unwrap_or_default(),
             level: ledger.cluster_version(),
             keyset: records.keyset_record()?.signed().clone(),
             at: self.context.env.clock.now(),
@@ -362,19 +373,19 @@ impl BackupJob {
             volumes: Vec::new(),
             more: Extensions::default(),
         };
-        let root = sealing_key(records.root())
+        let root = encryption_key(records.root())
             .inspect_err(|error| tracing::warn!(%error, "cannot encrypt ledger backups for the root key"))
             .ok()?;
         let author = self.context.identity.signer();
-        Some(Arc::new(Content { fingerprint, head, ledger, records, secrets, root, author }))
+        Some(Arc::new(LedgerBackupContent { fingerprint, head, ledger, records, secrets, root_key: root, author }))
     }
 
     /// The shared secrets that this node can decrypt, and an error message for the rest.
-    fn secrets(&self, records: &RecordSet) -> (BTreeMap<SecretId, Committed>, Option<String>) {
+    fn decrypt_secrets(&self, records: &RecordSet) -> (BTreeMap<SecretId, Committed>, Option<String>) {
         let mut decrypted = BTreeMap::new();
         let mut missing = Vec::new();
-        for id in records.secrets() {
-            match self.context.secrets.find(records, &id) {
+        for id in records.secret_ids() {
+            match self.context.secrets.decrypt_from(records, &id) {
                 Ok(secret) => _ = decrypted.insert(id, secret),
                 Err(failure) => missing.push(failure.message),
             }

@@ -9,7 +9,7 @@ use protocol::{
     wire::BackupStatus,
 };
 
-use super::{BackupJob, writing::Reason};
+use super::{LedgerBackupTask, writing::WriteFailureReason};
 
 /// A failure is reported only after this time, because secrets are missing for a few seconds after a roster change.
 const REPORT_AFTER: Duration = Duration::from_secs(30);
@@ -18,7 +18,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(30);
 pub struct OngoingFailure {
     /// The monotonic time of the first failed attempt.
     since: Duration,
-    reason: Reason,
+    reason: WriteFailureReason,
 }
 
 impl OngoingFailure {
@@ -27,9 +27,14 @@ impl OngoingFailure {
     }
 }
 
-impl BackupJob {
+impl LedgerBackupTask {
     /// Sets or clears the failure of one storage, or with `None` of all.
-    pub(super) fn set_failure(&mut self, about: Option<RepositoryId>, reason: Option<Reason>, now: Duration) {
+    pub(super) fn set_failure(
+        &mut self,
+        about: Option<RepositoryId>,
+        reason: Option<WriteFailureReason>,
+        now: Duration,
+    ) {
         let since = self.failures.remove(&about).map_or(now, |earlier| earlier.since);
         if let Some(reason) = reason {
             self.failures.insert(about, OngoingFailure { since, reason });
@@ -47,7 +52,7 @@ impl BackupJob {
         let common_digest = first_digest.filter(|first| backups.iter().all(|(_, digest)| digest == first));
         self.context.records_backed_up.write(|digest| *digest = common_digest);
 
-        let before = self.report.borrow().clone().unwrap_or_default();
+        let before = self.status.borrow().clone().unwrap_or_default();
         let mut status = BackupStatus { trouble, full, ..before.clone() };
         let oldest = backups.into_iter().map(|(backup, _)| backup).min_by_key(|backup| backup.applied);
         if let Some(backup) = oldest {
@@ -59,7 +64,7 @@ impl BackupJob {
             }
         }
         if status != before {
-            self.report.send_replace(Some(status));
+            self.status.send_replace(Some(status));
         }
     }
 

@@ -19,53 +19,53 @@ use futures_util::{
 };
 use protocol::{ids::RepositoryId, limits};
 
-use crate::reads::{ReadCache, Reads};
+use crate::reads::{ClientReads, ReadCache};
 
 /// The queue in which a client waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
+enum TurnLane {
     /// It has exceeded its share.
     Alone,
     /// It reads from this storage, or from none.
     Storage(Option<RepositoryId>),
 }
 
-impl Lane {
+impl TurnLane {
     fn turns_max(self) -> usize {
         match self {
             Self::Alone => 1,
-            Self::Storage(_) => limits::JOB_CLIENTS_PER_STORAGE_MAX,
+            Self::Storage(_) => limits::TASK_CLIENTS_PER_STORAGE_MAX,
         }
     }
 }
 
-struct Queue<K> {
+struct LaneQueue<K> {
     waiting: VecDeque<K>,
     running: usize,
 }
 
 /// A turn that has ended.
-struct Ended<K, T> {
+struct EndedTurn<K, T> {
     key: K,
-    lane: Lane,
+    lane: TurnLane,
     /// None if it has exceeded its share.
     result: Option<T>,
 }
 
-type Work<K, T> = Box<dyn Fn(K, Reads) -> BoxFuture<'static, T> + Send>;
+type TurnWork<K, T> = Box<dyn Fn(K, ClientReads) -> BoxFuture<'static, T> + Send>;
 
 /// The waiting and running turns of one task. `K` names a client's work, and `T` is its result.
-pub struct Turns<K, T> {
+pub struct ClientTurns<K, T> {
     cache: ReadCache,
-    work: Work<K, T>,
-    queues: BTreeMap<Lane, Queue<K>>,
-    running: FuturesUnordered<BoxFuture<'static, Ended<K, T>>>,
+    work: TurnWork<K, T>,
+    queues: BTreeMap<TurnLane, LaneQueue<K>>,
+    running: FuturesUnordered<BoxFuture<'static, EndedTurn<K, T>>>,
     /// The keys that wait or run.
     pending: BTreeSet<K>,
 }
 
-impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
-    pub fn new(cache: ReadCache, work: impl Fn(K, Reads) -> BoxFuture<'static, T> + Send + 'static) -> Self {
+impl<K: Copy + Ord + Send + 'static, T: Send + 'static> ClientTurns<K, T> {
+    pub fn new(cache: ReadCache, work: impl Fn(K, ClientReads) -> BoxFuture<'static, T> + Send + 'static) -> Self {
         let running = FuturesUnordered::new();
         Self { cache, work: Box::new(work), queues: BTreeMap::new(), running, pending: BTreeSet::new() }
     }
@@ -73,7 +73,7 @@ impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
     /// Queues a turn, unless one with this key waits or runs.
     pub fn push(&mut self, key: K, storage: Option<RepositoryId>) {
         if self.pending.insert(key) {
-            self.queue(Lane::Storage(storage)).waiting.push_back(key);
+            self.queue(TurnLane::Storage(storage)).waiting.push_back(key);
         }
     }
 
@@ -84,7 +84,7 @@ impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
         let mut results = Vec::new();
         loop {
             self.start_waiting();
-            let Ended { key, lane, result } = match select(delay.as_mut(), self.running.next()).await {
+            let EndedTurn { key, lane, result } = match select(delay.as_mut(), self.running.next()).await {
                 Either::Left(_) => return results,
                 Either::Right((Some(ended), _)) => ended,
                 Either::Right((None, delay)) => {
@@ -97,20 +97,20 @@ impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
                 self.pending.remove(&key);
                 results.push((key, result));
             } else {
-                self.queue(Lane::Alone).waiting.push_back(key);
+                self.queue(TurnLane::Alone).waiting.push_back(key);
             }
             // A turn can end without waiting, and must not starve other tasks.
             tokio::task::yield_now().await;
         }
     }
 
-    fn queue(&mut self, lane: Lane) -> &mut Queue<K> {
-        self.queues.entry(lane).or_insert_with(|| Queue { waiting: VecDeque::new(), running: 0 })
+    fn queue(&mut self, lane: TurnLane) -> &mut LaneQueue<K> {
+        self.queues.entry(lane).or_insert_with(|| LaneQueue { waiting: VecDeque::new(), running: 0 })
     }
 
     /// Starts turns while there is room, each from the queue that has the fewest running.
     fn start_waiting(&mut self) {
-        while self.running.len() < limits::JOB_CLIENTS_MAX {
+        while self.running.len() < limits::TASK_CLIENTS_MAX {
             let queues = self.queues.iter_mut();
             let ready = queues.filter(|(lane, queue)| !queue.waiting.is_empty() && queue.running < lane.turns_max());
             let Some((&lane, queue)) = ready.min_by_key(|(_, queue)| queue.running) else { return };
@@ -118,13 +118,13 @@ impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
             queue.running += 1;
 
             let reads = match lane {
-                Lane::Alone => Reads::alone(self.cache.clone()),
-                Lane::Storage(_) => Reads::with_share(self.cache.clone()),
+                TurnLane::Alone => ClientReads::without_share(self.cache.clone()),
+                TurnLane::Storage(_) => ClientReads::with_share(self.cache.clone()),
             };
             let work = (self.work)(key, reads.clone());
             self.running.push(Box::pin(async move {
                 let result = work.await;
-                Ended { key, lane, result: (!reads.is_exceeded()).then_some(result) }
+                EndedTurn { key, lane, result: (!reads.is_share_exceeded()).then_some(result) }
             }));
         }
     }

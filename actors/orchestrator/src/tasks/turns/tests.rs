@@ -27,7 +27,7 @@ async fn delay() {
 async fn storages_that_hang_delay_only_their_own_clients() {
     let started = Arc::new(AtomicUsize::new(0));
     let counter = started.clone();
-    let mut turns = Turns::new(cache(), move |client: u32, _| {
+    let mut turns = ClientTurns::new(cache(), move |client: u32, _| {
         counter.fetch_add(1, Relaxed);
         Box::pin(async move {
             if client < 200 {
@@ -40,7 +40,7 @@ async fn storages_that_hang_delay_only_their_own_clients() {
     }
     let ended: Vec<u32> = turns.run_during(delay()).await.into_iter().map(|(client, ())| client).collect();
     assert_eq!(ended, (200..250).collect::<Vec<_>>());
-    assert_eq!(started.load(Relaxed), 2 * limits::JOB_CLIENTS_PER_STORAGE_MAX + 50);
+    assert_eq!(started.load(Relaxed), 2 * limits::TASK_CLIENTS_PER_STORAGE_MAX + 50);
 
     turns.push(0, storage(0));
     turns.push(200, storage(2));
@@ -49,10 +49,10 @@ async fn storages_that_hang_delay_only_their_own_clients() {
 
 #[tokio::test]
 async fn clients_that_exceed_their_share_are_repeated_one_at_a_time_and_do_not_delay_small_ones() {
-    let mut turns = Turns::new(cache(), |client: u32, reads: Reads| {
+    let mut turns = ClientTurns::new(cache(), |client: u32, reads: ClientReads| {
         Box::pin(async move {
             let is_large = client < 40;
-            let spent = reads.spend(limits::JOB_SHARE_BYTES_MAX + usize::from(is_large));
+            let spent = reads.charge_memory(limits::TASK_SHARE_BYTES_MAX + usize::from(is_large));
             if client == 2 && spent.is_ok() {
                 pending::<()>().await;
             }

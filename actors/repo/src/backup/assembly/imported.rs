@@ -10,57 +10,60 @@ use super::*;
 /// The contents of the files that an import has read.
 #[derive(Default)]
 pub(super) struct ImportedContents {
-    files: Vec<Box<[Piece]>>,
+    file_pieces: Vec<Box<[Piece]>>,
     /// One list of the pieces of the first `referenced_file_count` files. It is built only if the import needs several
     /// parts.
-    pub(super) held: ListBuilder<Piece>,
-    held_files: usize,
+    pub(super) referenced_pieces: ListBuilder<Piece>,
+    referenced_file_count: usize,
 }
 
 impl ImportedContents {
     /// The chunks and nodes through which all of the content is found.
     pub(super) fn references(&self) -> impl Iterator<Item = (&ChunkRef, bool)> {
-        let unlisted_pieces = self.files[self.held_files..].iter().flat_map(|pieces| pieces.iter());
-        self.held.waiting().chain(unlisted_pieces.filter_map(Piece::reference))
+        let unlisted_pieces = self.file_pieces[self.referenced_file_count..].iter().flat_map(|pieces| pieces.iter());
+        self.referenced_pieces.pending_references().chain(unlisted_pieces.filter_map(Piece::reference))
     }
 }
 
-impl Assembly {
+impl SnapshotAssembler {
     /// Ends the file that is being read. `inline_content` is its content if that is too short for a chunk.
-    pub(super) fn keep_imported(&mut self, inline_content: Content) -> Result<(), RepoError> {
-        let piece_list = std::mem::take(&mut self.file);
-        let pieces = piece_list.finish(&mut |node| self.node(node))?;
-        self.stats.bytes_read += content::total(&inline_content);
-        self.imported.files.push(if pieces.is_empty() { inline_content } else { pieces }.into_boxed_slice());
+    pub(super) fn finish_imported_file(&mut self, inline_content: Content) -> Result<(), RepoError> {
+        let piece_list = std::mem::take(&mut self.file_pieces);
+        let pieces = piece_list.finish(&mut |node| self.store_node(node))?;
+        self.stats.bytes_read += content::total_len(&inline_content);
+        self.imported.file_pieces.push(if pieces.is_empty() { inline_content } else { pieces }.into_boxed_slice());
         Ok(())
     }
 
     /// Adds a name of a file whose content was kept.
-    pub(super) fn name_imported(
+    pub(super) fn add_imported_name(
         &mut self,
         mut entry: Entry,
         content_index: usize,
         is_first_name: bool,
     ) -> Result<(), RepoError> {
-        let pieces = self.imported.files.get(content_index);
+        let pieces = self.imported.file_pieces.get(content_index);
         let pieces = pieces.ok_or_else(|| RepoError::internal("an imported file has no content"))?;
-        let len = content::total(pieces);
-        entry.what = What::File { len, content: pieces.to_vec() };
+        let len = content::total_len(pieces);
+        entry.what = EntryContent::File { len, content: pieces.to_vec() };
         self.stats.files += 1;
         self.stats.bytes_source += if is_first_name { len } else { 0 };
-        self.entry(entry)
+        self.add_to_directory(entry)
     }
 
     /// Adds the pieces of the files that were read since the last part to the list through which a partial
     /// commit references them.
-    pub(super) fn hold_imported(&mut self) -> Result<(), RepoError> {
+    pub(super) fn reference_imported_files(&mut self) -> Result<(), RepoError> {
         let mut imported_contents = std::mem::take(&mut self.imported);
-        for piece in imported_contents.files[imported_contents.held_files..].iter().flat_map(|pieces| pieces.iter()) {
+        for piece in imported_contents.file_pieces[imported_contents.referenced_file_count..]
+            .iter()
+            .flat_map(|pieces| pieces.iter())
+        {
             if piece.reference().is_some() {
-                imported_contents.held.push(piece.clone(), &mut |node| self.node(node))?;
+                imported_contents.referenced_pieces.push(piece.clone(), &mut |node| self.store_node(node))?;
             }
         }
-        imported_contents.held_files = imported_contents.files.len();
+        imported_contents.referenced_file_count = imported_contents.file_pieces.len();
         self.imported = imported_contents;
         Ok(())
     }

@@ -16,7 +16,7 @@ use std::{
 
 use env::{
     Cache,
-    files::{is_access_list, named},
+    files::{is_access_list, named_acl_entries},
 };
 use probe::{Limit, Point};
 use protocol::{
@@ -25,10 +25,10 @@ use protocol::{
         chunk::ChunkRef,
         content::{self, Piece},
         list::ListBuilder,
-        manifest::{Omissions, Stats},
-        node::{Needs, Node},
-        platform::NotStored,
-        tree::{Branch, Entry, NodeBuilder, What},
+        manifest::{BackupStats, Omissions},
+        node::{Node, NodeNeeds},
+        platform::NotStoredCounts,
+        tree::{Branch, Entry, EntryContent, NodeBuilder},
     },
     ids::ChunkId,
     limits,
@@ -37,26 +37,26 @@ use protocol::{
 
 use self::{
     imported::ImportedContents,
-    pending_objects::{OpenPack, Ready, ReadyKind},
+    pending_objects::{FinishedObject, FinishedObjectKind, OpenPack},
 };
 use super::{
     parents::known_chunks::KnownChunks,
-    pipeline::batch::{EncryptedBatch, EncryptedChunk, Item},
-    shortfall::Shortfall,
+    pipeline::batch::{EncryptedBatch, EncryptedChunk, WalkItem},
+    shortfall::UnreadDataCounts,
 };
-use crate::{buffers::Buffers, encrypt::ChunkEncryptor, error::RepoError, keys::Keys, problems::Problems};
+use crate::{buffers::BufferPool, encrypt::ChunkEncryptor, error::RepoError, keys::RepoKeys, problems::FileProblems};
 
 pub struct AssemblyArguments {
-    pub keys: Arc<Keys>,
+    pub keys: Arc<RepoKeys>,
     pub cache: Arc<dyn Cache>,
     /// Tree chunks known by their plaintext: those of the parent snapshot.
-    pub known_trees: Arc<KnownChunks>,
+    pub known_tree_nodes: Arc<KnownChunks>,
     /// Tree nodes in the packs adopted from expired leases.
-    pub left_trees: BTreeSet<ChunkId>,
+    pub adopted_tree_nodes: BTreeSet<ChunkId>,
 }
 
 /// The input for a commit, at the end of the walk or of a part.
-pub struct Assembled {
+pub struct CommitInput {
     /// The root directory.
     pub root: Entry,
     /// The mount points of its volumes.
@@ -66,43 +66,43 @@ pub struct Assembled {
     /// The files that have replaced others in their directories, and start with new data which looks encrypted.
     pub encrypted_files: u64,
     /// The users and groups that its entries refer to.
-    pub owners: Owners,
+    pub owners: OwnerIds,
     /// The node that references the chunks of a file that continues in the next part.
-    pub held: Option<ChunkId>,
+    pub unfinished_files_node: Option<ChunkId>,
     /// The totals so far.
-    pub stats: Stats,
+    pub stats: BackupStats,
     /// The cloud-only files and alternate data streams so far.
-    pub not_stored: NotStored,
+    pub not_stored: NotStoredCounts,
     /// The paths that could not be read.
-    pub problems: Problems,
+    pub problems: FileProblems,
     /// The files behind those problems.
-    pub shortfall: Shortfall,
+    pub shortfall: UnreadDataCounts,
     /// Whether the walk came to its end.
-    pub complete: bool,
+    pub is_complete: bool,
     /// The last packs.
-    pub ready: Vec<Ready>,
+    pub last_packs: Vec<FinishedObject>,
 }
 
 /// Users and groups, by their numbers: the first `limits::OWNERS_MAX` of each.
 #[derive(Debug, Clone, Default)]
-pub struct Owners {
+pub struct OwnerIds {
     pub users: BTreeSet<u32>,
     pub groups: BTreeSet<u32>,
 }
 
-impl Owners {
-    fn add(&mut self, entry: &Entry) {
-        self.know(true, entry.attributes.uid);
-        self.know(false, entry.attributes.gid);
+impl OwnerIds {
+    fn add_entry(&mut self, entry: &Entry) {
+        self.insert_unless_full(true, entry.attributes.uid);
+        self.insert_unless_full(false, entry.attributes.gid);
         for acl in entry.xattrs.iter().filter(|xattr| is_access_list(xattr)) {
-            for (is_user, id) in named(&mut acl.value.0.clone()) {
-                self.know(is_user, u32::from_le_bytes(*id));
+            for (is_user, id) in named_acl_entries(&mut acl.value.0.clone()) {
+                self.insert_unless_full(is_user, u32::from_le_bytes(*id));
             }
         }
     }
 
     /// Records the id of a user or group, unless that set is full.
-    fn know(&mut self, is_user: bool, id: u32) {
+    fn insert_unless_full(&mut self, is_user: bool, id: u32) {
         let ids = if is_user { &mut self.users } else { &mut self.groups };
         if ids.len() < limits::OWNERS_MAX {
             ids.insert(id);
@@ -110,173 +110,175 @@ impl Owners {
     }
 }
 
-pub struct Assembly {
+pub struct SnapshotAssembler {
     arguments: AssemblyArguments,
-    sealed_buffers: Arc<Buffers>,
+    ciphertext_buffers: Arc<BufferPool>,
     encryptor: ChunkEncryptor,
-    directories: Vec<Directory>,
+    open_directories: Vec<UnfinishedDirectory>,
     /// The pieces of the current file.
-    file: ListBuilder<Piece>,
+    file_pieces: ListBuilder<Piece>,
     /// Whether the current file starts with new data which looks encrypted. `None` before its first chunk.
-    is_encrypted: Option<bool>,
+    file_looks_encrypted: Option<bool>,
     /// The files of the closed directories that count as encrypted, with those of an interrupted backup.
     encrypted_files: u64,
     /// The same for the directories that were open at the end of the last part.
-    encrypted_at_pause: u64,
-    links: BTreeMap<(u32, u64), Linked>,
+    encrypted_in_open_dirs: u64,
+    linked_files: BTreeMap<(u32, u64), LinkedFile>,
     imported: ImportedContents,
-    owners: Owners,
+    owners: OwnerIds,
     /// The volumes of the part that has just ended.
     volumes: Vec<Blob>,
     coverage: Coverage,
-    data: OpenPack,
-    trees: OpenPack,
+    data_pack: OpenPack,
+    tree_pack: OpenPack,
     /// Chunks of this backup whose index segment is not written yet.
-    pending: BTreeSet<ChunkId>,
-    ready: Vec<Ready>,
-    stats: Stats,
-    not_stored: NotStored,
-    problems: Problems,
-    shortfall: Shortfall,
-    complete: bool,
+    unindexed_chunks: BTreeSet<ChunkId>,
+    finished_objects: Vec<FinishedObject>,
+    stats: BackupStats,
+    not_stored: NotStoredCounts,
+    problems: FileProblems,
+    shortfall: UnreadDataCounts,
+    is_complete: bool,
 }
 
 #[derive(Clone, Default)]
-struct Directory {
+struct UnfinishedDirectory {
     /// The directory's entry, without content.
     entry: Entry,
     /// Its files that start with new data which looks encrypted.
     encrypted_files: u64,
-    nodes: NodeBuilder,
-    content: ListBuilder<Branch>,
+    node_builder: NodeBuilder,
+    branches: ListBuilder<Branch>,
 }
 
 /// A file with hard links that are yet to be seen.
-struct Linked {
+struct LinkedFile {
     names_left: u64,
     entry: Entry,
 }
 
-impl Assembly {
+impl SnapshotAssembler {
     pub fn new(
         arguments: AssemblyArguments,
-        ciphertext_buffers: Arc<Buffers>,
+        ciphertext_buffers: Arc<BufferPool>,
         pack_bytes: usize,
     ) -> Result<Self, RepoError> {
         Ok(Self {
             encryptor: ChunkEncryptor::new(arguments.keys.domain.codec)?,
             arguments,
-            sealed_buffers: ciphertext_buffers,
-            directories: vec![Directory::default()],
-            file: ListBuilder::default(),
-            is_encrypted: None,
+            ciphertext_buffers,
+            open_directories: vec![UnfinishedDirectory::default()],
+            file_pieces: ListBuilder::default(),
+            file_looks_encrypted: None,
             encrypted_files: 0,
-            encrypted_at_pause: 0,
-            links: BTreeMap::new(),
+            encrypted_in_open_dirs: 0,
+            linked_files: BTreeMap::new(),
             imported: ImportedContents::default(),
-            owners: Owners::default(),
+            owners: OwnerIds::default(),
             volumes: Vec::new(),
             coverage: Coverage::default(),
-            data: OpenPack::new(probe::limit(Limit::PackBytes, pack_bytes)),
-            trees: OpenPack::new(probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET)),
-            pending: BTreeSet::new(),
-            ready: Vec::new(),
-            stats: Stats::default(),
-            not_stored: NotStored::default(),
-            problems: Problems::default(),
-            shortfall: Shortfall::default(),
-            complete: true,
+            data_pack: OpenPack::new(probe::limit(Limit::PackBytes, pack_bytes)),
+            tree_pack: OpenPack::new(probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET)),
+            unindexed_chunks: BTreeSet::new(),
+            finished_objects: Vec::new(),
+            stats: BackupStats::default(),
+            not_stored: NotStoredCounts::default(),
+            problems: FileProblems::default(),
+            shortfall: UnreadDataCounts::default(),
+            is_complete: true,
         })
     }
 
     /// Adds the next batch in sequence, and returns the objects that it completed.
-    pub fn absorb(&mut self, batch: EncryptedBatch) -> Result<Vec<Ready>, RepoError> {
-        let EncryptedBatch { sealed: ciphertext, chunks, items, items_len, problems, mut credit, .. } = batch;
+    pub fn add_batch(&mut self, batch: EncryptedBatch) -> Result<Vec<FinishedObject>, RepoError> {
+        let EncryptedBatch { ciphertext, chunks, items, items_bytes: items_len, problems, mut credit, .. } = batch;
         self.problems.merge(problems);
         // The credit for the items follows them into the pack of trees, and the rest goes to the pack of file data.
         if let Some(credit) = credit.split(items_len.min(credit.num_permits())) {
-            self.trees.take_credit(credit);
+            self.tree_pack.add_credit(credit);
         }
-        self.data.take_credit(credit);
+        self.data_pack.add_credit(credit);
         let mut chunks = chunks.into_iter();
         for item in items {
             match item {
-                Item::Chunk => {
+                WalkItem::Chunk => {
                     let chunk = chunks.next().ok_or_else(|| RepoError::internal("a batch is missing a chunk"))?;
-                    self.chunk(chunk, &ciphertext)?;
+                    self.append_chunk(chunk, &ciphertext)?;
                 }
-                item => self.item(item)?,
+                item => self.apply_item(item)?,
             }
         }
-        self.sealed_buffers.give(ciphertext);
-        self.data.trim_credit();
-        self.trees.trim_credit();
-        Ok(std::mem::take(&mut self.ready))
+        self.ciphertext_buffers.give_back(ciphertext);
+        self.data_pack.release_excess_credit();
+        self.tree_pack.release_excess_credit();
+        Ok(std::mem::take(&mut self.finished_objects))
     }
 
     /// Forgets chunks that an index segment now has.
-    pub fn settle<'a>(&mut self, ids: impl Iterator<Item = &'a ChunkId>) {
+    pub fn forget_indexed_chunks<'a>(&mut self, ids: impl Iterator<Item = &'a ChunkId>) {
         for id in ids {
-            self.pending.remove(id);
+            self.unindexed_chunks.remove(id);
         }
     }
 
-    fn item(&mut self, item: Item) -> Result<(), RepoError> {
+    fn apply_item(&mut self, item: WalkItem) -> Result<(), RepoError> {
         match item {
-            Item::Root(entry) => {
-                self.owners.add(&entry);
-                if let Some(root) = self.directories.first_mut() {
+            WalkItem::RootDirectory(entry) => {
+                self.owners.add_entry(&entry);
+                if let Some(root) = self.open_directories.first_mut() {
                     root.entry = entry;
                 }
             }
-            Item::Enter(entry) => self.directories.push(Directory { entry, ..Directory::default() }),
-            Item::Omitted(omissions) => {
-                if let Some(directory) = self.directories.last_mut() {
+            WalkItem::EnterDirectory(entry) => {
+                self.open_directories.push(UnfinishedDirectory { entry, ..UnfinishedDirectory::default() })
+            }
+            WalkItem::OmittedNames(omissions) => {
+                if let Some(directory) = self.open_directories.last_mut() {
                     directory.entry.more.set(Omissions::TAG, &omissions);
                 }
             }
-            Item::CloudOnly(entry_count) => {
-                if let Some(directory) = self.directories.last_mut() {
-                    directory.entry.set_cloud_only(entry_count);
+            WalkItem::CloudOnlyCount(entry_count) => {
+                if let Some(directory) = self.open_directories.last_mut() {
+                    directory.entry.set_cloud_only_count(entry_count);
                 }
             }
-            Item::Displaced(entry_count) => {
+            WalkItem::DisplacedCount(entry_count) => {
                 // A file that looks encrypted counts only as far as the directory has lost or changed previous entries.
-                let encrypted_here = self.directories.last().map_or(0, |directory| directory.encrypted_files);
+                let encrypted_here = self.open_directories.last().map_or(0, |directory| directory.encrypted_files);
                 self.encrypted_files += encrypted_here.min(entry_count);
             }
-            Item::Leave => {
+            WalkItem::LeaveDirectory => {
                 let directory =
-                    self.directories.pop().ok_or_else(|| RepoError::internal("the directory stack is empty"))?;
-                let entry = self.close(directory)?;
+                    self.open_directories.pop().ok_or_else(|| RepoError::internal("the directory stack is empty"))?;
+                let entry = self.finish_directory(directory)?;
                 self.stats.directories += 1;
-                self.entry(entry)?;
+                self.add_to_directory(entry)?;
             }
-            Item::Chunk => {}
-            Item::Hole(len) => self.piece(Piece::Hole(len))?,
-            Item::Abort => {
-                self.file = ListBuilder::default();
-                self.is_encrypted = None;
+            WalkItem::Chunk => {}
+            WalkItem::Hole(len) => self.append_piece(Piece::Hole(len))?,
+            WalkItem::DiscardFile => {
+                self.file_pieces = ListBuilder::default();
+                self.file_looks_encrypted = None;
             }
-            Item::Pause { volumes, displaced: displaced_counts } => {
-                let open_directories = self.directories.iter().zip(displaced_counts);
-                self.encrypted_at_pause =
+            WalkItem::EndOfPart { volumes, displaced_counts } => {
+                let open_directories = self.open_directories.iter().zip(displaced_counts);
+                self.encrypted_in_open_dirs =
                     open_directories.map(|(directory, entry_count)| directory.encrypted_files.min(entry_count)).sum();
                 self.volumes = volumes;
-                self.complete = false;
+                self.is_complete = false;
             }
-            Item::End(volumes, coverage) => {
+            WalkItem::EndOfWalk(volumes, coverage) => {
                 self.volumes = volumes;
                 self.coverage = coverage;
             }
-            Item::Read { entry, linked: expects_links } => self.end_file(entry, expects_links)?,
-            Item::Whole { entry, linked: expects_links } => self.whole(entry, expects_links)?,
-            Item::Link(entry) => self.link(entry)?,
-            Item::ImportedContent(inline_content) => self.keep_imported(inline_content)?,
-            Item::ImportedName { entry, content: content_index, is_first } => {
-                self.name_imported(entry, content_index, is_first)?
+            WalkItem::ReadFile { entry, expects_links } => self.finish_read_file(entry, expects_links)?,
+            WalkItem::CompleteEntry { entry, expects_links } => self.add_unread_entry(entry, expects_links)?,
+            WalkItem::HardLink(entry) => self.add_hard_link(entry)?,
+            WalkItem::ImportedContent(inline_content) => self.finish_imported_file(inline_content)?,
+            WalkItem::ImportedName { entry, content_index, is_first_name: is_first } => {
+                self.add_imported_name(entry, content_index, is_first)?
             }
-            Item::Skipped(skipped) => {
+            WalkItem::Skipped(skipped) => {
                 self.stats.excluded += skipped.excluded;
                 self.stats.vanished += skipped.vanished;
                 self.not_stored.cloud_only += skipped.cloud_only;
@@ -289,148 +291,152 @@ impl Assembly {
 
     /// Appends a chunk to the current file. Its part of `ciphertext` goes into the data pack only if it is new, and
     /// this backup has not packed it already.
-    fn chunk(&mut self, chunk: EncryptedChunk, ciphertext: &[u8]) -> Result<(), RepoError> {
-        let EncryptedChunk { reference, fresh: new_ciphertext, looks_encrypted } = chunk;
-        self.is_encrypted.get_or_insert(looks_encrypted);
+    fn append_chunk(&mut self, chunk: EncryptedChunk, ciphertext: &[u8]) -> Result<(), RepoError> {
+        let EncryptedChunk { reference, new_ciphertext, looks_encrypted } = chunk;
+        self.file_looks_encrypted.get_or_insert(looks_encrypted);
         self.stats.bytes_read += u64::from(reference.len);
         if let Some(range) = new_ciphertext
-            && self.pending.insert(reference.id)
+            && self.unindexed_chunks.insert(reference.id)
         {
-            self.data.reserve();
-            self.data.writer.push(reference.id, &ciphertext[range]);
-            self.count_new(&reference);
-            if self.data.is_full() {
+            self.data_pack.allocate_if_empty();
+            self.data_pack.writer.push(reference.id, &ciphertext[range]);
+            self.count_new_chunk(&reference);
+            if self.data_pack.is_full() {
                 self.close_pack(false);
             }
         }
-        self.piece(Piece::Chunk(reference))
+        self.append_piece(Piece::Chunk(reference))
     }
 
     /// Appends a piece to the current file.
-    fn piece(&mut self, piece: Piece) -> Result<(), RepoError> {
-        let mut piece_list = std::mem::take(&mut self.file);
-        piece_list.push(piece, &mut |node| self.node(node))?;
-        self.file = piece_list;
+    fn append_piece(&mut self, piece: Piece) -> Result<(), RepoError> {
+        let mut piece_list = std::mem::take(&mut self.file_pieces);
+        piece_list.push(piece, &mut |node| self.store_node(node))?;
+        self.file_pieces = piece_list;
         Ok(())
     }
 
     /// Completes the entry of the file that was read, and adds it to its directory. A file without pieces keeps the
     /// inline content that `entry` has already.
-    fn end_file(&mut self, mut entry: Entry, expects_links: bool) -> Result<(), RepoError> {
-        let piece_list = std::mem::take(&mut self.file);
-        if self.is_encrypted.take() == Some(true)
-            && let Some(directory) = self.directories.last_mut()
+    fn finish_read_file(&mut self, mut entry: Entry, expects_links: bool) -> Result<(), RepoError> {
+        let piece_list = std::mem::take(&mut self.file_pieces);
+        if self.file_looks_encrypted.take() == Some(true)
+            && let Some(directory) = self.open_directories.last_mut()
         {
             directory.encrypted_files += 1;
         }
-        let pieces = piece_list.finish(&mut |node| self.node(node))?;
-        if let What::File { len, content } = &mut entry.what {
+        let pieces = piece_list.finish(&mut |node| self.store_node(node))?;
+        if let EntryContent::File { len, content } = &mut entry.what {
             if pieces.is_empty() {
                 self.stats.bytes_read += *len;
             } else {
-                (*len, *content) = (content::total(&pieces), pieces)
+                (*len, *content) = (content::total_len(&pieces), pieces)
             }
         }
-        self.file_entry(entry, expects_links, false)
+        self.add_file_entry(entry, expects_links, false)
     }
 
     /// Adds an entry for which no content was read: a file that is reused from a parent snapshot, or a special file.
-    fn whole(&mut self, entry: Entry, expects_links: bool) -> Result<(), RepoError> {
+    fn add_unread_entry(&mut self, entry: Entry, expects_links: bool) -> Result<(), RepoError> {
         match &entry.what {
-            What::File { .. } => self.file_entry(entry, expects_links, true),
+            EntryContent::File { .. } => self.add_file_entry(entry, expects_links, true),
             _ => {
                 self.stats.others += 1;
-                self.entry(entry)
+                self.add_to_directory(entry)
             }
         }
     }
 
     /// Counts a file and adds it to its directory. If `expects_links` is set, the entry is kept for its other hard
     /// links.
-    fn file_entry(&mut self, entry: Entry, expects_links: bool, is_unchanged: bool) -> Result<(), RepoError> {
-        if let What::File { len, .. } = &entry.what {
+    fn add_file_entry(&mut self, entry: Entry, expects_links: bool, is_unchanged: bool) -> Result<(), RepoError> {
+        if let EntryContent::File { len, .. } = &entry.what {
             self.stats.files += 1;
             self.stats.files_unchanged += u64::from(is_unchanged);
             self.stats.bytes_source += len;
-            self.not_stored.with_streams += u64::from(entry.windows().has_streams);
+            self.not_stored.with_streams += u64::from(entry.windows_metadata().has_streams);
             if expects_links {
                 let attributes = &entry.attributes;
-                let linked_file = Linked { names_left: attributes.links - 1, entry: entry.clone() };
-                self.links.insert((attributes.volume, attributes.inode), linked_file);
+                let linked_file = LinkedFile { names_left: attributes.links - 1, entry: entry.clone() };
+                self.linked_files.insert((attributes.volume, attributes.inode), linked_file);
             }
         }
-        self.entry(entry)
+        self.add_to_directory(entry)
     }
 
     /// Adds a hard link with the content of the file's first name. That file is forgotten after its last link.
-    fn link(&mut self, entry: Entry) -> Result<(), RepoError> {
+    fn add_hard_link(&mut self, entry: Entry) -> Result<(), RepoError> {
         let volume_and_inode = (entry.attributes.volume, entry.attributes.inode);
-        let linked_file = self.links.get_mut(&volume_and_inode);
+        let linked_file = self.linked_files.get_mut(&volume_and_inode);
         let linked_file = linked_file.ok_or_else(|| RepoError::internal("a hard link came before its file"))?;
         let entry = Entry { name: entry.name, attributes: entry.attributes, ..linked_file.entry.clone() };
         linked_file.names_left = linked_file.names_left.saturating_sub(1);
         if linked_file.names_left == 0 {
-            self.links.remove(&volume_and_inode);
+            self.linked_files.remove(&volume_and_inode);
         }
         self.stats.files += 1;
-        self.entry(entry)
+        self.add_to_directory(entry)
     }
 
-    fn entry(&mut self, entry: Entry) -> Result<(), RepoError> {
+    fn add_to_directory(&mut self, entry: Entry) -> Result<(), RepoError> {
         let mut directory =
-            self.directories.pop().ok_or_else(|| RepoError::internal("an entry has no parent directory"))?;
-        self.owners.add(&entry);
-        let full_node = directory.nodes.push(entry);
-        self.branch(&mut directory, full_node)?;
-        self.directories.push(directory);
+            self.open_directories.pop().ok_or_else(|| RepoError::internal("an entry has no parent directory"))?;
+        self.owners.add_entry(&entry);
+        let full_node = directory.node_builder.push(entry);
+        self.store_directory_node(&mut directory, full_node)?;
+        self.open_directories.push(directory);
         Ok(())
     }
 
     /// Stores a node of a directory's entries, if there is one.
-    fn branch(&mut self, directory: &mut Directory, full_node: Option<(Blob, Node)>) -> Result<(), RepoError> {
+    fn store_directory_node(
+        &mut self,
+        directory: &mut UnfinishedDirectory,
+        full_node: Option<(Blob, Node)>,
+    ) -> Result<(), RepoError> {
         let Some((first_name, node)) = full_node else { return Ok(()) };
-        let branch = Branch { first: first_name, node: self.node(node)? };
-        directory.content.push(branch, &mut |node| self.node(node))
+        let branch = Branch { first: first_name, node: self.store_node(node)? };
+        directory.branches.push(branch, &mut |node| self.store_node(node))
     }
 
     /// Stores the remaining nodes of a directory, and returns its finished entry.
-    fn close(&mut self, mut directory: Directory) -> Result<Entry, RepoError> {
-        let last_node = directory.nodes.finish();
-        self.branch(&mut directory, last_node)?;
-        let content = directory.content.finish(&mut |node| self.node(node))?;
-        Ok(Entry { what: What::Directory { content }, ..directory.entry })
+    fn finish_directory(&mut self, mut directory: UnfinishedDirectory) -> Result<Entry, RepoError> {
+        let last_node = directory.node_builder.finish();
+        self.store_directory_node(&mut directory, last_node)?;
+        let content = directory.branches.finish(&mut |node| self.store_node(node))?;
+        Ok(Entry { what: EntryContent::Directory { content }, ..directory.entry })
     }
 
     /// Stores a node, unless the parent or this backup has it.
-    fn node(&mut self, node: Node) -> Result<ChunkRef, RepoError> {
+    fn store_node(&mut self, node: Node) -> Result<ChunkRef, RepoError> {
         let keys = &self.arguments.keys;
-        let key = keys.secrets.own.nodes.key(&node);
-        if let Some(known_node) = self.arguments.known_trees.get(&key) {
+        let key = keys.secrets.own.nodes.message_key(&node);
+        if let Some(known_node) = self.arguments.known_tree_nodes.get(&key) {
             return Ok(known_node.reference);
         }
         let (reference, ciphertext) = self.encryptor.encrypt_node(keys, key, &node);
-        if !self.arguments.left_trees.contains(&reference.id) && self.pending.insert(reference.id) {
-            self.trees.writer.push(reference.id, &ciphertext);
-            self.count_new(&reference);
+        if !self.arguments.adopted_tree_nodes.contains(&reference.id) && self.unindexed_chunks.insert(reference.id) {
+            self.tree_pack.writer.push(reference.id, &ciphertext);
+            self.count_new_chunk(&reference);
         }
         self.arguments.cache.insert_node(reference.id.0, &ciphertext);
-        self.arguments.known_trees.insert(reference, false);
-        if self.trees.is_full() || probe::buggify(Point::PackEarly) {
+        self.arguments.known_tree_nodes.insert(reference, false);
+        if self.tree_pack.is_full() || probe::buggify(Point::PackEarly) {
             self.close_pack(true);
         }
         Ok(reference)
     }
 
-    fn count_new(&mut self, reference: &ChunkRef) {
+    fn count_new_chunk(&mut self, reference: &ChunkRef) {
         self.stats.chunks_new += 1;
         self.stats.bytes_new += u64::from(reference.len);
     }
 
     fn close_pack(&mut self, is_tree_pack: bool) {
-        let pack = if is_tree_pack { &mut self.trees } else { &mut self.data };
+        let pack = if is_tree_pack { &mut self.tree_pack } else { &mut self.data_pack };
         if pack.writer.is_empty() {
             return;
         }
-        self.ready.push(pack.close(&self.arguments.keys.secrets.index, is_tree_pack));
+        self.finished_objects.push(pack.close(&self.arguments.keys.secrets.index, is_tree_pack));
     }
 }

@@ -8,61 +8,62 @@ use bytes::Bytes;
 use protocol::{
     format::{
         keys::IndexKeys,
-        pack::{PackWriter, Row, Tail},
+        pack::{PackTail, PackWriter, PackedChunk},
     },
     limits,
 };
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::buffers::Buffers;
+use crate::buffers::BufferPool;
 
 /// Enough for a pack's tail, apart from its rows.
 const TAIL_BYTES: usize = 256;
 
 /// An object ready to be written.
-pub struct Ready {
-    pub kind: ReadyKind,
+pub struct FinishedObject {
+    pub kind: FinishedObjectKind,
     pub bytes: Bytes,
     /// The memory it takes, given back when it is written.
     pub credit: Option<OwnedSemaphorePermit>,
 }
 
-pub enum ReadyKind {
+pub enum FinishedObjectKind {
     /// A pack; its rows go into the index once it is written.
     Pack {
         /// Its chunks.
-        rows: Vec<Row>,
+        rows: Vec<PackedChunk>,
         /// Its table and trailer.
-        tail: Tail,
+        tail: PackTail,
         /// Whether its chunks are nodes and blocks of trees, not contents of files.
-        trees: bool,
+        is_tree_pack: bool,
     },
     /// An index segment.
     Segment,
 }
 
-impl Ready {
+impl FinishedObject {
     /// Whether it is a pack of several chunks.
     pub fn can_split(&self) -> bool {
-        matches!(&self.kind, ReadyKind::Pack { rows, .. } if rows.len() > 1)
+        matches!(&self.kind, FinishedObjectKind::Pack { rows, .. } if rows.len() > 1)
     }
 
     /// Moves the chunks beyond the first `front_len` bytes into a new pack. Each of the two gets at least one chunk.
     pub fn split_off(&mut self, front_len: usize, index_keys: &IndexKeys) -> Option<Self> {
-        let ReadyKind::Pack { rows, trees: is_tree_pack, .. } = &self.kind else { return None };
-        let end_offset = |row: &Row| row.offset as usize + row.len as usize;
+        let FinishedObjectKind::Pack { rows, is_tree_pack, .. } = &self.kind else { return None };
+        let end_offset = |row: &PackedChunk| row.offset as usize + row.len as usize;
         let fitting_rows = rows.iter().take_while(|row| end_offset(row) <= front_len).count();
         let (front, back) = rows.split_at(fitting_rows.max(1).min(rows.len().saturating_sub(1)));
         if front.is_empty() {
             return None;
         }
-        let pack_of = |rows: &[Row]| {
-            let mut writer =
-                PackWriter::new(rows.iter().map(|row| row.len as usize + size_of::<Row>()).sum::<usize>() + TAIL_BYTES);
+        let pack_of = |rows: &[PackedChunk]| {
+            let mut writer = PackWriter::new(
+                rows.iter().map(|row| row.len as usize + size_of::<PackedChunk>()).sum::<usize>() + TAIL_BYTES,
+            );
             for row in rows {
                 writer.push(row.id, &self.bytes[row.offset as usize..end_offset(row)]);
             }
-            Self::pack(writer, index_keys, *is_tree_pack, Bytes::from)
+            Self::from_pack_writer(writer, index_keys, *is_tree_pack, Bytes::from)
         };
         let mut front = pack_of(front);
         let mut back = pack_of(back);
@@ -74,14 +75,14 @@ impl Ready {
     }
 
     /// Finishes a pack that has no credit yet.
-    fn pack(
+    fn from_pack_writer(
         writer: PackWriter,
         index_keys: &IndexKeys,
         is_tree_pack: bool,
         share: impl FnOnce(Vec<u8>) -> Bytes,
     ) -> Self {
         let finished = writer.finish(index_keys);
-        let kind = ReadyKind::Pack { rows: finished.rows, tail: finished.tail, trees: is_tree_pack };
+        let kind = FinishedObjectKind::Pack { rows: finished.rows, tail: finished.tail, trees: is_tree_pack };
         Self { kind, bytes: share(finished.bytes), credit: None }
     }
 }
@@ -90,18 +91,18 @@ impl Ready {
 pub struct OpenPack {
     pub writer: PackWriter,
     credit: Option<OwnedSemaphorePermit>,
-    target: usize,
+    target_bytes: usize,
     /// The buffer of a pack that has been uploaded. Fresh memory would cost an eighth of a large file's processor time.
-    spare: Arc<Buffers>,
+    spare_buffers: Arc<BufferPool>,
 }
 
 impl OpenPack {
     /// An empty one, to be closed at `target_bytes` bytes.
     pub fn new(target_bytes: usize) -> Self {
-        Self { writer: PackWriter::new(0), credit: None, target: target_bytes, spare: Arc::new(Buffers::new(1)) }
+        Self { writer: PackWriter::new(0), credit: None, target_bytes, spare_buffers: Arc::new(BufferPool::new(1)) }
     }
 
-    pub fn take_credit(&mut self, credit: OwnedSemaphorePermit) {
+    pub fn add_credit(&mut self, credit: OwnedSemaphorePermit) {
         match &mut self.credit {
             Some(own_credit) => own_credit.merge(credit),
             None => self.credit = Some(credit),
@@ -109,7 +110,7 @@ impl OpenPack {
     }
 
     /// Releases credit beyond the pack's size. A pack that never fills would otherwise hoard the whole budget.
-    pub fn trim_credit(&mut self) {
+    pub fn release_excess_credit(&mut self) {
         if let Some(own_credit) = &mut self.credit {
             let excess = own_credit.num_permits().saturating_sub(self.writer.len());
             drop(own_credit.split(excess));
@@ -117,31 +118,32 @@ impl OpenPack {
     }
 
     /// Splits off the credit for the finished pack, and keeps the rest for the next.
-    fn closing_credit(&mut self) -> Option<OwnedSemaphorePermit> {
+    fn split_off_pack_credit(&mut self) -> Option<OwnedSemaphorePermit> {
         let own_credit = self.credit.as_mut()?;
         own_credit.split(self.writer.len().min(own_credit.num_permits()))
     }
 
     /// Allocates the full buffer if the pack is still empty.
-    pub fn reserve(&mut self) {
+    pub fn allocate_if_empty(&mut self) {
         if self.writer.is_empty() {
             // The last chunk and the table reach beyond the target, and a buffer that grows is copied.
-            let last_chunk_bytes = (self.target / 2).min(limits::BATCH_BYTES);
-            self.writer = PackWriter::reusing(self.spare.take(), self.target + last_chunk_bytes + (1 << 20));
+            let last_chunk_bytes = (self.target_bytes / 2).min(limits::BATCH_BYTES);
+            self.writer =
+                PackWriter::reusing(self.spare_buffers.take(), self.target_bytes + last_chunk_bytes + (1 << 20));
         }
     }
 
     /// Whether it has reached its target size.
     pub fn is_full(&self) -> bool {
-        self.writer.len() >= self.target
+        self.writer.len() >= self.target_bytes
     }
 
     /// Encrypts its table of contents with the index key, and starts the next pack.
-    pub fn close(&mut self, index_keys: &IndexKeys, is_tree_pack: bool) -> Ready {
-        let credit = self.closing_credit();
+    pub fn close(&mut self, index_keys: &IndexKeys, is_tree_pack: bool) -> FinishedObject {
+        let credit = self.split_off_pack_credit();
         let writer = std::mem::replace(&mut self.writer, PackWriter::new(0));
         // Packs of trees grow as they are filled, and never take a spare buffer.
-        let share = |bytes: Vec<u8>| if is_tree_pack { bytes.into() } else { self.spare.share(bytes) };
-        Ready { credit, ..Ready::pack(writer, index_keys, is_tree_pack, share) }
+        let share = |bytes: Vec<u8>| if is_tree_pack { bytes.into() } else { self.spare_buffers.lend_as_bytes(bytes) };
+        FinishedObject { credit, ..FinishedObject::from_pack_writer(writer, index_keys, is_tree_pack, share) }
     }
 }

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use probe::Limit;
 use protocol::{
     format::{
-        index::{self, ChunkRow, PackRow, Scope},
-        pack::Row,
+        index::{self, ChunkRow, IndexScope, PackRow},
+        pack::PackedChunk,
     },
     limits,
 };
 
-use crate::{context::Context, error::RepoError};
+use crate::{context::RepoContext, error::RepoError};
 
 /// A pack, and what is in it.
-pub type PackContents = (PackRow, Vec<Row>);
+pub type PackContents = (PackRow, Vec<PackedChunk>);
 
 /// The number of rows at which a segment is written.
 pub fn rows_max() -> usize {
@@ -22,7 +22,7 @@ pub fn rows_max() -> usize {
 
 /// Encodes the segment for these packs. The result does not depend on their order.
 #[env::boxed]
-pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<Bytes, RepoError> {
+pub async fn encode(context: &RepoContext, mut packs: Vec<PackContents>) -> Result<Bytes, RepoError> {
     let keys = context.keys.clone();
     let signer = context.keys.signer()?.clone();
     let build_segment = move || {
@@ -35,15 +35,15 @@ pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<B
         rows.sort_unstable();
         rows.dedup_by_key(|row| row.id);
         let packs: Vec<PackRow> = packs.into_iter().map(|(pack, _)| pack).collect();
-        let scope = Scope { repository: keys.repository, domain: keys.domain.id, edition: 0 };
-        index::segment(scope, &rows, &packs, &keys.secrets.index, &signer)
+        let scope = IndexScope { repository: keys.repository, domain: keys.domain.id, edition: 0 };
+        index::encode_segment(scope, &rows, &packs, &keys.secrets.index, &signer)
     };
-    Ok(context.run(build_segment).await.into())
+    Ok(context.run_blocking(build_segment).await.into())
 }
 
 /// Removes packs from the end of the list until they total `rows_min` rows or none are left. A segment has enough
 /// capacity for the overshoot of the last pack.
-pub fn take(packs: &mut Vec<PackContents>, rows_min: usize) -> Vec<PackContents> {
+pub fn take_packs_for_segment(packs: &mut Vec<PackContents>, rows_min: usize) -> Vec<PackContents> {
     let mut row_count = 0;
     let taken_packs = packs.iter().rev().take_while(|(_, pack_rows)| {
         let needs_more = row_count < rows_min;

@@ -15,7 +15,7 @@ use std::{
 use env::{
     Files,
     files::{Attributes, Directory, Handle, Kind, LinkKind, Metadata, Name, Names, SourceFile, TargetFile, Xattr},
-    fs_snapshot::{DESCRIPTORS, SnapshotGuard, Volume, containing},
+    fs_snapshot::{PROC_SELF_FD, SnapshotGuard, VolumeState, volume_containing},
 };
 use protocol::{
     path::{OsStr, OsString, Path, PathBuf},
@@ -28,28 +28,28 @@ use crate::paths::LINKS_MAX;
 const NOTED_MAX: usize = 100;
 
 /// The table of redirections. Every open directory refers to it, which keeps the snapshots from being removed.
-pub struct Redirects {
-    pub live: Arc<dyn Files>,
+pub struct SnapshotRedirects {
+    pub live_files: Arc<dyn Files>,
     /// The snapshot of each volume, or `None` if it is read live.
-    volumes: BTreeMap<PathBuf, Option<(PathBuf, Renumbering)>>,
+    volumes: BTreeMap<PathBuf, Option<(PathBuf, VolumeRenumbering)>>,
     /// The directories that have a volume among their entries. No other needs to consult the table.
-    parents: BTreeSet<PathBuf>,
+    volume_parents: BTreeSet<PathBuf>,
     /// The volumes that the walk is not expected to enter. An ignore file can include one again.
-    unneeded: BTreeSet<PathBuf>,
-    noted: Mutex<Noted>,
+    unneeded_volumes: BTreeSet<PathBuf>,
+    exceptions: Mutex<ReadExceptions>,
     guard: Option<Box<dyn SnapshotGuard>>,
 }
 
 /// The paths that the walk did not read in the same way as their volume.
 #[derive(Default)]
-pub struct Noted {
+pub struct ReadExceptions {
     /// Volumes that the walk has entered unexpectedly, and read live.
-    pub missed: BTreeSet<PathBuf>,
+    pub missed_volumes: BTreeSet<PathBuf>,
     /// Files that were read from a reflink copy.
-    pub cloned: BTreeSet<PathBuf>,
+    pub reflinked_files: BTreeSet<PathBuf>,
 }
 
-fn note(paths: &mut BTreeSet<PathBuf>, path: PathBuf) {
+fn insert_unless_full(paths: &mut BTreeSet<PathBuf>, path: PathBuf) {
     if paths.len() < NOTED_MAX {
         paths.insert(path);
     }
@@ -57,14 +57,14 @@ fn note(paths: &mut BTreeSet<PathBuf>, path: PathBuf) {
 
 /// The device and inode numbers of a volume's top directory, in its snapshot and live.
 #[derive(Clone, Copy)]
-struct Renumbering {
+struct VolumeRenumbering {
     snapshot: (u64, u64),
     live: (u64, u64),
 }
 
 /// Replaces a snapshot's device number, and the inode number of its top directory, with those of the live volume.
-fn renumber(mut metadata: Metadata, renumbering: Option<Renumbering>) -> Metadata {
-    if let Some(Renumbering { snapshot, live }) = renumbering {
+fn with_live_numbers(mut metadata: Metadata, renumbering: Option<VolumeRenumbering>) -> Metadata {
+    if let Some(VolumeRenumbering { snapshot, live }) = renumbering {
         metadata.device = live.0;
         // ZFS gives the top directory of each snapshot its own inode number.
         if metadata.inode == snapshot.1 {
@@ -75,40 +75,45 @@ fn renumber(mut metadata: Metadata, renumbering: Option<Renumbering>) -> Metadat
 }
 
 /// Opens a directory without following any symbolic link, which a user may have put in the place of a directory.
-fn open_exact(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
-    let descriptor_path = path.ancestors().find(|ancestor| ancestor.parent() == Some(Path::new(DESCRIPTORS)));
+fn open_without_symlinks(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
+    let descriptor_path = path.ancestors().find(|ancestor| ancestor.parent() == Some(Path::new(PROC_SELF_FD)));
     let start = descriptor_path.unwrap_or(Path::new("/"));
     let mut names = path.iter().skip(start.iter().count());
     names.try_fold(files.directory(start)?, |ancestor, name| ancestor.directory(Name::new(name)?))
 }
 
 /// The device and inode numbers of a path, found without following symbolic links.
-fn numbers(files: &dyn Files, path: &Path) -> io::Result<(u64, u64)> {
+fn device_and_inode(files: &dyn Files, path: &Path) -> io::Result<(u64, u64)> {
     let metadata = match path.parent() {
-        Some(parent) => open_exact(files, parent)?.stat(Name::last_of(path)?)?,
+        Some(parent) => open_without_symlinks(files, parent)?.stat(Name::last_of(path)?)?,
         None => files.stat(path)?,
     };
     Ok((metadata.device, metadata.inode))
 }
 
-impl Redirects {
+impl SnapshotRedirects {
     /// Builds the table. A volume whose snapshot cannot be opened is marked as failed.
     pub fn new(
         live: Arc<dyn Files>,
-        volumes: &mut BTreeMap<PathBuf, Volume>,
+        volumes: &mut BTreeMap<PathBuf, VolumeState>,
         guard: Option<Box<dyn SnapshotGuard>>,
     ) -> Self {
-        let unneeded =
-            volumes.iter().filter(|(_, volume)| **volume == Volume::Unneeded).map(|(path, _)| path.clone()).collect();
+        let unneeded = volumes
+            .iter()
+            .filter(|(_, volume)| **volume == VolumeState::Unneeded)
+            .map(|(path, _)| path.clone())
+            .collect();
 
         let mut table = BTreeMap::new();
         for (path, volume) in volumes {
             let mut redirect = None;
-            if let Volume::Snapshot { location, .. } = &*volume {
-                match (numbers(&*live, location), numbers(&*live, path)) {
-                    (Ok(snapshot), Ok(live)) => redirect = Some((location.clone(), Renumbering { snapshot, live })),
+            if let VolumeState::Snapshot { location, .. } = &*volume {
+                match (device_and_inode(&*live, location), device_and_inode(&*live, path)) {
+                    (Ok(snapshot), Ok(live)) => {
+                        redirect = Some((location.clone(), VolumeRenumbering { snapshot, live }))
+                    }
                     (Err(error), _) | (_, Err(error)) => {
-                        *volume = Volume::Failed(format!("it cannot be opened: {error}"));
+                        *volume = VolumeState::Failed(format!("it cannot be opened: {error}"));
                     }
                 }
             }
@@ -120,28 +125,36 @@ impl Redirects {
             table.clear();
         }
         let volume_parents = table.keys().filter_map(|path| path.parent()).map(Path::to_owned).collect();
-        Self { live, volumes: table, parents: volume_parents, unneeded, noted: Mutex::default(), guard }
+        Self {
+            live_files: live,
+            volumes: table,
+            volume_parents,
+            unneeded_volumes: unneeded,
+            exceptions: Mutex::default(),
+            guard,
+        }
     }
 
     /// Fails if a snapshot has become invalid.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check_snapshots_valid(&self) -> Result<(), String> {
         self.guard.as_ref().map_or(Ok(()), |guard| guard.check())
     }
 
-    pub fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn lock_exceptions(&self) -> MutexGuard<'_, ReadExceptions> {
+        self.exceptions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens a path. Symbolic links are resolved here, because an absolute one would lead the kernel to live files.
-    pub fn open(self: &Arc<Self>, path: &Path) -> io::Result<Arc<dyn Directory>> {
-        let open_live = |path: &Path| self.live.directory(path).map(|inner| self.wrap(path.into(), inner, None));
+    pub fn open_directory(self: &Arc<Self>, path: &Path) -> io::Result<Arc<dyn Directory>> {
+        let open_live =
+            |path: &Path| self.live_files.directory(path).map(|inner| self.wrap_directory(path.into(), inner, None));
         if self.volumes.is_empty() || path.is_relative() {
             return open_live(path);
         }
 
         let root = match self.volumes.get(Path::new("/")) {
             Some(Some((location, renumbering))) => {
-                self.wrap("/".into(), open_exact(&*self.live, location)?, Some(*renumbering))
+                self.wrap_directory("/".into(), open_without_symlinks(&*self.live_files, location)?, Some(*renumbering))
             }
             _ => open_live(Path::new("/"))?,
         };
@@ -173,15 +186,22 @@ impl Redirects {
         Ok(open_dirs.pop().unwrap_or(root))
     }
 
-    fn wrap(
+    fn wrap_directory(
         self: &Arc<Self>,
         path: PathBuf,
         inner: Arc<dyn Directory>,
-        renumbering: Option<Renumbering>,
+        renumbering: Option<VolumeRenumbering>,
     ) -> Arc<dyn Directory> {
-        let has_volumes = self.parents.contains(&path);
+        let has_volumes = self.volume_parents.contains(&path);
         let live = OnceLock::new();
-        Arc::new(RedirectedDirectory { inner, path, renumbering, has_volumes, live, redirects: self.clone() })
+        Arc::new(RedirectedDirectory {
+            inner,
+            path,
+            renumbering,
+            has_nested_volumes: has_volumes,
+            live_counterpart: live,
+            redirects: self.clone(),
+        })
     }
 }
 
@@ -189,43 +209,48 @@ struct RedirectedDirectory {
     inner: Arc<dyn Directory>,
     path: PathBuf,
     /// `None` if the directory is live.
-    renumbering: Option<Renumbering>,
-    has_volumes: bool,
+    renumbering: Option<VolumeRenumbering>,
+    has_nested_volumes: bool,
     /// The live counterpart of a directory in a shadow copy, once it has been looked for.
-    live: OnceLock<Option<Arc<dyn Directory>>>,
-    redirects: Arc<Redirects>,
+    live_counterpart: OnceLock<Option<Arc<dyn Directory>>>,
+    redirects: Arc<SnapshotRedirects>,
 }
 
 /// The real position of a directory entry.
-struct Position<'a> {
+struct EntryLocation<'a> {
     parent: Arc<dyn Directory>,
     name: Name<'a>,
-    renumbering: Option<Renumbering>,
+    renumbering: Option<VolumeRenumbering>,
 }
 
 impl RedirectedDirectory {
     /// Finds the directory and name through which an entry is opened. The top of another volume leads to that volume's
     /// snapshot, or to the live volume if it has none. Any other entry is in this directory.
-    fn locate<'a>(&'a self, name: Name<'a>) -> io::Result<Position<'a>> {
-        let volume = if self.has_volumes { self.redirects.volumes.get(&self.path.join(name.as_os())) } else { None };
+    fn locate<'a>(&'a self, name: Name<'a>) -> io::Result<EntryLocation<'a>> {
+        let volume =
+            if self.has_nested_volumes { self.redirects.volumes.get(&self.path.join(name.as_os())) } else { None };
         let redirected = match volume {
-            Some(Some((location, renumbering))) => Some(Position {
-                parent: open_exact(&*self.redirects.live, location.parent().unwrap_or(location))?,
+            Some(Some((location, renumbering))) => Some(EntryLocation {
+                parent: open_without_symlinks(&*self.redirects.live_files, location.parent().unwrap_or(location))?,
                 name: Name::last_of(location)?,
                 renumbering: Some(*renumbering),
             }),
             Some(None) if self.renumbering.is_some() => {
-                self.live_parent(name)?.map(|parent| Position { parent, name, renumbering: None })
+                self.live_dir_containing(name)?.map(|parent| EntryLocation { parent, name, renumbering: None })
             }
             _ => None,
         };
-        Ok(redirected.unwrap_or_else(|| Position { parent: self.inner.clone(), name, renumbering: self.renumbering }))
+        Ok(redirected.unwrap_or_else(|| EntryLocation {
+            parent: self.inner.clone(),
+            name,
+            renumbering: self.renumbering,
+        }))
     }
 
     /// The live counterpart of this directory, unless it has lost the entry since the snapshot.
-    fn live_parent(&self, name: Name<'_>) -> io::Result<Option<Arc<dyn Directory>>> {
+    fn live_dir_containing(&self, name: Name<'_>) -> io::Result<Option<Arc<dyn Directory>>> {
         let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        match open_exact(&*self.redirects.live, &self.path) {
+        match open_without_symlinks(&*self.redirects.live_files, &self.path) {
             Err(error) if is_gone(&error) => Ok(None),
             Ok(parent) if parent.stat_cached(name).is_err_and(|error| is_gone(&error)) => Ok(None),
             opened => opened.map(Some),
@@ -233,9 +258,13 @@ impl RedirectedDirectory {
     }
 
     /// The live parent, if `metadata` is the placeholder that a snapshot has for a nested volume which the table lacks.
-    fn parent_of_missed(&self, location: &Position<'_>, metadata: &Metadata) -> io::Result<Option<Arc<dyn Directory>>> {
+    fn live_parent_if_placeholder(
+        &self,
+        location: &EntryLocation<'_>,
+        metadata: &Metadata,
+    ) -> io::Result<Option<Arc<dyn Directory>>> {
         match location.renumbering {
-            Some(renumbering) if metadata.device != renumbering.snapshot.0 => self.live_parent(location.name),
+            Some(renumbering) if metadata.device != renumbering.snapshot.0 => self.live_dir_containing(location.name),
             _ => Ok(None),
         }
     }
@@ -247,20 +276,20 @@ impl RedirectedDirectory {
     ) -> io::Result<Metadata> {
         let location = self.locate(name)?;
         let metadata = stat(&*location.parent, location.name)?;
-        match self.parent_of_missed(&location, &metadata)? {
+        match self.live_parent_if_placeholder(&location, &metadata)? {
             Some(live) => stat(&*live, name),
-            None => Ok(renumber(metadata, location.renumbering)),
+            None => Ok(with_live_numbers(metadata, location.renumbering)),
         }
     }
 }
 
-fn read_only<T>() -> io::Result<T> {
+fn read_only_error<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
 impl Handle for RedirectedDirectory {
     fn metadata(&self) -> io::Result<Metadata> {
-        Ok(renumber(self.inner.metadata()?, self.renumbering))
+        Ok(with_live_numbers(self.inner.metadata()?, self.renumbering))
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
@@ -268,7 +297,7 @@ impl Handle for RedirectedDirectory {
     }
 
     fn set_attributes(&self, _: &Attributes) -> io::Result<()> {
-        read_only()
+        read_only_error()
     }
 }
 
@@ -316,46 +345,46 @@ impl Directory for RedirectedDirectory {
         let path = self.path.join(name.as_os());
         let opened = location.parent.directory(location.name)?;
         if location.renumbering.is_some()
-            && let Some(parent) = self.parent_of_missed(&location, &opened.metadata()?)?
+            && let Some(parent) = self.live_parent_if_placeholder(&location, &opened.metadata()?)?
         {
             let live = parent.directory(name)?;
             // A live volume that began as a snapshot has empty placeholders too.
             if !live.names()?.is_empty() {
-                note(&mut self.redirects.noted().missed, path.clone());
+                insert_unless_full(&mut self.redirects.lock_exceptions().missed_volumes, path.clone());
             }
-            return Ok(self.redirects.wrap(path, live, None));
+            return Ok(self.redirects.wrap_directory(path, live, None));
         }
-        Ok(self.redirects.wrap(path, opened, location.renumbering))
+        Ok(self.redirects.wrap_directory(path, opened, location.renumbering))
     }
 
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let location = self.locate(name)?;
         if location.renumbering.is_none()
-            && let Some((volume, _)) = containing(&self.redirects.volumes, &self.path)
-            && self.redirects.unneeded.contains(volume)
+            && let Some((volume, _)) = volume_containing(&self.redirects.volumes, &self.path)
+            && self.redirects.unneeded_volumes.contains(volume)
         {
-            note(&mut self.redirects.noted().missed, volume.clone());
+            insert_unless_full(&mut self.redirects.lock_exceptions().missed_volumes, volume.clone());
         }
         Ok(Box::new(RedirectedFile { inner: location.parent.file(location.name)?, renumbering: location.renumbering }))
     }
 
     /// Programs hold the live file open, not its shadow copy. Only Windows needs to be asked.
     fn is_in_use(&self, name: Name<'_>) -> bool {
-        let files = &*self.redirects.live;
+        let files = &*self.redirects.live_files;
         if self.renumbering.is_none() || files.system() != System::Windows {
             return self.inner.is_in_use(name);
         }
-        let live = self.live.get_or_init(|| open_exact(files, &self.path).ok());
+        let live = self.live_counterpart.get_or_init(|| open_without_symlinks(files, &self.path).ok());
         live.as_ref().is_some_and(|live| live.is_in_use(name))
     }
 
     fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let location = self.locate(name)?;
         if location.renumbering.is_some() {
-            return read_only();
+            return read_only_error();
         }
         let clone = location.parent.clone_file(location.name)?;
-        note(&mut self.redirects.noted().cloned, self.path.join(name.as_os()));
+        insert_unless_full(&mut self.redirects.lock_exceptions().reflinked_files, self.path.join(name.as_os()));
         Ok(clone)
     }
 
@@ -368,46 +397,46 @@ impl Directory for RedirectedDirectory {
     }
 
     fn create_dir(&self, _: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        read_only()
+        read_only_error()
     }
 
     fn create_file(&self, _: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
-        read_only()
+        read_only_error()
     }
 
     fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {
-        read_only()
+        read_only_error()
     }
 
     fn symlink(&self, _: Name<'_>, _: &OsStr) -> io::Result<Box<dyn Handle>> {
-        read_only()
+        read_only_error()
     }
 
     fn hard_link(&self, _: Name<'_>, _: &dyn Handle) -> io::Result<()> {
-        read_only()
+        read_only_error()
     }
 
     fn rename(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        read_only()
+        read_only_error()
     }
 
     fn rename_new(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
-        read_only()
+        read_only_error()
     }
 
     fn remove(&self, _: Name<'_>) -> io::Result<()> {
-        read_only()
+        read_only_error()
     }
 }
 
 struct RedirectedFile {
     inner: Box<dyn SourceFile>,
-    renumbering: Option<Renumbering>,
+    renumbering: Option<VolumeRenumbering>,
 }
 
 impl SourceFile for RedirectedFile {
     fn metadata(&self) -> io::Result<Metadata> {
-        Ok(renumber(self.inner.metadata()?, self.renumbering))
+        Ok(with_live_numbers(self.inner.metadata()?, self.renumbering))
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

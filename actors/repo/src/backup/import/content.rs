@@ -5,11 +5,11 @@ use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 use env::files::{FileTime, Kind, Metadata, SourceFile, Xattr};
 use protocol::limits;
 
-use super::Import;
+use super::SharedImport;
 
 /// The file that an import's source is positioned at.
 pub struct ImportedFile {
-    import: Arc<Import>,
+    import: Arc<SharedImport>,
     len: u64,
     /// The number of bytes outside of holes.
     allocated: u64,
@@ -20,7 +20,11 @@ pub struct ImportedFile {
 
 impl ImportedFile {
     /// Checks the length and the holes, and says what is wrong with them.
-    pub(in crate::backup) fn new(import: Arc<Import>, len: u64, holes: &[Range<u64>]) -> Result<Self, &'static str> {
+    pub(in crate::backup) fn new(
+        import: Arc<SharedImport>,
+        len: u64,
+        holes: &[Range<u64>],
+    ) -> Result<Self, &'static str> {
         if len > limits::FILE_BYTES_MAX {
             return Err("exceeds the maximum file size");
         }
@@ -73,7 +77,7 @@ impl SourceFile for ImportedFile {
             buffer.fill(0);
             read_len
         } else {
-            match self.import.entries().read(buffer)? {
+            match self.import.lock_entries().read(buffer)? {
                 0 => return Err(io::Error::other("the data ends in the middle of a file")),
                 read => read,
             }

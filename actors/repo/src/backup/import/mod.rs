@@ -1,7 +1,7 @@
 //! Imports: snapshots made from a stream of entries, such as a tar archive, instead of from a file system.
 //!
 //! An import runs in two passes through the ordinary pipeline. The first reads the entries in the order in which they
-//! come, stores each file's content, and collects the names and attributes in a [`Tree`]. The second walks that tree in
+//! come, stores each file's content, and collects the names and attributes in a [`ImportTree`]. The second walks that tree in
 //! the order of names and writes the directories. File content is therefore never buffered, but the metadata of all
 //! entries is in memory until the snapshot is committed.
 //!
@@ -29,10 +29,10 @@ use protocol::{
 
 pub(super) use self::{
     content::ImportedFile,
-    tree::Tree,
-    walk::{Visit, Walk},
+    tree::ImportTree,
+    walk::{ImportStep, ImportWalk},
 };
-use super::assembly::Owners;
+use super::assembly::OwnerIds;
 
 /// The entries of a snapshot that is imported. Its methods may block.
 pub trait EntrySource: Send {
@@ -120,7 +120,7 @@ pub struct ImportMetadata {
 
 impl ImportMetadata {
     /// The owners, mode and extended attributes of this machine's directory at a path, if there is one.
-    pub(super) fn of_directory(files: &dyn Files, path: &Path) -> Option<Self> {
+    pub(super) fn of_local_directory(files: &dyn Files, path: &Path) -> Option<Self> {
         let directory = files.directory(path).ok()?;
         let metadata = directory.metadata().ok()?;
         let xattrs = directory.xattrs().unwrap_or_default();
@@ -146,36 +146,36 @@ const IMPORTED_FROM: &str = ", imported from ";
 
 impl ImportOrigin {
     /// The origin's name that a manifest's `program` records, if the snapshot is an import.
-    pub fn name_in(program: &str) -> Option<&str> {
+    pub fn name_in_program(program: &str) -> Option<&str> {
         program.split_once(IMPORTED_FROM).map(|(_, name)| name)
     }
 
     /// The value for a manifest's `program`.
-    pub(super) fn program(&self, writer: &str) -> String {
+    pub(super) fn manifest_program(&self, writer: &str) -> String {
         format!("{writer}{IMPORTED_FROM}{}", self.name)
     }
 }
 
 /// The state of an import that the reader and the writer share.
-pub(super) struct Import {
+pub(super) struct SharedImport {
     pub(super) origin: ImportOrigin,
     entries: Mutex<Box<dyn EntrySource>>,
     /// The snapshot's sources, once all entries are known.
     pub(super) sources: OnceLock<Vec<PathBuf>>,
 }
 
-impl Import {
+impl SharedImport {
     pub(super) fn new(origin: ImportOrigin, entries: Box<dyn EntrySource>) -> Arc<Self> {
         Arc::new(Self { origin, entries: Mutex::new(entries), sources: OnceLock::new() })
     }
 
-    pub(super) fn entries(&self) -> MutexGuard<'_, Box<dyn EntrySource>> {
+    pub(super) fn lock_entries(&self) -> MutexGuard<'_, Box<dyn EntrySource>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The names of these users and groups on the original machine.
-    pub(super) fn names(&self, owners: &Owners) -> (Vec<Owner>, Vec<Owner>) {
-        let entries = self.entries();
+    pub(super) fn owner_names(&self, owners: &OwnerIds) -> (Vec<Owner>, Vec<Owner>) {
+        let entries = self.lock_entries();
         let users = owners.users.iter().filter_map(|&id| Some(Owner { id, name: entries.user_name(id)? }));
         let groups = owners.groups.iter().filter_map(|&id| Some(Owner { id, name: entries.group_name(id)? }));
         (users.collect(), groups.collect())

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use protocol::{format::tree::Entry, time::UnixMillis};
 
-use super::{ImportEntry, ImportKind, ImportMetadata, Tree, Visit, Walk};
+use super::{ImportEntry, ImportKind, ImportMetadata, ImportStep, ImportTree, ImportWalk};
 use crate::{error::RepoError, paths};
 
 /// Parses `dir/`, `link=target` or `file`.
@@ -26,7 +26,7 @@ struct Imported {
 }
 
 fn import(entries: &[&str], sources: &[&str]) -> Result<Imported, RepoError> {
-    let mut tree = Tree::new(UnixMillis(0));
+    let mut tree = ImportTree::new(UnixMillis(0));
     let mut problems = Vec::new();
     for text in entries {
         problems.extend(tree.add(entry(text))?.into_iter().map(|(path, _)| path));
@@ -34,20 +34,21 @@ fn import(entries: &[&str], sources: &[&str]) -> Result<Imported, RepoError> {
     // This machine has `/home/ann` and the directories in it.
     let local =
         |path: &Path| path.starts_with("/home/ann").then(|| ImportMetadata { mode: 0o40750, ..Default::default() });
-    let (mut walk, _, sources) = Walk::start(tree, &sources.iter().map(PathBuf::from).collect::<Vec<_>>(), local)?;
+    let (mut walk, _, sources) =
+        ImportWalk::start(tree, &sources.iter().map(PathBuf::from).collect::<Vec<_>>(), local)?;
     let mut lines = Vec::new();
     let mut path = PathBuf::from("/");
     loop {
         match walk.step()? {
-            Visit::Enter(Entry { name, attributes, .. }) => {
+            ImportStep::EnterDirectory(Entry { name, attributes, .. }) => {
                 path = paths::join(&path, &name);
                 lines.push(format!("{} {:o}", path.display(), attributes.mode));
             }
-            Visit::File { entry: Entry { name, attributes, .. }, content, .. } => {
+            ImportStep::File { entry: Entry { name, attributes, .. }, content_index: content, .. } => {
                 lines.push(format!("{} #{content} x{}", paths::join(&path, &name).display(), attributes.links));
             }
-            Visit::Leave if path.pop() => {}
-            Visit::Leave | Visit::Other(_) => return Ok(Imported { lines, sources, problems }),
+            ImportStep::LeaveDirectory if path.pop() => {}
+            ImportStep::LeaveDirectory | ImportStep::Special(_) => return Ok(Imported { lines, sources, problems }),
         }
     }
 }
@@ -132,13 +133,13 @@ fn a_directory_without_an_entry_is_like_the_one_on_this_machine() {
 #[test]
 fn an_unknown_source_directory_is_private_to_the_owner_of_its_entries() {
     for (owners, expected) in [([7, 7], 7), ([7, 8], 0)] {
-        let mut tree = Tree::new(UnixMillis(0));
+        let mut tree = ImportTree::new(UnixMillis(0));
         for (name, uid) in ["a", "b"].into_iter().zip(owners) {
             let metadata = ImportMetadata { uid, ..ImportMetadata::default() };
             tree.add(ImportEntry { metadata, ..entry(name) }).unwrap();
         }
-        let (mut walk, ..) = Walk::start(tree, &[PathBuf::from("/www")], |_| None).unwrap();
-        let Visit::Enter(Entry { attributes, .. }) = walk.step().unwrap() else { panic!("no directory") };
+        let (mut walk, ..) = ImportWalk::start(tree, &[PathBuf::from("/www")], |_| None).unwrap();
+        let ImportStep::EnterDirectory(Entry { attributes, .. }) = walk.step().unwrap() else { panic!("no directory") };
         assert_eq!((attributes.mode, attributes.uid), (0o700, expected));
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     codec::blob::Blob,
-    format::tree::{self, What, Xattr},
+    format::tree::{self, EntryContent, Xattr},
     limits,
     path::{Component, Path, PathBuf},
     time::{FileTime, UnixMillis},
@@ -23,17 +23,17 @@ const LINK_CHAIN_MAX: usize = 40;
 /// If the sources are derived from the entries and there are more than this, their common parent is the source.
 const DERIVED_SOURCES_MAX: usize = 64;
 /// Names are matched one by one with at most this many sources, because the time for that is quadratic.
-const PLACED_SOURCES_MAX: usize = 1000;
+const MATCHED_SOURCES_MAX: usize = 1000;
 /// The file error for a name that is both a parent of other entries and something other than a directory.
-const IS_PARENT: &str = "other entries are below it, so it was imported as a directory";
+const IMPORTED_AS_DIRECTORY: &str = "other entries are below it, so it was imported as a directory";
 
 /// A file, directory or other object, with one or more names.
-pub(super) struct Inode {
+pub(super) struct ImportInode {
     pub(super) metadata: ImportMetadata,
-    pub(super) body: Body,
+    pub(super) body: InodeBody,
 }
 
-pub(super) enum Body {
+pub(super) enum InodeBody {
     Directory {
         children: BTreeMap<Blob, usize>,
         /// Whether it exists only because there are entries below it.
@@ -42,28 +42,28 @@ pub(super) enum Body {
     File {
         len: u64,
         /// The position of its content among the files that were read.
-        content: usize,
+        content_index: usize,
     },
     /// A hard link to a path that had no entry yet.
-    Link(PathBuf),
-    Other(What),
+    UnresolvedLink(PathBuf),
+    Special(EntryContent),
 }
 
 /// The entries so far.
-pub struct Tree {
-    pub(super) inodes: Vec<Inode>,
+pub struct ImportTree {
+    pub(super) inodes: Vec<ImportInode>,
     pub(super) root: usize,
-    files: usize,
+    file_count: usize,
     /// The modification time of implied directories.
     taken_at: FileTime,
 }
 
-impl Tree {
+impl ImportTree {
     /// An empty tree for a snapshot of this time.
     pub fn new(taken_at: UnixMillis) -> Self {
         let taken_at = FileTime { secs: (taken_at.0 / 1000).cast_signed(), nanos: 0 };
-        let mut tree = Self { inodes: Vec::new(), root: 0, files: 0, taken_at };
-        tree.root = tree.implied_directory();
+        let mut tree = Self { inodes: Vec::new(), root: 0, file_count: 0, taken_at };
+        tree.root = tree.add_implied_directory();
         tree
     }
 
@@ -73,64 +73,68 @@ impl Tree {
         let body = match kind {
             ImportKind::Problem(reason) => return Ok(vec![(path, reason)]),
             ImportKind::File { len, .. } => {
-                self.files += 1;
-                Body::File { len, content: self.files - 1 }
+                self.file_count += 1;
+                InodeBody::File { len, content: self.file_count - 1 }
             }
-            ImportKind::Directory => Body::Directory { children: BTreeMap::new(), is_implied: false },
-            ImportKind::HardLink(target) => Body::Link(target),
-            ImportKind::Symlink(target) => Body::Other(What::Symlink { target: paths::blob(&target) }),
-            ImportKind::Fifo => Body::Other(What::Fifo),
-            ImportKind::Socket => Body::Other(What::Socket),
-            ImportKind::CharDevice(rdev) => Body::Other(What::CharDevice { rdev }),
-            ImportKind::BlockDevice(rdev) => Body::Other(What::BlockDevice { rdev }),
+            ImportKind::Directory => InodeBody::Directory { children: BTreeMap::new(), is_implied: false },
+            ImportKind::HardLink(target) => InodeBody::UnresolvedLink(target),
+            ImportKind::Symlink(target) => {
+                InodeBody::Special(EntryContent::Symlink { target: paths::to_blob(&target) })
+            }
+            ImportKind::Fifo => InodeBody::Special(EntryContent::Fifo),
+            ImportKind::Socket => InodeBody::Special(EntryContent::Socket),
+            ImportKind::CharDevice(rdev) => InodeBody::Special(EntryContent::CharDevice { rdev }),
+            ImportKind::BlockDevice(rdev) => InodeBody::Special(EntryContent::BlockDevice { rdev }),
         };
         if self.inodes.len() >= ENTRIES_MAX {
-            return Err(refuse(&path, "is one entry more than an import can have"));
+            return Err(invalid_entry_error(&path, "is one entry more than an import can have"));
         }
 
-        let mut names = components(&path)?;
+        let mut names = checked_components(&path)?;
         let mut problems = Vec::new();
         metadata.mode &= 0o7777;
-        if !normalize(&mut metadata.xattrs) {
+        if !normalize_xattrs(&mut metadata.xattrs) {
             problems.push((path.clone(), "its extended attributes are too large or invalid, and were left out".into()));
         }
 
         let name = names.pop();
         let parent = self.make_directories(&names, &mut problems);
         let existing_inode = name.as_ref().map_or(Some(parent), |name| self.child(parent, name));
-        if let Some(Inode { metadata: old_metadata, body: Body::Directory { is_implied, .. } }) =
+        if let Some(ImportInode { metadata: old_metadata, body: InodeBody::Directory { is_implied, .. } }) =
             existing_inode.map(|inode| &mut self.inodes[inode])
         {
-            if matches!(body, Body::Directory { .. }) {
+            if matches!(body, InodeBody::Directory { .. }) {
                 *old_metadata = metadata;
                 *is_implied = false;
                 return Ok(problems);
             }
             if *is_implied && name.is_some() {
-                problems.push((path, IS_PARENT.into()));
+                problems.push((path, IMPORTED_AS_DIRECTORY.into()));
                 return Ok(problems);
             }
         }
 
-        let name = name.ok_or_else(|| refuse(&path, "names the root but is not a directory"))?;
+        let name = name.ok_or_else(|| invalid_entry_error(&path, "names the root but is not a directory"))?;
         // A hard link whose target exists already becomes another name of that inode. Others are resolved at the end.
         let link_target = match &body {
-            Body::Link(target) => self.find(&components(target)?).filter(|inode| self.children(*inode).is_none()),
+            InodeBody::UnresolvedLink(target) => {
+                self.inode_at_path(&checked_components(target)?).filter(|inode| self.children(*inode).is_none())
+            }
             _ => None,
         };
-        let inode = link_target.unwrap_or_else(|| self.push(Inode { metadata, body }));
-        self.insert(parent, name, inode);
+        let inode = link_target.unwrap_or_else(|| self.add_inode(ImportInode { metadata, body }));
+        self.insert_child(parent, name, inode);
         Ok(problems)
     }
 
     /// Resolves the hard links to later entries, and returns the number of names of each inode.
-    pub(super) fn count_names(&mut self) -> Result<Vec<u32>, RepoError> {
+    pub(super) fn resolve_and_count_links(&mut self) -> Result<Vec<u32>, RepoError> {
         let mut name_counts = vec![0_u32; self.inodes.len()];
         let mut pending_directories = vec![self.root];
         while let Some(directory) = pending_directories.pop() {
             let mut resolved_links = Vec::new();
             for (name, &child) in self.children(directory).into_iter().flatten() {
-                let inode = self.resolve(child)?;
+                let inode = self.follow_hard_links(child)?;
                 name_counts[inode] = name_counts[inode].saturating_add(1);
                 if inode != child {
                     resolved_links.push((name.clone(), inode));
@@ -139,7 +143,7 @@ impl Tree {
                 }
             }
             for (name, inode) in resolved_links {
-                self.insert(directory, name, inode);
+                self.insert_child(directory, name, inode);
             }
         }
         Ok(name_counts)
@@ -147,19 +151,19 @@ impl Tree {
 
     /// Follows a chain of hard links to the inode that it names. Fails if the target is missing or a directory, or if
     /// the chain is too long.
-    fn resolve(&self, mut inode: usize) -> Result<usize, RepoError> {
-        let Body::Link(first_target) = &self.inodes[inode].body else { return Ok(inode) };
+    fn follow_hard_links(&self, mut inode: usize) -> Result<usize, RepoError> {
+        let InodeBody::UnresolvedLink(first_target) = &self.inodes[inode].body else { return Ok(inode) };
         for _ in 0..LINK_CHAIN_MAX {
             match &self.inodes[inode].body {
-                Body::Link(target) => match self.find(&components(target)?) {
+                InodeBody::UnresolvedLink(target) => match self.inode_at_path(&checked_components(target)?) {
                     Some(target_inode) => inode = target_inode,
                     None => break,
                 },
-                Body::Directory { .. } => break,
-                Body::File { .. } | Body::Other(_) => return Ok(inode),
+                InodeBody::Directory { .. } => break,
+                InodeBody::File { .. } | InodeBody::Special(_) => return Ok(inode),
             }
         }
-        Err(refuse(first_target, "is the target of a hard link but is missing or a directory"))
+        Err(invalid_entry_error(first_target, "is the target of a hard link but is missing or a directory"))
     }
 
     /// Moves the entries to the sources that they were read from, and returns the snapshot's sources.
@@ -168,27 +172,30 @@ impl Tree {
     /// content directly in the root. The tree moves below the shortest prefix that puts every entry in a source or on
     /// the way to one. If there is no such prefix, each name in the root moves by itself. If that fails too, or there
     /// is no source, the tree stays and the sources are derived from it.
-    pub(super) fn align(&mut self, sources: &[PathBuf]) -> Result<Vec<PathBuf>, RepoError> {
-        let source_names: Vec<Vec<Blob>> = sources.iter().map(|source| components(source)).collect::<Result<_, _>>()?;
+    pub(super) fn move_into_sources(&mut self, sources: &[PathBuf]) -> Result<Vec<PathBuf>, RepoError> {
+        let source_names: Vec<Vec<Blob>> =
+            sources.iter().map(|source| checked_components(source)).collect::<Result<_, _>>()?;
         let Some(first_source) = source_names.first() else { return Ok(self.derive_sources()) };
         let mut prefix_lens = (0..=first_source.len())
             .take_while(|&prefix_len| source_names.iter().all(|names| names.starts_with(&first_source[..prefix_len])));
         let fits_below_prefix = |&prefix_len: &usize| {
-            self.is_within(self.root, source_names.iter().map(|names| &names[prefix_len..]).collect())
+            self.is_within_sources(self.root, source_names.iter().map(|names| &names[prefix_len..]).collect())
         };
         let Some(prefix_len) = prefix_lens.find(fits_below_prefix) else {
-            let Some(inodes_by_path) = self.full_paths(&source_names) else { return Ok(self.derive_sources()) };
-            self.root = self.implied_directory();
+            let Some(inodes_by_path) = self.match_root_names_to_sources(&source_names) else {
+                return Ok(self.derive_sources());
+            };
+            self.root = self.add_implied_directory();
             for (path, inode) in inodes_by_path {
                 let Some((name, parents)) = path.split_last() else { continue };
                 let parent = self.make_directories(parents, &mut Vec::new());
-                self.insert(parent, name.clone(), inode);
+                self.insert_child(parent, name.clone(), inode);
             }
             return Ok(sources.to_vec());
         };
         for name in first_source[..prefix_len].iter().rev() {
-            let parent = self.implied_directory();
-            self.insert(parent, name.clone(), self.root);
+            let parent = self.add_implied_directory();
+            self.insert_child(parent, name.clone(), self.root);
             self.root = parent;
         }
         Ok(sources.to_vec())
@@ -196,13 +203,13 @@ impl Tree {
 
     /// Finds the full path of each name in the root, as after `tar -C /srv www -C /var mail`. Returns `None` if a name
     /// fits no source or several, or would replace another entry.
-    fn full_paths<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
-        if sources.len() > PLACED_SOURCES_MAX {
+    fn match_root_names_to_sources<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
+        if sources.len() > MATCHED_SOURCES_MAX {
             return None;
         }
         let mut inodes_by_path = BTreeMap::new();
         for (name, &inode) in self.children(self.root)? {
-            inodes_by_path.insert(self.full_path(name, inode, sources)?, inode);
+            inodes_by_path.insert(self.unique_path_in_sources(name, inode, sources)?, inode);
         }
 
         // A path may lie below another only if that one is a directory, and has no entry of the same name.
@@ -218,7 +225,7 @@ impl Tree {
     }
 
     /// The one source, or ancestor of sources, that ends with `name` and fits the content of `inode`.
-    fn full_path<'a>(&self, name: &Blob, inode: usize, sources: &'a [Vec<Blob>]) -> Option<&'a [Blob]> {
+    fn unique_path_in_sources<'a>(&self, name: &Blob, inode: usize, sources: &'a [Vec<Blob>]) -> Option<&'a [Blob]> {
         let mut candidates: BTreeSet<&[Blob]> = BTreeSet::new();
         for source in sources {
             for (index, component) in source.iter().enumerate() {
@@ -229,7 +236,7 @@ impl Tree {
         }
         candidates.retain(|path| {
             let sources_below = sources.iter().filter_map(|source| source.strip_prefix(*path)).collect();
-            self.is_within(inode, sources_below)
+            self.is_within_sources(inode, sources_below)
         });
         if candidates.len() == 1 { candidates.pop_first() } else { None }
     }
@@ -239,18 +246,18 @@ impl Tree {
     /// A restore in place sets the attributes of every directory in the snapshot. With invented ones, it would give
     /// `/home/ann` to root and make it readable by everyone. One of the `named_sources` that `local_metadata` does not
     /// find may have been private, so it becomes so.
-    pub(super) fn describe_implied(
+    pub(super) fn fill_implied_metadata(
         &mut self,
         named_sources: &[PathBuf],
         local_metadata: impl Fn(&Path) -> Option<ImportMetadata>,
     ) {
         let mut pending_directories = vec![(PathBuf::from("/"), self.root)];
         while let Some((path, inode)) = pending_directories.pop() {
-            if matches!(self.inodes[inode].body, Body::Directory { is_implied: true, .. })
-                && let Some(mut metadata) =
-                    local_metadata(&path).or_else(|| named_sources.contains(&path).then(|| self.private(inode)))
+            if matches!(self.inodes[inode].body, InodeBody::Directory { is_implied: true, .. })
+                && let Some(mut metadata) = local_metadata(&path)
+                    .or_else(|| named_sources.contains(&path).then(|| self.private_dir_metadata(inode)))
             {
-                normalize(&mut metadata.xattrs);
+                normalize_xattrs(&mut metadata.xattrs);
                 self.inodes[inode].metadata =
                     ImportMetadata { mode: metadata.mode & 0o7777, mtime: self.taken_at, ..metadata };
             }
@@ -263,7 +270,7 @@ impl Tree {
     }
 
     /// The attributes of a private directory: mode 700, and the owner that all its entries share, or else root.
-    fn private(&self, directory: usize) -> ImportMetadata {
+    fn private_dir_metadata(&self, directory: usize) -> ImportMetadata {
         let owner = |&child: &usize| (self.inodes[child].metadata.uid, self.inodes[child].metadata.gid);
         let owners: BTreeSet<(u32, u32)> =
             self.children(directory).into_iter().flat_map(BTreeMap::values).map(owner).collect();
@@ -275,7 +282,7 @@ impl Tree {
     }
 
     /// Whether every entry from `top` down is in one of these relative sources, or is a directory on the way to one.
-    fn is_within(&self, top: usize, sources: BTreeSet<&[Blob]>) -> bool {
+    fn is_within_sources(&self, top: usize, sources: BTreeSet<&[Blob]>) -> bool {
         let source_ancestors: BTreeSet<&[Blob]> =
             sources.iter().flat_map(|&names| (0..names.len()).map(move |n| &names[..n])).collect();
         let mut pending_entries: Vec<(Vec<Blob>, usize)> = vec![(Vec::new(), top)];
@@ -306,7 +313,7 @@ impl Tree {
                 common_parent.clone_from(&path);
             }
             match &self.inodes[inode].body {
-                Body::Directory { children, is_implied: true } if !children.is_empty() => {
+                InodeBody::Directory { children, is_implied: true } if !children.is_empty() => {
                     if sources.len() + pending_entries.len() + children.len() > DERIVED_SOURCES_MAX {
                         return vec![common_parent];
                     }
@@ -329,73 +336,77 @@ impl Tree {
                 continue;
             }
             if existing.is_some() {
-                problems.push((names[..=depth].iter().map(paths::os).collect(), IS_PARENT.into()));
+                problems
+                    .push((names[..=depth].iter().map(paths::to_os_string).collect(), IMPORTED_AS_DIRECTORY.into()));
             }
-            let child = self.implied_directory();
-            self.insert(directory, name.clone(), child);
+            let child = self.add_implied_directory();
+            self.insert_child(directory, name.clone(), child);
             directory = child;
         }
         directory
     }
 
-    fn implied_directory(&mut self) -> usize {
+    fn add_implied_directory(&mut self) -> usize {
         let metadata = ImportMetadata { mode: 0o755, mtime: self.taken_at, ..ImportMetadata::default() };
-        self.push(Inode { metadata, body: Body::Directory { children: BTreeMap::new(), is_implied: true } })
+        self.add_inode(ImportInode {
+            metadata,
+            body: InodeBody::Directory { children: BTreeMap::new(), is_implied: true },
+        })
     }
 
-    fn push(&mut self, inode: Inode) -> usize {
+    fn add_inode(&mut self, inode: ImportInode) -> usize {
         self.inodes.push(inode);
         self.inodes.len() - 1
     }
 
-    fn insert(&mut self, directory: usize, name: Blob, inode: usize) {
-        if let Body::Directory { children, .. } = &mut self.inodes[directory].body {
+    fn insert_child(&mut self, directory: usize, name: Blob, inode: usize) {
+        if let InodeBody::Directory { children, .. } = &mut self.inodes[directory].body {
             children.insert(name, inode);
         }
     }
 
     fn children(&self, inode: usize) -> Option<&BTreeMap<Blob, usize>> {
-        if let Body::Directory { children, .. } = &self.inodes[inode].body { Some(children) } else { None }
+        if let InodeBody::Directory { children, .. } = &self.inodes[inode].body { Some(children) } else { None }
     }
 
     fn child(&self, directory: usize, name: &Blob) -> Option<usize> {
         self.children(directory)?.get(name).copied()
     }
 
-    fn find(&self, names: &[Blob]) -> Option<usize> {
+    fn inode_at_path(&self, names: &[Blob]) -> Option<usize> {
         names.iter().try_fold(self.root, |directory, name| self.child(directory, name))
     }
 }
 
 /// The error for an entry that cannot be part of a snapshot.
-fn refuse(path: &Path, reason: &str) -> RepoError {
+fn invalid_entry_error(path: &Path, reason: &str) -> RepoError {
     RepoError::invalid(format!("the entry {path:?} {reason}, so no snapshot was created"))
 }
 
 /// Splits a path into names, and refuses one that leaves the root or that a snapshot cannot hold.
-fn components(path: &Path) -> Result<Vec<Blob>, RepoError> {
+fn checked_components(path: &Path) -> Result<Vec<Blob>, RepoError> {
     let mut names = Vec::new();
     for component in path.components() {
         match component {
             Component::RootDir | Component::CurDir => {}
-            Component::Normal(name) => names.push(paths::blob(name)),
+            Component::Normal(name) => names.push(paths::to_blob(name)),
             Component::ParentDir | Component::Prefix(_) => {
-                return Err(refuse(path, "contains \"..\" and could leave the root"));
+                return Err(invalid_entry_error(path, "contains \"..\" and could leave the root"));
             }
         }
     }
     if names.len() >= limits::TREE_DEPTH_MAX || path.as_os_str().len() >= limits::PATH_BYTES_MAX {
-        return Err(refuse(&path.iter().take(4).collect::<PathBuf>().join("..."), "has too long a path"));
+        return Err(invalid_entry_error(&path.iter().take(4).collect::<PathBuf>().join("..."), "has too long a path"));
     }
     if names.iter().any(|name| tree::check_name(&name.0).is_err()) {
-        return Err(refuse(path, "has a name that is too long or contains a NUL"));
+        return Err(invalid_entry_error(path, "has a name that is too long or contains a NUL"));
     }
     Ok(names)
 }
 
 /// Sorts extended attributes and keeps the last of each name. Returns false, and clears them, if a tree cannot hold
 /// them.
-fn normalize(xattrs: &mut Vec<Xattr>) -> bool {
+fn normalize_xattrs(xattrs: &mut Vec<Xattr>) -> bool {
     xattrs.reverse();
     xattrs.sort_by(|a, b| a.name.cmp(&b.name));
     xattrs.dedup_by(|a, b| a.name == b.name);

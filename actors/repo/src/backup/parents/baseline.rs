@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use protocol::{
     codec::blob::Blob,
-    format::{platform::NotStored, tree::Directory},
+    format::{platform::NotStoredCounts, tree::Directory},
     ids::SnapshotId,
     names::ObjectName,
     replicated::Lease,
@@ -12,52 +12,52 @@ use protocol::{
 };
 
 use crate::{
-    backup::{BackupJob, Outcome, scan::Disks},
-    context::Context,
+    backup::{BackupOutcome, BackupRun, scan::ExpectedDisks},
+    context::RepoContext,
     damaged_objects::DamagedObjects,
-    error::{Kind, RepoError},
-    index::{Index, Suspects},
+    error::{RepoError, RepoErrorKind},
+    index::{ChunkIndex, LostChunks},
     paths,
-    progress::Progress,
+    progress::RunProgress,
     view::snapshot::{self, Snapshot},
 };
 
 /// The data taken from the parent snapshots.
 #[derive(Default)]
-pub struct Baseline {
+pub struct ParentSnapshots {
     /// The root directories, the newest snapshot's first.
     pub roots: Vec<Directory>,
     /// The time of the files in the last of `roots`.
-    pub oldest_at: Option<UnixMillis>,
+    pub oldest_parent_time: Option<UnixMillis>,
     /// The mount points of the newest snapshot's volumes.
     pub volumes: Vec<Blob>,
     /// The mount points of the complete parent, if it has the same sources and exclusions.
-    pub disks: Disks,
+    pub disks: ExpectedDisks,
     /// The total size of the complete parent's files, if it has the same sources and exclusions.
-    pub bytes: u64,
+    pub expected_bytes: u64,
     /// The cloud-only counts of the complete parent, if it has the same sources.
-    pub cloud_counts: Option<CloudCounts>,
+    pub cloud_counts: Option<CloudOnlyCounts>,
     /// The files that look encrypted in a partial parent of this series. The walk does not read them again.
     pub encrypted_files: u64,
     /// The complete parent, if it is of this series.
     pub predecessor: Option<Box<Snapshot>>,
     /// The newest commit that is built upon.
-    pub newest: Option<ObjectName>,
+    pub newest_commit: Option<ObjectName>,
     /// Chunks that may have been lost since. Files that need them are read and stored again.
-    pub suspects: Arc<Suspects>,
+    pub suspect_chunks: Arc<LostChunks>,
 }
 
-impl Baseline {
+impl ParentSnapshots {
     /// Loads the pinned parents, except this walk's own last part, which has no entries ahead of the walk. A damaged or
     /// missing parent is skipped, and its files are read again.
     pub async fn load(
-        context: &Context,
-        run: &BackupJob,
-        index: &Index,
+        context: &RepoContext,
+        run: &BackupRun,
+        index: &ChunkIndex,
         own_last_part: Option<SnapshotId>,
     ) -> Result<Self, RepoError> {
-        let suspects = match suspects_since_parents(&run.lease, &context.damaged) {
-            Some(suspect_objects) => index.suspects(&suspect_objects).await?,
+        let suspects = match suspects_since_parents(&run.lease, &context.damaged_objects) {
+            Some(suspect_objects) => index.find_lost_chunks(&suspect_objects).await?,
             None => None,
         };
         let Some(suspects) = suspects else {
@@ -67,39 +67,39 @@ impl Baseline {
             return Ok(baseline);
         };
 
-        let mut baseline = Self { suspects: Arc::new(suspects), ..Self::default() };
+        let mut baseline = Self { suspect_chunks: Arc::new(suspects), ..Self::default() };
         let parents = [run.lease.parent, run.lease.parent_complete].into_iter().flatten();
         for parent in parents {
             if Some(parent.id) == own_last_part {
-                baseline.newest.get_or_insert(parent.object);
+                baseline.newest_commit.get_or_insert(parent.object);
                 continue;
             }
-            match snapshot::show(context, parent.object).await {
+            match snapshot::load_snapshot(context, parent.object).await {
                 Ok(snapshot) => {
-                    baseline.newest.get_or_insert(parent.object);
+                    baseline.newest_commit.get_or_insert(parent.object);
                     let is_newest = baseline.roots.is_empty();
                     if is_newest {
                         baseline.volumes.clone_from(&snapshot.manifest.volumes);
                     }
-                    if snapshot.commit.complete && selects_alike(run, &snapshot) {
-                        baseline.bytes = snapshot.manifest.stats.bytes_source;
+                    if snapshot.commit.complete && has_same_sources_and_rules(run, &snapshot) {
+                        baseline.expected_bytes = snapshot.manifest.stats.bytes_source;
                     }
                     if snapshot.commit.series == run.lease.series {
                         baseline.disks.expect_from(&snapshot, &context.keys, &run.rules);
                         if snapshot.commit.complete {
                             let not_stored = snapshot.manifest.not_stored();
-                            baseline.cloud_counts = Some(CloudCounts { snapshot: parent.id, not_stored });
+                            baseline.cloud_counts = Some(CloudOnlyCounts { snapshot: parent.id, not_stored });
                         } else if let Some(counts) = snapshot.commit.file_counts() {
                             baseline.encrypted_files = counts.encrypted;
                         }
                     }
-                    baseline.oldest_at = Some(files_at(&snapshot));
-                    baseline.roots.push(snapshot.manifest.directory());
+                    baseline.oldest_parent_time = Some(time_of_files(&snapshot));
+                    baseline.roots.push(snapshot.manifest.root_directory());
                     if snapshot.commit.complete && snapshot.commit.series == run.lease.series {
                         baseline.predecessor = Some(Box::new(snapshot));
                     }
                 }
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
+                Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
                     tracing::warn!(%error, "cannot read a parent snapshot; reading its files again");
                     baseline.disks.has_unread_parent = true;
                 }
@@ -111,8 +111,8 @@ impl Baseline {
 }
 
 /// The time at which a snapshot's files were current.
-pub fn files_at(snapshot: &Snapshot) -> UnixMillis {
-    match snapshot.commit.imported() {
+pub fn time_of_files(snapshot: &Snapshot) -> UnixMillis {
+    match snapshot.commit.original_time() {
         Some(taken_at) if snapshot.is_foreign() => taken_at,
         _ => snapshot.manifest.started,
     }
@@ -122,12 +122,12 @@ pub fn files_at(snapshot: &Snapshot) -> UnixMillis {
 fn suspects_since_parents(lease: &Lease, damaged: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
     let parents = [lease.parent, lease.parent_complete].into_iter().flatten();
     let Some(oldest_epoch) = parents.map(|parent| parent.epoch).min() else { return Some(BTreeSet::new()) };
-    suspects_since(oldest_epoch, lease, damaged)
+    suspects_since_epoch(oldest_epoch, lease, damaged)
 }
 
 /// The objects that became suspect after the epoch `epoch`, plus those that this backup found damaged. `None` if an
 /// index segment is suspect, because the affected chunks are then unknown.
-pub fn suspects_since(epoch: u64, lease: &Lease, damaged: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
+pub fn suspects_since_epoch(epoch: u64, lease: &Lease, damaged: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
     let newer_suspects = lease.view.suspects.iter().filter(|suspect| suspect.epoch > epoch);
     let damaged_names = damaged.keys().into_iter().map(|key| Some(key.name));
     newer_suspects.map(|suspect| (!suspect.is_segment).then_some(suspect.name)).chain(damaged_names).collect()
@@ -135,17 +135,17 @@ pub fn suspects_since(epoch: u64, lease: &Lease, damaged: &DamagedObjects) -> Op
 
 /// The counts of cloud-only items in a parent snapshot.
 #[derive(Clone, Copy)]
-pub struct CloudCounts {
+pub struct CloudOnlyCounts {
     snapshot: SnapshotId,
-    not_stored: NotStored,
+    not_stored: NotStoredCounts,
 }
 
-impl CloudCounts {
+impl CloudOnlyCounts {
     /// Warns if files that the parent has kept seem to be left out now, because no later backup brings them back.
-    pub fn warn_of_dropped_files(self, outcome: &Outcome, progress: &Progress) {
+    pub fn warn_of_dropped_files(self, outcome: &BackupOutcome, progress: &RunProgress) {
         let before = self.not_stored;
         let now = outcome.not_stored;
-        if outcome.facts.complete && now.cloud_kept < before.cloud_kept && now.cloud_only > before.cloud_only {
+        if outcome.commit_facts.complete && now.cloud_kept < before.cloud_kept && now.cloud_only > before.cloud_only {
             progress.warn(format!(
                 "This backup keeps fewer cloud-only files than snapshot {}, and leaves out more. That snapshot may be \
                  the last one that has them. To back them up again, make them available offline.",
@@ -156,8 +156,8 @@ impl CloudCounts {
 }
 
 /// Whether a snapshot was made of a backup's sources with its exclusions, so that the backup will be about as large.
-fn selects_alike(run: &BackupJob, snapshot: &Snapshot) -> bool {
+fn has_same_sources_and_rules(run: &BackupRun, snapshot: &Snapshot) -> bool {
     let sources: BTreeSet<_> = run.sources.iter().map(|source| source.as_os_str().to_owned()).collect();
-    let earlier_sources: BTreeSet<_> = snapshot.manifest.paths.iter().map(paths::os).collect();
-    sources == earlier_sources && run.rules.are_those_of(&snapshot.manifest)
+    let earlier_sources: BTreeSet<_> = snapshot.manifest.paths.iter().map(paths::to_os_string).collect();
+    sources == earlier_sources && run.rules.match_manifest(&snapshot.manifest)
 }

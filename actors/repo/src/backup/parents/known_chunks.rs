@@ -17,21 +17,21 @@ use protocol::{
     limits,
 };
 
-use crate::keys::Keys;
+use crate::keys::RepoKeys;
 
 /// A chunk that was encrypted before.
 #[derive(Debug, Clone, Copy)]
-pub struct Known {
+pub struct KnownChunk {
     pub reference: ChunkRef,
     /// Whether the index must still say that it is stored.
-    pub unconfirmed: bool,
+    pub needs_index_lookup: bool,
 }
 
 /// A deterministic hasher that uses the first eight bytes of a key, which is already a keyed hash.
 #[derive(Default)]
-struct FirstWord(u64);
+struct FirstWordHasher(u64);
 
-impl Hasher for FirstWord {
+impl Hasher for FirstWordHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -44,67 +44,67 @@ impl Hasher for FirstWord {
 }
 
 /// A chunk that is identified by the key in its reference. A map would store the key twice.
-struct ByKey(Known);
+struct ChunkByKey(KnownChunk);
 
-impl Borrow<MessageKey> for ByKey {
+impl Borrow<MessageKey> for ChunkByKey {
     fn borrow(&self) -> &MessageKey {
         &self.0.reference.key
     }
 }
 
-impl Hash for ByKey {
+impl Hash for ChunkByKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.reference.key.hash(state);
     }
 }
 
-impl PartialEq for ByKey {
+impl PartialEq for ChunkByKey {
     fn eq(&self, other: &Self) -> bool {
         self.0.reference.key == other.0.reference.key
     }
 }
 
-impl Eq for ByKey {}
+impl Eq for ChunkByKey {}
 
 /// Never iterated.
-type Half = HashSet<ByKey, BuildHasherDefault<FirstWord>>;
+type ChunkGeneration = HashSet<ChunkByKey, BuildHasherDefault<FirstWordHasher>>;
 
 /// A bounded map from keys to chunks. When the newer half is full, the older one is dropped.
 #[derive(Default)]
 pub struct KnownChunks {
-    halves: Mutex<[Half; 2]>,
+    generations: Mutex<[ChunkGeneration; 2]>,
     /// The secrets under which the parents have stored the files that are read again.
-    secrets: Mutex<BTreeSet<Under>>,
+    parent_secrets: Mutex<BTreeSet<Under>>,
 }
 
 impl KnownChunks {
-    pub fn get(&self, key: &MessageKey) -> Option<Known> {
-        let halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn get(&self, key: &MessageKey) -> Option<KnownChunk> {
+        let halves = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
         halves.iter().find_map(|half| half.get(key)).map(|chunk| chunk.0)
     }
 
     /// Notes the secret of a parent's chunk.
-    pub fn note_secret(&self, secret: Under) {
-        self.secrets.lock().unwrap_or_else(PoisonError::into_inner).insert(secret);
+    pub fn note_parent_secret(&self, secret: Under) {
+        self.parent_secrets.lock().unwrap_or_else(PoisonError::into_inner).insert(secret);
     }
 
     /// Whether a parent has this plaintext under an earlier secret than `secret`, from before a rotation.
-    pub fn had_before_rotation(&self, keys: &Keys, secret: Under, plaintext: &[u8]) -> bool {
-        let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    pub fn had_before_rotation(&self, keys: &RepoKeys, secret: Under, plaintext: &[u8]) -> bool {
+        let secrets = self.parent_secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_earlier =
             |other: &Under| std::mem::discriminant(other) == std::mem::discriminant(&secret) && *other < secret;
         let mut earlier_keys = secrets.into_iter().filter(is_earlier).filter_map(|other| keys.chunk_key(other).ok());
-        earlier_keys.any(|key| self.get(&key.of(plaintext)).is_some())
+        earlier_keys.any(|key| self.get(&key.message_key(plaintext)).is_some())
     }
 
     /// Remembers a chunk. If it is unconfirmed, the index must confirm that it is stored before it is reused.
     pub fn insert(&self, reference: ChunkRef, is_unconfirmed: bool) {
-        let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut halves = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
         let [newer, older] = &mut *halves;
         if newer.len() >= probe::limit(Limit::KnownChunks, limits::KNOWN_CHUNKS_MAX) / 2 {
             std::mem::swap(newer, older);
             newer.clear();
         }
-        newer.replace(ByKey(Known { reference, unconfirmed: is_unconfirmed }));
+        newer.replace(ChunkByKey(KnownChunk { reference, needs_index_lookup: is_unconfirmed }));
     }
 }

@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use protocol::format::tree::{self, Branch, Names, What};
+use protocol::format::tree::{self, Branch, EntryContent, Names};
 
-use crate::{context::Context, decrypt::ChunkDecryptor, error::RepoError};
+use crate::{context::RepoContext, decrypt::ChunkDecryptor, error::RepoError};
 
 /// The encoded bytes at which a window is full. Decoded entries take several times as much memory.
 const WINDOW_BYTES: usize = 512 << 10;
@@ -27,13 +27,13 @@ const PLANNED_MAX: usize = 16 << 10;
 
 /// Decoded nodes, in the order of the walk.
 #[derive(Default)]
-pub struct Window {
+pub struct DecodedNodes {
     nodes: VecDeque<(Branch, Names)>,
 }
 
-impl Window {
+impl DecodedNodes {
     /// Removes this node and the ones before it, which the walk has skipped.
-    pub fn take(&mut self, branch: &Branch) -> Option<Names> {
+    pub fn skip_to_and_take(&mut self, branch: &Branch) -> Option<Names> {
         let skipped_count = self.nodes.iter().position(|(candidate, _)| candidate == branch)?;
         self.nodes.drain(..skipped_count);
         self.nodes.pop_front().map(|(_, names)| names)
@@ -46,81 +46,88 @@ impl Window {
 }
 
 /// The cache's answer for a planned node.
-enum Cached {
-    Unasked,
+enum CacheAnswer {
+    NotRequested,
     Encrypted(Bytes),
     Absent,
 }
 
 /// The nodes that the walk will need after its current window.
-pub struct ReadAhead {
-    context: Context,
+pub struct ParentReadAhead {
+    context: RepoContext,
     decryptor: ChunkDecryptor,
-    next: Window,
+    next_window: DecodedNodes,
     /// The nodes that follow the next window, as far as they are known.
-    planned: VecDeque<(Branch, Cached)>,
+    planned_nodes: VecDeque<(Branch, CacheAnswer)>,
 }
 
-impl ReadAhead {
+impl ParentReadAhead {
     /// Starts without a plan; the first node that the walk needs gives one.
-    pub fn new(context: Context) -> Result<Self, RepoError> {
-        Ok(Self { context, decryptor: ChunkDecryptor::new()?, next: Window::default(), planned: VecDeque::new() })
+    pub fn new(context: RepoContext) -> Result<Self, RepoError> {
+        Ok(Self {
+            context,
+            decryptor: ChunkDecryptor::new()?,
+            next_window: DecodedNodes::default(),
+            planned_nodes: VecDeque::new(),
+        })
     }
 
     /// Returns this node and the window that follows it, if it has been decoded.
-    pub fn take(&mut self, branch: &Branch) -> Option<(Names, Window)> {
-        let names = self.next.take(branch)?;
-        Some((names, std::mem::take(&mut self.next)))
+    pub fn take_node_and_window(&mut self, branch: &Branch) -> Option<(Names, DecodedNodes)> {
+        let names = self.next_window.skip_to_and_take(branch)?;
+        Some((names, std::mem::take(&mut self.next_window)))
     }
 
     /// Continues after a node that the walk had to request. A node of another parent leaves the plan as it is.
     pub fn resume_after(&mut self, branch: &Branch, names: &Names) {
-        match self.planned.iter().position(|(candidate, _)| candidate == branch) {
+        match self.planned_nodes.iter().position(|(candidate, _)| candidate == branch) {
             Some(position) => {
-                self.next = Window::default();
-                self.planned.drain(..=position);
+                self.next_window = DecodedNodes::default();
+                self.planned_nodes.drain(..=position);
             }
-            None if self.planned.is_empty() && self.next.nodes.is_empty() => {}
+            None if self.planned_nodes.is_empty() && self.next_window.nodes.is_empty() => {}
             None => return,
         }
         self.plan_children(names);
     }
 
     /// Decodes planned nodes until the next window is full or the cache lacks one.
-    pub async fn fill(&mut self) {
-        let mut window_bytes: usize = self.next.branches().map(|branch| branch.node.len as usize).sum();
-        while window_bytes < WINDOW_BYTES && self.next.nodes.len() < WINDOW_NODES {
-            self.ask_cache().await;
-            let Some((branch, cached)) = self.planned.pop_front() else { return };
+    pub async fn fill_next_window(&mut self) {
+        let mut window_bytes: usize = self.next_window.branches().map(|branch| branch.node.len as usize).sum();
+        while window_bytes < WINDOW_BYTES && self.next_window.nodes.len() < WINDOW_NODES {
+            self.request_from_cache().await;
+            let Some((branch, cached)) = self.planned_nodes.pop_front() else { return };
             let Some(names) = self.decode(&branch, &cached) else {
-                self.planned.push_front((branch, Cached::Absent));
+                self.planned_nodes.push_front((branch, CacheAnswer::Absent));
                 return;
             };
             window_bytes += branch.node.len as usize;
             self.plan_children(&names);
-            self.next.nodes.push_back((branch, names));
+            self.next_window.nodes.push_back((branch, names));
         }
     }
 
     /// Requests the first planned nodes from the cache, unless that has been done.
-    async fn ask_cache(&mut self) {
+    async fn request_from_cache(&mut self) {
         let cache = &*self.context.cache;
         let mut requests = Vec::new();
         let mut group_bytes = 0;
-        for (branch, cached) in self.planned.iter_mut().take(GROUP_NODES) {
-            if group_bytes >= GROUP_BYTES || !matches!(cached, Cached::Unasked) {
+        for (branch, cached) in self.planned_nodes.iter_mut().take(GROUP_NODES) {
+            if group_bytes >= GROUP_BYTES || !matches!(cached, CacheAnswer::NotRequested) {
                 break;
             }
             group_bytes += branch.node.len as usize;
             let id = branch.node.id;
-            requests.push(async move { *cached = cache.node(&id.0).await.map_or(Cached::Absent, Cached::Encrypted) });
+            requests.push(async move {
+                *cached = cache.node(&id.0).await.map_or(CacheAnswer::Absent, CacheAnswer::Encrypted)
+            });
         }
         join_all(requests).await;
     }
 
-    fn decode(&mut self, branch: &Branch, cached: &Cached) -> Option<Names> {
-        let Cached::Encrypted(bytes) = cached else { return None };
-        let node = self.decryptor.open_node(&self.context.keys, bytes, &branch.node).ok()?;
+    fn decode(&mut self, branch: &Branch, cached: &CacheAnswer) -> Option<Names> {
+        let CacheAnswer::Encrypted(bytes) = cached else { return None };
+        let node = self.decryptor.decrypt_node(&self.context.keys, bytes, &branch.node).ok()?;
         tree::decode(&node, branch).ok()
     }
 
@@ -128,19 +135,19 @@ impl ReadAhead {
     fn plan_children(&mut self, names: &Names) {
         let mut plan_first = |branches: &[Branch]| {
             for branch in branches.iter().rev() {
-                self.planned.push_front((branch.clone(), Cached::Unasked));
+                self.planned_nodes.push_front((branch.clone(), CacheAnswer::NotRequested));
             }
         };
         match names {
             Names::Branches(branches) => plan_first(branches),
             Names::Entries(entries) => {
                 for entry in entries.iter().rev() {
-                    if let What::Directory { content } = &entry.what {
+                    if let EntryContent::Directory { content } = &entry.what {
                         plan_first(content);
                     }
                 }
             }
         }
-        self.planned.truncate(PLANNED_MAX);
+        self.planned_nodes.truncate(PLANNED_MAX);
     }
 }

@@ -12,52 +12,52 @@ use protocol::{
 };
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{backup::shortfall::Shortfall, problems::Problems};
+use crate::{backup::shortfall::UnreadDataCounts, problems::FileProblems};
 
 /// One step of the walk.
 #[derive(Debug)]
-pub enum Item {
+pub enum WalkItem {
     /// The entry of the root directory, if that is a source.
-    Root(Entry),
+    RootDirectory(Entry),
     /// A directory begins. It is unsettled if something is missing in it: its disk may not be mounted.
-    Enter(Entry),
+    EnterDirectory(Entry),
     /// The directory that ends next lacks these names.
-    Omitted(protocol::format::manifest::Omissions),
+    OmittedNames(protocol::format::manifest::Omissions),
     /// The directory that ends next has this many cloud-only entries that were not backed up.
-    CloudOnly(u64),
+    CloudOnlyCount(u64),
     /// The directory that ends next has lost or changed this many of its previous entries.
-    Displaced(u64),
+    DisplacedCount(u64),
     /// The directory ends.
-    Leave,
+    LeaveDirectory,
     /// The next chunk of the batch is the next of the file being read.
     Chunk,
     /// The file being read goes on with a hole of this many bytes.
     Hole(u64),
     /// The current file ends. Its chunks and holes, if there were any, become the entry's content.
-    Read {
+    ReadFile {
         entry: Entry,
         /// Whether hard links to it will follow as items of their own.
-        linked: bool,
+        expects_links: bool,
     },
     /// Reading the current file failed, so its pieces are discarded.
-    Abort,
+    DiscardFile,
     /// The walk is suspended until the next part.
-    Pause {
+    EndOfPart {
         /// The volumes seen so far.
         volumes: Vec<Blob>,
         /// The number of lost or changed previous entries so far in each open directory, from the root down.
-        displaced: Vec<u64>,
+        displaced_counts: Vec<u64>,
     },
     /// The walk is complete. Carries the volumes that it visited.
-    End(Vec<Blob>, Coverage),
+    EndOfWalk(Vec<Blob>, Coverage),
     /// An entry that is complete as it stands: taken over from the parent, or without content.
-    Whole {
+    CompleteEntry {
         entry: Entry,
         /// Whether hard links to it will follow as items of their own.
-        linked: bool,
+        expects_links: bool,
     },
     /// A hard link to an earlier file, whose content it shares.
-    Link(Entry),
+    HardLink(Entry),
     /// The imported file being read ends. Its content is what was gathered, or else this. It gets its names later.
     ImportedContent(Content),
     /// A name of an imported file.
@@ -65,17 +65,17 @@ pub enum Item {
         /// The entry, without content.
         entry: Entry,
         /// The position of its `ImportedContent` among all of the import.
-        content: usize,
+        content_index: usize,
         /// False for the further names of a file with hard links.
-        is_first: bool,
+        is_first_name: bool,
     },
     /// The counts of entries skipped since the previous such item.
-    Skipped(Skipped),
+    Skipped(SkippedCounts),
 }
 
 /// The counts of the names that the walk has not read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Skipped {
+pub struct SkippedCounts {
     /// Left out by the rules.
     pub excluded: u64,
     /// Those of the excluded names whose contents are only in the cloud.
@@ -85,27 +85,27 @@ pub struct Skipped {
     /// Deleted after their directory was listed. This is normal on a live system; reporting it as a problem would flag
     /// every backup and hide the real problems.
     pub vanished: u64,
-    pub shortfall: Shortfall,
+    pub shortfall: UnreadDataCounts,
 }
 
 /// A batch of plaintext chunks and walk items.
 #[derive(Debug)]
-pub struct Batch {
+pub struct PlaintextBatch {
     /// The sequence number.
     pub number: u64,
     /// Whether it is the last of this part.
-    pub last: bool,
+    pub is_last: bool,
     pub data: Vec<u8>,
     /// The range of each chunk in `data`, in order.
-    pub chunks: Vec<Range<usize>>,
+    pub chunk_ranges: Vec<Range<usize>>,
     /// The indexes of the chunks to encrypt with the client's own secret.
-    pub private: BTreeSet<usize>,
+    pub private_chunks: BTreeSet<usize>,
     /// The walk items that the chunks belong to.
-    pub items: Vec<Item>,
+    pub items: Vec<WalkItem>,
     /// About how many bytes the items take.
-    pub items_len: usize,
+    pub items_bytes: usize,
     /// Read errors that occurred while the batch was filled.
-    pub problems: Problems,
+    pub problems: FileProblems,
 }
 
 /// A chunk that was either encrypted or deduplicated.
@@ -113,7 +113,7 @@ pub struct Batch {
 pub struct EncryptedChunk {
     pub reference: ChunkRef,
     /// The range of its ciphertext in the batch, or `None` if it is already stored.
-    pub fresh: Option<Range<usize>>,
+    pub new_ciphertext: Option<Range<usize>>,
     /// Whether a file that starts with it looks encrypted. False for a chunk that is older than this backup and the
     /// interrupted ones before it, or that was known.
     pub looks_encrypted: bool,
@@ -125,17 +125,17 @@ pub struct EncryptedBatch {
     /// The sequence number.
     pub number: u64,
     /// Whether it is the last of this part.
-    pub last: bool,
+    pub is_last: bool,
     /// The ciphertext of the new chunks.
-    pub sealed: Vec<u8>,
+    pub ciphertext: Vec<u8>,
     /// All chunks, in order.
     pub chunks: Vec<EncryptedChunk>,
     /// The walk items that the chunks belong to.
-    pub items: Vec<Item>,
+    pub items: Vec<WalkItem>,
     /// About how many bytes the items take.
-    pub items_len: usize,
+    pub items_bytes: usize,
     /// Read errors that occurred while the batch was filled.
-    pub problems: Problems,
+    pub problems: FileProblems,
     /// The memory it takes.
     pub credit: OwnedSemaphorePermit,
 }

@@ -13,35 +13,35 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
-    batch::{Batch, EncryptedBatch, EncryptedChunk},
-    worker_pool::Load,
+    batch::{EncryptedBatch, EncryptedChunk, PlaintextBatch},
+    worker_pool::WorkerLoad,
     writer::WriterMessage,
 };
 use crate::{
-    backup::parents::known_chunks::KnownChunks, buffers::Buffers, context::Context, encrypt::ChunkEncryptor,
-    error::RepoError, index::Index, keys::Keys,
+    backup::parents::known_chunks::KnownChunks, buffers::BufferPool, context::RepoContext, encrypt::ChunkEncryptor,
+    error::RepoError, index::ChunkIndex, keys::RepoKeys,
 };
 
-pub struct EncryptBatch {
-    pub batch: Batch,
+pub struct EncryptRequest {
+    pub batch: PlaintextBatch,
     /// The memory credit for the plaintext and its ciphertext.
     pub credit: OwnedSemaphorePermit,
     /// A permit that limits the number of batches given to the workers.
-    pub slot: OwnedSemaphorePermit,
+    pub worker_slot: OwnedSemaphorePermit,
     /// The amount that this batch added to the worker's load.
-    pub len: u64,
+    pub work_bytes: u64,
 }
 
 pub struct EncryptWorkerArguments {
-    pub context: Context,
-    pub index: Arc<Index>,
-    pub known: Arc<KnownChunks>,
+    pub context: RepoContext,
+    pub index: Arc<ChunkIndex>,
+    pub known_chunks: Arc<KnownChunks>,
     /// The lease of the last complete snapshot.
-    pub last_complete: Option<LeaseId>,
-    pub buffers: Arc<Buffers>,
-    pub sealed_buffers: Arc<Buffers>,
+    pub last_complete_lease: Option<LeaseId>,
+    pub plaintext_buffers: Arc<BufferPool>,
+    pub ciphertext_buffers: Arc<BufferPool>,
     pub writer: ActorRef<WriterMessage>,
-    pub load: Load,
+    pub load: WorkerLoad,
 }
 
 pub struct EncryptWorker;
@@ -53,25 +53,25 @@ pub struct EncryptWorkerState {
 }
 
 /// The state that moves to the blocking thread.
-struct Work {
+struct BatchEncryption {
     encryptor: ChunkEncryptor,
-    batch: Batch,
-    sealed: Vec<u8>,
+    batch: PlaintextBatch,
+    ciphertext: Vec<u8>,
     chunks: Vec<EncryptedChunk>,
     /// Indexes of the chunks that are known only from the parent snapshot.
-    unconfirmed: Vec<usize>,
+    unconfirmed_chunks: Vec<usize>,
     /// Indexes of the chunks to record as confirmed in `KnownChunks`.
-    learned: Vec<usize>,
+    chunks_to_remember: Vec<usize>,
 }
 
 impl Actor for EncryptWorker {
-    type Msg = EncryptBatch;
+    type Msg = EncryptRequest;
     type State = EncryptWorkerState;
     type Arguments = EncryptWorkerArguments;
 
     async fn pre_start(
         &self,
-        _: ActorRef<EncryptBatch>,
+        _: ActorRef<EncryptRequest>,
         arguments: EncryptWorkerArguments,
     ) -> Result<EncryptWorkerState, ActorProcessingErr> {
         let encryptor = ChunkEncryptor::new(arguments.context.keys.domain.codec)?;
@@ -80,18 +80,19 @@ impl Actor for EncryptWorker {
 
     async fn handle(
         &self,
-        _: ActorRef<EncryptBatch>,
-        message: EncryptBatch,
+        _: ActorRef<EncryptRequest>,
+        message: EncryptRequest,
         state: &mut EncryptWorkerState,
     ) -> Result<(), ActorProcessingErr> {
         let encryptor = match state.encryptor.take() {
             Some(encryptor) => encryptor,
             None => ChunkEncryptor::new(state.arguments.context.keys.domain.codec)?,
         };
-        let (encryptor, encrypted_batch) = state.arguments.seal(encryptor, message.batch, message.credit).await?;
+        let (encryptor, encrypted_batch) =
+            state.arguments.encrypt_batch(encryptor, message.batch, message.credit).await?;
         state.encryptor = Some(encryptor);
-        state.arguments.load.done(message.len);
-        drop(message.slot);
+        state.arguments.load.subtract(message.work_bytes);
+        drop(message.worker_slot);
         state
             .arguments
             .writer
@@ -104,50 +105,61 @@ impl Actor for EncryptWorker {
 impl EncryptWorkerArguments {
     /// Encrypts and deduplicates the chunks of a batch, and releases the memory of its plaintext. The encryptor is
     /// returned for the next batch.
-    async fn seal(
+    async fn encrypt_batch(
         &self,
         encryptor: ChunkEncryptor,
-        batch: Batch,
+        batch: PlaintextBatch,
         mut credit: OwnedSemaphorePermit,
     ) -> Result<(ChunkEncryptor, EncryptedBatch), RepoError> {
-        let mut ciphertext = self.sealed_buffers.take();
+        let mut ciphertext = self.ciphertext_buffers.take();
         ciphertext.clear();
-        let chunks = Vec::with_capacity(batch.chunks.len());
-        let mut encryption =
-            Work { encryptor, batch, sealed: ciphertext, chunks, unconfirmed: Vec::new(), learned: Vec::new() };
+        let chunks = Vec::with_capacity(batch.chunk_ranges.len());
+        let mut encryption = BatchEncryption {
+            encryptor,
+            batch,
+            ciphertext,
+            chunks,
+            unconfirmed_chunks: Vec::new(),
+            chunks_to_remember: Vec::new(),
+        };
         let keys = self.context.keys.clone();
-        let known_chunks = self.known.clone();
-        encryption =
-            self.context.run(move || encryption.seal_unknown(&keys, &known_chunks).map(|()| encryption)).await?;
+        let known_chunks = self.known_chunks.clone();
+        encryption = self
+            .context
+            .run_blocking(move || encryption.encrypt_unknown_chunks(&keys, &known_chunks).map(|()| encryption))
+            .await?;
 
-        let missing_chunks = self.resolve(&mut encryption).await?;
+        let missing_chunks = self.deduplicate_by_index(&mut encryption).await?;
         if !missing_chunks.is_empty() {
             let keys = self.context.keys.clone();
-            encryption =
-                self.context.run(move || encryption.seal_these(&keys, &missing_chunks).map(|()| encryption)).await?;
+            encryption = self
+                .context
+                .run_blocking(move || encryption.encrypt_chunks(&keys, &missing_chunks).map(|()| encryption))
+                .await?;
         }
-        for &chunk_index in &encryption.learned {
+        for &chunk_index in &encryption.chunks_to_remember {
             let chunk = &encryption.chunks[chunk_index];
-            self.known.insert(chunk.reference, false);
+            self.known_chunks.insert(chunk.reference, false);
         }
 
-        let Work { encryptor, batch, sealed: ciphertext, chunks, .. } = encryption;
+        let BatchEncryption { encryptor, batch, ciphertext, chunks, .. } = encryption;
         // The plaintext is not needed any more: its memory goes to the next batch.
-        let kept_bytes = (ciphertext.len() + batch.items_len).min(credit.num_permits());
+        let kept_bytes = (ciphertext.len() + batch.items_bytes).min(credit.num_permits());
         credit = credit.split(kept_bytes).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
         if !batch.data.is_empty() {
-            self.buffers.give(batch.data);
+            self.plaintext_buffers.give_back(batch.data);
         }
-        let Batch { number: chunk_index, last, items, items_len, problems, .. } = Batch { data: Vec::new(), ..batch };
+        let PlaintextBatch { number: chunk_index, is_last: last, items, items_bytes: items_len, problems, .. } =
+            PlaintextBatch { data: Vec::new(), ..batch };
         Ok((
             encryptor,
             EncryptedBatch {
                 number: chunk_index,
-                last,
-                sealed: ciphertext,
+                is_last: last,
+                ciphertext,
                 chunks,
                 items,
-                items_len,
+                items_bytes: items_len,
                 problems,
                 credit,
             },
@@ -155,22 +167,23 @@ impl EncryptWorkerArguments {
     }
 
     /// Looks up new and unconfirmed chunks in the index. Returns the unconfirmed ones that must be encrypted after all.
-    async fn resolve(&self, encryption: &mut Work) -> Result<Vec<usize>, RepoError> {
+    async fn deduplicate_by_index(&self, encryption: &mut BatchEncryption) -> Result<Vec<usize>, RepoError> {
         let new_chunks =
-            (0..encryption.chunks.len()).filter(|chunk_index| encryption.chunks[*chunk_index].fresh.is_some());
-        let chunks_to_look_up: Vec<usize> = new_chunks.chain(std::mem::take(&mut encryption.unconfirmed)).collect();
+            (0..encryption.chunks.len()).filter(|chunk_index| encryption.chunks[*chunk_index].new_ciphertext.is_some());
+        let chunks_to_look_up: Vec<usize> =
+            new_chunks.chain(std::mem::take(&mut encryption.unconfirmed_chunks)).collect();
         let ids: Vec<_> =
             chunks_to_look_up.iter().map(|chunk_index| encryption.chunks[*chunk_index].reference.id).collect();
-        let storing_leases = self.index.reuse(&ids).await?;
+        let storing_leases = self.index.find_reusable(&ids).await?;
         let mut missing_chunks = Vec::new();
         for (chunk_index, storing_lease) in chunks_to_look_up.into_iter().zip(storing_leases) {
             let chunk = &mut encryption.chunks[chunk_index];
             if storing_lease.is_some() {
                 // The storage has it, so its ciphertext is not uploaded.
-                chunk.fresh = None;
+                chunk.new_ciphertext = None;
                 // A chunk that an interrupted backup has stored is still new to the complete snapshots.
-                chunk.looks_encrypted &= storing_lease > self.last_complete;
-            } else if chunk.fresh.is_none() {
+                chunk.looks_encrypted &= storing_lease > self.last_complete_lease;
+            } else if chunk.new_ciphertext.is_none() {
                 // It was skipped as a chunk of the parent snapshot, but the index does not offer it.
                 missing_chunks.push(chunk_index);
             }
@@ -179,25 +192,26 @@ impl EncryptWorkerArguments {
     }
 }
 
-impl Work {
+impl BatchEncryption {
     /// Encrypts the chunks of the batch that `known_chunks` lacks, and reuses the references of the others. Those that
     /// are known only from a parent snapshot are listed for a lookup in the index.
-    fn seal_unknown(&mut self, keys: &Keys, known_chunks: &KnownChunks) -> Result<(), RepoError> {
-        for chunk_index in 0..self.batch.chunks.len() {
-            let secret = self.under(keys, chunk_index);
-            let key = keys.chunk_key(secret)?.of(&self.batch.data[self.batch.chunks[chunk_index].clone()]);
+    fn encrypt_unknown_chunks(&mut self, keys: &RepoKeys, known_chunks: &KnownChunks) -> Result<(), RepoError> {
+        for chunk_index in 0..self.batch.chunk_ranges.len() {
+            let secret = self.secret_for_chunk(keys, chunk_index);
+            let key =
+                keys.chunk_key(secret)?.message_key(&self.batch.data[self.batch.chunk_ranges[chunk_index].clone()]);
             let chunk = match known_chunks.get(&key) {
                 Some(known_chunk) => {
-                    if known_chunk.unconfirmed {
-                        self.unconfirmed.push(chunk_index);
-                        self.learned.push(chunk_index);
+                    if known_chunk.needs_index_lookup {
+                        self.unconfirmed_chunks.push(chunk_index);
+                        self.chunks_to_remember.push(chunk_index);
                     }
-                    EncryptedChunk { reference: known_chunk.reference, fresh: None, looks_encrypted: false }
+                    EncryptedChunk { reference: known_chunk.reference, new_ciphertext: None, looks_encrypted: false }
                 }
                 None => {
-                    self.learned.push(chunk_index);
-                    let mut chunk = self.seal_one(keys, chunk_index, secret, key)?;
-                    let plaintext = &self.batch.data[self.batch.chunks[chunk_index].clone()];
+                    self.chunks_to_remember.push(chunk_index);
+                    let mut chunk = self.encrypt_chunk(keys, chunk_index, secret, key)?;
+                    let plaintext = &self.batch.data[self.batch.chunk_ranges[chunk_index].clone()];
                     // After a key rotation, old data gives new chunks, and must not count as newly encrypted.
                     chunk.looks_encrypted =
                         chunk.looks_encrypted && !known_chunks.had_before_rotation(keys, secret, plaintext);
@@ -209,30 +223,34 @@ impl Work {
         Ok(())
     }
 
-    /// The secret with which a chunk of the batch is encrypted.
-    fn under(&self, keys: &Keys, chunk_index: usize) -> Under {
-        if self.batch.private.contains(&chunk_index) { keys.newest_own() } else { keys.newest() }
+    fn secret_for_chunk(&self, keys: &RepoKeys, chunk_index: usize) -> Under {
+        if self.batch.private_chunks.contains(&chunk_index) {
+            keys.newest_own_secret()
+        } else {
+            keys.newest_data_secret()
+        }
     }
 
-    fn seal_these(&mut self, keys: &Keys, chunk_indexes: &[usize]) -> Result<(), RepoError> {
+    fn encrypt_chunks(&mut self, keys: &RepoKeys, chunk_indexes: &[usize]) -> Result<(), RepoError> {
         for &chunk_index in chunk_indexes {
             let ChunkRef { under: secret, key, .. } = self.chunks[chunk_index].reference;
-            self.chunks[chunk_index] = self.seal_one(keys, chunk_index, secret, key)?;
+            self.chunks[chunk_index] = self.encrypt_chunk(keys, chunk_index, secret, key)?;
         }
         Ok(())
     }
 
-    fn seal_one(
+    fn encrypt_chunk(
         &mut self,
-        keys: &Keys,
+        keys: &RepoKeys,
         chunk_index: usize,
         secret: Under,
         key: MessageKey,
     ) -> Result<EncryptedChunk, RepoError> {
-        let plaintext = &self.batch.data[self.batch.chunks[chunk_index].clone()];
-        let start = self.sealed.len();
-        let reference = self.encryptor.seal((keys.chunk_key(secret)?, secret), key, plaintext, &mut self.sealed);
+        let plaintext = &self.batch.data[self.batch.chunk_ranges[chunk_index].clone()];
+        let start = self.ciphertext.len();
+        let reference =
+            self.encryptor.encrypt_chunk((keys.chunk_key(secret)?, secret), key, plaintext, &mut self.ciphertext);
         let looks_encrypted = super::file_type::looks_encrypted(plaintext);
-        Ok(EncryptedChunk { reference, fresh: Some(start..self.sealed.len()), looks_encrypted })
+        Ok(EncryptedChunk { reference, new_ciphertext: Some(start..self.ciphertext.len()), looks_encrypted })
     }
 }

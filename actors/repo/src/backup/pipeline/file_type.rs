@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 /// The bytes that are examined. They follow the header that most encrypting programs write.
-const WINDOW: Range<usize> = 256..512;
+const EXAMINED_BYTES: Range<usize> = 256..512;
 /// Random bytes have 162 different values in the window, and almost never fewer than this. Text has under 100.
 const RANDOM_VALUES_MIN: usize = 140;
 
 /// The starts of common formats whose content looks random as well.
-const SIGNATURES: [&[u8]; 33] = [
+const COMPRESSED_SIGNATURES: [&[u8]; 33] = [
     // gzip, zlib, Zstandard, xz, bzip2, LZ4, Firefox's LZ4 and Snappy
     b"\x1f\x8b\x08",
     b"\x78\x01",
@@ -50,11 +50,12 @@ const SIGNATURES: [&[u8]; 33] = [
 
 /// Whether a file that starts with this chunk looks encrypted.
 pub(super) fn looks_encrypted(first_chunk: &[u8]) -> bool {
-    let Some(window) = first_chunk.get(WINDOW) else { return false };
+    let Some(window) = first_chunk.get(EXAMINED_BYTES) else { return false };
     let mut is_present = [false; 256];
     for byte in window.iter() {
         is_present[usize::from(*byte)] = true;
     }
     let distinct_values = is_present.into_iter().filter(|is_present| *is_present).count();
-    distinct_values >= RANDOM_VALUES_MIN && !SIGNATURES.iter().any(|signature| first_chunk.starts_with(signature))
+    distinct_values >= RANDOM_VALUES_MIN
+        && !COMPRESSED_SIGNATURES.iter().any(|signature| first_chunk.starts_with(signature))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use protocol::limits;
 
-use crate::{buffers::Buffers, window::Credit};
+use crate::{buffers::BufferPool, window::MemoryCredit};
 
 /// The free buffers that each of the two pools keeps.
 const BUFFERS_KEPT: usize = 1;
@@ -19,17 +19,17 @@ const BATCH_CREDIT_BYTES: usize = 2 * limits::CHUNK_BYTES_MAX;
 
 /// The memory budget and the buffer pools.
 #[derive(Clone)]
-pub struct Memory {
-    pub(crate) credit: Arc<Credit>,
+pub struct PipelineMemory {
+    pub(crate) credit: Arc<MemoryCredit>,
     /// The size at which a data pack is closed.
     pub pack_bytes: usize,
     /// Buffers for plaintext.
-    pub buffers: Arc<Buffers>,
+    pub plaintext_buffers: Arc<BufferPool>,
     /// Buffers for ciphertext.
-    pub encrypted_buffers: Arc<Buffers>,
+    pub ciphertext_buffers: Arc<BufferPool>,
 }
 
-impl Memory {
+impl PipelineMemory {
     /// Starts with credit for three packs, because the window cannot tell with fewer whether more uploads would help.
     /// Except on a small machine, further uploads can raise the budget to `bytes_max`.
     pub fn new(bytes_max: usize, machine_bytes: u64) -> Self {
@@ -38,12 +38,12 @@ impl Memory {
         let initial_credit = 3 * pack_bytes + BATCH_CREDIT_BYTES;
         let credit_max = if is_small { initial_credit } else { bytes_max - REUSED_BYTES };
 
-        let buffers = || Arc::new(Buffers::new(BUFFERS_KEPT));
+        let buffers = || Arc::new(BufferPool::new(BUFFERS_KEPT));
         Self {
-            credit: Credit::new(initial_credit, credit_max),
+            credit: MemoryCredit::new(initial_credit, credit_max),
             pack_bytes,
-            buffers: buffers(),
-            encrypted_buffers: buffers(),
+            plaintext_buffers: buffers(),
+            ciphertext_buffers: buffers(),
         }
     }
 }
@@ -55,8 +55,8 @@ mod tests {
     #[test]
     fn small_machine_keeps_to_smaller_packs_and_less_credit() {
         for (machine_mib, pack_mib, credit_mib) in [(256, 8, 40), (768, 16, 64)] {
-            let memory = Memory::new(limits::MEMORY_BYTES_MIN, machine_mib << 20);
-            memory.credit.cover(limits::TRANSFERS_MAX, memory.pack_bytes);
+            let memory = PipelineMemory::new(limits::MEMORY_BYTES_MIN, machine_mib << 20);
+            memory.credit.resize_for_transfers(limits::TRANSFERS_MAX, memory.pack_bytes);
             assert_eq!(memory.pack_bytes, pack_mib << 20);
             assert_eq!(memory.credit.permits.available_permits(), credit_mib << 20);
         }

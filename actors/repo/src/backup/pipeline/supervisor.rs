@@ -7,107 +7,107 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 
 use super::{
-    reader::{Reader, ReaderArguments},
-    writer::{Writer, WriterArguments, WriterMessage},
+    reader::{BackupReader, ReaderArguments},
+    writer::{BackupWriter, WriterArguments, WriterMessage},
 };
 use crate::{
     backup::{
-        Outcome,
-        assembly::{Assembly, pending_objects::Ready},
+        BackupOutcome,
+        assembly::{SnapshotAssembler, pending_objects::FinishedObject},
         resume::journal::StoredPack,
-        scan::Scanner,
+        scan::SourceScanner,
     },
     error::RepoError,
 };
 
-pub enum RootMessage {
+pub enum BackupSupervisorMessage {
     /// The walk has been suspended or has finished.
-    Paused(Box<Scanner>),
+    ReaderFinished(Box<SourceScanner>),
     /// The commit object is stored, or the lease has ended.
-    Ended(Box<Ended>),
+    WriterFinished(Box<PartResult>),
 }
 
 /// The result of a part, and the writer's state for the next one.
-pub struct Ended {
+pub struct PartResult {
     /// The written commit, or the error that ended the lease.
-    pub result: Result<Outcome, RepoError>,
-    pub assembly: Assembly,
+    pub result: Result<BackupOutcome, RepoError>,
+    pub assembly: SnapshotAssembler,
     /// Finished objects that were not uploaded.
-    pub unstored: Vec<Ready>,
+    pub unstored_objects: Vec<FinishedObject>,
     /// Packs that are stored, and in no commit but this one.
-    pub packs: Vec<StoredPack>,
+    pub uncommitted_packs: Vec<StoredPack>,
 }
 
 /// The final state of the reader and the writer.
-pub type Report = Result<(Scanner, Ended), RepoError>;
+pub type PartReport = Result<(SourceScanner, PartResult), RepoError>;
 
 /// Builds the children's arguments once the supervisor's address is known.
-pub struct RootArguments {
-    pub writer: Box<dyn FnOnce(ActorRef<RootMessage>) -> WriterArguments + Send>,
-    pub reader: Box<dyn FnOnce(ActorRef<RootMessage>, ActorRef<WriterMessage>) -> ReaderArguments + Send>,
-    pub result: oneshot::Sender<Report>,
+pub struct BackupSupervisorArguments {
+    pub writer: Box<dyn FnOnce(ActorRef<BackupSupervisorMessage>) -> WriterArguments + Send>,
+    pub reader: Box<dyn FnOnce(ActorRef<BackupSupervisorMessage>, ActorRef<WriterMessage>) -> ReaderArguments + Send>,
+    pub result_sender: oneshot::Sender<PartReport>,
 }
 
-pub struct Root;
+pub struct BackupSupervisor;
 
-pub struct RootState {
-    scanner: Option<Box<Scanner>>,
-    ended: Option<Box<Ended>>,
+pub struct BackupSupervisorState {
+    scanner: Option<Box<SourceScanner>>,
+    part_result: Option<Box<PartResult>>,
     /// `None` once the result has been sent.
-    result: Option<oneshot::Sender<Report>>,
+    result_sender: Option<oneshot::Sender<PartReport>>,
 }
 
-impl RootState {
-    fn report(&mut self, result: Report) {
-        if let Some(sender) = self.result.take() {
+impl BackupSupervisorState {
+    fn send_result_once(&mut self, result: PartReport) {
+        if let Some(sender) = self.result_sender.take() {
             // The caller may have stopped waiting.
             let _ = sender.send(result);
         }
     }
 }
 
-impl Actor for Root {
-    type Msg = RootMessage;
-    type State = RootState;
-    type Arguments = RootArguments;
+impl Actor for BackupSupervisor {
+    type Msg = BackupSupervisorMessage;
+    type State = BackupSupervisorState;
+    type Arguments = BackupSupervisorArguments;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<RootMessage>,
-        arguments: RootArguments,
-    ) -> Result<RootState, ActorProcessingErr> {
-        let RootArguments { writer, reader, result } = arguments;
-        let (writer, _) = Actor::spawn_linked(None, Writer, writer(myself.clone()), myself.get_cell()).await?;
-        Actor::spawn_linked(None, Reader, reader(myself.clone(), writer), myself.get_cell()).await?;
-        Ok(RootState { scanner: None, ended: None, result: Some(result) })
+        myself: ActorRef<BackupSupervisorMessage>,
+        arguments: BackupSupervisorArguments,
+    ) -> Result<BackupSupervisorState, ActorProcessingErr> {
+        let BackupSupervisorArguments { writer, reader, result_sender: result } = arguments;
+        let (writer, _) = Actor::spawn_linked(None, BackupWriter, writer(myself.clone()), myself.get_cell()).await?;
+        Actor::spawn_linked(None, BackupReader, reader(myself.clone(), writer), myself.get_cell()).await?;
+        Ok(BackupSupervisorState { scanner: None, part_result: None, result_sender: Some(result) })
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<RootMessage>,
-        message: RootMessage,
-        state: &mut RootState,
+        myself: ActorRef<BackupSupervisorMessage>,
+        message: BackupSupervisorMessage,
+        state: &mut BackupSupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            RootMessage::Paused(scanner) => state.scanner = Some(scanner),
-            RootMessage::Ended(part_result) => state.ended = Some(part_result),
+            BackupSupervisorMessage::ReaderFinished(scanner) => state.scanner = Some(scanner),
+            BackupSupervisorMessage::WriterFinished(part_result) => state.part_result = Some(part_result),
         }
         // The reader and the writer finish in either order, and the result needs both.
-        match (state.scanner.take(), state.ended.take()) {
+        match (state.scanner.take(), state.part_result.take()) {
             (Some(scanner), Some(part_result)) => {
-                state.report(Ok((*scanner, *part_result)));
+                state.send_result_once(Ok((*scanner, *part_result)));
                 myself.stop(None);
             }
-            only_one => (state.scanner, state.ended) = only_one,
+            only_one => (state.scanner, state.part_result) = only_one,
         }
         Ok(())
     }
 
     async fn handle_supervisor_evt(
         &self,
-        myself: ActorRef<RootMessage>,
+        myself: ActorRef<BackupSupervisorMessage>,
         event: SupervisionEvent,
-        state: &mut RootState,
+        state: &mut BackupSupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         match event {
             SupervisionEvent::ActorFailed(_, error) => {
@@ -115,11 +115,11 @@ impl Actor for Root {
                     Ok(error) => *error,
                     Err(error) => RepoError::internal(format!("a backup worker failed: {error}")),
                 };
-                state.report(Err(error));
+                state.send_result_once(Err(error));
                 myself.stop(None);
             }
             SupervisionEvent::ActorTerminated(..) => {
-                state.report(Err(RepoError::internal("a backup worker stopped unexpectedly")));
+                state.send_result_once(Err(RepoError::internal("a backup worker stopped unexpectedly")));
                 myself.stop(None);
             }
             _ => {}

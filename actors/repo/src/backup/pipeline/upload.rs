@@ -6,46 +6,46 @@ use bytes::Bytes;
 use protocol::{
     format::{
         index::PackRow,
-        pack::{Row, Tail},
+        pack::{PackTail, PackedChunk},
     },
     ids::{LeaseId, Sha256},
     names::{ObjectKey, ObjectName},
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 
-use super::{worker_pool::Load, writer::WriterMessage};
+use super::{worker_pool::WorkerLoad, writer::WriterMessage};
 use crate::{
     backup::{
-        assembly::pending_objects::{Ready, ReadyKind},
-        resume::journal::{Journal, StoredPack},
+        assembly::pending_objects::{FinishedObject, FinishedObjectKind},
+        resume::journal::{PackJournal, StoredPack},
     },
-    context::Context,
-    error::{Kind, RepoError},
+    context::RepoContext,
+    error::{RepoError, RepoErrorKind},
     objects::uplink::Uplink,
 };
 
-pub struct UploadArguments {
-    pub context: Context,
+pub struct UploadWorkerArguments {
+    pub context: RepoContext,
     pub lease: LeaseId,
-    pub journal: Arc<dyn Journal>,
+    pub journal: Arc<dyn PackJournal>,
     pub writer: ActorRef<WriterMessage>,
-    pub load: Load,
+    pub load: WorkerLoad,
     pub uplink: Arc<Uplink>,
 }
 
 /// An object that is stored.
-pub struct Stored {
+pub struct UploadedObject {
     pub name: ObjectName,
     /// Its length in bytes.
     pub len: u64,
-    pub kind: StoredKind,
+    pub kind: UploadedObjectKind,
 }
 
-pub enum StoredKind {
+pub enum UploadedObjectKind {
     /// A pack.
     Pack {
         /// Its chunks.
-        rows: Vec<Row>,
+        rows: Vec<PackedChunk>,
         /// Its name and lengths.
         pack: StoredPack,
     },
@@ -53,26 +53,26 @@ pub enum StoredKind {
     Segment(Bytes),
 }
 
-pub struct Upload;
+pub struct UploadWorker;
 
-impl Actor for Upload {
-    type Msg = Ready;
-    type State = UploadArguments;
-    type Arguments = UploadArguments;
+impl Actor for UploadWorker {
+    type Msg = FinishedObject;
+    type State = UploadWorkerArguments;
+    type Arguments = UploadWorkerArguments;
 
     async fn pre_start(
         &self,
-        _: ActorRef<Ready>,
-        arguments: UploadArguments,
-    ) -> Result<UploadArguments, ActorProcessingErr> {
+        _: ActorRef<FinishedObject>,
+        arguments: UploadWorkerArguments,
+    ) -> Result<UploadWorkerArguments, ActorProcessingErr> {
         Ok(arguments)
     }
 
     async fn handle(
         &self,
-        _: ActorRef<Ready>,
-        object: Ready,
-        state: &mut UploadArguments,
+        _: ActorRef<FinishedObject>,
+        object: FinishedObject,
+        state: &mut UploadWorkerArguments,
     ) -> Result<(), ActorProcessingErr> {
         // The pieces of one pack, with the next one last.
         let mut remaining_packs = vec![object];
@@ -83,83 +83,92 @@ impl Actor for Upload {
     }
 }
 
-impl UploadArguments {
+impl UploadWorkerArguments {
     /// Uploads an object, or the front of it. What is left goes into `remaining_packs`.
-    async fn upload(&self, mut object: Ready, remaining_packs: &mut Vec<Ready>) -> Result<(), ActorProcessingErr> {
-        let turn = self.uplink.turn().await;
-        if let Some(target_bytes) = turn.smaller_size(object.bytes.len()) {
-            object = self.split(object, target_bytes, remaining_packs).await?;
+    async fn upload(
+        &self,
+        mut object: FinishedObject,
+        remaining_packs: &mut Vec<FinishedObject>,
+    ) -> Result<(), ActorProcessingErr> {
+        let turn = self.uplink.wait_for_slot().await;
+        if let Some(target_bytes) = turn.split_size(object.bytes.len()) {
+            object = self.split_pack(object, target_bytes, remaining_packs).await?;
         }
 
         let len = object.bytes.len();
-        let name = name(&self.context, self.lease, object.bytes.clone()).await;
-        let transfer = turn.transfer(len);
-        let put_future =
-            self.context.objects.put_metered(key(&self.context, &object.kind, name), object.bytes.clone(), &transfer);
+        let name = name_by_hash(&self.context, self.lease, object.bytes.clone()).await;
+        let transfer = turn.begin_upload(len);
+        let put_future = self.context.objects.put_metered(
+            object_key(&self.context, &object.kind, name),
+            object.bytes.clone(),
+            &transfer,
+        );
         let put_result = tokio::select! {
             biased;
             put_result = put_future => Some(put_result),
-            () = transfer.too_large(), if object.can_split() => None,
+            () = transfer.wait_until_too_large(), if object.can_split() => None,
         };
 
         let Some(put_result) = put_result else {
             // The link has proved too slow for this pack, so its upload was abandoned.
             // The pack gets smaller each time, so this ends even if the measured rate jumps up and down.
-            let target_bytes = turn.smaller_size(len).unwrap_or(len).min(len / 2);
-            let front = self.split(object, target_bytes, remaining_packs).await?;
+            let target_bytes = turn.split_size(len).unwrap_or(len).min(len / 2);
+            let front = self.split_pack(object, target_bytes, remaining_packs).await?;
             remaining_packs.push(front);
-            self.uplink.abandoned();
+            self.uplink.record_abandoned_upload();
             return Ok(());
         };
 
         turn.finish(put_result.is_ok().then_some(len as u64));
-        self.load.done(len as u64);
+        self.load.subtract(len as u64);
         match put_result {
-            Ok(()) => self.stored(object, name),
+            Ok(()) => self.report_uploaded(object, name),
             // Return the object, so that the next lease uploads it.
-            Err(error) if error.kind == Kind::Fenced => self.notify_writer(WriterMessage::Unstored(object, error)),
+            Err(error) if error.kind == RepoErrorKind::Fenced => {
+                self.notify_writer(WriterMessage::LeaseEnded(object, error))
+            }
             Err(error) => Err(error.into()),
         }
     }
 
     /// Returns the first `front_bytes` bytes of a pack as a pack of their own, and adds the rest to `remaining_packs`.
-    async fn split(
+    async fn split_pack(
         &self,
-        mut object: Ready,
+        mut object: FinishedObject,
         front_bytes: usize,
-        remaining_packs: &mut Vec<Ready>,
-    ) -> Result<Ready, ActorProcessingErr> {
+        remaining_packs: &mut Vec<FinishedObject>,
+    ) -> Result<FinishedObject, ActorProcessingErr> {
         let len = object.bytes.len();
         let keys = self.context.keys.clone();
         let split = move || {
             let rest = object.split_off(front_bytes, &keys.secrets.index);
             (object, rest)
         };
-        let (front, rest) = self.context.run(split).await;
+        let (front, rest) = self.context.run_blocking(split).await;
         if let Some(rest) = rest {
             self.load.add((front.bytes.len() + rest.bytes.len()) as u64);
-            self.load.done(len as u64);
-            self.notify_writer(WriterMessage::Split)?;
+            self.load.subtract(len as u64);
+            self.notify_writer(WriterMessage::PackSplit)?;
             remaining_packs.push(rest);
         }
         Ok(front)
     }
 
-    fn stored(&self, object: Ready, name: ObjectName) -> Result<(), ActorProcessingErr> {
-        let Ready { kind, bytes, credit } = object;
+    fn report_uploaded(&self, object: FinishedObject, name: ObjectName) -> Result<(), ActorProcessingErr> {
+        let FinishedObject { kind, bytes, credit } = object;
         let len = bytes.len() as u64;
         let kind = match kind {
-            ReadyKind::Pack { rows, tail, trees: is_tree_pack } => {
+            FinishedObjectKind::Pack { rows, tail, is_tree_pack } => {
                 // Journal the pack here, because another upload's failure may stop the writer first.
-                let pack = StoredPack { pack: pack_row(name, len, tail), trees: is_tree_pack };
-                self.journal.stored(pack);
-                StoredKind::Pack { rows, pack }
+                let pack = StoredPack { pack: pack_row(name, len, tail), is_tree_pack };
+                self.journal.record_pack(pack);
+                UploadedObjectKind::Pack { rows, pack }
             }
-            ReadyKind::Segment => StoredKind::Segment(bytes),
+            FinishedObjectKind::Segment => UploadedObjectKind::Segment(bytes),
         };
         // What was written is not in memory any more.
         drop(credit);
-        self.notify_writer(WriterMessage::Stored(Stored { name, len, kind }))
+        self.notify_writer(WriterMessage::Uploaded(UploadedObject { name, len, kind }))
     }
 
     fn notify_writer(&self, message: WriterMessage) -> Result<(), ActorProcessingErr> {
@@ -167,20 +176,20 @@ impl UploadArguments {
     }
 }
 
-fn pack_row(name: ObjectName, len: u64, tail: Tail) -> PackRow {
+fn pack_row(name: ObjectName, len: u64, tail: PackTail) -> PackRow {
     // Objects are below 4 GiB (`limits::OBJECT_BYTES_MAX`).
     PackRow { name, len: len as u32, tail }
 }
 
 /// Names an object by its bytes.
-pub async fn name(context: &Context, lease: LeaseId, bytes: Bytes) -> ObjectName {
-    let hash = context.run(move || Sha256::of(&bytes)).await;
+pub async fn name_by_hash(context: &RepoContext, lease: LeaseId, bytes: Bytes) -> ObjectName {
+    let hash = context.run_blocking(move || Sha256::of(&bytes)).await;
     ObjectName { lease, hash }
 }
 
-fn key(context: &Context, kind: &ReadyKind, name: ObjectName) -> ObjectKey {
+fn object_key(context: &RepoContext, kind: &FinishedObjectKind, name: ObjectName) -> ObjectKey {
     match kind {
-        ReadyKind::Pack { .. } => context.keys.pack(name),
-        ReadyKind::Segment => context.keys.segment(name),
+        FinishedObjectKind::Pack { .. } => context.keys.pack_object(name),
+        FinishedObjectKind::Segment => context.keys.segment_object(name),
     }
 }

@@ -13,22 +13,22 @@ use crate::error::RepoError;
 
 /// The bytes of work queued for a worker.
 #[derive(Debug, Clone, Default)]
-pub struct Load(Arc<AtomicU64>);
+pub struct WorkerLoad(Arc<AtomicU64>);
 
-impl Load {
+impl WorkerLoad {
     /// Adds work.
     pub fn add(&self, work_bytes: u64) {
         self.0.fetch_add(work_bytes, Ordering::Relaxed);
     }
 
     /// Subtracts finished work.
-    pub fn done(&self, work_bytes: u64) {
+    pub fn subtract(&self, work_bytes: u64) {
         self.0.fetch_sub(work_bytes, Ordering::Relaxed);
     }
 }
 
 pub struct WorkerPool<M> {
-    workers: Vec<(ActorRef<M>, Load)>,
+    workers: Vec<(ActorRef<M>, WorkerLoad)>,
 }
 
 impl<M: Message> WorkerPool<M> {
@@ -36,12 +36,12 @@ impl<M: Message> WorkerPool<M> {
         Self { workers: Vec::new() }
     }
 
-    pub fn add(&mut self, worker: ActorRef<M>, load: Load) {
+    pub fn add(&mut self, worker: ActorRef<M>, load: WorkerLoad) {
         self.workers.push((worker, load));
     }
 
     /// Gives `work_bytes` bytes of work to the least busy.
-    pub fn give(&self, message: M, work_bytes: u64) -> Result<(), RepoError> {
+    pub fn send_to_least_busy(&self, message: M, work_bytes: u64) -> Result<(), RepoError> {
         let (worker, load) = self
             .workers
             .iter()
@@ -55,7 +55,7 @@ impl<M: Message> WorkerPool<M> {
 }
 
 /// Fails the supervisor, and so the backup, if a child fails or stops early. The child's error is preserved.
-pub fn propagate(event: ractor::SupervisionEvent) -> Result<(), ractor::ActorProcessingErr> {
+pub fn propagate_child_failure(event: ractor::SupervisionEvent) -> Result<(), ractor::ActorProcessingErr> {
     match event {
         ractor::SupervisionEvent::ActorFailed(_, error) => Err(error),
         ractor::SupervisionEvent::ActorTerminated(..) => {

@@ -23,30 +23,30 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 
 use super::{
     batch::EncryptedBatch,
-    supervisor::{Ended, RootMessage},
-    upload::{self, Stored, StoredKind, Upload, UploadArguments},
-    worker_pool::{self, Load, WorkerPool},
+    supervisor::{BackupSupervisorMessage, PartResult},
+    upload::{self, UploadWorker, UploadWorkerArguments, UploadedObject, UploadedObjectKind},
+    worker_pool::{self, WorkerLoad, WorkerPool},
 };
 use crate::{
     backup::{
-        BackupJob, Outcome, Stream,
+        BackupOutcome, BackupRun, BackupStream,
         assembly::{
-            Assembled, Assembly, Owners,
-            pending_objects::{Ready, ReadyKind},
+            CommitInput, OwnerIds, SnapshotAssembler,
+            pending_objects::{FinishedObject, FinishedObjectKind},
             segments::{self, PackContents},
         },
-        parents::newly_excluded::Predecessor,
-        resume::{adopt_packs::Recovered, journal::StoredPack},
+        parents::newly_excluded::LastCompleteSnapshot,
+        resume::{adopt_packs::AdoptedPacks, journal::StoredPack},
     },
-    context::Context,
-    recheck,
+    context::RepoContext,
     encrypt::ChunkEncryptor,
-    error::{Kind, RepoError},
-    index::Index,
+    error::{RepoError, RepoErrorKind},
+    index::ChunkIndex,
     objects::{ExpectedObject, uplink::Uplink},
     paths,
-    progress::Progress,
-    window::{Credit, Window},
+    progress::RunProgress,
+    recheck,
+    window::{MemoryCredit, TransferWindow},
 };
 
 /// The problem reported when the suspect set is full, so that further losses may be untracked.
@@ -57,70 +57,70 @@ const TOO_MANY_SUSPECTS: &str = "the storage has lost more objects than can be t
 
 pub enum WriterMessage {
     Encrypted(EncryptedBatch),
-    Stored(Stored),
+    Uploaded(UploadedObject),
     /// A pack has become two, each of which will be reported.
-    Split,
+    PackSplit,
     /// An upload failed because the lease has ended.
-    Unstored(Ready, RepoError),
+    LeaseEnded(FinishedObject, RepoError),
 }
 
 pub struct WriterArguments {
-    pub context: Context,
-    pub job: Arc<BackupJob>,
-    pub index: Arc<Index>,
-    pub(crate) credit: Arc<Credit>,
-    pub assembly: Assembly,
+    pub context: RepoContext,
+    pub run: Arc<BackupRun>,
+    pub index: Arc<ChunkIndex>,
+    pub(crate) credit: Arc<MemoryCredit>,
+    pub assembly: SnapshotAssembler,
     /// The number of the first batch.
-    pub next: u64,
+    pub first_batch_number: u64,
     /// Objects from an earlier lease that still need uploading.
-    pub unstored: Vec<Ready>,
+    pub unstored_objects: Vec<FinishedObject>,
     /// The packs adopted from expired leases.
-    pub recovered: Recovered,
+    pub adopted: AdoptedPacks,
     /// The newest commit that is built upon.
-    pub parent: Option<ObjectName>,
-    pub predecessor: Predecessor,
-    pub progress: Arc<Progress>,
-    pub root: ActorRef<RootMessage>,
+    pub parent_commit: Option<ObjectName>,
+    pub predecessor: LastCompleteSnapshot,
+    pub progress: Arc<RunProgress>,
+    pub supervisor: ActorRef<BackupSupervisorMessage>,
 }
 
-pub struct Writer;
+pub struct BackupWriter;
 
 pub struct WriterState {
-    context: Context,
-    job: Arc<BackupJob>,
-    index: Arc<Index>,
-    progress: Arc<Progress>,
-    root: ActorRef<RootMessage>,
-    uploads: WorkerPool<Ready>,
+    context: RepoContext,
+    run: Arc<BackupRun>,
+    index: Arc<ChunkIndex>,
+    progress: Arc<RunProgress>,
+    supervisor: ActorRef<BackupSupervisorMessage>,
+    upload_workers: WorkerPool<FinishedObject>,
     /// `None` while in use on a blocking thread, and after it was returned to the supervisor.
-    assembly: Option<Assembly>,
+    assembly: Option<SnapshotAssembler>,
     /// Batches that arrived before their predecessors. Memory credit bounds their number.
-    out_of_order: BTreeMap<u64, EncryptedBatch>,
-    next: u64,
-    in_flight: usize,
+    early_batches: BTreeMap<u64, EncryptedBatch>,
+    next_batch_number: u64,
+    uploads_in_flight: usize,
     /// Packs that are stored and in no segment yet, and how many rows they have.
-    rows: Vec<PackContents>,
-    rows_count: usize,
+    unindexed_packs: Vec<PackContents>,
+    unindexed_rows: usize,
     /// Rows of all packs that were made, stored or not.
     rows_total: usize,
     segments: Vec<ExpectedObject>,
     /// The number of segments written for adopted packs.
-    adopted_segments: usize,
-    parent: Option<ObjectName>,
-    predecessor: Predecessor,
+    adopted_segment_count: usize,
+    parent_commit: Option<ObjectName>,
+    predecessor: LastCompleteSnapshot,
     bytes_stored: u64,
     /// Packs that no commit names yet, and how many of them were there at the start.
-    packs: Vec<StoredPack>,
-    adopted_packs: usize,
+    uncommitted_packs: Vec<StoredPack>,
+    adopted_pack_count: usize,
     /// Whether the last batch has come.
     has_last_batch: bool,
-    assembled: Option<Assembled>,
+    commit_input: Option<CommitInput>,
     /// The error that ended the lease. Objects then collect for the next lease.
-    fenced: Option<RepoError>,
-    unstored: Vec<Ready>,
+    lease_end_error: Option<RepoError>,
+    unstored_objects: Vec<FinishedObject>,
 }
 
-impl Actor for Writer {
+impl Actor for BackupWriter {
     type Msg = WriterMessage;
     type State = WriterState;
     type Arguments = WriterArguments;
@@ -132,26 +132,26 @@ impl Actor for Writer {
     ) -> Result<WriterState, ActorProcessingErr> {
         let WriterArguments {
             context,
-            job: run,
+            run,
             index,
             credit,
             assembly,
-            next: first_batch_number,
-            unstored: unstored_objects,
-            recovered: adopted,
-            parent: parent_commit,
+            first_batch_number,
+            unstored_objects,
+            adopted,
+            parent_commit,
             predecessor,
             progress,
-            root: supervisor,
+            supervisor,
         } = arguments;
 
         let mut uploads = WorkerPool::new();
-        let window = Window::new(run.uploads, context.cores(), context.objects.retries());
+        let window = TransferWindow::new(run.parallel_uploads, context.cores(), context.objects.retry_count());
         progress.watch_backlog(&credit);
         let uplink = Uplink::new(context.clock.clone(), context.objects.clone(), progress.clone(), window, credit);
-        for _ in 0..window.max() {
-            let load = Load::default();
-            let arguments = UploadArguments {
+        for _ in 0..window.max_size() {
+            let load = WorkerLoad::default();
+            let arguments = UploadWorkerArguments {
                 context: context.clone(),
                 lease: run.lease.id,
                 journal: run.journal.clone(),
@@ -159,35 +159,35 @@ impl Actor for Writer {
                 load: load.clone(),
                 uplink: uplink.clone(),
             };
-            let (upload, _) = Actor::spawn_linked(None, Upload, arguments, myself.get_cell()).await?;
+            let (upload, _) = Actor::spawn_linked(None, UploadWorker, arguments, myself.get_cell()).await?;
             uploads.add(upload, load);
         }
 
         let mut state = WriterState {
             context,
-            job: run,
+            run,
             index,
             progress,
-            root: supervisor,
-            uploads,
+            supervisor,
+            upload_workers: uploads,
             assembly: Some(assembly),
-            out_of_order: BTreeMap::new(),
-            next: first_batch_number,
-            in_flight: 0,
-            rows: Vec::new(),
-            rows_count: 0,
+            early_batches: BTreeMap::new(),
+            next_batch_number: first_batch_number,
+            uploads_in_flight: 0,
+            unindexed_packs: Vec::new(),
+            unindexed_rows: 0,
             rows_total: 0,
-            adopted_segments: adopted.segments.len(),
+            adopted_segment_count: adopted.segments.len(),
             segments: adopted.segments,
-            parent: parent_commit,
+            parent_commit,
             predecessor,
             bytes_stored: adopted.bytes_stored,
-            adopted_packs: adopted.packs.len(),
-            packs: adopted.packs,
+            adopted_pack_count: adopted.packs.len(),
+            uncommitted_packs: adopted.packs,
             has_last_batch: false,
-            assembled: None,
-            fenced: None,
-            unstored: Vec::new(),
+            commit_input: None,
+            lease_end_error: None,
+            unstored_objects: Vec::new(),
         };
         state.upload_all(unstored_objects)?;
         Ok(state)
@@ -201,26 +201,26 @@ impl Actor for Writer {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             WriterMessage::Encrypted(batch) => {
-                state.out_of_order.insert(batch.number, batch);
-                while let Some(batch) = state.out_of_order.remove(&state.next) {
-                    state.next += 1;
-                    state.assemble(batch).await?;
+                state.early_batches.insert(batch.number, batch);
+                while let Some(batch) = state.early_batches.remove(&state.next_batch_number) {
+                    state.next_batch_number += 1;
+                    state.assemble_batch(batch).await?;
                 }
             }
-            WriterMessage::Stored(stored) => state.stored(stored)?,
-            WriterMessage::Split => state.in_flight += 1,
-            WriterMessage::Unstored(object, error) => {
-                state.in_flight -= 1;
-                state.unstored.push(object);
-                state.fence(error);
+            WriterMessage::Uploaded(stored) => state.record_uploaded(stored)?,
+            WriterMessage::PackSplit => state.uploads_in_flight += 1,
+            WriterMessage::LeaseEnded(object, error) => {
+                state.uploads_in_flight -= 1;
+                state.unstored_objects.push(object);
+                state.stop_for_ended_lease(error);
             }
         }
 
-        match state.advance().await {
-            Err(error) if error.kind == Kind::Fenced => state.fence(error),
+        match state.write_segment_or_commit().await {
+            Err(error) if error.kind == RepoErrorKind::Fenced => state.stop_for_ended_lease(error),
             result => result?,
         }
-        state.end_if_fenced()?;
+        state.finish_if_lease_ended()?;
         Ok(())
     }
 
@@ -230,20 +230,20 @@ impl Actor for Writer {
         event: SupervisionEvent,
         _: &mut WriterState,
     ) -> Result<(), ActorProcessingErr> {
-        worker_pool::propagate(event)
+        worker_pool::propagate_child_failure(event)
     }
 }
 
 impl WriterState {
     /// Uploads an index segment or writes the commit, if one of them is due.
-    async fn advance(&mut self) -> Result<(), RepoError> {
-        if self.fenced.is_some() {
+    async fn write_segment_or_commit(&mut self) -> Result<(), RepoError> {
+        if self.lease_end_error.is_some() {
             return Ok(());
         }
-        if self.assembled.is_some() && self.in_flight == 0 {
+        if self.commit_input.is_some() && self.uploads_in_flight == 0 {
             // Everything is uploaded. The commit follows once every pack is in an index segment.
-            if self.rows.is_empty() { self.commit().await } else { self.upload_segment().await }
-        } else if self.rows_count >= segments::rows_max() {
+            if self.unindexed_packs.is_empty() { self.write_commit().await } else { self.upload_segment().await }
+        } else if self.unindexed_rows >= segments::rows_max() {
             self.upload_segment().await
         } else {
             Ok(())
@@ -251,69 +251,69 @@ impl WriterState {
     }
 
     /// Stops uploading and suspends the walk, because the lease has ended.
-    fn fence(&mut self, error: RepoError) {
-        self.fenced.get_or_insert(error);
-        self.job.wind_up.cancel();
+    fn stop_for_ended_lease(&mut self, error: RepoError) {
+        self.lease_end_error.get_or_insert(error);
+        self.run.end_part.cancel();
     }
 
     /// After the lease has ended and the pipeline has drained, returns the state to the supervisor.
-    fn end_if_fenced(&mut self) -> Result<(), RepoError> {
-        let Some(error) = self.fenced.clone() else { return Ok(()) };
-        let has_drained = self.has_last_batch && self.in_flight == 0;
+    fn finish_if_lease_ended(&mut self) -> Result<(), RepoError> {
+        let Some(error) = self.lease_end_error.clone() else { return Ok(()) };
+        let has_drained = self.has_last_batch && self.uploads_in_flight == 0;
         if !has_drained {
             return Ok(());
         }
         if let Some(assembly) = &mut self.assembly {
-            self.unstored.extend(assembly.suspend());
+            self.unstored_objects.extend(assembly.close_open_packs());
         }
-        self.end(Err(error))
+        self.finish_part(Err(error))
     }
 
     /// Sends the result of the part to the supervisor, with the state for the next lease. A second call does nothing.
-    fn end(&mut self, result: Result<Outcome, RepoError>) -> Result<(), RepoError> {
+    fn finish_part(&mut self, result: Result<BackupOutcome, RepoError>) -> Result<(), RepoError> {
         let Some(assembly) = self.assembly.take() else { return Ok(()) };
-        let mut unstored_objects = std::mem::take(&mut self.unstored);
-        let uncommitted_packs = std::mem::take(&mut self.packs);
+        let mut unstored_objects = std::mem::take(&mut self.unstored_objects);
+        let uncommitted_packs = std::mem::take(&mut self.uncommitted_packs);
         // The next lease adopts the packs that are stored, and makes segments of them itself.
-        unstored_objects.retain(|object| !matches!(object.kind, ReadyKind::Segment));
-        let message = RootMessage::Ended(Box::new(Ended {
+        unstored_objects.retain(|object| !matches!(object.kind, FinishedObjectKind::Segment));
+        let message = BackupSupervisorMessage::WriterFinished(Box::new(PartResult {
             result,
             assembly,
-            unstored: unstored_objects,
-            packs: uncommitted_packs,
+            unstored_objects,
+            uncommitted_packs,
         }));
-        self.root.send_message(message).map_err(|_| RepoError::internal("the backup's supervisor has stopped"))
+        self.supervisor.send_message(message).map_err(|_| RepoError::internal("the backup's supervisor has stopped"))
     }
 
     /// Adds a batch to the packs and trees, and uploads the objects that it completes. After the last batch it finishes
     /// the trees for the commit, unless the lease has ended.
-    async fn assemble(&mut self, batch: EncryptedBatch) -> Result<(), RepoError> {
+    async fn assemble_batch(&mut self, batch: EncryptedBatch) -> Result<(), RepoError> {
         let after_last_batch = || RepoError::internal("a batch arrived after the final batch");
         let mut assembly = self.assembly.take().ok_or_else(after_last_batch)?;
-        let is_last_batch = batch.last;
+        let is_last_batch = batch.is_last;
         let (assembly, finished_objects) = self
             .context
-            .run(move || {
-                let finished_objects = assembly.absorb(batch);
+            .run_blocking(move || {
+                let finished_objects = assembly.add_batch(batch);
                 (assembly, finished_objects)
             })
             .await;
         self.upload_all(finished_objects?)?;
 
         self.has_last_batch = is_last_batch;
-        if is_last_batch && self.fenced.is_none() {
+        if is_last_batch && self.lease_end_error.is_none() {
             let (assembly, commit_input) = self
                 .context
-                .run(move || {
+                .run_blocking(move || {
                     let mut assembly = assembly;
-                    let commit_input = assembly.conclude();
+                    let commit_input = assembly.finish_for_commit();
                     (assembly, commit_input)
                 })
                 .await;
             let mut commit_input = commit_input?;
-            self.upload_all(std::mem::take(&mut commit_input.ready))?;
+            self.upload_all(std::mem::take(&mut commit_input.last_packs))?;
             self.assembly = Some(assembly);
-            self.assembled = Some(commit_input);
+            self.commit_input = Some(commit_input);
         } else {
             self.assembly = Some(assembly);
         }
@@ -321,40 +321,40 @@ impl WriterState {
     }
 
     /// Hands objects to the upload actors, or keeps them for the next lease if this one has ended.
-    fn upload_all(&mut self, objects: Vec<Ready>) -> Result<(), RepoError> {
-        if self.fenced.is_some() {
-            self.unstored.extend(objects);
+    fn upload_all(&mut self, objects: Vec<FinishedObject>) -> Result<(), RepoError> {
+        if self.lease_end_error.is_some() {
+            self.unstored_objects.extend(objects);
             return Ok(());
         }
         for object in objects {
-            self.in_flight += 1;
-            if let ReadyKind::Pack { rows, .. } = &object.kind {
+            self.uploads_in_flight += 1;
+            if let FinishedObjectKind::Pack { rows, .. } = &object.kind {
                 self.rows_total += rows.len();
             }
             let len = object.bytes.len() as u64;
-            self.uploads.give(object, len)?;
+            self.upload_workers.send_to_least_busy(object, len)?;
         }
         // End the part early enough that the data in flight still fits in this commit.
-        let expected_segments = self.adopted_segments + self.rows_total / segments::rows_max();
-        if expected_segments >= limits::SEGMENTS_WIND_UP {
-            self.job.wind_up.cancel();
+        let expected_segments = self.adopted_segment_count + self.rows_total / segments::rows_max();
+        if expected_segments >= limits::PARTIAL_COMMIT_SEGMENTS {
+            self.run.end_part.cancel();
         }
         Ok(())
     }
 
-    fn stored(&mut self, stored: Stored) -> Result<(), RepoError> {
-        self.in_flight -= 1;
+    fn record_uploaded(&mut self, stored: UploadedObject) -> Result<(), RepoError> {
+        self.uploads_in_flight -= 1;
         self.bytes_stored += stored.len;
         self.progress.bytes_moved.add(stored.len);
         match stored.kind {
-            StoredKind::Pack { rows, pack } => {
-                self.packs.push(pack);
-                self.rows_count += rows.len();
-                self.rows.push((pack.pack, rows));
+            UploadedObjectKind::Pack { rows, pack } => {
+                self.uncommitted_packs.push(pack);
+                self.unindexed_rows += rows.len();
+                self.unindexed_packs.push((pack.pack, rows));
             }
-            StoredKind::Segment(bytes) => {
-                self.index.add(stored.name, &bytes)?;
-                let key = self.context.keys.segment(stored.name);
+            UploadedObjectKind::Segment(bytes) => {
+                self.index.add_written_segment(stored.name, &bytes)?;
+                let key = self.context.keys.segment_object(stored.name);
                 self.segments.push(ExpectedObject { key, len: Some(stored.len) });
             }
         }
@@ -366,84 +366,85 @@ impl WriterState {
         if self.segments.len() >= limits::SEGMENTS_PER_COMMIT_MAX {
             return Err(RepoError::internal("the backup continued although its commit was full"));
         }
-        let packs = segments::take(&mut self.rows, segments::rows_max());
-        self.rows_count = self.rows.iter().map(|(_, rows)| rows.len()).sum();
+        let packs = segments::take_packs_for_segment(&mut self.unindexed_packs, segments::rows_max());
+        self.unindexed_rows = self.unindexed_packs.iter().map(|(_, rows)| rows.len()).sum();
         if let Some(assembly) = &mut self.assembly {
-            assembly.settle(packs.iter().flat_map(|(_, rows)| rows).map(|row| &row.id));
+            assembly.forget_indexed_chunks(packs.iter().flat_map(|(_, rows)| rows).map(|row| &row.id));
         }
         let bytes = segments::encode(&self.context, packs).await?;
-        self.upload_all(vec![Ready { kind: ReadyKind::Segment, bytes, credit: None }])
+        self.upload_all(vec![FinishedObject { kind: FinishedObjectKind::Segment, bytes, credit: None }])
     }
 
     /// Writes the commit object and reports the outcome.
-    async fn commit(&mut self) -> Result<(), RepoError> {
-        let Some(commit_input) = self.assembled.take() else { return Ok(()) };
+    async fn write_commit(&mut self) -> Result<(), RepoError> {
+        let Some(commit_input) = self.commit_input.take() else { return Ok(()) };
         let file_counts =
             protocol::replicated::FileCounts { all: commit_input.stats.files, encrypted: commit_input.encrypted_files };
-        let Assembled {
+        let CommitInput {
             root,
             mut stats,
             not_stored,
             volumes,
             coverage,
             owners,
-            held: unfinished_files_node,
+            unfinished_files_node,
             mut problems,
             shortfall,
-            complete,
+            is_complete: complete,
             ..
         } = commit_input;
         let is_suspect_set_full =
-            self.job.lease.view.suspects.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX;
+            self.run.lease.view.suspects.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX;
         if is_suspect_set_full {
             problems.add(Path::new("/"), TOO_MANY_SUSPECTS);
             stats.problems += 1;
         }
 
         let (excluded, excluded_files) = if complete {
-            Box::pin(self.predecessor.excluded(&self.context, &self.job)).await?
+            Box::pin(self.predecessor.measure_newly_excluded(&self.context, &self.run)).await?
         } else {
             Default::default()
         };
 
-        self.index.check_sample().await?;
-        self.index.check_trust()?;
+        self.index.verify_reuse_sample().await?;
+        self.index.fail_if_pack_newly_damaged()?;
         self.recheck_uploads().await?;
 
         let keys = &self.context.keys;
-        let run = &self.job;
-        let import = run.stream.as_ref().and_then(Stream::as_import);
+        let run = &self.run;
+        let import = run.stream.as_ref().and_then(BackupStream::as_import);
         let files = self.context.files.clone();
         let owned_import = import.cloned();
         let look_up_owners_and_readings = move || {
-            let names = owned_import.map_or_else(|| names(&*files, &owners), |import| import.names(&owners));
+            let names =
+                owned_import.map_or_else(|| local_owner_names(&*files, &owners), |import| import.owner_names(&owners));
             (names, files.confirm_readings())
         };
-        let ((users, groups), readings) = self.context.run(look_up_owners_and_readings).await;
+        let ((users, groups), readings) = self.context.run_blocking(look_up_owners_and_readings).await;
         let readings = readings.map_err(RepoError::invalid)?;
 
         let sources = import.and_then(|import| import.sources.get()).unwrap_or(&run.sources);
         stats.bytes_stored = self.bytes_stored;
-        stats.packs = (self.packs.len() - self.adopted_packs) as u64;
+        stats.packs = (self.uncommitted_packs.len() - self.adopted_pack_count) as u64;
         let finished_at = self.context.clock.now();
         let mut manifest = Manifest {
             host: run.host.clone(),
-            paths: sources.iter().map(|path| paths::blob(path.as_os_str())).collect(),
-            started: run.started,
+            paths: sources.iter().map(|path| paths::to_blob(path.as_os_str())).collect(),
+            started: run.started_at,
             finished: finished_at,
             description: run.description.clone(),
             tags: run.tags.clone(),
             excludes: run.rules.describe(),
-            program: import.map_or_else(|| run.program.clone(), |import| import.origin.program(&run.program)),
+            program: import.map_or_else(|| run.program.clone(), |import| import.origin.manifest_program(&run.program)),
             stats,
             volumes,
             users,
             groups,
             problems: problems.for_manifest(),
-            more: run.rules.extensions(),
+            more: run.rules.manifest_extensions(),
             root,
         };
-        manifest.set_granted(run.lease.granted);
+        manifest.set_lease_granted_at(run.lease.granted);
         manifest.set_excluded_files(excluded_files);
         manifest.set_readings(&readings);
         if import.is_none() {
@@ -453,7 +454,7 @@ impl WriterState {
 
         let (manifest, nodes) =
             ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &run.lease.id, &manifest);
-        let WrappedRing { key_certificate, ring, .. } = keys.for_kit()?.clone();
+        let WrappedRing { key_certificate, ring, .. } = keys.wrapped_ring()?.clone();
         let body = CommitBody {
             repository: keys.repository,
             domain: keys.domain.id,
@@ -482,37 +483,46 @@ impl WriterState {
         .with_pin_request(import.is_some_and(|import| import.origin.is_pinned))
         .with_imported(import.map(|import| import.origin.taken_at));
 
-        let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));
-        let name = upload::name(&self.context, run.lease.id, bytes.clone()).await;
-        self.context.objects.put(keys.commit(name), bytes).await?;
+        let bytes = Bytes::from(CommitObject::sign(&body, keys.signer()?));
+        let name = upload::name_by_hash(&self.context, run.lease.id, bytes.clone()).await;
+        self.context.objects.put(keys.commit_object(name), bytes).await?;
         // The storage may have been replaced or rolled back between upload attempts. Recheck the newest object before
         // the commit: the last segment or, if nothing is new, the parent.
-        let parent_commit =
-            self.parent.map(|parent_commit| ExpectedObject { key: keys.commit(parent_commit), len: None });
+        let parent_commit = self
+            .parent_commit
+            .map(|parent_commit| ExpectedObject { key: keys.commit_object(parent_commit), len: None });
         let newest_object = self.segments.last().copied().or(parent_commit);
         recheck::recheck(&self.context, newest_object.as_slice()).await?;
 
         let snapshot = SnapshotId(name.hash.0);
-        let outcome = Outcome { facts: body.facts(name), snapshot, stats, not_stored, problems, shortfall, readings };
-        self.end(Ok(outcome))
+        let outcome = BackupOutcome {
+            commit_facts: body.facts(name),
+            snapshot_id: snapshot,
+            stats,
+            not_stored,
+            problems,
+            shortfall,
+            read_methods: readings,
+        };
+        self.finish_part(Ok(outcome))
     }
 
     /// Checks that the storage still has the packs and segments that the commit will name.
     async fn recheck_uploads(&self) -> Result<(), RepoError> {
         let keys = &self.context.keys;
         let expected_object = |stored_pack: &StoredPack| ExpectedObject {
-            key: keys.pack(stored_pack.pack.name),
+            key: keys.pack_object(stored_pack.pack.name),
             len: Some(stored_pack.pack.len.into()),
         };
         let uploaded_objects: Vec<_> =
-            self.packs.iter().map(expected_object).chain(self.segments.iter().copied()).collect();
+            self.uncommitted_packs.iter().map(expected_object).chain(self.segments.iter().copied()).collect();
         recheck::recheck(&self.context, &uploaded_objects).await
     }
 }
 
 /// Looks up the names of the owning users and groups.
-fn names(files: &dyn Files, owners: &Owners) -> (Vec<Owner>, Vec<Owner>) {
-    let owner = |id: u32, name: Option<OsString>| name.map(|name| Owner { id, name: paths::blob(&name) });
+fn local_owner_names(files: &dyn Files, owners: &OwnerIds) -> (Vec<Owner>, Vec<Owner>) {
+    let owner = |id: u32, name: Option<OsString>| name.map(|name| Owner { id, name: paths::to_blob(&name) });
     let users = owners.users.iter().filter_map(|id| owner(*id, files.user(*id)));
     let groups = owners.groups.iter().filter_map(|id| owner(*id, files.group(*id)));
     (users.collect(), groups.collect())

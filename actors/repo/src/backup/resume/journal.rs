@@ -10,18 +10,18 @@ pub struct StoredPack {
     /// Its name and lengths.
     pub pack: PackRow,
     /// Whether it holds parts of trees, not contents of files.
-    pub trees: bool,
+    pub is_tree_pack: bool,
 }
 
 /// Remembers what a backup has stored.
-pub trait Journal: Send + Sync {
+pub trait PackJournal: Send + Sync {
     /// Records an uploaded pack. It must return at once, and may persist the row later.
-    fn stored(&self, pack: StoredPack);
+    fn record_pack(&self, pack: StoredPack);
 }
 
 /// A journal that records nothing, for callers that do not resume interrupted backups.
-pub struct NoJournal;
+pub struct NoPackJournal;
 
-impl Journal for NoJournal {
-    fn stored(&self, _: StoredPack) {}
+impl PackJournal for NoPackJournal {
+    fn record_pack(&self, _: StoredPack) {}
 }

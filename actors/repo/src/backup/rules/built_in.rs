@@ -2,11 +2,11 @@
 
 /// The default exclusions among the rules of one path section in a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct BuiltIn {
+pub struct DefaultExclusions {
     /// The patterns that are defaults.
     pub patterns: Vec<String>,
     /// The directories that are stored although a pattern excludes their contents.
-    pub skeletons: Vec<Skeleton>,
+    pub skeletons: Vec<SkeletonShape>,
     /// Whether the layers of Docker and containerd are excluded wherever they are found.
     pub docker_layers: bool,
     /// Whether the layers of Podman are excluded wherever they are found.
@@ -15,11 +15,11 @@ pub struct BuiltIn {
 
 /// The part of an excluded directory that a restored system needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Skeleton {
+pub struct SkeletonShape {
     /// The pattern that excludes the directory.
     pub pattern: &'static str,
     /// The levels of subdirectories that are stored, without their files.
     pub depth: usize,
     /// The subdirectories that are stored with their files.
-    pub whole: &'static [&'static str],
+    pub stored_in_full: &'static [&'static str],
 }

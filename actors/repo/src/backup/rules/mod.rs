@@ -23,15 +23,15 @@ use protocol::{
 };
 
 use self::{
-    built_in::BuiltIn,
-    matcher::{Matcher, Source},
+    built_in::DefaultExclusions,
+    matcher::{ExclusionMatcher, WalkedSource},
     protected::ProtectedDirs,
 };
-use crate::{error::RepoError, spelling::Speller};
+use crate::{error::RepoError, spelling::DiskSpeller};
 
 /// The exclusion rules of a backup, or of one path section in a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rules {
+pub struct BackupRules {
     /// Gitignore patterns. Those of a backup are relative to each outermost source, and one that starts with `/` also
     /// matches as an absolute path. Those of a section are relative to the root directory.
     pub patterns: Vec<String>,
@@ -40,13 +40,13 @@ pub struct Rules {
     /// Whether all patterns, sections and ignore files ignore letter case. A backup sets this by its system.
     pub ignores_case: bool,
     /// The patterns of a section that take precedence over ignore files: fixed by an admin, or given with `--set`.
-    pub overriding: Vec<String>,
+    pub overriding_patterns: Vec<String>,
     /// Excludes other file systems than that of the source. A mount point is kept as an empty directory.
     pub one_file_system: bool,
     /// Excludes the content of a directory that has a `CACHEDIR.TAG`, except for the tag.
-    pub caches: bool,
+    pub excludes_caches: bool,
     /// Excludes the content of a directory that has one of these marker files, except for the marker.
-    pub if_present: Vec<OsString>,
+    pub marker_files: Vec<OsString>,
     /// Disables all ignore files.
     pub no_ignore_files: bool,
     /// The names of ignore files besides `.nuthatchignore`.
@@ -58,15 +58,15 @@ pub struct Rules {
     /// The patterns of a section for files that are not reported if they change while they are read.
     pub allow_inconsistent: Vec<String>,
     /// The policy's rules at and below some paths, parents first. The deepest such section applies.
-    pub path_rules: Vec<(PathBuf, Rules)>,
+    pub path_rules: Vec<(PathBuf, BackupRules)>,
     /// Sources that were reached through a symbolic link, each with the path of the link. Rules apply under both.
     pub aliases: Vec<(PathBuf, PathBuf)>,
     /// Sources that are block devices, or links to them. Each is stored as a regular file with the device's content.
-    pub devices: Vec<PathBuf>,
+    pub device_sources: Vec<PathBuf>,
     /// The names that identify the series in place of the sources, which wildcards may have selected.
-    pub series: Option<Vec<PathBuf>>,
+    pub series_names: Option<Vec<PathBuf>>,
     /// The extensions of the manifest that describe the chosen series.
-    pub series_note: Extensions,
+    pub series_extensions: Extensions,
     /// The number of the revision whose exclusions are in `path_rules`. None if the run has exclusions of its own.
     pub policy_revision: Option<u64>,
     /// Whether the series began with fewer sources.
@@ -74,34 +74,40 @@ pub struct Rules {
     /// The sources of a policy that were not found. The commit records them, so that retention holds their snapshots.
     pub missing_sources: Vec<PathBuf>,
     /// The default exclusions of a section.
-    pub built_in: BuiltIn,
+    pub defaults: DefaultExclusions,
     /// Warns of sources that are backed up although an exclusion matches them.
     pub reports_excluded_sources: bool,
     /// Directories that are excluded whatever the other rules say.
-    pub protected: ProtectedDirs,
+    pub protected_dirs: ProtectedDirs,
 }
 
-impl Rules {
+impl BackupRules {
     /// Refuses malformed patterns, and more patterns than can be tried on every name.
-    pub fn check(&self) -> Result<(), RepoError> {
-        Matcher::new(self).map(drop)
+    pub fn check_patterns(&self) -> Result<(), RepoError> {
+        ExclusionMatcher::new(self).map(drop)
     }
 
     /// Gives the sources their spelling on disk, here as well, so that each way of typing a path continues the same
     /// series. Blocks.
-    pub fn respell(&mut self, files: &dyn Files, sources: &mut [PathBuf]) {
-        let mut speller = Speller::new(files);
+    pub fn use_on_disk_spelling(&mut self, files: &dyn Files, sources: &mut [PathBuf]) {
+        let mut speller = DiskSpeller::new(files);
         let targets = self.aliases.iter_mut().map(|(target, _)| target);
-        for path in sources.iter_mut().chain(targets).chain(self.series.iter_mut().flatten()) {
+        for path in sources.iter_mut().chain(targets).chain(self.series_names.iter_mut().flatten()) {
             *path = speller.spell(path);
         }
     }
 
     /// The pattern that decides on a path within a source, and whether it excludes the path. A backup decides in the
     /// same way, unless it finds an ignore file.
-    pub fn pattern_on(&self, source: &Path, path: &Path, is_dir: bool) -> Result<Option<(bool, String)>, RepoError> {
-        let matcher = Matcher::new(self)?;
-        Ok(decide_within(&matcher, source, path, is_dir).map(|pattern| (!pattern.is_negated, pattern.text.clone())))
+    pub fn deciding_pattern(
+        &self,
+        source: &Path,
+        path: &Path,
+        is_dir: bool,
+    ) -> Result<Option<(bool, String)>, RepoError> {
+        let matcher = ExclusionMatcher::new(self)?;
+        Ok(deciding_pattern_within(&matcher, source, path, is_dir)
+            .map(|pattern| (!pattern.is_negated, pattern.text.clone())))
     }
 
     /// Removes the paths that a pattern would exclude from a backup of `source`, which contains them.
@@ -111,18 +117,18 @@ impl Rules {
         paths: &mut Vec<PathBuf>,
         is_dir: impl Fn(&Path) -> bool,
     ) -> Result<(), RepoError> {
-        let matcher = Matcher::new(self)?;
+        let matcher = ExclusionMatcher::new(self)?;
         paths.retain(|path| {
-            decide_within(&matcher, source, path, is_dir(path)).is_none_or(|pattern| pattern.is_negated)
+            deciding_pattern_within(&matcher, source, path, is_dir(path)).is_none_or(|pattern| pattern.is_negated)
         });
         Ok(())
     }
 
     /// Returns a test for the matches of a wildcard that are never backed up: protected directories, file systems such
     /// as `/proc`, and mounts of snapshots. As sources, they would be errors or be read in full. Blocks.
-    pub fn unfit_source<'a>(&self, files: &'a dyn Files) -> impl Fn(&Path) -> bool + use<'a> {
+    pub fn unfit_source_test<'a>(&self, files: &'a dyn Files) -> impl Fn(&Path) -> bool + use<'a> {
         // The backup reports a data directory that cannot be read.
-        let protected = self.protected.identify(files).ok();
+        let protected = self.protected_dirs.identify(files).ok();
         move |path: &Path| {
             let is_virtual = match files.stat(path) {
                 Ok(metadata) if metadata.kind == Kind::Directory => {
@@ -132,7 +138,8 @@ impl Rules {
                 // This error stands for another user's mount of snapshots.
                 Err(error) => error.kind() == io::ErrorKind::CrossesDevices,
             };
-            is_virtual || protected.as_ref().is_some_and(|protected| protected.of_source(files, path).is_some())
+            is_virtual
+                || protected.as_ref().is_some_and(|protected| protected.protection_of_source(files, path).is_some())
         }
     }
 
@@ -141,11 +148,11 @@ impl Rules {
         let mut lines = self.patterns.clone();
         let options = [
             (self.one_file_system, "--one-file-system"),
-            (self.caches, "--exclude-caches"),
+            (self.excludes_caches, "--exclude-caches"),
             (self.no_ignore_files, "--no-ignore-files"),
         ];
         lines.extend(options.iter().filter(|(is_set, _)| *is_set).map(|(_, option)| (*option).into()));
-        lines.extend(self.if_present.iter().map(|name| format!("--exclude-if-present {}", name.to_string_lossy())));
+        lines.extend(self.marker_files.iter().map(|name| format!("--exclude-if-present {}", name.to_string_lossy())));
         lines.extend(self.caseless_patterns.iter().map(|pattern| format!("--iexclude {pattern}")));
         lines.extend(self.ignore_file_names.iter().map(|name| format!("ignore_file_names={}", name.to_string_lossy())));
         lines.extend(self.largest_file.map(|bytes| format!("largest_file={bytes}B")));
@@ -167,12 +174,17 @@ impl Rules {
 
 /// The pattern that decides on a path in a walk from `source`, without ignore files. The exclusion of a directory on
 /// the way takes precedence. Returns `None` if no pattern applies.
-pub(super) fn decide_within<'a>(matcher: &'a Matcher, source: &Path, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
-    let sources: [Source; 1] = [matcher.source(source, &[])];
+pub(super) fn deciding_pattern_within<'a>(
+    matcher: &'a ExclusionMatcher,
+    source: &Path,
+    path: &Path,
+    is_dir: bool,
+) -> Option<&'a Pattern> {
+    let sources: [WalkedSource; 1] = [matcher.prepare_source(source, &[])];
     let ancestors: Vec<&Path> = path.ancestors().take_while(|candidate| *candidate != source).collect();
     let mut deciding_pattern = None;
     for ancestor in ancestors.into_iter().rev() {
-        deciding_pattern = matcher.decide(ancestor, &|| is_dir || ancestor != path, &sources, None);
+        deciding_pattern = matcher.deciding_pattern(ancestor, &|| is_dir || ancestor != path, &sources, None);
         if deciding_pattern.is_some_and(|pattern| !pattern.is_negated) {
             // A backup does not enter an excluded directory.
             break;

@@ -24,9 +24,9 @@ use protocol::{
     record::Storage,
 };
 
-use super::rule_files::head;
+use super::rule_files::read_first_bytes;
 use crate::{
-    data_dirs::{DataDir, Role, TEMPORARY},
+    data_dirs::{DataDir, RoleLayout, SCRATCH_DIRECTORIES},
     paths,
 };
 
@@ -51,12 +51,12 @@ impl ProtectedDirs {
     }
 
     /// Looks up the identities. Blocks.
-    pub(in crate::backup) fn identify(&self, files: &dyn Files) -> io::Result<Identities> {
-        let mut identities = Identities {
+    pub(in crate::backup) fn identify(&self, files: &dyn Files) -> io::Result<ProtectedIdentities> {
+        let mut identities = ProtectedIdentities {
             data_dir: None,
             data_files: Vec::new(),
             repository: self.repository.clone(),
-            examined: Mutex::default(),
+            examined_dirs: Mutex::default(),
         };
         let Some(path) = &self.data_dir else { return Ok(identities) };
         let directory = files.directory(path)?;
@@ -70,14 +70,14 @@ impl ProtectedDirs {
 
 /// The reason why a path is protected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protection {
+pub enum ProtectionReason {
     DataDirectory,
     Storage,
     /// It is a key or the state of a role that was recognised by its contents.
-    Role(&'static Role),
+    RoleKeys(&'static RoleLayout),
 }
 
-impl Protection {
+impl ProtectionReason {
     /// A clause for a message that names the path.
     pub fn reason(self) -> String {
         match self {
@@ -87,25 +87,30 @@ impl Protection {
                     .into()
             }
             Self::Storage => "it belongs to the storage that this backup writes to".into(),
-            Self::Role(role) => format!("it belongs to {}, whose keys are never backed up", role.title),
+            Self::RoleKeys(role) => format!("it belongs to {}, whose keys are never backed up", role.title),
         }
     }
 }
 
 /// The identities of the protected directories.
-pub struct Identities {
+pub struct ProtectedIdentities {
     data_dir: Option<Metadata>,
     /// The files directly in the data directory, the key file among them.
     data_files: Vec<Metadata>,
     repository: Option<(RepositoryId, PathBuf)>,
     /// The directories at and above sources. A long list of files has few of them.
-    examined: Mutex<BTreeMap<PathBuf, Option<DataDir>>>,
+    examined_dirs: Mutex<BTreeMap<PathBuf, Option<DataDir>>>,
 }
 
-impl Identities {
+impl ProtectedIdentities {
     /// The reason why an entry of `parent_dir` must not be backed up, or `None` if it may. `parent_dir` itself is not
     /// checked.
-    pub fn of_entry(&self, parent_dir: &dyn Directory, path: &Path, metadata: &Metadata) -> Option<Protection> {
+    pub fn protection_of_entry(
+        &self,
+        parent_dir: &dyn Directory,
+        path: &Path,
+        metadata: &Metadata,
+    ) -> Option<ProtectionReason> {
         let is_in_data_dir = match metadata.kind {
             Kind::Directory => self
                 .data_dir
@@ -120,15 +125,16 @@ impl Identities {
             _ => false,
         };
         if is_in_data_dir {
-            return Some(Protection::DataDirectory);
+            return Some(ProtectionReason::DataDirectory);
         }
         let has_objects =
             metadata.kind == Kind::Directory && OBJECT_DIRECTORIES.iter().any(|name| path.ends_with(name));
-        (has_objects && self.is_storage(parent_dir, metadata.uid).unwrap_or(false)).then_some(Protection::Storage)
+        (has_objects && self.is_own_storage(parent_dir, metadata.uid).unwrap_or(false))
+            .then_some(ProtectionReason::Storage)
     }
 
     /// The reason why a source must not be backed up, or `None` if it may. The directories above it are checked too.
-    pub fn of_source(&self, files: &dyn Files, source: &Path) -> Option<Protection> {
+    pub fn protection_of_source(&self, files: &dyn Files, source: &Path) -> Option<ProtectionReason> {
         let real_path = paths::resolve_parents(files, source);
         // The name of the directory or file that was examined before, one level down.
         let mut previous_name = None;
@@ -136,18 +142,21 @@ impl Identities {
             let child_name = std::mem::replace(&mut previous_name, path.file_name());
             let (parent, name) = files.open_parent(path).ok()?;
             let entry = parent.stat(name).ok()?;
-            self.of_entry(&*parent, path, &entry).or_else(|| {
+            self.protection_of_entry(&*parent, path, &entry).or_else(|| {
                 let data_dir = (entry.kind == Kind::Directory).then(|| self.data_dir_at(files, path))??;
                 let is_withheld = |child_name: &OsStr| {
-                    data_dir.withholds(child_name) && TEMPORARY.iter().all(|name| child_name != *name)
+                    data_dir.is_left_out_of_backups(child_name)
+                        && SCRATCH_DIRECTORIES.iter().all(|name| child_name != *name)
                 };
-                child_name.map_or(data_dir.is_whole, is_withheld).then_some(Protection::Role(data_dir.role))
+                child_name
+                    .map_or(data_dir.owns_all_entries, is_withheld)
+                    .then_some(ProtectionReason::RoleKeys(data_dir.role))
             })
         })
     }
 
     fn data_dir_at(&self, files: &dyn Files, path: &Path) -> Option<DataDir> {
-        let cache = || self.examined.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.examined_dirs.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(data_dir) = cache().get(path) {
             return *data_dir;
         }
@@ -158,11 +167,11 @@ impl Identities {
 
     /// Whether a directory holds this backup's repository in a `buckets` that only `owner` can write to. Without the
     /// second condition, any user could plant a marker to exclude the files of another.
-    fn is_storage(&self, directory: &dyn Directory, owner: u32) -> io::Result<bool> {
+    fn is_own_storage(&self, directory: &dyn Directory, owner: u32) -> io::Result<bool> {
         let Some((repository, marker)) = &self.repository else { return Ok(false) };
         let mut directory = directory.directory(Name::new(BUCKETS)?)?;
         let buckets = directory.metadata()?;
-        if buckets.uid != owner || buckets.is_shared(|| directory.xattrs()) {
+        if buckets.uid != owner || buckets.is_writable_by_others(|| directory.xattrs()) {
             return Ok(false);
         }
         for name in marker.parent().into_iter().flatten() {
@@ -171,7 +180,7 @@ impl Identities {
                 return Ok(false);
             }
         }
-        let bytes = head(&mut *directory.file(Name::last_of(marker)?)?, limits::MARKER_BYTES_MAX)?;
+        let bytes = read_first_bytes(&mut *directory.file(Name::last_of(marker)?)?, limits::MARKER_BYTES_MAX)?;
         Ok(marker::decode(&bytes).is_ok_and(|marked_repository| marked_repository == *repository))
     }
 }

@@ -3,26 +3,27 @@
 use env::{Files, files::Kind};
 use protocol::path::{Path, PathBuf};
 
-use super::{Rules, decide_within, matcher::Matcher, rule_files::IgnoreFile};
+use super::{BackupRules, deciding_pattern_within, matcher::ExclusionMatcher, rule_files::IgnoreFile};
 
-impl Rules {
+impl BackupRules {
     /// Whether a backup of `sources` stores all that a backup of `path` would store. The answer errs towards no: any
     /// ignore file or marker on the way counts as an exclusion, whatever it contains. Blocks.
-    pub fn reaches(&self, files: &dyn Files, sources: &[PathBuf], path: &Path) -> bool {
+    pub fn certainly_stores(&self, files: &dyn Files, sources: &[PathBuf], path: &Path) -> bool {
         let mut containing_sources = sources.iter().filter(|source| path.starts_with(source)).peekable();
         if containing_sources.peek().is_none() {
             return false;
         }
         let rules = Self { ignores_case: files.system().ignores_case(), ..self.clone() };
-        let Ok(matcher) = Matcher::new(&rules) else { return false };
-        containing_sources.any(|source| reaches_from(files, &matcher, source, path) == Some(true))
+        let Ok(matcher) = ExclusionMatcher::new(&rules) else { return false };
+        containing_sources.any(|source| certainly_stores_from(files, &matcher, source, path) == Some(true))
     }
 }
 
 /// Whether a walk from `source` certainly stores `path`. Returns `None` if something on the way cannot be examined.
-fn reaches_from(files: &dyn Files, matcher: &Matcher, source: &Path, path: &Path) -> Option<bool> {
+fn certainly_stores_from(files: &dyn Files, matcher: &ExclusionMatcher, source: &Path, path: &Path) -> Option<bool> {
     // Patterns come first, because an excluded mount may hang.
-    let is_excluded = |is_dir| decide_within(matcher, source, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
+    let is_excluded =
+        |is_dir| deciding_pattern_within(matcher, source, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
     if is_excluded(true) || is_excluded(false) {
         return Some(false);
     }
@@ -38,8 +39,8 @@ fn reaches_from(files: &dyn Files, matcher: &Matcher, source: &Path, path: &Path
             // A device is read only as a source.
             !is_dir && (metadata.kind != Kind::File || matcher.is_too_large(path, metadata.len))
         } else {
-            let mut rule_files = IgnoreFile::names(matcher, ancestor);
-            rule_files.extend(matcher.markers(ancestor).map(ToOwned::to_owned));
+            let mut rule_files = IgnoreFile::names_in_effect(matcher, ancestor);
+            rule_files.extend(matcher.marker_file_names(ancestor).map(ToOwned::to_owned));
             let is_virtual = || files.directory(ancestor).and_then(|directory| directory.is_virtual()).unwrap_or(true);
             !is_dir || is_virtual() || rule_files.iter().any(|name| files.stat(&ancestor.join(name)).is_ok())
         };

@@ -6,13 +6,13 @@
 use std::io::{self, Read as _};
 
 use env::files::{Directory, Kind, Metadata, Name, Names, SourceFile, Xattr};
-use patterns::{Dialect, Finding, IsDirectory, Pattern, Patterns};
+use patterns::{IsDirectory, Pattern, PatternDialect, PatternFinding, Patterns};
 use protocol::{
     limits,
     path::{OsStr, OsString, Path, PathBuf},
 };
 
-use super::{Rules, matcher::Matcher};
+use super::{BackupRules, matcher::ExclusionMatcher};
 use crate::paths;
 
 /// The name of a file whose lines are patterns for the directory that it is in.
@@ -38,7 +38,7 @@ pub struct IgnoreFile {
 
 impl IgnoreFile {
     /// The names of the ignore files that count in a directory. A later one takes precedence.
-    pub fn names(matcher: &Matcher, path: &Path) -> Vec<OsString> {
+    pub fn names_in_effect(matcher: &ExclusionMatcher, path: &Path) -> Vec<OsString> {
         if matcher.rules_at(path).any(|rules| rules.no_ignore_files) {
             return Vec::new();
         }
@@ -64,12 +64,12 @@ impl IgnoreFile {
         if !is_trusted(&file.metadata()?, || file.xattrs(), directory, metadata) {
             return Err(io::Error::other(UNTRUSTED));
         }
-        let bytes = head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?;
-        Self::parse(path, name, &Self::translated(name, &bytes).unwrap_or(bytes), ignores_case)
+        let bytes = read_first_bytes(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?;
+        Self::parse(path, name, &Self::translate_from_kopia(name, &bytes).unwrap_or(bytes), ignores_case)
     }
 
     /// The content of one of Kopia's ignore files in our syntax, if that differs.
-    pub fn translated(name: &OsStr, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub fn translate_from_kopia(name: &OsStr, bytes: &[u8]) -> Option<Vec<u8>> {
         let text = std::str::from_utf8(bytes).ok()?;
         if name != KOPIA_IGNORE_FILE {
             return None;
@@ -90,7 +90,7 @@ impl IgnoreFile {
 
         let mut parsed_patterns = Vec::new();
         let mut line_errors = Vec::new();
-        let line_end = line_end(bytes);
+        let line_end = line_end_byte(bytes);
         for (line_number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n' || *byte == line_end)) {
             if line_number > limits::EXCLUDES_MAX {
                 line_errors.push(format!("only its first {} lines are used", limits::EXCLUDES_MAX));
@@ -98,7 +98,7 @@ impl IgnoreFile {
             }
             let parsed = match std::str::from_utf8(line) {
                 Ok(line) if !line.contains('\0') => {
-                    Pattern::parse_cased(line.trim_end_matches('\r'), Dialect::Git, ignores_case)
+                    Pattern::parse_cased(line.trim_end_matches('\r'), PatternDialect::Git, ignores_case)
                 }
                 _ => Err("it is not valid UTF-8".into()),
             };
@@ -119,12 +119,12 @@ impl IgnoreFile {
     }
 
     /// The pattern that decides on an absolute path below the directory.
-    pub fn decide(&self, path: &Path, is_dir: IsDirectory<'_>) -> Option<&Pattern> {
-        self.patterns.decide(self.patterns.matches(paths::below(path, &self.directory), is_dir))
+    pub fn deciding_pattern(&self, path: &Path, is_dir: IsDirectory<'_>) -> Option<&Pattern> {
+        self.patterns.deciding_pattern(self.patterns.matches(paths::relative_to(path, &self.directory), is_dir))
     }
 
     /// The warning for a finding about one of its patterns.
-    pub fn warning(&self, finding: &Finding) -> String {
+    pub fn warning(&self, finding: &PatternFinding) -> String {
         format!("{}: {finding}", self.path().display())
     }
 }
@@ -150,7 +150,7 @@ pub fn from_kopia_pattern(pattern: &str) -> String {
 
 /// A lone CR ends a line only in a file whose lines do not end with LF. Elsewhere it is data, as in the usual pattern
 /// for the `Icon\r` files of macOS, which has it in brackets.
-fn line_end(bytes: &[u8]) -> u8 {
+fn line_end_byte(bytes: &[u8]) -> u8 {
     let is_cr_data = bytes.trim_ascii_end().contains(&b'\n') || bytes.windows(2).any(|pair| pair == b"[\r");
     if is_cr_data { b'\n' } else { b'\r' }
 }
@@ -174,16 +174,16 @@ fn is_trusted(
     directory_metadata: &Metadata,
 ) -> bool {
     // The mode of a symbolic link has no meaning.
-    let is_shared = file.kind != Kind::Symlink && file.is_shared(xattrs);
-    !directory_metadata.is_shared(|| directory.xattrs())
+    let is_shared = file.kind != Kind::Symlink && file.is_writable_by_others(xattrs);
+    !directory_metadata.is_writable_by_others(|| directory.xattrs())
         && !is_shared
         && (file.uid == directory_metadata.uid || file.uid == 0)
 }
 
 /// The marker file that excludes the rest of a directory. Each marker that is present but does not count is passed to
 /// `report_invalid`, with the reason.
-pub fn marker<'a>(
-    rules: &'a Rules,
+pub fn find_trusted_marker<'a>(
+    rules: &'a BackupRules,
     (directory, metadata, names): (&dyn Directory, &Metadata, &Names),
     report_invalid: &dyn Fn(&OsStr, &io::Error),
 ) -> Option<&'a OsStr> {
@@ -192,26 +192,26 @@ pub fn marker<'a>(
         if !is_trusted(&directory.stat(name)?, || directory.open_handle(name)?.xattrs(), directory, metadata) {
             return Err(io::Error::other(UNTRUSTED));
         }
-        if is_cache_tag && head(&mut *directory.file(name)?, CACHE_SIGNATURE.len())? != CACHE_SIGNATURE {
+        if is_cache_tag && read_first_bytes(&mut *directory.file(name)?, CACHE_SIGNATURE.len())? != CACHE_SIGNATURE {
             return Err(io::Error::other("it does not start with the signature of a cache directory tag"));
         }
         Ok(())
     };
     let excludes = |name: &OsStr, is_cache_tag: bool| {
-        names.has(name) && validate(name, is_cache_tag).inspect_err(|error| report_invalid(name, error)).is_ok()
+        names.contains(name) && validate(name, is_cache_tag).inspect_err(|error| report_invalid(name, error)).is_ok()
     };
 
-    for name in &rules.if_present {
+    for name in &rules.marker_files {
         if excludes(name.as_os_str(), false) {
             return Some(name.as_os_str());
         }
     }
     let cache_tag: &OsStr = CACHE_TAG.as_ref();
-    (rules.caches && excludes(cache_tag, true)).then_some(cache_tag)
+    (rules.excludes_caches && excludes(cache_tag, true)).then_some(cache_tag)
 }
 
 /// The first bytes of a file.
-pub fn head(file: &mut dyn SourceFile, len_max: usize) -> io::Result<Vec<u8>> {
+pub fn read_first_bytes(file: &mut dyn SourceFile, len_max: usize) -> io::Result<Vec<u8>> {
     struct Reading<'a>(&'a mut dyn SourceFile);
     impl io::Read for Reading<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -244,11 +244,13 @@ mod tests {
     #[test]
     fn kopiaignore_excludes_no_more_than_in_kopia() {
         let text = b"*.{a,b}\n*.log\n  !keep.log\n[^x]y\n";
-        assert_eq!(IgnoreFile::translated(IGNORE_FILE.as_ref(), text), None);
+        assert_eq!(IgnoreFile::translate_from_kopia(IGNORE_FILE.as_ref(), text), None);
         let name = KOPIA_IGNORE_FILE.as_ref();
         let (file, _) =
-            IgnoreFile::parse(Path::new("/"), name, &IgnoreFile::translated(name, text).unwrap(), false).unwrap();
-        let excludes = |path: &&str| file.decide(Path::new(path), &|| false).is_some_and(|pattern| !pattern.is_negated);
+            IgnoreFile::parse(Path::new("/"), name, &IgnoreFile::translate_from_kopia(name, text).unwrap(), false)
+                .unwrap();
+        let excludes =
+            |path: &&str| file.deciding_pattern(Path::new(path), &|| false).is_some_and(|pattern| !pattern.is_negated);
         let paths = ["/f.a", "/f.{a,b}", "/f.log", "/keep.log", "/xy", "/zy"];
         assert_eq!(Vec::from_iter(paths.into_iter().filter(excludes)), ["/f.{a,b}", "/f.log", "/xy"]);
     }

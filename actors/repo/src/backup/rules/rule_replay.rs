@@ -15,9 +15,9 @@ use protocol::{
 };
 
 use super::{
-    Rules,
-    matcher::Matcher,
-    rule_files::{IgnoreFile, head},
+    BackupRules,
+    matcher::ExclusionMatcher,
+    rule_files::{IgnoreFile, read_first_bytes},
 };
 use crate::error::RepoError;
 
@@ -25,16 +25,16 @@ use crate::error::RepoError;
 const IGNORE_BYTES_MAX: usize = 8 * limits::EXCLUDES_BYTES_MAX;
 
 /// The compiled rules of a snapshot.
-pub struct Replay(Matcher);
+pub struct RuleReplay(ExclusionMatcher);
 
 /// The ignore files that apply in a directory.
 #[derive(Clone, Default)]
-pub struct IgnoreFiles {
+pub struct ReplayedIgnoreFiles {
     files: Vec<Arc<IgnoreFile>>,
     ignores_case: bool,
 }
 
-impl IgnoreFiles {
+impl ReplayedIgnoreFiles {
     /// Adds the ignore file with this name and content in the directory at `path`.
     pub fn add(&mut self, path: &Path, name: &OsStr, bytes: &[u8]) -> io::Result<()> {
         if self.files.iter().map(|file| file.len).sum::<usize>() + bytes.len() > IGNORE_BYTES_MAX {
@@ -42,7 +42,7 @@ impl IgnoreFiles {
         }
         self.files.push(Arc::new(IgnoreFile::parse(path, name, bytes, self.ignores_case)?.0));
         // Releases before 0.7.0 read Kopia's ignore files in our syntax, so both readings count.
-        if let Some(translated) = IgnoreFile::translated(name, bytes) {
+        if let Some(translated) = IgnoreFile::translate_from_kopia(name, bytes) {
             self.files.push(Arc::new(IgnoreFile::parse(path, name, &translated, self.ignores_case)?.0));
         }
         Ok(())
@@ -51,49 +51,55 @@ impl IgnoreFiles {
     /// Adds an ignore file of an open directory, which stands for `path`. Blocks.
     pub fn read(&mut self, path: &Path, name: &OsStr, directory: &dyn Directory) -> io::Result<()> {
         let mut file = directory.file(Name::new(name)?)?;
-        self.add(path, name, &head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?)
+        self.add(path, name, &read_first_bytes(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?)
     }
 }
 
-impl Replay {
+impl RuleReplay {
     /// Compiles the rules of a backup of `sources`. Blocks.
     pub fn new<'a>(
         files: &dyn Files,
         sources: impl Iterator<Item = &'a PathBuf>,
-        rules: &Rules,
+        rules: &BackupRules,
     ) -> Result<Self, RepoError> {
-        let mut matcher = Matcher::new(rules)?;
+        let mut matcher = ExclusionMatcher::new(rules)?;
         for source in sources {
-            matcher.resolve_links(files, source);
+            matcher.add_real_path_alias(files, source);
         }
         Ok(Self(matcher))
     }
 
     /// An empty set of ignore files, which will treat letter case as the backup did.
-    pub fn ignore_files(&self) -> IgnoreFiles {
-        IgnoreFiles { files: Vec::new(), ignores_case: self.0.rules().ignores_case }
+    pub fn empty_ignore_files(&self) -> ReplayedIgnoreFiles {
+        ReplayedIgnoreFiles { files: Vec::new(), ignores_case: self.0.rules().ignores_case }
     }
 
     /// The names of the ignore files that count in a directory.
     pub fn ignore_file_names(&self, path: &Path) -> Vec<OsString> {
-        IgnoreFile::names(&self.0, path)
+        IgnoreFile::names_in_effect(&self.0, path)
     }
 
     /// The marker file of the directory at `path`. `has` tests whether the directory has a name.
-    pub fn marker<'a>(&'a self, path: &'a Path, has: impl Fn(&OsStr) -> bool) -> Option<&'a OsStr> {
-        self.0.markers(path).find(|name| has(name))
+    pub fn find_marker<'a>(&'a self, path: &'a Path, has: impl Fn(&OsStr) -> bool) -> Option<&'a OsStr> {
+        self.0.marker_file_names(path).find(|name| has(name))
     }
 
     /// The reason why a pattern excludes a path below the outermost source `source`.
-    pub fn exclusion(&self, source: &Path, ignore_files: &IgnoreFiles, path: &Path, is_dir: bool) -> Option<String> {
-        let sources = [self.0.source(source, &[])];
+    pub fn exclusion_reason(
+        &self,
+        source: &Path,
+        ignore_files: &ReplayedIgnoreFiles,
+        path: &Path,
+        is_dir: bool,
+    ) -> Option<String> {
+        let sources = [self.0.prepare_source(source, &[])];
         let is_dir = || is_dir;
-        let ignore_match = ignore_files.files.iter().filter_map(|file| file.decide(path, &is_dir));
+        let ignore_match = ignore_files.files.iter().filter_map(|file| file.deciding_pattern(path, &is_dir));
         // Decide without ignore files, and then with each one alone, so that none can undo another rule's exclusion.
         let mut deciding_patterns = [None]
             .into_iter()
             .chain(ignore_match.map(Some))
-            .filter_map(|ignore_match| self.0.decide(path, &is_dir, &sources, ignore_match));
+            .filter_map(|ignore_match| self.0.deciding_pattern(path, &is_dir, &sources, ignore_match));
         deciding_patterns
             .find(|pattern| !pattern.is_negated)
             .map(|pattern| format!("it matches the exclusion '{}'", pattern.text))

@@ -13,7 +13,7 @@ use env::{
 };
 use protocol::path::{OsStr, Path};
 
-use super::matcher::Matcher;
+use super::matcher::ExclusionMatcher;
 
 /// The directories in which Snapper, btrbk and file servers keep their snapshots, each with a device number of its own.
 const SNAPSHOT_DIRECTORIES: [&str; 6] =
@@ -23,7 +23,7 @@ const TIMESHIFT_DIRECTORIES: [&str; 2] = ["timeshift", "timeshift-btrfs"];
 /// The control directory of a ZFS dataset.
 const ZFS_DIRECTORY: &str = ".zfs";
 /// The storage drivers of Docker and Podman. Each keeps its layers in a directory of its name.
-const DRIVERS: [&str; 7] = ["aufs", "btrfs", "fuse-overlayfs", "overlay", "overlay2", "vfs", "zfs"];
+const STORAGE_DRIVERS: [&str; 7] = ["aufs", "btrfs", "fuse-overlayfs", "overlay", "overlay2", "vfs", "zfs"];
 /// The prefixes of containerd's directories for layers, unpacked layers, and the index of both.
 const CONTAINERD_PREFIXES: [&str; 3] =
     ["io.containerd.content.v1.", "io.containerd.snapshotter.v1.", "io.containerd.metadata.v1."];
@@ -32,15 +32,15 @@ const VOLUME_CONTENT: &str = "_data";
 
 /// A container engine. Docker stands for containerd too.
 #[derive(Clone, Copy)]
-enum Engine {
+enum ContainerEngine {
     Docker,
     Podman,
 }
 
 /// The reason, if an entry of `parent_dir` is excluded as another tool's data. `source` is the innermost source around
 /// it.
-pub fn exclusion(
-    matcher: &Matcher,
+pub fn exclusion_reason(
+    matcher: &ExclusionMatcher,
     source: &Path,
     parent_dir: &dyn Directory,
     path: &Path,
@@ -49,24 +49,25 @@ pub fn exclusion(
     if metadata.kind != Kind::Directory {
         return None;
     }
-    if let Some(tool_dir) = snapshot_home(parent_dir, path, metadata) {
+    if let Some(tool_dir) = tool_dir_if_snapshot(parent_dir, path, metadata) {
         return (!source.starts_with(tool_dir)).then_some("it holds a file system snapshot");
     }
     let engine = engine_of_layers(parent_dir, path)?;
     let is_unwanted = matcher.rules_at(path).any(|rules| match engine {
-        Engine::Docker => rules.built_in.docker_layers,
-        Engine::Podman => rules.built_in.podman_layers,
+        ContainerEngine::Docker => rules.defaults.docker_layers,
+        ContainerEngine::Podman => rules.defaults.podman_layers,
     });
     // A volume is data, even if a nested engine runs in it.
-    let is_excluded = is_unwanted && !path.iter().any(|name| name == VOLUME_CONTENT) && is_private(parent_dir);
+    let is_excluded =
+        is_unwanted && !path.iter().any(|name| name == VOLUME_CONTENT) && is_writable_only_by_owner(parent_dir);
     is_excluded.then_some("it holds the layers of container images")
 }
 
 /// Whether a mount point below a source is in another tool's data, so that it needs no file system snapshot. Blocks.
-pub fn contains_mount(matcher: &Matcher, files: &dyn Files, source: &Path, mount_point: &Path) -> bool {
+pub fn contains_mount(matcher: &ExclusionMatcher, files: &dyn Files, source: &Path, mount_point: &Path) -> bool {
     // Other paths are not opened, because a mount on the way may hang.
     let is_tool_name = |name: &str| {
-        [&SNAPSHOT_DIRECTORIES[..], &TIMESHIFT_DIRECTORIES, &DRIVERS].iter().any(|names| names.contains(&name))
+        [&SNAPSHOT_DIRECTORIES[..], &TIMESHIFT_DIRECTORIES, &STORAGE_DRIVERS].iter().any(|names| names.contains(&name))
             || CONTAINERD_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     };
     if !mount_point.iter().filter_map(OsStr::to_str).any(is_tool_name) {
@@ -74,8 +75,8 @@ pub fn contains_mount(matcher: &Matcher, files: &dyn Files, source: &Path, mount
     }
     let is_excluded = |path: &Path| {
         let (parent_dir, name) = files.open_parent(path).ok()?;
-        exclusion(matcher, source, &*parent_dir, path, &parent_dir.stat_cached(name).ok()?)?;
-        let deciding_pattern = matcher.decide(path, &|| true, &[matcher.source(source, &[])], None);
+        exclusion_reason(matcher, source, &*parent_dir, path, &parent_dir.stat_cached(name).ok()?)?;
+        let deciding_pattern = matcher.deciding_pattern(path, &|| true, &[matcher.prepare_source(source, &[])], None);
         Some(deciding_pattern.is_none_or(|pattern| !pattern.is_negated))
     };
     mount_point.ancestors().take_while(|path| *path != source).any(|path| is_excluded(path).unwrap_or(false))
@@ -92,9 +93,9 @@ pub fn is_unnamed_snapshot(files: &dyn Files, wildcard: &Path, path: &Path) -> b
 /// Whether `tool_dir` is the directory in which a tool keeps snapshots. Returns `None` if no tool uses its name, or if
 /// it cannot be read.
 fn has_snapshots(files: &dyn Files, tool_dir: &Path) -> Option<bool> {
-    let name = name_of(tool_dir)?;
+    let name = file_name_str(tool_dir)?;
     if name == ZFS_DIRECTORY {
-        return Some(has(&*files.directory(tool_dir).ok()?, "snapshot"));
+        return Some(has_path(&*files.directory(tool_dir).ok()?, "snapshot"));
     }
     let path = if TIMESHIFT_DIRECTORIES.contains(&name) {
         tool_dir.join("snapshots")
@@ -106,82 +107,90 @@ fn has_snapshots(files: &dyn Files, tool_dir: &Path) -> Option<bool> {
     let directory = files.directory(&path).ok()?;
     let is_snapshot = |name: &OsStr| {
         let metadata = Name::new(name).and_then(|name| directory.stat(name));
-        metadata.is_ok_and(|metadata| snapshot_home(&*directory, &path.join(name), &metadata).is_some())
+        metadata.is_ok_and(|metadata| tool_dir_if_snapshot(&*directory, &path.join(name), &metadata).is_some())
     };
     Some(directory.names().ok()?.iter().any(is_snapshot))
 }
 
 /// The top directory of the tool, if a directory is one of its snapshots.
-fn snapshot_home<'a>(parent_dir: &dyn Directory, path: &'a Path, metadata: &Metadata) -> Option<&'a Path> {
-    let name = name_of(path)?;
+fn tool_dir_if_snapshot<'a>(parent_dir: &dyn Directory, path: &'a Path, metadata: &Metadata) -> Option<&'a Path> {
+    let name = file_name_str(path)?;
     if name == ZFS_DIRECTORY {
-        return has(&*open(parent_dir, name)?, "snapshot").then_some(path);
+        return has_path(&*open_subdirectory(parent_dir, name)?, "snapshot").then_some(path);
     }
 
     let parent_path = path.parent()?;
-    let parent_name = name_of(parent_path)?;
+    let parent_name = file_name_str(parent_path)?;
     if SNAPSHOT_DIRECTORIES.contains(&parent_name) {
         let is_snapshot =
-            parent_dir.metadata().ok()?.device != metadata.device || is_of_snapper(parent_dir, name, metadata)?;
+            parent_dir.metadata().ok()?.device != metadata.device || is_snapper_snapshot(parent_dir, name, metadata)?;
         return is_snapshot.then_some(parent_path);
     }
     if parent_name != "snapshots" {
         return None;
     }
     let tool_dir = parent_path.parent()?;
-    let is_of_timeshift =
-        TIMESHIFT_DIRECTORIES.contains(&name_of(tool_dir)?) && has(&*open(parent_dir, name)?, "info.json");
+    let is_of_timeshift = TIMESHIFT_DIRECTORIES.contains(&file_name_str(tool_dir)?)
+        && has_path(&*open_subdirectory(parent_dir, name)?, "info.json");
     is_of_timeshift.then_some(tool_dir)
 }
 
 /// Snapper keeps each snapshot in `NUMBER/snapshot`, and describes it in `NUMBER/info.xml`.
-fn is_of_snapper(parent_dir: &dyn Directory, name: &str, metadata: &Metadata) -> Option<bool> {
+fn is_snapper_snapshot(parent_dir: &dyn Directory, name: &str, metadata: &Metadata) -> Option<bool> {
     if !name.bytes().all(|byte| byte.is_ascii_digit()) {
         return Some(false);
     }
-    let directory = open(parent_dir, name)?;
+    let directory = open_subdirectory(parent_dir, name)?;
     let snapshot = directory.stat_cached(Name::new("snapshot").ok()?).ok()?;
-    Some(snapshot.kind == Kind::Directory && (snapshot.device != metadata.device || has(&*directory, "info.xml")))
+    Some(snapshot.kind == Kind::Directory && (snapshot.device != metadata.device || has_path(&*directory, "info.xml")))
 }
 
 /// The engine, if a directory has its layers or their index, which is useless without them.
-fn engine_of_layers(root: &dyn Directory, path: &Path) -> Option<Engine> {
-    let name = name_of(path)?;
-    let is_docker = |driver: &str| has(root, "volumes") && has(root, &format!("image/{driver}/layerdb"));
-    let is_podman = |driver: &str| has(root, "storage.lock") && has(root, &format!("{driver}-layers/layers.lock"));
+fn engine_of_layers(root: &dyn Directory, path: &Path) -> Option<ContainerEngine> {
+    let name = file_name_str(path)?;
+    let is_docker = |driver: &str| has_path(root, "volumes") && has_path(root, &format!("image/{driver}/layerdb"));
+    let is_podman =
+        |driver: &str| has_path(root, "storage.lock") && has_path(root, &format!("{driver}-layers/layers.lock"));
 
-    if DRIVERS.contains(&name) {
-        return if is_docker(name) { Some(Engine::Docker) } else { is_podman(name).then_some(Engine::Podman) };
+    if STORAGE_DRIVERS.contains(&name) {
+        return if is_docker(name) {
+            Some(ContainerEngine::Docker)
+        } else {
+            is_podman(name).then_some(ContainerEngine::Podman)
+        };
     }
     if ["buildkit", "image"].contains(&name) {
-        return (has(root, "volumes") && DRIVERS.into_iter().any(is_docker)).then_some(Engine::Docker);
+        return (has_path(root, "volumes") && STORAGE_DRIVERS.into_iter().any(is_docker))
+            .then_some(ContainerEngine::Docker);
     }
     if let Some((driver, "containers" | "images" | "layers")) = name.rsplit_once('-') {
-        return (DRIVERS.contains(&driver) && is_podman(driver)).then_some(Engine::Podman);
+        return (STORAGE_DRIVERS.contains(&driver) && is_podman(driver)).then_some(ContainerEngine::Podman);
     }
     let is_containerd = CONTAINERD_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        && has(root, "io.containerd.metadata.v1.bolt/meta.db");
-    is_containerd.then_some(Engine::Docker)
+        && has_path(root, "io.containerd.metadata.v1.bolt/meta.db");
+    is_containerd.then_some(ContainerEngine::Docker)
 }
 
 /// Whether other users cannot write to a directory. Otherwise one of them could plant a tool's structure there to
 /// exclude the files of another.
-fn is_private(directory: &dyn Directory) -> bool {
-    directory.metadata().is_ok_and(|metadata| !metadata.is_shared(|| directory.xattrs()))
+fn is_writable_only_by_owner(directory: &dyn Directory) -> bool {
+    directory.metadata().is_ok_and(|metadata| !metadata.is_writable_by_others(|| directory.xattrs()))
 }
 
-fn name_of(path: &Path) -> Option<&str> {
+fn file_name_str(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()
 }
 
-fn open(parent_dir: &dyn Directory, name: &str) -> Option<Arc<dyn Directory>> {
+fn open_subdirectory(parent_dir: &dyn Directory, name: &str) -> Option<Arc<dyn Directory>> {
     parent_dir.directory(Name::new(name).ok()?).ok()
 }
 
 /// Whether a relative path exists below a directory.
-fn has(directory: &dyn Directory, relative: &str) -> bool {
+fn has_path(directory: &dyn Directory, relative: &str) -> bool {
     match relative.split_once('/') {
-        Some((name, rest)) => open(directory, name).is_some_and(|subdirectory| has(&*subdirectory, rest)),
+        Some((name, rest)) => {
+            open_subdirectory(directory, name).is_some_and(|subdirectory| has_path(&*subdirectory, rest))
+        }
         None => Name::new(relative).and_then(|name| directory.stat_cached(name)).is_ok(),
     }
 }

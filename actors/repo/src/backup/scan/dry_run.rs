@@ -6,26 +6,26 @@ use protocol::{ids::SeriesId, names::ObjectName, path::PathBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Need, ParentChunks, Step, Supply,
-    disks::{Disks, volumes::Volumes},
-    output::dry_run::{Dry, DryRunListener, DryRunOutcome},
-    scanner::{Scanner, ScannerArguments},
+    ParentChunks, ParentNode, ParentNodeRequest, WalkStep,
+    disks::{ExpectedDisks, volumes::VolumeTable},
+    output::dry_run::{DryRunListener, DryRunListing, DryRunOutcome},
+    scanner::{ScannerArguments, SourceScanner},
 };
 use crate::{
     backup::{
-        parents::baseline::files_at,
-        rules::Rules,
-        sources::{self, plan::Plan},
+        parents::baseline::time_of_files,
+        rules::BackupRules,
+        sources::{self, plan::SourceTree},
     },
-    buffers::Buffers,
-    chunker::Cutter,
-    context::Context,
+    buffers::BufferPool,
+    chunker::ChunkCutter,
+    context::RepoContext,
     error::{self, RepoError},
-    index::Segments,
-    problems::Problems,
-    progress::Progress,
+    index::IndexSegments,
+    problems::FileProblems,
+    progress::RunProgress,
     view::{
-        View,
+        SnapshotView,
         snapshot::{self, Snapshot},
     },
 };
@@ -34,77 +34,87 @@ use crate::{
 /// build on, newest first, with their index: only they show that a directory has become empty.
 #[env::boxed]
 pub async fn dry_run(
-    context: Context,
+    context: RepoContext,
     sources: Vec<PathBuf>,
-    rules: Rules,
-    parents: Option<(SeriesId, Vec<ObjectName>, Segments)>,
+    rules: BackupRules,
+    parents: Option<(SeriesId, Vec<ObjectName>, IndexSegments)>,
     listener: DryRunListener,
-    progress: Arc<Progress>,
+    progress: Arc<RunProgress>,
     cancel: CancellationToken,
 ) -> Result<DryRunOutcome, RepoError> {
     let files = context.files.clone();
     let clock = context.clock.clone();
     let blocking = context.blocking.clone();
     let keys = context.keys.clone();
-    let buffers = Arc::new(Buffers::new(1));
+    let buffers = Arc::new(BufferPool::new(1));
     let scanner_buffers = buffers.clone();
     let scanner_cancel = cancel.clone();
     let series = parents.as_ref().map(|(series, ..)| *series);
     let (parent_commits, view) =
-        parents.map(|(_, commits, segments)| (commits, View::new(context.clone(), segments))).unzip();
+        parents.map(|(_, commits, segments)| (commits, SnapshotView::new(context.clone(), segments))).unzip();
 
     let create_scanner = move |parents: Vec<Snapshot>| {
-        let mut disks = Disks::default();
+        let mut disks = ExpectedDisks::default();
         for parent in parents.iter().filter(|parent| Some(parent.commit.series) == series) {
             disks.expect_from(parent, &keys, &rules);
         }
-        sources::check(&*files, &sources, &rules, &progress)?;
-        let (matcher, protected) = sources::prepare(&*files, &sources, &rules, &progress)?;
-        let listing = Dry::new(listener, scanner_cancel.clone());
+        sources::check_any_usable(&*files, &sources, &rules, &progress)?;
+        let (matcher, protected) = sources::prepare_rules(&*files, &sources, &rules, &progress)?;
+        let listing = DryRunListing::new(listener, scanner_cancel.clone());
         let arguments = ScannerArguments {
             blocking,
             files,
             clock,
-            cutter: Cutter::new(&keys.domain.chunker, &keys.secrets.gear)?,
+            cutter: ChunkCutter::new(&keys.domain.chunker, &keys.secrets.gear_table)?,
             keys,
             buffers: scanner_buffers,
             progress,
-            plan: Plan::new(&sources)?,
+            source_tree: SourceTree::new(&sources)?,
             matcher,
-            protected,
-            parents: parents.iter().map(|parent| parent.manifest.directory()).collect(),
-            previous_at: parents.last().map(files_at),
-            volumes: Volumes::new(parents.first().map(|newest| newest.manifest.volumes.clone()).unwrap_or_default()),
+            protected_dirs: protected,
+            parent_roots: parents.iter().map(|parent| parent.manifest.root_directory()).collect(),
+            oldest_parent_time: parents.last().map(time_of_files),
+            volumes: VolumeTable::new(
+                parents.first().map(|newest| newest.manifest.volumes.clone()).unwrap_or_default(),
+            ),
             disks,
             parent_chunks: ParentChunks { suspects: Arc::default(), known: Arc::default() },
-            wind_up: scanner_cancel,
+            end_part: scanner_cancel,
         };
-        Ok::<_, RepoError>(Box::new(Scanner::with(arguments, Some(listing))))
+        Ok::<_, RepoError>(Box::new(SourceScanner::with_dry_run(arguments, Some(listing))))
     };
 
     let walk = Box::pin(async {
         let mut parents = Vec::new();
         for commit in parent_commits.unwrap_or_default() {
-            parents.extend(unless_damaged(snapshot::show(&context, commit).await)?);
+            parents.extend(unless_damaged(snapshot::load_snapshot(&context, commit).await)?);
         }
 
-        let mut scanner = context.run(move || create_scanner(parents)).await?;
-        let mut problems = Problems::default();
+        let mut scanner = context.run_blocking(move || create_scanner(parents)).await?;
+        let mut problems = FileProblems::default();
         while !scanner.has_finished() {
             let step;
-            (step, scanner) = context.run(move || (scanner.step(), scanner)).await;
+            (step, scanner) = context.run_blocking(move || (scanner.step(), scanner)).await;
             match (step, &view) {
                 _ if cancel.is_cancelled() => return Err(RepoError::cancelled()),
-                (Step::Batch(batch), _) => {
+                (WalkStep::Batch(batch), _) => {
                     problems.merge(batch.problems);
-                    buffers.give(batch.data);
+                    buffers.give_back(batch.data);
                 }
-                (Step::Need(request), Some(View { trees, .. })) => scanner.supply(match request {
-                    Need::Names(branch) => Supply::Names(unless_damaged(trees.names(&branch).await)?),
-                    Need::Pieces(list) => Supply::Pieces(unless_damaged(trees.pieces(&list).await)?),
-                }),
-                (Step::Need(_), None) => return Err(RepoError::internal("a dry run asked for a parent snapshot")),
-                (Step::Failed(error), _) => return Err(error),
+                (WalkStep::NeedsParentNode(request), Some(SnapshotView { trees, .. })) => {
+                    scanner.supply_parent_node(match request {
+                        ParentNodeRequest::DirectoryNode(branch) => {
+                            ParentNode::DirectoryNode(unless_damaged(trees.node_names(&branch).await)?)
+                        }
+                        ParentNodeRequest::PieceList(list) => {
+                            ParentNode::PieceList(unless_damaged(trees.read_piece_list(&list).await)?)
+                        }
+                    })
+                }
+                (WalkStep::NeedsParentNode(_), None) => {
+                    return Err(RepoError::internal("a dry run asked for a parent snapshot"));
+                }
+                (WalkStep::Failed(error), _) => return Err(error),
             }
         }
         Ok(DryRunOutcome { problems, ..scanner.into_dry_run_outcome() })
@@ -115,7 +125,12 @@ pub async fn dry_run(
 /// As in a backup, a damaged part of a parent counts as absent.
 fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
     match result {
-        Err(error) if matches!(error.kind, error::Kind::Corrupt | error::Kind::NotFound | error::Kind::Invalid) => {
+        Err(error)
+            if matches!(
+                error.kind,
+                error::RepoErrorKind::Corrupt | error::RepoErrorKind::NotFound | error::RepoErrorKind::Invalid
+            ) =>
+        {
             Ok(None)
         }
         result => result.map(Some),

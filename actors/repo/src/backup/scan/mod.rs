@@ -27,54 +27,54 @@ use std::{io, sync::Arc};
 use env::files::Xattr;
 use protocol::format::{
     content::{Piece, PieceList},
-    tree::{Branch, Entry, Names, What},
+    tree::{Branch, Entry, EntryContent, Names},
 };
 
 pub use self::{
-    disks::{Disks, digest as coverage_digest, volumes::Volumes},
+    disks::{ExpectedDisks, digest as coverage_digest, volumes::VolumeTable},
     dry_run::dry_run,
     output::dry_run::{DryRunEntry, DryRunListener, DryRunOutcome},
-    scanner::{Scanner, ScannerArguments},
+    scanner::{ScannerArguments, SourceScanner},
 };
-use super::{parents::known_chunks::KnownChunks, pipeline::batch::Batch};
-use crate::{error::RepoError, index::Suspects};
+use super::{parents::known_chunks::KnownChunks, pipeline::batch::PlaintextBatch};
+use crate::{error::RepoError, index::LostChunks};
 
 /// The result of one step of the walk.
 #[derive(Debug)]
-pub enum Step {
+pub enum WalkStep {
     /// A batch is full, or the walk has finished or is suspended.
-    Batch(Batch),
+    Batch(PlaintextBatch),
     /// Something must be supplied before the next step.
-    Need(Need),
+    NeedsParentNode(ParentNodeRequest),
     /// Reading a stream failed, which ends the backup.
     Failed(RepoError),
 }
 
 /// A node of a parent snapshot that the reader must fetch for the walk.
 #[derive(Debug, Clone)]
-pub enum Need {
+pub enum ParentNodeRequest {
     /// A directory node.
-    Names(Branch),
+    DirectoryNode(Branch),
     /// A file's piece list.
-    Pieces(PieceList),
+    PieceList(PieceList),
 }
 
-/// The answer to a [`Need`]; None if it cannot be read.
+/// The answer to a [`ParentNodeRequest`]; None if it cannot be read.
 #[derive(Debug)]
-pub enum Supply {
-    Names(Option<Names>),
-    Pieces(Option<Vec<Piece>>),
+pub enum ParentNode {
+    DirectoryNode(Option<Names>),
+    PieceList(Option<Vec<Piece>>),
 }
 
 /// The chunks of the parent snapshots, as far as the walk deals with them under one lease.
 pub struct ParentChunks {
     /// Those that may have been lost since.
-    pub suspects: Arc<Suspects>,
+    pub suspects: Arc<LostChunks>,
     /// Receives those of the files that are read again.
     pub known: Arc<KnownChunks>,
 }
 
-pub(super) fn describe(error: &io::Error) -> String {
+pub(super) fn describe_io_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "it does not exist".into(),
         io::ErrorKind::PermissionDenied => "permission denied".into(),
@@ -82,24 +82,24 @@ pub(super) fn describe(error: &io::Error) -> String {
     }
 }
 
-fn broken_stream(error: &io::Error) -> RepoError {
+fn broken_stream_error(error: &io::Error) -> RepoError {
     RepoError::invalid(format!("reading the stream failed, so no snapshot was created: {error}"))
 }
 
 /// The estimated memory of extended attributes.
-fn xattrs_len(xattrs: &[Xattr]) -> usize {
+fn xattrs_memory_bytes(xattrs: &[Xattr]) -> usize {
     xattrs.iter().map(|xattr| size_of::<Xattr>() + xattr.len()).sum()
 }
 
 pub(super) fn is_directory(entry: &Entry) -> bool {
-    matches!(entry.what, What::Directory { .. })
+    matches!(entry.what, EntryContent::Directory { .. })
 }
 
 pub(super) fn is_file(entry: &Entry) -> bool {
-    matches!(entry.what, What::File { .. })
+    matches!(entry.what, EntryContent::File { .. })
 }
 
 /// Whether an entry is a directory that is not empty.
-pub(super) fn has_contents(entry: &Entry) -> bool {
-    matches!(&entry.what, What::Directory { content } if !content.is_empty())
+pub(super) fn is_nonempty_directory(entry: &Entry) -> bool {
+    matches!(&entry.what, EntryContent::Directory { content } if !content.is_empty())
 }

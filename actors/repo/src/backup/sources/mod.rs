@@ -12,35 +12,41 @@ use env::{Files, files};
 use protocol::{limits, path::PathBuf};
 
 use super::{
-    rules::{Rules, matcher::Matcher, protected::Identities, review},
-    scan::describe,
+    rules::{BackupRules, matcher::ExclusionMatcher, protected::ProtectedIdentities, review},
+    scan::describe_io_error,
 };
-use crate::{error::RepoError, progress::Progress};
+use crate::{error::RepoError, progress::RunProgress};
 
 /// The manifest lists the sources. The rest of its space is for exclusions, problems, volumes and owners.
 const SOURCES_BYTES_MAX: usize = limits::MANIFEST_BYTES_MAX / 2;
 
 /// Compiles and reviews the rules for these sources, and identifies the protected directories.
-pub fn prepare(
+pub fn prepare_rules(
     files: &dyn Files,
     sources: &[PathBuf],
-    rules: &Rules,
-    progress: &Progress,
-) -> Result<(Matcher, Identities), RepoError> {
-    let mut matcher = Matcher::new(&Rules { ignores_case: files.system().ignores_case(), ..rules.clone() })?;
+    rules: &BackupRules,
+    progress: &RunProgress,
+) -> Result<(ExclusionMatcher, ProtectedIdentities), RepoError> {
+    let mut matcher =
+        ExclusionMatcher::new(&BackupRules { ignores_case: files.system().ignores_case(), ..rules.clone() })?;
     for source in sources {
-        progress.access(Some(source));
-        matcher.resolve_links(files, source);
+        progress.record_access(Some(source));
+        matcher.add_real_path_alias(files, source);
     }
-    progress.access(None);
-    for warning in review::before_walk(&matcher, sources) {
+    progress.record_access(None);
+    for warning in review::warnings_before_walk(&matcher, sources) {
         progress.warn(warning);
     }
-    Ok((matcher, identify(files, rules)?))
+    Ok((matcher, identify_protected_dirs(files, rules)?))
 }
 
 /// Fails if none of the sources can be backed up.
-pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &Progress) -> Result<(), RepoError> {
+pub fn check_any_usable(
+    files: &dyn Files,
+    sources: &[PathBuf],
+    rules: &BackupRules,
+    progress: &RunProgress,
+) -> Result<(), RepoError> {
     if sources.iter().map(|source| source.as_os_str().len() + 2).sum::<usize>() > SOURCES_BYTES_MAX {
         return Err(RepoError::invalid(format!(
             "the paths to back up are longer than {} MiB in total: name their directories instead, or make several \
@@ -49,11 +55,11 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
         )));
     }
 
-    let protected = identify(files, rules)?;
+    let protected = identify_protected_dirs(files, rules)?;
     let refusal = |source: &PathBuf| {
-        progress.access(Some(source));
+        progress.record_access(Some(source));
         let path = source.display();
-        if let Some(protection) = protected.of_source(files, source) {
+        if let Some(protection) = protected.protection_of_source(files, source) {
             return Some(RepoError::invalid(format!("{path} cannot be backed up: {}", protection.reason())));
         }
         // A directory that cannot be listed would be stored as an empty one.
@@ -65,19 +71,20 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
             io::ErrorKind::NotFound => {
                 RepoError::missing_source(format!("none of the paths to back up exists: {path}"))
             }
-            _ => {
-                RepoError::invalid(format!("none of the paths to back up is accessible: {path}: {}", describe(&error)))
-            }
+            _ => RepoError::invalid(format!(
+                "none of the paths to back up is accessible: {path}: {}",
+                describe_io_error(&error)
+            )),
         })
     };
 
     // This is `None` as soon as one source is usable. Otherwise the first source's refusal is the error.
     let refusals: Option<Vec<RepoError>> = sources.iter().map(refusal).collect();
-    progress.access(None);
+    progress.record_access(None);
     refusals.into_iter().flatten().next().map_or(Ok(()), Err)
 }
 
-fn identify(files: &dyn Files, rules: &Rules) -> Result<Identities, RepoError> {
-    let identities = rules.protected.identify(files);
+fn identify_protected_dirs(files: &dyn Files, rules: &BackupRules) -> Result<ProtectedIdentities, RepoError> {
+    let identities = rules.protected_dirs.identify(files);
     identities.map_err(|error| RepoError::invalid("the client's data directory cannot be read").because(error))
 }

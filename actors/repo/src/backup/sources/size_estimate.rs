@@ -12,140 +12,154 @@ use env::{
 };
 use protocol::path::{Path, PathBuf};
 
-use super::prepare;
+use super::prepare_rules;
 use crate::{
     backup::rules::{
-        Rules,
-        matcher::{Matcher, Source},
-        protected::Identities,
+        BackupRules,
+        matcher::{ExclusionMatcher, WalkedSource},
+        protected::ProtectedIdentities,
         rule_files::{self, IgnoreFile},
         tool_data,
     },
     data_dirs::DataDir,
-    progress::Progress,
+    progress::RunProgress,
 };
 
 /// The number of entries examined in one step.
 const STEP_NAMES: usize = 1000;
 /// The estimate is suspended once the backup has extended its lead in so many steps in a row. It would repeat the
 /// backup's `stat` of every name, and finish too late to be shown.
-const LOST_STEPS_MAX: u32 = 3;
+const STEPS_BEHIND_MAX: u32 = 3;
 /// Deeper directories are not counted, because each level holds a file descriptor.
 const DEPTH_MAX: usize = 64;
 
 /// Sums the file sizes in the sources and reports the total to `progress`. Returns the unfinished count if the backup
 /// outruns it.
 #[env::boxed]
-pub async fn count(
+pub async fn estimate_size(
     files: Arc<dyn Files>,
     blocking: &dyn Blocking,
     sources: &[PathBuf],
-    rules: &Rules,
-    progress: &Progress,
-) -> Option<PausedCount> {
+    rules: &BackupRules,
+    progress: &RunProgress,
+) -> Option<SuspendedSizeEstimate> {
     let source_files = files.clone();
     let paths = sources.to_vec();
     let rules = rules.clone();
-    let prepared = run_blocking(blocking, move || prepare(&*source_files, &paths, &rules, &Progress::default())).await;
+    let prepared =
+        run_blocking(blocking, move || prepare_rules(&*source_files, &paths, &rules, &RunProgress::default())).await;
     let (matcher, protected) = prepared.ok()?;
     let all_sources: BTreeSet<&Path> = sources.iter().map(PathBuf::as_path).collect();
     let is_outermost = |source: &&PathBuf| !source.ancestors().skip(1).any(|ancestor| all_sources.contains(ancestor));
     let sources = sources.iter().filter(is_outermost).cloned().collect();
-    let count = Count { files, matcher, protected, sources, source: None, open: Vec::new(), file_count: 0, bytes: 0 };
-    PausedCount(Box::new(count)).resume(blocking, progress).await
+    let count = SizeEstimator {
+        files,
+        matcher,
+        protected_dirs: protected,
+        pending_sources: sources,
+        current_source: None,
+        open_directories: Vec::new(),
+        file_count: 0,
+        bytes: 0,
+    };
+    SuspendedSizeEstimate(Box::new(count)).resume(blocking, progress).await
 }
 
 /// An unfinished count. A backup that has passed its small files may take days for the large ones.
-pub struct PausedCount(Box<Count>);
+pub struct SuspendedSizeEstimate(Box<SizeEstimator>);
 
-impl PausedCount {
+impl SuspendedSizeEstimate {
     /// Counts on, and reports the total to `progress` at the end. Returns the unfinished count if the backup outruns
     /// it.
     #[env::boxed]
-    pub async fn resume(self, blocking: &dyn Blocking, progress: &Progress) -> Option<Self> {
+    pub async fn resume(self, blocking: &dyn Blocking, progress: &RunProgress) -> Option<Self> {
         let Self(mut count) = self;
         let mut steps_falling_behind = 0;
-        while !(count.sources.is_empty() && count.open.is_empty()) {
-            if steps_falling_behind == LOST_STEPS_MAX {
+        while !(count.pending_sources.is_empty() && count.open_directories.is_empty()) {
+            if steps_falling_behind == STEPS_BEHIND_MAX {
                 return Some(Self(count));
             }
-            let lag_before = count.lag(progress);
+            let lag_before = count.files_behind_backup(progress);
             count = run_blocking(blocking, move || {
                 for _ in 0..STEP_NAMES {
-                    count.next();
+                    count.examine_next_entry();
                 }
                 count
             })
             .await;
-            steps_falling_behind = if count.lag(progress) > lag_before { steps_falling_behind + 1 } else { 0 };
+            steps_falling_behind =
+                if count.files_behind_backup(progress) > lag_before { steps_falling_behind + 1 } else { 0 };
         }
-        progress.expect(count.bytes);
+        progress.set_estimated_bytes(count.bytes);
         None
     }
 }
 
-struct Count {
+struct SizeEstimator {
     files: Arc<dyn Files>,
-    matcher: Matcher,
-    protected: Identities,
+    matcher: ExclusionMatcher,
+    protected_dirs: ProtectedIdentities,
     /// The sources not yet started.
-    sources: Vec<PathBuf>,
+    pending_sources: Vec<PathBuf>,
     /// The source that is being counted.
-    source: Option<Source>,
+    current_source: Option<WalkedSource>,
     /// The stack of open directories, starting with the source.
-    open: Vec<DirectoryFrame>,
+    open_directories: Vec<EstimatorFrame>,
     file_count: u64,
     bytes: u64,
 }
 
-struct DirectoryFrame {
+struct EstimatorFrame {
     path: PathBuf,
     directory: Arc<dyn Directory>,
     device: u64,
     names: Names,
-    next: usize,
+    next_index: usize,
     ignore_files: Vec<IgnoreFile>,
 }
 
-impl Count {
-    /// The number of files by which the backup is ahead.
-    fn lag(&self, progress: &Progress) -> u64 {
+impl SizeEstimator {
+    fn files_behind_backup(&self, progress: &RunProgress) -> u64 {
         progress.files.get().saturating_sub(self.file_count)
     }
 
     /// Examines one entry. Returns `None` if it was skipped.
-    fn next(&mut self) -> Option<()> {
-        let Some(frame) = self.open.last_mut() else {
-            let source =
-                self.sources.pop().filter(|source| self.protected.of_source(&*self.files, source).is_none())?;
-            self.source = Some(self.matcher.source(&source, &[]));
+    fn examine_next_entry(&mut self) -> Option<()> {
+        let Some(frame) = self.open_directories.last_mut() else {
+            let source = self
+                .pending_sources
+                .pop()
+                .filter(|source| self.protected_dirs.protection_of_source(&*self.files, source).is_none())?;
+            self.current_source = Some(self.matcher.prepare_source(&source, &[]));
             let metadata = self.files.stat(&source).ok()?;
             return match metadata.kind {
-                Kind::Directory => self.enter(self.files.directory(&source).ok()?, source),
-                _ => self.add(&metadata),
+                Kind::Directory => self.enter_directory(self.files.directory(&source).ok()?, source),
+                _ => self.add_if_file(&metadata),
             };
         };
-        frame.next += 1;
-        let Some(name) = frame.names.get(frame.next - 1) else { return self.open.pop().map(drop) };
+        frame.next_index += 1;
+        let Some(name) = frame.names.get(frame.next_index - 1) else { return self.open_directories.pop().map(drop) };
         let path = frame.path.join(name);
         let current_dir = frame.directory.clone();
         let name = Name::last_of(&path).ok()?;
         let metadata = self.stat_if_included(&*current_dir, &path)?;
         match metadata.kind {
-            Kind::Directory if self.open.len() < DEPTH_MAX => self.enter(current_dir.directory(name).ok()?, path),
-            _ => self.add(&metadata),
+            Kind::Directory if self.open_directories.len() < DEPTH_MAX => {
+                self.enter_directory(current_dir.directory(name).ok()?, path)
+            }
+            _ => self.add_if_file(&metadata),
         }
     }
 
-    fn add(&mut self, metadata: &Metadata) -> Option<()> {
+    fn add_if_file(&mut self, metadata: &Metadata) -> Option<()> {
         self.file_count += u64::from(metadata.kind == Kind::File);
         (metadata.kind == Kind::File).then(|| self.bytes = self.bytes.saturating_add(metadata.len))
     }
 
     /// Lists a directory and makes it the current one. Returns `None` if it is unreadable or its contents are excluded.
-    fn enter(&mut self, directory: Arc<dyn Directory>, path: PathBuf) -> Option<()> {
+    fn enter_directory(&mut self, directory: Arc<dyn Directory>, path: PathBuf) -> Option<()> {
         let metadata = directory.metadata().ok()?;
-        let is_other_device = self.open.first().is_some_and(|source| source.device != metadata.device);
+        let is_other_device = self.open_directories.first().is_some_and(|source| source.device != metadata.device);
         if is_other_device && directory.is_virtual().ok()? {
             return None;
         }
@@ -153,25 +167,34 @@ impl Count {
         let mut names = directory.names().ok()?;
         names.sort();
         let listing = (&*directory, &metadata, &names);
-        let has_marker =
-            self.matcher.rules_at(&path).any(|rules| rule_files::marker(rules, listing, &|_, _| ()).is_some());
+        let has_marker = self
+            .matcher
+            .rules_at(&path)
+            .any(|rules| rule_files::find_trusted_marker(rules, listing, &|_, _| ()).is_some());
         if has_marker {
             return None;
         }
-        if DataDir::recognize(&*directory, Some(&names)).is_some_and(|data_dir| data_dir.is_whole) {
+        if DataDir::recognize(&*directory, Some(&names)).is_some_and(|data_dir| data_dir.owns_all_entries) {
             return None;
         }
 
         let ignores_case = self.matcher.rules().ignores_case;
         let mut ignore_files = Vec::new();
-        for name in IgnoreFile::names(&self.matcher, &path) {
-            if names.has(&name)
+        for name in IgnoreFile::names_in_effect(&self.matcher, &path) {
+            if names.contains(&name)
                 && let Ok((file, _)) = IgnoreFile::read(&path, &name, &*directory, &metadata, ignores_case)
             {
                 ignore_files.push(file);
             }
         }
-        self.open.push(DirectoryFrame { path, directory, device: metadata.device, names, next: 0, ignore_files });
+        self.open_directories.push(EstimatorFrame {
+            path,
+            directory,
+            device: metadata.device,
+            names,
+            next_index: 0,
+            ignore_files,
+        });
         Some(())
     }
 
@@ -180,12 +203,12 @@ impl Count {
         let name = Name::last_of(path).ok()?;
         let cached_dir = || current_dir.stat_cached(name).ok().filter(|metadata| metadata.kind == Kind::Directory);
         let is_dir = || cached_dir().is_some();
-        let ignore_files = self.open.iter().flat_map(|frame| &frame.ignore_files);
-        let ignore_pattern = ignore_files.rev().find_map(|file| file.decide(path, &is_dir));
-        let pattern = self.matcher.decide(path, &is_dir, self.source.as_slice(), ignore_pattern);
+        let ignore_files = self.open_directories.iter().flat_map(|frame| &frame.ignore_files);
+        let ignore_pattern = ignore_files.rev().find_map(|file| file.deciding_pattern(path, &is_dir));
+        let pattern = self.matcher.deciding_pattern(path, &is_dir, self.current_source.as_slice(), ignore_pattern);
 
-        let source_device = self.open.first()?.device;
-        let names = &self.open.last()?.names;
+        let source_device = self.open_directories.first()?.device;
+        let names = &self.open_directories.last()?.names;
         let is_excluded_mount = || {
             self.matcher.rules_at(path).any(|rules| rules.one_file_system)
                 && names.may_be_directory(name.as_os())
@@ -196,15 +219,17 @@ impl Count {
         }
 
         let metadata = current_dir.stat(name).ok()?;
-        let source = &self.source.as_ref()?.path;
+        let source = &self.current_source.as_ref()?.path;
         // A negated pattern overrides the built-in exclusions.
-        if pattern.is_none() && tool_data::exclusion(&self.matcher, source, current_dir, path, &metadata).is_some() {
+        if pattern.is_none()
+            && tool_data::exclusion_reason(&self.matcher, source, current_dir, path, &metadata).is_some()
+        {
             return None;
         }
         if metadata.kind == Kind::File && self.matcher.is_too_large(path, metadata.len) {
             return None;
         }
-        if self.protected.of_entry(current_dir, path, &metadata).is_some() {
+        if self.protected_dirs.protection_of_entry(current_dir, path, &metadata).is_some() {
             return None;
         }
         Some(metadata)

@@ -17,27 +17,27 @@ use protocol::{
 
 use crate::{
     backup::{
-        import::{EntrySource, Import, ImportOrigin},
-        scan::Scanner,
+        import::{EntrySource, ImportOrigin, SharedImport},
+        scan::SourceScanner,
     },
     error::RepoError,
 };
 
 /// Input that a backup stores instead of walking its sources.
 #[derive(Clone)]
-pub struct Stream {
+pub struct BackupStream {
     /// `None` once reading has begun.
-    unread: Arc<Mutex<Option<Input>>>,
-    import: Option<Arc<Import>>,
+    unread_input: Arc<Mutex<Option<StreamInput>>>,
+    import: Option<Arc<SharedImport>>,
 }
 
-enum Input {
+enum StreamInput {
     /// The content of the file with this name in the root directory.
     File(Blob, Box<dyn SourceFile>),
-    Import(Arc<Import>),
+    Import(Arc<SharedImport>),
 }
 
-impl Stream {
+impl BackupStream {
     /// Stores `source` as the file `/name`, with its attributes and the length actually read. Fails unless `name` is a
     /// single path component.
     pub fn new(name: OsString, source: Box<dyn SourceFile>) -> Result<Self, RepoError> {
@@ -45,7 +45,7 @@ impl Stream {
         if tree::check_name(&name.0).is_err() {
             return Err(RepoError::invalid(format!("{name:?} is not a valid file name")));
         }
-        Ok(Self { unread: Arc::new(Mutex::new(Some(Input::File(name, source)))), import: None })
+        Ok(Self { unread_input: Arc::new(Mutex::new(Some(StreamInput::File(name, source)))), import: None })
     }
 
     /// The entries of a snapshot that is imported.
@@ -53,8 +53,8 @@ impl Stream {
     /// The backup's sources are the absolute paths that the original was made from. Entries that are relative to them
     /// are moved there. If the backup has no sources, the topmost entries become the snapshot's sources.
     pub fn import(origin: ImportOrigin, entries: Box<dyn EntrySource>) -> Self {
-        let import = Import::new(origin, entries);
-        Self { unread: Arc::new(Mutex::new(Some(Input::Import(import.clone())))), import: Some(import) }
+        let import = SharedImport::new(origin, entries);
+        Self { unread_input: Arc::new(Mutex::new(Some(StreamInput::Import(import.clone())))), import: Some(import) }
     }
 
     /// The origin of the snapshot, if this is an import.
@@ -62,17 +62,21 @@ impl Stream {
         self.import.as_ref().map(|import| &import.origin)
     }
 
-    pub(in crate::backup) fn as_import(&self) -> Option<&Arc<Import>> {
+    pub(in crate::backup) fn as_import(&self) -> Option<&Arc<SharedImport>> {
         self.import.as_ref()
     }
 
     /// Hands the input to a new scanner. This succeeds once.
-    pub(in crate::backup) fn start(&self, scanner: &mut Scanner, sources: Vec<PathBuf>) -> Result<(), RepoError> {
-        let input = self.unread.lock().unwrap_or_else(PoisonError::into_inner).take();
+    pub(in crate::backup) fn hand_to_scanner(
+        &self,
+        scanner: &mut SourceScanner,
+        sources: Vec<PathBuf>,
+    ) -> Result<(), RepoError> {
+        let input = self.unread_input.lock().unwrap_or_else(PoisonError::into_inner).take();
         match input {
-            Some(Input::File(name, source)) => scanner.read_first(name, source),
-            Some(Input::Import(import)) => {
-                scanner.import(import, sources);
+            Some(StreamInput::File(name, source)) => scanner.start_with_stream(name, source),
+            Some(StreamInput::Import(import)) => {
+                scanner.start_with_import(import, sources);
                 Ok(())
             }
             None => Err(RepoError::invalid("the stream was already partly read and cannot be read a second time")),
@@ -80,7 +84,7 @@ impl Stream {
     }
 }
 
-impl fmt::Debug for Stream {
+impl fmt::Debug for BackupStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Stream").field("import", &self.import_origin()).finish_non_exhaustive()
     }

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use env::{
     Files,
-    files::{is_access_list, named, narrow_groups},
+    files::{is_access_list, named_acl_entries, narrow_groups},
 };
 use protocol::{
     format::{
         manifest::{Manifest, Owner},
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     path::{OsStr, OsStrExt as _, OsString},
 };
@@ -25,26 +25,26 @@ const NO_GROUP: u32 = u32::MAX;
 
 /// The mapping from stored user and group ids to local ones.
 #[derive(Debug, Default)]
-pub struct Owners {
-    users: Known,
-    groups: Known,
+pub struct OwnerMapping {
+    users: IdMapping,
+    groups: IdMapping,
     /// Whether entries get their stored ids even if those mean other accounts here, as they do for root.
     keeps_ids: bool,
 }
 
 /// The mapping for either users or groups.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Known {
+struct IdMapping {
     /// Local ids by stored id, where they differ.
-    moved: BTreeMap<u32, u32>,
+    renumbered: BTreeMap<u32, u32>,
     /// Stored ids that cannot be mapped by name and belong to another local account.
-    others: BTreeSet<u32>,
+    mistaken: BTreeSet<u32>,
 }
 
-impl Known {
+impl IdMapping {
     /// Maps stored owners to this machine's ids by their names. `local_id_of` looks up the local id of a name, and
     /// `local_name_of` the local name of an id. Nothing is mapped to or from root.
-    fn here(
+    fn by_local_names(
         owners: &[Owner],
         local_id_of: impl Fn(&OsStr) -> Option<u32>,
         local_name_of: impl Fn(u32) -> Option<OsString>,
@@ -53,8 +53,8 @@ impl Known {
         for Owner { id, name: stored_name } in owners.iter().filter(|owner| owner.id != 0) {
             match local_id_of(OsStr::from_bytes(&stored_name.0)) {
                 Some(local_id) if local_id == *id => {}
-                Some(local_id) if local_id != 0 => _ = mapping.moved.insert(*id, local_id),
-                _ if local_name_of(*id).is_some() => _ = mapping.others.insert(*id),
+                Some(local_id) if local_id != 0 => _ = mapping.renumbered.insert(*id, local_id),
+                _ if local_name_of(*id).is_some() => _ = mapping.mistaken.insert(*id),
                 _ => {}
             }
         }
@@ -62,58 +62,59 @@ impl Known {
     }
 
     /// The local id for a stored one.
-    fn now(&self, id: u32) -> u32 {
-        self.moved.get(&id).copied().unwrap_or(id)
+    fn local_id(&self, id: u32) -> u32 {
+        self.renumbered.get(&id).copied().unwrap_or(id)
     }
 }
 
-impl Owners {
+impl OwnerMapping {
     /// Looks up the snapshot's users and groups on this machine.
-    pub fn here(manifest: &Manifest, files: &dyn Files, keeps_ids: bool) -> Self {
+    pub fn for_this_machine(manifest: &Manifest, files: &dyn Files, keeps_ids: bool) -> Self {
         Self {
             keeps_ids,
-            users: Known::here(&manifest.users, |name| files.user_id(name), |id| files.user(id)),
-            groups: Known::here(&manifest.groups, |name| files.group_id(name), |id| files.group(id)),
+            users: IdMapping::by_local_names(&manifest.users, |name| files.user_id(name), |id| files.user(id)),
+            groups: IdMapping::by_local_names(&manifest.groups, |name| files.group_id(name), |id| files.group(id)),
         }
     }
 
     /// Maps the entry's owner, group and ACLs to local ids, and clears unsafe setuid and setgid bits.
-    pub fn adapt(&self, entry: &mut Entry) {
+    pub fn map_to_local(&self, entry: &mut Entry) {
         let attributes = &mut entry.attributes;
-        if matches!(entry.what, What::File { .. }) {
+        if matches!(entry.what, EntryContent::File { .. }) {
             // A mistaken id belongs to another account here, whose privileges the file must not grant.
-            if self.users.others.contains(&attributes.uid) {
+            if self.users.mistaken.contains(&attributes.uid) {
                 attributes.mode &= !SETUID;
             }
-            if self.groups.others.contains(&attributes.gid) {
+            if self.groups.mistaken.contains(&attributes.gid) {
                 attributes.mode &= !SETGID;
             }
         }
-        let is_mistaken = |gid: u32| self.groups.others.contains(&gid);
+        let is_mistaken = |gid: u32| self.groups.mistaken.contains(&gid);
         let has_mistaken_group = is_mistaken(attributes.gid);
-        let is_narrowed = has_mistaken_group && self.keeps_ids && !matches!(entry.what, What::Symlink { .. });
+        let is_narrowed = has_mistaken_group && self.keeps_ids && !matches!(entry.what, EntryContent::Symlink { .. });
         // `None` stands for the owning group, and `Some` for a group that an ACL names.
         let loses_access = |acl_group: Option<u32>| acl_group.map_or(is_narrowed, is_mistaken);
         attributes.mode = narrow_groups(attributes.mode, &mut entry.xattrs, loses_access);
 
-        attributes.uid = self.users.now(attributes.uid);
-        attributes.gid = if has_mistaken_group && !self.keeps_ids { NO_GROUP } else { self.groups.now(attributes.gid) };
+        attributes.uid = self.users.local_id(attributes.uid);
+        attributes.gid =
+            if has_mistaken_group && !self.keeps_ids { NO_GROUP } else { self.groups.local_id(attributes.gid) };
         for list in entry.xattrs.iter_mut().filter(|xattr| is_access_list(xattr)) {
-            for (is_user, id) in named(&mut list.value.0) {
+            for (is_user, id) in named_acl_entries(&mut list.value.0) {
                 let mapping = if is_user { &self.users } else { &self.groups };
-                *id = mapping.now(u32::from_le_bytes(*id)).to_le_bytes();
+                *id = mapping.local_id(u32::from_le_bytes(*id)).to_le_bytes();
             }
         }
     }
 
     /// The number of users and groups with a different local id.
-    pub fn renumbered(&self) -> u64 {
-        (self.users.moved.len() + self.groups.moved.len()) as u64
+    pub fn renumbered_count(&self) -> u64 {
+        (self.users.renumbered.len() + self.groups.renumbered.len()) as u64
     }
 
     /// The number of unmapped users and groups whose id belongs to another local account.
-    pub fn mistaken(&self) -> u64 {
-        (self.users.others.len() + self.groups.others.len()) as u64
+    pub fn mistaken_count(&self) -> u64 {
+        (self.users.mistaken.len() + self.groups.mistaken.len()) as u64
     }
 }
 
@@ -121,34 +122,34 @@ impl Owners {
 mod tests {
     use protocol::{
         codec::blob::Blob,
-        format::tree::{Attributes, Xattr},
+        format::tree::{EntryAttributes, Xattr},
     };
 
     use super::*;
 
     /// Root, a user whose local id is 0, a renumbered user, two whose ids were reused, and an unchanged one.
-    fn known() -> Known {
+    fn known() -> IdMapping {
         let owner = |(id, name): (u32, &str)| Owner { id, name: Blob(name.into()) };
         let were = [(0, "root"), (7, "toor"), (1000, "ada"), (1001, "ben"), (1002, "cy"), (1003, "di")].map(owner);
         let are = [("root", 5), ("toor", 0), ("ada", 1001), ("eve", 1002), ("di", 1003)];
         let number = |name: &OsStr| are.into_iter().find(|(called, _)| name == *called).map(|(_, id)| id);
         let name = |id| are.into_iter().find(|(_, number)| *number == id).map(|(called, _)| called.into());
-        Known::here(&were, number, name)
+        IdMapping::by_local_names(&were, number, name)
     }
 
     #[test]
     fn nobody_becomes_root_by_a_name() {
         let moved = BTreeMap::from([(1000, 1001)]);
         let others = BTreeSet::from([1001, 1002]);
-        assert_eq!(known(), Known { moved, others });
+        assert_eq!(known(), IdMapping { renumbered: moved, mistaken: others });
     }
 
     #[test]
     fn an_unknown_group_does_not_lend_its_permissions_to_the_one_with_its_id() {
         let adapted = |gid, keeps_ids| {
-            let attributes = Attributes { gid, mode: 0o664, ..Attributes::default() };
-            let mut entry = Entry::new(Blob(b"a".to_vec()), attributes, What::Fifo);
-            Owners { groups: known(), keeps_ids, ..Owners::default() }.adapt(&mut entry);
+            let attributes = EntryAttributes { gid, mode: 0o664, ..EntryAttributes::default() };
+            let mut entry = Entry::new(Blob(b"a".to_vec()), attributes, EntryContent::Fifo);
+            OwnerMapping { groups: known(), keeps_ids, ..OwnerMapping::default() }.map_to_local(&mut entry);
             (entry.attributes.gid, entry.attributes.mode)
         };
         assert_eq!([adapted(1000, true), adapted(1002, true)], [(1001, 0o664), (1002, 0o644)]);
@@ -157,20 +158,20 @@ mod tests {
 
     #[test]
     fn acl_entries_are_mapped_by_name() {
-        let owners = Owners { users: known(), ..Owners::default() };
+        let owners = OwnerMapping { users: known(), ..OwnerMapping::default() };
         let list = |user: u32| {
             let entries = [(1_u16, u32::MAX), (2, user), (8, 1000), (16, u32::MAX)];
             let entries = entries.map(|(tag, id)| [&tag.to_le_bytes()[..], &[6, 0], &id.to_le_bytes()].concat());
             [&2_u32.to_le_bytes()[..], &entries.concat()].concat()
         };
         let xattr = |name: &[u8], value| Xattr { name: Blob(name.to_vec()), value: Blob(value) };
-        let attributes = Attributes { uid: 1002, gid: 1000, mode: 0o6755, ..Attributes::default() };
-        let mut entry = Entry::new(Blob(b"a".to_vec()), attributes, What::File { len: 0, content: Vec::new() });
+        let attributes = EntryAttributes { uid: 1002, gid: 1000, mode: 0o6755, ..EntryAttributes::default() };
+        let mut entry = Entry::new(Blob(b"a".to_vec()), attributes, EntryContent::File { len: 0, content: Vec::new() });
         entry.xattrs = vec![xattr(b"system.posix_acl_access", list(1000)), xattr(b"user.posix", list(1000))];
-        owners.adapt(&mut entry);
+        owners.map_to_local(&mut entry);
         assert_eq!(entry.xattrs[0].value.0, list(1001));
         assert_eq!(entry.xattrs[1].value.0, list(1000));
-        let Attributes { uid, gid, mode, .. } = entry.attributes;
+        let EntryAttributes { uid, gid, mode, .. } = entry.attributes;
         assert_eq!((uid, gid, mode), (1002, 1000, 0o2755), "another's program lends no rights");
     }
 }

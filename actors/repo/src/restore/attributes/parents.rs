@@ -7,28 +7,29 @@ use env::files::{Attributes, Directory, Kind};
 use patterns::below_root;
 use protocol::path::Path;
 
-use super::owners::Owners;
+use super::owners::OwnerMapping;
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
-    restore::{RestoreJob, RestoreOutcome, SETGID, target::prepare::Prepared, toctou_guard::EntrySwapRisk},
-    view::{View, snapshot::Snapshot},
+    restore::{RestoreOutcome, RestoreRun, SETGID, target::prepare::PreparedTarget, toctou_guard::EntrySwapRisk},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// Gives each created directory the attributes of the stored parent with whose path its own path ends. The target is
 /// such a parent only if a single file is restored into it.
-pub async fn restore(
-    context: &Context,
-    (view, snapshot): (&View, &Snapshot),
-    run: &RestoreJob,
-    owners: &Owners,
-    prepared: &mut Prepared,
+pub async fn restore_created_parents(
+    context: &RepoContext,
+    (view, snapshot): (&SnapshotView, &Snapshot),
+    run: &RestoreRun,
+    owners: &OwnerMapping,
+    prepared: &mut PreparedTarget,
     is_single_file: bool,
 ) -> Result<RestoreOutcome, RepoError> {
     let start = run.path.as_deref().unwrap_or(Path::new("/"));
     let rights = prepared.rights;
     // The last created directory is the target, so pair them with their paths from the inside out.
-    let created: Vec<_> = std::mem::take(&mut prepared.created).into_iter().rev().zip(run.target.ancestors()).collect();
+    let created: Vec<_> =
+        std::mem::take(&mut prepared.created_directories).into_iter().rev().zip(run.target.ancestors()).collect();
     let mut outcome = RestoreOutcome::default();
 
     for (directory, path) in created.into_iter().rev() {
@@ -39,29 +40,35 @@ pub async fn restore(
             .find(|stored_parent| stored_parent.parent().is_some() && path.ends_with(below_root(stored_parent)))
         else {
             if !is_target {
-                context.run(move || open_to_all(&*directory)).await;
+                context.run_blocking(move || make_traversable(&*directory)).await;
             }
             continue;
         };
 
-        let mut entry = view.lookup(snapshot, stored_parent).await?;
-        owners.adapt(&mut entry);
-        let mut wanted = rights.attributes(Kind::Directory, &entry.attributes, 0, entry.xattrs, &mut outcome.left);
-        if rights.all {
+        let mut entry = view.require_entry(snapshot, stored_parent).await?;
+        owners.map_to_local(&mut entry);
+        let mut wanted = rights.settable_attributes(
+            Kind::Directory,
+            &entry.attributes,
+            0,
+            entry.xattrs,
+            &mut outcome.skipped_attributes,
+        );
+        if rights.is_root {
             // Other users may be able to rename the target from now on.
-            prepared.within = EntrySwapRisk::SEVERAL;
+            prepared.entry_swap_risk = EntrySwapRisk::SEVERAL;
         } else {
             // The restore has yet to write below it.
             wanted.mode |= 0o700;
         }
-        let attributes_result = context.run(move || directory.set_attributes(&wanted)).await;
-        outcome.attributes_set(path, attributes_result);
+        let attributes_result = context.run_blocking(move || directory.set_attributes(&wanted)).await;
+        outcome.record_attributes_result(path, attributes_result);
     }
     Ok(outcome)
 }
 
 /// Lets the owners of the restored files pass through a directory. Some file systems have no modes.
-fn open_to_all(directory: &dyn Directory) {
+fn make_traversable(directory: &dyn Directory) {
     if let (Ok(metadata), Ok(xattrs)) = (directory.metadata(), directory.xattrs()) {
         let kind = metadata.kind;
         let mode = 0o755 | metadata.mode & SETGID;

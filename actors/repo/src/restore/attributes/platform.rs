@@ -13,16 +13,16 @@ use crate::paths;
 
 /// The systems between which a restore runs.
 #[derive(Debug, Clone, Copy)]
-pub struct Platform {
+pub struct RestorePlatforms {
     /// The system that made the snapshot.
     pub source: System,
     /// The system that restores it.
     pub target: System,
     /// Whether the restore starts above the drives of a Windows snapshot.
-    pub has_drives: bool,
+    pub starts_above_drives: bool,
 }
 
-impl Platform {
+impl RestorePlatforms {
     /// Describes a restore from the path `start` of a snapshot.
     pub fn new(manifest: &Manifest, start: Option<&Path>, target: System) -> Self {
         let is_root = start.is_none_or(|start| start.parent().is_none());
@@ -31,7 +31,7 @@ impl Platform {
         let has_drives = is_root
             && (manifest.system() == System::Windows
                 || sources.next().is_some_and(path::is_windows) && sources.all(path::is_windows));
-        Self { source: manifest.system(), target, has_drives }
+        Self { source: manifest.system(), target, starts_above_drives: has_drives }
     }
 
     /// Whether stored owners have a meaning on the target. Those of Windows are only digests of its accounts.
@@ -41,9 +41,9 @@ impl Platform {
 
     /// The path at which an entry is restored, given its stored names below `target`. Fails if the target cannot hold
     /// the last name.
-    pub fn destination(self, target: &Path, stored: &Path) -> io::Result<PathBuf> {
-        let path = if self.has_drives {
-            target.join(paths::with_drive_directory(paths::below(stored, target)))
+    pub fn destination_path(self, target: &Path, stored: &Path) -> io::Result<PathBuf> {
+        let path = if self.starts_above_drives {
+            target.join(paths::with_drive_directory(paths::relative_to(stored, target)))
         } else {
             stored.to_path_buf()
         };

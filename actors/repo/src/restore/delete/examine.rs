@@ -24,18 +24,18 @@ use protocol::{
 };
 
 use super::{
-    DeletionPlan, Fingerprint, STEPS_MAX, Step,
+    DeletionPlan, DeletionStep, FileFingerprint, STEPS_MAX,
     mounts::{MAYBE_UNMOUNTED, StoredMounts},
     own_directories, target,
 };
 use crate::{
-    backup::rule_replay::{IgnoreFiles, Replay},
+    backup::rule_replay::{ReplayedIgnoreFiles, RuleReplay},
     error::RepoError,
     restore::{
         DataDirGuard,
-        plan::select::{Chooser, Verdict},
+        plan::select::{RestoreSelector, SelectionVerdict},
         survey::journals,
-        target::destination::Destination,
+        target::destination::EntryDestination,
     },
 };
 
@@ -43,95 +43,96 @@ const OTHER_FILE_SYSTEM: &str = "it is another file system";
 const UNREADABLE_RULES: &str = "an ignore file above it cannot be read";
 
 /// The facts that apply to the whole walk.
-pub struct Scope {
+pub struct DeletionScope {
     /// The path in the snapshot that the target stands for.
     pub start: PathBuf,
     /// The sources of the backup that lie above or below `start`.
     pub sources: BTreeSet<PathBuf>,
-    pub replay: Replay,
-    pub chooser: Chooser,
+    pub backup_rules: RuleReplay,
+    pub selector: RestoreSelector,
     pub data_dirs: DataDirGuard,
     /// Relative to the target.
     pub mount_points: BTreeSet<PathBuf>,
     pub stored_mounts: StoredMounts,
     /// Whether the restore may keep existing files that differ from the snapshot.
-    pub may_keep: bool,
+    pub may_keep_existing: bool,
 }
 
 /// A directory of the snapshot.
-pub struct Stored {
+pub struct StoredDirectory {
     /// Its names, with the entry of each subdirectory.
     pub entries: BTreeMap<OsString, Option<Box<Entry>>>,
     /// The digests of the names that the backup omitted, or `None` if any name may be among them.
-    pub omitted: Option<BTreeSet<[u8; 8]>>,
+    pub omitted_digests: Option<BTreeSet<[u8; 8]>>,
     /// The names and contents of its ignore files.
     pub ignore_files: Vec<(OsString, Bytes)>,
 }
 
 /// The path and entry of the directory of the snapshot that must be read before the walk resumes.
-pub type Wanted = Option<(PathBuf, Entry)>;
+pub type NeededDirectory = Option<(PathBuf, Entry)>;
 
 /// The state that a directory passes on to its subdirectories.
 #[derive(Clone, Default)]
-struct Inherited {
+struct InheritedRules {
     /// The outermost source at or above it. Nothing is deleted outside the sources.
     source: Option<PathBuf>,
     /// The device of the innermost source, or of the target.
     device: u64,
-    ignore_files: IgnoreFiles,
+    ignore_files: ReplayedIgnoreFiles,
     /// The reason why nothing is deleted from here down to the next source.
-    hold: Option<String>,
+    spare_reason: Option<String>,
     /// Whether the restore's patterns select it.
-    is_chosen: bool,
+    is_included: bool,
 }
 
-impl Inherited {
+impl InheritedRules {
     /// Enters a source, which was backed up in spite of the exclusions above it. That ends any reason to spare it,
     /// except an unreadable ignore file.
     fn enter_source(&mut self, path: &Path) {
         self.source.get_or_insert_with(|| path.into());
-        self.hold.take_if(|reason| reason != UNREADABLE_RULES);
+        self.spare_reason.take_if(|reason| reason != UNREADABLE_RULES);
     }
 }
 
 /// An open directory of the target.
-struct Frame {
+struct DeletionFrame {
     directory: Arc<dyn Directory>,
     /// Its path below the target, and below the start in the snapshot.
     relative: PathBuf,
-    inherited: Inherited,
+    inherited: InheritedRules,
     /// `None` if the snapshot lacks the directory.
-    stored: Option<Stored>,
+    stored: Option<StoredDirectory>,
     /// The reason why nothing is deleted directly in it.
-    hold: Option<&'static str>,
+    spare_reason: Option<&'static str>,
     names: Names,
-    next: usize,
+    next_name: usize,
     /// Ignore files that the snapshot lacks. They stay if anything is spared, which they may have caused.
-    deferred: Vec<(OsString, Fingerprint)>,
+    extra_ignore_files: Vec<(OsString, FileFingerprint)>,
     /// The files that the plan removes, and whose journals may still follow.
-    removed: Vec<OsString>,
+    removed_files: Vec<OsString>,
     /// The number of spared paths and of steps before it was entered.
     spared_before: u64,
     steps_before: usize,
     /// Whether it is to be removed: the snapshot lacks it, and so far all of its contents are deleted.
-    is_doomed: bool,
+    will_be_removed: bool,
 }
 
 /// The walk through the target, which builds the plan.
-pub struct Examiner {
+pub struct DeletionPlanner {
     files: Arc<dyn Files>,
-    scope: Scope,
+    scope: DeletionScope,
     plan: DeletionPlan,
     /// The state that the directories above the start pass on.
-    above: Inherited,
-    stack: Vec<Frame>,
+    above_start: InheritedRules,
+    stack: Vec<DeletionFrame>,
 }
 
-impl Examiner {
+impl DeletionPlanner {
     /// Creates a walk that has not yet opened the target.
-    pub fn new(files: Arc<dyn Files>, scope: Scope, plan: DeletionPlan) -> Self {
-        let above = Inherited { ignore_files: scope.replay.ignore_files(), ..Inherited::default() };
-        Self { files, scope, plan, above, stack: Vec::new() }
+    pub fn new(files: Arc<dyn Files>, scope: DeletionScope, plan: DeletionPlan) -> Self {
+        let above =
+            InheritedRules { ignore_files: scope.backup_rules.empty_ignore_files(), ..InheritedRules::default() };
+        Self { files, scope, plan, above_start: above, stack: Vec::new() }
     }
 
     /// Whether a path of the snapshot is a source or lies in one.
@@ -141,75 +142,77 @@ impl Examiner {
 
     /// The names of the ignore files that count in a directory of the snapshot.
     pub fn ignore_file_names(&self, path: &Path) -> Vec<OsString> {
-        self.scope.replay.ignore_file_names(path)
+        self.scope.backup_rules.ignore_file_names(path)
     }
 
     /// Applies the rules of a directory between the source and the start, as a walk from the source would. Its present
     /// ignore files and markers count as well, as far as the target has the same parents as the start.
-    pub fn pass_through(mut self, path: &Path, stored: &Stored) -> Self {
-        let mut rules = std::mem::take(&mut self.above);
+    pub fn apply_ancestor_rules(mut self, path: &Path, stored: &StoredDirectory) -> Self {
+        let mut rules = std::mem::take(&mut self.above_start);
         if self.scope.sources.contains(path) {
             rules.enter_source(path);
         }
         let path_to_start = self.scope.start.strip_prefix(path).unwrap_or(path);
-        let directory = target::parent(&*self.files, &self.plan.target, path_to_start);
+        let directory = target::open_ancestor(&*self.files, &self.plan.target, path_to_start);
         let has_name = |name: &OsStr| directory.as_deref().is_some_and(|directory| has_entry(directory, name));
-        rules.hold = rules.hold.take().or_else(|| self.marked(path, has_name));
+        rules.spare_reason = rules.spare_reason.take().or_else(|| self.marker_exclusion(path, has_name));
         self.add_ignore_files(&mut rules, path, directory.as_deref(), Some(stored));
         let next_path: PathBuf = path.iter().chain(path_to_start.iter().take(1)).collect();
-        self.above = Inherited { hold: self.hold_at(&rules, &next_path, true), ..rules };
+        self.above_start = InheritedRules { spare_reason: self.spare_reason_at(&rules, &next_path, true), ..rules };
         self
     }
 
     /// The reason, if a marker file excludes the contents of a directory.
-    fn marked(&self, path: &Path, has: impl Fn(&OsStr) -> bool) -> Option<String> {
-        self.scope.replay.marker(path, has).map(|name| format!("{} excludes the directory", name.to_string_lossy()))
+    fn marker_exclusion(&self, path: &Path, has: impl Fn(&OsStr) -> bool) -> Option<String> {
+        self.scope
+            .backup_rules
+            .find_marker(path, has)
+            .map(|name| format!("{} excludes the directory", name.to_string_lossy()))
     }
 
     /// The reason why nothing is deleted at or below an entry of the directory that passes on `rules`.
-    fn hold_at(&self, rules: &Inherited, path: &Path, is_dir: bool) -> Option<String> {
-        let excluded = |source: &Path| self.scope.replay.exclusion(source, &rules.ignore_files, path, is_dir);
-        rules.hold.clone().or_else(|| rules.source.as_deref().and_then(excluded))
+    fn spare_reason_at(&self, rules: &InheritedRules, path: &Path, is_dir: bool) -> Option<String> {
+        let excluded =
+            |source: &Path| self.scope.backup_rules.exclusion_reason(source, &rules.ignore_files, path, is_dir);
+        rules.spare_reason.clone().or_else(|| rules.source.as_deref().and_then(excluded))
     }
 
     /// Opens the target, for which the snapshot has `stored`, and walks on.
-    pub fn start(mut self, stored: Stored) -> io::Result<(Self, Wanted)> {
+    pub fn start(mut self, stored: StoredDirectory) -> io::Result<(Self, NeededDirectory)> {
         let directory = match self.files.directory(&self.plan.target) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((self, None)),
             opened => opened?,
         };
         let metadata = directory.metadata()?;
-        self.plan.identity = (metadata.device, metadata.inode);
-        let inherited = Inherited { device: metadata.device, ..std::mem::take(&mut self.above) };
-        self.push(directory, PathBuf::new(), inherited, false);
+        self.plan.target_identity = (metadata.device, metadata.inode);
+        let inherited = InheritedRules { device: metadata.device, ..std::mem::take(&mut self.above_start) };
+        self.push_directory(directory, PathBuf::new(), inherited, false);
         Ok(self.resume(stored))
     }
 
     /// Continues in the directory that was wanted.
-    pub fn resume(mut self, stored: Stored) -> (Self, Wanted) {
-        self.list(Some(stored));
+    pub fn resume(mut self, stored: StoredDirectory) -> (Self, NeededDirectory) {
+        self.list_current_directory(Some(stored));
         while let Some(mut frame) = self.stack.pop()
             && self.plan.steps.len() <= STEPS_MAX
         {
-            let Some(name) = frame.names.get(frame.next).map(OsStr::to_owned) else {
-                self.leave(frame);
+            let Some(name) = frame.names.get(frame.next_name).map(OsStr::to_owned) else {
+                self.leave_directory(frame);
                 continue;
             };
-            frame.next += 1;
-            let decision = self.decide(&mut frame, &name);
+            frame.next_name += 1;
+            let decision = self.decide_entry(&mut frame, &name);
             let relative = frame.relative.join(&name);
-            let subdirectory = self.apply(&mut frame, name, decision);
+            let subdirectory = self.apply_decision(&mut frame, name, decision);
             self.stack.push(frame);
-            if let Some(Subdirectory { directory, identity, inherited, entry, is_doomed: will_be_removed }) =
-                subdirectory
-            {
+            if let Some(EnteredSubdirectory { directory, identity, inherited, entry, will_be_removed }) = subdirectory {
                 let name = relative.file_name().unwrap_or_default().into();
-                let path = self.in_snapshot(&relative);
-                self.push(directory, relative, inherited, will_be_removed);
-                self.plan.steps.push(Step::Enter(name, identity));
+                let path = self.snapshot_path(&relative);
+                self.push_directory(directory, relative, inherited, will_be_removed);
+                self.plan.steps.push(DeletionStep::Enter(name, identity));
                 match entry {
                     Some(entry) => return (self, Some((path, *entry))),
-                    None => self.list(None),
+                    None => self.list_current_directory(None),
                 }
             }
         }
@@ -226,37 +229,43 @@ impl Examiner {
         Ok(self.plan)
     }
 
-    fn in_snapshot(&self, relative: &Path) -> PathBuf {
+    fn snapshot_path(&self, relative: &Path) -> PathBuf {
         self.scope.start.iter().chain(relative).collect()
     }
 
-    fn in_target(&self, relative: &Path) -> PathBuf {
+    fn target_path(&self, relative: &Path) -> PathBuf {
         self.plan.target.iter().chain(relative).collect()
     }
 
-    fn push(&mut self, directory: Arc<dyn Directory>, relative: PathBuf, inherited: Inherited, will_be_removed: bool) {
-        let spared_before = self.plan.spared;
+    fn push_directory(
+        &mut self,
+        directory: Arc<dyn Directory>,
+        relative: PathBuf,
+        inherited: InheritedRules,
+        will_be_removed: bool,
+    ) {
+        let spared_before = self.plan.spared_count;
         let steps_before = self.plan.steps.len();
-        self.stack.push(Frame {
+        self.stack.push(DeletionFrame {
             directory,
             relative,
             inherited,
             stored: None,
-            hold: None,
+            spare_reason: None,
             names: Names::default(),
-            next: 0,
-            deferred: Vec::new(),
-            removed: Vec::new(),
+            next_name: 0,
+            extra_ignore_files: Vec::new(),
+            removed_files: Vec::new(),
             spared_before,
             steps_before,
-            is_doomed: will_be_removed,
+            will_be_removed,
         });
     }
 
     /// Lists the directory that was entered last, and finds the rules that apply in it.
-    fn list(&mut self, stored: Option<Stored>) {
+    fn list_current_directory(&mut self, stored: Option<StoredDirectory>) {
         let Some(mut frame) = self.stack.pop() else { return };
-        let path = self.in_snapshot(&frame.relative);
+        let path = self.snapshot_path(&frame.relative);
         let is_source = self.scope.sources.contains(&path);
         if is_source {
             frame.inherited.enter_source(&path);
@@ -269,23 +278,24 @@ impl Examiner {
         };
         match listed {
             Ok(names) => frame.names = names,
-            Err(error) => self.fail(&mut frame, None, &error),
+            Err(error) => self.record_unexamined(&mut frame, None, &error),
         }
         frame.names.sort();
 
         let is_listed = frame.inherited.source.is_some();
-        let own_directory_reason = own_directories::recognize(&*frame.directory, is_listed.then_some(&frame.names));
-        let marker_reason = self.marked(&path, |name| is_listed && frame.names.has(name));
+        let own_directory_reason =
+            own_directories::reason_to_spare(&*frame.directory, is_listed.then_some(&frame.names));
+        let marker_reason = self.marker_exclusion(&path, |name| is_listed && frame.names.contains(name));
         // A marker spares the whole directory only if the snapshot lacks it.
         let new_directory_reason = if stored.is_none() { marker_reason.clone() } else { None };
         if let Some(reason) = own_directory_reason.map(String::from).or(new_directory_reason) {
-            self.plan.spare(self.in_target(&frame.relative), reason);
+            self.plan.spare(self.target_path(&frame.relative), reason);
             frame.names = Names::default();
-            frame.is_doomed = false;
+            frame.will_be_removed = false;
         } else if is_listed {
-            frame.inherited.hold = frame.inherited.hold.take().or(marker_reason);
+            frame.inherited.spare_reason = frame.inherited.spare_reason.take().or(marker_reason);
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
-            frame.hold = stored.as_ref().and_then(|stored| reason_to_keep(&frame, stored, is_source));
+            frame.spare_reason = stored.as_ref().and_then(|stored| reason_to_spare_extras(&frame, stored, is_source));
         }
 
         frame.stored = stored;
@@ -296,10 +306,10 @@ impl Examiner {
     /// cannot be read, nothing is deleted at or below the directory.
     fn add_ignore_files(
         &self,
-        rules: &mut Inherited,
+        rules: &mut InheritedRules,
         path: &Path,
         present: Option<&dyn Directory>,
-        stored: Option<&Stored>,
+        stored: Option<&StoredDirectory>,
     ) {
         let mut are_all_read = true;
         for (name, bytes) in stored.iter().flat_map(|stored| &stored.ignore_files) {
@@ -312,191 +322,199 @@ impl Examiner {
             }
         }
         if !are_all_read {
-            rules.hold = Some(UNREADABLE_RULES.into());
+            rules.spare_reason = Some(UNREADABLE_RULES.into());
         }
     }
 
     /// Decides on one name of a directory.
-    fn decide(&self, frame: &mut Frame, name: &OsStr) -> io::Result<Decision> {
+    fn decide_entry(&self, frame: &mut DeletionFrame, name: &OsStr) -> io::Result<DeletionDecision> {
         let entry = match frame.stored.as_mut().and_then(|stored| stored.entries.get_mut(name)) {
             // The restore deals with it.
-            Some(None) => return Ok(Decision::Ignore),
+            Some(None) => return Ok(DeletionDecision::Ignore),
             Some(entry) => entry.take(),
             None => None,
         };
 
         let relative = frame.relative.join(name);
         let valid_name = Name::new(name)?;
-        let path = self.in_snapshot(&relative);
+        let path = self.snapshot_path(&relative);
         let rules = &frame.inherited;
         // The cached attributes do not touch a mount that hangs.
         let cached = frame.directory.stat_cached(valid_name)?;
         let is_dir = cached.kind == Kind::Directory;
-        let (verdict, is_included) = self.scope.chooser.evaluate(&relative, is_dir, rules.is_chosen);
-        if verdict == Verdict::Out || entry.is_some() && !is_dir {
-            return Ok(Decision::Ignore);
+        let (verdict, is_included) = self.scope.selector.evaluate(&relative, is_dir, rules.is_included);
+        if verdict == SelectionVerdict::Excluded || entry.is_some() && !is_dir {
+            return Ok(DeletionDecision::Ignore);
         }
 
         let mut later_sources = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
         let leads_to_source = entry.is_some() && later_sources.next().is_some_and(|source| source.starts_with(&path));
         let is_mount = is_dir && cached.device != rules.device || self.scope.mount_points.contains(&relative);
         if is_mount && !leads_to_source {
-            return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
+            return Ok(DeletionDecision::Spare(OTHER_FILE_SYSTEM.into()));
         }
         let metadata = frame.directory.stat(valid_name)?;
-        if self.scope.data_dirs.find(&metadata).is_some() {
-            return Ok(Decision::Spare("it is the data directory in use".into()));
+        if self.scope.data_dirs.protected_path_of(&metadata).is_some() {
+            return Ok(DeletionDecision::Spare("it is the data directory in use".into()));
         }
 
-        let mut spare_reason = self.hold_at(rules, &path, is_dir);
+        let mut spare_reason = self.spare_reason_at(rules, &path, is_dir);
         // The snapshot lacks this name. It is deleted only if the backup would have stored it.
         if entry.is_none() {
-            let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted.as_ref());
+            let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted_digests.as_ref());
             let reason = if omitted.is_some_and(|omitted| omitted.contains(&Omissions::digest(name.as_bytes()))) {
                 Some("the backup excluded it or could not read it")
-            } else if self.scope.replay.is_too_large(&path, &metadata) {
+            } else if self.scope.backup_rules.is_too_large(&path, &metadata) {
                 Some("it exceeds the backup's size limit")
             } else if self.is_journal_of_kept_database(frame, &relative) {
                 Some("it is the journal of a database that the restore may keep")
             } else {
-                frame.hold
+                frame.spare_reason
             };
             if let Some(reason) = spare_reason.or(reason.map(String::from)) {
-                return Ok(Decision::Spare(reason));
+                return Ok(DeletionDecision::Spare(reason));
             }
             if self.files.system() != System::Linux && is_never_stored(&*frame.directory, valid_name, metadata.kind) {
-                return Ok(Decision::Spare("a backup stores neither cloud-only files nor links of this kind".into()));
+                return Ok(DeletionDecision::Spare(
+                    "a backup stores neither cloud-only files nor links of this kind".into(),
+                ));
             }
             if !is_dir {
-                return Ok(Decision::Remove(Fingerprint::of(&metadata)));
+                return Ok(DeletionDecision::Remove(FileFingerprint::of(&metadata)));
             }
             spare_reason = None;
         }
 
         if self.stack.len() >= limits::TREE_DEPTH_MAX - 1 || path.as_os_str().len() > limits::PATH_BYTES_MAX {
-            return Ok(Decision::Spare("it is nested too deeply to be backed up".into()));
+            return Ok(DeletionDecision::Spare("it is nested too deeply to be backed up".into()));
         }
         let directory = frame.directory.directory(valid_name)?;
         // Opening it may have mounted something.
         let Metadata { device, inode, .. } = directory.metadata()?;
         if device != rules.device && !leads_to_source {
-            return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
+            return Ok(DeletionDecision::Spare(OTHER_FILE_SYSTEM.into()));
         }
         if is_mount || device != rules.device {
             if !entry.as_ref().is_some_and(|entry| self.scope.stored_mounts.was_mounted(&path, entry, inode)) {
-                return Ok(Decision::Spare(MAYBE_UNMOUNTED.into()));
+                return Ok(DeletionDecision::Spare(MAYBE_UNMOUNTED.into()));
             }
             // It only leads to a source. If it is one, the reason ends there.
             spare_reason = spare_reason.or(Some("it is on another file system".into()));
         }
 
-        let inherited = Inherited { device, hold: spare_reason, is_chosen: is_included, ..rules.clone() };
-        let will_be_removed = entry.is_none() && verdict == Verdict::In;
-        Ok(Decision::Enter(Subdirectory {
+        let inherited = InheritedRules { device, spare_reason, is_included, ..rules.clone() };
+        let will_be_removed = entry.is_none() && verdict == SelectionVerdict::Selected;
+        Ok(DeletionDecision::Enter(EnteredSubdirectory {
             directory,
             identity: (device, inode),
             inherited,
             entry,
-            is_doomed: will_be_removed,
+            will_be_removed,
         }))
     }
 
     /// Whether a name is the journal of a database that may be neither removed nor replaced. Deleting it would lose
     /// transactions.
-    fn is_journal_of_kept_database(&self, frame: &Frame, relative: &Path) -> bool {
+    fn is_journal_of_kept_database(&self, frame: &DeletionFrame, relative: &Path) -> bool {
         let Some(path) = journals::database_of(relative) else { return false };
         let name = path.file_name().unwrap_or_default();
         let is_stored = frame.stored.as_ref().is_some_and(|stored| stored.entries.contains_key(name));
-        let is_selected = || self.scope.chooser.evaluate(&path, false, frame.inherited.is_chosen).0 == Verdict::In;
-        let is_restored = is_stored && !self.scope.may_keep && is_selected();
-        let is_removed = frame.removed.iter().any(|removed| removed.as_bytes() == name.as_bytes());
+        let is_selected =
+            || self.scope.selector.evaluate(&path, false, frame.inherited.is_included).0 == SelectionVerdict::Selected;
+        let is_restored = is_stored && !self.scope.may_keep_existing && is_selected();
+        let is_removed = frame.removed_files.iter().any(|removed| removed.as_bytes() == name.as_bytes());
         let may_be_kept = !is_restored && !is_removed;
-        may_be_kept && journals::is_database(&Destination { directory: frame.directory.clone(), path })
+        may_be_kept && journals::is_database(&EntryDestination { directory: frame.directory.clone(), path })
     }
 
     /// Adds a decision to the plan, and returns the directory to be entered, if any.
-    fn apply(&mut self, frame: &mut Frame, name: OsString, decision: io::Result<Decision>) -> Option<Subdirectory> {
+    fn apply_decision(
+        &mut self,
+        frame: &mut DeletionFrame,
+        name: OsString,
+        decision: io::Result<DeletionDecision>,
+    ) -> Option<EnteredSubdirectory> {
         match decision {
-            Ok(Decision::Enter(subdirectory)) => return Some(subdirectory),
-            Ok(Decision::Remove(fingerprint))
-                if self.ignore_file_names(&self.in_snapshot(&frame.relative)).contains(&name) =>
+            Ok(DeletionDecision::Enter(subdirectory)) => return Some(subdirectory),
+            Ok(DeletionDecision::Remove(fingerprint))
+                if self.ignore_file_names(&self.snapshot_path(&frame.relative)).contains(&name) =>
             {
-                frame.deferred.push((name, fingerprint));
+                frame.extra_ignore_files.push((name, fingerprint));
             }
-            Ok(Decision::Remove(fingerprint)) => {
+            Ok(DeletionDecision::Remove(fingerprint)) => {
                 // The names are sorted, so a database comes before its journals.
-                frame.removed.retain(|removed| name.as_bytes().starts_with(removed.as_bytes()));
-                frame.removed.push(name.clone());
-                self.plan.steps.push(Step::Remove(name, fingerprint));
+                frame.removed_files.retain(|removed| name.as_bytes().starts_with(removed.as_bytes()));
+                frame.removed_files.push(name.clone());
+                self.plan.steps.push(DeletionStep::Remove(name, fingerprint));
             }
-            Ok(Decision::Spare(reason)) => {
-                self.plan.spare(self.in_target(&frame.relative.join(name)), reason);
-                frame.is_doomed = false;
+            Ok(DeletionDecision::Spare(reason)) => {
+                self.plan.spare(self.target_path(&frame.relative.join(name)), reason);
+                frame.will_be_removed = false;
             }
-            Ok(Decision::Ignore) => frame.is_doomed = false,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => frame.is_doomed = false,
-            Err(error) => self.fail(frame, Some(&name), &error),
+            Ok(DeletionDecision::Ignore) => frame.will_be_removed = false,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => frame.will_be_removed = false,
+            Err(error) => self.record_unexamined(frame, Some(&name), &error),
         }
         None
     }
 
-    fn fail(&mut self, frame: &mut Frame, name: Option<&OsStr>, error: &io::Error) {
-        let mut path = self.in_target(&frame.relative);
+    fn record_unexamined(&mut self, frame: &mut DeletionFrame, name: Option<&OsStr>, error: &io::Error) {
+        let mut path = self.target_path(&frame.relative);
         path.extend(name);
         if is_cloud_only(error) {
             self.plan.spare(path, error.to_string())
         } else {
             self.plan.problems.add(&path, format!("it cannot be examined: {error}"))
         }
-        frame.is_doomed = false;
+        frame.will_be_removed = false;
     }
 
     /// Finishes a directory. Its extra ignore files are removed only if nothing in it was spared, and a directory that
     /// stays keeps its parent too.
-    fn leave(&mut self, mut frame: Frame) {
-        let has_spared = self.plan.spared > frame.spared_before;
-        for (name, fingerprint) in std::mem::take(&mut frame.deferred) {
+    fn leave_directory(&mut self, mut frame: DeletionFrame) {
+        let has_spared = self.plan.spared_count > frame.spared_before;
+        for (name, fingerprint) in std::mem::take(&mut frame.extra_ignore_files) {
             if has_spared {
-                self.plan.spare(self.in_target(&frame.relative.join(name)), "it may exclude files that are kept")
+                self.plan.spare(self.target_path(&frame.relative.join(name)), "it may exclude files that are kept")
             } else {
-                self.plan.steps.push(Step::Remove(name, fingerprint))
+                self.plan.steps.push(DeletionStep::Remove(name, fingerprint))
             }
         }
         let Some(parent) = self.stack.last_mut() else { return };
-        parent.is_doomed &= frame.is_doomed;
-        if !frame.is_doomed && self.plan.steps.len() == frame.steps_before + 1 {
+        parent.will_be_removed &= frame.will_be_removed;
+        if !frame.will_be_removed && self.plan.steps.len() == frame.steps_before + 1 {
             // Nothing happens in it.
             self.plan.steps.pop();
         } else {
-            self.plan.steps.push(Step::Leave { remove: frame.is_doomed });
+            self.plan.steps.push(DeletionStep::Leave { remove: frame.will_be_removed });
         }
     }
 }
 
-enum Decision {
+enum DeletionDecision {
     /// It is in the snapshot, or outside the selection.
     Ignore,
     Spare(String),
-    Remove(Fingerprint),
-    Enter(Subdirectory),
+    Remove(FileFingerprint),
+    Enter(EnteredSubdirectory),
 }
 
-struct Subdirectory {
+struct EnteredSubdirectory {
     directory: Arc<dyn Directory>,
     identity: (u64, u64),
-    inherited: Inherited,
+    inherited: InheritedRules,
     /// Its entry in the snapshot.
     entry: Option<Box<Entry>>,
-    is_doomed: bool,
+    will_be_removed: bool,
 }
 
 /// The reason why the names that a stored directory lacks cannot be taken for new ones.
-fn reason_to_keep(frame: &Frame, stored: &Stored, is_source: bool) -> Option<&'static str> {
-    if stored.omitted.is_none() {
+fn reason_to_spare_extras(frame: &DeletionFrame, stored: &StoredDirectory, is_source: bool) -> Option<&'static str> {
+    if stored.omitted_digests.is_none() {
         Some("the backup did not store all of its directory")
     } else if is_source && stored.entries.is_empty() {
         Some("its directory is an empty source, which may not have been mounted during the backup")
-    } else if stored.entries.keys().any(|name| !frame.names.has(name) && has_entry(&*frame.directory, name)) {
+    } else if stored.entries.keys().any(|name| !frame.names.contains(name) && has_entry(&*frame.directory, name)) {
         Some("the file system lists names in another spelling than the snapshot")
     } else {
         None

@@ -9,12 +9,12 @@ use env::{
 use protocol::path::{OsStr, PathBuf};
 use tokio_util::sync::CancellationToken;
 
-use super::{DeletionPlan, Fingerprint, Step};
+use super::{DeletionPlan, DeletionStep, FileFingerprint};
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
-    problems::Problems,
-    restore::{RestoreOutcome, target::read_only::Unlocked},
+    problems::FileProblems,
+    restore::{RestoreOutcome, target::read_only::TemporarilyWritable},
 };
 
 /// The totals of a deletion.
@@ -25,11 +25,11 @@ pub struct DeletionOutcome {
     /// The length of those files.
     pub bytes: u64,
     /// The paths that could not be examined or deleted.
-    pub problems: Problems,
+    pub problems: FileProblems,
 }
 
 impl DeletionOutcome {
-    pub(super) fn add(&mut self, bytes: u64) {
+    pub(super) fn count_deleted(&mut self, bytes: u64) {
         self.deleted += 1;
         self.bytes = self.bytes.saturating_add(bytes);
     }
@@ -41,15 +41,15 @@ impl DeletionPlan {
     #[env::boxed]
     pub async fn execute(
         self,
-        context: &Context,
+        context: &RepoContext,
         restored: &RestoreOutcome,
         cancel: CancellationToken,
     ) -> Result<Option<DeletionOutcome>, RepoError> {
-        if !self.resolves(restored) {
+        if !self.resolves_all_problems(restored) {
             return Ok(None);
         }
         let files = context.files.clone();
-        context.run(move || self.delete(&*files, &cancel)).await.map(Some)
+        context.run_blocking(move || self.delete(&*files, &cancel)).await.map(Some)
     }
 
     fn delete(self, files: &dyn Files, cancel: &CancellationToken) -> Result<DeletionOutcome, RepoError> {
@@ -58,19 +58,20 @@ impl DeletionPlan {
             return Ok(outcome);
         }
 
-        let open_or_report = |opened, identity, path: &PathBuf, problems: &mut Problems| {
-            Open::new(opened, identity).inspect_err(|error| problems.add(path, error.to_string())).ok()
+        let open_or_report = |opened, identity, path: &PathBuf, problems: &mut FileProblems| {
+            DeletionDirectory::new(opened, identity).inspect_err(|error| problems.add(path, error.to_string())).ok()
         };
         let mut path = self.target;
         // A directory that could not be opened is `None`, and the steps in it are skipped.
-        let mut stack = vec![open_or_report(files.directory(&path), self.identity, &path, &mut outcome.problems)];
+        let mut stack =
+            vec![open_or_report(files.directory(&path), self.target_identity, &path, &mut outcome.problems)];
 
         for step in self.steps {
             if cancel.is_cancelled() {
                 return Err(RepoError::cancelled());
             }
             let (name, file) = match step {
-                Step::Enter(name, identity) => {
+                DeletionStep::Enter(name, identity) => {
                     path.push(&name);
                     let parent = stack.last().and_then(Option::as_ref);
                     let opened = parent.map(|parent| parent.directory.directory(Name::new(&name)?));
@@ -78,8 +79,8 @@ impl DeletionPlan {
                         .push(opened.and_then(|opened| open_or_report(opened, identity, &path, &mut outcome.problems)));
                     continue;
                 }
-                Step::Remove(name, file) => (name, Some(file)),
-                Step::Leave { remove } => {
+                DeletionStep::Remove(name, file) => (name, Some(file)),
+                DeletionStep::Leave { remove } => {
                     let was_open = stack.pop().flatten().is_some();
                     let name = path.file_name().map(OsStr::to_owned);
                     path.pop();
@@ -93,7 +94,7 @@ impl DeletionPlan {
 
             let Some(Some(parent)) = stack.last_mut() else { continue };
             match parent.remove(&name, file.as_ref()) {
-                Ok(()) => outcome.add(file.map_or(0, |file| file.bytes())),
+                Ok(()) => outcome.count_deleted(file.map_or(0, |file| file.file_bytes())),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => outcome.problems.add(&path.join(name), error.to_string()),
             }
@@ -103,39 +104,39 @@ impl DeletionPlan {
 }
 
 /// A directory in which names are removed. When it is dropped, it gets back the mode and time that the restore gave it.
-struct Open {
+struct DeletionDirectory {
     directory: Arc<dyn Directory>,
-    before: Metadata,
-    unlocked: Option<Unlocked>,
+    original_metadata: Metadata,
+    made_writable: Option<TemporarilyWritable>,
     is_changed: bool,
 }
 
-impl Open {
+impl DeletionDirectory {
     fn new(opened: io::Result<Arc<dyn Directory>>, identity: (u64, u64)) -> io::Result<Self> {
         let directory = opened?;
         let original_metadata = directory.metadata()?;
         if (original_metadata.device, original_metadata.inode) != identity {
-            return Err(changed());
+            return Err(changed_error());
         }
-        Ok(Self { directory, before: original_metadata, unlocked: None, is_changed: false })
+        Ok(Self { directory, original_metadata, made_writable: None, is_changed: false })
     }
 
     /// Removes a file with this fingerprint, or else an empty directory.
-    fn remove(&mut self, name: &OsStr, expected: Option<&Fingerprint>) -> io::Result<()> {
+    fn remove(&mut self, name: &OsStr, expected: Option<&FileFingerprint>) -> io::Result<()> {
         let name = Name::new(name)?;
-        let current = Fingerprint::of(&self.directory.stat(name)?);
+        let current = FileFingerprint::of(&self.directory.stat(name)?);
         let has_changed = match expected {
             Some(expected) => *expected != current,
             None => current.kind != Kind::Directory,
         };
         if has_changed {
-            return Err(changed());
+            return Err(changed_error());
         }
         self.is_changed = true;
         match self.directory.remove(name) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && self.unlocked.is_none() => {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && self.made_writable.is_none() => {
                 // The directory may be read-only, so make it writable and try again.
-                self.unlocked = Unlocked::new(&self.directory);
+                self.made_writable = TemporarilyWritable::new(&self.directory);
                 self.directory.remove(name)
             }
             removed => removed,
@@ -143,13 +144,13 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for DeletionDirectory {
     fn drop(&mut self) {
-        self.unlocked = None;
+        self.made_writable = None;
         if self.is_changed
             && let Ok(xattrs) = self.directory.xattrs()
         {
-            let Metadata { kind, mode, mtime, .. } = self.before;
+            let Metadata { kind, mode, mtime, .. } = self.original_metadata;
             // Only the owner may set the time, and a wrong time loses no data.
             let _ = self.directory.set_attributes(&Attributes {
                 kind,
@@ -164,6 +165,6 @@ impl Drop for Open {
     }
 }
 
-fn changed() -> io::Error {
+fn changed_error() -> io::Error {
     io::Error::other("it changed during the restore")
 }

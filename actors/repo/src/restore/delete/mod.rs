@@ -20,7 +20,7 @@ use env::files::{FileTime, Kind, Metadata};
 use protocol::{
     format::{
         manifest::Omissions,
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     limits,
     path::{OsString, Path, PathBuf},
@@ -28,22 +28,24 @@ use protocol::{
 
 pub use self::execute::DeletionOutcome;
 use self::{
-    examine::{Examiner, Scope, Stored},
+    examine::{DeletionPlanner, DeletionScope, StoredDirectory},
     mounts::StoredMounts,
 };
 use super::{
-    DataDirGuard, RestoreJob, RestoreOutcome,
-    attributes::platform::Platform,
-    plan::{respell, select::Chooser},
+    DataDirGuard, RestoreOutcome, RestoreRun,
+    attributes::platform::RestorePlatforms,
+    plan::{respell_windows_paths, select::RestoreSelector},
 };
 use crate::{
-    backup::{Rules, rule_replay::Replay},
-    context::Context,
+    backup::{BackupRules, rule_replay::RuleReplay},
+    context::RepoContext,
     error::RepoError,
     paths,
-    problems::Problems,
+    problems::FileProblems,
     spelling::on_disk_spelling,
-    view::{View, chunk_cache::ChunkCache, file::FileReader, snapshot::Snapshot, trees::DirectoryStream},
+    view::{
+        SnapshotView, chunk_cache::ChunkCache, file::SnapshotFileReader, snapshot::Snapshot, trees::DirectoryStream,
+    },
 };
 
 /// The most steps of a plan, which is held in memory at about 100 bytes for each.
@@ -61,30 +63,30 @@ pub struct DeletionPlan {
     /// The target as the restore spells it, which may be in another case.
     typed_target: PathBuf,
     /// The device and inode of the target.
-    identity: (u64, u64),
+    target_identity: (u64, u64),
     /// A depth-first walk from the target.
-    steps: Vec<Step>,
+    steps: Vec<DeletionStep>,
     /// The number of paths that are kept although the snapshot lacks them. A directory counts as one.
-    pub spared: u64,
+    pub spared_count: u64,
     /// The first of those paths, each with the reason.
-    pub spared_named: Vec<(PathBuf, String)>,
+    pub spared_paths: Vec<(PathBuf, String)>,
     /// The paths that could not be examined, and are therefore kept.
-    pub problems: Problems,
+    pub problems: FileProblems,
 }
 
 #[derive(Debug)]
-enum Step {
+enum DeletionStep {
     /// Opens the directory with this name, device and inode.
     Enter(OsString, (u64, u64)),
     /// Removes something other than a directory.
-    Remove(OsString, Fingerprint),
+    Remove(OsString, FileFingerprint),
     /// Closes the directory, and possibly removes it.
     Leave { remove: bool },
 }
 
 /// The attributes that show whether a file was replaced or written to. Removing another hard link changes its ctime.
 #[derive(Debug, PartialEq, Eq)]
-struct Fingerprint {
+struct FileFingerprint {
     kind: Kind,
     device: u64,
     inode: u64,
@@ -92,7 +94,7 @@ struct Fingerprint {
     mtime: FileTime,
 }
 
-impl Fingerprint {
+impl FileFingerprint {
     fn of(metadata: &Metadata) -> Self {
         Self {
             kind: metadata.kind,
@@ -103,7 +105,7 @@ impl Fingerprint {
         }
     }
 
-    fn bytes(&self) -> u64 {
+    fn file_bytes(&self) -> u64 {
         if self.kind == Kind::File { self.len } else { 0 }
     }
 }
@@ -115,15 +117,15 @@ impl DeletionPlan {
         let mut outcome = DeletionOutcome::default();
         for step in &self.steps {
             match step {
-                Step::Enter(name, _) => path.push(name),
-                Step::Remove(name, fingerprint) => {
+                DeletionStep::Enter(name, _) => path.push(name),
+                DeletionStep::Remove(name, fingerprint) => {
                     visit(&path.join(name), false);
-                    outcome.add(fingerprint.bytes());
+                    outcome.count_deleted(fingerprint.file_bytes());
                 }
-                Step::Leave { remove } => {
+                DeletionStep::Leave { remove } => {
                     if *remove {
                         visit(&path, true);
-                        outcome.add(0);
+                        outcome.count_deleted(0);
                     }
                     path.pop();
                 }
@@ -133,7 +135,7 @@ impl DeletionPlan {
     }
 
     /// Whether the restore has no problems other than stale journals that this plan deletes.
-    pub fn resolves(&self, restored: &RestoreOutcome) -> bool {
+    pub fn resolves_all_problems(&self, restored: &RestoreOutcome) -> bool {
         let mut stale = self.stale_journals(restored);
         if restored.problems.count > stale.len() as u64 {
             return false;
@@ -154,9 +156,9 @@ impl DeletionPlan {
     }
 
     fn spare(&mut self, path: PathBuf, reason: impl Into<String>) {
-        self.spared += 1;
-        if self.spared_named.len() < SPARED_NAMED_MAX {
-            self.spared_named.push((path, reason.into()));
+        self.spared_count += 1;
+        if self.spared_paths.len() < SPARED_NAMED_MAX {
+            self.spared_paths.push((path, reason.into()));
         }
     }
 }
@@ -165,92 +167,92 @@ impl DeletionPlan {
 /// a bind mount cannot be recognized by its device.
 #[env::boxed]
 pub async fn plan_deletion(
-    context: Context,
-    run: RestoreJob,
+    context: RepoContext,
+    run: RestoreRun,
     mount_points: BTreeSet<PathBuf>,
 ) -> Result<DeletionPlan, RepoError> {
     let cancel = run.cancel.clone();
-    let planned = cancel.run_until_cancelled(Box::pin(plan(context, run, mount_points))).await;
+    let planned = cancel.run_until_cancelled(Box::pin(build_plan(context, run, mount_points))).await;
     planned.unwrap_or_else(|| Err(RepoError::cancelled()))
 }
 
-async fn plan(
-    context: Context,
-    mut run: RestoreJob,
+async fn build_plan(
+    context: RepoContext,
+    mut run: RestoreRun,
     mount_points: BTreeSet<PathBuf>,
 ) -> Result<DeletionPlan, RepoError> {
-    let view = Arc::new(View::new(context.clone(), run.segments.clone()));
-    let snapshot = view.snapshot(run.snapshot).await?;
-    let rules = rules_of(&snapshot, context.keys.excerpt.is_some())?;
+    let view = Arc::new(SnapshotView::new(context.clone(), run.segments.clone()));
+    let snapshot = view.open_snapshot(run.snapshot).await?;
+    let rules = recorded_rules(&snapshot, context.keys.guest_excerpt.is_some())?;
     let system = context.files.system();
-    if Platform::new(&snapshot.manifest, run.path.as_deref(), system).has_drives {
+    if RestorePlatforms::new(&snapshot.manifest, run.path.as_deref(), system).starts_above_drives {
         return Err(RepoError::invalid(
             "--delete cannot be used with the root of a Windows snapshot. Nothing was changed. Name a directory in it, \
              as in latest:C:\\Users",
         ));
     }
 
-    Box::pin(respell(&view, &snapshot, &mut run)).await?;
+    Box::pin(respell_windows_paths(&view, &snapshot, &mut run)).await?;
     let typed_target = run.target.clone();
     if system.ignores_case() {
         // The guards compare the target's path with paths of the snapshot.
         let files = context.files.clone();
         let typed = run.target.clone();
-        run.target = context.run(move || on_disk_spelling(&*files, &typed)).await;
+        run.target = context.run_blocking(move || on_disk_spelling(&*files, &typed)).await;
     }
 
     let start: PathBuf = run.path.as_deref().unwrap_or(Path::new("/")).components().collect();
-    let entry = view.lookup(&snapshot, &start).await?;
-    if !matches!(entry.what, What::Directory { .. }) {
+    let entry = view.require_entry(&snapshot, &start).await?;
+    if !matches!(entry.what, EntryContent::Directory { .. }) {
         return Err(RepoError::invalid(format!("--delete needs a directory, and {} is not one", start.display())));
     }
 
-    let all_sources = snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::os(path)));
+    let all_sources = snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
     let overlaps_start = |source: &PathBuf| source.starts_with(&start) || start.starts_with(source);
     let sources: BTreeSet<PathBuf> = all_sources.filter(overlaps_start).collect();
-    let selector = Chooser::new(&run.options.selection, Some(&start), &run.target, system.ignores_case())?;
+    let selector = RestoreSelector::new(&run.options.selection, Some(&start), &run.target, system.ignores_case())?;
     let files = context.files.clone();
     let target = run.target.clone();
     let data_dirs = run.options.data_dirs.clone();
     let scope_start = start.clone();
     let stored_mounts = StoredMounts::of(&snapshot.manifest);
     let mut counterparts = Vec::new();
-    for path in mounts::counterparts(&start, &entry, &run.target) {
-        let stored = view.lookup(&snapshot, &path).await?;
+    for path in mounts::stored_counterparts(&start, &entry, &run.target) {
+        let stored = view.require_entry(&snapshot, &path).await?;
         counterparts.push((path, stored));
     }
-    let may_keep = run.options.overwrite.may_keep();
+    let may_keep = run.options.overwrite.may_keep_existing();
 
     // Check that the target is safe to delete in, and set up the planner. Both may block.
     let prepare = move || {
         let data_dirs = DataDirGuard::new(&*files, &data_dirs);
         data_dirs.check_target(&*files, &target)?;
-        own_directories::check_target(&*files, &target)?;
+        own_directories::refuse_own_directory(&*files, &target)?;
         stored_mounts.check_target(&*files, &target, mount_points.contains(Path::new("")), &counterparts)?;
-        let backup_rules = Replay::new(&*files, sources.iter(), &rules)?;
+        let backup_rules = RuleReplay::new(&*files, sources.iter(), &rules)?;
         let plan = DeletionPlan { target, typed_target, ..DeletionPlan::default() };
-        let scope = Scope {
+        let scope = DeletionScope {
             start: scope_start,
             sources,
-            replay: backup_rules,
-            chooser: selector,
+            backup_rules,
+            selector,
             data_dirs,
             mount_points,
             stored_mounts,
-            may_keep,
+            may_keep_existing: may_keep,
         };
-        Ok::<_, RepoError>(Examiner::new(files, scope, plan))
+        Ok::<_, RepoError>(DeletionPlanner::new(files, scope, plan))
     };
-    let mut planner = context.run(prepare).await?;
-    let reader = StoredReader { view, cache: ChunkCache::new(CACHE_BYTES) };
+    let mut planner = context.run_blocking(prepare).await?;
+    let reader = StoredDirectoryReader { view, cache: ChunkCache::new(CACHE_BYTES) };
 
     // The exclusions between the source and the start apply as well.
     let mut ancestors: Vec<&Path> = start.ancestors().skip(1).filter(|path| planner.is_in_source(path)).collect();
     while let Some(path) = ancestors.pop() {
-        let entry = reader.view.lookup(&snapshot, path).await?;
+        let entry = reader.view.require_entry(&snapshot, path).await?;
         let stored = reader.read(entry, planner.ignore_file_names(path)).await?;
         let path = path.to_owned();
-        planner = context.run(move || planner.pass_through(&path, &stored)).await;
+        planner = context.run_blocking(move || planner.apply_ancestor_rules(&path, &stored)).await;
     }
 
     let stored = reader.read(entry, planner.ignore_file_names(&start)).await?;
@@ -259,28 +261,28 @@ async fn plan(
     let refuse_parent_target = move || {
         target::refuse_parent(&*files, &path, &start, |name| stored.entries.contains_key(name)).map(|()| stored)
     };
-    let stored = context.run(refuse_parent_target).await?;
+    let stored = context.run_blocking(refuse_parent_target).await?;
 
     // The planner walks the target on a blocking thread, and returns whenever it needs a directory of the snapshot.
     let open_error = |error: io::Error| RepoError::invalid(format!("cannot open {}: {error}", run.target.display()));
-    let (mut planner, mut needed) = context.run(move || planner.start(stored)).await.map_err(open_error)?;
+    let (mut planner, mut needed) = context.run_blocking(move || planner.start(stored)).await.map_err(open_error)?;
     while let Some((path, entry)) = needed {
         let stored = reader.read(entry, planner.ignore_file_names(&path)).await?;
-        (planner, needed) = context.run(move || planner.resume(stored)).await;
+        (planner, needed) = context.run_blocking(move || planner.resume(stored)).await;
     }
     planner.finish()
 }
 
 /// The rules of the backup that made a snapshot. Fails if the snapshot does not show what that backup left out.
-fn rules_of(snapshot: &Snapshot, is_share: bool) -> Result<Rules, RepoError> {
+fn recorded_rules(snapshot: &Snapshot, is_share: bool) -> Result<BackupRules, RepoError> {
     let manifest = &snapshot.manifest;
     let has_omitted = !manifest.excludes.is_empty() || manifest.stats.excluded > 0 || manifest.stats.problems > 0;
-    let reason = match Rules::of_manifest(manifest)? {
+    let reason = match BackupRules::from_manifest(manifest)? {
         _ if !snapshot.commit.complete => "it is partial, so it lacks files that its backup had not reached",
         _ if snapshot.is_foreign() => "it was imported, so its exclusions are unknown",
         _ if is_share => "a share does not show its exclusions",
         Some(rules) => return Ok(rules),
-        None if !has_omitted => return Ok(Rules::default()),
+        None if !has_omitted => return Ok(BackupRules::default()),
         None => {
             "its backup had exclusions or unreadable files, and the snapshot does not record them in full (it is older \
              than Nuthatch 0.2.0, or its rules are very long)"
@@ -294,14 +296,14 @@ fn rules_of(snapshot: &Snapshot, is_share: bool) -> Result<Rules, RepoError> {
 }
 
 /// Reads directories of the snapshot. Any damage is an error, because a name could hide in it.
-struct StoredReader {
-    view: Arc<View>,
+struct StoredDirectoryReader {
+    view: Arc<SnapshotView>,
     cache: ChunkCache,
 }
 
-impl StoredReader {
+impl StoredDirectoryReader {
     /// Reads the names in a stored directory, those that its backup omitted, and the contents of its ignore files.
-    async fn read(&self, directory: Entry, ignore_file_names: Vec<OsString>) -> Result<Stored, RepoError> {
+    async fn read(&self, directory: Entry, ignore_file_names: Vec<OsString>) -> Result<StoredDirectory, RepoError> {
         let omissions = directory.more.read::<Omissions>("omissions", Omissions::TAG);
         // A record of a later version may mean anything.
         let omitted = match omissions.unwrap_or(Some(Omissions::Unknown)) {
@@ -310,19 +312,20 @@ impl StoredReader {
             Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),
             None => Some(BTreeSet::new()),
         };
-        let mut stored = Stored { entries: BTreeMap::new(), omitted, ignore_files: Vec::new() };
-        let What::Directory { content } = directory.what else { return Ok(stored) };
+        let mut stored =
+            StoredDirectory { entries: BTreeMap::new(), omitted_digests: omitted, ignore_files: Vec::new() };
+        let EntryContent::Directory { content } = directory.what else { return Ok(stored) };
         let mut stream = DirectoryStream::new(content);
         while let Some(entry) = stream.next(&self.view.trees).await? {
-            let name = paths::os(&entry.name);
-            if let What::File { len, content } = &entry.what
+            let name = paths::to_os_string(&entry.name);
+            if let EntryContent::File { len, content } = &entry.what
                 && ignore_file_names.contains(&name)
                 && *len <= limits::EXCLUDES_BYTES_MAX as u64
             {
-                let mut file = FileReader::new(self.view.clone(), self.cache.clone(), content.clone());
+                let mut file = SnapshotFileReader::new(self.view.clone(), self.cache.clone(), content.clone());
                 stored.ignore_files.push((name.clone(), file.read_at(0, *len as usize).await?));
             }
-            stored.entries.insert(name, matches!(entry.what, What::Directory { .. }).then(|| Box::new(entry)));
+            stored.entries.insert(name, matches!(entry.what, EntryContent::Directory { .. }).then(|| Box::new(entry)));
         }
         Ok(stored)
     }

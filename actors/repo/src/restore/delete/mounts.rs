@@ -7,7 +7,7 @@ use env::{Files, files::Kind};
 use protocol::{
     format::{
         manifest::Manifest,
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     path::{Path, PathBuf},
 };
@@ -27,19 +27,25 @@ impl StoredMounts {
         let has_root = manifest.paths.iter().any(|source| source.0 == b"/");
         let is_certain =
             |path: &PathBuf| has_root || protocol::path::is_windows(path) || path.parent() != Some(Path::new("/"));
-        Self(manifest.volumes.iter().map(|path| Some(PathBuf::from(paths::os(path))).filter(is_certain)).collect())
+        Self(
+            manifest
+                .volumes
+                .iter()
+                .map(|path| Some(PathBuf::from(paths::to_os_string(path))).filter(is_certain))
+                .collect(),
+        )
     }
 
     /// Whether the directory `stored` at `path` shows the contents of a mount, given the inode of the present mount.
     pub fn was_mounted(&self, path: &Path, stored: &Entry, inode: u64) -> bool {
         let mount_point = self.0.get(stored.attributes.volume as usize).and_then(Option::as_deref);
         // The inode identifies a bind mount, which has no volume of its own.
-        !is_empty(stored) && (mount_point == Some(path) || stored.attributes.inode == inode)
+        !is_empty_directory(stored) && (mount_point == Some(path) || stored.attributes.inode == inode)
     }
 
     /// Refuses a target that is at or below a mount point which the snapshot does not show as mounted. Blocks.
     ///
-    /// `stored` is the result of [`counterparts`]. `is_in_mount_table` tells whether the mount table has the target
+    /// `stored` is the result of [`stored_counterparts`]. `is_in_mount_table` tells whether the mount table has the target
     /// itself.
     pub fn check_target(
         &self,
@@ -74,12 +80,12 @@ impl StoredMounts {
 /// The paths of the snapshot that the target and its parents stand for, innermost first.
 ///
 /// Only a restore in place has any. A destination elsewhere may be on any file system, unless it would be emptied.
-pub fn counterparts(start: &Path, stored: &Entry, target: &Path) -> Vec<PathBuf> {
+pub fn stored_counterparts(start: &Path, stored: &Entry, target: &Path) -> Vec<PathBuf> {
     let is_in_place = target.ends_with(start.strip_prefix("/").unwrap_or(start));
-    let count = if is_in_place { usize::MAX } else { usize::from(is_empty(stored)) };
+    let count = if is_in_place { usize::MAX } else { usize::from(is_empty_directory(stored)) };
     start.ancestors().filter(|path| path.parent().is_some()).take(count).map(Path::to_path_buf).collect()
 }
 
-fn is_empty(stored: &Entry) -> bool {
-    matches!(&stored.what, What::Directory { content } if content.is_empty())
+fn is_empty_directory(stored: &Entry) -> bool {
+    matches!(&stored.what, EntryContent::Directory { content } if content.is_empty())
 }

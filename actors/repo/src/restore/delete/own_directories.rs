@@ -10,9 +10,9 @@ use protocol::{format::marker, limits, names::MARKER, path::Path};
 use crate::{error::RepoError, paths};
 
 /// The reason why nothing in a directory may be deleted. Its sorted `names`, if known, save system calls.
-pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'static str> {
+pub fn reason_to_spare(directory: &dyn Directory, names: Option<&Names>) -> Option<&'static str> {
     let has_entry = |name: &str, kind: Kind| {
-        names.is_none_or(|names| names.has(name.as_ref()))
+        names.is_none_or(|names| names.contains(name.as_ref()))
             && Name::new(name).and_then(|name| directory.stat(name)).is_ok_and(|metadata| metadata.kind == kind)
     };
     let has_files = |key: &str, companions: &[&str]| {
@@ -44,10 +44,10 @@ pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'s
 }
 
 /// Refuses a target that is such a directory or lies inside one.
-pub fn check_target(files: &dyn Files, target: &Path) -> Result<(), RepoError> {
+pub fn refuse_own_directory(files: &dyn Files, target: &Path) -> Result<(), RepoError> {
     // Only parents are resolved, so a dummy name makes the target one of them.
     let resolved = paths::resolve_parents(files, &target.join("_"));
-    match resolved.ancestors().skip(1).find_map(|path| recognize(&*files.directory(path).ok()?, None)) {
+    match resolved.ancestors().skip(1).find_map(|path| reason_to_spare(&*files.directory(path).ok()?, None)) {
         Some(reason) => Err(RepoError::invalid(format!(
             "--delete cannot be used in {}: {reason}. Nothing was changed",
             target.display()

@@ -9,8 +9,8 @@ use protocol::path::{OsStr, Path, PathBuf};
 use crate::{error::RepoError, paths};
 
 /// Opens the directory from which the relative path `below` leads to the target, if there is one.
-pub fn parent(files: &dyn Files, target: &Path, below: &Path) -> Option<Arc<dyn Directory>> {
-    let target = [target.into(), resolve(files, target)].into_iter().find(|target| target.ends_with(below))?;
+pub fn open_ancestor(files: &dyn Files, target: &Path, below: &Path) -> Option<Arc<dyn Directory>> {
+    let target = [target.into(), resolve_links(files, target)].into_iter().find(|target| target.ends_with(below))?;
     files.directory(target.ancestors().nth(below.iter().count())?).ok()
 }
 
@@ -28,9 +28,9 @@ pub fn refuse_parent(
 
     // A restore of the root has put `/C:/Users` at `C/Users`.
     let restored = Path::new("/").join(paths::with_drive_directory(below_root(start)));
-    for start in [start, &resolve(files, start), &restored] {
+    for start in [start, &resolve_links(files, start), &restored] {
         for parent in start.ancestors().skip(1) {
-            let below = paths::below(start, parent);
+            let below = paths::relative_to(start, parent);
             let intended_target = target.join(below);
             // An example is /mnt/home for /home/ada, if /mnt/home/ada exists.
             let is_copy_of_parent = target.ends_with(below_root(parent))
@@ -51,7 +51,7 @@ pub fn refuse_parent(
 }
 
 /// The path of a directory without symbolic links.
-fn resolve(files: &dyn Files, directory: &Path) -> PathBuf {
+fn resolve_links(files: &dyn Files, directory: &Path) -> PathBuf {
     // Only parents are resolved, so a dummy name makes the directory one of them.
     let mut resolved = paths::resolve_parents(files, &directory.join("_"));
     resolved.pop();

@@ -5,7 +5,7 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use crate::restore::plan::select::Chooser;
+use crate::restore::plan::select::RestoreSelector;
 
 /// The cloud-only items in the restored directories.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ impl CloudOnlyItems {
         manifest: &Manifest,
         start: Option<&Entry>,
         target: &Path,
-        selector: &Chooser,
+        selector: &RestoreSelector,
     ) -> Self {
         if !manifest.locates_cloud_only() {
             return Self { count: manifest.not_stored().cloud_only, example: None };
@@ -36,7 +36,7 @@ impl CloudOnlyItems {
 
     /// Adds the items of a directory that is restored to `path`.
     pub(in crate::restore) fn add(&mut self, directory: &Entry, path: &Path) {
-        if let count @ 1.. = directory.cloud_only() {
+        if let count @ 1.. = directory.cloud_only_count() {
             self.merge(Self { count, example: Some(path.into()) });
         }
     }

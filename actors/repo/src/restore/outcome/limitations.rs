@@ -5,30 +5,30 @@ use std::collections::BTreeMap;
 use env::files::Limitation;
 use protocol::path::{Path, PathBuf};
 
-use crate::problems::Problems;
+use crate::problems::FileProblems;
 
 /// The paths that are kept for each kind, which is as many as fit into a sentence.
 const EXAMPLES_MAX: usize = 3;
 
 /// The limitations that a restore has met.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Limitations {
+pub struct TargetLimitations {
     /// The entries that each one affects.
-    pub affected: BTreeMap<Limitation, Affected>,
+    pub affected: BTreeMap<Limitation, AffectedEntries>,
     /// The entries for which one is an error. The finished run also has them at the end of its own problems.
-    pub problems: Problems,
+    pub problems: FileProblems,
 }
 
 /// The entries that one limitation affects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Affected {
+pub struct AffectedEntries {
     /// Their number.
     pub count: u64,
     /// The first of them.
     pub examples: Vec<PathBuf>,
 }
 
-impl Limitations {
+impl TargetLimitations {
     /// Counts an entry. `reason` is its message in the list of problems, if the limitation is an error.
     pub(in crate::restore) fn add(&mut self, limitation: Limitation, path: &Path, reason: &str) {
         let affected = self.affected.entry(limitation).or_default();

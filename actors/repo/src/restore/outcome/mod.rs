@@ -7,12 +7,12 @@ pub(super) mod torn_files;
 
 use std::io;
 
-use env::files::Unsupported;
+use env::files::UnsupportedMetadata;
 use protocol::path::{Path, PathBuf};
 
-use self::{cloud_only::CloudOnlyItems, limitations::Limitations, older::OlderEntries};
-use super::{attributes::privileges::Left, survey::journals::StaleJournal, write::write_failures};
-use crate::problems::Problems;
+use self::{cloud_only::CloudOnlyItems, limitations::TargetLimitations, older::OlderEntries};
+use super::{attributes::privileges::SkippedAttributes, survey::journals::StaleJournal, write::write_failures};
+use crate::problems::FileProblems;
 
 /// The totals of a restore. A dry run predicts them as far as it can without fetching file data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,35 +30,35 @@ pub struct RestoreOutcome {
     /// Symbolic links, pipes, sockets, devices and additional hard links.
     pub others: u64,
     /// Hard links that were restored as copies because the target refused the link.
-    pub copied: u64,
+    pub links_copied: u64,
     /// Bytes written into files.
     pub bytes: u64,
     /// Bytes fetched from the store.
     pub bytes_fetched: u64,
     /// Users and groups that were mapped by name to a different local id.
-    pub renumbered: u64,
+    pub owners_renumbered: u64,
     /// Users and groups without a local account, whose files now belong to another account with the same id.
-    pub mistaken: u64,
+    pub owners_mistaken: u64,
     /// Whether the list of accounts was restored, so that all owners kept their ids.
-    pub has_accounts: bool,
+    pub has_restored_passwd: bool,
     /// Users and groups that kept their ids for that reason, although those ids mean something else on this machine.
     pub ids_kept: u64,
     /// Attributes that this process lacked the privileges to restore.
-    pub left: Left,
+    pub skipped_attributes: SkippedAttributes,
     /// Whether this process has root's privileges, but the target does not store owners.
     pub stores_no_owners: bool,
     /// The names, types and basic attributes that the target cannot store.
-    pub limitations: Limitations,
+    pub limitations: TargetLimitations,
     /// The number of items that lack another attribute because the target can never store it.
     pub unsupported: u64,
     /// One of those items, with the attribute.
     pub unsupported_example: Option<(PathBuf, String)>,
     /// Entries that were not restored, or only in part.
-    pub problems: Problems,
+    pub problems: FileProblems,
     /// The journals that stay beside restored databases. Each is also one of the problems.
     pub stale_journals: Vec<StaleJournal>,
     /// The number of problems caused by a full disk or an exceeded quota.
-    pub no_room: u64,
+    pub no_space_problems: u64,
     /// Whether some of the problems are due to stored data that could not be read.
     pub has_damage: bool,
     /// Whether some of that data is archived on purpose.
@@ -66,11 +66,11 @@ pub struct RestoreOutcome {
     /// Whether entries were left out because they belong to other accounts than that of the local user.
     pub has_withheld: bool,
     /// The number of items that the backup could not read, or stored while they changed.
-    pub never_saved: u64,
+    pub backup_problems: u64,
     /// The items that the backup left out because they were cloud-only.
     pub cloud_only: CloudOnlyItems,
     /// The entries that the backup could not read, and has in an older version.
-    pub older: OlderEntries,
+    pub older_entries: OlderEntries,
     /// The selected files that changed while the backup read them, by their paths in the snapshot.
     pub torn_files: Vec<PathBuf>,
     /// Paths that were skipped because a data directory in use is there.
@@ -91,22 +91,22 @@ impl RestoreOutcome {
     }
 
     /// The problems that no limitation of the target explains.
-    pub fn other_problems(&self) -> Problems {
+    pub fn other_problems(&self) -> FileProblems {
         let count = self.problems.count.saturating_sub(self.limitations.problems.count);
         // The problems of the limitations are at the end of the list.
-        let named = self.problems.named.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
-        Problems { count, named: named.cloned().collect() }
+        let named = self.problems.listed.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
+        FileProblems { count, listed: named.cloned().collect() }
     }
 
-    pub(super) fn refused(&mut self, path: &Path, message: impl Into<String>, reason: io::ErrorKind) {
-        self.no_room += u64::from(write_failures::is_full(reason));
+    pub(super) fn record_refusal(&mut self, path: &Path, message: impl Into<String>, reason: io::ErrorKind) {
+        self.no_space_problems += u64::from(write_failures::is_out_of_space(reason));
         self.problems.add(path, message);
     }
 
     /// Records a failure other than one to write file content. `message_prefix` is the prefix of the message.
-    pub(super) fn failed(&mut self, path: &Path, error: &io::Error, message_prefix: &str) {
-        let Some(unsupported) = Unsupported::of(error) else {
-            return self.refused(path, format!("{message_prefix}{error}"), error.kind());
+    pub(super) fn record_failure(&mut self, path: &Path, error: &io::Error, message_prefix: &str) {
+        let Some(unsupported) = UnsupportedMetadata::of(error) else {
+            return self.record_refusal(path, format!("{message_prefix}{error}"), error.kind());
         };
         for limitation in &unsupported.limitations {
             self.limitations.add(*limitation, path, &format!("{message_prefix}{limitation}"));
@@ -122,27 +122,27 @@ impl RestoreOutcome {
     }
 
     /// Records the result of setting the attributes of an item, which stays restored in either case.
-    pub(super) fn attributes_set(&mut self, path: &Path, result: io::Result<()>) {
+    pub(super) fn record_attributes_result(&mut self, path: &Path, result: io::Result<()>) {
         if let Err(error) = result {
-            self.failed(path, &error, "its content was restored, but not all of its attributes: ");
+            self.record_failure(path, &error, "its content was restored, but not all of its attributes: ");
         }
     }
 
     /// Adds the totals of another part of the same restore.
     pub fn merge(&mut self, other: Self) {
         self.has_excluded |= other.has_excluded;
-        self.no_room += other.no_room;
+        self.no_space_problems += other.no_space_problems;
         self.has_damage |= other.has_damage;
         self.has_withheld |= other.has_withheld;
         self.has_archived |= other.has_archived;
         self.stale_journals.extend(other.stale_journals);
-        self.never_saved += other.never_saved;
+        self.backup_problems += other.backup_problems;
         self.cloud_only.merge(other.cloud_only);
-        self.older.merge(other.older);
+        self.older_entries.merge(other.older_entries);
         self.torn_files.extend(other.torn_files);
-        self.renumbered += other.renumbered;
-        self.mistaken += other.mistaken;
-        self.has_accounts |= other.has_accounts;
+        self.owners_renumbered += other.owners_renumbered;
+        self.owners_mistaken += other.owners_mistaken;
+        self.has_restored_passwd |= other.has_restored_passwd;
         self.ids_kept += other.ids_kept;
         self.files += other.files;
         self.unchanged += other.unchanged;
@@ -151,7 +151,7 @@ impl RestoreOutcome {
         self.kept_paths.truncate(protocol::limits::PROBLEMS_NAMED_MAX);
         self.directories += other.directories;
         self.others += other.others;
-        self.copied += other.copied;
+        self.links_copied += other.links_copied;
         self.bytes += other.bytes;
         self.bytes_fetched += other.bytes_fetched;
         self.skipped_data_dirs.extend(other.skipped_data_dirs);
@@ -159,7 +159,7 @@ impl RestoreOutcome {
         self.unsupported_example = self.unsupported_example.take().or(other.unsupported_example);
         self.stores_no_owners |= other.stores_no_owners;
         self.limitations.merge(other.limitations);
-        self.left.merge(other.left);
+        self.skipped_attributes.merge(other.skipped_attributes);
         self.problems.merge(other.problems);
     }
 }
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn outcome_with_any_non_directory_entry_is_not_empty() {
-        let nothing = RestoreOutcome { directories: 9, copied: 1, ..RestoreOutcome::default() };
+        let nothing = RestoreOutcome { directories: 9, links_copied: 1, ..RestoreOutcome::default() };
         assert!(nothing.is_empty());
         for outcome in [
             RestoreOutcome { files: 1, ..nothing.clone() },

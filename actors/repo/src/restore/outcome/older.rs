@@ -1,7 +1,7 @@
 //! Collects the restored entries that are older than their snapshot, because its backup could not read them.
 
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     limits,
     path::{Path, PathBuf},
     time::UnixMillis,
@@ -14,31 +14,31 @@ pub struct OlderEntries {
     pub files: u64,
     /// Their paths in the target, each with the start of the last backup that read it. A directory stands for its
     /// contents of the same age. The list is limited to `limits::PROBLEMS_NAMED_MAX`.
-    pub named: Vec<(PathBuf, UnixMillis)>,
+    pub listed: Vec<(PathBuf, UnixMillis)>,
 }
 
 impl OlderEntries {
     /// Adds an entry that is restored to `path`, if it is older. The limit applies when a batch's entries are merged.
-    pub(in crate::restore) fn add(&mut self, entry: &Entry, path: &Path) {
+    pub(in crate::restore) fn add_if_older(&mut self, entry: &Entry, path: &Path) {
         let Some(time) = entry.kept_from() else { return };
-        self.files += u64::from(matches!(entry.what, What::File { .. }));
-        if !self.named.last().is_some_and(|last| stands_for(last, path, time)) {
-            self.named.push((path.into(), time));
+        self.files += u64::from(matches!(entry.what, EntryContent::File { .. }));
+        if !self.listed.last().is_some_and(|last| already_covers(last, path, time)) {
+            self.listed.push((path.into(), time));
         }
     }
 
     pub(in crate::restore) fn merge(&mut self, other: Self) {
         self.files += other.files;
-        for (path, time) in other.named {
-            let has_space = self.named.len() < limits::PROBLEMS_NAMED_MAX;
-            if has_space && !self.named.iter().rev().any(|listed| stands_for(listed, &path, time)) {
-                self.named.push((path, time));
+        for (path, time) in other.listed {
+            let has_space = self.listed.len() < limits::PROBLEMS_NAMED_MAX;
+            if has_space && !self.listed.iter().rev().any(|listed| already_covers(listed, &path, time)) {
+                self.listed.push((path, time));
             }
         }
     }
 }
 
 /// Whether a listed entry covers `path` already, because it is at or above it and has the same time.
-fn stands_for((listed, listed_time): &(PathBuf, UnixMillis), path: &Path, time: UnixMillis) -> bool {
+fn already_covers((listed, listed_time): &(PathBuf, UnixMillis), path: &Path, time: UnixMillis) -> bool {
     *listed_time == time && path.starts_with(listed)
 }

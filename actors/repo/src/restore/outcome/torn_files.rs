@@ -3,25 +3,25 @@
 use protocol::path::{Path, PathBuf};
 
 use crate::{
-    problems::Problem,
-    restore::plan::select::{Chooser, Verdict},
+    problems::PathProblem,
+    restore::plan::select::{RestoreSelector, SelectionVerdict},
 };
 
 /// The paths in the snapshot of the torn files that a restore from `start` selects.
-pub fn selected(problems: &[Problem], start: Option<&Path>, selector: &Chooser) -> Vec<PathBuf> {
+pub fn selected_paths(problems: &[PathProblem], start: Option<&Path>, selector: &RestoreSelector) -> Vec<PathBuf> {
     let start = start.unwrap_or(Path::new("/")).to_string_lossy();
     let torn = problems.iter().filter(|problem| problem.is_torn()).map(|problem| PathBuf::from(&problem.path));
-    torn.filter(|path| path.strip_prefix(&*start).is_ok_and(|below| is_selected(below, selector))).collect()
+    torn.filter(|path| path.strip_prefix(&*start).is_ok_and(|below| is_file_selected(below, selector))).collect()
 }
 
 /// Whether the restore selects a file, given its path below the start.
-pub fn is_selected(file: &Path, selector: &Chooser) -> bool {
+pub fn is_file_selected(file: &Path, selector: &RestoreSelector) -> bool {
     let mut path = PathBuf::new();
     let mut is_included = false;
     for name in file {
         path.push(name);
         match selector.evaluate(&path, path != file, is_included) {
-            (Verdict::Out, _) => return false,
+            (SelectionVerdict::Excluded, _) => return false,
             (_, by_pattern) => is_included = by_pattern,
         }
     }

@@ -11,13 +11,13 @@ use probe::Limit;
 use protocol::{format::content::Piece, kernels::resize_zeroed};
 
 use crate::{
-    context::Context,
+    context::RepoContext,
     encrypt::ChunkEncryptor,
     error::RepoError,
-    keys::Keys,
+    keys::RepoKeys,
     restore::{
-        steps::{PieceAt, PlannedPart, TargetState},
-        target::destination::{self, Destination},
+        steps::{FilePiece, PlannedPart, TargetState},
+        target::destination::{self, EntryDestination},
     },
 };
 
@@ -25,16 +25,19 @@ use crate::{
 const ZEROS_BYTES: usize = 256 << 10;
 
 /// Marks the pieces that match the existing files, using all cores.
-pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<PlannedPart>, RepoError> {
-    if !parts.iter().any(|part| part.partial.is_some() || matches!(part.target_state, TargetState::Amend(_))) {
+pub async fn mark_reusable_pieces(
+    context: &RepoContext,
+    parts: Vec<PlannedPart>,
+) -> Result<Vec<PlannedPart>, RepoError> {
+    if !parts.iter().any(|part| part.resumable.is_some() || matches!(part.target_state, TargetState::ExistingFile(_))) {
         return Ok(parts);
     }
-    let tasks = share(parts, context.cores()).into_iter().map(|mut parts| {
+    let tasks = split_among_cores(parts, context.cores()).into_iter().map(|mut parts| {
         let keys = context.keys.clone();
-        context.run(move || {
-            let mut comparer = Comparer { keys, buffer: Vec::new(), encryptor: None };
+        context.run_blocking(move || {
+            let mut comparer = PieceComparer { keys, buffer: Vec::new(), encryptor: None };
             for part in parts.iter_mut() {
-                comparer.part(part);
+                comparer.mark_part(part);
             }
             Ok(parts)
         })
@@ -45,7 +48,7 @@ pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<P
 }
 
 /// Splits parts into shares of about the same work, in order.
-pub fn share(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
+pub fn split_among_cores(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
     const FILE_COST: u64 = 64 << 10;
     let cost = |planned: &PlannedPart| {
         FILE_COST + planned.part.pieces.iter().map(|file_piece| file_piece.piece.len()).sum::<u64>()
@@ -68,7 +71,7 @@ pub fn share(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
 
 /// How a file that is too short compares with the start of the snapshot's file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Start {
+pub enum PrefixMatch {
     /// Each whole piece has the snapshot's bytes, or the zeros that a power failure leaves.
     Same,
     /// It was edited.
@@ -78,10 +81,15 @@ pub enum Start {
 }
 
 /// Compares a file that is too short with the pieces that it is long enough for. Blocks.
-pub fn compare_start(keys: Arc<Keys>, destination: &Destination, existing: &Metadata, pieces: &[PieceAt]) -> Start {
-    let Some(mut source) = open_as_found(destination, existing) else { return Start::Unknown };
-    let mut comparer = Comparer { keys, buffer: Vec::new(), encryptor: None };
-    let mut prefix_match = Start::Unknown;
+pub fn compare_prefix(
+    keys: Arc<RepoKeys>,
+    destination: &EntryDestination,
+    existing: &Metadata,
+    pieces: &[FilePiece],
+) -> PrefixMatch {
+    let Some(mut source) = open_if_unchanged(destination, existing) else { return PrefixMatch::Unknown };
+    let mut comparer = PieceComparer { keys, buffer: Vec::new(), encryptor: None };
+    let mut prefix_match = PrefixMatch::Unknown;
     for file_piece in pieces.iter().take_while(|file_piece| file_piece.offset < existing.len) {
         let mut file_piece = file_piece.clone();
         if let Piece::Bytes(bytes) = &mut file_piece.piece {
@@ -91,50 +99,54 @@ pub fn compare_start(keys: Arc<Keys>, destination: &Destination, existing: &Meta
         if end > existing.len {
             break;
         }
-        let is_same = comparer.is_same(&mut *source, &file_piece).unwrap_or(false);
+        let is_same = comparer.matches_piece(&mut *source, &file_piece).unwrap_or(false);
         // Zeros are what a power failure leaves, and no sign of an edit.
-        if !is_same && !comparer.is_zero(&mut *source, file_piece.offset, end).unwrap_or(false) {
-            return Start::Different;
+        if !is_same && !comparer.is_range_zero(&mut *source, file_piece.offset, end).unwrap_or(false) {
+            return PrefixMatch::Different;
         }
-        prefix_match = Start::Same;
+        prefix_match = PrefixMatch::Same;
     }
     prefix_match
 }
 
-struct Comparer {
-    keys: Arc<Keys>,
+struct PieceComparer {
+    keys: Arc<RepoKeys>,
     buffer: Vec<u8>,
     encryptor: Option<ChunkEncryptor>,
 }
 
-impl Comparer {
+impl PieceComparer {
     /// Marks the pieces of a part that need no download, because an interrupted restore has written them or the
     /// existing file has the same bytes. A file that unauthorized users can write to is not compared.
-    fn part(&mut self, planned: &mut PlannedPart) {
-        self.resume(planned);
-        let TargetState::Amend(existing) = &planned.target_state else { return };
-        if destination::is_foreign(existing, &planned.part.attributes) {
+    fn mark_part(&mut self, planned: &mut PlannedPart) {
+        self.mark_resumed_pieces(planned);
+        let TargetState::ExistingFile(existing) = &planned.target_state else { return };
+        if destination::is_writable_by_outsiders(existing, &planned.part.attributes) {
             return;
         }
-        let Some(mut source) = open_as_found(&planned.destination, existing) else { return };
+        let Some(mut source) = open_if_unchanged(&planned.destination, existing) else { return };
         for file_piece in planned.part.pieces.iter_mut().filter(|file_piece| !file_piece.is_resumed) {
             let end = file_piece.offset.saturating_add(file_piece.piece.len());
-            file_piece.same = end <= existing.len && self.is_same(&mut *source, file_piece).unwrap_or(false);
+            file_piece.is_unchanged =
+                end <= existing.len && self.matches_piece(&mut *source, file_piece).unwrap_or(false);
         }
     }
 
     /// Marks the pieces that an interrupted restore has written, and removes its file if there are none.
-    fn resume(&mut self, planned: &mut PlannedPart) {
-        let Some(resumable) = &planned.partial else { return };
+    fn mark_resumed_pieces(&mut self, planned: &mut PlannedPart) {
+        let Some(resumable) = &planned.resumable else { return };
         let part = &mut planned.part;
-        resumable.verify(&mut part.pieces, |source, file_piece| self.is_same(source, file_piece).unwrap_or(false));
-        if part.last {
+        resumable.mark_matching_prefix(&mut part.pieces, |source, file_piece| {
+            self.matches_piece(source, file_piece).unwrap_or(false)
+        });
+        if part.is_last {
             resumable.close_reader();
         }
-        let has_nothing_to_resume = part.first && part.pieces.first().is_some_and(|file_piece| !file_piece.is_resumed);
+        let has_nothing_to_resume =
+            part.is_first && part.pieces.first().is_some_and(|file_piece| !file_piece.is_resumed);
         if has_nothing_to_resume {
             drop(resumable.take_writer());
-            planned.partial = None;
+            planned.resumable = None;
             // If it stays, it is replaced when the file is written.
             let _ = planned.destination.temporary().remove();
         }
@@ -142,10 +154,10 @@ impl Comparer {
 
     /// Whether a local file has a piece's bytes at the piece's offset. A chunk is compared by its key, or by its id if
     /// a guest restores it.
-    fn is_same(&mut self, source: &mut dyn SourceFile, file_piece: &PieceAt) -> std::io::Result<bool> {
+    fn matches_piece(&mut self, source: &mut dyn SourceFile, file_piece: &FilePiece) -> std::io::Result<bool> {
         let reference = match &file_piece.piece {
             Piece::Chunk(reference) => *reference,
-            Piece::Hole(len) => return self.is_zero(source, file_piece.offset, file_piece.offset + len),
+            Piece::Hole(len) => return self.is_range_zero(source, file_piece.offset, file_piece.offset + len),
             Piece::Bytes(bytes) => {
                 source.seek(file_piece.offset);
                 resize_zeroed(&mut self.buffer, bytes.0.len());
@@ -155,7 +167,7 @@ impl Comparer {
         };
 
         // Without the key the chunk can be neither compared nor restored. The fetch reports the error.
-        let Ok((cipher, chunk_key)) = self.keys.opening(reference.under) else { return Ok(false) };
+        let Ok((cipher, chunk_key)) = self.keys.cipher_and_chunk_key(reference.under) else { return Ok(false) };
         source.seek(file_piece.offset);
         resize_zeroed(&mut self.buffer, reference.len as usize);
         if !read_full(source, &mut self.buffer)? {
@@ -163,17 +175,20 @@ impl Comparer {
         }
 
         if let Some(chunk_key) = chunk_key {
-            return Ok(chunk_key.of(&self.buffer) == reference.key);
+            return Ok(chunk_key.message_key(&self.buffer) == reference.key);
         }
         // A guest cannot derive the key, and encrypts the local bytes to compare the id instead.
         if self.encryptor.is_none() {
             self.encryptor = ChunkEncryptor::new(self.keys.domain.codec).ok();
         }
-        Ok(self.encryptor.as_mut().is_some_and(|encryptor| encryptor.reproduces(cipher, &reference, &self.buffer)))
+        Ok(self
+            .encryptor
+            .as_mut()
+            .is_some_and(|encryptor| encryptor.encrypts_to_chunk(cipher, &reference, &self.buffer)))
     }
 
     /// Whether the bytes from `offset` to `end` are all zero. Holes are not read.
-    fn is_zero(&mut self, source: &mut dyn SourceFile, mut offset: u64, end: u64) -> std::io::Result<bool> {
+    fn is_range_zero(&mut self, source: &mut dyn SourceFile, mut offset: u64, end: u64) -> std::io::Result<bool> {
         while let Some(data) = source.data_after(offset)?.filter(|data| data.start < end) {
             offset = data.start;
             while offset < data.end.min(end) {
@@ -191,7 +206,7 @@ impl Comparer {
 }
 
 /// Opens the existing file. Returns `None` if it is unreadable or no longer matches `existing`.
-pub fn open_as_found(destination: &Destination, existing: &Metadata) -> Option<Box<dyn SourceFile>> {
+pub fn open_if_unchanged(destination: &EntryDestination, existing: &Metadata) -> Option<Box<dyn SourceFile>> {
     let source = destination.open().ok()?;
     source.metadata().is_ok_and(|current| is_unchanged(&current, existing)).then_some(source)
 }

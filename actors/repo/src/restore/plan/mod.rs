@@ -14,61 +14,62 @@ use std::sync::Arc;
 use env::files::Kind;
 use probe::Limit;
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{Path, PathBuf},
 };
 
 use self::{
-    batches::{Start, WaveReader},
-    select::Chooser,
+    batches::{BatchWalker, WalkStart},
+    select::RestoreSelector,
 };
 use super::{
-    Listing, RestoreAction, RestoreJob, RestoreOutcome,
+    RestoreAction, RestoreListener, RestoreOutcome, RestoreRun,
     attributes::{
         accounts,
-        owners::Owners,
+        owners::OwnerMapping,
         parents,
-        platform::Platform,
-        privileges::{Left, Rights},
+        platform::RestorePlatforms,
+        privileges::{RestoreRights, SkippedAttributes},
     },
     outcome::{cloud_only::CloudOnlyItems, torn_files},
-    pipeline::Pipeline,
-    steps::{PlannedPart, TargetState, Wave},
-    survey::{Survey, journals},
-    target::prepare::{self, Prepared},
-    write::{Target, write_failures::WriteFailures},
+    pipeline::RestorePipeline,
+    steps::{PlannedPart, RestoreBatch, TargetState},
+    survey::{TargetSurvey, journals},
+    target::prepare::{self, PreparedTarget},
+    write::{TargetWriter, write_failures::WriteFailures},
 };
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
     paths,
-    progress::Progress,
+    progress::RunProgress,
     view::{
-        View,
-        downloads::{BATCH_BYTES, Downloads},
+        SnapshotView,
+        downloads::{BATCH_BYTES, PlannedDownloads},
         snapshot::Snapshot,
         spelling,
         trees::TreeReader,
-        walk::Walk,
+        walk::SnapshotWalk,
     },
 };
 
 /// Prepares the target and the mapping of owners, and then runs the pipeline.
-pub async fn run(
-    view: View,
-    mut run: RestoreJob,
-    mut selector: Chooser,
-    progress: Arc<Progress>,
+pub async fn set_up_and_restore(
+    view: SnapshotView,
+    mut run: RestoreRun,
+    mut selector: RestoreSelector,
+    progress: Arc<RunProgress>,
 ) -> Result<RestoreOutcome, RepoError> {
     if !run.target.is_absolute() {
         return Err(RepoError::invalid(format!("{} is not an absolute path", run.target.display())));
     }
     let context = view.context.clone();
-    let snapshot = view.snapshot(run.snapshot).await?;
-    Box::pin(respell(&view, &snapshot, &mut run)).await?;
+    let snapshot = view.open_snapshot(run.snapshot).await?;
+    Box::pin(respell_windows_paths(&view, &snapshot, &mut run)).await?;
     selector.select_paths(&run.options.selection);
-    let start_entry = find(&view, &snapshot, &run).await?;
-    let is_single_file = start_entry.as_ref().is_some_and(|entry| !matches!(entry.what, What::Directory { .. }));
+    let start_entry = find_start_entry(&view, &snapshot, &run).await?;
+    let is_single_file =
+        start_entry.as_ref().is_some_and(|entry| !matches!(entry.what, EntryContent::Directory { .. }));
     if is_single_file {
         selector.check_single_file()?;
         if let Some(file) = &run.path {
@@ -80,44 +81,46 @@ pub async fn run(
     let options = run.options.clone();
     let overwrite = options.overwrite;
     let is_dry_run = options.dry_run.is_some();
-    let platform = Platform::new(&snapshot.manifest, run.path.as_deref(), files.system());
-    let mut prepared = context.run(move || prepare::prepare(&files, &target_path, &options, platform)).await?;
+    let platform = RestorePlatforms::new(&snapshot.manifest, run.path.as_deref(), files.system());
+    let mut prepared =
+        context.run_blocking(move || prepare::prepare_target(&files, &target_path, &options, platform)).await?;
 
-    let mut owners = Owners::default();
+    let mut owners = OwnerMapping::default();
     let mut restores_passwd = false;
     if !run.options.numeric_owners && platform.has_owners() {
         let files = context.files.clone();
         let manifest = snapshot.manifest.clone();
-        let keeps_ids = prepared.rights.all;
-        owners = context.run(move || Owners::here(&manifest, &*files, keeps_ids)).await;
+        let keeps_ids = prepared.rights.is_root;
+        owners = context.run_blocking(move || OwnerMapping::for_this_machine(&manifest, &*files, keeps_ids)).await;
         restores_passwd =
-            Box::pin(accounts::are_restored(&context, (&view, &snapshot), &run, &selector, &prepared)).await?;
+            Box::pin(accounts::will_restore_passwd(&context, (&view, &snapshot), &run, &selector, &prepared)).await?;
     }
     // The restored files must agree with the restored list of accounts, so their owners keep their ids.
-    let unused_mapping = if restores_passwd { std::mem::take(&mut owners) } else { Owners::default() };
+    let unused_mapping = if restores_passwd { std::mem::take(&mut owners) } else { OwnerMapping::default() };
 
-    let downloads = Downloads::new(&view, run.downloads, run.memory_bytes);
-    let write_failures = Arc::new(WriteFailures::new(prepared.rights.all));
-    let mut writer = Target::new(&prepared, overwrite, write_failures.clone());
+    let downloads = PlannedDownloads::new(&view, run.downloads, run.memory_bytes);
+    let write_failures = Arc::new(WriteFailures::new(prepared.rights.is_root));
+    let mut writer = TargetWriter::new(&prepared, overwrite, write_failures.clone());
     writer.outcome =
-        parents::restore(&context, (&view, &snapshot), &run, &owners, &mut prepared, is_single_file).await?;
-    writer.outcome.never_saved = snapshot.manifest.stats.problems;
-    writer.outcome.torn_files = torn_files::selected(&snapshot.manifest.problems, run.path.as_deref(), &selector);
+        parents::restore_created_parents(&context, (&view, &snapshot), &run, &owners, &mut prepared, is_single_file)
+            .await?;
+    writer.outcome.backup_problems = snapshot.manifest.stats.problems;
+    writer.outcome.torn_files = torn_files::selected_paths(&snapshot.manifest.problems, run.path.as_deref(), &selector);
     if let Some(directory) = &start_entry
         && !is_single_file
     {
-        writer.outcome.older.add(directory, &run.target);
+        writer.outcome.older_entries.add_if_older(directory, &run.target);
     }
     writer.outcome.cloud_only =
         CloudOnlyItems::at_start(&snapshot.manifest, start_entry.as_ref(), &run.target, &selector);
-    writer.outcome.renumbered = if prepared.rights.all { owners.renumbered() } else { 0 };
-    writer.outcome.mistaken = if prepared.rights.all { owners.mistaken() } else { 0 };
-    writer.outcome.has_accounts = restores_passwd;
-    writer.outcome.stores_no_owners = context.files.may_set_owner() && !prepared.rights.all;
-    if prepared.rights.all {
-        writer.outcome.ids_kept = unused_mapping.renumbered() + unused_mapping.mistaken();
+    writer.outcome.owners_renumbered = if prepared.rights.is_root { owners.renumbered_count() } else { 0 };
+    writer.outcome.owners_mistaken = if prepared.rights.is_root { owners.mistaken_count() } else { 0 };
+    writer.outcome.has_restored_passwd = restores_passwd;
+    writer.outcome.stores_no_owners = context.files.may_set_owner() && !prepared.rights.is_root;
+    if prepared.rights.is_root {
+        writer.outcome.ids_kept = unused_mapping.renumbered_count() + unused_mapping.mistaken_count();
     }
-    let planner = Planner::new(
+    let planner = BatchPlanner::new(
         &context,
         view.trees,
         &run,
@@ -130,27 +133,31 @@ pub async fn run(
     )?;
     let sets_target_mode = planner.sets_target_mode;
     let memory_bytes = context.memory_budget(run.memory_bytes);
-    let pipeline = Pipeline { context: context.clone(), downloads, write_failures, progress, memory_bytes };
+    let pipeline = RestorePipeline { context: context.clone(), downloads, write_failures, progress, memory_bytes };
     let (writer, flusher) = Box::pin(pipeline.run(Box::new(planner), writer)).await?;
 
     let outcome = if is_dry_run {
         // A dry run has not tried to set attributes, so it reports none as skipped.
-        RestoreOutcome { left: Left::default(), ..writer.outcome }
+        RestoreOutcome { skipped_attributes: SkippedAttributes::default(), ..writer.outcome }
     } else {
-        if let Some(writable) = &mut prepared.unlocked
+        if let Some(writable) = &mut prepared.made_writable
             && sets_target_mode
         {
             writable.keep_current_mode();
         }
         // This makes a read-only target read-only again.
         drop(prepared);
-        writer.end(&context, flusher, &run.target).await
+        writer.finish(&context, flusher, &run.target).await
     };
-    Ok(Box::pin(journals::report(&context, &snapshot, &run, is_single_file, outcome)).await)
+    Ok(Box::pin(journals::report_stale(&context, &snapshot, &run, is_single_file, outcome)).await)
 }
 
 /// Gives the run's Windows paths the case that they have in the snapshot.
-pub async fn respell(view: &View, snapshot: &Snapshot, run: &mut RestoreJob) -> Result<(), RepoError> {
+pub async fn respell_windows_paths(
+    view: &SnapshotView,
+    snapshot: &Snapshot,
+    run: &mut RestoreRun,
+) -> Result<(), RepoError> {
     if let Some(path) = &mut run.path {
         *path = spelling::stored_spelling(view, snapshot, path).await?;
     }
@@ -167,18 +174,22 @@ pub async fn respell(view: &View, snapshot: &Snapshot, run: &mut RestoreJob) -> 
 }
 
 /// Returns the entry at the run's path, or `None` for the whole snapshot.
-async fn find(view: &View, snapshot: &Snapshot, run: &RestoreJob) -> Result<Option<Entry>, RepoError> {
+async fn find_start_entry(
+    view: &SnapshotView,
+    snapshot: &Snapshot,
+    run: &RestoreRun,
+) -> Result<Option<Entry>, RepoError> {
     let path = run.path.clone().unwrap_or_else(|| "/".into());
-    let start_entry = view.entry(snapshot, &path).await?;
+    let start_entry = view.entry_unless_root(snapshot, &path).await?;
     // Selecting a path that the snapshot lacks is a user error.
     let start_directory = match start_entry.as_ref().map(|entry| &entry.what) {
-        None => snapshot.manifest.directory(),
-        Some(What::Directory { content }) => content.clone(),
+        None => snapshot.manifest.root_directory(),
+        Some(EntryContent::Directory { content }) => content.clone(),
         Some(_) => return Ok(start_entry),
     };
     for selected in &run.options.selection.paths {
         let names = paths::components(&Path::new("/").join(selected))?;
-        if view.trees.find(start_directory.clone(), &names).await?.is_none() {
+        if view.trees.find_path(start_directory.clone(), &names).await?.is_none() {
             return Err(snapshot.path_not_found(&path.join(selected)));
         }
     }
@@ -186,50 +197,50 @@ async fn find(view: &View, snapshot: &Snapshot, run: &RestoreJob) -> Result<Opti
 }
 
 /// The destinations of the sources below /dev. If such a source is stored as a file, it was read from a block device.
-fn device_images(snapshot: &Snapshot, run: &RestoreJob) -> Vec<PathBuf> {
+fn device_images(snapshot: &Snapshot, run: &RestoreRun) -> Vec<PathBuf> {
     let start = run.path.as_deref().unwrap_or(Path::new("/"));
     let destination = |device: PathBuf| {
         let base = if device == start { start.parent()? } else { start };
         Some(run.target.join(device.strip_prefix(base).ok()?))
     };
-    let sources = snapshot.manifest.paths.iter().map(|source| PathBuf::from(paths::os(source)));
+    let sources = snapshot.manifest.paths.iter().map(|source| PathBuf::from(paths::to_os_string(source)));
     sources.filter(|source| source.starts_with("/dev")).filter_map(destination).collect()
 }
 
 /// Builds batches by walking the snapshot, inspecting the target and comparing existing files.
-pub struct Planner {
-    context: Context,
+pub struct BatchPlanner {
+    context: RepoContext,
     trees: TreeReader,
-    reader: WaveReader,
-    survey: Option<Survey>,
-    wave_len: usize,
-    dry: Option<DryRun>,
+    walker: BatchWalker,
+    survey: Option<TargetSurvey>,
+    batch_bytes: usize,
+    dry_run: Option<DryRunReporter>,
     write_failures: Arc<WriteFailures>,
     /// Whether the target itself gets the mode of a directory in the snapshot.
     sets_target_mode: bool,
-    done: bool,
+    is_done: bool,
 }
 
 /// Reports the actions of a dry run for existing files.
-struct DryRun {
-    listing: Listing,
-    rights: Rights,
+struct DryRunReporter {
+    listener: RestoreListener,
+    rights: RestoreRights,
     /// Whether the current file, which may span batches, has been reported.
     is_reported: bool,
 }
 
-impl Planner {
+impl BatchPlanner {
     /// Starts the walk at `start_entry`, the entry at the run's path, which is `None` for the whole snapshot. It also
     /// checks the target's owner, and decides whether the target keeps its attributes or gets the snapshot's.
     fn new(
-        context: &Context,
+        context: &RepoContext,
         trees: TreeReader,
-        run: &RestoreJob,
-        (selector, owners): (Chooser, Owners),
-        prepared: &Prepared,
+        run: &RestoreRun,
+        (selector, owners): (RestoreSelector, OwnerMapping),
+        prepared: &PreparedTarget,
         start_entry: Option<Entry>,
         snapshot: &Snapshot,
-        progress: &Arc<Progress>,
+        progress: &Arc<RunProgress>,
         write_failures: Arc<WriteFailures>,
     ) -> Result<Self, RepoError> {
         let target = &run.target;
@@ -238,37 +249,43 @@ impl Planner {
         let mut kept_attributes = None;
         let mut is_given_away = false;
         let starts_at_directory =
-            start_entry.as_ref().is_some_and(|entry| matches!(entry.what, What::Directory { .. }));
+            start_entry.as_ref().is_some_and(|entry| matches!(entry.what, EntryContent::Directory { .. }));
         if !starts_at_directory {
             prepared.check_owner(None, false, options, target)?;
-            prepared.set_own_mode(options);
+            prepared.set_default_mode(options);
         }
 
         let start = match start_entry {
-            None => Start::Directory(Walk::new(target.clone(), snapshot.manifest.directory()), None),
+            None => WalkStart::Directory(SnapshotWalk::new(target.clone(), snapshot.manifest.root_directory()), None),
             Some(mut entry) => match entry.what.clone() {
-                What::Directory { content } => {
-                    owners.adapt(&mut entry);
-                    let walk = Walk::new(target.clone(), content.clone());
+                EntryContent::Directory { content } => {
+                    owners.map_to_local(&mut entry);
+                    let walk = SnapshotWalk::new(target.clone(), content.clone());
                     let flags = entry.flags_on(rights.platform.target);
-                    let mut skipped = Left::default();
-                    let wanted =
-                        rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut skipped);
+                    let mut skipped = SkippedAttributes::default();
+                    let wanted = rights.settable_attributes(
+                        Kind::Directory,
+                        &entry.attributes,
+                        flags,
+                        entry.xattrs,
+                        &mut skipped,
+                    );
                     let is_selected = selector.selects_start();
                     prepared.check_owner(Some(&wanted), is_selected, options, target)?;
-                    kept_attributes = prepared.keep(&wanted, run.path.as_deref(), is_selected, options, target)?;
-                    is_given_away = kept_attributes.is_none() && rights.gives_away(&wanted);
+                    kept_attributes =
+                        prepared.decide_kept_attributes(&wanted, run.path.as_deref(), is_selected, options, target)?;
+                    is_given_away = kept_attributes.is_none() && rights.transfers_ownership(&wanted);
                     let keeps_own_attributes =
                         kept_attributes.as_ref().is_some_and(|kept_attributes| kept_attributes.problem.is_none());
-                    Start::Directory(walk, (!keeps_own_attributes).then_some(wanted))
+                    WalkStart::Directory(walk, (!keeps_own_attributes).then_some(wanted))
                 }
-                _ => Start::Single(Some(Box::new((paths::join(target, &entry.name), entry)))),
+                _ => WalkStart::Single(Some(Box::new((paths::join(target, &entry.name), entry)))),
             },
         };
 
-        let sets_target_mode = kept_attributes.is_none() && matches!(start, Start::Directory(_, Some(_)));
+        let sets_target_mode = kept_attributes.is_none() && matches!(start, WalkStart::Directory(_, Some(_)));
         let listener = options.dry_run.clone();
-        let survey = Survey::new(
+        let survey = TargetSurvey::new(
             target.clone(),
             (kept_attributes, is_given_away),
             prepared,
@@ -277,9 +294,9 @@ impl Planner {
             listener,
             progress.clone(),
         );
-        let dry_run = options.dry_run.clone().map(|listener| DryRun { listing: listener, rights, is_reported: false });
+        let dry_run = options.dry_run.clone().map(|listener| DryRunReporter { listener, rights, is_reported: false });
         Ok(Self {
-            reader: WaveReader::new(
+            walker: BatchWalker::new(
                 context.clone(),
                 target.clone(),
                 prepared.directory.clone(),
@@ -292,85 +309,88 @@ impl Planner {
             context: context.clone(),
             trees,
             survey: Some(survey),
-            wave_len: probe::limit(Limit::RestoreWaveBytes, BATCH_BYTES),
-            dry: dry_run,
+            batch_bytes: probe::limit(Limit::RestoreWaveBytes, BATCH_BYTES),
+            dry_run,
             write_failures,
             sets_target_mode,
-            done: false,
+            is_done: false,
         })
     }
 
     /// Returns the next batch, or `None` after the last.
-    pub async fn next(&mut self) -> Result<Option<Wave>, RepoError> {
-        if self.done {
+    pub async fn next_batch(&mut self) -> Result<Option<RestoreBatch>, RepoError> {
+        if self.is_done {
             return Ok(None);
         }
         let Some(mut survey) = self.survey.take() else { return Ok(None) };
-        if survey.continuing_file().is_some_and(|path| self.write_failures.is_given_up(path)) {
-            self.skip_rest(&mut survey);
+        if survey.unfinished_file_path().is_some_and(|path| self.write_failures.is_abandoned(path)) {
+            self.skip_unfinished_file(&mut survey);
         }
 
-        let walked = self.reader.next(&self.trees, self.wave_len).await?;
-        self.done = walked.last;
+        let walked = self.walker.next_batch(&self.trees, self.batch_bytes).await?;
+        self.is_done = walked.is_last;
         let (mut survey, mut batch) = self
             .context
-            .run(move || {
-                let batch = survey.plan_wave(walked);
+            .run_blocking(move || {
+                let batch = survey.plan_batch(walked);
                 (survey, batch)
             })
             .await;
 
-        batch.parts = compare::compare(&self.context, batch.parts).await?;
-        if survey.rest_skipped {
-            self.skip_rest(&mut survey);
+        batch.parts = compare::mark_reusable_pieces(&self.context, batch.parts).await?;
+        if survey.skips_unfinished_file {
+            self.skip_unfinished_file(&mut survey);
         }
         self.survey = Some(survey);
 
-        if let Some(mut dry_run) = self.dry.take() {
-            let reported = self.context.run(move || {
-                dry_run.report(&mut batch);
+        if let Some(mut dry_run) = self.dry_run.take() {
+            let reported = self.context.run_blocking(move || {
+                dry_run.report_and_drop_files(&mut batch);
                 (dry_run, batch)
             });
             let (dry_run, reported) = reported.await;
-            self.dry = Some(dry_run);
+            self.dry_run = Some(dry_run);
             batch = reported;
         }
         Ok(Some(batch))
     }
 
     /// Skips the rest of the file that the last batch did not finish.
-    fn skip_rest(&mut self, survey: &mut Survey) {
-        survey.skip_rest();
-        self.reader.skip_rest();
+    fn skip_unfinished_file(&mut self, survey: &mut TargetSurvey) {
+        survey.skip_unfinished_file();
+        self.walker.skip_unfinished_file();
     }
 }
 
-impl DryRun {
+impl DryRunReporter {
     /// Reports the batch's files and removes them from it, so that nothing is written.
-    fn report(&mut self, batch: &mut Wave) {
+    fn report_and_drop_files(&mut self, batch: &mut RestoreBatch) {
         for PlannedPart { destination, target_state, part, .. } in std::mem::take(&mut batch.parts) {
-            if part.first {
+            if part.is_first {
                 self.is_reported = false;
             }
-            let differing =
-                part.pieces.iter().filter(|file_piece| !file_piece.same).map(|file_piece| file_piece.piece.len());
+            let differing = part
+                .pieces
+                .iter()
+                .filter(|file_piece| !file_piece.is_unchanged)
+                .map(|file_piece| file_piece.piece.len());
             let differing_bytes: u64 = differing.sum();
             batch.outcome.bytes += differing_bytes;
 
             let action = match &target_state {
-                TargetState::New | TargetState::Replace(_) => Some(RestoreAction::Replaced),
-                TargetState::Amend(existing) if differing_bytes > 0 || existing.len != part.len => {
+                TargetState::New | TargetState::OtherKind(_) => Some(RestoreAction::Replaced),
+                TargetState::ExistingFile(existing) if differing_bytes > 0 || existing.len != part.file_len => {
                     Some(RestoreAction::Replaced)
                 }
-                TargetState::Amend(existing) if part.last && !self.is_reported => {
+                TargetState::ExistingFile(existing) if part.is_last && !self.is_reported => {
                     batch.outcome.unchanged += 1;
                     let has_attributes = destination.has_attributes(&self.rights, existing, &part.attributes);
                     if !has_attributes.unwrap_or(false) {
-                        self.listing.report(RestoreAction::Adjusted, &destination.path);
+                        self.listener.report(RestoreAction::Adjusted, &destination.path);
                     }
                     None
                 }
-                TargetState::Amend(_) => None,
+                TargetState::ExistingFile(_) => None,
             };
 
             if let Some(action) = action
@@ -378,7 +398,7 @@ impl DryRun {
             {
                 self.is_reported = true;
                 batch.outcome.files += 1;
-                self.listing.report(action, &destination.path);
+                self.listener.report(action, &destination.path);
             }
         }
     }

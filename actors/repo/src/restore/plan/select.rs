@@ -11,19 +11,21 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use patterns::{Finding, Pattern, Patterns, Review, Route, Usage, WalkReview, below_root, quoted};
+use patterns::{
+    Pattern, PatternFinding, PatternPrefix, PatternReview, PatternUsage, Patterns, WalkReview, below_root, quoted_list,
+};
 use protocol::path::{Component, Path, PathBuf};
 
 use crate::{
-    error::{Kind, RepoError},
-    progress::Progress,
-    region::Region,
+    error::{RepoError, RepoErrorKind},
+    progress::RunProgress,
+    region::PathRegion,
     spelling,
 };
 
 /// The filters that an entry must all pass to be restored. The default selects everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Selection {
+pub struct RestoreSelection {
     /// Subtrees to restore, relative to the start of the restore. Empty means all.
     pub paths: Vec<PathBuf>,
     /// Patterns to include. Empty means all.
@@ -33,53 +35,53 @@ pub struct Selection {
     /// Subtrees to exclude, as literal paths.
     pub except: Vec<PathBuf>,
     /// The absolute paths in the snapshot to restore, if other snapshots supply the rest.
-    pub region: Option<Arc<Region>>,
+    pub region: Option<Arc<PathRegion>>,
 }
 
 /// The result of the selection for one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum SelectionVerdict {
     /// It is not restored, nor is anything below it.
-    Out,
+    Excluded,
     /// A directory that is made only if something below it is restored.
-    Way,
+    AncestorOnly,
     /// It is restored.
-    In,
+    Selected,
 }
 
 /// A compiled selection. Its clones share the record of what was selected.
 #[derive(Clone)]
-pub struct Chooser {
+pub struct RestoreSelector {
     /// The absolute path in the snapshot at which the restore starts.
     start: PathBuf,
     target: PathBuf,
     paths: Vec<PathBuf>,
     include: Arc<Patterns>,
     /// The route of each include pattern.
-    routes: Arc<[Route]>,
+    include_routes: Arc<[PatternPrefix]>,
     exclude: Arc<Patterns>,
     except: Vec<PathBuf>,
-    region: Option<Arc<Region>>,
+    region: Option<Arc<PathRegion>>,
     has_selected: Arc<AtomicBool>,
 }
 
-impl Chooser {
+impl RestoreSelector {
     /// Refuses malformed patterns. `start` is the path in the snapshot that is restored to `target`.
     pub fn new(
-        selection: &Selection,
+        selection: &RestoreSelection,
         start: Option<&Path>,
         target: &Path,
         ignores_case: bool,
     ) -> Result<Self, RepoError> {
-        let include = compile(&selection.include, ignores_case)?;
-        check_start(&selection.exclude, start, ignores_case)?;
+        let include = compile_patterns(&selection.include, ignores_case)?;
+        refuse_excluded_start(&selection.exclude, start, ignores_case)?;
         Ok(Self {
             start: start.unwrap_or(Path::new("/")).components().collect(),
             target: target.components().collect(),
-            paths: normalized(&selection.paths),
-            routes: include.list().iter().map(Pattern::route).collect(),
+            paths: without_cur_dir(&selection.paths),
+            include_routes: include.list().iter().map(Pattern::prefix).collect(),
             include: Arc::new(include),
-            exclude: Arc::new(compile(&selection.exclude, ignores_case)?),
+            exclude: Arc::new(compile_patterns(&selection.exclude, ignores_case)?),
             except: selection.except.clone(),
             region: selection.region.clone(),
             has_selected: Arc::default(),
@@ -87,34 +89,35 @@ impl Chooser {
     }
 
     /// Replaces the subtrees that are selected or excepted.
-    pub fn select_paths(&mut self, selection: &Selection) {
-        self.paths = normalized(&selection.paths);
+    pub fn select_paths(&mut self, selection: &RestoreSelection) {
+        self.paths = without_cur_dir(&selection.paths);
         self.except = selection.except.clone();
     }
 
     /// Returns the verdict for an entry, and whether the patterns include it, which its children inherit by default.
     /// `is_parent_included` is that flag for its parent.
-    pub fn evaluate(&self, path: &Path, is_dir: bool, is_parent_included: bool) -> (Verdict, bool) {
-        let is_excluded = self.decide(&self.exclude, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
+    pub fn evaluate(&self, path: &Path, is_dir: bool, is_parent_included: bool) -> (SelectionVerdict, bool) {
+        let is_excluded =
+            self.last_matching_pattern(&self.exclude, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
         if is_excluded || self.except.iter().any(|excepted| path.starts_with(excepted)) {
-            return (Verdict::Out, false);
+            return (SelectionVerdict::Excluded, false);
         }
-        let pattern_verdict = match self.decide(&self.include, path, is_dir) {
-            Some(pattern) if pattern.is_negated => Verdict::Out,
-            Some(_) => Verdict::In,
-            None if is_parent_included || self.include.list().is_empty() => Verdict::In,
-            None if is_dir && self.may_contain_included(path) => Verdict::Way,
-            None => Verdict::Out,
+        let pattern_verdict = match self.last_matching_pattern(&self.include, path, is_dir) {
+            Some(pattern) if pattern.is_negated => SelectionVerdict::Excluded,
+            Some(_) => SelectionVerdict::Selected,
+            None if is_parent_included || self.include.list().is_empty() => SelectionVerdict::Selected,
+            None if is_dir && self.may_contain_included(path) => SelectionVerdict::AncestorOnly,
+            None => SelectionVerdict::Excluded,
         };
         // An entry must pass all filters, so the strictest verdict counts.
-        let verdict = pattern_verdict.min(self.by_path(path, is_dir)).min(self.by_region(path, is_dir));
-        self.has_selected.fetch_or(verdict == Verdict::In, Ordering::Relaxed);
-        (verdict, pattern_verdict == Verdict::In)
+        let verdict = pattern_verdict.min(self.path_verdict(path, is_dir)).min(self.region_verdict(path, is_dir));
+        self.has_selected.fetch_or(verdict == SelectionVerdict::Selected, Ordering::Relaxed);
+        (verdict, pattern_verdict == SelectionVerdict::Selected)
     }
 
     /// Whether the selected subtrees contain a directory, whatever the patterns select in it.
     pub fn is_within_paths(&self, directory: &Path) -> bool {
-        self.by_path(directory, true) == Verdict::In
+        self.path_verdict(directory, true) == SelectionVerdict::Selected
     }
 
     /// Fails if the restore starts at a single file, and the patterns do not select that file.
@@ -122,7 +125,7 @@ impl Chooser {
         let Some(parent) = self.start.parent() else { return Ok(()) };
         let Some(name) = self.start.file_name() else { return Ok(()) };
         let in_parent = Self { start: parent.into(), paths: Vec::new(), except: Vec::new(), ..self.clone() };
-        if in_parent.evaluate(name.as_ref(), false, false).0 == Verdict::In {
+        if in_parent.evaluate(name.as_ref(), false, false).0 == SelectionVerdict::Selected {
             return Ok(());
         }
         Err(RepoError::invalid(format!(
@@ -134,7 +137,8 @@ impl Chooser {
     /// Whether the directory at which the restore starts is selected itself, and does not only lead to a selection.
     pub fn selects_start(&self) -> bool {
         let start = Path::new("");
-        self.include.list().is_empty() && self.by_path(start, true).min(self.by_region(start, true)) == Verdict::In
+        self.include.list().is_empty()
+            && self.path_verdict(start, true).min(self.region_verdict(start, true)) == SelectionVerdict::Selected
     }
 
     /// After the walk: whether an exclusion has matched and no exception has. With an exception such as `!*/`, the user
@@ -145,42 +149,45 @@ impl Chooser {
     }
 
     /// After the walk: fails if the include patterns selected nothing, and warns of the findings of the review.
-    pub fn conclude(&self, progress: &Progress) -> Result<(), RepoError> {
+    pub fn report_unmatched_patterns(&self, progress: &RunProgress) -> Result<(), RepoError> {
         let unmatched = self.include.unused().filter(|(_, pattern)| !pattern.is_negated);
         let unmatched: Vec<String> = unmatched.map(|(_, pattern)| pattern.text.clone()).collect();
         let has_selected = self.has_selected.load(Ordering::Relaxed);
         if !self.include.list().is_empty() && !has_selected {
-            let option = format!("--include {}", quoted(&unmatched));
+            let option = format!("--include {}", quoted_list(&unmatched));
             let message = format!(
                 "nothing was restored: {} selects nothing below {} in the snapshot. Compare it with `nuthatch snapshot \
                  ls`; --path takes a name that contains [, * or ? literally",
                 option.trim_end(),
                 self.start.display()
             );
-            return Err(RepoError::new(Kind::NotFound, message));
+            return Err(RepoError::new(RepoErrorKind::NotFound, message));
         }
         if !unmatched.is_empty() {
-            let patterns = quoted(&unmatched);
+            let patterns = quoted_list(&unmatched);
             progress.warn(format!("Nothing in the restored part of the snapshot matches --include {patterns}."));
         }
-        for finding in self.review().iter() {
+        for finding in self.review_exclusions().iter() {
             progress.warn(finding.to_string());
         }
         Ok(())
     }
 
     /// The findings about the exclusions.
-    fn review(&self) -> Vec<Finding> {
+    fn review_exclusions(&self) -> Vec<PatternFinding> {
         let is_target = |path: &Path| path == self.target;
-        let mut findings =
-            Review { is_source: &is_target, ..Review::new(&self.exclude, Usage::Restore, &self.start) }.findings();
-        findings.extend(WalkReview::default().findings(&self.exclude, Usage::Restore));
+        let mut findings = PatternReview {
+            is_source: &is_target,
+            ..PatternReview::new(&self.exclude, PatternUsage::Restore, &self.start)
+        }
+        .findings();
+        findings.extend(WalkReview::default().findings(&self.exclude, PatternUsage::Restore));
         findings
     }
 
     /// The last of `patterns` that matches a path, either relative to the start, as an absolute path in the snapshot,
     /// or as an absolute path in the target.
-    fn decide<'a>(&self, patterns: &'a Patterns, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
+    fn last_matching_pattern<'a>(&self, patterns: &'a Patterns, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
         if patterns.list().is_empty() {
             return None;
         }
@@ -189,58 +196,58 @@ impl Chooser {
         matches.extend(patterns.matches_absolute(&self.start.join(path), &is_dir));
         let in_target = patterns.matches_absolute(&self.target.join(path), &is_dir);
         matches.extend(in_target.into_iter().filter(|index| patterns.list()[*index].starts_with(&self.target)));
-        patterns.decide(matches)
+        patterns.deciding_pattern(matches)
     }
 
     fn may_contain_included(&self, directory: &Path) -> bool {
-        self.include.list().iter().zip(&*self.routes).any(|(pattern, route)| {
-            let leads_below = |root: &Path| route.leads_through(below_root(&root.join(directory)));
-            route.leads_through(directory)
+        self.include.list().iter().zip(&*self.include_routes).any(|(pattern, route)| {
+            let leads_below = |root: &Path| route.may_match_below(below_root(&root.join(directory)));
+            route.may_match_below(directory)
                 || pattern.is_rooted && leads_below(&self.start)
                 || pattern.starts_with(&self.target) && leads_below(&self.target)
         })
     }
 
-    fn by_region(&self, path: &Path, is_dir: bool) -> Verdict {
-        let Some(region) = &self.region else { return Verdict::In };
+    fn region_verdict(&self, path: &Path, is_dir: bool) -> SelectionVerdict {
+        let Some(region) = &self.region else { return SelectionVerdict::Selected };
         let path = self.start.join(path);
         match (region.contains(&path), region.has_border_below(&path)) {
             // A newer snapshot has a directory in place of this file.
-            (_, true) if !is_dir => Verdict::Out,
-            (true, _) => Verdict::In,
-            (false, true) => Verdict::Way,
-            (false, false) => Verdict::Out,
+            (_, true) if !is_dir => SelectionVerdict::Excluded,
+            (true, _) => SelectionVerdict::Selected,
+            (false, true) => SelectionVerdict::AncestorOnly,
+            (false, false) => SelectionVerdict::Excluded,
         }
     }
 
     /// The verdict of the selected subtrees: `Selected` inside one, and `AncestorOnly` for a directory above one.
     /// Without any, everything is `Selected`.
-    fn by_path(&self, path: &Path, is_dir: bool) -> Verdict {
+    fn path_verdict(&self, path: &Path, is_dir: bool) -> SelectionVerdict {
         let verdict_for = |selected: &PathBuf| {
             if path.starts_with(selected) {
-                Verdict::In
+                SelectionVerdict::Selected
             } else if is_dir && selected.starts_with(path) {
-                Verdict::Way
+                SelectionVerdict::AncestorOnly
             } else {
-                Verdict::Out
+                SelectionVerdict::Excluded
             }
         };
         if self.paths.is_empty() {
-            Verdict::In
+            SelectionVerdict::Selected
         } else {
-            self.paths.iter().map(verdict_for).max().unwrap_or(Verdict::Out)
+            self.paths.iter().map(verdict_for).max().unwrap_or(SelectionVerdict::Excluded)
         }
     }
 }
 
 /// Turns `./a` into `a`.
-fn normalized(paths: &[PathBuf]) -> Vec<PathBuf> {
+fn without_cur_dir(paths: &[PathBuf]) -> Vec<PathBuf> {
     paths.iter().map(|path| path.components().filter(|name| *name != Component::CurDir).collect()).collect()
 }
 
 /// Fails if an exclusion spells out the path at which the restore starts, or a directory above it. The walk tests only
 /// the names below the start.
-fn check_start(exclude: &[String], start: Option<&Path>, ignores_case: bool) -> Result<(), RepoError> {
+fn refuse_excluded_start(exclude: &[String], start: Option<&Path>, ignores_case: bool) -> Result<(), RepoError> {
     let Some(start) = start else { return Ok(()) };
     let has_exception = exclude.iter().any(|text| text.starts_with('!'));
     if has_exception {
@@ -257,9 +264,9 @@ fn check_start(exclude: &[String], start: Option<&Path>, ignores_case: bool) -> 
     }
 }
 
-fn compile(texts: &[String], ignores_case: bool) -> Result<Patterns, RepoError> {
+fn compile_patterns(texts: &[String], ignores_case: bool) -> Result<Patterns, RepoError> {
     let patterns = Patterns::parse(texts, ignores_case).map_err(RepoError::invalid)?;
-    match patterns.dropped().first() {
+    match patterns.skipped_lines().first() {
         None => Ok(patterns),
         Some(text) => Err(RepoError::invalid(format!(
             "the pattern {text:?} matches nothing: it is empty or a comment (write \\# for a name that starts with #)"
@@ -271,13 +278,13 @@ fn compile(texts: &[String], ignores_case: bool) -> Result<Patterns, RepoError> 
 mod tests {
     use super::*;
 
-    fn compiled(selection: &Selection) -> Result<Chooser, RepoError> {
-        Chooser::new(selection, Some("/d".as_ref()), "/mnt/out".as_ref(), false)
+    fn compiled(selection: &RestoreSelection) -> Result<RestoreSelector, RepoError> {
+        RestoreSelector::new(selection, Some("/d".as_ref()), "/mnt/out".as_ref(), false)
     }
 
-    fn chooser(paths: &[&str], include: &[&str], exclude: &[&str]) -> Chooser {
+    fn chooser(paths: &[&str], include: &[&str], exclude: &[&str]) -> RestoreSelector {
         let strings = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
-        compiled(&Selection {
+        compiled(&RestoreSelection {
             paths: paths.iter().map(Into::into).collect(),
             include: strings(include),
             exclude: strings(exclude),
@@ -287,11 +294,11 @@ mod tests {
         .unwrap()
     }
 
-    fn dir(chooser: &Chooser, path: &str) -> Verdict {
+    fn dir(chooser: &RestoreSelector, path: &str) -> SelectionVerdict {
         chooser.evaluate(path.as_ref(), true, false).0
     }
 
-    fn file(chooser: &Chooser, path: &str) -> Verdict {
+    fn file(chooser: &RestoreSelector, path: &str) -> SelectionVerdict {
         chooser.evaluate(path.as_ref(), false, false).0
     }
 
@@ -300,53 +307,70 @@ mod tests {
         let all = chooser(&[], &[], &[]);
         let seen =
             [dir(&all, "back"), dir(&all, "back/already"), file(&all, "back/already/a"), file(&all, "back/already2")];
-        assert_eq!(seen, [Verdict::In, Verdict::Out, Verdict::Out, Verdict::In]);
+        assert_eq!(
+            seen,
+            [
+                SelectionVerdict::Selected,
+                SelectionVerdict::Excluded,
+                SelectionVerdict::Excluded,
+                SelectionVerdict::Selected
+            ]
+        );
     }
 
     #[test]
     fn anchored_pattern_skips_unrelated_directories() {
         let chooser = chooser(&[], &["/home/*/docs/*.txt"], &[]);
-        assert_eq!(["home", "home/ann", "home/ann/docs"].map(|path| dir(&chooser, path)), [Verdict::Way; 3]);
-        assert_eq!(["etc", "home/ann/music", "home/ann/docs/old"].map(|path| dir(&chooser, path)), [Verdict::Out; 3]);
-        assert_eq!(file(&chooser, "home/ann/docs/a.txt"), Verdict::In);
-        assert_eq!(file(&chooser, "home/ann/docs/a.pdf"), Verdict::Out);
-        assert_eq!(file(&chooser, "home"), Verdict::Out);
+        assert_eq!(
+            ["home", "home/ann", "home/ann/docs"].map(|path| dir(&chooser, path)),
+            [SelectionVerdict::AncestorOnly; 3]
+        );
+        assert_eq!(
+            ["etc", "home/ann/music", "home/ann/docs/old"].map(|path| dir(&chooser, path)),
+            [SelectionVerdict::Excluded; 3]
+        );
+        assert_eq!(file(&chooser, "home/ann/docs/a.txt"), SelectionVerdict::Selected);
+        assert_eq!(file(&chooser, "home/ann/docs/a.pdf"), SelectionVerdict::Excluded);
+        assert_eq!(file(&chooser, "home"), SelectionVerdict::Excluded);
     }
 
     #[test]
     fn unanchored_pattern_enters_every_directory() {
         let chooser = chooser(&[], &["*.txt", "a/**/b"], &[]);
-        assert_eq!(dir(&chooser, "x/y/z"), Verdict::Way);
-        assert_eq!(file(&chooser, "x/y/z.txt"), Verdict::In);
-        assert_eq!(file(&chooser, "a/k/b"), Verdict::In);
+        assert_eq!(dir(&chooser, "x/y/z"), SelectionVerdict::AncestorOnly);
+        assert_eq!(file(&chooser, "x/y/z.txt"), SelectionVerdict::Selected);
+        assert_eq!(file(&chooser, "a/k/b"), SelectionVerdict::Selected);
     }
 
     #[test]
     fn leading_dot_component_is_ignored() {
         let chooser = chooser(&["./letters", "b"], &[], &[]);
-        assert_eq!(["letters/a", "b", "c"].map(|path| file(&chooser, path)), [Verdict::In, Verdict::In, Verdict::Out]);
-        assert_eq!(file(&self::chooser(&["."], &[], &[]), "c"), Verdict::In);
+        assert_eq!(
+            ["letters/a", "b", "c"].map(|path| file(&chooser, path)),
+            [SelectionVerdict::Selected, SelectionVerdict::Selected, SelectionVerdict::Excluded]
+        );
+        assert_eq!(file(&self::chooser(&["."], &[], &[]), "c"), SelectionVerdict::Selected);
     }
 
     #[test]
     fn children_of_included_directory_are_included_unless_excluded() {
         let chooser = chooser(&[], &["/etc", "!*.old"], &["cache/"]);
-        assert_eq!(chooser.evaluate("etc".as_ref(), true, false), (Verdict::In, true));
-        assert_eq!(chooser.evaluate("etc/passwd".as_ref(), false, true), (Verdict::In, true));
-        assert_eq!(chooser.evaluate("etc/passwd.old".as_ref(), false, true).0, Verdict::Out);
-        assert_eq!(chooser.evaluate("etc/cache".as_ref(), true, true).0, Verdict::Out);
-        assert_eq!(chooser.evaluate("etc/cache".as_ref(), false, true).0, Verdict::In);
-        assert_eq!(dir(&chooser, "var"), Verdict::Way, "the pattern !*.old has no place");
+        assert_eq!(chooser.evaluate("etc".as_ref(), true, false), (SelectionVerdict::Selected, true));
+        assert_eq!(chooser.evaluate("etc/passwd".as_ref(), false, true), (SelectionVerdict::Selected, true));
+        assert_eq!(chooser.evaluate("etc/passwd.old".as_ref(), false, true).0, SelectionVerdict::Excluded);
+        assert_eq!(chooser.evaluate("etc/cache".as_ref(), true, true).0, SelectionVerdict::Excluded);
+        assert_eq!(chooser.evaluate("etc/cache".as_ref(), false, true).0, SelectionVerdict::Selected);
+        assert_eq!(dir(&chooser, "var"), SelectionVerdict::AncestorOnly, "the pattern !*.old has no place");
     }
 
     #[test]
     fn paths_and_patterns_choose_together() {
         let chooser = chooser(&["home/ann", "etc"], &["*.conf"], &[]);
-        assert_eq!(dir(&chooser, "home"), Verdict::Way);
-        assert_eq!(dir(&chooser, "home/bob"), Verdict::Out);
-        assert_eq!(file(&chooser, "etc/a.conf"), Verdict::In);
-        assert_eq!(file(&chooser, "etc/a.txt"), Verdict::Out);
-        assert_eq!(file(&chooser, "opt/a.conf"), Verdict::Out);
+        assert_eq!(dir(&chooser, "home"), SelectionVerdict::AncestorOnly);
+        assert_eq!(dir(&chooser, "home/bob"), SelectionVerdict::Excluded);
+        assert_eq!(file(&chooser, "etc/a.conf"), SelectionVerdict::Selected);
+        assert_eq!(file(&chooser, "etc/a.txt"), SelectionVerdict::Excluded);
+        assert_eq!(file(&chooser, "opt/a.conf"), SelectionVerdict::Excluded);
     }
 
     #[test]
@@ -355,19 +379,31 @@ mod tests {
             let including = chooser(&[], &[pattern], &[]);
             let excluding = chooser(&[], &[], &[pattern]);
             let paths = ["sub/thesis", "sub/other"];
-            assert_eq!(paths.map(|path| file(&excluding, path)), [Verdict::Out, Verdict::In], "{pattern}");
-            assert_eq!(paths.map(|path| file(&including, path)), [Verdict::In, Verdict::Out], "{pattern}");
-            assert_eq!(["sub", "etc"].map(|path| dir(&including, path)), [Verdict::Way, Verdict::Out], "{pattern}");
+            assert_eq!(
+                paths.map(|path| file(&excluding, path)),
+                [SelectionVerdict::Excluded, SelectionVerdict::Selected],
+                "{pattern}"
+            );
+            assert_eq!(
+                paths.map(|path| file(&including, path)),
+                [SelectionVerdict::Selected, SelectionVerdict::Excluded],
+                "{pattern}"
+            );
+            assert_eq!(
+                ["sub", "etc"].map(|path| dir(&including, path)),
+                [SelectionVerdict::AncestorOnly, SelectionVerdict::Excluded],
+                "{pattern}"
+            );
         }
         // This pattern covers the target only by accident.
-        assert_eq!(file(&chooser(&[], &[], &["/mnt/**"]), "thesis"), Verdict::In);
+        assert_eq!(file(&chooser(&[], &[], &["/mnt/**"]), "thesis"), SelectionVerdict::Selected);
     }
 
     #[test]
     fn an_exclusion_of_the_start_or_its_parent_is_refused() {
         for (text, is_refused) in [("/d/thesis", true), ("/d/", true), ("/d/thesis/old", false), ("/d/the", false)] {
-            let selection = Selection { exclude: vec![text.into()], ..Selection::default() };
-            let made = Chooser::new(&selection, Some("/d/thesis".as_ref()), "/d/thesis".as_ref(), false);
+            let selection = RestoreSelection { exclude: vec![text.into()], ..RestoreSelection::default() };
+            let made = RestoreSelector::new(&selection, Some("/d/thesis".as_ref()), "/d/thesis".as_ref(), false);
             assert_eq!(made.is_err(), is_refused, "{text}");
         }
     }
@@ -375,25 +411,28 @@ mod tests {
     #[test]
     fn exclusions_get_the_review_of_a_backup() {
         let chooser = chooser(&[], &[], &["/video", "!/video/family"]);
-        assert_eq!(dir(&chooser, "video"), Verdict::Out);
+        assert_eq!(dir(&chooser, "video"), SelectionVerdict::Excluded);
         assert!(chooser.has_excluded());
-        let progress = Progress::default();
-        chooser.conclude(&progress).unwrap();
+        let progress = RunProgress::default();
+        chooser.report_unmatched_patterns(&progress).unwrap();
         let [exception] = &progress.warnings()[..] else { panic!("{:?}", progress.warnings()) };
         assert!(exception.ends_with("'/video/*', '!/video/family'."), "{exception}");
 
         let only_directories = self::chooser(&[], &[], &["*", "!*/"]);
-        assert_eq!([dir(&only_directories, "a"), file(&only_directories, "a/b")], [Verdict::In, Verdict::Out]);
+        assert_eq!(
+            [dir(&only_directories, "a"), file(&only_directories, "a/b")],
+            [SelectionVerdict::Selected, SelectionVerdict::Excluded]
+        );
         assert!(!only_directories.has_excluded());
     }
 
     #[test]
     fn patterns_that_match_nothing_are_refused() {
         for pattern in ["", "# comment", "a{b", "[z-a]"] {
-            let selection = Selection { exclude: vec![pattern.into()], ..Selection::default() };
+            let selection = RestoreSelection { exclude: vec![pattern.into()], ..RestoreSelection::default() };
             assert!(compiled(&selection).is_err(), "{pattern:?}");
         }
         let include = vec![format!("{}a{}", "{".repeat(500_000), "}".repeat(500_000))];
-        assert!(compiled(&Selection { include, ..Selection::default() }).is_err());
+        assert!(compiled(&RestoreSelection { include, ..RestoreSelection::default() }).is_err());
     }
 }

@@ -5,18 +5,18 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use protocol::{
-    format::tree::What,
+    format::tree::EntryContent,
     path::{Path, PathBuf},
 };
 
-use super::select::{Chooser, Selection, Verdict};
+use super::select::{RestoreSelection, RestoreSelector, SelectionVerdict};
 use crate::{
     error::RepoError,
-    progress::Progress,
-    restore::{RestoreJob, plan},
+    progress::RunProgress,
+    restore::{RestoreRun, plan},
     view::{
-        View,
-        walk::{Event, Walk},
+        SnapshotView,
+        walk::{SnapshotWalk, WalkEvent},
     },
 };
 
@@ -24,34 +24,38 @@ use crate::{
 const MEASURE_AFTER: Duration = Duration::from_secs(2);
 
 /// Gives `progress` the total of a long restore. The restore itself reports any error.
-pub(in crate::restore) async fn report(view: View, run: RestoreJob, progress: Arc<Progress>) -> Infallible {
+pub(in crate::restore) async fn report_total(
+    view: SnapshotView,
+    run: RestoreRun,
+    progress: Arc<RunProgress>,
+) -> Infallible {
     // The restore of another snapshot may have used the same counters.
     let done_before = progress.bytes.get();
     view.context.clock.sleep(MEASURE_AFTER).await;
     if let Ok(size) = restore_size(view, run).await {
-        progress.expect(done_before + size);
+        progress.set_estimated_bytes(done_before + size);
     }
     std::future::pending().await
 }
 
 /// The total length of the files that the run restores. Hard links may count once for each name.
-pub async fn restore_size(view: View, mut run: RestoreJob) -> Result<u64, RepoError> {
+pub async fn restore_size(view: SnapshotView, mut run: RestoreRun) -> Result<u64, RepoError> {
     let ignores_case = view.context.files.system().ignores_case();
-    let snapshot = view.snapshot(run.snapshot).await?;
-    if run.path.is_none() && run.options.selection == Selection::default() {
+    let snapshot = view.open_snapshot(run.snapshot).await?;
+    if run.path.is_none() && run.options.selection == RestoreSelection::default() {
         return Ok(snapshot.manifest.stats.bytes_source);
     }
 
-    Box::pin(plan::respell(&view, &snapshot, &mut run)).await?;
-    let selector = Chooser::new(&run.options.selection, run.path.as_deref(), &run.target, ignores_case)?;
-    let content = match view.lookup(&snapshot, run.path.as_deref().unwrap_or(Path::new("/"))).await?.what {
-        What::Directory { content } => content,
-        What::File { len, .. } => return Ok(len),
+    Box::pin(plan::respell_windows_paths(&view, &snapshot, &mut run)).await?;
+    let selector = RestoreSelector::new(&run.options.selection, run.path.as_deref(), &run.target, ignores_case)?;
+    let content = match view.require_entry(&snapshot, run.path.as_deref().unwrap_or(Path::new("/"))).await?.what {
+        EntryContent::Directory { content } => content,
+        EntryContent::File { len, .. } => return Ok(len),
         _ => return Ok(0),
     };
 
     let root = PathBuf::from("/");
-    let mut walk = Walk::new(root.clone(), content);
+    let mut walk = SnapshotWalk::new(root.clone(), content);
     // For each open directory, whether the patterns include it.
     let mut included = Vec::new();
     let mut total = 0_u64;
@@ -61,24 +65,24 @@ pub async fn restore_size(view: View, mut run: RestoreJob) -> Result<u64, RepoEr
             selector.evaluate(path.strip_prefix(&root).unwrap_or(path), is_dir, is_parent_included)
         };
         match event {
-            Event::Enter(path, _) => {
+            WalkEvent::Enter(path, _) => {
                 let (verdict, is_included) = evaluate(&path, true);
                 included.push(is_included);
-                if verdict == Verdict::Out {
-                    walk.skip();
+                if verdict == SelectionVerdict::Excluded {
+                    walk.skip_directory();
                 }
                 // Cached nodes are read without waiting, and the restore shares this task.
                 tokio::task::yield_now().await;
             }
-            Event::Leave(_) => _ = included.pop(),
-            Event::Other(path, entry) => {
-                if let What::File { len, .. } = entry.what
-                    && evaluate(&path, false).0 == Verdict::In
+            WalkEvent::Leave(_) => _ = included.pop(),
+            WalkEvent::NonDirectory(path, entry) => {
+                if let EntryContent::File { len, .. } = entry.what
+                    && evaluate(&path, false).0 == SelectionVerdict::Selected
                 {
                     total = total.saturating_add(len);
                 }
             }
-            Event::Damaged(..) | Event::Withheld(_) => {}
+            WalkEvent::Damaged(..) | WalkEvent::Withheld(_) => {}
         }
     }
     Ok(total)

@@ -10,7 +10,7 @@
 use env::files::{Attributes, FileTime, Kind, Metadata};
 use protocol::time::UnixMillis;
 
-use crate::restore::{Overwrite, is_begun};
+use crate::restore::{OverwritePolicy, has_unfinished_mode};
 
 /// FAT rounds times to two seconds, and no file system is coarser.
 const ROUNDING_SECS: u64 = 2;
@@ -19,15 +19,15 @@ const ROUNDING_NANOS: u32 = 100;
 
 /// The facts by which a repeated run judges existing entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Continuation {
+pub struct ContinuedRestore {
     /// The start of the first run.
-    since: FileTime,
-    earlier: Earlier,
+    first_run_started: FileTime,
+    preexisting: PreexistingEntries,
 }
 
 /// The treatment of entries that were there before the first run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Earlier {
+enum PreexistingEntries {
     /// There were none.
     Absent,
     Kept,
@@ -35,71 +35,79 @@ enum Earlier {
     Replaced,
 }
 
-impl Overwrite {
+impl OverwritePolicy {
     /// The policy that continues a restore which began with this one at `first_run_started`. [`Self::Refuse`] means
     /// that it found none of its files in the target. [`Self::Always`] already compares everything, and spares no edit.
     pub fn continued(self, first_run_started: UnixMillis) -> Self {
         let preexisting = match self {
-            Self::Refuse => Earlier::Absent,
-            Self::Never => Earlier::Kept,
-            Self::IfNewer => Earlier::KeptIfNewer,
-            Self::IfChanged => Earlier::Replaced,
+            Self::Refuse => PreexistingEntries::Absent,
+            Self::Never => PreexistingEntries::Kept,
+            Self::IfNewer => PreexistingEntries::KeptIfNewer,
+            Self::IfChanged => PreexistingEntries::Replaced,
             Self::Always | Self::Continue(_) => return self,
         };
         let secs = i64::try_from(first_run_started.0 / 1000).unwrap_or(i64::MAX);
         let nanos = u32::try_from(first_run_started.0 % 1000 * 1_000_000).unwrap_or(0);
-        Self::Continue(Continuation { since: FileTime { secs, nanos }, earlier: preexisting })
+        Self::Continue(ContinuedRestore { first_run_started: FileTime { secs, nanos }, preexisting })
     }
 
     /// Whether it keeps every entry that no restore has written, with its attributes.
-    pub(in crate::restore) fn keeps_all(self) -> bool {
-        matches!(self, Self::Never | Self::Continue(Continuation { earlier: Earlier::Absent | Earlier::Kept, .. }))
+    pub(in crate::restore) fn keeps_all_existing(self) -> bool {
+        matches!(
+            self,
+            Self::Never
+                | Self::Continue(ContinuedRestore {
+                    preexisting: PreexistingEntries::Absent | PreexistingEntries::Kept,
+                    ..
+                })
+        )
     }
 
     /// Whether the existing entry is kept in place of a file of `len` bytes. One that a power failure may have cut is not.
     pub(in crate::restore) fn keeps_file(self, existing: &Metadata, wanted: &Attributes, len: u64) -> bool {
         let may_be_truncated = looks_restored(existing, wanted) && existing.len < len;
-        !may_be_truncated && self.keeps(existing, wanted)
+        !may_be_truncated && self.keeps_entry(existing, wanted)
     }
 
     /// Whether an earlier run may have created this entry.
-    pub(in crate::restore) fn may_have_made(self, existing: &Metadata) -> bool {
-        matches!(self, Self::Continue(continuation) if continuation.may_have_made(existing))
+    pub(in crate::restore) fn may_be_from_earlier_run(self, existing: &Metadata) -> bool {
+        matches!(self, Self::Continue(continuation) if continuation.may_be_from_earlier_run(existing))
     }
 }
 
-impl Continuation {
+impl ContinuedRestore {
     /// Whether an existing entry is kept.
-    pub(in crate::restore) fn keeps(self, existing: &Metadata, wanted: &Attributes) -> bool {
-        if is_begun(existing) {
+    pub(in crate::restore) fn keeps_entry(self, existing: &Metadata, wanted: &Attributes) -> bool {
+        if has_unfinished_mode(existing) {
             return false;
         }
         if existing.kind != Kind::Directory {
             // An earlier run may have written only a part of it, so it must be compared.
-            if looks_restored(existing, wanted) && self.may_have_made(existing) {
+            if looks_restored(existing, wanted) && self.may_be_from_earlier_run(existing) {
                 return false;
             }
             // Somebody has edited it since the first run began.
-            if existing.mtime >= self.since && self.has_changed(existing) {
+            if existing.mtime >= self.first_run_started && self.has_changed_since_first_run(existing) {
                 return true;
             }
         }
-        match self.earlier {
-            Earlier::Absent | Earlier::Kept => true,
-            Earlier::KeptIfNewer => existing.mtime >= wanted.mtime,
-            Earlier::Replaced => false,
+        match self.preexisting {
+            PreexistingEntries::Absent | PreexistingEntries::Kept => true,
+            PreexistingEntries::KeptIfNewer => existing.mtime >= wanted.mtime,
+            PreexistingEntries::Replaced => false,
         }
     }
 
     /// Whether an earlier run may have created an entry. The ctime is consulted only if the policy keeps entries that
     /// were there before the first run.
-    fn may_have_made(self, existing: &Metadata) -> bool {
-        matches!(self.earlier, Earlier::Absent | Earlier::Replaced) || self.has_changed(existing)
+    fn may_be_from_earlier_run(self, existing: &Metadata) -> bool {
+        matches!(self.preexisting, PreexistingEntries::Absent | PreexistingEntries::Replaced)
+            || self.has_changed_since_first_run(existing)
     }
 
     /// Whether an entry's ctime is at or after the start of the first run, allowing for rounded times.
-    fn has_changed(self, existing: &Metadata) -> bool {
-        existing.ctime.secs.saturating_add_unsigned(ROUNDING_SECS) >= self.since.secs
+    fn has_changed_since_first_run(self, existing: &Metadata) -> bool {
+        existing.ctime.secs.saturating_add_unsigned(ROUNDING_SECS) >= self.first_run_started.secs
     }
 }
 

@@ -2,82 +2,83 @@
 
 use std::io;
 
-use env::files::{Kind, LOCKS, Metadata};
+use env::files::{IMMUTABLE_FLAGS, Kind, Metadata};
 use protocol::path::{Path, PathBuf};
 
-use super::{DirectoryFrame, DirectoryState, Inspection, Survey};
+use super::{DestinationState, DirectoryState, SurveyFrame, TargetSurvey};
 use crate::restore::{
-    Overwrite, RestoreAction, is_begun,
-    plan::compare::{Start, compare_start},
-    steps::{Part, PlannedPart, TargetState},
-    target::destination::{self, Destination},
-    write::resumable::PartialFile,
+    OverwritePolicy, RestoreAction, has_unfinished_mode,
+    plan::compare::{PrefixMatch, compare_prefix},
+    steps::{FilePart, PlannedPart, TargetState},
+    target::destination::{self, EntryDestination},
+    write::resumable::ResumableFile,
 };
 
 /// A file whose write-back was interrupted often ends at a multiple of this size.
 const PAGE_BYTES: u64 = 4096;
-const MAY_BE_CUT: &str = "it is kept, but it is shorter than in the snapshot although it has the same modification time; \
+const MAY_BE_TRUNCATED: &str = "it is kept, but it is shorter than in the snapshot although it has the same modification time; \
                           if a power failure has cut it, delete it and restore it again";
 
 /// The fate of an existing entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Existing {
+enum ExistingFate {
     Kept,
     /// It is kept, although it may be the cut file of an earlier restore.
     MaybeTruncated,
     Replaced,
 }
 
-impl Survey {
+impl TargetSurvey {
     /// Plans a part of a file. Returns `None` if the file is skipped.
-    pub(super) fn plan_part(&mut self, path: PathBuf, part: Part) -> Option<PlannedPart> {
-        if part.first {
-            self.continuing = self.target_state(&path, &part).unwrap_or_else(|error| {
-                self.outcome.failed(&path, &error, "");
+    pub(super) fn plan_part(&mut self, path: PathBuf, part: FilePart) -> Option<PlannedPart> {
+        if part.is_first {
+            self.unfinished_file = self.decide_file(&path, &part).unwrap_or_else(|error| {
+                self.outcome.record_failure(&path, &error, "");
                 None
             });
-            self.rest_skipped = self.continuing.is_none() && !part.last;
+            self.skips_unfinished_file = self.unfinished_file.is_none() && !part.is_last;
             let is_in_existing_directory =
-                matches!(self.stack.last(), Some(DirectoryFrame { state: DirectoryState::Found(_), .. }));
+                matches!(self.stack.last(), Some(SurveyFrame { state: DirectoryState::Existing(_), .. }));
             // Only a directory that existed can have the temporary file of an interrupted restore.
             let may_resume = is_in_existing_directory && self.dry_run.is_none();
-            self.partial = match &self.continuing {
-                Some((destination, _)) if may_resume => PartialFile::take_over(destination, &part, &self.rights),
+            self.resumable = match &self.unfinished_file {
+                Some((destination, _)) if may_resume => ResumableFile::take_over(destination, &part, &self.rights),
                 _ => None,
             };
         }
 
-        let (destination, target_state) = if part.last { self.continuing.take()? } else { self.continuing.clone()? };
-        let resumable = if part.last { self.partial.take() } else { self.partial.clone() };
-        Some(PlannedPart { destination, target_state, partial: resumable, part })
+        let (destination, target_state) =
+            if part.is_last { self.unfinished_file.take()? } else { self.unfinished_file.clone()? };
+        let resumable = if part.is_last { self.resumable.take() } else { self.resumable.clone() };
+        Some(PlannedPart { destination, target_state, resumable, part })
     }
 
     /// Returns a file's destination and its state, or `None` if nothing needs to be written.
-    fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
-        let inspection = self.inspect(path, part.first_name.as_deref())?;
+    fn decide_file(&mut self, path: &Path, part: &FilePart) -> io::Result<Option<(EntryDestination, TargetState)>> {
+        let inspection = self.inspect(path, part.link_source.as_deref())?;
         let fate = match &inspection {
-            Inspection::Taken(destination, existing) => self.judge(destination, existing, part),
-            Inspection::Free(_) | Inspection::Blocked => Existing::Replaced,
+            DestinationState::Taken(destination, existing) => self.fate_of_existing(destination, existing, part),
+            DestinationState::Free(_) | DestinationState::Blocked => ExistingFate::Replaced,
         };
-        if !self.admit(&inspection, fate, part) {
-            self.keep(path, part.len);
+        if !self.track_journals(&inspection, fate, part) {
+            self.record_kept(path, part.file_len);
             return Ok(None);
         }
 
         match inspection {
-            Inspection::Blocked => Ok(None),
-            Inspection::Taken(destination, existing) => {
-                let target_state = self.target_state_of(&destination, part, existing, fate)?;
-                if target_state.is_none() && !part.last && self.dry_run.is_none() {
+            DestinationState::Blocked => Ok(None),
+            DestinationState::Taken(destination, existing) => {
+                let target_state = self.decide_existing_file(&destination, part, existing, fate)?;
+                if target_state.is_none() && !part.is_last && self.dry_run.is_none() {
                     // No later restore would resume or remove the large temporary file of an interrupted one.
                     let _ = destination.temporary().remove();
                 }
                 Ok(target_state.map(|target_state| (destination, target_state)))
             }
-            Inspection::Free(destination) => {
+            DestinationState::Free(destination) => {
                 if self.report_if_dry_run(RestoreAction::Made, path) {
                     self.outcome.files += 1;
-                    self.outcome.bytes += part.len;
+                    self.outcome.bytes += part.file_len;
                     return Ok(None);
                 }
                 Ok(destination.map(|destination| (destination, TargetState::New)))
@@ -87,77 +88,80 @@ impl Survey {
 
     /// Decides whether an existing entry is kept or replaced. A shorter file with the snapshot's mtime is judged by its
     /// content, because either a power failure or a program that keeps mtimes may have shortened it.
-    fn judge(&self, destination: &Destination, existing: &Metadata, part: &Part) -> Existing {
-        if self.overwrite.keeps_file(existing, &part.attributes, part.len) {
-            return Existing::Kept;
+    fn fate_of_existing(&self, destination: &EntryDestination, existing: &Metadata, part: &FilePart) -> ExistingFate {
+        if self.overwrite.keeps_file(existing, &part.attributes, part.file_len) {
+            return ExistingFate::Kept;
         }
-        if !self.overwrite.keeps(existing, &part.attributes) {
-            return Existing::Replaced;
+        if !self.overwrite.keeps_entry(existing, &part.attributes) {
+            return ExistingFate::Replaced;
         }
-        match compare_start(self.keys.clone(), destination, existing, &part.pieces) {
-            Start::Same => Existing::Replaced,
-            Start::Different => Existing::Kept,
+        match compare_prefix(self.keys.clone(), destination, existing, &part.pieces) {
+            PrefixMatch::Same => ExistingFate::Replaced,
+            PrefixMatch::Different => ExistingFate::Kept,
             // An interrupted write-back often ends at a page boundary.
-            Start::Unknown if existing.len.is_multiple_of(PAGE_BYTES) => Existing::Replaced,
-            Start::Unknown => Existing::MaybeTruncated,
+            PrefixMatch::Unknown if existing.len.is_multiple_of(PAGE_BYTES) => ExistingFate::Replaced,
+            PrefixMatch::Unknown => ExistingFate::MaybeTruncated,
         }
     }
 
     /// Tracks databases and their journals. Returns false for a journal that must not be restored.
-    fn admit(&mut self, inspection: &Inspection, fate: Existing, part: &Part) -> bool {
-        let Some(DirectoryFrame { state: DirectoryState::Found(_), journals, .. }) = self.stack.last_mut() else {
+    fn track_journals(&mut self, inspection: &DestinationState, fate: ExistingFate, part: &FilePart) -> bool {
+        let Some(SurveyFrame { state: DirectoryState::Existing(_), journals, .. }) = self.stack.last_mut() else {
             return true;
         };
         match inspection {
-            Inspection::Taken(file, existing) => {
+            DestinationState::Taken(file, existing) => {
                 // A database that an earlier run has restored may be in use, so the journal beside it is its own.
-                let is_restored = self.overwrite.keeps_all() && existing.len == part.len && !is_begun(existing);
-                let kept_entry = (is_restored || fate != Existing::Replaced).then_some(existing);
-                journals.admit(file, kept_entry, part)
+                let is_restored = self.overwrite.keeps_all_existing()
+                    && existing.len == part.file_len
+                    && !has_unfinished_mode(existing);
+                let kept_entry = (is_restored || fate != ExistingFate::Replaced).then_some(existing);
+                journals.record_and_allow(file, kept_entry, part)
             }
-            Inspection::Free(Some(file)) => journals.admit(file, None, part),
-            Inspection::Free(None) | Inspection::Blocked => true,
+            DestinationState::Free(Some(file)) => journals.record_and_allow(file, None, part),
+            DestinationState::Free(None) | DestinationState::Blocked => true,
         }
     }
 
     /// Decides how an existing entry is overwritten. Returns `None` if nothing is written, because it is kept or counts
     /// as unchanged. Fails if it may be truncated, or is a device or a non-empty directory.
-    fn target_state_of(
+    fn decide_existing_file(
         &mut self,
-        destination: &Destination,
-        part: &Part,
+        destination: &EntryDestination,
+        part: &FilePart,
         existing: Metadata,
-        fate: Existing,
+        fate: ExistingFate,
     ) -> io::Result<Option<TargetState>> {
         let wanted = &part.attributes;
-        if fate == Existing::MaybeTruncated {
-            return Err(io::Error::other(MAY_BE_CUT));
+        if fate == ExistingFate::MaybeTruncated {
+            return Err(io::Error::other(MAY_BE_TRUNCATED));
         }
-        if fate == Existing::Kept {
-            self.keep(&destination.path, part.len);
+        if fate == ExistingFate::Kept {
+            self.record_kept(&destination.path, part.file_len);
             return Ok(None);
         }
         if existing.kind != Kind::File {
             destination::check_not_device(&existing, part.is_image)?;
             if existing.kind == Kind::Directory && !destination.is_empty_directory()? {
-                return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
+                return Err(destination::explain_non_empty_directory(io::ErrorKind::DirectoryNotEmpty.into()));
             }
-            return Ok(Some(TargetState::Replace(existing.kind)));
+            return Ok(Some(TargetState::OtherKind(existing.kind)));
         }
 
         // Immutable and append-only flags are set by the write stage, so such files must be compared.
-        let seems_same = existing.len == part.len && existing.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
+        let seems_same =
+            existing.len == part.file_len && existing.mtime == wanted.mtime && wanted.flags & IMMUTABLE_FLAGS == 0;
         // A foreign file, or one with unexpected hard links, is replaced rather than modified.
-        let is_unsafe_in_place = destination::is_unsafe_in_place(&existing, wanted, part.links);
-        if self.overwrite == Overwrite::IfChanged
+        let is_unsafe_in_place = destination::is_unsafe_in_place(&existing, wanted, part.link_count);
+        if self.overwrite == OverwritePolicy::IfChanged
             && seems_same
             && (!is_unsafe_in_place || destination.has_attributes(&self.rights, &existing, wanted)?)
         {
             self.outcome.unchanged += 1;
             self.progress.files.add(1);
-            self.progress.bytes.add(part.len);
-            return self.adjust(destination, &existing, wanted, part.first_name.as_deref()).map(|()| None);
+            self.progress.bytes.add(part.file_len);
+            return self.update_attributes(destination, &existing, wanted, part.link_source.as_deref()).map(|()| None);
         }
-        Ok(Some(TargetState::Amend(Box::new(existing))))
+        Ok(Some(TargetState::ExistingFile(Box::new(existing))))
     }
 }

@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 
 use env::files::{FileTime, Kind, Metadata};
 use protocol::{
-    format::tree::What,
+    format::tree::EntryContent,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
 };
 
 use crate::{
-    context::Context,
-    progress::Progress,
-    restore::{RestoreJob, RestoreOutcome, plan::compare, steps::Part, target::destination::Destination},
+    context::RepoContext,
+    progress::RunProgress,
+    restore::{RestoreOutcome, RestoreRun, plan::compare, steps::FilePart, target::destination::EntryDestination},
     sqlite_names::{JOURNALS, WAL},
-    view::{View, snapshot::Snapshot},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 const DATABASE_MAGIC: &[u8] = b"SQLite format 3\0";
@@ -44,46 +44,51 @@ pub struct StaleJournal {
 
 /// The journals of one directory that existed before the restore.
 #[derive(Default)]
-pub struct Journals {
+pub struct JournalTracker {
     /// The paths of the existing journals, by the path of their database. They are listed at the first file.
     existing: Option<BTreeMap<PathBuf, Vec<PathBuf>>>,
     /// The files that are kept although they differ from the snapshot, and whose journals may still follow.
-    kept: Vec<PathBuf>,
+    kept_files: Vec<PathBuf>,
     /// The same for the files that are restored, or already match the snapshot.
-    restored: Vec<PathBuf>,
+    restored_files: Vec<PathBuf>,
     stale: BTreeMap<PathBuf, StaleJournal>,
 }
 
-impl Journals {
+impl JournalTracker {
     /// Records a file of the snapshot and the entry that is `kept_entry` in its place. Returns false if it must not be
     /// restored, because it is the journal of a kept database.
-    pub fn admit(&mut self, file: &Destination, kept_entry: Option<&Metadata>, part: &Part) -> bool {
+    pub fn record_and_allow(
+        &mut self,
+        file: &EntryDestination,
+        kept_entry: Option<&Metadata>,
+        part: &FilePart,
+    ) -> bool {
         // Names come in order, so a file is forgotten once its journals can no longer follow.
-        for paths in [&mut self.kept, &mut self.restored] {
+        for paths in [&mut self.kept_files, &mut self.restored_files] {
             paths.retain(|path| file.path.as_os_str().as_bytes().starts_with(path.as_os_str().as_bytes()));
         }
-        let kept_database = database_of(&file.path).filter(|database| self.kept.contains(database));
-        if kept_database.is_some_and(|database| is_database(&beside(file, database))) {
+        let kept_database = database_of(&file.path).filter(|database| self.kept_files.contains(database));
+        if kept_database.is_some_and(|database| is_database(&sibling_of(file, database))) {
             return false;
         }
 
         match kept_entry {
             None => {
                 self.stale.remove(&file.path);
-                self.restored.push(file.path.clone());
-                self.find_beside(file);
+                self.restored_files.push(file.path.clone());
+                self.mark_existing_journals_stale(file);
             }
             // The kept file matches the snapshot, so it counts as restored.
-            Some(existing) if existing.len == part.len && existing.mtime == part.attributes.mtime => {
+            Some(existing) if existing.len == part.file_len && existing.mtime == part.attributes.mtime => {
                 self.stale.remove(&file.path);
-                self.restored.push(file.path.clone());
+                self.restored_files.push(file.path.clone());
             }
             Some(existing) => {
-                self.kept.push(file.path.clone());
+                self.kept_files.push(file.path.clone());
                 if let Some(journal) = self.stale.get_mut(&file.path) {
                     journal.is_in_snapshot = true;
-                } else if part.len > WAL_HEADER_BYTES {
-                    self.add_if_empty(file, existing);
+                } else if part.file_len > WAL_HEADER_BYTES {
+                    self.mark_stale_if_empty(file, existing);
                 }
             }
         }
@@ -96,8 +101,10 @@ impl Journals {
     }
 
     /// Records a kept file if it is an empty journal of a restored database.
-    fn add_if_empty(&mut self, journal: &Destination, existing: &Metadata) {
-        let Some(database) = database_of(&journal.path).filter(|path| self.restored.contains(path)) else { return };
+    fn mark_stale_if_empty(&mut self, journal: &EntryDestination, existing: &Metadata) {
+        let Some(database) = database_of(&journal.path).filter(|path| self.restored_files.contains(path)) else {
+            return;
+        };
         let is_empty = existing.len == 0 || existing.len == WAL_HEADER_BYTES && has_journal_magic(journal);
         if existing.kind == Kind::File && is_empty {
             let path = journal.path.clone();
@@ -109,12 +116,12 @@ impl Journals {
     }
 
     /// Records the existing journals of a database that is being restored as stale, if they may hold transactions.
-    fn find_beside(&mut self, database: &Destination) {
-        let journals_by_database = self.existing.get_or_insert_with(|| list(database));
+    fn mark_existing_journals_stale(&mut self, database: &EntryDestination) {
+        let journals_by_database = self.existing.get_or_insert_with(|| list_journals(database));
         for path in journals_by_database.remove(&database.path).unwrap_or_default() {
-            let journal = beside(database, path.clone());
+            let journal = sibling_of(database, path.clone());
             let Ok(Some(existing)) = journal.stat() else { continue };
-            if is_active(&journal, &existing, database) {
+            if may_have_transactions(&journal, &existing, database) {
                 let database = database.path.clone();
                 let len = existing.len;
                 let mtime = existing.mtime;
@@ -126,7 +133,7 @@ impl Journals {
 }
 
 /// Lists the journals in the directory of `file`. One listing is cheaper than two lookups for each restored file.
-fn list(file: &Destination) -> BTreeMap<PathBuf, Vec<PathBuf>> {
+fn list_journals(file: &EntryDestination) -> BTreeMap<PathBuf, Vec<PathBuf>> {
     let mut journals = BTreeMap::<PathBuf, Vec<PathBuf>>::new();
     let names = file.directory.names().unwrap_or_default();
     for name in names.iter() {
@@ -144,38 +151,38 @@ pub fn database_of(journal: &Path) -> Option<PathBuf> {
     (!database.is_empty()).then(|| journal.with_file_name(OsStr::from_bytes(database)))
 }
 
-fn beside(file: &Destination, path: PathBuf) -> Destination {
-    Destination { directory: file.directory.clone(), path }
+fn sibling_of(file: &EntryDestination, path: PathBuf) -> EntryDestination {
+    EntryDestination { directory: file.directory.clone(), path }
 }
 
 /// The first bytes of a regular file, if it has that many and can be read.
-fn header(file: &Destination, len: usize) -> Option<Vec<u8>> {
+fn read_header(file: &EntryDestination, len: usize) -> Option<Vec<u8>> {
     let mut header = vec![0; len];
     let is_read = compare::read_full(&mut *file.open().ok()?, &mut header).ok()?;
     is_read.then_some(header)
 }
 
-fn starts_with(file: &Destination, magic: &[u8]) -> bool {
-    header(file, magic.len()).is_some_and(|header| header == magic)
+fn has_magic(file: &EntryDestination, magic: &[u8]) -> bool {
+    read_header(file, magic.len()).is_some_and(|header| header == magic)
 }
 
 /// Whether an existing file is a SQLite database. An encrypted one is recognized only by a journal beside it.
-pub fn is_database(file: &Destination) -> bool {
+pub fn is_database(file: &EntryDestination) -> bool {
     let has_journal = |suffix: &&str| {
         let mut path = file.path.clone().into_os_string();
         path.push(suffix);
-        has_journal_magic(&beside(file, path.into()))
+        has_journal_magic(&sibling_of(file, path.into()))
     };
-    starts_with(file, DATABASE_MAGIC)
+    has_magic(file, DATABASE_MAGIC)
         || file.stat().is_ok_and(|existing| existing.is_some()) && JOURNALS.iter().any(has_journal)
 }
 
-fn has_journal_magic(file: &Destination) -> bool {
-    JOURNAL_MAGICS.iter().any(|magic| starts_with(file, magic))
+fn has_journal_magic(file: &EntryDestination) -> bool {
+    JOURNAL_MAGICS.iter().any(|magic| has_magic(file, magic))
 }
 
 /// Whether a journal may hold transactions. SQLite retires one by truncating it, or by zeroing its header.
-fn is_active(journal: &Destination, existing: &Metadata, database: &Destination) -> bool {
+fn may_have_transactions(journal: &EntryDestination, existing: &Metadata, database: &EntryDestination) -> bool {
     if existing.kind != Kind::File || existing.len == 0 {
         return false;
     }
@@ -183,16 +190,16 @@ fn is_active(journal: &Destination, existing: &Metadata, database: &Destination)
         return existing.len != WAL_HEADER_BYTES;
     }
     // It may be unreadable. The name alone proves nothing, as in `travel` and `travel-journal`.
-    !starts_with(journal, &[0]) && starts_with(database, DATABASE_MAGIC)
+    !has_magic(journal, &[0]) && has_magic(database, DATABASE_MAGIC)
 }
 
 /// Warns if the snapshot has a WAL with transactions beside the single file that is restored.
-pub async fn warn_of_omitted_wal(view: &View, snapshot: &Snapshot, file: &Path, progress: &Progress) {
+pub async fn warn_of_omitted_wal(view: &SnapshotView, snapshot: &Snapshot, file: &Path, progress: &RunProgress) {
     let mut wal = file.to_path_buf().into_os_string();
     wal.push(WAL);
     let wal = PathBuf::from(wal);
-    let stored = view.lookup(snapshot, &wal).await;
-    if stored.is_ok_and(|entry| matches!(entry.what, What::File { len, .. } if len > WAL_HEADER_BYTES)) {
+    let stored = view.require_entry(snapshot, &wal).await;
+    if stored.is_ok_and(|entry| matches!(entry.what, EntryContent::File { len, .. } if len > WAL_HEADER_BYTES)) {
         progress.warn(format!(
             "The snapshot also has {}, which holds the latest transactions of this database. Restore it into the same \
              directory before you open the database.",
@@ -203,32 +210,32 @@ pub async fn warn_of_omitted_wal(view: &View, snapshot: &Snapshot, file: &Path, 
 
 /// Turns the stale journals of a finished restore into problems. It drops those that the snapshot has as they are,
 /// which the walk misses if they are not selected.
-pub async fn report(
-    context: &Context,
+pub async fn report_stale(
+    context: &RepoContext,
     snapshot: &Snapshot,
-    run: &RestoreJob,
+    run: &RestoreRun,
     is_single_file: bool,
     mut outcome: RestoreOutcome,
 ) -> RestoreOutcome {
     if outcome.stale_journals.is_empty() {
         return outcome;
     }
-    let view = View::new(context.clone(), run.segments.clone());
+    let view = SnapshotView::new(context.clone(), run.segments.clone());
     let start = run.path.as_deref().unwrap_or(Path::new("/"));
     let start = if is_single_file { start.parent().unwrap_or(start) } else { start };
 
     for mut journal in std::mem::take(&mut outcome.stale_journals) {
         let stored_path = start.join(journal.path.strip_prefix(&run.target).unwrap_or(&journal.path));
-        let stored = view.lookup(snapshot, &stored_path).await.ok();
+        let stored = view.require_entry(snapshot, &stored_path).await.ok();
         let is_same = stored.as_ref().is_some_and(|entry| {
-            matches!(entry.what, What::File { len, .. } if len == journal.len)
+            matches!(entry.what, EntryContent::File { len, .. } if len == journal.len)
                 && entry.attributes.mtime == journal.mtime
         });
         if is_same {
             continue;
         }
         journal.is_in_snapshot |= stored.is_some();
-        outcome.problems.add(&journal.database, journal.reason());
+        outcome.problems.add(&journal.database, journal.problem_message());
         outcome.stale_journals.push(journal);
     }
     outcome
@@ -237,7 +244,7 @@ pub async fn report(
 impl StaleJournal {
     /// The problem to report for this journal. Its advice ends with another restore, because a program that stops
     /// writes its journal into the database.
-    fn reason(&self) -> String {
+    fn problem_message(&self) -> String {
         let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let database = name(&self.database);
         let journal = name(&self.path);

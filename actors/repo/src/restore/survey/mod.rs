@@ -14,57 +14,57 @@ use std::{io, sync::Arc};
 
 use env::files::{Attributes, Directory, Kind, LinkKind, Metadata};
 use protocol::{
-    format::tree::What,
+    format::tree::EntryContent,
     limits,
     path::{Path, PathBuf},
 };
 
-pub use self::continuation::{Continuation, is_same_time};
-use self::journals::Journals;
+pub use self::continuation::{ContinuedRestore, is_same_time};
+use self::journals::JournalTracker;
 use super::{
-    Listing, Overwrite, RestoreAction, RestoreOutcome,
-    attributes::privileges::Rights,
-    plan::hard_links::First,
-    steps::{After, HardLink, Step, TargetState, Walked, Wave},
+    OverwritePolicy, RestoreAction, RestoreListener, RestoreOutcome,
+    attributes::privileges::RestoreRights,
+    plan::hard_links::LinkSource,
+    steps::{FollowUpStep, PlannedHardLink, RestoreBatch, RestoreStep, TargetState, WalkedBatch},
     target::{
-        case_sensitivity::CaseSensitivity,
+        case_sensitivity::NameCollisionGuard,
         data_dirs::DataDirGuard,
-        destination::{self, Destination, Identity},
-        prepare::Prepared,
+        destination::{self, EntryDestination, InodeIdentity},
+        prepare::PreparedTarget,
     },
-    toctou_guard::{EntrySwapRisk, Kept},
-    write::resumable::PartialFile,
+    toctou_guard::{EntrySwapRisk, KeptAttributes},
+    write::resumable::ResumableFile,
 };
-use crate::{keys::Keys, paths, progress::Progress};
+use crate::{keys::RepoKeys, paths, progress::RunProgress};
 
 /// The state of the survey, which persists between batches.
-pub struct Survey {
-    rights: Rights,
-    overwrite: Overwrite,
-    keys: Arc<Keys>,
-    protected: DataDirGuard,
+pub struct TargetSurvey {
+    rights: RestoreRights,
+    overwrite: OverwritePolicy,
+    keys: Arc<RepoKeys>,
+    data_dir_guard: DataDirGuard,
     /// Set in a dry run.
-    dry_run: Option<Listing>,
-    progress: Arc<Progress>,
+    dry_run: Option<RestoreListener>,
+    progress: Arc<RunProgress>,
     /// The stack of entered directories, starting with the target.
-    stack: Vec<DirectoryFrame>,
+    stack: Vec<SurveyFrame>,
     /// The file that continues in the next batch.
-    continuing: Option<(Destination, TargetState)>,
+    unfinished_file: Option<(EntryDestination, TargetState)>,
     /// Its temporary file from an interrupted restore.
-    partial: Option<Arc<PartialFile>>,
+    resumable: Option<Arc<ResumableFile>>,
     /// Whether to skip the rest of the file that the last batch did not finish.
-    pub rest_skipped: bool,
+    pub skips_unfinished_file: bool,
     outcome: RestoreOutcome,
 }
 
-struct DirectoryFrame {
+struct SurveyFrame {
     path: PathBuf,
     state: DirectoryState,
-    kept: Option<Kept>,
-    case_sensitivity: CaseSensitivity,
-    journals: Journals,
+    kept_attributes: Option<KeptAttributes>,
+    collision_guard: NameCollisionGuard,
+    journals: JournalTracker,
     /// The users who could swap its entries.
-    within: EntrySwapRisk,
+    entry_swap_risk: EntrySwapRisk,
     /// Whether this restore assigns it or an ancestor to another user, who could swap its entries after an
     /// interruption.
     is_given_away: bool,
@@ -74,81 +74,81 @@ struct DirectoryFrame {
 #[derive(Clone)]
 enum DirectoryState {
     /// It existed and may have entries.
-    Found(Arc<dyn Directory>),
+    Existing(Arc<dyn Directory>),
     /// It is new or was empty, so its entries need no inspection.
-    Made(Arc<dyn Directory>),
+    Fresh(Arc<dyn Directory>),
     /// It is not there, and a dry run does not make it.
     Absent,
     /// It is protected or could not be opened or created, so its subtree is skipped.
     Blocked,
 }
 
-impl Survey {
+impl TargetSurvey {
     /// Starts at the target, which may keep its attributes (`kept`) or be assigned to another user (`is_given_away`).
     pub fn new(
         target: PathBuf,
-        (kept, is_given_away): (Option<Kept>, bool),
-        prepared: &Prepared,
-        keys: Arc<Keys>,
-        overwrite: Overwrite,
-        dry_run: Option<Listing>,
-        progress: Arc<Progress>,
+        (kept, is_given_away): (Option<KeptAttributes>, bool),
+        prepared: &PreparedTarget,
+        keys: Arc<RepoKeys>,
+        overwrite: OverwritePolicy,
+        dry_run: Option<RestoreListener>,
+        progress: Arc<RunProgress>,
     ) -> Self {
         let state = match &prepared.directory {
             None => DirectoryState::Absent,
-            Some(directory) if prepared.is_empty => DirectoryState::Made(directory.clone()),
-            Some(directory) => DirectoryState::Found(directory.clone()),
+            Some(directory) if prepared.is_empty => DirectoryState::Fresh(directory.clone()),
+            Some(directory) => DirectoryState::Existing(directory.clone()),
         };
         Self {
             rights: prepared.rights,
             keys,
             overwrite,
-            protected: prepared.protected.clone(),
+            data_dir_guard: prepared.data_dir_guard.clone(),
             dry_run,
             progress,
-            stack: vec![DirectoryFrame {
+            stack: vec![SurveyFrame {
                 path: target,
                 state,
-                kept,
-                case_sensitivity: CaseSensitivity::default(),
-                journals: Journals::default(),
-                within: prepared.within,
+                kept_attributes: kept,
+                collision_guard: NameCollisionGuard::default(),
+                journals: JournalTracker::default(),
+                entry_swap_risk: prepared.entry_swap_risk,
                 is_given_away,
             }],
-            continuing: None,
-            partial: None,
-            rest_skipped: false,
+            unfinished_file: None,
+            resumable: None,
+            skips_unfinished_file: false,
             outcome: RestoreOutcome::default(),
         }
     }
 
     /// The path of the file that continues in the next batch.
-    pub fn continuing_file(&self) -> Option<&Path> {
-        self.continuing.as_ref().map(|(destination, _)| &*destination.path)
+    pub fn unfinished_file_path(&self) -> Option<&Path> {
+        self.unfinished_file.as_ref().map(|(destination, _)| &*destination.path)
     }
 
     /// Skips the rest of the unfinished file.
-    pub fn skip_rest(&mut self) {
-        self.continuing = None;
+    pub fn skip_unfinished_file(&mut self) {
+        self.unfinished_file = None;
     }
 
     /// Runs the walked steps against the target, and returns the work that remains for the write stage.
-    pub fn plan_wave(&mut self, walked: Walked) -> Wave {
-        let Walked { steps, outcome, last: is_last } = walked;
+    pub fn plan_batch(&mut self, walked: WalkedBatch) -> RestoreBatch {
+        let WalkedBatch { steps, outcome, is_last } = walked;
         self.outcome = outcome;
-        self.rest_skipped = false;
+        self.skips_unfinished_file = false;
 
-        let mut batch = Wave::default();
+        let mut batch = RestoreBatch::default();
         for step in steps {
             match step {
-                Step::Enter(path, wanted, verdict) => self.enter(path, &wanted, verdict),
-                Step::Make(path, what, link, wanted, link_source) => {
+                RestoreStep::Enter(path, wanted, verdict) => self.enter_directory(path, &wanted, verdict),
+                RestoreStep::CreateSpecial(path, what, link, wanted, link_source) => {
                     let result = self.create_special(&path, &what, link, &wanted, link_source.as_deref());
-                    self.record_failure(&path, result);
+                    self.record_if_failed(&path, result);
                 }
-                Step::Part(path, part) => batch.parts.extend(self.plan_part(path, part)),
-                Step::HardLink(path, link) => batch.after.extend(self.plan_hard_link(path, link)),
-                Step::Leave(attributes) => batch.after.extend(self.leave(attributes)),
+                RestoreStep::WritePart(path, part) => batch.parts.extend(self.plan_part(path, part)),
+                RestoreStep::HardLink(path, link) => batch.follow_ups.extend(self.plan_hard_link(path, link)),
+                RestoreStep::Leave(attributes) => batch.follow_ups.extend(self.leave_directory(attributes)),
             }
         }
 
@@ -161,18 +161,18 @@ impl Survey {
 }
 
 /// The result of inspecting a destination.
-enum Inspection {
+enum DestinationState {
     /// Nothing is restored there.
     Blocked,
     /// The name is unused. `None` in a dry run if the parent is missing too.
-    Free(Option<Destination>),
-    Taken(Destination, Metadata),
+    Free(Option<EntryDestination>),
+    Taken(EntryDestination, Metadata),
 }
 
-impl Survey {
-    fn record_failure(&mut self, path: &Path, result: io::Result<()>) {
+impl TargetSurvey {
+    fn record_if_failed(&mut self, path: &Path, result: io::Result<()>) {
         if let Err(error) = result {
-            self.outcome.failed(path, &error, "");
+            self.outcome.record_failure(path, &error, "");
         }
     }
 
@@ -186,50 +186,52 @@ impl Survey {
 
     /// Finds out whether `path`, in the directory that was entered last, is free, taken or blocked. `link_source` is
     /// given if the entry is the first name of a file with hard links.
-    fn inspect(&mut self, path: &Path, link_source: Option<&First>) -> io::Result<Inspection> {
+    fn inspect(&mut self, path: &Path, link_source: Option<&LinkSource>) -> io::Result<DestinationState> {
         let destination =
-            |directory: &Arc<dyn Directory>| Destination { directory: directory.clone(), path: path.into() };
+            |directory: &Arc<dyn Directory>| EntryDestination { directory: directory.clone(), path: path.into() };
         let destination = match self.stack.last().map(|frame| &frame.state) {
-            None | Some(DirectoryState::Blocked) => return Ok(Inspection::Blocked),
-            Some(DirectoryState::Absent) => return Ok(Inspection::Free(None)),
-            Some(DirectoryState::Made(directory)) => return Ok(Inspection::Free(Some(destination(directory)))),
-            Some(DirectoryState::Found(directory)) => destination(directory),
+            None | Some(DirectoryState::Blocked) => return Ok(DestinationState::Blocked),
+            Some(DirectoryState::Absent) => return Ok(DestinationState::Free(None)),
+            Some(DirectoryState::Fresh(directory)) => return Ok(DestinationState::Free(Some(destination(directory)))),
+            Some(DirectoryState::Existing(directory)) => destination(directory),
         };
 
-        let Some(existing) = destination.stat()? else { return Ok(Inspection::Free(Some(destination))) };
-        if self.protected.protects(&destination, &existing) {
+        let Some(existing) = destination.stat()? else { return Ok(DestinationState::Free(Some(destination))) };
+        if self.data_dir_guard.protects(&destination, &existing) {
             self.outcome.skipped_data_dirs.push(path.into());
-            return Ok(Inspection::Blocked);
+            return Ok(DestinationState::Blocked);
         }
         if let Some(frame) = self.stack.last_mut() {
-            frame.case_sensitivity.check(&destination)?;
+            frame.collision_guard.require_exact_name(&destination)?;
         }
         if let Some(link_source) = link_source
             && self.dry_run.is_some()
         {
             // A dry run leaves the entry in place, and its hard links may exist already.
-            link_source.is(&destination, Identity::of(&existing));
+            link_source.record_restored(&destination, InodeIdentity::of(&existing));
         }
-        Ok(Inspection::Taken(destination, existing))
+        Ok(DestinationState::Taken(destination, existing))
     }
 
     /// Returns the step that creates a hard link. A dry run only reports what that step would do.
-    fn plan_hard_link(&mut self, path: PathBuf, link: HardLink) -> Option<After> {
+    fn plan_hard_link(&mut self, path: PathBuf, link: PlannedHardLink) -> Option<FollowUpStep> {
         let inspection = match self.stack.last().map(|frame| &frame.state) {
-            Some(DirectoryState::Made(directory) | DirectoryState::Found(directory)) if self.dry_run.is_none() => {
-                return Some(After::HardLink(Destination { directory: directory.clone(), path }, link));
+            Some(DirectoryState::Fresh(directory) | DirectoryState::Existing(directory)) if self.dry_run.is_none() => {
+                return Some(FollowUpStep::HardLink(EntryDestination { directory: directory.clone(), path }, link));
             }
             _ => self.inspect(&path, None),
         };
 
         let action = match inspection {
-            Ok(Inspection::Blocked) => return None,
-            Ok(Inspection::Taken(_, existing)) if self.overwrite.keeps_file(&existing, &link.attributes, link.len) => {
-                self.keep(&path, 0);
+            Ok(DestinationState::Blocked) => return None,
+            Ok(DestinationState::Taken(_, existing))
+                if self.overwrite.keeps_file(&existing, &link.attributes, link.len) =>
+            {
+                self.record_kept(&path, 0);
                 return None;
             }
-            Ok(Inspection::Taken(_, existing)) => match link.first.there() {
-                Some((_, source_identity)) if source_identity == Identity::of(&existing) => None,
+            Ok(DestinationState::Taken(_, existing)) => match link.source.restored_entry() {
+                Some((_, source_identity)) if source_identity == InodeIdentity::of(&existing) => None,
                 _ => Some(RestoreAction::Replaced),
             },
             _ => Some(RestoreAction::Made),
@@ -243,7 +245,7 @@ impl Survey {
     }
 
     /// Records that the existing entry at `path` stays as it is, and counts `len` bytes as done.
-    fn keep(&mut self, path: &Path, len: u64) {
+    fn record_kept(&mut self, path: &Path, len: u64) {
         self.outcome.kept += 1;
         if self.outcome.kept_paths.len() < limits::PROBLEMS_NAMED_MAX {
             self.outcome.kept_paths.push(path.into());
@@ -257,25 +259,25 @@ impl Survey {
     fn create_special(
         &mut self,
         path: &Path,
-        what: &What,
+        what: &EntryContent,
         link_kind: Option<LinkKind>,
         wanted: &Attributes,
-        link_source: Option<&First>,
+        link_source: Option<&LinkSource>,
     ) -> io::Result<()> {
         let (destination, existing) = match self.inspect(path, link_source)? {
-            Inspection::Blocked => return Ok(()),
-            Inspection::Free(destination) => (destination, None),
-            Inspection::Taken(destination, existing) => {
+            DestinationState::Blocked => return Ok(()),
+            DestinationState::Free(destination) => (destination, None),
+            DestinationState::Taken(destination, existing) => {
                 // An earlier run may have created it, and stopped before it set the attributes.
-                let is_restored =
-                    self.overwrite.may_have_made(&existing) && is_same(&destination, &existing, what, wanted)?;
-                if !is_restored && self.overwrite.keeps(&existing, wanted) {
-                    self.keep(path, 0);
+                let is_restored = self.overwrite.may_be_from_earlier_run(&existing)
+                    && is_same_special(&destination, &existing, what, wanted)?;
+                if !is_restored && self.overwrite.keeps_entry(&existing, wanted) {
+                    self.record_kept(path, 0);
                     return Ok(());
                 }
-                if is_same(&destination, &existing, what, wanted)? {
+                if is_same_special(&destination, &existing, what, wanted)? {
                     self.outcome.others += 1;
-                    return self.adjust(&destination, &existing, wanted, link_source);
+                    return self.update_attributes(&destination, &existing, wanted, link_source);
                 }
                 (Some(destination), Some(existing.kind))
             }
@@ -289,15 +291,15 @@ impl Survey {
             return Ok(());
         }
 
-        let created = destination::replace(&destination, existing, |destination| {
+        let created = destination::create_or_replace(&destination, existing, |destination| {
             let directory = &destination.directory;
             let name = destination.name()?;
             let created = match what {
-                What::Symlink { target } => match link_kind {
-                    Some(kind) => directory.link(name, &paths::os(target), kind)?,
-                    None => directory.symlink(name, &paths::os(target))?,
+                EntryContent::Symlink { target } => match link_kind {
+                    Some(kind) => directory.link(name, &paths::to_os_string(target), kind)?,
+                    None => directory.symlink(name, &paths::to_os_string(target))?,
                 },
-                What::CharDevice { rdev } | What::BlockDevice { rdev } => {
+                EntryContent::CharDevice { rdev } | EntryContent::BlockDevice { rdev } => {
                     directory.create_node(name, wanted.kind, *rdev).map_err(|error| match error.kind() {
                         io::ErrorKind::PermissionDenied => {
                             io::Error::new(error.kind(), "only root can create device files")
@@ -307,26 +309,26 @@ impl Survey {
                 }
                 _ => directory.create_node(name, wanted.kind, 0)?,
             };
-            self.outcome.attributes_set(path, created.set_attributes(wanted));
+            self.outcome.record_attributes_result(path, created.set_attributes(wanted));
             Ok(created)
         })?;
         self.outcome.others += 1;
 
         if let Some(link_source) = link_source {
-            link_source.is(&destination, Identity::of(&created.metadata()?));
+            link_source.record_restored(&destination, InodeIdentity::of(&created.metadata()?));
         }
         Ok(())
     }
 
     /// Sets the attributes of an existing entry, and records it as the source for later hard links.
-    fn adjust(
+    fn update_attributes(
         &self,
-        destination: &Destination,
+        destination: &EntryDestination,
         existing: &Metadata,
         wanted: &Attributes,
-        link_source: Option<&First>,
+        link_source: Option<&LinkSource>,
     ) -> io::Result<()> {
-        let handle = destination.hold_found(existing)?;
+        let handle = destination.open_unchanged(existing)?;
         let has_attributes = destination::has_attributes(&*handle, &self.rights, existing, wanted)?;
         let result = if has_attributes || self.report_if_dry_run(RestoreAction::Adjusted, &destination.path) {
             Ok(())
@@ -334,23 +336,29 @@ impl Survey {
             handle.set_attributes(wanted)
         };
         if let Some(link_source) = link_source {
-            link_source.is(destination, Identity::of(&handle.metadata()?));
+            link_source.record_restored(destination, InodeIdentity::of(&handle.metadata()?));
         }
         result
     }
 }
 
 /// Whether the existing entry is the wanted symbolic link, device, pipe or socket, so that it need not be replaced.
-fn is_same(destination: &Destination, existing: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
+fn is_same_special(
+    destination: &EntryDestination,
+    existing: &Metadata,
+    what: &EntryContent,
+    wanted: &Attributes,
+) -> io::Result<bool> {
     Ok(match (what, existing.kind) {
-        (What::Symlink { target }, Kind::Symlink) => {
-            destination.directory.read_link(destination.name()?)? == paths::os(target)
+        (EntryContent::Symlink { target }, Kind::Symlink) => {
+            destination.directory.read_link(destination.name()?)? == paths::to_os_string(target)
         }
-        (What::CharDevice { rdev }, Kind::CharDevice) | (What::BlockDevice { rdev }, Kind::BlockDevice) => {
-            existing.rdev == *rdev
-        }
+        (EntryContent::CharDevice { rdev }, Kind::CharDevice)
+        | (EntryContent::BlockDevice { rdev }, Kind::BlockDevice) => existing.rdev == *rdev,
         // Another user who created it may still be listening on it.
-        (What::Fifo, Kind::Fifo) | (What::Socket, Kind::Socket) => !destination::is_foreign(existing, wanted),
+        (EntryContent::Fifo, Kind::Fifo) | (EntryContent::Socket, Kind::Socket) => {
+            !destination::is_writable_by_outsiders(existing, wanted)
+        }
         _ => false,
     })
 }

@@ -14,41 +14,41 @@ use protocol::{
 };
 
 use super::case_sensitivity;
-use crate::restore::attributes::privileges::Rights;
+use crate::restore::attributes::privileges::RestoreRights;
 
 /// Longest name of most file systems, in bytes.
 const NAME_MAX: usize = 255;
 const TEMP_PREFIX: &str = ".nuthatch-restore-";
-const DAMAGED: &str = ".nuthatch-damaged";
-const OTHERS_WRITE: u32 = 0o022;
+const DAMAGED_SUFFIX: &str = ".nuthatch-damaged";
+const GROUP_OR_OTHERS_WRITE: u32 = 0o022;
 const GROUP_WRITES: u32 = 0o020;
 
 /// An entry in an open directory.
 #[derive(Clone)]
-pub struct Destination {
+pub struct EntryDestination {
     pub directory: Arc<dyn Directory>,
     /// Only the last component is used for access, because the full path may resolve elsewhere by now.
     pub path: PathBuf,
 }
 
-impl Destination {
+impl EntryDestination {
     pub fn name(&self) -> io::Result<Name<'_>> {
         Name::last_of(&self.path)
     }
 
-    fn beside(&self, path: PathBuf) -> Self {
+    fn sibling(&self, path: PathBuf) -> Self {
         Self { directory: self.directory.clone(), path }
     }
 
     /// The temporary name for this entry. It is deterministic, so that the next restore finds the leftovers of a
     /// killed one.
     pub fn temporary(&self) -> Self {
-        self.beside(temporary_path(&self.path))
+        self.sibling(temporary_path(&self.path))
     }
 
     /// The destination for a file that could be restored only in part.
-    pub fn damaged(&self) -> Self {
-        self.beside(damaged_of(&self.path))
+    pub fn for_damaged_copy(&self) -> Self {
+        self.sibling(damaged_copy_path(&self.path))
     }
 
     /// Returns the entry's metadata, or `None` if it does not exist.
@@ -60,9 +60,9 @@ impl Destination {
     }
 
     /// Opens a handle to the entry, and fails unless it has the identity `expected`.
-    pub fn hold(&self, expected: Identity) -> io::Result<Box<dyn Handle>> {
+    pub fn open_verified(&self, expected: InodeIdentity) -> io::Result<Box<dyn Handle>> {
         let handle = self.directory.open_handle(self.name()?)?;
-        if Identity::of(&handle.metadata()?) != expected {
+        if InodeIdentity::of(&handle.metadata()?) != expected {
             return Err(replaced_error());
         }
         Ok(handle)
@@ -70,15 +70,15 @@ impl Destination {
 
     /// Like `open_verified`, but also compares mode, group, length and mtime. An attacker could delete the file, have
     /// its inode number reused, and move the new file here.
-    pub fn hold_found(&self, existing: &Metadata) -> io::Result<Box<dyn Handle>> {
+    pub fn open_unchanged(&self, existing: &Metadata) -> io::Result<Box<dyn Handle>> {
         let attributes_of = |metadata: &Metadata| (metadata.mode, metadata.gid, metadata.len, metadata.mtime);
-        let handle = self.hold(Identity::of(existing))?;
+        let handle = self.open_verified(InodeIdentity::of(existing))?;
         if attributes_of(&handle.metadata()?) == attributes_of(existing) { Ok(handle) } else { Err(replaced_error()) }
     }
 
     /// Whether the existing entry has the `wanted` attributes.
-    pub fn has_attributes(&self, rights: &Rights, existing: &Metadata, wanted: &Attributes) -> io::Result<bool> {
-        has_attributes(&*self.hold_found(existing)?, rights, existing, wanted)
+    pub fn has_attributes(&self, rights: &RestoreRights, existing: &Metadata, wanted: &Attributes) -> io::Result<bool> {
+        has_attributes(&*self.open_unchanged(existing)?, rights, existing, wanted)
     }
 
     pub fn is_empty_directory(&self) -> io::Result<bool> {
@@ -90,7 +90,7 @@ impl Destination {
     }
 
     pub fn create_file(&self) -> io::Result<Box<dyn TargetFile>> {
-        self.directory.create_file(self.name()?).map_err(case_sensitivity::explain)
+        self.directory.create_file(self.name()?).map_err(case_sensitivity::explain_name_collision)
     }
 
     /// Removes a file, link or empty directory.
@@ -99,7 +99,7 @@ impl Destination {
     }
 
     /// Removes the temporary file of an earlier restore, if there is one.
-    pub fn clear(&self) -> io::Result<()> {
+    pub fn remove_if_present(&self) -> io::Result<()> {
         match self.remove() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -112,8 +112,8 @@ impl Destination {
     }
 
     /// Like `rename`, but fails if `to` exists.
-    pub fn rename_new(&self, to: &Self) -> io::Result<()> {
-        self.directory.rename_new(self.name()?, to.name()?).map_err(case_sensitivity::explain)
+    pub fn rename_if_free(&self, to: &Self) -> io::Result<()> {
+        self.directory.rename_new(self.name()?, to.name()?).map_err(case_sensitivity::explain_name_collision)
     }
 }
 
@@ -123,14 +123,14 @@ fn replaced_error() -> io::Error {
 
 /// Identifies an inode. It includes the owner and kind because inode numbers are reused after deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct InodeIdentity {
     device: u64,
     inode: u64,
     owner: u32,
     kind: Kind,
 }
 
-impl Identity {
+impl InodeIdentity {
     pub fn of(metadata: &Metadata) -> Self {
         Self { device: metadata.device, inode: metadata.inode, owner: metadata.uid, kind: metadata.kind }
     }
@@ -142,13 +142,13 @@ fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(format!("{TEMP_PREFIX}{}", short_hash(Path::new(name))))
 }
 
-fn damaged_of(path: &Path) -> PathBuf {
+fn damaged_copy_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default();
-    if name.len() + DAMAGED.len() > NAME_MAX {
-        return path.with_file_name(format!("{}{DAMAGED}", short_hash(path)));
+    if name.len() + DAMAGED_SUFFIX.len() > NAME_MAX {
+        return path.with_file_name(format!("{}{DAMAGED_SUFFIX}", short_hash(path)));
     }
     let mut damaged = OsString::from(name);
-    damaged.push(DAMAGED);
+    damaged.push(DAMAGED_SUFFIX);
     path.with_file_name(damaged)
 }
 
@@ -158,22 +158,22 @@ pub fn short_hash(path: &Path) -> String {
 }
 
 /// Creates an entry with `create`, replacing the existing entry of kind `existing_kind`, if any.
-pub fn replace<T>(
-    destination: &Destination,
+pub fn create_or_replace<T>(
+    destination: &EntryDestination,
     existing_kind: Option<Kind>,
-    create: impl FnOnce(&Destination) -> io::Result<T>,
+    create: impl FnOnce(&EntryDestination) -> io::Result<T>,
 ) -> io::Result<T> {
     match existing_kind {
         None => create(destination),
         Some(Kind::Directory) => {
             // A rename cannot put another kind of entry in place of a directory.
-            destination.remove().map_err(in_the_way)?;
+            destination.remove().map_err(explain_non_empty_directory)?;
             create(destination)
         }
         Some(_) => {
             // The existing entry stays until its replacement is complete.
             let temporary = destination.temporary();
-            temporary.clear()?;
+            temporary.remove_if_present()?;
             let created = create(&temporary).and_then(|created| temporary.rename(destination).map(|()| created));
             if created.is_err() {
                 // A leftover temporary file is harmless.
@@ -203,7 +203,7 @@ pub fn check_not_device(existing: &Metadata, is_image: bool) -> io::Result<()> {
 }
 
 /// Adds advice to the error for a non-empty directory that cannot be replaced.
-pub fn in_the_way(error: io::Error) -> io::Error {
+pub fn explain_non_empty_directory(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::DirectoryNotEmpty => io::Error::new(
             error.kind(),
@@ -215,12 +215,15 @@ pub fn in_the_way(error: io::Error) -> io::Error {
 
 /// Returns the metadata of a path relative to `directory`, without following symbolic links.
 pub fn stat_below(directory: Arc<dyn Directory>, below: &Path) -> io::Result<Metadata> {
-    let (parent, name) = parent_below(directory, below)?;
+    let (parent, name) = open_parent_below(directory, below)?;
     parent.stat(name)
 }
 
 /// Opens the parent of such a path, and returns it with the last name.
-pub fn parent_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result<(Arc<dyn Directory>, Name<'_>)> {
+pub fn open_parent_below(
+    mut directory: Arc<dyn Directory>,
+    below: &Path,
+) -> io::Result<(Arc<dyn Directory>, Name<'_>)> {
     if let Some(parents) = below.parent() {
         for name in parents {
             directory = directory.directory(Name::new(name)?)?;
@@ -232,12 +235,12 @@ pub fn parent_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Resu
 /// Whether `handle`, whose metadata is `existing`, has the `wanted` attributes.
 pub fn has_attributes(
     handle: &dyn Handle,
-    rights: &Rights,
+    rights: &RestoreRights,
     existing: &Metadata,
     wanted: &Attributes,
 ) -> io::Result<bool> {
-    let lacks_group = wanted.group.is_some_and(|gid| gid != existing.gid && rights.is_member(gid));
-    if lacks_group && existing.uid == rights.own.0 {
+    let lacks_group = wanted.group.is_some_and(|gid| gid != existing.gid && rights.is_in_group(gid));
+    if lacks_group && existing.uid == rights.own_ids.0 {
         return Ok(false);
     }
 
@@ -248,8 +251,9 @@ pub fn has_attributes(
         return Ok(false);
     }
     let is_wanted = |name: &Blob| wanted.xattrs.iter().any(|xattr| xattr.name == *name);
-    let is_compared =
-        |xattr: &&Xattr| rights.may_set(&xattr.name) && (!is_preserved_xattr(&xattr.name) || is_wanted(&xattr.name));
+    let is_compared = |xattr: &&Xattr| {
+        rights.may_set_xattr(&xattr.name) && (!is_preserved_xattr(&xattr.name) || is_wanted(&xattr.name))
+    };
     Ok(handle.xattrs()?.iter().filter(is_compared).eq(&wanted.xattrs))
 }
 
@@ -257,21 +261,26 @@ pub fn has_attributes(
 /// entries could have moved any file here, and would gain access to it.
 pub fn is_unsafe_in_place(existing: &Metadata, wanted: &Attributes, links: u64) -> bool {
     let has_unexpected_links = existing.links > 1 && links == 1;
-    has_unexpected_links || is_foreign(existing, wanted)
+    has_unexpected_links || is_writable_by_outsiders(existing, wanted)
 }
 
 /// Whether the file's owner, group or mode grants write access that `wanted` does not. Such a user may have it open or
 /// memory-mapped and write to it at any time, so its content is never reused.
-pub fn is_foreign(existing: &Metadata, wanted: &Attributes) -> bool {
+pub fn is_writable_by_outsiders(existing: &Metadata, wanted: &Attributes) -> bool {
     wanted.owner.is_some_and(|(owner, group)| {
-        let others_write = existing.mode & !wanted.mode & OTHERS_WRITE != 0;
+        let others_write = existing.mode & !wanted.mode & GROUP_OR_OTHERS_WRITE != 0;
         let other_group_writes = group != existing.gid && existing.mode & GROUP_WRITES != 0;
         owner != existing.uid || others_write || other_group_writes
     })
 }
 
 /// Sets attributes where they differ.
-pub fn adjust(handle: &dyn Handle, rights: &Rights, existing: &Metadata, wanted: &Attributes) -> io::Result<()> {
+pub fn set_attributes_if_different(
+    handle: &dyn Handle,
+    rights: &RestoreRights,
+    existing: &Metadata,
+    wanted: &Attributes,
+) -> io::Result<()> {
     if has_attributes(handle, rights, existing, wanted)? { Ok(()) } else { handle.set_attributes(wanted) }
 }
 
@@ -281,13 +290,13 @@ mod tests {
 
     #[test]
     fn names_beside_a_file_fit_the_file_system() {
-        assert_eq!(damaged_of("/a/b".as_ref()), Path::new("/a/b.nuthatch-damaged"));
+        assert_eq!(damaged_copy_path("/a/b".as_ref()), Path::new("/a/b.nuthatch-damaged"));
         let long = PathBuf::from(format!("/a/{}", "x".repeat(255)));
-        for path in [damaged_of(&long), temporary_path(&long)] {
+        for path in [damaged_copy_path(&long), temporary_path(&long)] {
             assert_eq!(path.parent(), Some(Path::new("/a")));
             assert!(path.file_name().unwrap().len() <= NAME_MAX);
         }
-        assert!(damaged_of(&long).to_string_lossy().ends_with(DAMAGED));
+        assert!(damaged_copy_path(&long).to_string_lossy().ends_with(DAMAGED_SUFFIX));
         assert_ne!(temporary_path("/a/b".as_ref()), temporary_path("/a/c".as_ref()));
     }
 }

@@ -12,45 +12,44 @@ use env::{
 };
 use protocol::{path::Path, system::System};
 
-use super::{data_dirs::DataDirGuard, destination::Destination, read_only::Unlocked};
+use super::{data_dirs::DataDirGuard, destination::EntryDestination, read_only::TemporarilyWritable};
 use crate::{
     error::RepoError,
     restore::{
-        Overwrite, RestoreAction, RestoreOptions,
-        attributes::{platform::Platform, privileges::Rights},
-        is_begun,
-        toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk, Way},
+        OverwritePolicy, RestoreAction, RestoreOptions,
+        attributes::{platform::RestorePlatforms, privileges::RestoreRights},
+        has_unfinished_mode,
+        toctou_guard::{self, EntrySwapRisk, KeptAttributes, ResolvedPath, SwapRisk},
     },
 };
 
 /// The reason why a target does not get the snapshot's owner and permissions.
-const ANOTHER: &str = "it keeps its owner and permissions, because it was not empty and its path does not end like \
+const UNRELATED_TARGET: &str = "it keeps its owner and permissions, because it was not empty and its path does not end like \
                        that of the restored directory";
 
 /// The target, ready to be restored into.
-pub struct Prepared {
-    pub rights: Rights,
+pub struct PreparedTarget {
+    pub rights: RestoreRights,
     /// The open target. `None` in a dry run if it does not exist.
     pub directory: Option<Arc<dyn Directory>>,
     /// The target's metadata before the restore, if it existed.
-    pub found: Option<Metadata>,
-    /// Whether its parent is world-writable.
-    is_anybodys: bool,
+    pub existing: Option<Metadata>,
+    has_world_writable_parent: bool,
     /// The users who could swap the target. `entry_swap_risk` covers its entries.
     pub swap_risk: SwapRisk,
-    pub within: EntrySwapRisk,
+    pub entry_swap_risk: EntrySwapRisk,
     pub is_empty: bool,
     /// Whether it is empty except for `lost+found`.
-    pub is_fresh: bool,
+    pub has_only_lost_found: bool,
     /// The directories in it that are skipped.
-    pub protected: DataDirGuard,
+    pub data_dir_guard: DataDirGuard,
     /// Set if the target is read-only, and was made writable for this restore.
-    pub unlocked: Option<Unlocked>,
+    pub made_writable: Option<TemporarilyWritable>,
     /// The directories that were created, outermost first. The last one is the target.
-    pub created: Vec<Arc<dyn Directory>>,
+    pub created_directories: Vec<Arc<dyn Directory>>,
 }
 
-impl Prepared {
+impl PreparedTarget {
     /// Fails if another user could have created the target, for example in /tmp, to obtain the restored files, unless
     /// that user is its intended owner. Also fails if a shared directory such as /tmp itself would become private.
     pub fn check_owner(
@@ -61,15 +60,15 @@ impl Prepared {
         target: &Path,
     ) -> Result<(), RepoError> {
         const SHARED_STICKY: u32 = 0o1002;
-        let Some(existing) = &self.found else { return Ok(()) };
+        let Some(existing) = &self.existing else { return Ok(()) };
         let intended_owner = wanted.and_then(|wanted| Some(wanted.owner?.0));
-        let is_foreign = ![Some(0), Some(self.rights.own.0), intended_owner].contains(&Some(existing.uid));
+        let is_foreign = ![Some(0), Some(self.rights.own_ids.0), intended_owner].contains(&Some(existing.uid));
         let would_become_private = is_selected
             && !self.is_empty
-            && !options.overwrite.keeps_all()
+            && !options.overwrite.keeps_all_existing()
             && existing.mode & SHARED_STICKY == SHARED_STICKY
             && wanted.is_some_and(|wanted| wanted.mode & SHARED_STICKY != SHARED_STICKY);
-        let reason = if self.is_anybodys && is_foreign && !options.trust_directories {
+        let reason = if self.has_world_writable_parent && is_foreign && !options.trust_directories {
             "belongs to another user, and any user could have created it. Restore to a new directory or, if nobody \
              else is working there, add --trust-directories"
         } else if would_become_private {
@@ -84,38 +83,40 @@ impl Prepared {
     /// Returns the attributes that the target keeps instead of `wanted`, those of the snapshot's directory
     /// `stored_path`. `None` means that it gets `wanted`; root then restricts access before anything is written.
     /// `is_selected` is false if the target only leads to the selected entries.
-    pub fn keep(
+    pub fn decide_kept_attributes(
         &self,
         wanted: &Attributes,
         stored_path: Option<&Path>,
         is_selected: bool,
         options: &RestoreOptions,
         target: &Path,
-    ) -> Result<Option<Kept>, RepoError> {
+    ) -> Result<Option<KeptAttributes>, RepoError> {
         // This is a dry run, and the target does not exist.
         let Some(directory) = self.directory.as_deref() else { return Ok(None) };
 
         // Changing the owner of an empty directory exposes nothing.
         let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
-        let existing = self.found.as_ref();
-        let is_unrelated = existing.is_some_and(|existing| self.is_another(existing, wanted, stored_path, target));
+        let existing = self.existing.as_ref();
+        let is_unrelated =
+            existing.is_some_and(|existing| self.is_unrelated_directory(existing, wanted, stored_path, target));
         let policy_keeps = existing.is_some_and(|existing| {
             toctou_guard::keeps_attributes(options.overwrite, directory, &self.rights, (existing, wanted), target)
         });
 
-        let kept = swap_risk.keep(directory, &self.rights, wanted, target, policy_keeps || is_unrelated);
-        let mut kept = kept.map_err(|error| refused(target, error))?;
+        let kept =
+            swap_risk.decide_kept_attributes(directory, &self.rights, wanted, target, policy_keeps || is_unrelated);
+        let mut kept = kept.map_err(|error| target_error(target, error))?;
         if let Some(kept) = &mut kept
             && is_unrelated
-            && !options.overwrite.keeps_all()
+            && !options.overwrite.keeps_all_existing()
         {
-            kept.problem = Some(ANOTHER);
+            kept.problem = Some(UNRELATED_TARGET);
         }
 
         if let Some(existing) = existing
             && !is_selected
-            && let Some(current) =
-                Kept::on_the_way(directory, &self.rights, existing, target).map_err(|error| refused(target, error))?
+            && let Some(current) = KeptAttributes::for_ancestor(directory, &self.rights, existing, target)
+                .map_err(|error| target_error(target, error))?
         {
             kept = Some(current);
         }
@@ -128,14 +129,15 @@ impl Prepared {
             }
             (Some(_), _) => {}
             (None, Some(listener)) => {
-                let differs =
-                    |existing| !toctou_guard::has_access_of(directory, &self.rights, existing, wanted).unwrap_or(false);
+                let differs = |existing| {
+                    !toctou_guard::has_wanted_access(directory, &self.rights, existing, wanted).unwrap_or(false)
+                };
                 if existing.is_some_and(differs) {
                     listener.report(RestoreAction::Adjusted, target);
                 }
             }
             (None, None) if self.is_empty => toctou_guard::set_attributes_early(directory, &self.rights, wanted),
-            (None, None) => toctou_guard::close(directory, &self.rights, wanted, target),
+            (None, None) => toctou_guard::restrict_until_finished(directory, &self.rights, wanted, target),
         }
         Ok(kept)
     }
@@ -144,9 +146,15 @@ impl Prepared {
     /// counts as the same if its path ends with `stored_path` (/mnt/home/ada), a restore left it unfinished, or its
     /// owner and mode match. This matters only to root. If other users could swap it,
     /// `SwapRisk::decide_kept_attributes` decides.
-    fn is_another(&self, existing: &Metadata, wanted: &Attributes, stored_path: Option<&Path>, target: &Path) -> bool {
+    fn is_unrelated_directory(
+        &self,
+        existing: &Metadata,
+        wanted: &Attributes,
+        stored_path: Option<&Path>,
+        target: &Path,
+    ) -> bool {
         let is_safe_from_swaps = self.swap_risk == SwapRisk::Nobody || self.rights.trusts_directories;
-        if !self.rights.all || !is_safe_from_swaps || self.is_fresh {
+        if !self.rights.is_root || !is_safe_from_swaps || self.has_only_lost_found {
             return false;
         }
         let has_its_path = stored_path
@@ -156,23 +164,26 @@ impl Prepared {
         }
 
         // Any user with write access could forge the marker of an unfinished restore.
-        let trusts_marker = self.within.all != SwapRisk::Several;
+        let trusts_marker = self.entry_swap_risk.for_every_entry != SwapRisk::Several;
         let is_unfinished = trusts_marker
-            && self.directory.as_deref().is_some_and(|directory| toctou_guard::is_begun(directory, existing, target));
+            && self
+                .directory
+                .as_deref()
+                .is_some_and(|directory| toctou_guard::is_left_unfinished(directory, existing, target));
         !is_unfinished
     }
 
     /// Sets the mode of a newly created target that corresponds to no single directory of the snapshot. It is private,
     /// unless the owners of the restored files are to pass through it.
-    pub fn set_own_mode(&self, options: &RestoreOptions) {
-        let is_shared = options.open_target && self.rights.all && self.rights.platform.has_owners();
+    pub fn set_default_mode(&self, options: &RestoreOptions) {
+        let is_shared = options.lets_all_enter_target && self.rights.is_root && self.rights.platform.has_owners();
         let mode = if is_shared { 0o755 } else { 0o700 };
         if options.dry_run.is_some() {
             return;
         }
         let Some(directory) = self.directory.as_deref() else { return };
-        if let Some(existing) = directory.metadata().ok().filter(is_begun)
-            && let Ok(current) = toctou_guard::attributes(directory, &existing, &self.rights)
+        if let Some(existing) = directory.metadata().ok().filter(has_unfinished_mode)
+            && let Ok(current) = toctou_guard::read_attributes(directory, &existing, &self.rights)
         {
             // If it stayed marked as unfinished, the next restore into it would change its owner.
             let _ = directory.set_attributes(&Attributes { mode, xattrs: Vec::new(), ..current });
@@ -184,20 +195,20 @@ fn has_same_owner_and_mode(existing: &Metadata, wanted: &Attributes) -> bool {
     existing.mode == wanted.mode && wanted.owner.is_none_or(|owner| owner == (existing.uid, existing.gid))
 }
 
-fn refused(target: &Path, error: io::Error) -> RepoError {
+fn target_error(target: &Path, error: io::Error) -> RepoError {
     RepoError::invalid(format!("cannot restore to {}", target.display())).because(error)
 }
 
 /// Creates the target directory, or checks that the existing one may be used. A dry run creates nothing.
-pub fn prepare(
+pub fn prepare_target(
     files: &Arc<dyn Files>,
     target: &Path,
     options: &RestoreOptions,
-    platform: Platform,
-) -> Result<Prepared, RepoError> {
+    platform: RestorePlatforms,
+) -> Result<PreparedTarget, RepoError> {
     let overwrite = options.overwrite;
     let is_dry_run = options.dry_run.is_some();
-    let to_target_error = |error| refused(target, error);
+    let to_target_error = |error| target_error(target, error);
     let data_dir_guard = DataDirGuard::new(&**files, &options.data_dirs);
     data_dir_guard.check_target(&**files, target)?;
 
@@ -210,18 +221,25 @@ pub fn prepare(
         _ => 0,
     };
     let own_ids = (own_uid, groups.last().copied().unwrap_or(0));
-    let assumed_rights =
-        Rights { all: has_root_privileges, own: own_ids, groups, modes: true, trusts_directories, platform };
-
-    let Way { mut directory, mut swap_risk, within: mut entry_swap_risk, missing } = match open(&**files, target) {
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            return Err(RepoError::invalid(format!(
-                "{} or one of its parents is not a directory. To restore a single file, give the directory that it goes into",
-                target.display()
-            )));
-        }
-        resolved => resolved.map_err(to_target_error)?,
+    let assumed_rights = RestoreRights {
+        is_root: has_root_privileges,
+        own_ids,
+        groups,
+        target_stores_modes: true,
+        trusts_directories,
+        platform,
     };
+
+    let ResolvedPath { mut directory, mut swap_risk, mut entry_swap_risk, missing_names: missing } =
+        match open_deepest_existing(&**files, target) {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+                return Err(RepoError::invalid(format!(
+                    "{} or one of its parents is not a directory. To restore a single file, give the directory that it goes into",
+                    target.display()
+                )));
+            }
+            resolved => resolved.map_err(to_target_error)?,
+        };
 
     let mut existing = None;
     let mut is_empty = true;
@@ -232,12 +250,12 @@ pub fn prepare(
         existing = Some(directory.metadata().map_err(to_target_error)?);
         // Root needs no permission.
         if !is_dry_run && !files.may_set_owner() {
-            made_writable = Unlocked::new(&directory);
+            made_writable = TemporarilyWritable::new(&directory);
         }
         let names = directory.names().map_err(to_target_error)?;
         is_empty = names.is_empty();
         has_only_lost_found = names.iter().all(|name| name == "lost+found");
-        if !is_empty && overwrite == Overwrite::Refuse {
+        if !is_empty && overwrite == OverwritePolicy::Refuse {
             return Err(RepoError::invalid(format!(
                 "{} exists and is not empty: restore to another directory, or use --overwrite to choose how to treat \
                  existing files",
@@ -248,18 +266,18 @@ pub fn prepare(
         let rights = assumed_rights;
         let directory = None;
         let is_parent_world_writable = false;
-        return Ok(Prepared {
+        return Ok(PreparedTarget {
             rights,
             directory,
-            found: existing,
-            is_anybodys: is_parent_world_writable,
+            existing,
+            has_world_writable_parent: is_parent_world_writable,
             swap_risk,
-            within: entry_swap_risk,
+            entry_swap_risk,
             is_empty,
-            is_fresh: has_only_lost_found,
-            protected: data_dir_guard,
-            unlocked: made_writable,
-            created,
+            has_only_lost_found,
+            data_dir_guard,
+            made_writable,
+            created_directories: created,
         });
     } else {
         for name in &missing {
@@ -269,11 +287,11 @@ pub fn prepare(
             directory = new_directory.map_err(to_target_error)?;
             created.push(directory.clone());
         }
-        swap_risk = entry_swap_risk.all;
+        swap_risk = entry_swap_risk.for_every_entry;
         if files.may_set_owner() && swap_risk != SwapRisk::Nobody {
-            toctou_guard::begin_at(&*directory, target);
+            toctou_guard::mark_unfinished(&*directory, target);
         }
-        entry_swap_risk = entry_swap_risk.made();
+        entry_swap_risk = entry_swap_risk.inside_new_directory();
     }
 
     // A dry run cannot create the probe file, so it assumes that new files get the ids of this process.
@@ -284,18 +302,18 @@ pub fn prepare(
         probe_rights(assumed_rights, target, &directory).map_err(to_target_error)?
     };
     let directory = Some(directory);
-    Ok(Prepared {
+    Ok(PreparedTarget {
         rights,
         directory,
-        found: existing,
-        is_anybodys: is_parent_world_writable,
+        existing,
+        has_world_writable_parent: is_parent_world_writable,
         swap_risk,
-        within: entry_swap_risk,
+        entry_swap_risk,
         is_empty,
-        is_fresh: has_only_lost_found,
-        protected: data_dir_guard,
-        unlocked: made_writable,
-        created,
+        has_only_lost_found,
+        data_dir_guard,
+        made_writable,
+        created_directories: created,
     })
 }
 
@@ -307,14 +325,14 @@ fn has_world_writable_parent(files: &dyn Files, target: &Path) -> bool {
 }
 
 /// Opens the target, or its deepest existing ancestor.
-fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
+fn open_deepest_existing(files: &dyn Files, target: &Path) -> io::Result<ResolvedPath> {
     let link = files.stat(target).ok().filter(|metadata| metadata.kind == Kind::Symlink);
     // The link may lead to a disk that is not mounted, so its destination is not created.
     if link.is_some() && files.directory(target).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         return Err(io::Error::other("it is a symbolic link to a directory that does not exist"));
     }
     if files.may_set_owner() {
-        return toctou_guard::resolve(files, target);
+        return toctou_guard::resolve_trusted(files, target);
     }
 
     let opened = match (link, target.file_name()) {
@@ -337,14 +355,14 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         ancestor = ancestor.parent().ok_or(io::ErrorKind::NotFound)?;
         opened = files.directory(ancestor);
     }
-    Ok(Way { directory: opened?, swap_risk, within: entry_swap_risk, missing })
+    Ok(ResolvedPath { directory: opened?, swap_risk, entry_swap_risk, missing_names: missing })
 }
 
 /// Corrects the `assumed` rights by creating a file in the target, which shows whether it stores owners and modes.
-fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {
+fn probe_rights(assumed: RestoreRights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<RestoreRights> {
     // A probe file reveals the owner of new files, and whether the file system supports owners.
-    let probe = Destination { directory: directory.clone(), path: target.join("probe") }.temporary();
-    probe.clear()?;
+    let probe = EntryDestination { directory: directory.clone(), path: target.join("probe") }.temporary();
+    probe.remove_if_present()?;
     let mut file = probe.create_file()?;
     let created = file.metadata();
     // Some file systems report success for chown but ignore it.
@@ -353,10 +371,15 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
         let _ = file.set_attributes(&wanted);
         file.metadata().is_ok_and(|after_chown| wanted.owner == Some((after_chown.uid, after_chown.gid)))
     };
-    let has_root_privileges = assumed.all && created.as_ref().is_ok_and(&mut can_change_owner);
+    let has_root_privileges = assumed.is_root && created.as_ref().is_ok_and(&mut can_change_owner);
     probe.remove()?;
     let created = created?;
-    Ok(Rights { all: has_root_privileges, own: (created.uid, created.gid), modes: is_begun(&created), ..assumed })
+    Ok(RestoreRights {
+        is_root: has_root_privileges,
+        own_ids: (created.uid, created.gid),
+        target_stores_modes: has_unfinished_mode(&created),
+        ..assumed
+    })
 }
 
 /// Returns attributes whose owner and group differ from those of `created`.

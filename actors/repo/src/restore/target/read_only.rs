@@ -8,12 +8,12 @@ use env::files::{Attributes, Directory};
 pub const OWNER_BITS: u32 = 0o700;
 
 /// Puts the original mode back when it is dropped, so that an error or a cancelled restore does too.
-pub struct Unlocked {
+pub struct TemporarilyWritable {
     directory: Arc<dyn Directory>,
     original_mode: Option<u32>,
 }
 
-impl Unlocked {
+impl TemporarilyWritable {
     /// Returns None if the directory is writable already, or belongs to somebody else.
     pub fn new(directory: &Arc<dyn Directory>) -> Option<Self> {
         let mode = directory.metadata().ok()?.mode;
@@ -27,7 +27,7 @@ impl Unlocked {
     }
 }
 
-impl Drop for Unlocked {
+impl Drop for TemporarilyWritable {
     fn drop(&mut self) {
         if let Some(mode) = self.original_mode {
             // The same call has succeeded on this directory before.

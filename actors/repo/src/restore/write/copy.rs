@@ -13,7 +13,7 @@ use probe::Limit;
 
 use crate::restore::{
     plan::compare::read_full,
-    target::destination::{Destination, Identity},
+    target::destination::{EntryDestination, InodeIdentity},
 };
 
 /// The size of the copy buffer.
@@ -22,7 +22,7 @@ pub const BUFFER_BYTES: usize = 1 << 20;
 const CLONE_ALIGNMENT: u64 = 128 << 10;
 
 /// Whether the error means that the file system refuses the hard link, so that a copy may still work.
-pub fn has_to_copy(error: &io::Error) -> bool {
+pub fn is_link_refused(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::Unsupported | ErrorKind::PermissionDenied | ErrorKind::CrossesDevices | ErrorKind::TooManyLinks
@@ -31,41 +31,41 @@ pub fn has_to_copy(error: &io::Error) -> bool {
 
 /// Copies `from`, which must still have `identity`, to the unused name `to`. Also returns the result of setting the
 /// attributes, whose failure does not discard the copy.
-pub fn copy(
-    from: &Destination,
-    identity: Identity,
-    to: &Destination,
+pub fn copy_entry(
+    from: &EntryDestination,
+    identity: InodeIdentity,
+    to: &EntryDestination,
     attributes: &Attributes,
-) -> io::Result<(Identity, io::Result<()>)> {
-    let source_metadata = from.hold(identity)?.metadata()?;
+) -> io::Result<(InodeIdentity, io::Result<()>)> {
+    let source_metadata = from.open_verified(identity)?.metadata()?;
     let created = match source_metadata.kind {
         Kind::File => return copy_file(from, identity, to, attributes),
         Kind::Symlink => to.directory.symlink(to.name()?, &from.directory.read_link(from.name()?)?)?,
         kind => to.directory.create_node(to.name()?, kind, source_metadata.rdev)?,
     };
     let attributes_result = created.set_attributes(attributes);
-    Ok((Identity::of(&created.metadata()?), attributes_result))
+    Ok((InodeIdentity::of(&created.metadata()?), attributes_result))
 }
 
 fn copy_file(
-    from: &Destination,
-    identity: Identity,
-    to: &Destination,
+    from: &EntryDestination,
+    identity: InodeIdentity,
+    to: &EntryDestination,
     attributes: &Attributes,
-) -> io::Result<(Identity, io::Result<()>)> {
+) -> io::Result<(InodeIdentity, io::Result<()>)> {
     let mut source = from.open()?;
     let source_metadata: Metadata = source.metadata()?;
-    if Identity::of(&source_metadata) != identity {
+    if InodeIdentity::of(&source_metadata) != identity {
         return Err(io::Error::other("it was replaced during the restore"));
     }
     let temporary = to.temporary();
-    temporary.clear()?;
+    temporary.remove_if_present()?;
     let mut target = temporary.create_file()?;
     let copied = copy_range(&mut *source, &mut *target, 0..source_metadata.len, &mut 0).and_then(|()| {
         target.end(source_metadata.len)?;
         let attributes_result = target.set_attributes(attributes);
         let created = target.metadata()?;
-        temporary.rename_new(to).map(|()| (Identity::of(&created), attributes_result))
+        temporary.rename_if_free(to).map(|()| (InodeIdentity::of(&created), attributes_result))
     });
     // The next restore replaces a leftover temporary file.
     copied.inspect_err(|_| _ = temporary.remove())
@@ -123,13 +123,13 @@ mod tests {
         for kind in
             [ErrorKind::StorageFull, ErrorKind::ReadOnlyFilesystem, ErrorKind::NotFound, ErrorKind::AlreadyExists]
         {
-            assert!(!has_to_copy(&kind.into()), "{kind}");
+            assert!(!is_link_refused(&kind.into()), "{kind}");
         }
         // In order: exFAT, a cross-device link, NFS or another file system without links, and the link limit.
         for kind in
             [ErrorKind::PermissionDenied, ErrorKind::CrossesDevices, ErrorKind::Unsupported, ErrorKind::TooManyLinks]
         {
-            assert!(has_to_copy(&kind.into()), "{kind}");
+            assert!(is_link_refused(&kind.into()), "{kind}");
         }
     }
 }

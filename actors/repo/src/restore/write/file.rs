@@ -10,25 +10,25 @@
 
 use std::{io, ops::Range, sync::Arc};
 
-use env::files::{FLAGS, Kind, LOCKS, Limitation, Metadata, TargetFile};
+use env::files::{CHATTR_FLAGS, IMMUTABLE_FLAGS, Kind, Limitation, Metadata, TargetFile};
 use protocol::{format::content::Piece, path::Path};
 
 use super::{
     copy,
-    file_in_progress::Writing,
-    locks::{Lock, Locked},
+    file_in_progress::FileInProgress,
+    locks::{InodeLock, LockedEntry},
     write_failures::{self, WriteFailures},
 };
 use crate::{
-    progress::Progress,
+    progress::RunProgress,
     restore::{
         RestoreOutcome,
-        attributes::privileges::Rights,
+        attributes::privileges::RestoreRights,
         plan::compare,
-        steps::{PieceAt, PlannedPart, TargetState},
-        target::destination::{self, Destination, Identity},
+        steps::{FilePiece, PlannedPart, TargetState},
+        target::destination::{self, EntryDestination, InodeIdentity},
     },
-    view::fetch::Fetched,
+    view::fetch::FetchedChunks,
 };
 
 /// Unchanged pieces are copied together, so that a clone has few extents, but no more than this, so that progress shows.
@@ -38,24 +38,24 @@ const HOLES_NOTED_BYTES_MIN: u64 = 1 << 20;
 
 /// Writes one worker's share of a batch.
 pub struct PartWriter {
-    pub rights: Rights,
-    pub fetched: Arc<Fetched>,
-    pub progress: Arc<Progress>,
+    pub rights: RestoreRights,
+    pub fetched: Arc<FetchedChunks>,
+    pub progress: Arc<RunProgress>,
     /// The unfinished file of the previous part.
-    pub open: Option<Writing>,
+    pub unfinished_file: Option<FileInProgress>,
     pub outcome: RestoreOutcome,
     pub write_failures: Arc<WriteFailures>,
     /// Files that the target refused during parallel writes. They are retried one at a time afterwards.
-    pub retries: Vec<(PlannedPart, Writing)>,
+    pub refused_files: Vec<(PlannedPart, FileInProgress)>,
     /// Locks that must wait until all hard links exist.
-    pub locks: Vec<Lock>,
+    pub deferred_locks: Vec<InodeLock>,
     /// Whether this is a retry, whose bytes the progress has counted already.
     pub is_retry: bool,
 }
 
 /// Sets the inode flags that a new file needs before the first write.
-fn begun(mut handle: Box<dyn TargetFile>, planned: &PlannedPart) -> Box<dyn TargetFile> {
-    let flags = planned.part.attributes.flags & FLAGS;
+fn with_initial_flags(mut handle: Box<dyn TargetFile>, planned: &PlannedPart) -> Box<dyn TargetFile> {
+    let flags = planned.part.attributes.flags & CHATTR_FLAGS;
     if flags != 0 {
         handle.begin(flags);
     }
@@ -69,66 +69,66 @@ fn is_zeros(bytes: &[u8]) -> bool {
 
 impl PartWriter {
     /// Writes one part of a file, and finishes the file if it is the last. The parts of a file must come in order.
-    pub fn part(&mut self, planned: PlannedPart) {
-        let continued = if planned.part.first { None } else { self.open.take() };
-        let mut file = continued.unwrap_or_else(|| self.begin(&planned));
+    pub fn write_part(&mut self, planned: PlannedPart) {
+        let continued = if planned.part.is_first { None } else { self.unfinished_file.take() };
+        let mut file = continued.unwrap_or_else(|| self.begin_file(&planned));
 
         for file_piece in &planned.part.pieces {
             if !self.is_retry {
                 self.progress.bytes.add(file_piece.piece.len());
             }
-            if file.failed.is_none() {
+            if file.failure.is_none() {
                 self.write_piece(&planned, &mut file, file_piece);
             }
         }
-        if let Some(error) = &planned.part.damaged {
-            file.lost = file.lost.max(1);
+        if let Some(error) = &planned.part.read_error {
+            file.bytes_lost = file.bytes_lost.max(1);
             file.has_damage = true;
-            file.reason.get_or_insert_with(|| error.full_message());
+            file.first_error.get_or_insert_with(|| error.full_message());
         }
 
-        if planned.part.last {
-            self.catch_up(&planned, &mut file);
+        if planned.part.is_last {
+            self.apply_deferred_work(&planned, &mut file);
         }
-        if planned.part.last && file.failed.is_none() {
-            self.finish(&planned, &mut file);
+        if planned.part.is_last && file.failure.is_none() {
+            self.finish_file(&planned, &mut file);
         }
 
         // Retry later: a larger file written in parallel may have used up the space, and frees it if it fails.
-        if planned.part.first && planned.partial.is_none() && file.refusal().is_some() {
-            self.retries.push((planned, file));
+        if planned.part.is_first && planned.resumable.is_none() && file.refusal().is_some() {
+            self.refused_files.push((planned, file));
         } else {
-            self.put_aside(file, planned.part.last);
+            self.report_and_carry_over(file, planned.part.is_last);
         }
     }
 
     /// Keeps an unfinished file for its next part, and reports its failure at most once.
-    pub fn put_aside(&mut self, mut file: Writing, is_last: bool) {
+    pub fn report_and_carry_over(&mut self, mut file: FileInProgress, is_last: bool) {
         let path = &file.destination.path;
-        if let Some(failure) = file.failed.as_mut().filter(|failure| !failure.is_reported) {
+        if let Some(failure) = file.failure.as_mut().filter(|failure| !failure.is_reported) {
             failure.is_reported = true;
             match (failure.refusal, failure.limitation) {
                 (None, None) => self.outcome.problems.add(path, &*failure.reason),
                 (None, Some(limitation)) => self.outcome.limitations.add(limitation, path, &failure.reason),
                 (Some(refusal), _) => {
-                    self.outcome.refused(path, &*failure.reason, refusal.reason);
+                    self.outcome.record_refusal(path, &*failure.reason, refusal.reason);
                     self.write_failures.record_refusal(&file.destination, refusal);
                 }
             }
             if !is_last {
-                self.write_failures.give_up(path);
+                self.write_failures.abandon_file(path);
             }
         }
         if !is_last {
-            self.open = Some(file);
+            self.unfinished_file = Some(file);
         }
     }
 
     /// Starts a file: resumes an earlier temporary file, writes a new file of one part in place, or creates a temporary
     /// file. For an existing regular file, nothing is created yet.
-    fn begin(&self, planned: &PlannedPart) -> Writing {
-        let mut file = Writing::new(planned);
-        if let Some(resumable) = &planned.partial {
+    fn begin_file(&self, planned: &PlannedPart) -> FileInProgress {
+        let mut file = FileInProgress::new(planned);
+        if let Some(resumable) = &planned.resumable {
             file.handle = resumable.take_writer();
             file.temporary = Some(planned.destination.temporary());
             file.resumed_len = Some(0);
@@ -136,41 +136,43 @@ impl PartWriter {
         }
         match planned.target_state {
             // The mode marks a file as unfinished, so writing in place is safe only where modes are stored.
-            TargetState::New if planned.part.last && self.rights.modes => match planned.destination.create_file() {
-                Ok(handle) => file.handle = Some(begun(handle, planned)),
-                Err(error) => file.give_up(&error, 0),
-            },
-            TargetState::New | TargetState::Replace(_) => self.create_temporary(planned, &mut file, 0),
+            TargetState::New if planned.part.is_last && self.rights.target_stores_modes => {
+                match planned.destination.create_file() {
+                    Ok(handle) => file.handle = Some(with_initial_flags(handle, planned)),
+                    Err(error) => file.abandon(&error, 0),
+                }
+            }
+            TargetState::New | TargetState::OtherKind(_) => self.create_temporary(planned, &mut file, 0),
             // The temporary file is created at the first difference.
-            TargetState::Amend(_) => {}
+            TargetState::ExistingFile(_) => {}
         }
         file
     }
 
     /// Creates the temporary file and copies the first `unchanged_prefix_len` bytes of the existing file into it.
-    fn create_temporary(&self, planned: &PlannedPart, file: &mut Writing, unchanged_prefix_len: u64) {
+    fn create_temporary(&self, planned: &PlannedPart, file: &mut FileInProgress, unchanged_prefix_len: u64) {
         let temporary = planned.destination.temporary();
-        match temporary.clear().and_then(|()| temporary.create_file()) {
+        match temporary.remove_if_present().and_then(|()| temporary.create_file()) {
             Ok(mut handle) => {
                 handle.claim();
-                file.handle = Some(begun(handle, planned));
+                file.handle = Some(with_initial_flags(handle, planned));
                 file.temporary = Some(temporary);
             }
-            Err(error) => file.give_up(&error, 0),
+            Err(error) => file.abandon(&error, 0),
         }
-        if unchanged_prefix_len > 0 && file.failed.is_none() {
-            self.copy(planned, file, 0..unchanged_prefix_len);
+        if unchanged_prefix_len > 0 && file.failure.is_none() {
+            self.copy_from_existing(planned, file, 0..unchanged_prefix_len);
         }
     }
 
     /// Writes one piece, unless it is resumed, unchanged or a hole. Unchanged pieces are collected, and later copied
     /// from the existing file. A piece that cannot be fetched or written counts as lost.
-    fn write_piece(&self, planned: &PlannedPart, file: &mut Writing, file_piece: &PieceAt) {
-        let PieceAt { offset, ref piece, same: is_unchanged, is_resumed } = *file_piece;
+    fn write_piece(&self, planned: &PlannedPart, file: &mut FileInProgress, file_piece: &FilePiece) {
+        let FilePiece { offset, ref piece, is_unchanged, is_resumed } = *file_piece;
         let end = offset + piece.len();
         if is_resumed {
             file.resumed_len = Some(end);
-            file.written += if file_piece.is_hole() { 0 } else { piece.len() };
+            file.bytes_written += if file_piece.is_hole() { 0 } else { piece.len() };
             return;
         }
 
@@ -182,15 +184,15 @@ impl PartWriter {
             self.create_temporary(planned, file, offset);
         }
         if is_unchanged {
-            let start = file.unchanged.take().map_or(offset, |earlier| earlier.start);
-            file.unchanged = Some(start..end);
+            let start = file.range_to_copy.take().map_or(offset, |earlier| earlier.start);
+            file.range_to_copy = Some(start..end);
             if end - start >= UNCHANGED_BYTES_MAX {
-                self.catch_up(planned, file);
+                self.apply_deferred_work(planned, file);
             }
             return;
         }
 
-        self.catch_up(planned, file);
+        self.apply_deferred_work(planned, file);
         let Some(handle) = &mut file.handle else { return };
         let plain = match piece {
             Piece::Hole(_) => return,
@@ -203,10 +205,12 @@ impl PartWriter {
             Some(Ok(plain)) if planned.part.is_image && is_zeros(plain) => return,
             Some(Ok(plain)) => match handle.write_at(offset, plain) {
                 Ok(()) => {
-                    file.written += plain.len() as u64;
+                    file.bytes_written += plain.len() as u64;
                     return;
                 }
-                Err(error) if write_failures::is_final(&error) => return file.give_up(&error, plain.len() as u64),
+                Err(error) if write_failures::ends_file_write(&error) => {
+                    return file.abandon(&error, plain.len() as u64);
+                }
                 Err(error) => error.to_string(),
             },
             Some(Err(error)) => {
@@ -216,52 +220,57 @@ impl PartWriter {
             None => "a chunk was not fetched".into(),
         };
 
-        file.lost += piece.len();
-        file.reason.get_or_insert(reason);
+        file.bytes_lost += piece.len();
+        file.first_error.get_or_insert(reason);
     }
 
     /// Completes the file up to the next piece: cuts off unverified bytes, and copies the unchanged ones.
-    fn catch_up(&self, planned: &PlannedPart, file: &mut Writing) {
+    fn apply_deferred_work(&self, planned: &PlannedPart, file: &mut FileInProgress) {
         if let Some((len, handle)) = file.resumed_len.take().zip(file.handle.as_mut())
             && let Err(error) = handle.truncate(len)
         {
-            file.give_up(&error, 0);
+            file.abandon(&error, 0);
         }
-        if let Some(range) = file.unchanged.take()
-            && file.failed.is_none()
+        if let Some(range) = file.range_to_copy.take()
+            && file.failure.is_none()
         {
-            self.copy(planned, file, range);
+            self.copy_from_existing(planned, file, range);
         }
     }
 
     /// Copies a range of the existing file, skipping holes.
-    fn copy(&self, planned: &PlannedPart, file: &mut Writing, range: Range<u64>) {
-        if let Err(error) = self.try_copy(planned, file, range.clone()) {
-            if write_failures::is_final(&error) {
-                return file.give_up(&error, copy::BUFFER_BYTES as u64);
+    fn copy_from_existing(&self, planned: &PlannedPart, file: &mut FileInProgress, range: Range<u64>) {
+        if let Err(error) = self.try_copy_from_existing(planned, file, range.clone()) {
+            if write_failures::ends_file_write(&error) {
+                return file.abandon(&error, copy::BUFFER_BYTES as u64);
             }
-            file.lost += range.end - range.start;
-            file.reason.get_or_insert_with(|| format!("the existing file cannot be copied: {error}"));
+            file.bytes_lost += range.end - range.start;
+            file.first_error.get_or_insert_with(|| format!("the existing file cannot be copied: {error}"));
         }
     }
 
-    fn try_copy(&self, planned: &PlannedPart, file: &mut Writing, range: Range<u64>) -> io::Result<()> {
-        let TargetState::Amend(existing) = &planned.target_state else { return Ok(()) };
-        if file.source.is_none() {
-            file.source = compare::open_as_found(&planned.destination, existing);
+    fn try_copy_from_existing(
+        &self,
+        planned: &PlannedPart,
+        file: &mut FileInProgress,
+        range: Range<u64>,
+    ) -> io::Result<()> {
+        let TargetState::ExistingFile(existing) = &planned.target_state else { return Ok(()) };
+        if file.existing_file.is_none() {
+            file.existing_file = compare::open_if_unchanged(&planned.destination, existing);
         }
-        let (Some(source), Some(handle)) = (&mut file.source, &mut file.handle) else {
+        let (Some(source), Some(handle)) = (&mut file.existing_file, &mut file.handle) else {
             return Err(io::Error::other("it changed during the restore"));
         };
-        copy::copy_range(&mut **source, &mut **handle, range, &mut file.written)
+        copy::copy_range(&mut **source, &mut **handle, range, &mut file.bytes_written)
     }
 
     /// Completes a file after its last piece. If every piece matched the existing file, that usually only gets its
     /// attributes. Otherwise the new file gets its length, attributes and name, or is reported as damaged.
-    fn finish(&mut self, planned: &PlannedPart, file: &mut Writing) {
+    fn finish_file(&mut self, planned: &PlannedPart, file: &mut FileInProgress) {
         // Without a handle, no piece has differed from the existing file.
-        if let (None, TargetState::Amend(existing)) = (&file.handle, &planned.target_state) {
-            if let Some(reason) = file.reason.take() {
+        if let (None, TargetState::ExistingFile(existing)) = (&file.handle, &planned.target_state) {
+            if let Some(reason) = file.first_error.take() {
                 return self.finish_damaged(planned, file, &reason);
             }
             match self.adjust_in_place(planned, existing) {
@@ -270,70 +279,70 @@ impl PartWriter {
                     self.progress.files.add(1);
                     return;
                 }
-                Ok(false) => self.create_temporary(planned, file, planned.part.len.min(existing.len)),
-                Err(error) => return self.problem(&planned.destination.path, error.to_string()),
+                Ok(false) => self.create_temporary(planned, file, planned.part.file_len.min(existing.len)),
+                Err(error) => return self.add_problem(&planned.destination.path, error.to_string()),
             }
         }
 
-        if let Err(error) = file.handle.as_mut().map_or(Ok(()), |handle| handle.end(planned.part.len)) {
-            if write_failures::is_final(&error) {
-                return file.give_up(&error, 0);
+        if let Err(error) = file.handle.as_mut().map_or(Ok(()), |handle| handle.end(planned.part.file_len)) {
+            if write_failures::ends_file_write(&error) {
+                return file.abandon(&error, 0);
             }
-            file.reason.get_or_insert_with(|| error.to_string());
+            file.first_error.get_or_insert_with(|| error.to_string());
         }
         let Some(mut handle) = file.handle.take() else { return };
-        if let (Some(source), TargetState::Amend(existing)) = (file.source.take(), &planned.target_state)
+        if let (Some(source), TargetState::ExistingFile(existing)) = (file.existing_file.take(), &planned.target_state)
             && !source.metadata().is_ok_and(|current| compare::is_unchanged(&current, existing))
         {
-            file.reason.get_or_insert_with(|| "the existing file changed while it was being copied".into());
+            file.first_error.get_or_insert_with(|| "the existing file changed while it was being copied".into());
         }
 
         let attributes_result = handle.set_attributes(&planned.part.attributes);
         let metadata = handle.metadata();
         // An open handle prevents reuse of the inode number, but Windows file systems rename only closed files.
-        let _open_handle = self.rights.modes.then_some(handle);
-        match file.reason.take() {
+        let _open_handle = self.rights.target_stores_modes.then_some(handle);
+        match file.first_error.take() {
             None => self.finish_complete(planned, file, metadata, attributes_result),
             Some(reason) => self.finish_damaged(planned, file, &reason),
         }
     }
 
     /// Restores the immutable and append-only flags. This is deferred if hard links may follow.
-    fn lock(&mut self, planned: &PlannedPart, identity: Identity) {
-        let flags = planned.part.attributes.flags & LOCKS;
+    fn set_or_defer_lock(&mut self, planned: &PlannedPart, identity: InodeIdentity) {
+        let flags = planned.part.attributes.flags & IMMUTABLE_FLAGS;
         if flags == 0 {
             return;
         }
-        let lock = Lock {
-            what: Locked::File(planned.destination.clone(), identity),
+        let lock = InodeLock {
+            entry: LockedEntry::File(planned.destination.clone(), identity),
             path: planned.destination.path.clone(),
             flags,
         };
-        if planned.part.links > 1 { self.locks.push(lock) } else { lock.set(&mut self.outcome) }
+        if planned.part.link_count > 1 { self.deferred_locks.push(lock) } else { lock.apply(&mut self.outcome) }
     }
 
     /// Sets the attributes of a file whose pieces all match. Returns false if it must be rewritten instead.
     fn adjust_in_place(&mut self, planned: &PlannedPart, existing: &Metadata) -> io::Result<bool> {
-        if existing.len != planned.part.len {
+        if existing.len != planned.part.file_len {
             return Ok(false);
         }
-        let handle = planned.destination.hold_found(existing)?;
+        let handle = planned.destination.open_unchanged(existing)?;
         let wanted = &planned.part.attributes;
         let attributes_result = if destination::has_attributes(&*handle, &self.rights, existing, wanted)? {
             Ok(())
-        } else if destination::is_unsafe_in_place(existing, wanted, planned.part.links) {
+        } else if destination::is_unsafe_in_place(existing, wanted, planned.part.link_count) {
             // A foreign file, or one with unexpected hard links, is replaced rather than modified.
             return Ok(false);
         } else {
             handle.set_attributes(wanted)
         };
 
-        let identity = Identity::of(&handle.metadata()?);
-        if let Some(link_source) = &planned.part.first_name {
-            link_source.is(&planned.destination, identity);
+        let identity = InodeIdentity::of(&handle.metadata()?);
+        if let Some(link_source) = &planned.part.link_source {
+            link_source.record_restored(&planned.destination, identity);
         }
-        self.lock(planned, identity);
-        self.outcome.attributes_set(&planned.destination.path, attributes_result);
+        self.set_or_defer_lock(planned, identity);
+        self.outcome.record_attributes_result(&planned.destination.path, attributes_result);
         Ok(true)
     }
 
@@ -341,72 +350,72 @@ impl PartWriter {
     fn finish_complete(
         &mut self,
         planned: &PlannedPart,
-        file: &Writing,
+        file: &FileInProgress,
         metadata: io::Result<Metadata>,
         attributes_result: io::Result<()>,
     ) {
-        let has_holes = planned.part.len.saturating_sub(file.written) >= HOLES_NOTED_BYTES_MIN;
+        let has_holes = planned.part.file_len.saturating_sub(file.bytes_written) >= HOLES_NOTED_BYTES_MIN;
         let has_filled_holes = has_holes && metadata.as_ref().is_ok_and(|written| written.allocated >= written.len);
-        let identity = metadata.map(|metadata| Identity::of(&metadata));
+        let identity = metadata.map(|metadata| InodeIdentity::of(&metadata));
         if let Some(temporary) = &file.temporary {
             // A concurrent restore to the same target may have replaced the temporary file.
             let expected = identity.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
-            if let Err(error) = expected.and_then(|identity| temporary.hold(*identity)) {
+            if let Err(error) = expected.and_then(|identity| temporary.open_verified(*identity)) {
                 let message_prefix = "it was skipped because another restore is writing it: ";
-                return self.outcome.failed(&planned.destination.path, &error, message_prefix);
+                return self.outcome.record_failure(&planned.destination.path, &error, message_prefix);
             }
-            if let Err(error) = self.rename(temporary, planned) {
+            if let Err(error) = self.move_into_place(temporary, planned) {
                 let _ = temporary.remove();
-                return self.outcome.failed(&planned.destination.path, &error, "");
+                return self.outcome.record_failure(&planned.destination.path, &error, "");
             }
         }
 
         if let Ok(identity) = identity {
-            if let Some(link_source) = &planned.part.first_name {
-                link_source.is(&planned.destination, identity);
+            if let Some(link_source) = &planned.part.link_source {
+                link_source.record_restored(&planned.destination, identity);
             }
-            self.lock(planned, identity);
+            self.set_or_defer_lock(planned, identity);
         }
 
         if !file.is_new {
             // Replacing a file may have freed some of the quota.
-            self.write_failures.freed();
+            self.write_failures.forget_quota_refusals();
         }
         if has_filled_holes {
-            self.outcome.failed(&planned.destination.path, &Limitation::Holes.into(), "");
+            self.outcome.record_failure(&planned.destination.path, &Limitation::Holes.into(), "");
         }
         self.outcome.files += 1;
-        self.outcome.bytes += file.written;
+        self.outcome.bytes += file.bytes_written;
         self.progress.files.add(1);
-        self.outcome.attributes_set(&planned.destination.path, attributes_result);
+        self.outcome.record_attributes_result(&planned.destination.path, attributes_result);
     }
 
-    fn rename(&self, temporary: &Destination, planned: &PlannedPart) -> io::Result<()> {
-        if let TargetState::Replace(Kind::Directory) = planned.target_state {
-            planned.destination.remove().map_err(destination::in_the_way)?;
+    fn move_into_place(&self, temporary: &EntryDestination, planned: &PlannedPart) -> io::Result<()> {
+        if let TargetState::OtherKind(Kind::Directory) = planned.target_state {
+            planned.destination.remove().map_err(destination::explain_non_empty_directory)?;
         }
         match planned.target_state {
-            TargetState::New => temporary.rename_new(&planned.destination),
-            TargetState::Amend(_) | TargetState::Replace(_) => temporary.rename(&planned.destination),
+            TargetState::New => temporary.rename_if_free(&planned.destination),
+            TargetState::ExistingFile(_) | TargetState::OtherKind(_) => temporary.rename(&planned.destination),
         }
     }
 
     /// Keeps a partly restored file under another name, or discards it if the destination existed before.
-    fn finish_damaged(&mut self, planned: &PlannedPart, file: &Writing, reason: &str) {
+    fn finish_damaged(&mut self, planned: &PlannedPart, file: &FileInProgress, reason: &str) {
         self.outcome.has_damage |= file.has_damage;
         let incomplete = match &file.temporary {
             Some(temporary) => temporary,
             None if file.is_new => &planned.destination,
-            None => return self.problem(&planned.destination.path, file.not_restored_message(reason)),
+            None => return self.add_problem(&planned.destination.path, file.not_restored_message(reason)),
         };
-        if !file.is_new || file.written == 0 {
+        if !file.is_new || file.bytes_written == 0 {
             // The next restore replaces a leftover temporary file.
             let _ = incomplete.remove();
-            return self.problem(&planned.destination.path, file.not_restored_message(reason));
+            return self.add_problem(&planned.destination.path, file.not_restored_message(reason));
         }
 
-        let damaged_copy = planned.destination.damaged();
-        let renamed = incomplete.rename_new(&damaged_copy);
+        let damaged_copy = planned.destination.for_damaged_copy();
+        let renamed = incomplete.rename_if_free(&damaged_copy);
         if renamed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
             // The earlier partial copy may be more complete, or may have been edited.
             let _ = incomplete.remove();
@@ -415,16 +424,16 @@ impl PartWriter {
                 "it cannot be restored completely, and the earlier partial copy {earlier_copy} was kept; remove that \
                      copy to get a new one: {reason}"
             );
-            return self.problem(&planned.destination.path, message);
+            return self.add_problem(&planned.destination.path, message);
         }
 
-        self.problem(
+        self.add_problem(
             &planned.destination.path,
             match renamed {
                 Ok(()) => format!(
                     "it was only partly restored, as {}: {} missing bytes were filled with zeros: {reason}",
                     damaged_copy.path.display(),
-                    file.lost
+                    file.bytes_lost
                 ),
                 Err(error) => {
                     format!(
@@ -436,7 +445,7 @@ impl PartWriter {
         );
     }
 
-    fn problem(&mut self, path: &Path, reason: impl Into<String>) {
+    fn add_problem(&mut self, path: &Path, reason: impl Into<String>) {
         self.outcome.problems.add(path, reason);
     }
 }

@@ -2,66 +2,66 @@
 
 use std::{io, ops::Range};
 
-use env::files::{Limitation, SourceFile, TargetFile, Unsupported};
+use env::files::{Limitation, SourceFile, TargetFile, UnsupportedMetadata};
 
 use super::write_failures::WriteRefusal;
 use crate::restore::{
     steps::{PlannedPart, TargetState},
-    target::destination::Destination,
+    target::destination::EntryDestination,
 };
 
 /// A file being restored.
-pub struct Writing {
-    pub destination: Destination,
+pub struct FileInProgress {
+    pub destination: EntryDestination,
     /// Whether the destination did not exist.
     pub is_new: bool,
     /// `None` until the first write is needed, and after a failure.
     pub handle: Option<Box<dyn TargetFile>>,
     /// The temporary file, unless the file is written in place.
-    pub temporary: Option<Destination>,
+    pub temporary: Option<EntryDestination>,
     /// The existing file, opened when data is first copied from it.
-    pub source: Option<Box<dyn SourceFile>>,
+    pub existing_file: Option<Box<dyn SourceFile>>,
     /// The range that has yet to be copied from it.
-    pub unchanged: Option<Range<u64>>,
+    pub range_to_copy: Option<Range<u64>>,
     /// The verified length of a resumed file, until the bytes after it have been cut off.
     pub resumed_len: Option<u64>,
     /// The reason why the file was abandoned.
-    pub failed: Option<Failure>,
-    pub written: u64,
+    pub failure: Option<FileWriteFailure>,
+    pub bytes_written: u64,
     /// The number of bytes that could not be restored. `first_error` holds the first error.
-    pub lost: u64,
+    pub bytes_lost: u64,
     /// Whether stored data of the file could not be read.
     pub has_damage: bool,
-    pub reason: Option<String>,
+    pub first_error: Option<String>,
 }
 
-pub struct Failure {
+pub struct FileWriteFailure {
     pub reason: String,
     pub refusal: Option<WriteRefusal>,
     pub limitation: Option<Limitation>,
     pub is_reported: bool,
 }
 
-impl Writing {
+impl FileInProgress {
     pub fn new(planned: &PlannedPart) -> Self {
         Self {
             destination: planned.destination.clone(),
             is_new: matches!(planned.target_state, TargetState::New),
             handle: None,
             temporary: None,
-            source: None,
-            unchanged: None,
+            existing_file: None,
+            range_to_copy: None,
             resumed_len: None,
-            failed: None,
-            written: 0,
-            lost: 0,
+            failure: None,
+            bytes_written: 0,
+            bytes_lost: 0,
             has_damage: false,
-            reason: None,
+            first_error: None,
         }
     }
 
     /// Abandons the file after a write of `failed_write_bytes` bytes failed, and removes it to free its space.
-    pub fn give_up(&mut self, error: &io::Error, failed_write_bytes: u64) {
+    pub fn abandon(&mut self, error: &io::Error, failed_write_bytes: u64) {
         if self.handle.take().is_some() {
             let created = self.temporary.take().or_else(|| self.is_new.then(|| self.destination.clone()));
             // The next restore replaces a leftover temporary file.
@@ -70,14 +70,15 @@ impl Writing {
             }
         }
         let reason = self.not_restored_message(&error.to_string());
-        let refusal = WriteRefusal::of(error, self.written + failed_write_bytes);
-        let limitation = Unsupported::of(error).and_then(|unsupported| unsupported.limitations.first().copied());
-        self.failed = Some(Failure { reason, refusal, limitation, is_reported: false });
+        let refusal = WriteRefusal::of(error, self.bytes_written + failed_write_bytes);
+        let limitation =
+            UnsupportedMetadata::of(error).and_then(|unsupported| unsupported.limitations.first().copied());
+        self.failure = Some(FileWriteFailure { reason, refusal, limitation, is_reported: false });
     }
 
     /// The refusal, if the file failed because the target is full or read-only.
     pub fn refusal(&self) -> Option<WriteRefusal> {
-        self.failed.as_ref()?.refusal
+        self.failure.as_ref()?.refusal
     }
 
     pub fn not_restored_message(&self, reason: &str) -> String {

@@ -11,50 +11,49 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use env::{files::Directory, run_blocking};
 use futures_util::{FutureExt as _, future::BoxFuture};
 
-use crate::context::Context;
+use crate::context::RepoContext;
 
 /// A flush starts after so many batches, about 32 MiB by default. More flushes would mostly rewrite the same metadata.
-const WAVES_PER_FLUSH: usize = 4;
+const BATCHES_PER_FLUSH: usize = 4;
 
 /// One directory on each file system that a restore has written to, by device number.
-pub type Disks = BTreeMap<u64, Arc<dyn Directory>>;
+pub type WrittenDisks = BTreeMap<u64, Arc<dyn Directory>>;
 
 /// Runs at most one flush at a time, and keeps the first error.
 #[derive(Default)]
-pub struct Flusher {
-    running: Option<BoxFuture<'static, Option<io::Error>>>,
-    /// Batches that were written since the last flush started.
-    waves: usize,
-    error: Option<io::Error>,
+pub struct DiskFlusher {
+    running_flush: Option<BoxFuture<'static, Option<io::Error>>>,
+    unflushed_batches: usize,
+    first_error: Option<io::Error>,
 }
 
-impl Flusher {
+impl DiskFlusher {
     /// Counts a written batch and starts a flush if one is due. The restore never waits for it.
-    pub fn wave_written(&mut self, context: &Context, disks: &Disks) {
-        self.waves += 1;
-        if let Some(error) = self.running.as_mut().and_then(|running| running.now_or_never()) {
-            self.running = None;
-            self.error = self.error.take().or(error);
+    pub fn record_written_batch(&mut self, context: &RepoContext, disks: &WrittenDisks) {
+        self.unflushed_batches += 1;
+        if let Some(error) = self.running_flush.as_mut().and_then(|running| running.now_or_never()) {
+            self.running_flush = None;
+            self.first_error = self.first_error.take().or(error);
         }
-        if self.running.is_none() && self.waves >= WAVES_PER_FLUSH {
-            self.running = Some(flush(context, disks));
-            self.waves = 0;
+        if self.running_flush.is_none() && self.unflushed_batches >= BATCHES_PER_FLUSH {
+            self.running_flush = Some(start_flush(context, disks));
+            self.unflushed_batches = 0;
         }
     }
 
     /// Flushes everything that was written, and returns the first error of any flush.
-    pub async fn finish(self, context: &Context, disks: &Disks) -> Option<io::Error> {
-        let last_error = flush(context, disks).await;
-        let running_error = match self.running {
+    pub async fn finish(self, context: &RepoContext, disks: &WrittenDisks) -> Option<io::Error> {
+        let last_error = start_flush(context, disks).await;
+        let running_error = match self.running_flush {
             Some(running) => running.await,
             None => None,
         };
-        self.error.or(running_error).or(last_error)
+        self.first_error.or(running_error).or(last_error)
     }
 }
 
 /// Starts to flush every disk, also after an error.
-fn flush(context: &Context, disks: &Disks) -> BoxFuture<'static, Option<io::Error>> {
+fn start_flush(context: &RepoContext, disks: &WrittenDisks) -> BoxFuture<'static, Option<io::Error>> {
     let disks = disks.clone();
     run_blocking(&*context.blocking, move || {
         disks.values().fold(None, |first_error, disk| first_error.or(disk.sync().err()))

@@ -7,35 +7,35 @@ use protocol::path::PathBuf;
 
 use crate::restore::{
     RestoreOutcome,
-    target::destination::{Destination, Identity},
+    target::destination::{EntryDestination, InodeIdentity},
 };
 
 /// Immutable or append-only flags to set on a restored entry.
-pub struct Lock {
-    pub what: Locked,
+pub struct InodeLock {
+    pub entry: LockedEntry,
     /// The path for error messages.
     pub path: PathBuf,
     /// A subset of `LOCKS`.
     pub flags: u32,
 }
 
-impl Lock {
-    pub fn set(self, outcome: &mut RestoreOutcome) {
-        let locked = match self.what {
-            Locked::Directory(directory) => directory.lock(self.flags),
-            Locked::File(destination, identity) => {
-                destination.hold(identity).and_then(|handle| handle.lock(self.flags))
+impl InodeLock {
+    pub fn apply(self, outcome: &mut RestoreOutcome) {
+        let locked = match self.entry {
+            LockedEntry::Directory(directory) => directory.lock(self.flags),
+            LockedEntry::File(destination, identity) => {
+                destination.open_verified(identity).and_then(|handle| handle.lock(self.flags))
             }
         };
         if let Err(error) = locked {
-            outcome.failed(&self.path, &error, "its immutable or append-only flag could not be restored: ");
+            outcome.record_failure(&self.path, &error, "its immutable or append-only flag could not be restored: ");
         }
     }
 }
 
 /// The entry to lock.
-pub enum Locked {
+pub enum LockedEntry {
     Directory(Arc<dyn Directory>),
     /// A file, with the identity that it must still have.
-    File(Destination, Identity),
+    File(EntryDestination, InodeIdentity),
 }

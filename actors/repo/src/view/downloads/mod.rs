@@ -3,7 +3,7 @@
 //! The files of an old snapshot alternate between the packs of many backups. A plan covers many batches of files, and
 //! asks each pack once for all of them.
 //!
-//! Invariant: a plan only saves requests. A chunk that it does not deliver intact is left to the [`Fetcher`], which
+//! Invariant: a plan only saves requests. A chunk that it does not deliver intact is left to the [`ChunkFetcher`], which
 //! tries every copy and reports the damage.
 
 mod queue;
@@ -27,19 +27,19 @@ use tokio::{
 };
 
 use self::{
-    queue::{Queue, Queued, Response},
-    schedule::{NEAR_BYTES, RANGE_BYTES_MAX, Route},
+    queue::{DownloadQueue, PackResponse, QueuedRequest},
+    schedule::{ChunkRoute, IN_MEMORY_SPAN_BYTES, RANGE_BYTES_MAX},
 };
 use super::{
-    View,
-    fetch::{Fetched, Fetcher},
+    SnapshotView,
+    fetch::{ChunkFetcher, FetchedChunks},
 };
 use crate::{
-    context::Context,
+    context::RepoContext,
     error::RepoError,
-    index::Index,
-    spool::{DiskLimits, Spool},
-    window::{Credit, Window},
+    index::ChunkIndex,
+    spool::{Spool, SpoolDiskLimits},
+    window::{MemoryCredit, TransferWindow},
 };
 
 /// The plaintext of one batch, which is decrypted on one core.
@@ -47,58 +47,69 @@ pub const BATCH_BYTES: usize = 4 << 20;
 /// The plaintext of one plan. Two plans overlap, and at worst each spools that much.
 pub const PLAN_BYTES_MAX: usize = 1 << 30;
 /// The part of a run's memory that is not for responses, but for decrypted batches, plans and spools.
-const OTHER_BYTES: usize = 64 << 20;
+const NON_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The batches to load at the same time, so that decryption keeps up with the link. More than the cores can decrypt would
 /// only take memory.
-pub fn batches_in_flight(context: &Context) -> usize {
+pub fn batches_in_flight(context: &RepoContext) -> usize {
     context.cores().clamp(2, 4)
 }
 
 /// The planned downloads of one run. Dropping it ends them.
-pub struct Downloads {
-    context: Context,
-    index: Arc<Index>,
-    fetcher: Fetcher,
-    plans: mpsc::Sender<Vec<Queued>>,
+pub struct PlannedDownloads {
+    context: RepoContext,
+    index: Arc<ChunkIndex>,
+    fetcher: ChunkFetcher,
+    plans: mpsc::Sender<Vec<QueuedRequest>>,
     unreported_bytes: Arc<AtomicU64>,
     _queue: JoinSet<()>,
 }
 
 /// The planned chunks of one batch. Batches must be loaded or dropped in the order in which they were planned.
-pub struct Delivery {
-    chunks: BTreeMap<ChunkId, (Arc<Source>, Range<u64>)>,
+pub struct BatchDelivery {
+    chunks: BTreeMap<ChunkId, (Arc<ChunkSource>, Range<u64>)>,
 }
 
 /// A response, or the part of it that goes to the spool.
-struct Source {
-    response: Shared<oneshot::Receiver<Response>>,
+struct ChunkSource {
+    response: Shared<oneshot::Receiver<PackResponse>>,
     pack: ObjectName,
     /// The offset of the response in the pack.
-    start: u64,
+    pack_offset: u64,
     spool: Option<Arc<Spool<ObjectName>>>,
 }
 
-impl Downloads {
+impl PlannedDownloads {
     /// `transfers` is the number of concurrent requests, if it is not to be found automatically.
-    pub fn new(view: &View, transfers: Option<usize>, memory_bytes: usize) -> Self {
+    pub fn new(view: &SnapshotView, transfers: Option<usize>, memory_bytes: usize) -> Self {
         let context = view.context.clone();
-        let window = Window::new(transfers, context.cores(), context.objects.retries());
-        let credit = Credit::new(NEAR_BYTES + RANGE_BYTES_MAX, context.memory_budget(memory_bytes) - OTHER_BYTES);
+        let window = TransferWindow::new(transfers, context.cores(), context.objects.retry_count());
+        let credit = MemoryCredit::new(
+            IN_MEMORY_SPAN_BYTES + RANGE_BYTES_MAX,
+            context.memory_budget(memory_bytes) - NON_RESPONSE_BYTES,
+        );
         let unreported_bytes = Arc::<AtomicU64>::default();
         let (sender, plans) = mpsc::channel(1);
         let mut queue = JoinSet::new();
         queue.spawn(
-            Queue { context: context.clone(), window, credit, plans, unreported_bytes: unreported_bytes.clone() }.run(),
+            DownloadQueue {
+                context: context.clone(),
+                window,
+                credit,
+                plans,
+                unreported_bytes: unreported_bytes.clone(),
+            }
+            .run(),
         );
 
-        let fetcher = view.fetcher(transfers.unwrap_or(limits::TRANSFERS_INITIAL));
+        let fetcher = view.new_fetcher(transfers.unwrap_or(limits::TRANSFERS_INITIAL));
         Self { context, index: view.index.clone(), fetcher, plans: sender, unreported_bytes, _queue: queue }
     }
 
     /// Starts to download the chunks of these batches, after those of earlier plans. Returns one delivery for each.
-    pub async fn plan(&self, batches: &[Vec<ChunkRef>]) -> Result<Vec<Delivery>, RepoError> {
-        let mut deliveries: Vec<Delivery> = batches.iter().map(|_| Delivery { chunks: BTreeMap::new() }).collect();
+    pub async fn plan(&self, batches: &[Vec<ChunkRef>]) -> Result<Vec<BatchDelivery>, RepoError> {
+        let mut deliveries: Vec<BatchDelivery> =
+            batches.iter().map(|_| BatchDelivery { chunks: BTreeMap::new() }).collect();
         // Only the agent knows the packs of a local user's files.
         if self.context.relay.is_some() {
             return Ok(deliveries);
@@ -107,20 +118,20 @@ impl Downloads {
         let batch_numbers =
             batches.iter().enumerate().flat_map(|(batch_number, batch)| std::iter::repeat_n(batch_number, batch.len()));
         let batch_numbers: Vec<usize> = batch_numbers.collect();
-        let locations = self.index.find_without_waiting(&ids).await?;
-        let (requests, routes) = schedule::schedule(&batch_numbers, &locations);
+        let locations = self.index.locate_without_waiting(&ids).await?;
+        let (requests, routes) = schedule::plan_requests(&batch_numbers, &locations);
 
         let spool = Arc::new(self.spool_for(batches));
         let mut queued = Vec::new();
         let mut sources = Vec::new();
         for request in requests {
-            let (to_memory, in_memory) = Source::new(request.pack, request.range.start, None);
-            let (to_spool, in_spool) = Source::new(request.pack, request.range.start, Some(spool.clone()));
+            let (to_memory, in_memory) = ChunkSource::new(request.pack, request.range.start, None);
+            let (to_spool, in_spool) = ChunkSource::new(request.pack, request.range.start, Some(spool.clone()));
             sources.push((in_memory, in_spool));
-            queued.push(Queued { request, spool: spool.clone(), to_memory, to_spool });
+            queued.push(QueuedRequest { request, spool: spool.clone(), to_memory, to_spool });
         }
         for ((id, batch), route) in ids.into_iter().zip(batch_numbers).zip(routes) {
-            let Some(Route { request, range, is_spooled }) = route else { continue };
+            let Some(ChunkRoute { request, range, is_spooled }) = route else { continue };
             let (in_memory, in_spool) = &sources[request];
             let source = if is_spooled { in_spool } else { in_memory };
             deliveries[batch].chunks.insert(id, (source.clone(), range));
@@ -132,18 +143,22 @@ impl Downloads {
 
     /// Frees the disk space of the run's metadata, if two plans of this size may need it for their files.
     pub async fn make_space_for(&self, plan_bytes: u64) {
-        self.index.spool.make_space_for(2 * plan_bytes).await;
+        self.index.spool.release_file_if_needed(2 * plan_bytes).await;
     }
 
     /// A spool that leaves enough space for the files that a restore writes while it exists, if they share its disk.
     fn spool_for(&self, batches: &[Vec<ChunkRef>]) -> Spool<ObjectName> {
         let plain_bytes: u64 = batches.iter().flatten().map(|chunk| u64::from(chunk.len)).sum();
-        let reserved_bytes = DiskLimits::METADATA.reserved_bytes + 2 * plain_bytes;
-        self.context.spool(DiskLimits { file_bytes_max: u64::MAX, reserved_bytes })
+        let reserved_bytes = SpoolDiskLimits::METADATA.reserved_bytes + 2 * plain_bytes;
+        self.context.new_spool(SpoolDiskLimits { file_bytes_max: u64::MAX, reserved_bytes })
     }
 
     /// Returns the plaintext of these chunks of a batch. Fails only if the storage does not answer.
-    pub async fn load(&self, mut delivery: Delivery, chunks: &[ChunkRef]) -> Result<Fetched, RepoError> {
+    pub async fn fetch_batch(
+        &self,
+        mut delivery: BatchDelivery,
+        chunks: &[ChunkRef],
+    ) -> Result<FetchedChunks, RepoError> {
         let mut arrived = Vec::new();
         for chunk in chunks {
             let Some((source, range)) = delivery.chunks.remove(&chunk.id) else { continue };
@@ -156,12 +171,12 @@ impl Downloads {
         let encrypted = arrived.into_iter().filter_map(|(chunk, source, response, range)| {
             let bytes = match &source.spool {
                 Some(spool) => spool.get(source.pack, range),
-                None => cut(&response, source.start, &range),
+                None => slice_response(&response, source.pack_offset, &range),
             };
             Some((chunk, bytes?))
         });
         let decryptor = self.fetcher.decryptor();
-        let decrypted = self.context.run(move || decryptor.open_all(encrypted.collect())).await?;
+        let decrypted = self.context.run_blocking(move || decryptor.decrypt_all(encrypted.collect())).await?;
         let mut intact: BTreeMap<_, _> = decrypted.into_iter().filter(|(_, plain)| plain.is_ok()).collect();
 
         // The fetcher tries every copy of the remaining chunks, and reports the damage.
@@ -174,19 +189,19 @@ impl Downloads {
     }
 }
 
-impl Source {
+impl ChunkSource {
     fn new(
         pack: ObjectName,
         start: u64,
         spool: Option<Arc<Spool<ObjectName>>>,
-    ) -> (oneshot::Sender<Response>, Arc<Self>) {
+    ) -> (oneshot::Sender<PackResponse>, Arc<Self>) {
         let (sender, receiver) = oneshot::channel();
-        (sender, Arc::new(Self { response: receiver.shared(), pack, start, spool }))
+        (sender, Arc::new(Self { response: receiver.shared(), pack, pack_offset: start, spool }))
     }
 }
 
 /// Cuts a range of a pack out of a response that begins at `start`. Returns None if the response is too short.
-pub(super) fn cut(response: &Bytes, start: u64, range: &Range<u64>) -> Option<Bytes> {
+pub(super) fn slice_response(response: &Bytes, start: u64, range: &Range<u64>) -> Option<Bytes> {
     let part = response.get((range.start - start) as usize..(range.end - start) as usize)?;
     Some(response.slice_ref(part))
 }

@@ -13,66 +13,66 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use protocol::names::ObjectName;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::schedule::{RANGE_BYTES_MAX, Request};
+use super::schedule::{PackRangeRequest, RANGE_BYTES_MAX};
 use crate::{
-    context::Context,
-    error::{Kind, RepoError},
+    context::RepoContext,
+    error::{RepoError, RepoErrorKind},
     spool::Spool,
-    window::{Credit, Window},
+    window::{MemoryCredit, TransferWindow},
 };
 
 /// The bytes of a request, or the error of a storage that does not answer. A sender is dropped instead if the pack is
 /// damaged or the request is skipped.
-pub type Response = Result<Bytes, RepoError>;
+pub type PackResponse = Result<Bytes, RepoError>;
 
 /// A request with its recipients.
-pub struct Queued {
-    pub request: Request,
+pub struct QueuedRequest {
+    pub request: PackRangeRequest,
     pub spool: Arc<Spool<ObjectName>>,
-    pub to_memory: oneshot::Sender<Response>,
+    pub to_memory: oneshot::Sender<PackResponse>,
     /// It receives no bytes, once the chunks are in the spool.
-    pub to_spool: oneshot::Sender<Response>,
+    pub to_spool: oneshot::Sender<PackResponse>,
 }
 
 /// A response that gives its credit back when the last batch has dropped it.
-struct Charged {
+struct CreditedBytes {
     bytes: Bytes,
     _credit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for CreditedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// The task that sends a run's requests.
-pub struct Queue {
-    pub context: Context,
-    pub window: Window,
-    pub credit: Arc<Credit>,
-    pub plans: mpsc::Receiver<Vec<Queued>>,
+pub struct DownloadQueue {
+    pub context: RepoContext,
+    pub window: TransferWindow,
+    pub credit: Arc<MemoryCredit>,
+    pub plans: mpsc::Receiver<Vec<QueuedRequest>>,
     /// The downloaded bytes that no batch has reported yet.
     pub unreported_bytes: Arc<AtomicU64>,
 }
 
-impl Queue {
+impl DownloadQueue {
     /// Starts each request once the window has a free slot and there is memory (credit) for its response.
     pub async fn run(self) {
         let Self { context, mut window, credit, mut plans, unreported_bytes } = self;
-        let mut waiting = VecDeque::<Queued>::new();
+        let mut waiting = VecDeque::<QueuedRequest>::new();
         let mut running = FuturesUnordered::new();
         loop {
-            credit.cover(window.long_transfers(), RANGE_BYTES_MAX);
+            credit.resize_for_transfers(window.transfers_needing_memory(), RANGE_BYTES_MAX);
             let next_len = waiting.front().map_or(0, |queued| queued.request.len() as u32);
             let may_start = !waiting.is_empty() && window.running() < window.size();
             tokio::select! {
                 biased;
                 Some((started, bytes)) = running.next() => {
-                    window.finish(started, context.clock.monotonic(), bytes, context.objects.retries());
+                    window.finish(started, context.clock.monotonic(), bytes, context.objects.retry_count());
                 }
                 Ok(permit) = credit.permits.clone().acquire_many_owned(next_len), if may_start => {
-                    if let Some(queued) = waiting.pop_front().filter(Queued::is_useful) {
+                    if let Some(queued) = waiting.pop_front().filter(QueuedRequest::is_useful) {
                         let started = window.start(context.clock.monotonic());
                         let download = queued.download(&context, permit, &unreported_bytes);
                         running.push(async move { (started, download.await) });
@@ -85,12 +85,12 @@ impl Queue {
     }
 }
 
-impl Queued {
+impl QueuedRequest {
     /// Whether the request should still be sent: a batch waits for it, and most of its bytes do not go to a spool that
     /// is overflowing.
     fn is_useful(&self) -> bool {
         let is_awaited = !self.to_memory.is_closed() || !self.to_spool.is_closed();
-        let spooled_bytes: u64 = self.request.spooled.iter().map(|range| range.end - range.start).sum();
+        let spooled_bytes: u64 = self.request.spooled_ranges.iter().map(|range| range.end - range.start).sum();
         let would_be_dropped = self.spool.is_overflowing() && spooled_bytes * 2 > self.request.len() as u64;
         is_awaited && !would_be_dropped
     }
@@ -99,14 +99,14 @@ impl Queued {
     /// failed.
     async fn download(
         self,
-        context: &Context,
+        context: &RepoContext,
         credit: OwnedSemaphorePermit,
         unreported_bytes: &AtomicU64,
     ) -> Option<u64> {
-        let Request { pack, range, spooled } = self.request;
-        let bytes = match context.objects.get(&context.keys.pack(pack), Some(range.clone())).await {
+        let PackRangeRequest { pack, range, spooled_ranges: spooled } = self.request;
+        let bytes = match context.objects.get(&context.keys.pack_object(pack), Some(range.clone())).await {
             Ok(bytes) => bytes,
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return None,
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => return None,
             Err(error) => {
                 // A recipient that is gone needs no answer.
                 let _ = self.to_memory.send(Err(error.clone()));
@@ -114,11 +114,13 @@ impl Queued {
                 return None;
             }
         };
-        let bytes = Bytes::from_owner(Charged { bytes, _credit: credit });
+        let bytes = Bytes::from_owner(CreditedBytes { bytes, _credit: credit });
         unreported_bytes.fetch_add(bytes.len() as u64, Relaxed);
         let _ = self.to_memory.send(Ok(bytes.clone()));
 
-        let pieces = spooled.iter().filter_map(|chunks| Some((chunks.start, super::cut(&bytes, range.start, chunks)?)));
+        let pieces = spooled
+            .iter()
+            .filter_map(|chunks| Some((chunks.start, super::slice_response(&bytes, range.start, chunks)?)));
         self.spool.insert(pack, pieces.collect()).await;
         let _ = self.to_spool.send(Ok(Bytes::new()));
         Some(bytes.len() as u64)

@@ -11,7 +11,7 @@ use probe::Limit;
 use protocol::names::ObjectName;
 
 use crate::{
-    index::Home,
+    index::ChunkLocation,
     packs::{RangeLimits, join_ranges},
 };
 
@@ -20,17 +20,17 @@ pub const RANGE_BYTES_MAX: usize = 9 << 20;
 /// The largest gap that is downloaded to save a request.
 const GAP_BYTES_MAX: u32 = 512 << 10;
 /// A response is kept in memory until this many bytes have been requested since it began.
-pub const NEAR_BYTES: usize = 3 * RANGE_BYTES_MAX;
+pub const IN_MEMORY_SPAN_BYTES: usize = 3 * RANGE_BYTES_MAX;
 
 /// One range of a pack.
-pub struct Request {
+pub struct PackRangeRequest {
     pub pack: ObjectName,
     pub range: Range<u64>,
     /// The chunks in it that go to the spool.
-    pub spooled: Vec<Range<u64>>,
+    pub spooled_ranges: Vec<Range<u64>>,
 }
 
-impl Request {
+impl PackRangeRequest {
     pub fn len(&self) -> usize {
         (self.range.end - self.range.start) as usize
     }
@@ -38,7 +38,7 @@ impl Request {
 
 /// The way in which a chunk reaches a batch.
 #[derive(Clone)]
-pub struct Route {
+pub struct ChunkRoute {
     /// The position of the request that brings it.
     pub request: usize,
     /// Its bytes in the pack.
@@ -47,21 +47,25 @@ pub struct Route {
 }
 
 /// One reference to a chunk.
-struct Use<'a> {
+struct ChunkUse<'a> {
     position: usize,
     batch: usize,
-    home: &'a Home,
+    location: &'a ChunkLocation,
 }
 
 /// Plans for chunks that are given in order, each with the number of its batch. Returns the requests, and a route for
 /// each chunk that has a location.
-pub fn schedule(batch_numbers: &[usize], locations: &[Option<Home>]) -> (Vec<Request>, Vec<Option<Route>>) {
+pub fn plan_requests(
+    batch_numbers: &[usize],
+    locations: &[Option<ChunkLocation>],
+) -> (Vec<PackRangeRequest>, Vec<Option<ChunkRoute>>) {
     let located = locations.iter().enumerate().filter_map(|(position, location)| Some((position, location.as_ref()?)));
     let mut uses: Vec<_> =
-        located.map(|(position, location)| Use { position, batch: batch_numbers[position], home: location }).collect();
-    uses.sort_unstable_by_key(|chunk| (chunk.home.pack.name, chunk.home.offset));
+        located.map(|(position, location)| ChunkUse { position, batch: batch_numbers[position], location }).collect();
+    uses.sort_unstable_by_key(|chunk| (chunk.location.pack.name, chunk.location.offset));
     let limits = RangeLimits { gap: GAP_BYTES_MAX, len: RANGE_BYTES_MAX as u32, plain_len: u64::MAX };
-    let mut groups = join_ranges(uses, limits, |chunk| (chunk.home.pack.name, chunk.home.offset, chunk.home.len, 0));
+    let mut groups =
+        join_ranges(uses, limits, |chunk| (chunk.location.pack.name, chunk.location.offset, chunk.location.len, 0));
     // Request the ranges in the order in which they are first needed.
     groups.sort_by_cached_key(|group| group.iter().map(|chunk| chunk.position).min());
 
@@ -70,9 +74,10 @@ pub fn schedule(batch_numbers: &[usize], locations: &[Option<Home>]) -> (Vec<Req
     let mut requests = Vec::new();
     let mut total_bytes = 0;
     for group in &groups {
-        let first = group[0].home;
-        let end = group.iter().map(|chunk| chunk.home.range().end).fold(0, u64::max);
-        let request = Request { pack: first.pack.name, range: first.range().start..end, spooled: Vec::new() };
+        let first = group[0].location;
+        let end = group.iter().map(|chunk| chunk.location.range().end).fold(0, u64::max);
+        let request =
+            PackRangeRequest { pack: first.pack.name, range: first.range().start..end, spooled_ranges: Vec::new() };
         total_bytes += request.len() as u64;
         requested_by_batch.insert(group.iter().map(|chunk| chunk.batch).fold(usize::MAX, usize::min), total_bytes);
         requests.push(request);
@@ -81,14 +86,15 @@ pub fn schedule(batch_numbers: &[usize], locations: &[Option<Home>]) -> (Vec<Req
     let mut routes = vec![None; locations.len()];
     let mut requested_before = 0;
     for (request_number, (group, request)) in groups.iter().zip(&mut requests).enumerate() {
-        for Use { position, batch, home: location } in group {
+        for ChunkUse { position, batch, location } in group {
             let requested = requested_by_batch.range(..=batch).next_back().map_or(total_bytes, |(_, bytes)| *bytes);
             // A chunk that is needed long after its response arrives goes to the spool, to free the memory.
-            let is_spooled = requested - requested_before > probe::limit(Limit::SpoolBytes, NEAR_BYTES) as u64;
+            let is_spooled =
+                requested - requested_before > probe::limit(Limit::SpoolBytes, IN_MEMORY_SPAN_BYTES) as u64;
             if is_spooled {
-                add_range(&mut request.spooled, location.range());
+                add_range(&mut request.spooled_ranges, location.range());
             }
-            routes[*position] = Some(Route { request: request_number, range: location.range(), is_spooled });
+            routes[*position] = Some(ChunkRoute { request: request_number, range: location.range(), is_spooled });
         }
         requested_before += request.len() as u64;
     }

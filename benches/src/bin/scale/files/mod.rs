@@ -4,14 +4,14 @@ mod tree;
 
 use std::{sync::Arc, time::Instant};
 
-use actors_client::JobLimits;
+use actors_client::ResourceLimits;
 use benches::{error::BenchError, process, target::Target};
 use protocol::{
     ids::{LeaseId, SeriesId},
     replicated::{Lease, ParentSnapshot, View},
     time::UnixMillis,
 };
-use repo::{BackupJob, CancellationToken, Context, NoJournal, Outcome, Progress, Rules};
+use repo::{BackupOutcome, BackupRules, BackupRun, CancellationToken, NoPackJournal, RepoContext, RunProgress};
 
 use self::tree::Generated;
 use crate::client::{Client, work_directory};
@@ -34,17 +34,17 @@ pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
     let work = work_directory()?;
     let client = Client::open(work.path()).await?;
     let files = Arc::new(Generated::root(arguments.files, arguments.chunked_percent));
-    let context = Context { files, ..client.context.clone() };
+    let context = RepoContext { files, ..client.context.clone() };
 
     let began = Instant::now();
     let started = context.clock.now();
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RunProgress::default());
     let mut parts = Vec::new();
     let mut checkpoint = None;
     // A backup with very many chunks commits in parts, each under a new lease.
     let stats = loop {
         let part = repo::backup(context.clone(), job(&parts, started), &mut checkpoint, progress.clone()).await?;
-        if part.facts.complete {
+        if part.commit_facts.complete {
             break part.stats;
         }
         parts.push(part);
@@ -64,11 +64,11 @@ pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
 }
 
 /// The job that follows these committed parts.
-fn job(parts: &[Outcome], started: UnixMillis) -> BackupJob {
+fn job(parts: &[BackupOutcome], started: UnixMillis) -> BackupRun {
     let domain = benches::domain();
-    let limits = JobLimits::default();
+    let limits = ResourceLimits::default();
     let number = parts.len() as u64 + 1;
-    let own = parts.iter().flat_map(|part| part.facts.segments.iter().copied()).collect();
+    let own = parts.iter().flat_map(|part| part.commit_facts.segments.iter().copied()).collect();
     let lease = Lease {
         id: LeaseId { incarnation: 1, index: number },
         repository: domain.repository,
@@ -77,27 +77,31 @@ fn job(parts: &[Outcome], started: UnixMillis) -> BackupJob {
         expires: started.plus_secs(protocol::limits::LEASE_SECS_MAX),
         view: View { index: number, own, ..View::default() },
         series: SeriesId([5; 16]),
-        parent: parts.last().map(|part| ParentSnapshot { id: part.snapshot, object: part.facts.object, epoch: 0 }),
+        parent: parts.last().map(|part| ParentSnapshot {
+            id: part.snapshot_id,
+            object: part.commit_facts.object,
+            epoch: 0,
+        }),
         parent_complete: None,
-        previous: parts.last().map(|part| part.snapshot),
+        previous: parts.last().map(|part| part.snapshot_id),
         sequence: number,
     };
-    BackupJob {
+    BackupRun {
         sources: vec!["/".into()],
-        rules: Rules::default(),
+        rules: BackupRules::default(),
         stream: None,
         lease,
         host: "bench".into(),
         description: String::new(),
         tags: Vec::new(),
         program: "scale".into(),
-        started,
+        started_at: started,
         memory_bytes: limits.memory_bytes,
-        uploads: limits.transfers,
-        left: Vec::new(),
-        journal: Arc::new(NoJournal),
-        wind_up: CancellationToken::new(),
-        part_bytes: u64::MAX,
+        parallel_uploads: limits.transfers,
+        uncommitted_packs: Vec::new(),
+        journal: Arc::new(NoPackJournal),
+        end_part: CancellationToken::new(),
+        part_bytes_max: u64::MAX,
         cancel: CancellationToken::new(),
     }
 }

@@ -4,20 +4,20 @@ mod storage;
 
 use std::time::Instant;
 
-use actors_orchestrator::mark::{Activity, PackListing, Selection, Tree, Walk};
+use actors_orchestrator::mark::{ChunkSelection, MarkListing, MarkWalk, PruneActivity, SnapshotRoots};
 use benches::{
     error::BenchError,
     machine::{Machine, Seeded},
     process,
 };
-use control::prune::{Indexed, Repacking};
+use control::prune::{IndexedFor, RepackRules};
 use env::Env;
 use protocol::format::{keys::IndexKeys, node::NodeKeys};
 
 use self::storage::{Domain, Storage};
 
 /// The plan repacks as much as a batch allows.
-const REPACKING: Repacking = Repacking { max_unused: 0, spares_mostly_needed: false };
+const REPACKING: RepackRules = RepackRules { max_unused: 0, spares_mostly_needed: false };
 
 /// Measure the mark of a prune run.
 ///
@@ -90,22 +90,22 @@ async fn mark(
     cache: Option<String>,
 ) -> Result<(), BenchError> {
     let start = Sample::take(storage)?;
-    let mut listing = PackListing::new(env);
+    let mut listing = MarkListing::new(env);
     storage.listing().for_each(|(name, len)| listing.push(name, len));
     let mark = listing.into_mark().await?;
-    let unreadable = mark.load(storage, index, cache, &Activity::default()).await?;
+    let unreadable = mark.load_tables(storage, index, cache, &PruneActivity::default()).await?;
     // A run learns this from the index segments.
-    mark.update_all(|_, pack| pack.indexed = Indexed::ForAll).await?;
+    mark.update_all_packs(|_, pack| pack.indexed_for = IndexedFor::AllMembers).await?;
     let sample = start.report("load", storage)?;
-    let mut walk = Walk::new(&mark);
+    let mut walk = MarkWalk::new(&mark);
     for root in roots {
-        let trees = [Some(Tree { nodes: vec![*root], is_kept: true })];
-        walk.client(storage, std::slice::from_ref(keys.keeper()), &trees).await?;
+        let trees = [Some(SnapshotRoots { nodes: vec![*root], is_kept: true })];
+        walk.walk_client(storage, std::slice::from_ref(keys.keeper()), &trees).await?;
     }
     let found = walk.finish().await?.concat();
     let sample = sample.report("walk", storage)?;
     let plan = mark.plan(REPACKING, protocol::limits::PRUNE_BATCH_LARGE_MAX).await?;
-    let sources = mark.select(plan.sources, Selection::Useful).await?;
+    let sources = mark.select_packs(plan.packs_to_repack, ChunkSelection::Useful).await?;
     sample.report("plan", storage)?;
     start.report("total", storage)?;
 
@@ -118,6 +118,6 @@ async fn mark(
              unreadable ones, {usage:?} and {found:?}"
         )));
     }
-    println!("The first batch deletes {} packs and repacks {}.", plan.dead.len(), sources.len());
+    println!("The first batch deletes {} packs and repacks {}.", plan.dead_packs.len(), sources.len());
     Ok(())
 }

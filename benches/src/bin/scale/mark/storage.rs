@@ -19,7 +19,7 @@ use protocol::{
     format::{
         chunk::{self, PayloadCodec},
         keys::IndexKeys,
-        node::{Kind, Needs, Node, NodeKeys},
+        node::{Node, NodeKeys, NodeKind, NodeNeeds},
         pack::PackWriter,
     },
     ids::{ChunkId, LeaseId, Sha256},
@@ -166,23 +166,23 @@ impl Writer<'_> {
         while needed.peek().is_some() {
             let chunks: Vec<ChunkId> = needed.by_ref().take(FAN_OUT).collect();
             self.live_bytes += (chunks.len() * CHUNK.len()) as u64;
-            level.push(self.node(Needs { nodes: Vec::new(), chunks })?);
+            level.push(self.node(NodeNeeds { nodes: Vec::new(), chunks })?);
         }
         while level.len() > 1 {
             let parents =
-                level.chunks(FAN_OUT).map(|some| self.node(Needs { nodes: some.to_vec(), chunks: Vec::new() }));
+                level.chunks(FAN_OUT).map(|some| self.node(NodeNeeds { nodes: some.to_vec(), chunks: Vec::new() }));
             level = parents.collect::<io::Result<_>>()?;
         }
         Ok(level.pop())
     }
 
     /// Adds a node. It has no entries, because a mark cannot decrypt them.
-    fn node(&mut self, needs: Needs) -> io::Result<ChunkId> {
+    fn node(&mut self, needs: NodeNeeds) -> io::Result<ChunkId> {
         if self.tree_pack.len() >= limits::TREE_PACK_BYTES_TARGET {
             self.finish_tree_pack()?;
         }
-        let node = Node { needs, body: vec![Kind::Entries as u8] };
-        let sealed = self.keys.seal(&self.keys.key(&node), &node.needs, (PayloadCodec::Raw, &node.body));
+        let node = Node { needs, body: vec![NodeKind::Entries as u8] };
+        let sealed = self.keys.encrypt(&self.keys.message_key(&node), &node.needs, (PayloadCodec::Raw, &node.body));
         let id = chunk::id_of(&sealed);
         self.tree_pack.push(id, &sealed);
         self.nodes += 1;

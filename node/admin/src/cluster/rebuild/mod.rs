@@ -7,28 +7,28 @@ mod other_locations;
 
 use std::path::{Path, PathBuf};
 
-use actors_net::Trust;
-use actors_operator::{Candidate, Rebuilt, Remains, Without};
+use actors_net::TrustAnchors;
+use actors_operator::{AdoptionCandidate, RebuildExclusions, RebuiltCluster, RecoveredCluster};
 use env::Env;
 use node_host::{human, text};
 use node_session::{
     command,
-    error::{CliError, Exit},
-    home::Home,
-    keys::root::{self, RootCopy},
-    lookup::{choose, choose::Preview},
+    error::{CliError, CommandExit},
+    home::OperatorHome,
+    keys::root::{self, RootKeyCopy},
+    lookup::{choose, choose::PreviewJson},
     options::{args::RootChangeArgs, value_parsers},
     real_env::RealEnv,
     session::operator_env,
     storage::{args::StorageLocationArgs, read_location},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{crypto::sign::Signer, names::ObjectName, record::Storage};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::{
-    advice::{findings, next_steps},
+    advice::{print_findings, print_next_steps},
     other_locations::refuse_stale,
 };
 
@@ -48,18 +48,18 @@ pub use self::{
 /// Without --yes this only shows a preview. If it is interrupted, run it again to resume. Exit code 3 if some
 /// snapshots cannot be read.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report<'_>>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<ClusterRebuildReport<'_>>>("\
 Example:
   nuthatch cluster rebuild --endpoint https://s3.example.org \\
     --bucket backups --prefix fleet --credentials-file new-credentials \\
     --orchestrator a=10.0.0.1:7300#k7qm-2xpa-nd4e-w6zt \\
     --orchestrator b=10.0.0.2:7300#3vha-7mqe-cx2k-pr5w \\
     --orchestrator c=10.0.0.3:7300#nn4t-yq6s-2bga-5ejz"))]
-pub struct Args {
+pub struct ClusterRebuildArgs {
     /// A node to adopt as an orchestrator. Can be repeated.
     #[arg(long = "orchestrator", value_name = "[NAME=]HOST:PORT#CODE", required_unless_present = "rehearse")]
     #[arg(value_parser = value_parsers::candidate)]
-    orchestrators: Vec<Candidate>,
+    orchestrators: Vec<AdoptionCandidate>,
     #[command(flatten)]
     location: StorageLocationArgs,
     /// The recovery sheet, a copy of root.json, or - to type the key from the sheet. Use this to recreate the operator's
@@ -82,7 +82,7 @@ pub struct Args {
 }
 
 /// Parses the name of a ledger backup, with or without its prefix in the storage.
-fn ledger_backup(text: &str) -> Result<ObjectName, String> {
+fn parse_ledger_backup(text: &str) -> Result<ObjectName, String> {
     let name = text.rsplit('/').next().unwrap_or(text);
     name.parse().map_err(|_| {
         format!(
@@ -94,7 +94,7 @@ fn ledger_backup(text: &str) -> Result<ObjectName, String> {
 
 /// A rebuild in JSON output.
 #[derive(Serialize, JsonSchema)]
-pub struct Plan<'a> {
+pub struct RebuildPlanJson<'a> {
     backup_ms: u64,
     backup: String,
     backup_author: &'a str,
@@ -116,28 +116,28 @@ pub struct Plan<'a> {
     not_compared: Vec<&'a str>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RebuildPlanJson<'a> {
     /// Describes the rebuild from these remains.
-    pub fn of(remains: &'a Remains, known_keyset: u64) -> Self {
+    pub fn of(remains: &'a RecoveredCluster, known_keyset: u64) -> Self {
         Self {
-            backup_ms: remains.at.0,
-            backup: remains.backup.to_string(),
+            backup_ms: remains.backed_up_at.0,
+            backup: remains.backup_name.to_string(),
             backup_author: &remains.author,
             backup_keyset: remains.keyset.0,
             known_keyset,
             incarnation: remains.incarnation,
-            moved: remains.moved.as_ref().map(location),
-            promoted: remains.promoted.as_ref().map(|storage| storage.primary().storage.name),
-            absent: remains.absent.iter().map(|snapshot| snapshot.id.to_string()).collect(),
-            unerased: remains.unerased().iter().map(|snapshot| snapshot.id.to_string()).collect(),
-            clients: remains.clients(),
-            snapshots: remains.snapshots(),
-            later: remains.later,
-            unknown: &remains.unknown,
-            succeeded: &remains.succeeded,
-            damaged: &remains.damaged,
-            skipped: &remains.skipped,
-            not_compared: other_locations::unreachable(remains)
+            moved: remains.moved_storage.as_ref().map(storage_address),
+            promoted: remains.promoted_storage.as_ref().map(|storage| storage.primary().storage.name),
+            absent: remains.absent_snapshots.iter().map(|snapshot| snapshot.id.to_string()).collect(),
+            unerased: remains.listed_originals().iter().map(|snapshot| snapshot.id.to_string()).collect(),
+            clients: remains.client_count(),
+            snapshots: remains.snapshot_count(),
+            later: remains.later_snapshots,
+            unknown: &remains.unknown_clients,
+            succeeded: &remains.rekeyed_clients,
+            damaged: &remains.damaged_commits,
+            skipped: &remains.skipped_backups,
+            not_compared: other_locations::uncompared_copies(remains)
                 .map(|other| other.location.storage.name.as_str())
                 .collect(),
         }
@@ -145,15 +145,15 @@ impl<'a> Plan<'a> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ClusterRebuildReport<'a> {
     acted: bool,
     #[serde(flatten)]
-    plan: Plan<'a>,
+    plan: RebuildPlanJson<'a>,
     keyset: u64,
     voters: usize,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub(super) async fn run(args: ClusterRebuildArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let path = args.change.home.path()?;
     let real_env = operator_env(&path).await?;
     let result = rebuild(&real_env, &args, output).await;
@@ -163,66 +163,70 @@ pub(super) async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 
 /// Checks that the cluster is lost, and reads its remains from the storage. It then rehearses, previews or carries out
 /// the rebuild.
-async fn rebuild(real_env: &RealEnv, args: &Args, output: Output) -> Result<Exit, CliError> {
+async fn rebuild(
+    real_env: &RealEnv,
+    args: &ClusterRebuildArgs,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let env = real_env.env();
-    let home = Home::of(real_env.env());
+    let home = OperatorHome::of(real_env.env());
     let _guard = home.lock()?;
     let (storage, credential) = read_location(&args.location.endpoint, &args.location.options, "the storage").await?;
     if args.root_key.is_none() {
         // Fail before prompting for a passphrase.
-        home.admin()?;
+        home.admin_key_and_cluster()?;
     }
     let passphrase = args.change.root.passphrase()?;
-    let root_copy = args.root_key.as_ref().map(|file| RootCopy::open(&home, file, &passphrase, &[])).transpose()?;
+    let root_copy = args.root_key.as_ref().map(|file| RootKeyCopy::open(&home, file, &passphrase, &[])).transpose()?;
     let (root, trust) = match &root_copy {
         Some(root_copy) => (&root_copy.root, root_copy.trust.clone()),
-        None => (&home.open_root_key(&passphrase)?, home.admin()?.1.trust()?),
+        None => (&home.open_root_key(&passphrase)?, home.admin_key_and_cluster()?.1.trust()?),
     };
 
     // A preview or a refusal must leave no admin key behind, and any key can find a surviving orchestrator.
-    let probe_seed = home.admin().map_or_else(|_| env.rng.array::<32>(), |(seed, _)| *seed);
+    let probe_seed = home.admin_key_and_cluster().map_or_else(|_| env.rng.array::<32>(), |(seed, _)| *seed);
     if !args.rehearse {
-        check_lost(env, probe_seed, &trust).await?;
+        require_cluster_lost(env, probe_seed, &trust).await?;
     }
-    let without = Without { storages: args.without.clone(), backups: args.skip_backup.clone() };
-    let remains = Remains::read(env, &storage, &credential, root, &without, &trust).await?;
-    let exit = if remains.damaged.is_empty() { Exit::Success } else { Exit::FileErrors };
+    let without = RebuildExclusions { storages: args.without.clone(), backups: args.skip_backup.clone() };
+    let remains = RecoveredCluster::read(env, &storage, &credential, root, &without, &trust).await?;
+    let exit = if remains.damaged_commits.is_empty() { CommandExit::Success } else { CommandExit::FileErrors };
     if args.rehearse {
         rehearse(&remains, &trust, output)?;
         return Ok(exit);
     }
 
     // The storage may know of addresses that this directory has not learned.
-    let mut unchecked_addresses = remains.addresses();
+    let mut unchecked_addresses = remains.lost_addresses();
     unchecked_addresses.retain(|entry| !trust.addresses.contains(entry));
-    check_lost(env, probe_seed, &Trust { addresses: unchecked_addresses, ..trust.clone() }).await?;
+    require_cluster_lost(env, probe_seed, &TrustAnchors { addresses: unchecked_addresses, ..trust.clone() }).await?;
     refuse_stale(&remains, "--endpoint")?;
 
-    let plan = Plan::of(&remains, trust.keyset_floor);
+    let plan = RebuildPlanJson::of(&remains, trust.keyset_floor);
     let names: Vec<&str> = args.orchestrators.iter().map(|orchestrator| orchestrator.name.as_str()).collect();
-    let would = [would(&remains, &names), would_move(&remains)].concat();
+    let would = [describe_steps(&remains, &names), describe_storage_changes(&remains)].concat();
     let print_advice = || {
-        findings(&remains, output);
-        next_steps(&remains, trust.keyset_floor, output);
-        advice::disks(&remains, output);
+        print_findings(&remains, output);
+        print_next_steps(&remains, trust.keyset_floor, output);
+        advice::print_disk_advice(&remains, output);
     };
-    if !choose::decided(output, args.change.yes, &would, &plan) {
+    if !choose::proceed_or_preview(output, args.change.yes, &would, &plan) {
         print_advice();
         return Ok(exit);
     }
 
     let home_path = args.change.home.path()?;
     let rebuilt = carry_out(env, &home_path, &remains, &args.orchestrators, (root, root_copy.as_ref()), &trust).await?;
-    let keyset = rebuilt.roster.record.version().keyset;
+    let keyset = rebuilt.roster.keyset_record.version().keyset;
     let voters = rebuilt.roster.voters().len();
-    output.result(Report { acted: true, plan, keyset, voters }, || {
+    output.result(ClusterRebuildReport { acted: true, plan, keyset, voters }, || {
         format!(
             "Rebuilt the cluster {:?} as of {}, with {}, {} and {}.",
             remains.keyset.1.name,
-            human::time(remains.at),
+            human::time(remains.backed_up_at),
             human::counted(voters as u64, "orchestrator"),
-            human::counted(remains.clients() as u64, "client"),
-            human::counted(remains.snapshots() as u64, "snapshot"),
+            human::counted(remains.client_count() as u64, "client"),
+            human::counted(remains.snapshot_count() as u64, "snapshot"),
         )
     });
     print_advice();
@@ -234,16 +238,16 @@ async fn rebuild(real_env: &RealEnv, args: &Args, output: Output) -> Result<Exit
 pub async fn carry_out(
     env: &Env,
     home_path: &Path,
-    remains: &Remains,
-    candidates: &[Candidate],
-    (root, root_copy): (&Signer, Option<&RootCopy>),
-    trust: &Trust,
-) -> Result<Rebuilt, CliError> {
-    let home = Home::of(env);
+    remains: &RecoveredCluster,
+    candidates: &[AdoptionCandidate],
+    (root, root_copy): (&Signer, Option<&RootKeyCopy>),
+    trust: &TrustAnchors,
+) -> Result<RebuiltCluster, CliError> {
+    let home = OperatorHome::of(env);
     if let Some(root_copy) = root_copy {
-        root_copy.create_home(env, home_path, &root::user())?;
+        root_copy.create_home(env, home_path, &root::default_admin_name())?;
     }
-    let (admin_seed, _) = home.admin()?;
+    let (admin_seed, _) = home.admin_key_and_cluster()?;
     let rebuilt = remains
         .rebuild(env, candidates, root, (*admin_seed, &home.admin_name()?), trust)
         .await
@@ -256,27 +260,29 @@ pub async fn carry_out(
 }
 
 /// Imports the recovered state into a ledger in memory, and says what a rebuild would have.
-fn rehearse(remains: &Remains, trust: &Trust, output: Output) -> Result<(), CliError> {
+fn rehearse(remains: &RecoveredCluster, trust: &TrustAnchors, output: CommandOutput) -> Result<(), CliError> {
     remains.rehearse(trust)?;
-    let plan = Plan::of(remains, trust.keyset_floor);
-    output.result(Report { acted: false, plan, keyset: remains.keyset.0, voters: 0 }, || {
+    let plan = RebuildPlanJson::of(remains, trust.keyset_floor);
+    output.result(ClusterRebuildReport { acted: false, plan, keyset: remains.keyset.0, voters: 0 }, || {
         format!(
             "The cluster {:?} can be rebuilt from this location as of {}, with {} and {}. Nothing was changed.\n\
              To test the data too, run {} with --from-storage and a recovery kit.",
             remains.keyset.1.name,
-            human::time(remains.at),
-            human::counted(remains.clients() as u64, "client"),
-            human::counted(remains.snapshots() as u64, "snapshot"),
+            human::time(remains.backed_up_at),
+            human::counted(remains.client_count() as u64, "client"),
+            human::counted(remains.snapshot_count() as u64, "snapshot"),
             command!("nuthatch verify --read-data").as_written()
         )
     });
-    findings(remains, output);
+    print_findings(remains, output);
     Ok(())
 }
 
 /// Fails if an orchestrator of the cluster still answers at one of the addresses of `trust`.
-pub async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), CliError> {
-    let Some(address) = actors_operator::survivor(env, admin_seed, trust).await? else { return Ok(()) };
+pub async fn require_cluster_lost(env: &Env, admin_seed: [u8; 32], trust: &TrustAnchors) -> Result<(), CliError> {
+    let Some(address) = actors_operator::find_surviving_orchestrator(env, admin_seed, trust).await? else {
+        return Ok(());
+    };
     Err(CliError::invalid(format!("the orchestrator at {address} is still running, so this cluster is not lost")).hint(
         format!(
             "Replace lost orchestrators with {}; if you are not an admin, run {} first. If the remaining \
@@ -290,58 +296,62 @@ pub async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Resul
 }
 
 /// The preview of a rebuild on the orchestrators with these names.
-pub fn would(remains: &Remains, names: &[&str]) -> Vec<String> {
+pub fn describe_steps(remains: &RecoveredCluster, names: &[&str]) -> Vec<String> {
     let mut would = vec![
         format!(
             "rebuild the cluster as of {}, with {} and {}, as incarnation {}",
-            human::time(remains.at),
-            human::counted(remains.clients() as u64, "client"),
-            human::counted(remains.snapshots() as u64, "snapshot"),
+            human::time(remains.backed_up_at),
+            human::counted(remains.client_count() as u64, "client"),
+            human::counted(remains.snapshot_count() as u64, "snapshot"),
             remains.incarnation
         ),
-        format!("trust the ledger backup {}, written by {}", remains.backup, text::safe(&remains.author)),
-        format!("make these its only orchestrators: {}", text::safe(&names.join(", "))),
+        format!(
+            "trust the ledger backup {}, written by {}",
+            remains.backup_name,
+            text::escape_controls(&remains.author)
+        ),
+        format!("make these its only orchestrators: {}", text::escape_controls(&names.join(", "))),
         "invalidate all unused tokens".into(),
     ];
-    for location in &remains.left_out {
+    for location in &remains.excluded_locations {
         would.push(format!("remove {:?} from the cluster, and leave its objects as they are", location.storage.name));
     }
-    if !remains.absent.is_empty() {
+    if !remains.absent_snapshots.is_empty() {
         would.push(format!(
             "forget {} that this location lacks",
-            human::counted(remains.absent.len() as u64, "snapshot")
+            human::counted(remains.absent_snapshots.len() as u64, "snapshot")
         ));
     }
-    if remains.later > 0 {
-        let later = human::counted(remains.later as u64, "snapshot");
+    if remains.later_snapshots > 0 {
+        let later = human::counted(remains.later_snapshots as u64, "snapshot");
         would.push(format!("import {later} made after the ledger backup, as found in the storage"));
     }
     would
 }
 
 /// The preview of the changes to the storage that was read.
-pub fn would_move(remains: &Remains) -> Vec<String> {
+pub fn describe_storage_changes(remains: &RecoveredCluster) -> Vec<String> {
     let mut would = Vec::new();
-    if let Some(moved) = &remains.moved {
-        let name = text::safe(&moved.name);
-        let location = location(moved);
-        would.push(format!("change the address of the storage {name} to {}", text::safe(&location)));
+    if let Some(moved) = &remains.moved_storage {
+        let name = text::escape_controls(&moved.name);
+        let location = storage_address(moved);
+        would.push(format!("change the address of the storage {name} to {}", text::escape_controls(&location)));
     }
-    if let Some(storage) = &remains.new_ca {
+    if let Some(storage) = &remains.storage_with_new_ca {
         let ca = if storage.ca_certificates.is_empty() { "their system's CAs" } else { "the given CA" };
-        would.push(format!("make all machines trust {ca} for the storage {}", text::safe(&storage.name)));
+        would.push(format!("make all machines trust {ca} for the storage {}", text::escape_controls(&storage.name)));
     }
-    if let Some(storage) = &remains.promoted {
+    if let Some(storage) = &remains.promoted_storage {
         let copy = storage.primary().storage.name;
         let name = &storage.name;
         would.push(format!("make the copy {copy:?} the primary of the storage {name:?}, and drop the old primary"));
     }
-    if remains.promoted.is_some() {
+    if remains.promoted_storage.is_some() {
         would.push("take the copies away from the old orchestrators for good; --rehearse is for practice".into());
     }
     would
 }
 
-fn location(storage: &Storage) -> String {
+fn storage_address(storage: &Storage) -> String {
     format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use actors_operator::Roster;
-use control::cluster_health::{ClusterIssue, redundancy::SinglePoint, time};
+use actors_operator::ClusterRoster;
+use control::cluster_health::{ClusterIssue, redundancy::SinglePointOfFailure, time};
 use node_session::{
     error::ErrorCode,
     render::{
-        protection::Issue,
+        protection::IssueText,
         space::{LockJson, SpaceJson},
     },
     storage,
@@ -19,14 +19,14 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Status, line, storages};
+use super::{ClusterOverview, issue_line, storage_health};
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Report<'a> {
+pub(super) struct ClusterStatusReport<'a> {
     #[schemars(skip)]
     ok: bool,
     #[serde(flatten)]
-    error: Option<Error>,
+    error: Option<StatusErrorJson>,
     name: &'a str,
     cluster: String,
     keyset: u64,
@@ -37,12 +37,12 @@ pub(super) struct Report<'a> {
     concerns: Vec<String>,
     may_lose_one: bool,
     single_points_of_failure: Vec<SinglePointJson<'a>>,
-    time: Time,
+    time: ClusterTimeJson,
     pruning: Option<storage::pruning::PruningJson>,
-    backup: Option<LedgerBackup<'a>>,
-    orchestrators: Vec<Node<'a>>,
+    backup: Option<LedgerBackupJson<'a>>,
+    orchestrators: Vec<NodeStatusJson<'a>>,
     issues: Vec<ClusterIssueJson<'a>>,
-    storages: Vec<StorageJson>,
+    storages: Vec<StorageStatusJson>,
     /// Whether this machine has the root key, and nobody has confirmed a current recovery sheet with it.
     sheet_missing: bool,
 }
@@ -76,106 +76,104 @@ struct SinglePointJson<'a> {
 }
 
 impl<'a> SinglePointJson<'a> {
-    fn of(point: &'a SinglePoint) -> Self {
+    fn of(point: &'a SinglePointOfFailure) -> Self {
         match point {
-            SinglePoint::Orchestrators { host, .. } => Self { host, storage: None },
-            SinglePoint::Storage { name, host } => Self { host, storage: Some(name) },
+            SinglePointOfFailure::Orchestrators { host, .. } => Self { host, storage: None },
+            SinglePointOfFailure::Storage { name, host } => Self { host, storage: Some(name) },
         }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct StorageJson {
+struct StorageStatusJson {
     name: String,
     bytes_stored: u64,
     #[serde(flatten)]
     space: SpaceJson,
-    copies: Vec<CopyJson>,
+    copies: Vec<CopyStatusJson>,
     locks: Vec<LockJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct CopyJson {
+struct CopyStatusJson {
     name: String,
     /// The start of the last complete round.
     complete_ms: Option<u64>,
 }
 
-impl StorageJson {
+impl StorageStatusJson {
     fn of(storage: StorageHealth) -> Self {
         let space = SpaceJson::of(&storage);
         let locks = LockJson::all(&storage);
-        let copies = storage.copies.into_iter().map(|(name, at)| CopyJson { name, complete_ms: at.map(|at| at.0) });
+        let copies =
+            storage.copies.into_iter().map(|(name, at)| CopyStatusJson { name, complete_ms: at.map(|at| at.0) });
         Self { name: storage.name, bytes_stored: storage.stored, space, copies: copies.collect(), locks }
     }
 }
 
 /// The keys that every failed command prints.
 #[derive(Serialize, JsonSchema)]
-struct Error {
+struct StatusErrorJson {
     code: &'static str,
     message: String,
 }
 
-impl<'a> Report<'a> {
-    pub(super) fn of(status: &'a Status) -> Self {
-        let problems: Vec<String> = status.cluster_issues.problems().map(line).collect();
-        let concerns: Vec<String> = status.client_issues.iter().map(Issue::whole_line).collect();
+impl<'a> ClusterStatusReport<'a> {
+    pub(super) fn of(status: &'a ClusterOverview) -> Self {
+        let problems: Vec<String> = status.cluster_issues.problems().map(issue_line).collect();
+        let concerns: Vec<String> = status.client_issues.iter().map(IssueText::line_with_details).collect();
         let is_failure = status.verdict().stops_backups();
         let causes = if problems.is_empty() { &concerns } else { &problems };
         Self {
             ok: !is_failure,
-            error: is_failure.then(|| Error { code: ErrorCode::Retry.as_str(), message: causes.join(" ") }),
+            error: is_failure.then(|| StatusErrorJson { code: ErrorCode::Retry.as_str(), message: causes.join(" ") }),
             // The operator's directory of an admin who was added later does not have the name.
             name: &status.roster.keyset.name,
             cluster: status.cluster.to_string(),
-            keyset: status.roster.record.version().keyset,
+            keyset: status.roster.keyset_record.version().keyset,
             level: status.answers.cluster_version(),
             problems,
-            warnings: status.cluster_issues.warnings().map(line).collect(),
+            warnings: status.cluster_issues.warnings().map(issue_line).collect(),
             clients: status.client_counts.as_ref(),
             concerns,
             may_lose_one: status.may_lose_one,
             single_points_of_failure: status.single_points.iter().map(SinglePointJson::of).collect(),
-            time: Time::of(&status.roster),
+            time: ClusterTimeJson::of(&status.roster),
             pruning: status.pruning.as_ref().map(storage::pruning::status_json),
-            backup: status.answers.ledger_backup().map(LedgerBackup::of),
-            orchestrators: nodes(status),
+            backup: status.answers.ledger_backup().map(LedgerBackupJson::of),
+            orchestrators: nodes_json(status),
             issues: status.cluster_issues.iter().map(ClusterIssueJson::of).collect(),
-            storages: storages(&status.roster).into_iter().map(StorageJson::of).collect(),
+            storages: storage_health(&status.roster).into_iter().map(StorageStatusJson::of).collect(),
             sheet_missing: status.lacks_sheet,
         }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Time {
+struct ClusterTimeJson {
     at_ms: Option<u64>,
     ahead: bool,
     #[serde(flatten)]
-    misdated: Option<Misdated>,
+    misdated: Option<MisdatedJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Misdated {
+struct MisdatedJson {
     clients: u64,
     snapshots: u64,
     leases: u64,
 }
 
-impl Time {
-    fn of(roster: &Roster) -> Self {
-        let misdated = time::ahead(&roster.view()).map(|(_, TimeAhead { clients, snapshots, leases })| Misdated {
-            clients,
-            snapshots,
-            leases,
-        });
+impl ClusterTimeJson {
+    fn of(roster: &ClusterRoster) -> Self {
+        let misdated = time::find_time_ahead(&roster.view())
+            .map(|(_, TimeAhead { clients, snapshots, leases })| MisdatedJson { clients, snapshots, leases });
         Self { at_ms: roster.statuses().map(|(_, status)| status.decided.0).max(), ahead: misdated.is_some(), misdated }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct LedgerBackup<'a> {
+struct LedgerBackupJson<'a> {
     at_ms: Option<u64>,
     applied: u64,
     clients: u64,
@@ -184,7 +182,7 @@ struct LedgerBackup<'a> {
     full: &'a [String],
 }
 
-impl<'a> LedgerBackup<'a> {
+impl<'a> LedgerBackupJson<'a> {
     fn of(backup: &'a BackupStatus) -> Self {
         Self {
             at_ms: backup.at.map(|at| at.0),
@@ -199,7 +197,7 @@ impl<'a> LedgerBackup<'a> {
 
 /// One orchestrator. The keys of each call that it did not answer are absent.
 #[derive(Serialize, JsonSchema)]
-struct Node<'a> {
+struct NodeStatusJson<'a> {
     name: &'a str,
     address: &'a str,
     node: String,
@@ -209,35 +207,35 @@ struct Node<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     levels: Option<[u8; 2]>,
     #[serde(flatten)]
-    process: Option<Process<'a>>,
+    process: Option<NodeProcessJson<'a>>,
     #[serde(flatten)]
-    resources: Option<Resources<'a>>,
+    resources: Option<NodeResourcesJson<'a>>,
     #[serde(flatten)]
-    replica: Option<Replica>,
+    replica: Option<ReplicaJson>,
 }
 
-fn nodes(status: &Status) -> Vec<Node<'_>> {
+fn nodes_json(status: &ClusterOverview) -> Vec<NodeStatusJson<'_>> {
     let answers = &status.answers;
     // Each list of answers has the order of the roster.
-    let answers = answers.inspections.iter().zip(&answers.supported_versions).zip(&answers.examinations);
+    let answers = answers.inspections.iter().zip(&answers.supported_versions).zip(&answers.diagnostics);
     let nodes_with_answers = status.roster.nodes.iter().zip(answers);
     nodes_with_answers
-        .map(|((node, status), ((inspection, supported), examination))| Node {
+        .map(|((node, status), ((inspection, supported), examination))| NodeStatusJson {
             name: &node.name,
             address: &node.address,
             node: node.id().to_string(),
             reachable: status.is_ok(),
             error: status.as_ref().err().map(|failure| failure.message.as_str()),
             levels: supported.as_ref().ok().map(|supported| [supported.levels.first, supported.levels.last]),
-            process: inspection.as_ref().ok().map(Process::of),
-            resources: examination.as_ref().ok().map(Resources::of),
-            replica: status.as_ref().ok().map(|status| Replica::of(node, status)),
+            process: inspection.as_ref().ok().map(NodeProcessJson::of),
+            resources: examination.as_ref().ok().map(NodeResourcesJson::of),
+            replica: status.as_ref().ok().map(|status| ReplicaJson::of(node, status)),
         })
         .collect()
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Process<'a> {
+struct NodeProcessJson<'a> {
     agent: &'a str,
     readiness: &'static str,
     /// The earlier name of `readiness`.
@@ -245,7 +243,7 @@ struct Process<'a> {
     incarnation: u32,
 }
 
-impl<'a> Process<'a> {
+impl<'a> NodeProcessJson<'a> {
     fn of(inspection: &'a Inspection) -> Self {
         let readiness = match inspection.readiness {
             Readiness::Open => "open",
@@ -258,22 +256,22 @@ impl<'a> Process<'a> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Resources<'a> {
-    disk: Option<Disk>,
+struct NodeResourcesJson<'a> {
+    disk: Option<NodeDiskJson>,
     /// The error for each storage, by name.
     storages_unreachable: BTreeMap<&'a str, &'a str>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Disk {
+struct NodeDiskJson {
     free: u64,
     total: u64,
 }
 
-impl<'a> Resources<'a> {
+impl<'a> NodeResourcesJson<'a> {
     fn of(examination: &'a NodeDiagnostics) -> Self {
         Self {
-            disk: examination.disk.as_ref().map(|disk| Disk { free: disk.free, total: disk.total }),
+            disk: examination.disk.as_ref().map(|disk| NodeDiskJson { free: disk.free, total: disk.total }),
             storages_unreachable: examination
                 .unreachable
                 .iter()
@@ -284,7 +282,7 @@ impl<'a> Resources<'a> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Replica {
+struct ReplicaJson {
     leader: bool,
     voter: bool,
     keyset: u64,
@@ -301,7 +299,7 @@ struct Replica {
     objects_condemned: u64,
 }
 
-impl Replica {
+impl ReplicaJson {
     fn of(node: &Orchestrator, status: &NodeStatus) -> Self {
         Self {
             leader: status.leader == Some(node.voter),

@@ -5,10 +5,10 @@
 use std::path::{Path, PathBuf};
 
 use control::{
-    advice::sentences::Outage,
+    advice::sentences::OutageCause,
     cluster_health::{ClusterIssue, ClusterIssues},
 };
-use node_session::{session::OperatorSession, settings::Settings};
+use node_session::{session::OperatorSession, settings::NodeSettings};
 use protocol::record::Storage;
 
 use crate::storage::free::trash::{HOME_CONFIG, SERVICE_CONFIG};
@@ -21,14 +21,20 @@ pub(super) fn explain_outages(issues: &mut ClusterIssues, storages: &[Storage], 
             issue.about == storage.name
                 && matches!(
                     issue.outage,
-                    Some(Outage::Empty | Outage::DiskFailed | Outage::Unconnected | Outage::Other)
+                    Some(
+                        OutageCause::MarkerMissing
+                            | OutageCause::DiskFailed
+                            | OutageCause::ConnectFailed
+                            | OutageCause::Other
+                    )
                 )
         };
         if !issues.iter().any(may_lack_disk) {
             continue;
         }
         let configs = [PathBuf::from(session.home.location()).join(HOME_CONFIG), SERVICE_CONFIG.into()];
-        let mut directories = configs.iter().filter_map(|config| directory_of(storage, Settings::load(config).ok()?));
+        let mut directories =
+            configs.iter().filter_map(|config| served_directory(storage, NodeSettings::load(config).ok()?));
         if let Some(missing) = directories.find(|directory| looks_unmounted(directory)) {
             issues.blame_missing_disk(&storage.name, &missing.to_string_lossy());
         }
@@ -57,7 +63,7 @@ fn is_mount_point(_: &Path) -> bool {
 }
 
 /// The directory of a configuration's built-in storage, if that answers at the storage's address.
-fn directory_of(storage: &Storage, settings: Settings) -> Option<PathBuf> {
+fn served_directory(storage: &Storage, settings: NodeSettings) -> Option<PathBuf> {
     let role = settings.storage?;
     let (host, port) = storage.endpoint.strip_prefix("https://")?.rsplit_once(':')?;
     let is_named = role.names.iter().any(|name| name == host.trim_matches(['[', ']']));

@@ -8,24 +8,24 @@ mod text;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors_operator::{Roster, Survey};
+use actors_operator::{ClusterRoster, ClusterSurvey};
 use control::{
     cluster_health::{
-        Answers, ClusterIssue, ClusterIssues, Verdict, quorum,
-        redundancy::{SinglePoint, single_points},
+        ClusterIssue, ClusterIssues, ClusterVerdict, OrchestratorAnswers, quorum,
+        redundancy::{SinglePointOfFailure, single_points},
     },
-    health::verdict::Coverage,
-    problem::Problem,
+    health::verdict::FleetCoverage,
+    problem::ProblemText,
 };
-use node_host::text::safe;
+use node_host::text::escape_controls;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::domain,
     options::args::HomeArgs,
-    render::{protection, protection::Issue},
+    render::{protection, protection::IssueText},
     session::OperatorSession,
     storage,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     ids::ClusterId,
@@ -35,7 +35,7 @@ use protocol::{
     wire::{PruningStatus, StorageHealth},
 };
 
-use super::wording;
+use super::human_wording;
 
 /// The time for which a call is retried. It outlasts an election, and lets the command answer within ten seconds.
 const RETRY_BUDGET: Duration = Duration::from_secs(4);
@@ -53,11 +53,11 @@ const RETRY_BUDGET: Duration = Duration::from_secs(4);
 /// unreachable, or a machine's backups are refused. It is 0 with only warnings, and for a machine that is late, held or
 /// damaged but can back up.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<json::Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<json::ClusterStatusReport<'_>>("\
 Examples:
   nuthatch cluster status
   nuthatch cluster status --verbose"))]
-pub struct Args {
+pub struct ClusterStatusArgs {
     /// Also show other causes and further steps for each issue, and the state of the ledger and of Raft.
     #[arg(short, long)]
     verbose: bool,
@@ -67,18 +67,18 @@ pub struct Args {
 }
 
 /// Everything that the command reports.
-struct Status {
+struct ClusterOverview {
     cluster: ClusterId,
-    roster: Roster,
-    answers: Answers,
+    roster: ClusterRoster,
+    answers: OrchestratorAnswers,
     cluster_issues: ClusterIssues,
     may_lose_one: bool,
-    single_points: Vec<SinglePoint>,
+    single_points: Vec<SinglePointOfFailure>,
     maintenance_advice: String,
-    coverage: Option<Coverage>,
+    coverage: Option<FleetCoverage>,
     /// The number of clients with each verdict, if the clients could be listed.
     client_counts: Option<BTreeMap<String, u64>>,
-    client_issues: Vec<Issue>,
+    client_issues: Vec<IssueText>,
     pruning: Option<PruningStatus>,
     storages: Vec<Storage>,
     /// Whether this directory has the root key, and no confirmed sheet has it with all locations.
@@ -86,40 +86,40 @@ struct Status {
     now: UnixMillis,
 }
 
-impl Status {
-    fn verdict(&self) -> Verdict {
+impl ClusterOverview {
+    fn verdict(&self) -> ClusterVerdict {
         self.cluster_issues.verdict(self.coverage)
     }
 }
 
 /// Runs `cluster status`. It fails if some or all backups cannot be made now.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let status = OperatorSession::with(&args.home, gather).await?;
-    output.result_with_advice(json::Report::of(&status), || text::render(&status, args.verbose));
+pub async fn run(args: ClusterStatusArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let status = OperatorSession::with(&args.home, gather_status).await?;
+    output.result_with_advice(json::ClusterStatusReport::of(&status), || text::render(&status, args.verbose));
     // The text already lists the issues.
     if output.is_json() {
         for issue in status.cluster_issues.problems() {
-            output.note(&Issue::new("Problem: ", &issue.problem()).line());
+            output.note(&IssueText::new("Problem: ", &issue.problem()).line());
         }
         for issue in status.cluster_issues.warnings() {
-            output.note(&Issue::new("Note: ", &issue.problem()).line());
+            output.note(&IssueText::new("Note: ", &issue.problem()).line());
         }
         for issue in &status.client_issues {
             output.note(&issue.line());
         }
     }
-    Ok(if status.verdict().stops_backups() { Exit::Failed } else { Exit::Success })
+    Ok(if status.verdict().stops_backups() { CommandExit::Failed } else { CommandExit::Success })
 }
 
 /// A finding and all its advice on one line, escaped.
-fn line(issue: &ClusterIssue) -> String {
-    safe(&issue.to_string()).into_owned()
+fn issue_line(issue: &ClusterIssue) -> String {
+    escape_controls(&issue.to_string()).into_owned()
 }
 
 /// Runs all health checks of the cluster, without those of its clients. Also returns the storages.
 #[env::boxed]
-pub async fn check_cluster(session: &OperatorSession) -> Result<(Survey, Vec<Storage>), CliError> {
-    let mut survey = session.operator.survey(&wording()).await?;
+pub async fn check_cluster(session: &OperatorSession) -> Result<(ClusterSurvey, Vec<Storage>), CliError> {
+    let mut survey = session.operator.survey(&human_wording()).await?;
     let (domains, storages) = tokio::join!(domain::domains(session), storage::storages(session));
     // The status is most needed when little answers, so a failure here is no reason to withhold it.
     if let (Ok(domains), Ok(storages)) = (&domains, &storages) {
@@ -130,12 +130,12 @@ pub async fn check_cluster(session: &OperatorSession) -> Result<(Survey, Vec<Sto
 }
 
 /// The space and the copies of each storage. The list is empty if the orchestrators run an older program.
-pub fn storages(roster: &Roster) -> Vec<StorageHealth> {
+pub fn storage_health(roster: &ClusterRoster) -> Vec<StorageHealth> {
     roster.view().storages()
 }
 
 /// Says whether an orchestrator can be stopped now, and what would still stop backups. Names are unescaped.
-pub fn maintenance_advice(survey: &Survey, storages: &[Storage]) -> String {
+pub fn maintenance_advice(survey: &ClusterSurvey, storages: &[Storage]) -> String {
     if quorum::tolerated_failures(survey.roster.voters().len()) == 0 {
         return "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
             .into();
@@ -154,8 +154,8 @@ pub fn maintenance_advice(survey: &Survey, storages: &[Storage]) -> String {
 }
 
 /// Surveys the cluster, and adds the health of the clients and the state of pruning if there is a quorum.
-async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
-    session.operator.try_for(RETRY_BUDGET);
+async fn gather_status(session: &OperatorSession) -> Result<ClusterOverview, CliError> {
+    session.operator.limit_retry_budget(RETRY_BUDGET);
     let (mut survey, mut storages) = check_cluster(session).await?;
     let mut clients = None;
     let mut pruning = None;
@@ -166,18 +166,18 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
                 session.operator.count_clients_once(&mut survey.roster, listed_clients.len()).await;
                 clients = Some(listed_clients);
                 // Older orchestrators do not know this call.
-                pruning = session.operator.pruning().await.ok();
+                pruning = session.operator.pruning_status().await.ok();
             }
             Err(failure) => {
                 // The quorum may have been lost since the survey.
                 (survey, storages) = check_cluster(session).await?;
-                let problem = Problem::new("The health of the clients is unknown.").error(&failure.to_string());
-                survey.issues.add(problem.step("Run this command again.").issue(IssueKind::Network));
+                let problem = ProblemText::new("The health of the clients is unknown.").error(&failure.to_string());
+                survey.issues.add(problem.step("Run this command again.").into_issue(IssueKind::Network));
             }
         }
     }
 
-    Ok(Status {
+    Ok(ClusterOverview {
         cluster: ClusterId::of_root(&session.operator.trust().root),
         may_lose_one: survey.may_lose_one(),
         single_points: single_points(&survey.roster.view(), &storages),
@@ -185,8 +185,8 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
         roster: survey.roster,
         answers: survey.answers,
         cluster_issues: survey.issues,
-        coverage: clients.as_deref().and_then(Coverage::of),
-        client_counts: clients.as_deref().map(protection::counts),
+        coverage: clients.as_deref().and_then(FleetCoverage::of),
+        client_counts: clients.as_deref().map(protection::verdict_counts),
         client_issues: clients.as_deref().map(protection::issues).unwrap_or_default(),
         pruning,
         lacks_sheet: !storages.is_empty() && session.home.lacks_sheet(&storages),

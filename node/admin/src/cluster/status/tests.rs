@@ -1,7 +1,7 @@
 use control::{
-    cluster_health::{ClusterIssue, ClusterIssues, Verdict},
-    health::verdict::{Coverage, Tone},
-    problem::Problem,
+    cluster_health::{ClusterIssue, ClusterIssues, ClusterVerdict},
+    health::verdict::{FleetCoverage, Tone},
+    problem::ProblemText,
 };
 use node_session::render::{activity, protection};
 use protocol::{
@@ -12,7 +12,7 @@ use protocol::{
     wire::{ClientStatus, Health},
 };
 
-use super::text::{headline, issues, settled_coverage};
+use super::text::{headline, issues_section, settled_coverage};
 use crate::client::list_text;
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
@@ -58,23 +58,28 @@ fn every_kind_is_shown_and_decides_the_verdict() {
             advice: "Fix it.".into(),
         };
         let cluster_issues = ClusterIssues::from_iter([ClusterIssue::of("main", issue.clone())]);
-        assert_eq!(issues(&cluster_issues, &[], None, false), "Problem: Broken.\n  Fix it.", "{kind}");
+        assert_eq!(issues_section(&cluster_issues, &[], None, false), "Problem: Broken.\n  Fix it.", "{kind}");
         assert_eq!(cluster_issues.verdict(None).tone(), Tone::Critical, "{kind}");
 
         let clients = [client(Health { issues: vec![issue], ..Health::default() })];
         let none = ClusterIssues::default();
-        assert_eq!(issues(&none, &protection::issues(&clients), None, false), "a: Broken.\n  Fix it.", "{kind}");
-        assert_eq!(none.verdict(Coverage::of(&clients)).tone(), Tone::Critical, "{kind}");
+        assert_eq!(
+            issues_section(&none, &protection::issues(&clients), None, false),
+            "a: Broken.\n  Fix it.",
+            "{kind}"
+        );
+        assert_eq!(none.verdict(FleetCoverage::of(&clients)).tone(), Tone::Critical, "{kind}");
         assert!(list_text(&clients, NOW).ends_with(&format!("Clients: 1 {kind}.")), "{kind}");
     }
 }
 
 #[test]
 fn details_and_consequences_are_shown_only_on_request() {
-    let outage = Problem::new("Down.").step("Start it.").otherwise("Or wait.").issue(IssueKind::StorageUnreachable);
-    let consequence = Problem::new("No ledger backup.").issue(IssueKind::LedgerBackup);
+    let outage =
+        ProblemText::new("Down.").step("Start it.").otherwise("Or wait.").into_issue(IssueKind::StorageUnreachable);
+    let consequence = ProblemText::new("No ledger backup.").into_issue(IssueKind::LedgerBackup);
     let cluster_issues = ClusterIssues::from_iter([outage, consequence].map(|issue| ClusterIssue::of("main", issue)));
-    let text = |verbose| issues(&cluster_issues, &[], None, verbose);
+    let text = |verbose| issues_section(&cluster_issues, &[], None, verbose);
     assert_eq!(text(false), format!("Problem: Down.\n  Start it.\n{}", protection::FOLD_HINT));
     assert_eq!(text(true), "Problem: Down.\n  Start it.\n  Details: Or wait.\nProblem: No ledger backup.");
 }
@@ -82,14 +87,14 @@ fn details_and_consequences_are_shown_only_on_request() {
 #[test]
 fn headline_is_healthy_only_if_every_machine_is_protected() {
     let of = |protected, total, manual| {
-        let coverage = Some(Coverage { protected, total, manual, ..Coverage::default() });
+        let coverage = Some(FleetCoverage { protected, total, manual, ..FleetCoverage::default() });
         headline("c", ClusterIssues::default().verdict(coverage), coverage)
     };
     assert_eq!(of(3, 3, 0), "Cluster \"c\" is healthy; it protects 3 of 3 machines.");
     assert_eq!(of(0, 1, 0), "Cluster \"c\" is ready and waits for first backups; it protects 0 of 1 machine.");
     assert!(of(3, 3, 1).contains("No backup is scheduled on 1 machine"));
     assert!(of(0, 0, 0).contains("no machines"));
-    assert_eq!(headline("c", Verdict::NeedsAttention, None), "Cluster \"c\" works but needs attention.");
+    assert_eq!(headline("c", ClusterVerdict::NeedsAttention, None), "Cluster \"c\" works but needs attention.");
 }
 
 #[test]
@@ -97,7 +102,7 @@ fn headline_calls_no_machine_protected_while_a_storage_is_unreachable() {
     let of = |kind, protected| {
         let issue = HealthIssue { kind, severity: Severity::Critical, text: String::new(), advice: String::new() };
         let cluster_issues = ClusterIssues::from_iter([ClusterIssue::of("main", issue)]);
-        let coverage = Some(Coverage { protected, total: 3, ..Coverage::default() });
+        let coverage = Some(FleetCoverage { protected, total: 3, ..FleetCoverage::default() });
         headline("c", cluster_issues.verdict(coverage), settled_coverage(&cluster_issues, coverage))
     };
     assert_eq!(of(IssueKind::StorageUnreachable, 3), "Cluster \"c\" has a problem that stops some or all backups.");

@@ -1,35 +1,35 @@
 //! The text output of `cluster status`.
 
-use actors_operator::Roster;
+use actors_operator::ClusterRoster;
 use control::{
-    cluster_health::{ClusterIssue, ClusterIssues, Verdict},
-    health::verdict::Coverage,
+    cluster_health::{ClusterIssue, ClusterIssues, ClusterVerdict},
+    health::verdict::FleetCoverage,
 };
-use node_host::{human, text::safe};
+use node_host::{human, text::escape_controls};
 use node_session::{
     command,
     render::{
-        protection::{self, FOLD_HINT, Issue},
+        protection::{self, FOLD_HINT, IssueText},
         space,
     },
     storage,
 };
 use protocol::replicated::IssueKind;
 
-use super::Status;
+use super::ClusterOverview;
 use crate::orchestrator;
 
 /// The overall health, the issues, the orchestrators and the remaining details, separated by empty lines.
-pub(super) fn render(status: &Status, verbose: bool) -> String {
+pub(super) fn render(status: &ClusterOverview, verbose: bool) -> String {
     let coverage = settled_coverage(&status.cluster_issues, status.coverage);
     let headline = headline(&status.roster.keyset.name, status.verdict(), coverage);
     let sections = [
         headline,
-        issues(&status.cluster_issues, &status.client_issues, status.coverage, verbose),
+        issues_section(&status.cluster_issues, &status.client_issues, status.coverage, verbose),
         sheet_reminder(status),
-        storages(status),
-        orchestrators(&status.roster, verbose),
-        details(status, verbose),
+        storages_section(status),
+        orchestrators_table(&status.roster, verbose),
+        details_section(status, verbose),
     ];
     let sections: Vec<&str> =
         sections.iter().map(|section| section.trim_end()).filter(|section| !section.is_empty()).collect();
@@ -38,25 +38,30 @@ pub(super) fn render(status: &Status, verbose: bool) -> String {
 
 /// Withholds a count that an unreachable storage contradicts. This command sees an outage at once, but each orchestrator
 /// first waits out a possible restart before it calls the machines unprotected.
-pub(super) fn settled_coverage(cluster_issues: &ClusterIssues, coverage: Option<Coverage>) -> Option<Coverage> {
+pub(super) fn settled_coverage(
+    cluster_issues: &ClusterIssues,
+    coverage: Option<FleetCoverage>,
+) -> Option<FleetCoverage> {
     let has_outage = cluster_issues.problems().any(|issue| issue.kind == IssueKind::StorageUnreachable);
     coverage.filter(|coverage| !has_outage || coverage.protected == 0)
 }
 
-pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>) -> String {
+pub(super) fn headline(name: &str, verdict: ClusterVerdict, coverage: Option<FleetCoverage>) -> String {
     let health = match verdict {
-        Verdict::Rebuilding => return format!("Cluster {name:?} is being rebuilt; backups are blocked."),
-        Verdict::NoQuorum => return format!("Cluster {name:?} has no quorum; backups are blocked."),
-        Verdict::NoStorage => return format!("Cluster {name:?} has no storage, so nothing can be backed up yet."),
-        Verdict::Failing => "has a problem that stops some or all backups",
-        Verdict::AwaitingBackups => "is ready and waits for first backups",
-        Verdict::Unprotected | Verdict::NeedsAttention => "works but needs attention",
-        Verdict::Healthy => "is healthy",
+        ClusterVerdict::Rebuilding => return format!("Cluster {name:?} is being rebuilt; backups are blocked."),
+        ClusterVerdict::NoQuorum => return format!("Cluster {name:?} has no quorum; backups are blocked."),
+        ClusterVerdict::NoStorage => {
+            return format!("Cluster {name:?} has no storage, so nothing can be backed up yet.");
+        }
+        ClusterVerdict::Failing => "has a problem that stops some or all backups",
+        ClusterVerdict::AwaitingBackups => "is ready and waits for first backups",
+        ClusterVerdict::Unprotected | ClusterVerdict::NeedsAttention => "works but needs attention",
+        ClusterVerdict::Healthy => "is healthy",
     };
     match coverage {
         None => format!("Cluster {name:?} {health}."),
-        Some(Coverage { total: 0, .. }) => format!("Cluster {name:?} {health}; it has no machines to protect."),
-        Some(Coverage { protected, total, manual, .. }) => {
+        Some(FleetCoverage { total: 0, .. }) => format!("Cluster {name:?} {health}; it has no machines to protect."),
+        Some(FleetCoverage { protected, total, manual, .. }) => {
             let protected = human::count(protected);
             let total = human::counted(total, "machine");
             let mut text = format!("Cluster {name:?} {health}; it protects {protected} of {total}.");
@@ -74,25 +79,26 @@ pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>)
 
 /// Lists the problems, warnings and notes. Unless `verbose` is set, it omits the problems that only follow from another
 /// one.
-pub(super) fn issues(
+pub(super) fn issues_section(
     cluster_issues: &ClusterIssues,
-    of_clients: &[Issue],
-    coverage: Option<Coverage>,
+    of_clients: &[IssueText],
+    coverage: Option<FleetCoverage>,
     verbose: bool,
 ) -> String {
     let is_shown = |issue: &&ClusterIssue| verbose || !cluster_issues.is_consequence(issue);
-    let problems = cluster_issues.problems().filter(is_shown).map(|issue| Issue::new("Problem: ", &issue.problem()));
-    let warnings = cluster_issues.warnings().map(|issue| Issue::new("Warning: ", &issue.problem()));
-    let of_cluster: Vec<Issue> = problems.chain(warnings).collect();
+    let problems =
+        cluster_issues.problems().filter(is_shown).map(|issue| IssueText::new("Problem: ", &issue.problem()));
+    let warnings = cluster_issues.warnings().map(|issue| IssueText::new("Warning: ", &issue.problem()));
+    let of_cluster: Vec<IssueText> = problems.chain(warnings).collect();
     let serious = || of_cluster.iter().chain(of_clients);
 
     let mut lines: Vec<String> = serious().map(|issue| issue.paragraph(verbose)).collect();
-    lines.extend(cluster_issues.notes().map(|note| Issue::new("Note: ", &note.problem()).paragraph(verbose)));
+    lines.extend(cluster_issues.notes().map(|note| IssueText::new("Note: ", &note.problem()).paragraph(verbose)));
     if !verbose && serious().any(|issue| !issue.details.is_empty()) {
         lines.push(FOLD_HINT.into());
     }
     let has_no_machines = coverage.is_some_and(|coverage| coverage.total == 0);
-    if cluster_issues.verdict(coverage) == Verdict::Healthy && has_no_machines {
+    if cluster_issues.verdict(coverage) == ClusterVerdict::Healthy && has_no_machines {
         lines.insert(
             0,
             format!(
@@ -105,7 +111,7 @@ pub(super) fn issues(
     lines.join("\n")
 }
 
-fn sheet_reminder(status: &Status) -> String {
+fn sheet_reminder(status: &ClusterOverview) -> String {
     if !status.lacks_sheet {
         return String::new();
     }
@@ -116,22 +122,22 @@ fn sheet_reminder(status: &Status) -> String {
     )
 }
 
-fn storages(status: &Status) -> String {
+fn storages_section(status: &ClusterOverview) -> String {
     let mut lines = Vec::new();
-    for storage in super::storages(&status.roster) {
+    for storage in super::storage_health(&status.roster) {
         lines.push(space::line(&storage));
         lines.extend(space::copy_lines(&storage, status.now));
     }
     lines.join("\n")
 }
 
-fn orchestrators(roster: &Roster, verbose: bool) -> String {
+fn orchestrators_table(roster: &ClusterRoster, verbose: bool) -> String {
     let voters = roster.voters();
     let width = if verbose { 7 } else { 4 };
     let head = ["ORCHESTRATOR", "ADDRESS", "STATE", "CLIENTS", "TERM", "APPLIED", "RECORDS"];
     let mut rows = vec![head.map(String::from).to_vec()];
     for (node, status) in &roster.nodes {
-        let state = orchestrator::state(node, status, voters.contains(&node.id()));
+        let state = orchestrator::state_word(node, status, voters.contains(&node.id()));
         let mut row = vec![node.name.clone(), node.address.clone(), state.into()];
         if let Ok(status) = status {
             row.extend([status.clients_connected, status.term, status.applied, status.records_count].map(human::count));
@@ -144,12 +150,12 @@ fn orchestrators(roster: &Roster, verbose: bool) -> String {
     human::columns(&rows, &[3, 4, 5, 6])
 }
 
-fn details(status: &Status, verbose: bool) -> String {
+fn details_section(status: &ClusterOverview, verbose: bool) -> String {
     // The owner of a single server has no choice to make about it, and a failing ledger backup is an issue.
     let shows_upkeep = verbose || status.roster.nodes.len() > 1;
     let mut lines = Vec::new();
     if shows_upkeep {
-        lines.push(safe(&status.maintenance_advice).into_owned());
+        lines.push(escape_controls(&status.maintenance_advice).into_owned());
     }
     if shows_upkeep
         && let Some(backup) = status.answers.ledger_backup()
@@ -161,7 +167,7 @@ fn details(status: &Status, verbose: bool) -> String {
     }
     if verbose {
         let version = status.answers.cluster_version().map_or_else(|| "unknown".into(), |version| version.to_string());
-        lines.push(format!("Keyset {}, cluster version {version}.", status.roster.record.version().keyset));
+        lines.push(format!("Keyset {}, cluster version {version}.", status.roster.keyset_record.version().keyset));
         lines.extend(status.client_counts.as_ref().map(protection::summary));
     }
     lines.extend(status.pruning.as_ref().map(|pruning| storage::pruning::status_text(pruning, &status.storages)));

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use control::policy::{Layers, Resolved};
-use node_formats::kopia_policy::{Export, Sources, convert};
+use control::policy::{PolicyLayers, ResolvedSettings};
+use node_formats::kopia_policy::{KopiaPolicyExport, SourceGrouping, convert};
 use node_session::render::policy_text;
 use protocol::record::{Layer, Selector};
-use repo::Rules;
+use repo::BackupRules;
 use serde_json::{Value, json};
 
-use super::render;
+use super::render_policy_file;
 
 macro_rules! recorded {
     ($name:literal) => {
@@ -19,41 +19,42 @@ macro_rules! recorded {
 
 /// The converted policies of one host, read back from their files, and all findings.
 struct Outcome {
-    layers: Layers,
+    layers: PolicyLayers,
     findings: Vec<String>,
 }
 
 impl Outcome {
     fn of(export: &Value) -> Self {
-        Self::with(export, Sources::Combined)
+        Self::with(export, SourceGrouping::Combined)
     }
 
-    fn with(export: &Value, mode: Sources) -> Self {
-        Self::in_cluster(&Export::parse(&export.to_string()).unwrap(), mode, "web", &Layer::default())
+    fn with(export: &Value, mode: SourceGrouping) -> Self {
+        Self::in_cluster(&KopiaPolicyExport::parse(&export.to_string()).unwrap(), mode, "web", &Layer::default())
     }
 
     /// Converts recorded policies with --jobs, in a cluster that has the `present` policy.
     fn of_recording(policies: &str, list: Option<&str>, host: &str, present: &str) -> Self {
-        let mut export = Export::parse(policies).unwrap();
+        let mut export = KopiaPolicyExport::parse(policies).unwrap();
         if let Some(list) = list {
             export.add_snapshots(list).unwrap();
         }
-        Self::in_cluster(&export, Sources::AsJobs, host, &policy_text::read(present).unwrap())
+        Self::in_cluster(&export, SourceGrouping::AsJobs, host, &policy_text::read(present).unwrap())
     }
 
-    fn in_cluster(export: &Export, mode: Sources, host: &str, present: &Layer) -> Self {
-        let mut layers = Layers::default();
+    fn in_cluster(export: &KopiaPolicyExport, mode: SourceGrouping, host: &str, present: &Layer) -> Self {
+        let mut layers = PolicyLayers::default();
         let mut findings = Vec::new();
         for mut converted in convert(export, mode, present) {
             let kept = if converted.host.is_none() { present.clone() } else { Layer::default() };
-            let layer = policy_text::read(&render(&mut converted, kept).unwrap()).unwrap();
+            let layer = policy_text::read(&render_policy_file(&mut converted, kept).unwrap()).unwrap();
             match converted.host.as_deref() {
                 None => layers.layers.push((Selector::Cluster, layer)),
                 Some(name) if name == host => layers.layers.push((Selector::Tag(host.into()), layer)),
                 Some(_) => {}
             }
-            findings
-                .extend(converted.findings.0.iter().map(|it| format!("{} {}: {}", it.target, it.setting, it.message)));
+            findings.extend(
+                converted.review_notes.0.iter().map(|it| format!("{} {}: {}", it.target, it.setting, it.message)),
+            );
         }
         Self { layers, findings }
     }
@@ -64,23 +65,29 @@ impl Outcome {
 
     /// The name of each job that has sources, with its values of these fields.
     fn jobs(&self, fields: &[&str]) -> Vec<String> {
-        let describe = |job: control::policy::Job| {
+        let describe = |job: control::policy::PolicyJob| {
             let values = fields.iter().map(|name| job.layers.resolve().texts(name).join(","));
             format!("{} {}", job.name, Vec::from_iter(values).join(" "))
         };
         self.layers.jobs().into_iter().map(describe).collect()
     }
 
-    fn at(&self, path: &str) -> Resolved {
+    fn at(&self, path: &str) -> ResolvedSettings {
         self.layers.resolve_at(Path::new(path))
     }
 
     /// Whether a backup of `source` leaves out the file at `path`.
     fn excludes(&self, source: &str, path: &str) -> bool {
-        let rules = |path: &Path| Rules { patterns: self.layers.resolve_at(path).values().exclude, ..Rules::default() };
+        let rules = |path: &Path| BackupRules {
+            patterns: self.layers.resolve_at(path).values().exclude,
+            ..BackupRules::default()
+        };
         let paths = [Path::new("/").to_owned()].into_iter().chain(self.layers.paths());
-        let all = Rules { path_rules: paths.map(|path| (path.clone(), rules(&path))).collect(), ..Rules::default() };
-        all.pattern_on(Path::new(source), Path::new(path), false).unwrap().is_some_and(|(excludes, _)| excludes)
+        let all = BackupRules {
+            path_rules: paths.map(|path| (path.clone(), rules(&path))).collect(),
+            ..BackupRules::default()
+        };
+        all.deciding_pattern(Path::new(source), Path::new(path), false).unwrap().is_some_and(|(excludes, _)| excludes)
     }
 
     #[track_caller]
@@ -209,7 +216,7 @@ fn paths_with_the_same_schedule_and_retention_become_one_job() {
         "root@web:/etc/ssh": { "files": { "maxFileSize": 1000 } },
         "root@web:/mnt/etc": { "scheduling": { "manual": true } },
     });
-    let outcome = Outcome::with(&export, Sources::AsJobs);
+    let outcome = Outcome::with(&export, SourceGrouping::AsJobs);
     assert_eq!(
         outcome.jobs(&["sources", "schedule", "keep_daily", "keep_yearly"]),
         [
@@ -229,7 +236,7 @@ fn paths_with_the_same_schedule_and_retention_become_one_job() {
 fn a_host_gets_no_jobs_if_it_needs_one_or_too_many() {
     for count in [1, 17] {
         let policy = |days| (format!("root@web:/{days}"), json!({ "retention": { "keepDaily": days } }));
-        let outcome = Outcome::with(&Value::Object((1..=count).map(policy).collect()), Sources::AsJobs);
+        let outcome = Outcome::with(&Value::Object((1..=count).map(policy).collect()), SourceGrouping::AsJobs);
         assert!(outcome.layers.named_jobs().is_empty());
         assert_eq!(outcome.layers.resolve().items("sources").len(), count);
         assert_eq!(outcome.findings.concat().contains("the limit is 16 jobs"), count == 17);
@@ -322,6 +329,6 @@ fn settings_without_an_equivalent_are_listed() {
 #[test]
 fn other_json_is_refused() {
     for text in ["", "[]", "{}", r#"{"retention":{}}"#, r#"{"@web":{"retention":{"keepDaily":-1}}}"#, r#"{"@web":7}"#] {
-        assert!(Export::parse(text).is_err(), "{text}");
+        assert!(KopiaPolicyExport::parse(text).is_err(), "{text}");
     }
 }

@@ -2,25 +2,25 @@
 
 use std::path::{Path, PathBuf};
 
-use node_s3::client::{Address, PLAIN_HTTP_RISK, ProbeResult, Verdict};
+use node_s3::client::{PLAIN_HTTP_RISK, ProbeResult, ProbeVerdict, StorageAddress};
 #[cfg(target_os = "linux")]
 use node_session::remote::SavedLogin;
 use node_session::{
     command,
     error::CliError,
-    home::sheet::Sheet,
+    home::sheet::ClusterSheet,
     options::{args::HomeArgs, value_parsers::label},
     remote::LoginOptions,
     session::OperatorSession,
     settings::is_host,
     storage::{
         args::{BucketArgs, ProvisionArgs},
-        chosen,
-        location::{self, Keys},
-        probe::{self, ProbeResultJson, dangers},
+        find_or_only,
+        location::{self, StorageKeys},
+        probe::{self, ProbeResultJson, risk_warnings},
         storages,
     },
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     limits,
@@ -29,9 +29,9 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::set::{SettingsArgs, SettingsJson};
+use super::set::{CopySettingsArgs, CopySettingsJson};
 #[cfg(target_os = "linux")]
-use super::{add_mounted::Surroundings, disk::Disk, disk_service::DiskService, remote::NewRemote};
+use super::{add_mounted::CopySite, disk::CopyDisk, disk_service::DiskService, remote::NewRemote};
 
 /// Add a copy of a storage: a bucket, another machine's built-in storage, a disk, an SFTP server or a remote of rclone.
 ///
@@ -46,7 +46,7 @@ use super::{add_mounted::Surroundings, disk::Disk, disk_service::DiskService, re
 /// With --remote, this machine mounts the remote with sshfs or rclone, and serves it like such a disk. For SFTP, it
 /// creates an SSH key, which you add to the account, and asks you to confirm the host's key.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<CopyAddReport>("\
 Examples:
   nuthatch storage copy add b2 --endpoint https://s3.example.org/offsite \\
     --credentials-file key --bandwidth 2MB
@@ -56,7 +56,7 @@ Examples:
     --rclone-config ~/.config/rclone/rclone.conf
   nuthatch storage copy add nas --ca-file ca.pem --credentials-file key \\
     --endpoint https://nas.lan:9300/nuthatch/copy"))]
-pub struct Args {
+pub struct CopyAddArgs {
     /// A name for the copy.
     #[arg(value_parser = label)]
     name: String,
@@ -67,17 +67,17 @@ pub struct Args {
     #[arg(long, value_name = "URL", required_unless_present_any = ["dir", "remote"], conflicts_with = "DiskArgs")]
     endpoint: Option<String>,
     /// The mount point of the disk. The copy goes into its subdirectory `nuthatch-copy`.
-    #[arg(long, value_name = "DIR", conflicts_with_all = FOR_BUCKETS)]
+    #[arg(long, value_name = "DIR", conflicts_with_all = BUCKET_OPTIONS)]
     dir: Option<PathBuf>,
     /// The directory on a remote: `sftp://USER@HOST[:PORT]/DIRECTORY` or `rclone:REMOTE:DIRECTORY`.
-    #[arg(long, value_name = "ADDRESS", conflicts_with_all = FOR_BUCKETS, conflicts_with_all = ["dir", "any_dir"])]
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = BUCKET_OPTIONS, conflicts_with_all = ["dir", "any_dir"])]
     remote: Option<String>,
     /// Update the credential, CA or address of an existing copy, or fill it again after it was emptied. With --dir,
     /// the disk that is mounted there becomes that copy. With --remote, it renews the login and the host's key.
     #[arg(long)]
     adopt: bool,
     #[command(flatten)]
-    settings: SettingsArgs,
+    settings: CopySettingsArgs,
     #[command(flatten)]
     home: HomeArgs,
     #[command(flatten, next_help_heading = "S3")]
@@ -91,7 +91,7 @@ pub struct Args {
 }
 
 /// The options that apply only to a bucket.
-const FOR_BUCKETS: [&str; 11] = [
+const BUCKET_OPTIONS: [&str; 11] = [
     "endpoint",
     "bucket",
     "prefix",
@@ -106,23 +106,23 @@ const FOR_BUCKETS: [&str; 11] = [
 ];
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct CopyAddReport {
     name: String,
     repository: String,
     url: String,
     #[serde(flatten)]
-    settings: SettingsJson,
+    settings: CopySettingsJson,
     warnings: Vec<String>,
     checks: Vec<ProbeResultJson>,
 }
 
 /// The location of a new copy.
-pub enum Target {
+pub enum CopyTarget {
     /// A bucket, with the options that complete its address and its credentials.
-    Bucket(Box<(Storage, BucketArgs, Keys)>),
+    Bucket(Box<(Storage, BucketArgs, StorageKeys)>),
     /// A disk of this machine.
     #[cfg(target_os = "linux")]
-    Disk(Disk),
+    Disk(CopyDisk),
     /// An SFTP server or a remote of rclone, which this machine mounts.
     #[cfg(target_os = "linux")]
     Remote(NewRemote),
@@ -146,7 +146,7 @@ pub struct DiskArgs {
     pub no_service: bool,
 }
 
-fn host(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     if is_host(text) { Ok(text.into()) } else { Err("give a host name or an IP address, without a port".into()) }
 }
 
@@ -155,11 +155,11 @@ pub struct NewCopy {
     pub(super) name: String,
     storage: Option<String>,
     pub(super) adopt: bool,
-    settings: SettingsArgs,
+    settings: CopySettingsArgs,
 }
 
 /// A copy that was added.
-pub struct Added {
+pub struct AddedCopy {
     pub(super) location: Location,
     findings: Vec<ProbeResult>,
     /// The result and the next step, for the user.
@@ -168,43 +168,43 @@ pub struct Added {
     pub risks: Vec<String>,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let Args { name, storage, endpoint, dir, remote, adopt, settings, home, options, provision, .. } = args;
+pub async fn run(args: CopyAddArgs, output: CommandOutput) -> Result<(), CliError> {
+    let CopyAddArgs { name, storage, endpoint, dir, remote, adopt, settings, home, options, provision, .. } = args;
     let home_path = home.path()?;
     let endpoint = endpoint.unwrap_or_default();
     let target = match (dir, remote) {
         #[cfg(not(target_os = "linux"))]
         (Some(_), _) | (_, Some(_)) => return Err(CliError::linux_only("a copy on a disk or a remote")),
         #[cfg(target_os = "linux")]
-        (Some(dir), _) => Target::Disk(Disk::check(&dir, args.disk, &home_path)?),
+        (Some(dir), _) => CopyTarget::Disk(CopyDisk::check(&dir, args.disk, &home_path)?),
         #[cfg(target_os = "linux")]
-        (None, Some(address)) => Target::Remote(NewRemote::check(&address, args.login, args.disk)?),
-        (None, None) if matches!(location::parse(&endpoint)?, Address::Directory(_)) => {
+        (None, Some(address)) => CopyTarget::Remote(NewRemote::check(&address, args.login, args.disk)?),
+        (None, None) if matches!(location::parse(&endpoint)?, StorageAddress::Directory(_)) => {
             return Err(CliError::usage(format!("{endpoint} is a directory: give it with --dir")));
         }
         (None, None) => {
             let copy = location::read_storage(&endpoint, &options, &name)?;
-            let keys = Keys::read(&options, &provision)?;
-            Target::Bucket(Box::new((copy, options, keys)))
+            let keys = StorageKeys::read(&options, &provision)?;
+            CopyTarget::Bucket(Box::new((copy, options, keys)))
         }
     };
     let new_copy = NewCopy { name, storage, adopt, settings };
     let (added, sheets_note) = OperatorSession::with(&home, async |session| {
-        Ok((new_copy.add(session, &home_path, target, output).await?, super::sheets_outdated(session)))
+        Ok((new_copy.add(session, &home_path, target, output).await?, super::outdated_sheets_note(session)))
     })
     .await?;
-    let Added { location, findings, summary, .. } = added;
+    let AddedCopy { location, findings, summary, .. } = added;
     let cache_warning = location.settings.has_write_cache().then(|| super::write_cache_warning(&new_copy.name));
-    let report = Report {
+    let report = CopyAddReport {
         name: new_copy.name.clone(),
         repository: location.storage.repository.to_string(),
         url: location.storage.url(),
-        settings: SettingsJson::new(&location.settings),
-        warnings: dangers(&findings).chain(cache_warning).collect(),
+        settings: CopySettingsJson::new(&location.settings),
+        warnings: risk_warnings(&findings).chain(cache_warning).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
     output.result_with_advice(report, || summary);
-    new_copy.settings.warn(output);
+    new_copy.settings.warn_of_short_delay(output);
     output.note(sheets_note);
     Ok(())
 }
@@ -212,7 +212,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 impl NewCopy {
     /// A copy of the only storage, with the default settings.
     pub fn new(name: &str) -> Self {
-        Self { name: name.into(), storage: None, adopt: false, settings: SettingsArgs::default() }
+        Self { name: name.into(), storage: None, adopt: false, settings: CopySettingsArgs::default() }
     }
 
     /// The existing copy with this name, which is to be updated.
@@ -233,40 +233,40 @@ impl NewCopy {
         &self,
         session: &OperatorSession,
         home: &Path,
-        target: Target,
-        output: Output,
-    ) -> Result<Added, CliError> {
+        target: CopyTarget,
+        output: CommandOutput,
+    ) -> Result<AddedCopy, CliError> {
         // No bucket, key or directory is created for a copy that cannot be added.
         let all_storages = storages(session).await?;
-        let (storage, earlier) = self.choose(&all_storages)?;
+        let (storage, earlier) = self.choose_storage(&all_storages)?;
         session.operator.require_copies().await?;
         let (mut copy, options, keys) = match target {
-            Target::Bucket(bucket) => *bucket,
+            CopyTarget::Bucket(bucket) => *bucket,
             #[cfg(target_os = "linux")]
-            Target::Disk(disk) => {
-                let site = Surroundings { storage: &storage, known: &all_storages, earlier, home };
+            CopyTarget::Disk(disk) => {
+                let site = CopySite { storage: &storage, all_storages: &all_storages, adopted_copy: earlier, home };
                 return Box::pin(self.add_mounted(session, site, disk, None, output)).await;
             }
             #[cfg(target_os = "linux")]
-            Target::Remote(remote) => {
+            CopyTarget::Remote(remote) => {
                 let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
                 let old_login = old_service.as_ref().and_then(DiskService::remote).and_then(SavedLogin::of);
-                let site = Surroundings { storage: &storage, known: &all_storages, earlier, home };
+                let site = CopySite { storage: &storage, all_storages: &all_storages, adopted_copy: earlier, home };
                 let added = async {
                     let (disk, mount) = Box::pin(remote.mount(home, old_service.as_ref(), output)).await?;
-                    disk.require_adoptable(site.earlier.as_ref())?;
+                    disk.require_adoptable(site.adopted_copy.as_ref())?;
                     Box::pin(self.add_mounted(session, site, disk, mount, output)).await
                 };
                 let added = added.await;
                 if added.is_err() {
-                    super::remote::resume(old_service.as_ref(), old_login, output).await;
+                    super::remote::resume_earlier_service(old_service.as_ref(), old_login, output).await;
                 }
                 return added;
             }
         };
         let mut others =
             all_storages.iter().flat_map(Storage::locations).filter(|other| other.storage.name != self.name);
-        if let Some(other) = others.find(|other| other.storage.is_at(&copy)) {
+        if let Some(other) = others.find(|other| other.storage.has_same_address(&copy)) {
             return Err(CliError::invalid(format!("{:?} already uses this location", other.storage.name))
                 .hint("A copy needs another bucket, at best at another provider."));
         }
@@ -286,9 +286,9 @@ impl NewCopy {
 
     /// Returns the storage to copy, and with `--adopt` the copy to update. Names are unique in the cluster, so that the
     /// other commands need no storage.
-    fn choose(&self, storages: &[Storage]) -> Result<(Storage, Option<Location>), CliError> {
+    fn choose_storage(&self, storages: &[Storage]) -> Result<(Storage, Option<Location>), CliError> {
         let name = &self.name;
-        match super::among(storages, name) {
+        match super::find_location(storages, name) {
             Some((storage, location)) if location.slot == storage.primary().slot => {
                 return Err(CliError::invalid(format!("{name:?} is the name of a primary")).hint(format!(
                     "Choose another name for the copy. {} updates a primary.",
@@ -300,18 +300,18 @@ impl NewCopy {
                 return Err(CliError::invalid(format!("a copy named {name:?} already exists"))
                     .hint("Choose another name, or add --adopt to update that copy or to fill it again."));
             }
-            None if self.adopt => return Err(super::unknown(name).hint("To add a new copy, leave out --adopt.")),
+            None if self.adopt => return Err(super::no_such_copy(name).hint("To add a new copy, leave out --adopt.")),
             None => {}
         }
         if self.storage.is_none() && storages.len() > 1 {
             return Err(CliError::usage("there are several storages: choose the one to copy with --storage"));
         }
-        let storage = chosen(storages, self.storage.as_deref())?;
+        let storage = find_or_only(storages, self.storage.as_deref())?;
         if storage.copies().len() >= limits::COPIES_MAX {
             return Err(CliError::invalid(format!("a storage can have at most {} copies", limits::COPIES_MAX))
                 .hint(format!("Remove one with {}.", command!("nuthatch storage copy remove"))));
         }
-        if storage.has(StorageFlag::Archive) {
+        if storage.has_flag(StorageFlag::Archive) {
             return Err(CliError::invalid(format!(
                 "{:?} archives its objects, so they cannot be copied",
                 storage.name
@@ -328,8 +328,8 @@ impl NewCopy {
         storage: &Storage,
         (mut copy, credential): (Storage, StorageCredential),
         settings: LocationSettings,
-        output: Output,
-    ) -> Result<Added, CliError> {
+        output: CommandOutput,
+    ) -> Result<AddedCopy, CliError> {
         let _guard = session.home.lock()?;
         copy.repository = storage.repository;
         let checked = session.operator.check_copy(&copy, &credential).await;
@@ -338,16 +338,16 @@ impl NewCopy {
             error.hint("Check the address, and that the credential may put, get and list. Nothing was added.")
         })?;
         let loses_writes =
-            |finding: &&ProbeResult| finding.check == "read_after_write" && finding.verdict == Verdict::Bad;
+            |finding: &&ProbeResult| finding.check == "read_after_write" && finding.verdict == ProbeVerdict::Bad;
         if let Some(broken) = findings.iter().find(loses_writes) {
-            return Err(CliError::denied(format!("{} {} Nothing was added.", broken.found, broken.follows)));
+            return Err(CliError::denied(format!("{} {} Nothing was added.", broken.observation, broken.consequence)));
         }
         // If the locations on the printed sheet are unknown, this call records the current ones. It must come before
         // the copy is added, which that sheet does not show.
-        Sheet::is_missing(session).await?;
+        ClusterSheet::is_missing(session).await?;
         let location = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await?;
-        let mut risks: Vec<String> = dangers(&findings).collect();
-        if location.storage.has(StorageFlag::PlainHttp) {
+        let mut risks: Vec<String> = risk_warnings(&findings).collect();
+        if location.storage.has_flag(StorageFlag::PlainHttp) {
             risks.push(PLAIN_HTTP_RISK.into());
         }
         if location.storage.endpoint == storage.endpoint {
@@ -356,7 +356,7 @@ impl NewCopy {
         if location.settings.remote().is_some() {
             risks.push(format!(
                 "Ransomware on this machine could delete the copy at once. {}",
-                super::list::REMOTE_DELETION
+                super::list::REMOTE_DELETION_NOTE
             ));
         }
         if location.settings.has_write_cache() {
@@ -373,6 +373,6 @@ impl NewCopy {
             location.settings.remote().unwrap_or_else(|| location.storage.url()),
             command!("nuthatch storage copy run {}", self.name).as_written().line()
         );
-        Ok(Added { location, findings, summary, risks })
+        Ok(AddedCopy { location, findings, summary, risks })
     }
 }

@@ -8,9 +8,9 @@ use node_s3::server::test_large_upload;
 use node_session::{
     command,
     error::CliError,
-    remote::{Login, Mount},
+    remote::{RemoteLogin, RemoteMount},
     session::OperatorSession,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     record::{Location, LocationSettings, Storage},
@@ -18,20 +18,20 @@ use protocol::{
 };
 
 use super::{
-    Disk, NewCopy,
-    add::Added,
+    CopyDisk, NewCopy,
+    add::AddedCopy,
     disk_service::DiskService,
-    run::{follow, round_text},
+    run::{follow_round, round_text},
 };
 
 /// The state of the cluster and of this machine that a new copy must fit into.
-pub(super) struct Surroundings<'a> {
+pub(super) struct CopySite<'a> {
     /// The storage to copy.
     pub storage: &'a Storage,
     /// All storages of the cluster.
-    pub known: &'a [Storage],
+    pub all_storages: &'a [Storage],
     /// The copy that is being adopted.
-    pub earlier: Option<Location>,
+    pub adopted_copy: Option<Location>,
     /// The operator's directory.
     pub home: &'a Path,
 }
@@ -41,15 +41,15 @@ impl NewCopy {
     pub(super) async fn add_mounted(
         &self,
         session: &OperatorSession,
-        site: Surroundings<'_>,
-        disk: Disk,
-        mount: Option<Mount>,
-        output: Output,
-    ) -> Result<Added, CliError> {
-        let Surroundings { storage, known: all_storages, earlier, home } = site;
+        site: CopySite<'_>,
+        disk: CopyDisk,
+        mount: Option<RemoteMount>,
+        output: CommandOutput,
+    ) -> Result<AddedCopy, CliError> {
+        let CopySite { storage, all_storages, adopted_copy: earlier, home } = site;
         disk.check_contents(storage, &self.name)?;
         // An existing copy has shown that it works, and must be able to renew its login while it is full.
-        if remote_fs::is_remote(&disk.mount_point) && disk.is_empty() {
+        if remote_fs::is_remote(&disk.mount_point) && disk.has_no_copy() {
             if earlier.is_some() {
                 output.note(
                     "Warning: The remote shows no copy, so all backups will be uploaded again. If you did not empty it, \
@@ -69,7 +69,7 @@ impl NewCopy {
         let added = async {
             let settings = settings_for(&disk, earlier)?;
             service.start(session).await?;
-            self.test_and_submit(session, storage, service.access(&self.name)?, settings, output).await
+            self.test_and_submit(session, storage, service.location_and_credential(&self.name)?, settings, output).await
         };
         let added = Box::pin(added).await;
         let mut added = match added {
@@ -81,7 +81,7 @@ impl NewCopy {
         };
         service.confirm(output).await;
         // A storage that systemd does not run ends with this command, which must therefore wait for the first round.
-        if !service.is_child() {
+        if !service.is_child_process() {
             return Ok(added);
         }
 
@@ -91,8 +91,8 @@ impl NewCopy {
             "{verb} the copy {:?}. If you interrupt this round, {run_command} resumes it.",
             self.name
         ));
-        let state = follow(session, &added.location, CopyRequest::default(), output).await;
-        service.stop().await;
+        let state = follow_round(session, &added.location, CopyRequest::default(), output).await;
+        service.stop_child().await;
         let state = state.map_err(|error| error.hint(format!("The copy was added. Run {run_command} to fill it.")))?;
         let next_step = if disk.remote.is_some() {
             format!(
@@ -110,19 +110,19 @@ impl NewCopy {
 }
 
 /// Fails, with the remote's own reason, unless it can store a pack.
-async fn test_remote(session: &OperatorSession, disk: &Disk, output: Output) -> Result<(), CliError> {
+async fn test_remote(session: &OperatorSession, disk: &CopyDisk, output: CommandOutput) -> Result<(), CliError> {
     output.status("Testing the remote with an upload of the size of a pack.");
     let directory = disk.directory.parent().unwrap_or(&disk.mount_point).to_path_buf();
     let tested = run_blocking(&*session.env().blocking, move || test_large_upload(&directory)).await;
     tested.map_err(|error| {
-        let why = disk.remote.as_ref().and_then(|remote| Login(remote).mount_error());
+        let why = disk.remote.as_ref().and_then(|remote| RemoteLogin(remote).mount_error());
         CliError::invalid(format!("the remote cannot store a pack: {}", why.unwrap_or_else(|| error.to_string())))
             .hint("It must have space, and accept files of 20 MiB with names of 110 bytes. Nothing was added.")
     })
 }
 
 /// The settings of a copy on this disk or remote. An adopted copy keeps its own if it stays of the same kind.
-fn settings_for(disk: &Disk, earlier: Option<Location>) -> Result<LocationSettings, CliError> {
+fn settings_for(disk: &CopyDisk, earlier: Option<Location>) -> Result<LocationSettings, CliError> {
     let earlier = earlier.map(|earlier| earlier.settings);
     if let Some(remote) = &disk.remote {
         // Unlike a disk, a remote is always there, and reading all of it may cost money.

@@ -6,12 +6,12 @@ use std::{
 };
 
 use node_host::text_file;
-use node_s3::server::Access;
+use node_s3::server::AccessFiles;
 use node_session::{
     command,
     error::CliError,
-    remote::{self, Remote},
-    settings::Settings,
+    remote::{self, RemoteWithLogin},
+    settings::NodeSettings,
     storage::{
         location::expand_home,
         read_ca_certificates,
@@ -32,16 +32,16 @@ use super::{DiskArgs, disk_identity::adopt_command};
 pub const SUBDIRECTORY: &str = COPY_SUBDIRECTORY;
 
 /// A directory that has passed the checks.
-pub struct Disk {
+pub struct CopyDisk {
     /// The directory that the built-in storage serves. It need not exist yet.
     pub(super) directory: PathBuf,
     pub(super) mount_point: PathBuf,
     /// The remote that Nuthatch mounts there, if it is one.
-    pub(super) remote: Option<Remote>,
+    pub(super) remote: Option<RemoteWithLogin>,
     pub(super) options: DiskArgs,
 }
 
-impl Disk {
+impl CopyDisk {
     /// Checks that a disk other than the primary's is mounted at `path`. `home` is the operator's directory.
     pub fn check(path: &Path, options: DiskArgs, home: &Path) -> Result<Self, CliError> {
         let path = expand_home(path.into());
@@ -53,14 +53,14 @@ impl Disk {
         }
         // The mount point is the highest ancestor on the same device.
         let mount_point =
-            path.ancestors().take_while(|ancestor| device(ancestor) == device(&path)).last().unwrap_or(&path);
+            path.ancestors().take_while(|ancestor| device_id(ancestor) == device_id(&path)).last().unwrap_or(&path);
         let is_mounted_disk = mount_point == path && path.parent().is_some();
         if !options.any_dir && !is_mounted_disk {
             return Err(CliError::invalid(format!("no disk is mounted at {shown}"))
                 .hint("Mount the disk, and give its mount point. To use this directory all the same, add --any-dir."));
         }
         let configs = [PathBuf::from(STORAGE_CONFIG), home.join("server.toml")];
-        let primaries = configs.iter().filter_map(|config| Some(Settings::load(config).ok()?.storage?.dir));
+        let primaries = configs.iter().filter_map(|config| Some(NodeSettings::load(config).ok()?.storage?.dir));
         let disk = Self { directory: path.join(SUBDIRECTORY), mount_point: mount_point.into(), remote: None, options };
         for primary in primaries {
             disk.refuse_same_disk(&primary)?;
@@ -70,7 +70,7 @@ impl Disk {
 
     /// Fails if the directory of a built-in storage is on this disk.
     pub fn refuse_same_disk(&self, primary: &Path) -> Result<(), CliError> {
-        if self.options.any_dir || device(primary) != device(&self.mount_point) {
+        if self.options.any_dir || device_id(primary) != device_id(&self.mount_point) {
             return Ok(());
         }
         Err(CliError::invalid(format!("the storage in {} is on this disk too", primary.display()))
@@ -83,7 +83,7 @@ impl Disk {
         let (Some(earlier), Some(remote)) = (earlier, &self.remote) else { return Ok(()) };
         let address = remote.address.to_string();
         let current = earlier.settings.remote().unwrap_or_else(|| earlier.storage.url());
-        if address == current || !self.is_empty() {
+        if address == current || !self.has_no_copy() {
             return Ok(());
         }
         Err(CliError::not_found(format!("{address} holds no copy to adopt")).hint(format!(
@@ -93,8 +93,7 @@ impl Disk {
         )))
     }
 
-    /// Whether it has no copy yet.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(super) fn has_no_copy(&self) -> bool {
         matches!(self.marker_file().try_exists(), Ok(false))
     }
 
@@ -115,7 +114,7 @@ impl Disk {
             )));
         }
         // Each disk has a CA of its own, which shows whether it is a location already.
-        let ca = read_ca_certificates(&Access::of(&self.directory).ca_file()).ok();
+        let ca = read_ca_certificates(&AccessFiles::of(&self.directory).ca_file()).ok();
         let mut others = storage.locations().into_iter().filter(|location| location.storage.name != name);
         let Some(same_disk) = others.find(|location| Some(&location.storage.ca_certificates) == ca.as_ref()) else {
             return Ok(());
@@ -133,9 +132,9 @@ impl Disk {
 
 /// Whether a file system other than the root's is mounted at this path.
 pub(super) fn is_mount_point(path: &Path) -> bool {
-    device(path).is_some() && path.parent().is_some_and(|parent| device(parent) != device(path))
+    device_id(path).is_some() && path.parent().is_some_and(|parent| device_id(parent) != device_id(path))
 }
 
-fn device(path: &Path) -> Option<u64> {
+fn device_id(path: &Path) -> Option<u64> {
     path.metadata().map(|metadata| metadata.dev()).ok()
 }

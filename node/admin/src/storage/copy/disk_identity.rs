@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use node_s3::server::{Access, trash};
-use node_session::{advice::Command, command, error::CliError, remote, storage::read_ca_certificates};
+use node_s3::server::{AccessFiles, trash};
+use node_session::{advice::AdvisedCommand, command, error::CliError, remote, storage::read_ca_certificates};
 use protocol::record::{Location, Storage};
 
 use super::disk::is_mount_point;
@@ -11,7 +11,7 @@ use super::disk::is_mount_point;
 /// Fails unless `directory` is on the disk of this copy.
 ///
 /// A user who may not read the directory gets no verdict. The storage then checks its disk when it starts.
-pub(super) fn check(directory: &Path, copy: &Location, storages: &[Storage]) -> Result<(), CliError> {
+pub(super) fn check_disk(directory: &Path, copy: &Location, storages: &[Storage]) -> Result<(), CliError> {
     let name = &copy.storage.name;
     let mount_point = directory.parent().unwrap_or(directory);
     let shown = mount_point.display();
@@ -19,7 +19,7 @@ pub(super) fn check(directory: &Path, copy: &Location, storages: &[Storage]) -> 
     let adopt = adopt_command(name, mount_point);
     let mount_right_disk = format!("Mount the disk of {name:?} there, and run {run}.");
 
-    let ca_file = Access::of(directory).ca_file();
+    let ca_file = AccessFiles::of(directory).ca_file();
     if matches!(ca_file.try_exists(), Ok(false)) {
         return Err(if is_mount_point(mount_point) || directory.exists() {
             CliError::not_found(format!("the disk at {shown} holds no copy")).hint(format!(
@@ -43,7 +43,7 @@ pub(super) fn check(directory: &Path, copy: &Location, storages: &[Storage]) -> 
         return Err(CliError::invalid(format!("the disk at {shown} is the copy {other:?}, not {name:?}"))
             .hint(format!("{mount_right_disk} To update this disk instead, run {}.", run_command(other))));
     }
-    Err(if trash::holds(directory, &copy.storage).unwrap_or(false) {
+    Err(if trash::has_repository(directory, &copy.storage).unwrap_or(false) {
         CliError::invalid(format!("the disk at {shown} is a former copy, not {name:?}"))
             .hint(format!("{mount_right_disk} To use this disk in its place, run {adopt}."))
     } else {
@@ -55,7 +55,7 @@ pub(super) fn check(directory: &Path, copy: &Location, storages: &[Storage]) -> 
 /// Fails if the mounted `directory` of a remote has been emptied, or holds another copy than this one.
 pub(super) fn check_remote(directory: &Path, copy: &Location, address: &str) -> Result<(), CliError> {
     let name = &copy.storage.name;
-    let ca_file = Access::of(directory).ca_file();
+    let ca_file = AccessFiles::of(directory).ca_file();
     let is_emptied = matches!(ca_file.try_exists(), Ok(false));
     if is_emptied
         || read_ca_certificates(&ca_file).is_ok_and(|certificates| certificates != copy.storage.ca_certificates)
@@ -68,7 +68,7 @@ pub(super) fn check_remote(directory: &Path, copy: &Location, address: &str) -> 
     Ok(())
 }
 
-fn run_command(name: &str) -> Command {
+fn run_command(name: &str) -> AdvisedCommand {
     command!("nuthatch storage copy run {}", name)
 }
 

@@ -11,39 +11,39 @@ use std::{
 
 use control::network::addresses;
 use node_s3::{
-    client::Bucket,
-    server::{Access, trash},
+    client::BucketAddress,
+    server::{AccessFiles, trash},
 };
 use node_session::{
-    child::Process,
+    child::ChildNode,
     error::CliError,
-    remote::{Login, Mount, Remote, Supervisor},
+    remote::{MountSupervisor, RemoteLogin, RemoteMount, RemoteWithLogin},
     session::OperatorSession,
-    settings::{Settings, StorageRole},
+    settings::{NodeSettings, StorageRole},
     storage::{
         args::CredentialArgs,
         read_ca_certificates, read_credential,
         recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
     },
     systemd,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::record::{Location, Storage, StorageCredential};
 
 use super::{
-    disk::Disk,
-    disk_unit::{HEADING, Units},
+    disk::CopyDisk,
+    disk_unit::{CopyUnits, GENERATED_HEADING},
     remote,
 };
 
-const PORTS: std::ops::Range<u16> = 9301..9400;
-pub(super) const SYSTEM_CONFIGS: &str = "/etc/nuthatch";
+const DEFAULT_PORTS: std::ops::Range<u16> = 9301..9400;
+pub(super) const SYSTEM_CONFIG_DIR: &str = "/etc/nuthatch";
 /// The file in the data directory by which the storage recognizes its disk, and its name while another disk is adopted.
-const DISK_ID: &str = "storage-id";
-const FORMER_DISK_ID: &str = "storage-id.former";
+const DISK_ID_FILE: &str = "storage-id";
+const FORMER_DISK_ID_FILE: &str = "storage-id.former";
 /// The checks of whether a service listens yet, and the interval between them.
 const START_POLLS: u32 = 300;
-const START_PAUSE: Duration = Duration::from_millis(100);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The configuration of a disk's storage on this machine.
 pub struct DiskService {
@@ -51,31 +51,31 @@ pub struct DiskService {
     data_dir: PathBuf,
     role: StorageRole,
     /// The process, if this command has started it.
-    child: Option<Process>,
+    child: Option<ChildNode>,
     /// The remote, if this command has mounted it. It is dropped after the process.
-    pub mount: Option<Mount>,
-    predecessor: Predecessor,
+    pub mount: Option<RemoteMount>,
+    predecessor: EarlierService,
 }
 
 /// The service that a copy had before this command. It stays usable until the cluster has accepted the disk.
-enum Predecessor {
+enum EarlierService {
     None,
     /// The same configuration, which may have served another disk.
-    Itself,
-    Other(Box<DiskService>),
+    Reused,
+    Replaced(Box<DiskService>),
 }
 
 impl DiskService {
     fn load(config: PathBuf) -> Result<Self, CliError> {
-        let Settings { data_dir, storage, .. } = Settings::load(&config)?;
+        let NodeSettings { data_dir, storage, .. } = NodeSettings::load(&config)?;
         let role = storage.ok_or_else(|| CliError::invalid(format!("{} has no [storage]", config.display())))?;
-        Ok(Self { config, data_dir, role, child: None, mount: None, predecessor: Predecessor::None })
+        Ok(Self { config, data_dir, role, child: None, mount: None, predecessor: EarlierService::None })
     }
 
     /// Finds the service of a copy, if this machine has it. `home` is the operator's directory.
     pub fn find(home: &Path, copy: &Location) -> Option<Self> {
         let port = port_of(copy)?;
-        let configs = [home, Path::new(SYSTEM_CONFIGS)].map(|directory| config_path(directory, port));
+        let configs = [home, Path::new(SYSTEM_CONFIG_DIR)].map(|directory| config_path(directory, port));
         let mut services = configs.into_iter().filter_map(|config| Self::load(config).ok());
         services.find(|service| service.endpoint() == copy.storage.endpoint)
     }
@@ -85,55 +85,55 @@ impl DiskService {
     pub async fn prepare(
         session: &OperatorSession,
         home: &Path,
-        disk: &Disk,
+        disk: &CopyDisk,
         used_endpoints: &[String],
         earlier: Option<Self>,
     ) -> Result<Self, CliError> {
         let Some(earlier) = earlier else { return Self::install(session, home, disk, used_endpoints).await };
         earlier.require_stopped().await?;
-        if !earlier.suits(disk) {
+        if !earlier.is_reusable_for(disk) {
             let service = Self::install(session, home, disk, used_endpoints).await?;
-            return Ok(Self { predecessor: Predecessor::Other(Box::new(earlier)), ..service });
+            return Ok(Self { predecessor: EarlierService::Replaced(Box::new(earlier)), ..service });
         }
         create_directory(disk)?;
-        earlier.enable(disk).await?;
+        earlier.enable_units(disk).await?;
         // Without its disk id, the storage accepts another disk. `roll_back` restores the id.
-        let id_file = earlier.data_dir.join(DISK_ID);
-        match fs::rename(&id_file, earlier.data_dir.join(FORMER_DISK_ID)) {
+        let id_file = earlier.data_dir.join(DISK_ID_FILE);
+        match fs::rename(&id_file, earlier.data_dir.join(FORMER_DISK_ID_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CliError::file("rename", &id_file, &error)),
-            _ => Ok(Self { predecessor: Predecessor::Itself, ..earlier }),
+            _ => Ok(Self { predecessor: EarlierService::Reused, ..earlier }),
         }
     }
 
     /// Removes what is left of the copy's earlier service.
-    pub async fn confirm(&mut self, output: Output) {
-        match std::mem::replace(&mut self.predecessor, Predecessor::None) {
-            Predecessor::None => {}
+    pub async fn confirm(&mut self, output: CommandOutput) {
+        match std::mem::replace(&mut self.predecessor, EarlierService::None) {
+            EarlierService::None => {}
             // Nothing reads this file, so it may stay.
-            Predecessor::Itself => _ = fs::remove_file(self.data_dir.join(FORMER_DISK_ID)),
-            Predecessor::Other(earlier) => earlier.uninstall(output).await,
+            EarlierService::Reused => _ = fs::remove_file(self.data_dir.join(FORMER_DISK_ID_FILE)),
+            EarlierService::Replaced(earlier) => earlier.uninstall(output).await,
         }
     }
 
     /// Undoes `prepare`, so that the copy's earlier disk can be served again.
-    pub async fn roll_back(mut self, output: Output) {
-        if !matches!(self.predecessor, Predecessor::Itself) {
+    pub async fn roll_back(mut self, output: CommandOutput) {
+        if !matches!(self.predecessor, EarlierService::Reused) {
             // The login stays, because the user has authorized its key.
             return self.remove_service(output).await;
         }
-        self.stop().await;
+        self.stop_child().await;
         if let Err(error) = self.require_stopped().await {
             output.note(&format!("Note: {error}"));
         }
-        let id_file = self.data_dir.join(DISK_ID);
-        let restored = fs::rename(self.data_dir.join(FORMER_DISK_ID), &id_file);
+        let id_file = self.data_dir.join(DISK_ID_FILE);
+        let restored = fs::rename(self.data_dir.join(FORMER_DISK_ID_FILE), &id_file);
         if let Some(error) = restored.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             output.note(&format!("Note: {} could not be restored: {error}", id_file.display()));
         }
     }
 
     /// Whether the configuration agrees with the disk's directory and options.
-    fn suits(&self, disk: &Disk) -> bool {
+    fn is_reusable_for(&self, disk: &CopyDisk) -> bool {
         let options = &disk.options;
         let has_address = options.address.as_ref().is_none_or(|address| self.role.names.first() == Some(address));
         let has_port = options.port.is_none_or(|port| port == 0 || port == self.role.listen.port());
@@ -166,14 +166,14 @@ impl DiskService {
     async fn install(
         session: &OperatorSession,
         home: &Path,
-        disk: &Disk,
+        disk: &CopyDisk,
         used_endpoints: &[String],
     ) -> Result<Self, CliError> {
         let is_service = !disk.options.no_service && systemd::has_units(&["nuthatch-copy@.service"]).await;
         if is_service {
             systemd::check_mountable(&disk.directory)?;
         }
-        let config_dir = if is_service { Path::new(SYSTEM_CONFIGS) } else { home };
+        let config_dir = if is_service { Path::new(SYSTEM_CONFIG_DIR) } else { home };
         let host = disk.options.address.clone().or_else(|| own_address(session));
         let host = host.ok_or_else(|| CliError::usage("this machine's address is unknown: give it with --address"))?;
         let listen = choose_port(disk, &host, config_dir, used_endpoints)?;
@@ -187,22 +187,22 @@ impl DiskService {
         // TOML reads the strings of JSON.
         let quoted = |path: &Path| serde_json::Value::from(&*path.to_string_lossy());
         let mut text = format!(
-            "{HEADING}data_dir = {}\nroles = [\"storage\"]\n\n[storage]\nlisten = \"{listen}\"\ndir = {}\n\
+            "{GENERATED_HEADING}data_dir = {}\nroles = [\"storage\"]\n\n[storage]\nlisten = \"{listen}\"\ndir = {}\n\
              names = [\"{host}\"]\n",
             quoted(&data_dir),
             quoted(&disk.directory)
         );
-        if let Some(Remote { address, login_dir }) = &disk.remote {
+        if let Some(RemoteWithLogin { address, login_dir }) = &disk.remote {
             let address = serde_json::Value::from(address.to_string());
             text += &format!("remote = {address}\nremote_login_dir = {}\n", quoted(login_dir));
         }
         systemd::write_config(&config, &text)?;
         let service = Self::load(config)?;
-        service.enable(disk).await?;
+        service.enable_units(disk).await?;
         Ok(service)
     }
 
-    async fn enable(&self, disk: &Disk) -> Result<(), CliError> {
+    async fn enable_units(&self, disk: &CopyDisk) -> Result<(), CliError> {
         let Some(units) = self.units() else { return Ok(()) };
         units.enable(disk).await
     }
@@ -218,7 +218,7 @@ impl DiskService {
     }
 
     /// The remote that it mounts.
-    pub fn remote(&self) -> Option<&Remote> {
+    pub fn remote(&self) -> Option<&RemoteWithLogin> {
         self.role.remote.as_ref()
     }
 
@@ -228,7 +228,7 @@ impl DiskService {
             return Some(format!("`journalctl -u nuthatch-remote@{}` has its errors.", self.role.listen.port()));
         }
         let (Some(remote), Some(_)) = (self.remote(), &self.mount) else { return None };
-        Some(format!("Its last error was: {}.", Login(remote).mount_error()?))
+        Some(format!("Its last error was: {}.", RemoteLogin(remote).mount_error()?))
     }
 
     /// Whether systemd runs it.
@@ -236,18 +236,18 @@ impl DiskService {
         self.units().is_some()
     }
 
-    fn units(&self) -> Option<Units> {
-        let is_service = self.config.parent() == Some(Path::new(SYSTEM_CONFIGS));
-        is_service.then(|| Units::new(self.role.listen.port(), self.role.remote.is_some()))
+    fn units(&self) -> Option<CopyUnits> {
+        let is_service = self.config.parent() == Some(Path::new(SYSTEM_CONFIG_DIR));
+        is_service.then(|| CopyUnits::new(self.role.listen.port(), self.role.remote.is_some()))
     }
 
     fn endpoint(&self) -> String {
-        endpoint(self.role.names.first().map_or("localhost", String::as_str), self.role.listen.port())
+        https_endpoint(self.role.names.first().map_or("localhost", String::as_str), self.role.listen.port())
     }
 
     /// Whether the storage is running.
     pub fn is_listening(&self) -> bool {
-        TcpStream::connect_timeout(&self.role.listen, START_PAUSE).is_ok()
+        TcpStream::connect_timeout(&self.role.listen, START_POLL_INTERVAL).is_ok()
     }
 
     /// Mounts the remote, if it has one.
@@ -259,7 +259,7 @@ impl DiskService {
             return units.start_mount().await;
         }
         if self.mount.is_none() {
-            self.mount = Mount::of_copy(remote, point, Supervisor::Command).await?;
+            self.mount = RemoteMount::of_copy(remote, point, MountSupervisor::Command).await?;
         }
         Ok(())
     }
@@ -277,8 +277,8 @@ impl DiskService {
             ))
             .hint("Mount it there, and run this command again."));
         }
-        let Some(Units { storage: unit, .. }) = self.units() else {
-            self.child = Some(Process::start("the disk's storage", &self.config, false, ["serving "]).await?.0);
+        let Some(CopyUnits { storage: unit, .. }) = self.units() else {
+            self.child = Some(ChildNode::start("the disk's storage", &self.config, false, ["serving "]).await?.0);
             return Ok(());
         };
         systemd::run("systemctl", &["start", &unit]).await?;
@@ -286,39 +286,40 @@ impl DiskService {
             if self.is_listening() {
                 return Ok(());
             }
-            session.env().clock.sleep(START_PAUSE).await;
+            session.env().clock.sleep(START_POLL_INTERVAL).await;
         }
         Err(CliError::internal("the disk's storage has not started").hint(format!("`journalctl -u {unit}` says why.")))
     }
 
     /// The location and the credential of the started storage.
-    pub fn access(&self, name: &str) -> Result<(Storage, StorageCredential), CliError> {
-        let access = Access::of(&self.role.dir);
-        let bucket = Bucket {
+    pub fn location_and_credential(&self, name: &str) -> Result<(Storage, StorageCredential), CliError> {
+        let access = AccessFiles::of(&self.role.dir);
+        let bucket = BucketAddress {
             endpoint: self.endpoint(),
             name: BUILT_IN_BUCKET.into(),
             prefix: BUILT_IN_PREFIX.into(),
             virtual_host: false,
         };
-        let storage = Storage { ca_certificates: read_ca_certificates(&access.ca_file())?, ..bucket.storage(name) };
+        let storage =
+            Storage { ca_certificates: read_ca_certificates(&access.ca_file())?, ..bucket.into_storage(name) };
         let file = CredentialArgs { credentials_file: Some(access.credentials_file()), ..Default::default() };
         Ok((storage, read_credential(&file)?))
     }
 
     /// Whether the storage ends with this command.
-    pub fn is_child(&self) -> bool {
+    pub fn is_child_process(&self) -> bool {
         self.child.is_some()
     }
 
     /// Stops the child process, if there is one.
-    pub async fn stop(&mut self) {
+    pub async fn stop_child(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.stop().await;
         }
     }
 
     /// Stops the storage, and removes its configuration and its login. The disk is not touched.
-    pub async fn uninstall(self, output: Output) {
+    pub async fn uninstall(self, output: CommandOutput) {
         let login = self.role.remote.clone().zip(self.config.parent().map(Path::to_path_buf));
         self.remove_service(output).await;
         if let Some((remote, config_dir)) = login {
@@ -327,10 +328,10 @@ impl DiskService {
     }
 
     /// Stops the storage, and removes its units and configuration, but not its login. Failures are only printed.
-    async fn remove_service(mut self, output: Output) {
-        self.stop().await;
+    async fn remove_service(mut self, output: CommandOutput) {
+        self.stop_child().await;
         // The data directory remembers the disk, and would make the next copy on this port refuse another.
-        let mut files = vec![self.data_dir.join(DISK_ID), self.config.clone()];
+        let mut files = vec![self.data_dir.join(DISK_ID_FILE), self.config.clone()];
         if let Some(units) = self.units() {
             if let Err(error) = units.disable().await {
                 return output.note(&format!("Note: The disk's service is still installed: {error}"));
@@ -350,7 +351,7 @@ pub(super) fn port_of(location: &Location) -> Option<u16> {
     location.storage.endpoint.rsplit(':').next()?.parse().ok()
 }
 
-fn create_directory(disk: &Disk) -> Result<(), CliError> {
+fn create_directory(disk: &CopyDisk) -> Result<(), CliError> {
     let created = node_host::private_dir(&disk.directory).and_then(|()| trash::mark_removable(&disk.directory));
     created.map_err(|error| CliError::file("write to", &disk.directory, &error))
 }
@@ -359,14 +360,14 @@ fn config_path(directory: &Path, port: u16) -> PathBuf {
     directory.join(format!("copy-{port}.toml"))
 }
 
-fn endpoint(host: &str, port: u16) -> String {
+fn https_endpoint(host: &str, port: u16) -> String {
     if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") }
 }
 
 /// The address from which this machine reaches an orchestrator, or that orchestrator's name if it runs here.
 fn own_address(session: &OperatorSession) -> Option<String> {
     let trust = session.operator.trust();
-    let mut orchestrator_addresses = trust.addresses.iter().flat_map(|list| addresses::each(list));
+    let mut orchestrator_addresses = trust.addresses.iter().flat_map(|list| addresses::split_list(list));
     orchestrator_addresses.find_map(|address| {
         let peer = address.to_socket_addrs().ok()?.next()?;
         // Only an address of this machine can be bound.
@@ -382,14 +383,19 @@ fn own_address(session: &OperatorSession) -> Option<String> {
 }
 
 /// Chooses the address to listen on. An unplugged disk keeps its port, and an interrupted `add` gets its own again.
-fn choose_port(disk: &Disk, host: &str, config_dir: &Path, used_endpoints: &[String]) -> Result<SocketAddr, CliError> {
+fn choose_port(
+    disk: &CopyDisk,
+    host: &str,
+    config_dir: &Path,
+    used_endpoints: &[String],
+) -> Result<SocketAddr, CliError> {
     let ip = match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,
         Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
         _ => Ipv6Addr::UNSPECIFIED.into(),
     };
     let try_port = |port: u16| match DiskService::load(config_path(config_dir, port)) {
-        _ if used_endpoints.contains(&endpoint(host, port)) => None,
+        _ if used_endpoints.contains(&https_endpoint(host, port)) => None,
         Ok(existing) => {
             let is_interrupted_add =
                 existing.role.dir == disk.directory && !used_endpoints.contains(&existing.endpoint());
@@ -399,7 +405,7 @@ fn choose_port(disk: &Disk, host: &str, config_dir: &Path, used_endpoints: &[Str
     };
     let chosen = match disk.options.port {
         Some(port) => try_port(port),
-        None => PORTS.into_iter().find_map(try_port),
+        None => DEFAULT_PORTS.into_iter().find_map(try_port),
     };
     chosen.ok_or_else(|| CliError::invalid("the TCP port for the disk is in use: choose another with --port"))
 }

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use node_session::{error::CliError, systemd};
 
-use super::disk::Disk;
+use super::disk::CopyDisk;
 
-pub const HEADING: &str = "# Written by `nuthatch storage copy add`.\n";
+pub const GENERATED_HEADING: &str = "# Written by `nuthatch storage copy add`.\n";
 
 /// The names of the units.
-pub struct Units {
+pub struct CopyUnits {
     pub storage: String,
     mount: Option<String>,
 }
 
-impl Units {
+impl CopyUnits {
     pub fn new(port: u16, is_remote: bool) -> Self {
         Self {
             storage: format!("nuthatch-copy@{port}.service"),
@@ -23,13 +23,13 @@ impl Units {
     }
 
     /// Ties the storage to the disk's mount and to the owner of its directory.
-    pub async fn enable(&self, disk: &Disk) -> Result<(), CliError> {
+    pub async fn enable(&self, disk: &CopyDisk) -> Result<(), CliError> {
         let user = match &self.mount {
             // The remote's files belong to its account, whichever user writes them here.
             Some(_) => systemd::service_user().await.unwrap_or_default(),
             None => systemd::storage_user(&disk.directory).await,
         };
-        systemd::write_config(&self.drop_in_path(), &self.drop_in(disk, user))?;
+        systemd::write_config(&self.drop_in_path(), &self.drop_in_text(disk, user))?;
         systemd::run("systemctl", &["daemon-reload"]).await?;
         self.systemctl(&["enable"]).await
     }
@@ -67,10 +67,10 @@ impl Units {
     }
 
     /// The settings that start and stop the sandboxed unit with its mount, and let it write there.
-    fn drop_in(&self, disk: &Disk, (uid, gid): (u32, u32)) -> String {
+    fn drop_in_text(&self, disk: &CopyDisk, (uid, gid): (u32, u32)) -> String {
         let path = disk.directory.to_string_lossy().replace('%', "%%");
         let mount = self.mount.clone().or_else(|| systemd::mount_unit(&disk.mount_point));
-        let mut text = HEADING.to_owned();
+        let mut text = GENERATED_HEADING.to_owned();
         if let Some(mount) = &mount {
             text += &format!("[Unit]\nBindsTo={mount}\nAfter={mount}\n\n");
         }
@@ -93,8 +93,9 @@ mod tests {
     fn the_service_starts_and_stops_with_its_mount() {
         let text = |mount_point: &str, is_remote| {
             let directory = Path::new(mount_point).join("nuthatch-copy");
-            let disk = Disk { directory, mount_point: mount_point.into(), remote: None, options: Default::default() };
-            Units::new(9301, is_remote).drop_in(&disk, (7, 8))
+            let disk =
+                CopyDisk { directory, mount_point: mount_point.into(), remote: None, options: Default::default() };
+            CopyUnits::new(9301, is_remote).drop_in_text(&disk, (7, 8))
         };
         for line in [r"BindsTo=mnt-5\x25.mount", r"WantedBy=mnt-5\x25.mount", r#"BindPaths="/mnt/5%%/nuthatch-copy""#] {
             assert!(text("/mnt/5%", false).lines().any(|found| found == line), "{line}");

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use control::advice::sentences::is_copy_full;
 use node_host::human;
 use node_session::{
-    advice::Command,
+    advice::AdvisedCommand,
     command,
     error::CliError,
-    lookup::choose::{self, Preview},
+    lookup::choose::{self, PreviewJson},
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     record::Location,
@@ -25,13 +25,13 @@ use serde::Serialize;
 
 use super::{
     change_settings,
-    local_disk::LocalDisk,
-    run::{follow, round_text},
+    local_disk::LocalCopyDisk,
+    run::{follow_round, round_text},
     waive_delay,
 };
-use crate::storage::free::{RUNS_MAX, measure_safely, total, trash::Trash};
+use crate::storage::free::{PRUNE_RUNS_MAX, measure_safely, sum_over_domains, trash::LocalTrash};
 
-const TRASH_ELSEWHERE: &str = "Deleted objects may still take their space. For a built-in storage, add --config FILE, \
+const TRASH_ELSEWHERE_NOTE: &str = "Deleted objects may still take their space. For a built-in storage, add --config FILE, \
     or run `nuthatch node empty-trash --config FILE` on its machine. For a versioned bucket, remove the old versions at \
     the provider.";
 
@@ -41,10 +41,10 @@ const TRASH_ELSEWHERE: &str = "Deleted objects may still take their space. For a
 /// the second step deletes everything that the primary has pruned. The copy never gives up a snapshot that the primary
 /// still has. Without --yes, this only shows what would happen.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<CopyFreeReport>>("\
 Example:
   nuthatch storage copy free usb --yes"))]
-pub struct Args {
+pub struct CopyFreeArgs {
     /// The name of the copy.
     name: String,
     /// The configuration file of the built-in storage that holds the copy. A disk of this machine needs none.
@@ -61,7 +61,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct CopyFreeReport {
     acted: bool,
     name: String,
     /// The size of the repository in the primary.
@@ -71,25 +71,25 @@ struct Report {
     bytes_freed: u64,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| Box::pin(free(session, &args, output)).await).await
+pub async fn run(args: CopyFreeArgs, output: CommandOutput) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| Box::pin(free_copy(session, &args, output)).await).await
 }
 
-async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+async fn free_copy(session: &OperatorSession, args: &CopyFreeArgs, output: CommandOutput) -> Result<(), CliError> {
     let name = &args.name;
-    let (storage, copy) = super::named(session, name).await?;
+    let (storage, copy) = super::fetch_location(session, name).await?;
     let free_primary = command!("nuthatch storage free {}", storage.name);
     if copy.slot == storage.primary().slot {
         return Err(CliError::invalid(format!("{name:?} is the primary")).hint(format!("Run {free_primary}.")));
     }
     let home = args.home.path()?;
-    let mut disk = LocalDisk::find(session, &home, &copy).await?;
-    let trash = Trash::find(&copy, args.config.as_deref().or(disk.config()), &home)?;
+    let mut disk = LocalCopyDisk::find(session, &home, &copy).await?;
+    let trash = LocalTrash::find(&copy, args.config.as_deref().or(disk.config()), &home)?;
     let options = PruneOptions::default();
     let stops_at_damage = !args.irreversible;
     let measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
-    let bytes_needed = total(&measured, |usage| usage.stored);
-    let capacity = trash.as_ref().map(Trash::capacity).transpose()?.flatten();
+    let bytes_needed = sum_over_domains(&measured, |usage| usage.stored);
+    let capacity = trash.as_ref().map(LocalTrash::disk_capacity).transpose()?.flatten();
 
     // A copy that cannot become complete keeps the snapshots that it has.
     let too_small = match capacity {
@@ -99,29 +99,30 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
         _ => None,
     };
     let may_waive_delay = too_small.is_none();
-    let mut report = Report { acted: true, name: name.clone(), bytes_needed, bytes_capacity: capacity, bytes_freed: 0 };
+    let mut report =
+        CopyFreeReport { acted: true, name: name.clone(), bytes_needed, bytes_capacity: capacity, bytes_freed: 0 };
     let would = describe_steps(name, trash.as_ref(), may_waive_delay, bytes_needed).await?;
-    if !choose::decided(output, args.yes, &would, &report) {
+    if !choose::proceed_or_preview(output, args.yes, &would, &report) {
         if let Some(error) = &too_small {
             output.note(&format!("Warning: This will not be enough, because {error}"));
         }
         if trash.is_none() {
-            output.note(&format!("Note: {TRASH_ELSEWHERE}"));
+            output.note(&format!("Note: {TRASH_ELSEWHERE_NOTE}"));
         }
         return Ok(());
     }
 
-    let mut freeing = Freeing { session, copy: &copy, trash: trash.as_ref(), output, freed: 0 };
+    let mut freeing = CopyCleanup { session, copy: &copy, trash: trash.as_ref(), output, bytes_freed: 0 };
     let steps = freeing.take_steps(may_waive_delay);
     let Some(state) = disk.serve(session, Box::pin(steps)).await? else {
         return Err(too_small.unwrap_or_else(|| still_full_error(name, &disk, trash.is_some())));
     };
-    report.bytes_freed = freeing.freed;
-    disk.warn(output);
+    report.bytes_freed = freeing.bytes_freed;
+    disk.warn_of_write_cache(output);
     output.result_with_advice(report, || {
         let verb = if trash.is_some() { "Freed" } else { "Deleted" };
-        let unmount = disk.parting_line().map(|line| format!("\n{line}")).unwrap_or_default();
-        format!("{verb} {}.\n{}{unmount}", human::bytes(freeing.freed), round_text(name, &state))
+        let unmount = disk.unmount_hint().map(|line| format!("\n{line}")).unwrap_or_default();
+        format!("{verb} {}.\n{}{unmount}", human::bytes(freeing.bytes_freed), round_text(name, &state))
     });
     Ok(())
 }
@@ -129,13 +130,13 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
 /// The preview. `needed` is the size of the repository in the primary.
 async fn describe_steps(
     name: &str,
-    trash: Option<&Trash>,
+    trash: Option<&LocalTrash>,
     may_waive_delay: bool,
     needed: u64,
 ) -> Result<Vec<String>, CliError> {
     let mut would = vec![format!("delete the pruned data whose delay has passed from {name:?}")];
     if let Some(trash) = trash {
-        let size = human::bytes(trash.contents().await?.own);
+        let size = human::bytes(trash.contents().await?.own_bytes);
         would.push(format!("empty its trash, which holds {size}, so that no deletion there can be undone"));
     }
     if may_waive_delay {
@@ -149,7 +150,13 @@ async fn describe_steps(
     Ok(would)
 }
 
-fn too_small_error(name: &str, disk: &LocalDisk, needed: u64, capacity: u64, free_primary: &Command) -> CliError {
+fn too_small_error(
+    name: &str,
+    disk: &LocalCopyDisk,
+    needed: u64,
+    capacity: u64,
+    free_primary: &AdvisedCommand,
+) -> CliError {
     let sizes = format!("the primary keeps {}, and the disk can hold {}", human::bytes(needed), human::bytes(capacity));
     let enlarge = match disk.adopt_command(name) {
         Some(adopt) => format!("mount a larger disk and run {adopt}"),
@@ -159,48 +166,48 @@ fn too_small_error(name: &str, disk: &LocalDisk, needed: u64, capacity: u64, fre
         .hint(format!("Remove other files from the disk, keep less with {free_primary}, or {enlarge}."))
 }
 
-fn still_full_error(name: &str, disk: &LocalDisk, has_trash: bool) -> CliError {
+fn still_full_error(name: &str, disk: &LocalCopyDisk, has_trash: bool) -> CliError {
     let hint = match disk.adopt_command(name) {
         Some(adopt) => format!("Remove other files from the disk, or format it and fill it again with {adopt}."),
         None if has_trash => "Remove other files from its disk, or enlarge it. Then run this command again.".into(),
-        None => format!("{TRASH_ELSEWHERE} Or enlarge the copy. Then run this command again."),
+        None => format!("{TRASH_ELSEWHERE_NOTE} Or enlarge the copy. Then run this command again."),
     };
     CliError::invalid(format!("the copy {name:?} is still full")).hint(hint)
 }
 
 /// The time for which a copy keeps the data that the primary has pruned.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Delay {
+enum DeletionDelay {
     Kept,
     Waived,
 }
 
 /// The work on a copy whose storage is running.
-struct Freeing<'a> {
+struct CopyCleanup<'a> {
     session: &'a OperatorSession,
     copy: &'a Location,
-    trash: Option<&'a Trash>,
-    output: Output,
+    trash: Option<&'a LocalTrash>,
+    output: CommandOutput,
     /// The bytes that have left the trash or, without one, that were deleted.
-    freed: u64,
+    bytes_freed: u64,
 }
 
-impl Freeing<'_> {
+impl CopyCleanup<'_> {
     /// Empties the trash and sweeps, first with the copy's delay and then, if necessary and allowed, without it.
     /// Returns the state of the complete copy, or `None` if it is still full.
     async fn take_steps(&mut self, may_waive_delay: bool) -> Result<Option<LocationState>, CliError> {
         if let Some(trash) = self.trash {
-            self.freed += trash.empty().await?;
+            self.bytes_freed += trash.empty().await?;
         }
-        let state = self.sweep_until_complete(Delay::Kept).await?;
+        let state = self.sweep_until_complete(DeletionDelay::Kept).await?;
         // Deleted objects keep their space in a trash that is out of reach, so deleting more may be needless.
-        let awaits_trash = self.trash.is_none() && self.freed > 0;
+        let awaits_trash = self.trash.is_none() && self.bytes_freed > 0;
         if state.is_some() || awaits_trash || !may_waive_delay {
             return Ok(state);
         }
 
         // The waiver is withdrawn even if the sweeps fail.
-        let state = self.sweep_until_complete(Delay::Waived).await;
+        let state = self.sweep_until_complete(DeletionDelay::Waived).await;
         let withdrawn = change_settings(self.session, self.copy, |settings| settings.with_waiver(None)).await;
         let state = state?;
         withdrawn?;
@@ -209,21 +216,22 @@ impl Freeing<'_> {
 
     /// Sweeps and empties the trash in turn, because each round brings repacked data, after which more old packs can
     /// go. Returns the state of the complete copy, or `None` if it stays full.
-    async fn sweep_until_complete(&mut self, delay: Delay) -> Result<Option<LocationState>, CliError> {
-        for _ in 0..RUNS_MAX {
-            if delay == Delay::Waived {
+    async fn sweep_until_complete(&mut self, delay: DeletionDelay) -> Result<Option<LocationState>, CliError> {
+        for _ in 0..PRUNE_RUNS_MAX {
+            if delay == DeletionDelay::Waived {
                 waive_delay(self.session, self.copy).await?;
             }
-            let previous_sweep = self.state().await?.sweep;
-            let round = follow(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
-            let after = self.state().await?;
+            let previous_sweep = self.location_state().await?.sweep;
+            let round =
+                follow_round(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
+            let after = self.location_state().await?;
             let is_full = after.answer.is_some_and(|error| is_copy_full(&self.copy.storage.name, &error));
             // A full copy fails its round, but its sweep may still have made space for the next one.
             let complete_state = if is_full { round.ok() } else { Some(round?) };
 
             let new_sweep = after.sweep.filter(|sweep| Some(sweep) != previous_sweep.as_ref());
             let bytes_deleted = new_sweep.map_or(0, |sweep| sweep.bytes);
-            self.freed += match self.trash {
+            self.bytes_freed += match self.trash {
                 Some(trash) => trash.empty().await?,
                 None => bytes_deleted,
             };
@@ -234,7 +242,7 @@ impl Freeing<'_> {
         Ok(None)
     }
 
-    async fn state(&self) -> Result<LocationState, CliError> {
+    async fn location_state(&self) -> Result<LocationState, CliError> {
         Ok(self.session.operator.location_state(self.copy.storage.repository, self.copy.slot).await?)
     }
 }

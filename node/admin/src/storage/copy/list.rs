@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use control::copies::{age_secs, is_incomplete, is_late};
-use node_host::{human, text::safe};
+use node_host::{human, text::escape_controls};
 use node_session::{
     command,
     error::CliError,
-    home::sheet::Sheet,
+    home::sheet::ClusterSheet,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     record::LocationSettings,
@@ -21,19 +21,19 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::set::{self, SettingsJson};
+use super::set::{self, CopySettingsJson};
 use crate::sheet::save_or_confirm;
 
 /// The limit of a remote's trash, and the remedy.
-pub(super) const REMOTE_DELETION: &str = "The trash stops only the cluster: root on the server has the remote's login. \
+pub(super) const REMOTE_DELETION_NOTE: &str = "The trash stops only the cluster: root on the server has the remote's login. \
     Turn on the provider's snapshots.";
 
 /// Show the copies with their age, progress, last check and protection against deletion.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<CopyListReport>("\
 Example:
   nuthatch storage copy list"))]
-pub struct Args {
+pub struct CopyListArgs {
     /// The earlier spelling of `nuthatch sheet`.
     #[arg(long, hide = true)]
     sheet: bool,
@@ -48,7 +48,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct CopyListReport {
     primaries: Vec<LocationJson>,
     copies: Vec<LocationJson>,
     sheet: Option<String>,
@@ -64,18 +64,18 @@ struct LocationJson {
     age_seconds: Option<u64>,
     late: bool,
     #[serde(flatten)]
-    settings: SettingsJson,
+    settings: CopySettingsJson,
     #[serde(flatten)]
-    state: StateJson,
+    state: LocationStateJson,
 }
 
 /// A location's state in JSON output.
 #[derive(Serialize, JsonSchema)]
-pub struct StateJson {
-    round: Option<RoundJson>,
-    progress: Option<ProgressJson>,
+pub struct LocationStateJson {
+    round: Option<CopyRoundJson>,
+    progress: Option<CopyProgressJson>,
     error: Option<String>,
-    check: Option<CheckJson>,
+    check: Option<CopySweepJson>,
     read_ms: Option<u64>,
     repaired: u64,
     deletion: Option<&'static str>,
@@ -86,7 +86,7 @@ pub struct StateJson {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct RoundJson {
+struct CopyRoundJson {
     began_ms: u64,
     ended_ms: u64,
     objects_sent: u64,
@@ -97,7 +97,7 @@ struct RoundJson {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ProgressJson {
+struct CopyProgressJson {
     phase: &'static str,
     bytes: u64,
     bytes_total: u64,
@@ -105,7 +105,7 @@ struct ProgressJson {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct CheckJson {
+struct CopySweepJson {
     at_ms: u64,
     snapshots: u64,
     objects_deleted: u64,
@@ -113,10 +113,10 @@ struct CheckJson {
     problem: Option<String>,
 }
 
-impl StateJson {
+impl LocationStateJson {
     pub fn new(state: &LocationState, settings: &LocationSettings) -> Self {
         Self {
-            round: state.round.map(|round| RoundJson {
+            round: state.round.map(|round| CopyRoundJson {
                 began_ms: round.began.0,
                 ended_ms: round.ended.0,
                 objects_sent: round.objects,
@@ -125,14 +125,14 @@ impl StateJson {
                 objects_damaged: round.damaged,
                 bytes_stored: round.stored,
             }),
-            progress: state.progress.map(|progress| ProgressJson {
+            progress: state.progress.map(|progress| CopyProgressJson {
                 phase: progress.phase.name(),
                 bytes: progress.bytes,
                 bytes_total: progress.bytes_total,
                 remaining_seconds: progress.remaining_secs(),
             }),
             error: state.error.as_ref().map(|error| error.message.clone()),
-            check: state.sweep.as_ref().map(|sweep| CheckJson {
+            check: state.sweep.as_ref().map(|sweep| CopySweepJson {
                 at_ms: sweep.at.0,
                 snapshots: sweep.snapshots,
                 objects_deleted: sweep.objects,
@@ -143,7 +143,7 @@ impl StateJson {
             locked_until_ms: state.locks().and_then(|locks| locks.until).map(|until| until.0),
             read_ms: state.scrub.completed.map(|at| at.0),
             repaired: state.repairs.map_or(0, |repairs| repairs.total),
-            deletion: protection(state, settings).map(|protection| match protection {
+            deletion: delete_protection(state, settings).map(|protection| match protection {
                 DeleteProtection::Delayed => "delayed",
                 DeleteProtection::Immediate(_) => "immediate",
                 DeleteProtection::Refused(_) => "refused",
@@ -152,21 +152,21 @@ impl StateJson {
     }
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: CopyListArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let storages = session.operator.copies().await?;
         let now = session.env().clock.now();
-        let sheet = if args.sheet { Some(Sheet::of(session).await?.text()) } else { None };
+        let sheet = if args.sheet { Some(ClusterSheet::of(session).await?.text()) } else { None };
         let sheet_result = save_or_confirm(session, args.page.as_deref(), args.confirm.as_deref()).await?;
         let sheet_output = sheet.clone().or(sheet_result);
-        let sheet_missing = Sheet::is_missing(session).await?;
-        let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet, sheet_missing };
+        let sheet_missing = ClusterSheet::is_missing(session).await?;
+        let mut report = CopyListReport { primaries: Vec::new(), copies: Vec::new(), sheet, sheet_missing };
         let mut sections = Vec::new();
         for storage in &storages {
-            report.primaries.push(object(storage, &storage.primary, now));
-            report.copies.extend(storage.copies.iter().map(|copy| object(storage, copy, now)));
-            sections.push(section(storage, &storage.primary, now));
-            sections.extend(storage.copies.iter().map(|copy| section(storage, copy, now)));
+            report.primaries.push(location_json(storage, &storage.primary, now));
+            report.copies.extend(storage.copies.iter().map(|copy| location_json(storage, copy, now)));
+            sections.push(location_section(storage, &storage.primary, now));
+            sections.extend(storage.copies.iter().map(|copy| location_section(storage, copy, now)));
         }
         if report.copies.is_empty() {
             sections.push(format!(
@@ -180,7 +180,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     .await
 }
 
-fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> LocationJson {
+fn location_json(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> LocationJson {
     let is_copy = location.slot != storage.primary.slot;
     LocationJson {
         name: location.name.clone(),
@@ -188,17 +188,17 @@ fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -
         url: location.url.clone(),
         age_seconds: if is_copy { age_secs(location, now) } else { None },
         late: is_copy && is_late(location, now),
-        settings: SettingsJson::new(&location.settings),
-        state: StateJson::new(&location.state, &location.settings),
+        settings: CopySettingsJson::new(&location.settings),
+        state: LocationStateJson::new(&location.state, &location.settings),
     }
 }
 
-fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> String {
+fn location_section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> String {
     let is_primary = location.slot == storage.primary.slot;
     let role = if is_primary { "the primary" } else { "a copy" };
-    let mut text = format!("{}: {role} of the storage {:?}", safe(&location.name), storage.name);
+    let mut text = format!("{}: {role} of the storage {:?}", escape_controls(&location.name), storage.name);
     for (label, value) in section_rows(location, is_primary, now) {
-        text += &format!("\n  {label:<9} {}", safe(&value));
+        text += &format!("\n  {label:<9} {}", escape_controls(&value));
     }
     text
 }
@@ -229,13 +229,13 @@ fn section_rows(location: &LocationStatus, is_primary: bool, now: UnixMillis) ->
         let objects = human::counted(repairs.total, "object");
         rows.push(("Repaired", format!("{objects}, the last {}", ago(repairs.at, now))));
     }
-    if let Some(protection) = protection(state, &location.settings) {
+    if let Some(protection) = delete_protection(state, &location.settings) {
         rows.push(("Deletion", protection_text(&protection)));
     }
-    if let Some(text) = crate::storage::locks::row(location, now) {
+    if let Some(text) = crate::storage::locks::status_text(location, now) {
         rows.push(("Locked", text));
     }
-    rows.push(("Settings", set::text(&location.settings, is_primary)));
+    rows.push(("Settings", set::settings_text(&location.settings, is_primary)));
     rows
 }
 
@@ -264,7 +264,7 @@ fn checked_text(state: &LocationState, now: UnixMillis) -> String {
 }
 
 fn ago(at: UnixMillis, now: UnixMillis) -> String {
-    format!("{} ago", human::roughly(now.0.saturating_sub(at.0)))
+    format!("{} ago", human::rough_duration(now.0.saturating_sub(at.0)))
 }
 
 /// The damage of an incomplete copy, such as `1 damaged object, which 2 snapshots need`.
@@ -283,9 +283,9 @@ pub(super) fn omission_text(state: &LocationState) -> String {
 
 /// The protection of a location against deletion. A remote has none, whatever the leader reports: the leader tests only
 /// the storage's own interface, and cannot see the login of the remote behind it.
-fn protection(state: &LocationState, settings: &LocationSettings) -> Option<DeleteProtection> {
+fn delete_protection(state: &LocationState, settings: &LocationSettings) -> Option<DeleteProtection> {
     if settings.remote().is_some() {
-        Some(DeleteProtection::Immediate(REMOTE_DELETION.into()))
+        Some(DeleteProtection::Immediate(REMOTE_DELETION_NOTE.into()))
     } else {
         state.protection.clone()
     }
@@ -308,7 +308,7 @@ pub fn progress_text(progress: &CopyProgress) -> String {
         text += &format!(" {}", human::percent(progress.objects, progress.objects_total));
     }
     if let Some(secs) = progress.remaining_secs() {
-        text += &format!(", about {} left", human::roughly(secs.saturating_mul(1000)));
+        text += &format!(", about {} left", human::rough_duration(secs.saturating_mul(1000)));
     }
     text
 }

@@ -4,11 +4,11 @@ use std::path::Path;
 
 #[cfg(target_os = "linux")]
 use node_host::remote_fs;
-use node_session::{error::CliError, session::OperatorSession, terminal::output::Output};
+use node_session::{error::CliError, session::OperatorSession, terminal::output::CommandOutput};
 #[cfg(target_os = "linux")]
 use node_session::{
     error::ErrorCode,
-    remote::{self, Login, Remote},
+    remote::{self, RemoteLogin, RemoteWithLogin},
 };
 use protocol::record::Location;
 
@@ -17,29 +17,29 @@ use super::{disk_identity, disk_service::DiskService};
 
 /// The interval between two logins that test a remote during a round.
 #[cfg(target_os = "linux")]
-const WATCH_PAUSE: std::time::Duration = std::time::Duration::from_secs(60);
+const LOGIN_TEST_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The disk or remote of a location. Its functions do nothing for a bucket, or for the disk of another machine.
-pub(in crate::storage) struct LocalDisk {
+pub(in crate::storage) struct LocalCopyDisk {
     #[cfg(target_os = "linux")]
     service: Option<DiskService>,
     /// The location, with the write cache that its mount has now.
     location: Location,
 }
 
-impl LocalDisk {
+impl LocalCopyDisk {
     /// Whether the mount may confirm objects that the remote lacks.
     fn has_write_cache(&self) -> bool {
         self.location.settings.has_write_cache()
     }
 
     /// The line that tells the user to unmount a disk after a round. `None` for other copies, and with a write cache.
-    pub fn parting_line(&self) -> Option<&'static str> {
+    pub fn unmount_hint(&self) -> Option<&'static str> {
         (self.location.settings.is_disk() && !self.has_write_cache()).then_some("You can unmount the disk.")
     }
 
     /// Qualifies the result of a round, if a write cache makes it uncertain.
-    pub fn warn(&self, output: Output) {
+    pub fn warn_of_write_cache(&self, output: CommandOutput) {
         if self.has_write_cache() {
             output.note(&format!("Warning: {}", super::write_cache_warning(&self.location.storage.name)));
         }
@@ -47,7 +47,7 @@ impl LocalDisk {
 }
 
 #[cfg(target_os = "linux")]
-impl LocalDisk {
+impl LocalCopyDisk {
     /// Finds this machine's service for a location, and mounts its remote if it has one. Fails if a copy's disk is not
     /// mounted, or another one is. `home` is the operator's directory.
     pub async fn find(session: &OperatorSession, home: &Path, location: &Location) -> Result<Self, CliError> {
@@ -60,7 +60,7 @@ impl LocalDisk {
                 let checked =
                     mounted.and_then(|()| disk_identity::check_remote(service.directory(), location, &address));
                 if let Err(error) = checked {
-                    return Err(Box::pin(disk.explain(error)).await);
+                    return Err(Box::pin(disk.explain_remote_error(error)).await);
                 }
             }
             return Ok(disk);
@@ -70,7 +70,7 @@ impl LocalDisk {
         // The advice for a copy does not apply to a disk that was promoted.
         let is_primary = storages.iter().any(|storage| storage.primary().storage.name == location.storage.name);
         if !is_primary {
-            disk_identity::check(service.directory(), location, &storages)?;
+            disk_identity::check_disk(service.directory(), location, &storages)?;
         }
         // The user may have mounted it with other options since the last round.
         let has_write_cache =
@@ -80,7 +80,7 @@ impl LocalDisk {
             disk.location.settings = location.settings.clone().with_write_cache(has_write_cache);
             session
                 .operator
-                .set_copy(location.storage.repository, location.slot, disk.location.settings.clone())
+                .set_location_settings(location.storage.repository, location.slot, disk.location.settings.clone())
                 .await?;
         }
         Ok(disk)
@@ -110,7 +110,7 @@ impl LocalDisk {
             && service.is_listening()
         {
             let adopt = remote::adopt_command(name, &remote.address.to_string());
-            Box::pin(Login(remote).check(&adopt)).await?;
+            Box::pin(RemoteLogin(remote).check(&adopt)).await?;
         }
         service.start(session).await?;
         let outage = Box::pin(await_outage(session, service.remote().cloned(), name));
@@ -122,21 +122,21 @@ impl LocalDisk {
             // The storage cannot exit while the mount keeps its calls waiting.
             service.mount = None;
         }
-        service.stop().await;
+        service.stop_child().await;
         match result_or_outage? {
-            Err(error) if error.code == ErrorCode::Retry => Err(Box::pin(self.explain(error)).await),
+            Err(error) if error.code == ErrorCode::Retry => Err(Box::pin(self.explain_remote_error(error)).await),
             result => result,
         }
     }
 
     /// Replaces an error with its cause on the remote, or adds advice. A mount reports every problem of its remote as
     /// an I/O error, so this logs in directly to find the cause.
-    async fn explain(&self, error: CliError) -> CliError {
+    async fn explain_remote_error(&self, error: CliError) -> CliError {
         let Some(service) = &self.service else { return error };
         let Some(remote) = service.remote() else { return error };
         let address = remote.address.to_string();
         let adopt = remote::adopt_command(&self.location.storage.name, &address);
-        if let Err(cause) = Login(remote).check(&adopt).await {
+        if let Err(cause) = RemoteLogin(remote).check(&adopt).await {
             return cause;
         }
         let is_mounted = service.directory().parent().is_some_and(remote_fs::is_mounted);
@@ -158,13 +158,13 @@ impl LocalDisk {
 /// Returns when two logins in a row have failed. Each request to a hung mount waits for several reconnections, so the
 /// leader would take much longer to give up.
 #[cfg(target_os = "linux")]
-async fn await_outage(session: &OperatorSession, remote: Option<Remote>, name: &str) -> CliError {
+async fn await_outage(session: &OperatorSession, remote: Option<RemoteWithLogin>, name: &str) -> CliError {
     let Some(remote) = remote else { return std::future::pending().await };
     let adopt = remote::adopt_command(name, &remote.address.to_string());
     let mut has_failed = false;
     loop {
-        session.env().clock.sleep(WATCH_PAUSE).await;
-        match Login(&remote).check(&adopt).await {
+        session.env().clock.sleep(LOGIN_TEST_INTERVAL).await;
+        match RemoteLogin(&remote).check(&adopt).await {
             Err(cause) if has_failed => return cause,
             checked => has_failed = checked.is_err(),
         }

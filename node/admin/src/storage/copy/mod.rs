@@ -29,22 +29,22 @@ mod set;
 use clap::Subcommand;
 use node_session::{
     command, error::CliError, remote::adopt_command, session::OperatorSession, storage::storages,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::record::{Location, LocationSettings, Storage};
 
-pub use self::add::{DiskArgs, NewCopy, Target};
+pub use self::add::{CopyTarget, DiskArgs, NewCopy};
 #[cfg(target_os = "linux")]
 pub use self::{
-    disk::{Disk, SUBDIRECTORY},
-    reattach::{NewServer, reattach},
+    disk::{CopyDisk, SUBDIRECTORY},
+    reattach::{AdoptingServer, reattach},
 };
 
 /// The time after which the waiver of an interrupted command ends. Each run renews it.
 const WAIVER_SECS: u64 = 86_400;
 
 /// The note that follows each change of a storage's locations.
-fn sheets_outdated(session: &OperatorSession) -> &'static str {
+fn outdated_sheets_note(session: &OperatorSession) -> &'static str {
     if session.home.is_household() {
         return "Note: The recovery sheet does not show this change. Write a new copy's address and login on it. Then \
             run `nuthatch sheet`, and follow its last paragraph.";
@@ -56,35 +56,35 @@ fn sheets_outdated(session: &OperatorSession) -> &'static str {
 /// Keep copies of a storage in other buckets, on disks or on SFTP servers.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
-pub enum Command {
+pub enum CopyCommand {
     #[command(alias = "create")]
-    Add(Box<add::Args>),
-    Set(set::Args),
+    Add(Box<add::CopyAddArgs>),
+    Set(set::CopySetArgs),
     #[command(aliases = ["ls", "status"])]
-    List(list::Args),
+    List(list::CopyListArgs),
     #[command(alias = "sync")]
-    Run(run::Args),
-    Free(free::Args),
-    Promote(promote::Args),
+    Run(run::CopyRunArgs),
+    Free(free::CopyFreeArgs),
+    Promote(promote::CopyPromoteArgs),
     #[command(alias = "rm")]
-    Remove(remove::Args),
+    Remove(remove::CopyRemoveArgs),
 }
 
 /// Runs a `storage copy` subcommand.
-pub async fn run(command: Command, output: Output) -> Result<(), CliError> {
+pub async fn run(command: CopyCommand, output: CommandOutput) -> Result<(), CliError> {
     match command {
-        Command::Add(args) => Box::pin(add::run(*args, output)).await,
-        Command::Set(args) => Box::pin(set::run(args, output)).await,
-        Command::List(args) => Box::pin(list::run(args, output)).await,
-        Command::Run(args) => Box::pin(run::run(args, output)).await,
-        Command::Free(args) => Box::pin(free::run(args, output)).await,
-        Command::Promote(args) => Box::pin(promote::run(args, output)).await,
-        Command::Remove(args) => Box::pin(remove::run(args, output)).await,
+        CopyCommand::Add(args) => Box::pin(add::run(*args, output)).await,
+        CopyCommand::Set(args) => Box::pin(set::run(args, output)).await,
+        CopyCommand::List(args) => Box::pin(list::run(args, output)).await,
+        CopyCommand::Run(args) => Box::pin(run::run(args, output)).await,
+        CopyCommand::Free(args) => Box::pin(free::run(args, output)).await,
+        CopyCommand::Promote(args) => Box::pin(promote::run(args, output)).await,
+        CopyCommand::Remove(args) => Box::pin(remove::run(args, output)).await,
     }
 }
 
 /// Returns the copy or the primary with this name, and its storage.
-pub(super) fn among(storages: &[Storage], name: &str) -> Option<(Storage, Location)> {
+pub(super) fn find_location(storages: &[Storage], name: &str) -> Option<(Storage, Location)> {
     storages.iter().find_map(|storage| {
         let location = storage.locations().into_iter().find(|location| location.storage.name == name)?;
         Some((storage.clone(), location))
@@ -92,8 +92,8 @@ pub(super) fn among(storages: &[Storage], name: &str) -> Option<(Storage, Locati
 }
 
 /// Fetches the cluster's storages, and returns the copy or the primary with this name, with its storage.
-async fn named(session: &OperatorSession, name: &str) -> Result<(Storage, Location), CliError> {
-    among(&storages(session).await?, name).ok_or_else(|| unknown(name))
+async fn fetch_location(session: &OperatorSession, name: &str) -> Result<(Storage, Location), CliError> {
+    find_location(&storages(session).await?, name).ok_or_else(|| no_such_copy(name))
 }
 
 /// Signs a change of a copy's settings.
@@ -103,8 +103,8 @@ pub(super) async fn change_settings(
     change: impl FnOnce(LocationSettings) -> LocationSettings,
 ) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
-    let (storage, current) = named(session, &copy.storage.name).await?;
-    Ok(session.operator.set_copy(storage.repository, copy.slot, change(current.settings)).await?)
+    let (storage, current) = fetch_location(session, &copy.storage.name).await?;
+    Ok(session.operator.set_location_settings(storage.repository, copy.slot, change(current.settings)).await?)
 }
 
 /// Lets a copy give up at once what the primary has pruned. The caller withdraws the waiver.
@@ -139,7 +139,7 @@ fn write_cache_warning(name: &str) -> String {
     )
 }
 
-fn unknown(name: &str) -> CliError {
+fn no_such_copy(name: &str) -> CliError {
     CliError::not_found(format!("there is no copy {name:?}"))
         .hint(format!("{} lists the copies.", command!("nuthatch storage copy list")))
 }

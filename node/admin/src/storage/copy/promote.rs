@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use actors_operator::UncopiedRewrite;
-use control::copies::{Holdings, Restorable};
+use control::copies::{CopyContents, Restorability};
 use node_host::human;
 use node_session::{
     command,
     error::{CliError, ErrorCode},
-    lookup::choose::{self, Preview},
+    lookup::choose::{self, PreviewJson},
     options::args::HomeArgs,
     session::OperatorSession,
     storage::is_reachable,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     record::{Location, Storage},
@@ -22,8 +22,8 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{local_disk::LocalDisk, run::follow};
-use crate::erase::erased_files_are_back;
+use super::{local_disk::LocalCopyDisk, run::follow_round};
+use crate::erase::erased_files_warning;
 
 /// The most snapshots that the text names. JSON has all of them.
 const NAMED_MAX: usize = 10;
@@ -36,10 +36,10 @@ const NAMED_MAX: usize = 10;
 /// If the primary is lost, the snapshots that the copy lacks stay damaged until it returns or you forget them. Without
 /// --yes, this only shows what would happen.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<CopyPromoteReport>>("\
 Example:
   nuthatch storage copy promote b2 --yes"))]
-pub struct Args {
+pub struct CopyPromoteArgs {
     /// The name of the copy.
     name: String,
     /// Promote the copy instead of showing a preview.
@@ -53,19 +53,19 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct CopyPromoteReport {
     acted: bool,
     name: String,
     url: String,
     old_primary: String,
-    not_copied: Vec<NotCopied>,
+    not_copied: Vec<UncopiedSnapshotJson>,
     /// The originals that are listed again, because the copy lacks their replacements.
     unerased: Vec<String>,
 }
 
 /// A snapshot that the copy cannot restore.
 #[derive(Serialize, JsonSchema)]
-struct NotCopied {
+struct UncopiedSnapshotJson {
     client: String,
     snapshot: String,
     at_ms: u64,
@@ -73,13 +73,13 @@ struct NotCopied {
     incomplete: bool,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: CopyPromoteArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| promote(session, &args, output).await).await
 }
 
-async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+async fn promote(session: &OperatorSession, args: &CopyPromoteArgs, output: CommandOutput) -> Result<(), CliError> {
     let name = &args.name;
-    let (storage, copy) = super::named(session, name).await?;
+    let (storage, copy) = super::fetch_location(session, name).await?;
     let primary = storage.primary();
     let url = copy.storage.url();
     if copy.slot == primary.slot {
@@ -88,11 +88,11 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     let state = session.operator.location_state(storage.repository, copy.slot).await?;
     let runs_round = !args.force && is_reachable(session, &storage).await?;
     if !args.force {
-        check(&storage, &copy, runs_round || state.round.is_some())?;
+        check_promotable(&storage, &copy, runs_round || state.round.is_some())?;
     }
 
     let old_primary = &primary.storage.name;
-    let mut not_copied = not_copied(session, &storage, &state).await?;
+    let mut not_copied = uncopied_snapshots(session, &storage, &state).await?;
     let mut unerased = Vec::new();
     if !runs_round {
         for rewrite in uncopied_rewrites(session, &storage, &state).await? {
@@ -109,7 +109,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
         ));
     }
     warn_of_drawbacks(name, &copy, output);
-    let mut report = Report {
+    let mut report = CopyPromoteReport {
         acted: true,
         name: name.clone(),
         url: url.clone(),
@@ -117,7 +117,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
         not_copied,
         unerased: unerased.iter().map(|snapshot| snapshot.id.to_string()).collect(),
     };
-    if !choose::decided(output, args.yes, &would, &report) {
+    if !choose::proceed_or_preview(output, args.yes, &would, &report) {
         return Ok(());
     }
 
@@ -143,13 +143,13 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
         output.note(&missing_snapshots_warning(&report.not_copied, &storage, &copy));
     }
     if !unerased.is_empty() {
-        output.note(&format!("Warning: {}", erased_files_are_back(&unerased)));
+        output.note(&format!("Warning: {}", erased_files_warning(&unerased)));
     }
-    output.note(super::sheets_outdated(session));
+    output.note(super::outdated_sheets_note(session));
     Ok(())
 }
 
-fn describe_steps(not_copied: &[NotCopied], runs_round: bool, url: &str, old_primary: &str) -> Vec<String> {
+fn describe_steps(not_copied: &[UncopiedSnapshotJson], runs_round: bool, url: &str, old_primary: &str) -> Vec<String> {
     let mut would = Vec::new();
     if !not_copied.is_empty() {
         let verb = if !runs_round {
@@ -159,7 +159,7 @@ fn describe_steps(not_copied: &[NotCopied], runs_round: bool, url: &str, old_pri
         } else {
             "first copy"
         };
-        would.push(format!("{verb} {}", describe(not_copied)));
+        would.push(format!("{verb} {}", describe_snapshots(not_copied)));
     }
     would.push(format!("make all machines store their backups at {url}"));
     would.push(format!("keep {old_primary:?} as a copy"));
@@ -167,7 +167,7 @@ fn describe_steps(not_copied: &[NotCopied], runs_round: bool, url: &str, old_pri
 }
 
 /// Warns of the properties that make a copy a poor primary.
-fn warn_of_drawbacks(name: &str, copy: &Location, output: Output) {
+fn warn_of_drawbacks(name: &str, copy: &Location, output: CommandOutput) {
     if copy.storage.needs_new_clients() {
         output.note("Warning: Machines with nuthatch 0.1.0 cannot use this location. Upgrade them.");
     }
@@ -183,26 +183,26 @@ fn warn_of_drawbacks(name: &str, copy: &Location, output: Output) {
 
 async fn bring_up_to_date(
     session: &OperatorSession,
-    args: &Args,
+    args: &CopyPromoteArgs,
     copy: &Location,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
-    let Err(error) = follow(session, copy, CopyRequest::default(), output).await else { return Ok(()) };
+    let Err(error) = follow_round(session, copy, CopyRequest::default(), output).await else { return Ok(()) };
     let advice = if copy.settings.is_removable && error.code == ErrorCode::Retry {
-        let disk = LocalDisk::find(session, &args.home.path()?, copy).await?;
+        let disk = LocalCopyDisk::find(session, &args.home.path()?, copy).await?;
         serve_advice(disk.config())
     } else {
-        "Fix the cause, or add --force to promote it as it is.".into()
+        "Fix the cause, or add --force to promote it is.".into()
     };
     Err(error.hint(format!("Nothing was promoted. {advice}")))
 }
 
-fn missing_snapshots_warning(not_copied: &[NotCopied], storage: &Storage, new_primary: &Location) -> String {
+fn missing_snapshots_warning(not_copied: &[UncopiedSnapshotJson], storage: &Storage, new_primary: &Location) -> String {
     let others = storage.locations().into_iter().filter(|location| location.slot != new_primary.slot);
     let rescue = control::damage::Rescue::Copies(others.map(|location| location.storage.name).collect());
     format!(
         "Warning: The new primary may lack {}. {rescue} Otherwise back up again, and give those snapshots up with {}.",
-        describe(not_copied),
+        describe_snapshots(not_copied),
         command!("nuthatch snapshot forget --now")
     )
 }
@@ -220,8 +220,8 @@ fn serve_advice(config: Option<&Path>) -> String {
 }
 
 /// Refuses a copy that is incomplete, or that other machines cannot reach.
-fn check(storage: &Storage, copy: &Location, will_be_complete: bool) -> Result<(), CliError> {
-    let is_local = actors_operator::is_local;
+fn check_promotable(storage: &Storage, copy: &Location, will_be_complete: bool) -> Result<(), CliError> {
+    let is_local = actors_operator::is_local_endpoint;
     let problem = if !will_be_complete {
         "has never finished a round, and the primary cannot be read"
     } else if is_local(&copy.storage.endpoint) && !is_local(&storage.endpoint) {
@@ -234,23 +234,23 @@ fn check(storage: &Storage, copy: &Location, will_be_complete: bool) -> Result<(
 }
 
 /// The snapshots in this storage that the copy with this state cannot restore.
-async fn not_copied(
+async fn uncopied_snapshots(
     session: &OperatorSession,
     storage: &Storage,
     state: &LocationState,
-) -> Result<Vec<NotCopied>, CliError> {
-    let holdings = Holdings::of(state);
+) -> Result<Vec<UncopiedSnapshotJson>, CliError> {
+    let holdings = CopyContents::of(state);
     let mut uncopied = Vec::new();
     for client in session.operator.clients().await? {
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         for snapshot in snapshots.iter().filter(|snapshot| snapshot.repository == storage.repository) {
-            let restorable = holdings.restorable(snapshot, snapshot.at);
-            if restorable != Restorable::Yes {
-                uncopied.push(NotCopied {
+            let restorable = holdings.restorability(snapshot, snapshot.at);
+            if restorable != Restorability::Yes {
+                uncopied.push(UncopiedSnapshotJson {
                     client: client.enrollment.name.clone(),
                     snapshot: snapshot.id.to_string(),
                     at_ms: snapshot.taken_at().0,
-                    incomplete: restorable != Restorable::NotCopied,
+                    incomplete: restorable != Restorability::NotCopied,
                 });
             }
         }
@@ -272,8 +272,8 @@ async fn uncopied_rewrites(
     Ok(rewrites)
 }
 
-fn describe(snapshots: &[NotCopied]) -> String {
-    let name = |snapshot: &NotCopied| {
+fn describe_snapshots(snapshots: &[UncopiedSnapshotJson]) -> String {
+    let name = |snapshot: &UncopiedSnapshotJson| {
         let remark = if snapshot.incomplete { " (incomplete in the copy)" } else { "" };
         format!(
             "{:.8} of {:?} from {}{remark}",

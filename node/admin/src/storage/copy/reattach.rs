@@ -6,17 +6,17 @@ use std::{
 };
 
 use node_host::{sockets::tcp_listener, text_file};
-use node_s3::server::Access;
+use node_s3::server::AccessFiles;
 use node_session::{
     error::{CliError, ErrorCode},
     session::OperatorSession,
     storage::{read_ca_certificates, storages},
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::record::{Location, Storage};
 
 use super::{
-    Disk, DiskArgs, NewCopy, Target, adoption_note,
+    CopyDisk, CopyTarget, DiskArgs, NewCopy, adoption_note,
     disk::SUBDIRECTORY,
     disk_service::{DiskService, port_of},
 };
@@ -26,7 +26,7 @@ const MOUNT_TABLE: &str = "/proc/self/mounts";
 const MOUNT_TABLE_BYTES_MAX: u64 = 16 << 20;
 
 /// The server that takes the disks over.
-pub struct NewServer<'a> {
+pub struct AdoptingServer<'a> {
     /// The operator's directory.
     pub home: &'a Path,
     /// The host name or IP address at which the other machines reach it.
@@ -39,9 +39,9 @@ pub struct NewServer<'a> {
 /// whether all mounted disks work. A failure does not stop the others, because backups do not depend on them.
 pub async fn reattach(
     session: &OperatorSession,
-    server: &NewServer<'_>,
+    server: &AdoptingServer<'_>,
     given_mount_point: Option<&Path>,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<bool, CliError> {
     let mut candidates = Vec::from_iter(given_mount_point.map(Path::to_path_buf));
     let table = text_file::read_bytes(Path::new(MOUNT_TABLE), MOUNT_TABLE_BYTES_MAX);
@@ -54,11 +54,11 @@ pub async fn reattach(
         if DiskService::find(server.home, copy).is_some() {
             continue;
         }
-        let Some(mount_point) = candidates.iter().find(|path| copy.settings.is_disk() && holds(path, copy)) else {
+        let Some(mount_point) = candidates.iter().find(|path| copy.settings.is_disk() && is_disk_of(path, copy)) else {
             output.note(&format!("Note: {}", adoption_note(copy)));
             continue;
         };
-        match Box::pin(adopt(session, server, copy, mount_point, output)).await {
+        match Box::pin(adopt_disk(session, server, copy, mount_point, output)).await {
             Ok(()) => {}
             // The disk is adopted, and only its first round has met damage.
             Err(error) if error.code == ErrorCode::Corrupt => output.note(&format!("Warning: {}.", error.message)),
@@ -71,26 +71,26 @@ pub async fn reattach(
     Ok(all_work)
 }
 
-async fn adopt(
+async fn adopt_disk(
     session: &OperatorSession,
-    server: &NewServer<'_>,
+    server: &AdoptingServer<'_>,
     copy: &Location,
     mount_point: &Path,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
     // At its old address, the copy keeps the record of its rounds, and the firewall needs no change.
     let port = port_of(copy).filter(|port| tcp_listener((Ipv6Addr::UNSPECIFIED, *port).into()).is_ok());
     let options =
         DiskArgs { address: Some(server.address.into()), port, any_dir: true, no_service: !server.is_service };
-    let disk = Disk::check(mount_point, options, server.home)?;
-    let added = NewCopy::adopting(&copy.storage.name).add(session, server.home, Target::Disk(disk), output).await?;
+    let disk = CopyDisk::check(mount_point, options, server.home)?;
+    let added = NewCopy::adopting(&copy.storage.name).add(session, server.home, CopyTarget::Disk(disk), output).await?;
     output.status(&node_session::advice::render(&added.summary));
     Ok(())
 }
 
 /// Whether the disk at `mount_point` is this copy. Each disk has a CA of its own, which the storage's record lists.
-fn holds(mount_point: &Path, copy: &Location) -> bool {
-    let ca_file = Access::of(&mount_point.join(SUBDIRECTORY)).ca_file();
+fn is_disk_of(mount_point: &Path, copy: &Location) -> bool {
+    let ca_file = AccessFiles::of(&mount_point.join(SUBDIRECTORY)).ca_file();
     read_ca_certificates(&ca_file).is_ok_and(|certificates| certificates == copy.storage.ca_certificates)
 }
 

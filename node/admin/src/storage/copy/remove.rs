@@ -3,10 +3,10 @@
 use node_session::{
     command,
     error::CliError,
-    lookup::choose::{self, Preview},
+    lookup::choose::{self, PreviewJson},
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,10 +19,10 @@ use super::disk_service::DiskService;
 /// No object is deleted, so recovery kits can still restore from the copy, and it can be added again. Without --yes,
 /// this only shows what would happen.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<PreviewJson<CopyRemoveReport>>("\
 Example:
   nuthatch storage copy remove usb --yes"))]
-pub struct Args {
+pub struct CopyRemoveArgs {
     /// The name of the copy.
     name: String,
     /// Remove the copy instead of showing a preview.
@@ -33,17 +33,17 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct CopyRemoveReport {
     acted: bool,
     name: String,
     url: String,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: CopyRemoveArgs, output: CommandOutput) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let name = &args.name;
         let _guard = session.home.lock()?;
-        let (storage, copy) = super::named(session, name).await?;
+        let (storage, copy) = super::fetch_location(session, name).await?;
         let primary = storage.primary();
         let url = copy.storage.url();
         if copy.slot == primary.slot {
@@ -69,8 +69,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                 command!("nuthatch storage copy run {}", name)
             ));
         }
-        let report = Report { acted: true, name: name.clone(), url: url.clone() };
-        if choose::decided(output, args.yes, &would, &report) {
+        let report = CopyRemoveReport { acted: true, name: name.clone(), url: url.clone() };
+        if choose::proceed_or_preview(output, args.yes, &would, &report) {
             session.operator.remove_copy(storage.repository, copy.slot).await?;
             #[cfg(target_os = "linux")]
             if let Some(service) = DiskService::find(&args.home.path()?, &copy) {
@@ -85,7 +85,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                     format!("Removed the copy {name:?}. Its objects stay at {url}. Disable its credential.")
                 }
             });
-            output.note(super::sheets_outdated(session));
+            output.note(super::outdated_sheets_note(session));
         }
         Ok(())
     })

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use control::copies::{is_incomplete, returned};
-use node_host::{human, text::safe};
+use node_host::{human, text::escape_controls};
 use node_session::{
     command,
     error::{CliError, ErrorCode},
@@ -13,7 +13,7 @@ use node_session::{
     remote::adopt_command,
     render::trash::amount,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     failure::Code,
@@ -25,8 +25,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    list::{StateJson, omission_text, progress_text},
-    local_disk::LocalDisk,
+    list::{LocationStateJson, omission_text, progress_text},
+    local_disk::LocalCopyDisk,
 };
 use crate::storage::{
     damage::{DamageWatch, advice_after_round},
@@ -34,18 +34,18 @@ use crate::storage::{
 };
 
 /// The interval between two lines about the same phase.
-const REPEAT: Duration = Duration::from_secs(10);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Bring a copy up to date now, and wait until it is.
 ///
 /// The leader also does this by itself, within an hour of each backup. When this command succeeds, the copy has every
 /// snapshot that existed when it started, and a disk can be unmounted. An interrupted round loses no work.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<CopyRunReport>("\
 Examples:
   nuthatch storage copy run usb --prune && umount /mnt/usb
   nuthatch storage copy run b2 --read"))]
-pub struct Args {
+pub struct CopyRunArgs {
     /// The name of the copy. With --read, it may be that of the primary.
     name: String,
     /// Also check the copy's snapshots, and delete the pruned data whose delay has passed. This works even if the copy
@@ -60,19 +60,19 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct CopyRunReport {
     name: String,
     #[serde(flatten)]
-    state: StateJson,
+    state: LocationStateJson,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| run_round(session, &args, output).await).await
+pub async fn run(args: CopyRunArgs, output: CommandOutput) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| run_and_report(session, &args, output).await).await
 }
 
-async fn run_round(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+async fn run_and_report(session: &OperatorSession, args: &CopyRunArgs, output: CommandOutput) -> Result<(), CliError> {
     let name = &args.name;
-    let (storage, location) = super::named(session, name).await?;
+    let (storage, location) = super::fetch_location(session, name).await?;
     let is_primary = location.slot == storage.primary().slot;
     if is_primary && (args.prune || !args.read) {
         return Err(CliError::invalid(format!("{name:?} is the primary, so only --read applies"))
@@ -81,9 +81,9 @@ async fn run_round(session: &OperatorSession, args: &Args, output: Output) -> Re
 
     let before = session.operator.location_state(storage.repository, location.slot).await?;
     let damage = if args.read { Some(DamageWatch::begin(session, storage.repository).await?) } else { None };
-    let mut disk = LocalDisk::find(session, &args.home.path()?, &location).await?;
+    let mut disk = LocalCopyDisk::find(session, &args.home.path()?, &location).await?;
     let request = CopyRequest { prune: args.prune, read: args.read };
-    let round = disk.serve(session, Box::pin(follow(session, &location, request, output))).await;
+    let round = disk.serve(session, Box::pin(follow_round(session, &location, request, output))).await;
     let has_no_service = location.settings.is_removable && !is_primary && disk.config().is_none();
     let state = match round {
         Err(error) if has_no_service => return Err(advise_adoption(error, &location)),
@@ -96,21 +96,21 @@ async fn run_round(session: &OperatorSession, args: &Args, output: Output) -> Re
     }
     if args.prune {
         lines.extend(sweep_text(name, &state)?);
-        lines.extend(remains_text(&location.settings, &state, session.env().clock.now()));
+        lines.extend(deleted_objects_note(&location.settings, &state, session.env().clock.now()));
     }
     if let Some(damage) = damage {
-        if let Some(error) = damage.remaining(session, &location).await? {
+        if let Some(error) = damage.remaining_damage(session, &location).await? {
             return Err(error);
         }
         let repaired = repair_count(&state).saturating_sub(repair_count(&before));
         lines.push(format!("Read all objects of {name:?}, and repaired {}.", human::counted(repaired, "object")));
     }
-    if !is_primary && let Some(line) = disk.parting_line() {
+    if !is_primary && let Some(line) = disk.unmount_hint() {
         lines.push(line.to_owned());
     }
 
-    disk.warn(output);
-    let report = Report { name: name.clone(), state: StateJson::new(&state, &location.settings) };
+    disk.warn_of_write_cache(output);
+    let report = CopyRunReport { name: name.clone(), state: LocationStateJson::new(&state, &location.settings) };
     output.result(report, || lines.join("\n"));
     Ok(())
 }
@@ -127,7 +127,7 @@ fn sweep_text(name: &str, state: &LocationState) -> Result<Option<String>, CliEr
 }
 
 /// Says where the objects that the last sweep has deleted are still stored, because a delete does not erase them.
-fn remains_text(settings: &LocationSettings, state: &LocationState, now: UnixMillis) -> Option<String> {
+fn deleted_objects_note(settings: &LocationSettings, state: &LocationState, now: UnixMillis) -> Option<String> {
     if state.sweep.as_ref()?.objects == 0 {
         return None;
     }
@@ -172,11 +172,11 @@ fn advise_adoption(error: CliError, copy: &Location) -> CliError {
 }
 
 /// Runs a round and prints its progress. It is an error if the copy cannot restore a snapshot afterwards.
-pub(in crate::storage) async fn follow(
+pub(in crate::storage) async fn follow_round(
     session: &OperatorSession,
     location: &Location,
     request: CopyRequest,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<LocationState, CliError> {
     let name = &location.storage.name;
     let clock = session.env().clock.clone();
@@ -186,7 +186,7 @@ pub(in crate::storage) async fn follow(
         let phase = progress.map(|progress| progress.phase);
         let now = clock.monotonic();
         let is_new_phase = phase.is_some() && phase != printed_phase;
-        if is_new_phase || now.saturating_sub(printed_at) >= REPEAT {
+        if is_new_phase || now.saturating_sub(printed_at) >= REPEAT_INTERVAL {
             let text = progress.map_or_else(|| "waiting for the storages to answer the leader".into(), progress_text);
             output.status(&format!("{name}: {text}"));
             printed_phase = phase;
@@ -205,9 +205,9 @@ pub(in crate::storage) async fn follow(
     let is_new = |at: UnixMillis| before.round.is_none_or(|round| round.began <= at);
     if let Some(backups) = state.returned_backups().filter(|backups| is_new(backups.at)) {
         let text = returned::text(name, &backups);
-        output.note(&format!("Warning: {} {} {}", safe(&text), returned::CAUSE, returned::ADVICE));
+        output.note(&format!("Warning: {} {} {}", escape_controls(&text), returned::CAUSE, returned::ADVICE));
     }
-    let (storage, _) = super::named(session, name).await?;
+    let (storage, _) = super::fetch_location(session, name).await?;
     if location.slot == storage.primary().slot || !is_incomplete(&state) {
         return Ok(state);
     }
@@ -242,13 +242,15 @@ mod tests {
             ..LocationState::default()
         };
         let bucket = LocationSettings::default();
-        assert_eq!(remains_text(&bucket, &swept(0), now), None);
-        assert!(remains_text(&bucket, &swept(3), now).unwrap().contains("old versions"));
-        assert!(remains_text(&LocationSettings::removable(), &swept(3), now).unwrap().contains("the copy's trash"));
+        assert_eq!(deleted_objects_note(&bucket, &swept(0), now), None);
+        assert!(deleted_objects_note(&bucket, &swept(3), now).unwrap().contains("old versions"));
+        assert!(
+            deleted_objects_note(&LocationSettings::removable(), &swept(3), now).unwrap().contains("the copy's trash")
+        );
 
         let mut locked = swept(3);
         locked.set_locks(&LockStatus { period_days: 30, until: Some(UnixMillis::of_day(121)) });
-        let text = remains_text(&bucket, &locked, now).unwrap();
+        let text = deleted_objects_note(&bucket, &locked, now).unwrap();
         assert!(text.contains(&human::time(UnixMillis::of_day(130))), "{text}");
     }
 }

@@ -11,13 +11,13 @@ use node_session::{
     options::args::HomeArgs,
     session::OperatorSession,
     settings::units::lifetime,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{limits, record::LocationSettings};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::storage::locks::{self, TrialJson};
+use crate::storage::locks::{self, LockTrialJson};
 
 /// The lowest bandwidth, in bytes per second. At this rate a pack takes a quarter of an hour.
 const BANDWIDTH_MIN: u64 = 20_000;
@@ -26,16 +26,16 @@ const BANDWIDTH_MIN: u64 = 20_000;
 ///
 /// Options that you leave out keep their values. For the primary, only --read-every and --renew-locks apply.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<CopySetReport>("\
 Examples:
   nuthatch storage copy set b2 --bandwidth 2MB --delay 30d --max-age 3d
   nuthatch storage copy set main --read-every 30d
   nuthatch storage copy set b2 --renew-locks --yes"))]
-pub struct Args {
+pub struct CopySetArgs {
     /// The name of a copy, or of the primary.
     name: String,
     #[command(flatten)]
-    settings: SettingsArgs,
+    settings: CopySettingsArgs,
     /// Keep everything that is still needed under the bucket's Object Lock, by renewing its default retention. This
     /// tests the bucket, and previews the cost.
     #[arg(long)]
@@ -52,14 +52,14 @@ pub struct Args {
 
 /// A value that can be turned off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Optional(Option<u64>);
+struct ValueOrOff(Option<u64>);
 
 /// The options that change a location's settings.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
-pub struct SettingsArgs {
+pub struct CopySettingsArgs {
     /// Send at most this much per second, such as 2MB or 10Mbit, or `off`. A new copy has no limit.
     #[arg(long, value_name = "RATE", value_parser = bandwidth)]
-    bandwidth: Option<Optional>,
+    bandwidth: Option<ValueOrOff>,
     /// Keep pruned data in the copy for this long. A new copy has 14d.
     #[arg(long, value_name = "DURATION", value_parser = delay)]
     delay: Option<u64>,
@@ -69,10 +69,10 @@ pub struct SettingsArgs {
     /// Read and verify every object once in this period, or `off`. A new disk has 30d; a new bucket is not read,
     /// because downloads cost money.
     #[arg(long, value_name = "DURATION", value_parser = period)]
-    read_every: Option<Optional>,
+    read_every: Option<ValueOrOff>,
 }
 
-impl SettingsArgs {
+impl CopySettingsArgs {
     /// Returns `base` with the values that the options give.
     pub fn apply(&self, base: LocationSettings) -> LocationSettings {
         LocationSettings {
@@ -85,7 +85,7 @@ impl SettingsArgs {
     }
 
     /// Warns about values that are allowed but have a price.
-    pub fn warn(&self, output: Output) {
+    pub fn warn_of_short_delay(&self, output: CommandOutput) {
         if self.delay.is_some_and(|delay| delay < limits::COPY_DELAY_SECS) {
             output.note("Note: With a delay below 14 days, a wrong prune may reach the copy before an audit finds it.");
         }
@@ -96,28 +96,28 @@ fn is_off(text: &str) -> bool {
     ["off", "none", "never", "unlimited", "0"].contains(&text.trim().to_lowercase().as_str())
 }
 
-fn bandwidth(text: &str) -> Result<Optional, String> {
-    match (!is_off(text)).then(|| units::rate(text)).transpose()? {
+fn parse_bandwidth(text: &str) -> Result<ValueOrOff, String> {
+    match (!is_off(text)).then(|| units::parse_rate(text)).transpose()? {
         Some(rate) if rate < BANDWIDTH_MIN => Err("the bandwidth must be at least 20kB per second, or `off`".into()),
-        rate => Ok(Optional(rate)),
+        rate => Ok(ValueOrOff(rate)),
     }
 }
 
-fn seconds(text: &str) -> Result<u64, String> {
+fn parse_seconds(text: &str) -> Result<u64, String> {
     Ok(lifetime(text)?.as_secs().max(1))
 }
 
-fn delay(text: &str) -> Result<u64, String> {
-    if text == "0" || units::duration(text)?.is_zero() { Ok(0) } else { seconds(text) }
+fn parse_delay(text: &str) -> Result<u64, String> {
+    if text == "0" || units::parse_duration(text)?.is_zero() { Ok(0) } else { parse_seconds(text) }
 }
 
-fn period(text: &str) -> Result<Optional, String> {
-    (!is_off(text)).then(|| seconds(text)).transpose().map(Optional)
+fn parse_period(text: &str) -> Result<ValueOrOff, String> {
+    (!is_off(text)).then(|| parse_seconds(text)).transpose().map(ValueOrOff)
 }
 
 /// A location's settings in JSON output.
 #[derive(Serialize, JsonSchema)]
-pub struct SettingsJson {
+pub struct CopySettingsJson {
     bandwidth: Option<u64>,
     delay_seconds: u64,
     max_age_seconds: u64,
@@ -131,7 +131,7 @@ pub struct SettingsJson {
     renew_locks: bool,
 }
 
-impl SettingsJson {
+impl CopySettingsJson {
     pub fn new(settings: &LocationSettings) -> Self {
         Self {
             bandwidth: settings.bandwidth,
@@ -147,7 +147,7 @@ impl SettingsJson {
 }
 
 /// A location's settings in one line, named as their options are.
-pub fn text(settings: &LocationSettings, is_primary: bool) -> String {
+pub fn settings_text(settings: &LocationSettings, is_primary: bool) -> String {
     let duration = |secs: u64| units::duration_text(Duration::from_secs(secs));
     let locks = if settings.renews_locks_since().is_some() { ", renew-locks" } else { "" };
     let read = format!("read-every {}{locks}", settings.read_every_secs.map_or("off".into(), duration));
@@ -161,25 +161,25 @@ pub fn text(settings: &LocationSettings, is_primary: bool) -> String {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct CopySetReport {
     name: String,
     #[serde(flatten)]
-    settings: SettingsJson,
+    settings: CopySettingsJson,
     /// The terms on which locks are renewed, with --renew-locks.
-    locks: Option<TrialJson>,
+    locks: Option<LockTrialJson>,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    if args.settings == SettingsArgs::default() && !args.renew_locks && !args.no_renew_locks {
+pub async fn run(args: CopySetArgs, output: CommandOutput) -> Result<(), CliError> {
+    if args.settings == CopySettingsArgs::default() && !args.renew_locks && !args.no_renew_locks {
         return Err(CliError::usage("there is nothing to change")
             .hint("Give --bandwidth, --delay, --max-age, --read-every or --renew-locks."));
     }
     OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
-        let (storage, location) = super::named(session, &args.name).await?;
+        let (storage, location) = super::fetch_location(session, &args.name).await?;
         let is_primary = location.slot == storage.primary().slot;
-        let for_copies = SettingsArgs { read_every: None, ..args.settings };
-        if is_primary && for_copies != SettingsArgs::default() {
+        let for_copies = CopySettingsArgs { read_every: None, ..args.settings };
+        if is_primary && for_copies != CopySettingsArgs::default() {
             return Err(CliError::invalid(format!("{:?} is the primary, so only --read-every applies", args.name)));
         }
         let renewed_since = location.settings.renews_locks_since();
@@ -191,29 +191,31 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         } else if args.no_renew_locks {
             settings = settings.with_lock_renewal(None);
         }
-        let report = Report {
+        let report = CopySetReport {
             name: args.name.clone(),
-            settings: SettingsJson::new(&settings),
-            locks: trial.as_ref().map(TrialJson::new),
+            settings: CopySettingsJson::new(&settings),
+            locks: trial.as_ref().map(LockTrialJson::new),
         };
         // Only the start of the renewal needs a confirmation of its cost.
         if let Some(trial) = trial
             && renewed_since.is_none()
-            && !choose::decided(output, args.yes, &locks::preview(&args.name, &trial), &report)
+            && !choose::proceed_or_preview(output, args.yes, &locks::describe_renewal(&args.name, &trial), &report)
         {
             return Ok(());
         }
 
         // A new record also makes the leader try at once if its last pass has failed.
-        session.operator.set_copy(storage.repository, location.slot, settings.clone()).await?;
-        output.result(report, || format!("The settings of {:?} are now: {}.", args.name, text(&settings, is_primary)));
+        session.operator.set_location_settings(storage.repository, location.slot, settings.clone()).await?;
+        output.result(report, || {
+            format!("The settings of {:?} are now: {}.", args.name, settings_text(&settings, is_primary))
+        });
         if args.renew_locks {
             output.note(&format!(
                 "The leader renews the locks in the background. {} shows their end.",
                 command!("nuthatch storage copy list")
             ));
         }
-        args.settings.warn(output);
+        args.settings.warn_of_short_delay(output);
         Ok(())
     })
     .await

@@ -5,11 +5,11 @@ use protocol::wire::{StorageHealth, StoragePruning};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{total, trash::Contents};
+use super::{sum_over_domains, trash::TrashContents};
 
 /// The shares of the used space, in bytes. No byte is in two of them.
 #[derive(Serialize, JsonSchema)]
-pub struct Account {
+pub struct SpaceAccount {
     /// The data of the snapshots that retention keeps.
     pub kept: u64,
     /// The uploads of backups that are running or waiting.
@@ -27,29 +27,29 @@ pub struct Account {
     pub other: u64,
 }
 
-impl Account {
+impl SpaceAccount {
     /// Divides the used space into shares. The overhead is the unexplained rest of the stored bytes, and `other` is the
     /// unexplained rest of the disk.
-    pub fn new(measured: &StoragePruning, trash: &Contents, state: Option<&StorageHealth>) -> Self {
-        let stored = total(measured, |usage| usage.stored);
+    pub fn new(measured: &StoragePruning, trash: &TrashContents, state: Option<&StorageHealth>) -> Self {
+        let stored = sum_over_domains(measured, |usage| usage.stored);
         let disk = state.and_then(|state| state.space).filter(|space| !space.is_stated);
         let used = disk.map_or(0, |space| space.capacity.saturating_sub(space.free));
         let mut account = Self {
-            kept: total(measured, |usage| usage.live),
-            unfinished: total(measured, |usage| usage.pending),
-            forgotten: total(measured, |usage| usage.forgotten),
-            prunable: total(measured, |usage| usage.freeable),
-            unused: total(measured, |usage| usage.unused),
-            unreadable: total(measured, |usage| usage.unreadable),
+            kept: sum_over_domains(measured, |usage| usage.live),
+            unfinished: sum_over_domains(measured, |usage| usage.pending),
+            forgotten: sum_over_domains(measured, |usage| usage.forgotten),
+            prunable: sum_over_domains(measured, |usage| usage.freeable),
+            unused: sum_over_domains(measured, |usage| usage.unused),
+            unreadable: sum_over_domains(measured, |usage| usage.unreadable),
             overhead: 0,
             trash: 0,
             foreign_trash: 0,
             other: 0,
         };
-        account.overhead = stored.saturating_sub(account.sum());
-        account.trash = trash.own;
-        account.foreign_trash = trash.foreign;
-        account.other = used.saturating_sub(account.sum());
+        account.overhead = stored.saturating_sub(account.total_bytes());
+        account.trash = trash.own_bytes;
+        account.foreign_trash = trash.foreign_bytes;
+        account.other = used.saturating_sub(account.total_bytes());
         account
     }
 
@@ -68,7 +68,7 @@ impl Account {
         ]
     }
 
-    fn sum(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         self.shares().iter().map(|(bytes, _)| *bytes).fold(0, u64::saturating_add)
     }
 
@@ -78,6 +78,7 @@ impl Account {
         shares.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
         let used = shares.into_iter().filter(|(bytes, _)| *bytes > 0);
         let rows: Vec<_> = used.map(|(bytes, what)| vec![String::new(), human::bytes(bytes), what.into()]).collect();
-        (!rows.is_empty()).then(|| format!("{} are in use:\n{}", human::bytes(self.sum()), human::columns(&rows, &[1])))
+        (!rows.is_empty())
+            .then(|| format!("{} are in use:\n{}", human::bytes(self.total_bytes()), human::columns(&rows, &[1])))
     }
 }

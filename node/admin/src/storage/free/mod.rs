@@ -8,16 +8,16 @@ mod unfinished;
 
 use std::path::PathBuf;
 
-use control::prune::freeing::Step;
+use control::prune::freeing::FreeingStep;
 use node_host::human;
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::args::HomeArgs,
     render::space::{self, SpaceJson},
     session::OperatorSession,
     storage,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     ids::RepositoryId,
@@ -29,21 +29,21 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::{
-    account::Account,
-    plan::{Plan, StepReport},
-    survey::{Largest, NAMED_MAX, Purge, Survey},
-    trash::{Contents, Trash},
-    unfinished::Unfinished,
+    account::SpaceAccount,
+    plan::{FreeSpacePlan, FreeStepJson},
+    survey::{ClientPurge, LargestConsumers, NAMED_MAX, SnapshotSurvey},
+    trash::{LocalTrash, TrashContents},
+    unfinished::UnfinishedBackupJson,
 };
 use super::{copy, prune, usage};
 
 /// The share of unused data that stays. Freeing the last of it would copy nearly every pack.
 const MAX_UNUSED_PERCENT: u8 = 2;
 /// The limit on prune runs. On a full disk, each can repack only into the space that those before it have freed.
-pub(super) const RUNS_MAX: usize = 50;
+pub(super) const PRUNE_RUNS_MAX: usize = 50;
 /// Unfinished backups are named if they hold one part in this many of the space that snapshots need.
 const UNFINISHED_DIVISOR: u64 = 100;
-const TRASH_ELSEWHERE: &str = "The storage's trash was not found on this machine, and deleted objects keep their space \
+const TRASH_ELSEWHERE_NOTE: &str = "The storage's trash was not found on this machine, and deleted objects keep their space \
     while they are in it. For a built-in storage, add --config FILE, or run `nuthatch node empty-trash --config FILE` on \
     its machine. For a versioned bucket, remove the old versions at the provider.";
 
@@ -56,11 +56,11 @@ const TRASH_ELSEWHERE: &str = "The storage's trash was not found on this machine
 /// Run this on the built-in storage's machine, as root or as the storage's user. With --yes, the exit code is 1 if
 /// nothing was freed, less than --need was freed, the trash could not be emptied, or the storage is still full.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<StorageFreeReport>("\
 Examples:
   nuthatch storage free
   nuthatch storage free --need 50GB --yes"))]
-pub struct Args {
+pub struct StorageFreeArgs {
     /// The storage. Default: the only one.
     name: Option<String>,
     /// Take no further step once this much is freed.
@@ -81,32 +81,36 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct StorageFreeReport {
     #[schemars(skip)]
     ok: bool,
     storage: String,
     acted: bool,
-    steps: Vec<StepReport>,
+    steps: Vec<FreeStepJson>,
     bytes_freed: u64,
     /// Whether deleted objects still take their space.
     trash_remains: bool,
     space: Option<SpaceJson>,
     /// The shares of the used space, after the steps if they were taken.
-    bytes_used: Account,
-    unfinished: Vec<Unfinished>,
-    largest: Largest,
+    bytes_used: SpaceAccount,
+    unfinished: Vec<UnfinishedBackupJson>,
+    largest: LargestConsumers,
 }
 
 /// Runs `storage free`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    OperatorSession::with(&args.home, async |session| Box::pin(free(session, &args, output)).await).await
+pub async fn run(args: StorageFreeArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    OperatorSession::with(&args.home, async |session| Box::pin(free_space(session, &args, output)).await).await
 }
 
 /// Measures the storage, plans the steps, takes them with `--yes`, and reports what uses the space afterwards.
-async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<Exit, CliError> {
-    let storage = choose(&storage::storages(session).await?, args.name.as_deref())?;
-    let trash = Trash::find(&storage.primary(), args.config.as_deref(), &args.home.path()?)?;
-    if storage.has(StorageFlag::Archive) {
+async fn free_space(
+    session: &OperatorSession,
+    args: &StorageFreeArgs,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let storage = choose_storage(&storage::storages(session).await?, args.name.as_deref())?;
+    let trash = LocalTrash::find(&storage.primary(), args.config.as_deref(), &args.home.path()?)?;
+    if storage.has_flag(StorageFlag::Archive) {
         return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so no space can be freed"));
     }
     let options = PruneOptions {
@@ -118,21 +122,22 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
 
     let stops_at_damage = trash.is_some() && !args.irreversible;
     let mut measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
-    let Survey { purges, partial_snapshots, largest } = survey::survey(session, storage.repository).await?;
+    let SnapshotSurvey { purges, partial_snapshots, largest } =
+        survey::survey_snapshots(session, storage.repository).await?;
     let mut in_trash = trash_contents(trash.as_ref()).await?;
-    let plan = Plan::new(&measured, &in_trash, args.need);
-    let steps = plan.describe(trash.is_some(), &purges);
+    let plan = FreeSpacePlan::new(&measured, &in_trash, args.need);
+    let steps = plan.describe_steps(trash.is_some(), &purges);
 
     let acts = args.yes && plan.last_step.is_some();
     let mut bytes_freed = 0;
     if acts {
-        if plan.includes(Step::Purge) {
+        if plan.includes(FreeingStep::Purge) {
             purge_snapshots(session, &purges).await?;
         }
         if let Some(trash) = &trash {
             bytes_freed += trash.empty().await?;
         }
-        if plan.includes(Step::Prune) {
+        if plan.includes(FreeingStep::Prune) {
             bytes_freed += prune_fully(session, &mut measured, options, trash.as_ref(), output).await?;
         }
         in_trash = trash_contents(trash.as_ref()).await?;
@@ -142,7 +147,7 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     let is_full = health.as_ref().is_some_and(|health| health.is_full);
     let trash_remains = trash.is_none() && !args.irreversible;
     let has_succeeded = bytes_freed >= args.need.unwrap_or(1) && !is_full && !trash_remains;
-    let report = Report {
+    let report = StorageFreeReport {
         ok: has_succeeded || !args.yes,
         storage: storage.name,
         acted: acts,
@@ -150,45 +155,45 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
         bytes_freed,
         trash_remains,
         space: health.as_ref().map(SpaceJson::of),
-        bytes_used: Account::new(&measured, &in_trash, health.as_ref()),
+        bytes_used: SpaceAccount::new(&measured, &in_trash, health.as_ref()),
         unfinished: unfinished::find(session, storage.repository, &partial_snapshots).await?,
         largest,
     };
 
-    output.result_with_advice(&report, || text(&report, health.as_ref()));
+    output.result_with_advice(&report, || result_text(&report, health.as_ref()));
     if let Some(trash) = &trash
-        && in_trash.foreign > 0
+        && in_trash.foreign_bytes > 0
     {
         output.note(&foreign_trash_note(trash, &in_trash));
     }
     if trash_remains {
-        output.note(TRASH_ELSEWHERE);
+        output.note(TRASH_ELSEWHERE_NOTE);
     }
-    Ok(if report.ok { Exit::Success } else { Exit::Failed })
+    Ok(if report.ok { CommandExit::Success } else { CommandExit::Failed })
 }
 
-fn choose(storages: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
-    storage::chosen(storages, name).map_err(|error| match name {
-        Some(name) if copy::among(storages, name).is_some() => {
+fn choose_storage(storages: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
+    storage::find_or_only(storages, name).map_err(|error| match name {
+        Some(name) if copy::find_location(storages, name).is_some() => {
             error.hint(format!("For a copy, run {}.", command!("nuthatch storage copy free {}", name)))
         }
         _ => error,
     })
 }
 
-async fn trash_contents(trash: Option<&Trash>) -> Result<Contents, CliError> {
+async fn trash_contents(trash: Option<&LocalTrash>) -> Result<TrashContents, CliError> {
     match trash {
         Some(trash) => trash.contents().await,
-        None => Ok(Contents::default()),
+        None => Ok(TrashContents::default()),
     }
 }
 
-fn foreign_trash_note(trash: &Trash, contents: &Contents) -> String {
+fn foreign_trash_note(trash: &LocalTrash, contents: &TrashContents) -> String {
     let named: Vec<&str> = contents.foreign_locations.iter().take(NAMED_MAX).map(String::as_str).collect();
     format!(
         "Note: The trash also holds {} of other repositories ({}), which this command leaves alone. If their owners \
          agree, {} removes them.",
-        human::bytes(contents.foreign),
+        human::bytes(contents.foreign_bytes),
         named.join(", "),
         command!("nuthatch node empty-trash --config {}", trash.config().display())
     )
@@ -200,7 +205,7 @@ pub(super) async fn measure_safely(
     repository: RepositoryId,
     options: PruneOptions,
     stops_at_damage: bool,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<StoragePruning, CliError> {
     check_trash_is_unneeded(session, stops_at_damage).await?;
     let measured = usage::measure(session, repository, options, output).await?;
@@ -231,12 +236,12 @@ async fn check_trash_is_unneeded(session: &OperatorSession, stops_at_damage: boo
 }
 
 /// The sum of one figure over all measured domains of a storage.
-pub(super) fn total(storage: &StoragePruning, figure: impl Fn(&Usage) -> u64) -> u64 {
+pub(super) fn sum_over_domains(storage: &StoragePruning, figure: impl Fn(&Usage) -> u64) -> u64 {
     storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).map(figure).fold(0, u64::saturating_add)
 }
 
-async fn purge_snapshots(session: &OperatorSession, purges: &[Purge]) -> Result<(), CliError> {
-    for Purge { client, review, snapshots, .. } in purges {
+async fn purge_snapshots(session: &OperatorSession, purges: &[ClientPurge]) -> Result<(), CliError> {
+    for ClientPurge { client, review, snapshots, .. } in purges {
         session.operator.change_dispositions((*client, review), DispositionAction::ForgetNow, snapshots).await?;
     }
     Ok(())
@@ -248,11 +253,11 @@ async fn prune_fully(
     session: &OperatorSession,
     state: &mut StoragePruning,
     options: PruneOptions,
-    trash: Option<&Trash>,
-    output: Output,
+    trash: Option<&LocalTrash>,
+    output: CommandOutput,
 ) -> Result<u64, CliError> {
     let mut freed = 0;
-    for _ in 0..RUNS_MAX {
+    for _ in 0..PRUNE_RUNS_MAX {
         let after = prune::run_once(session, state.repository, options, output).await?;
         let work = prune::work_between(state, &after);
         *state = after;
@@ -275,14 +280,14 @@ async fn prune_fully(
     Ok(freed)
 }
 
-fn text(report: &Report, health: Option<&StorageHealth>) -> String {
+fn result_text(report: &StorageFreeReport, health: Option<&StorageHealth>) -> String {
     let mut lines = Vec::new();
     lines.extend(health.map(space::line));
     lines.extend(report.bytes_used.text());
 
     let freed = human::bytes(report.bytes_freed);
     if !report.acted {
-        lines.push(preview(report));
+        lines.push(preview_text(report));
     } else if report.trash_remains {
         lines.insert(0, format!("Deleted {freed}, but that space is not free yet."));
     } else {
@@ -290,15 +295,15 @@ fn text(report: &Report, health: Option<&StorageHealth>) -> String {
         if report.ok {
             lines.push("Backups that wait for space continue by themselves.".into());
         } else {
-            lines.push(format!("That is not enough yet. {}", advice(report)));
+            lines.push(format!("That is not enough yet. {}", further_advice(report)));
         }
     }
     lines.join("\n")
 }
 
-fn preview(report: &Report) -> String {
+fn preview_text(report: &StorageFreeReport) -> String {
     if report.steps.is_empty() {
-        return format!("No step would free a useful amount of space. {}", advice(report));
+        return format!("No step would free a useful amount of space. {}", further_advice(report));
     }
     let mut rows = Vec::new();
     for step in &report.steps {
@@ -311,7 +316,7 @@ fn preview(report: &Report) -> String {
 }
 
 /// The ways to free more than the steps do. Snapshots come last, and only if they hold more than unfinished backups.
-fn advice(report: &Report) -> String {
+fn further_advice(report: &StorageFreeReport) -> String {
     let in_partial_snapshots =
         report.unfinished.iter().map(|backup| backup.bytes_in_parts).fold(0, u64::saturating_add);
     let in_snapshots = report.bytes_used.kept.saturating_sub(in_partial_snapshots);

@@ -1,52 +1,52 @@
 //! The steps that `storage free` takes, with an estimate and a description of each.
 
-use control::prune::freeing::{Step, last_step};
+use control::prune::freeing::{FreeingStep, last_step};
 use node_host::human;
 use protocol::wire::StoragePruning;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    survey::{NAMED_MAX, Purge},
-    total,
-    trash::Contents,
+    sum_over_domains,
+    survey::{ClientPurge, NAMED_MAX},
+    trash::TrashContents,
 };
 
-pub struct Plan {
+pub struct FreeSpacePlan {
     /// The bytes that each step would free.
-    estimates: [(Step, u64); 3],
+    estimates: [(FreeingStep, u64); 3],
     /// The plan consists of this step and the milder ones before it. None if no step helps.
-    pub last_step: Option<Step>,
+    pub last_step: Option<FreeingStep>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct StepReport {
+pub struct FreeStepJson {
     step: &'static str,
     pub bytes: u64,
     pub action: String,
     pub loss: String,
 }
 
-impl Plan {
-    pub fn new(measured: &StoragePruning, in_trash: &Contents, bytes_needed: Option<u64>) -> Self {
+impl FreeSpacePlan {
+    pub fn new(measured: &StoragePruning, in_trash: &TrashContents, bytes_needed: Option<u64>) -> Self {
         let estimates = [
-            (Step::EmptyTrash, in_trash.own),
-            (Step::Prune, total(measured, |usage| usage.freeable)),
-            (Step::Purge, total(measured, |usage| usage.forgotten)),
+            (FreeingStep::EmptyTrash, in_trash.own_bytes),
+            (FreeingStep::Prune, sum_over_domains(measured, |usage| usage.freeable)),
+            (FreeingStep::Purge, sum_over_domains(measured, |usage| usage.forgotten)),
         ];
-        let stored = total(measured, |usage| usage.stored);
+        let stored = sum_over_domains(measured, |usage| usage.stored);
         Self { estimates, last_step: last_step(&estimates, stored, bytes_needed) }
     }
 
-    pub fn includes(&self, step: Step) -> bool {
+    pub fn includes(&self, step: FreeingStep) -> bool {
         self.last_step.is_some_and(|last| step <= last)
     }
 
     /// Describes the planned steps that this machine can take.
-    pub fn describe(&self, has_trash: bool, purges: &[Purge]) -> Vec<StepReport> {
+    pub fn describe_steps(&self, has_trash: bool, purges: &[ClientPurge]) -> Vec<FreeStepJson> {
         let mut reports = Vec::new();
         for (step, bytes) in self.estimates {
-            let is_possible = step != Step::EmptyTrash || has_trash;
+            let is_possible = step != FreeingStep::EmptyTrash || has_trash;
             if self.includes(step) && is_possible {
                 reports.push(describe_step(step, bytes, purges));
             }
@@ -57,30 +57,32 @@ impl Plan {
 
 /// Whether another prune would free enough to be worth its cost.
 pub fn is_prune_worthwhile(measured: &StoragePruning) -> bool {
-    let freeable = total(measured, |usage| usage.freeable);
-    let stored = total(measured, |usage| usage.stored);
-    last_step(&[(Step::Prune, freeable)], stored, None).is_some()
+    let freeable = sum_over_domains(measured, |usage| usage.freeable);
+    let stored = sum_over_domains(measured, |usage| usage.stored);
+    last_step(&[(FreeingStep::Prune, freeable)], stored, None).is_some()
 }
 
-fn describe_step(step: Step, bytes: u64, purges: &[Purge]) -> StepReport {
+fn describe_step(step: FreeingStep, bytes: u64, purges: &[ClientPurge]) -> FreeStepJson {
     match step {
-        Step::EmptyTrash => StepReport {
+        FreeingStep::EmptyTrash => FreeStepJson {
             step: "empty_trash",
             bytes,
             action: "Empty the trash.".into(),
             loss: "No prune up to now can be undone any more.".into(),
         },
-        Step::Prune => StepReport {
+        FreeingStep::Prune => FreeStepJson {
             step: "prune",
             bytes,
             action: "Prune without waiting a day.".into(),
             loss: "Interrupted backups upload their data again, and running restores may have to be repeated.".into(),
         },
-        Step::Purge => StepReport { step: "purge", bytes, action: purge_action(purges), loss: purge_loss(purges) },
+        FreeingStep::Purge => {
+            FreeStepJson { step: "purge", bytes, action: purge_action(purges), loss: purge_loss(purges) }
+        }
     }
 }
 
-fn purge_action(purges: &[Purge]) -> String {
+fn purge_action(purges: &[ClientPurge]) -> String {
     let count = purges.iter().map(|purge| purge.snapshots.len() as u64).sum();
     let snapshots = human::counted(count, "forgotten or expired snapshot");
     let mut names: Vec<String> = purges.iter().take(NAMED_MAX).map(|purge| format!("{:?}", purge.name)).collect();
@@ -90,7 +92,7 @@ fn purge_action(purges: &[Purge]) -> String {
     format!("Purge {snapshots} of {}.", names.join(", "))
 }
 
-fn purge_loss(purges: &[Purge]) -> String {
+fn purge_loss(purges: &[ClientPurge]) -> String {
     let mut loss = "Purged snapshots cannot be undeleted.".to_owned();
     for purge in purges.iter().filter(|purge| purge.leaves_no_complete_snapshot) {
         loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);

@@ -18,7 +18,7 @@ use serde::Serialize;
 pub const NAMED_MAX: usize = 5;
 
 /// The forgotten and expired snapshots of one client.
-pub struct Purge {
+pub struct ClientPurge {
     pub client: ClientId,
     pub name: String,
     pub review: SnapshotReview,
@@ -34,28 +34,28 @@ pub struct PartialSnapshots {
 }
 
 /// The findings about the snapshots in a repository.
-pub struct Survey {
-    pub purges: Vec<Purge>,
+pub struct SnapshotSurvey {
+    pub purges: Vec<ClientPurge>,
     pub partial_snapshots: Vec<PartialSnapshots>,
-    pub largest: Largest,
+    pub largest: LargestConsumers,
 }
 
 /// The users of the most space.
 #[derive(Default, Serialize, JsonSchema)]
-pub struct Largest {
-    clients: Vec<LargeClient>,
-    snapshots: Vec<LargeSnapshot>,
+pub struct LargestConsumers {
+    clients: Vec<LargeClientJson>,
+    snapshots: Vec<LargeSnapshotJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct LargeClient {
+struct LargeClientJson {
     name: String,
     bytes_own: u64,
     bytes_shared: u64,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct LargeSnapshot {
+struct LargeSnapshotJson {
     id: String,
     client_name: String,
     taken_ms: u64,
@@ -63,11 +63,12 @@ struct LargeSnapshot {
 }
 
 /// Reviews the snapshots of every client that the last measurement has found in a repository.
-pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Result<Survey, CliError> {
+pub async fn survey_snapshots(session: &OperatorSession, repository: RepositoryId) -> Result<SnapshotSurvey, CliError> {
     let mut clients = session.operator.usage(repository).await?;
     clients.sort_by_key(|client| Reverse(client.usage.own.saturating_add(client.usage.shared)));
 
-    let mut survey = Survey { purges: Vec::new(), partial_snapshots: Vec::new(), largest: Largest::default() };
+    let mut survey =
+        SnapshotSurvey { purges: Vec::new(), partial_snapshots: Vec::new(), largest: LargestConsumers::default() };
     for client in &clients {
         let mut review = session.operator.review_snapshots(client.client, None).await?;
         let mut snapshots = std::mem::take(&mut review.snapshots.items);
@@ -75,23 +76,23 @@ pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Resu
 
         survey.largest.add(client, &snapshots);
         survey.partial_snapshots.extend(PartialSnapshots::find(client.client, &snapshots));
-        survey.purges.extend(Purge::find(client, review, &snapshots));
+        survey.purges.extend(ClientPurge::find(client, review, &snapshots));
     }
     Ok(survey)
 }
 
 /// The records of the snapshots that are neither forgotten nor expired.
-fn kept(snapshots: &[ReviewedSnapshot]) -> impl Iterator<Item = &SnapshotRecord> {
+fn kept_records(snapshots: &[ReviewedSnapshot]) -> impl Iterator<Item = &SnapshotRecord> {
     snapshots
         .iter()
         .filter(|snapshot| snapshot.disposition.is_none_or(|disposition| disposition.forgotten().is_none()))
         .map(|snapshot| &snapshot.record)
 }
 
-impl Purge {
+impl ClientPurge {
     /// None if the client has nothing to purge.
     fn find(client: &NamedUsage, review: SnapshotReview, snapshots: &[ReviewedSnapshot]) -> Option<Self> {
-        let selection = ForgetSelection { forgotten: true, now: true, ..ForgetSelection::default() };
+        let selection = ForgetSelection { forgotten: true, skips_grace: true, ..ForgetSelection::default() };
         let selected = selection.apply(snapshots);
         if selected.is_empty() {
             return None;
@@ -111,8 +112,9 @@ impl PartialSnapshots {
     fn find(client: ClientId, snapshots: &[ReviewedSnapshot]) -> Option<Self> {
         let commits = snapshots.iter().map(|snapshot| &snapshot.record.commit);
         let last_complete = commits.filter(|commit| commit.complete).map(|commit| commit.sequence).max();
-        let partial: Vec<&SnapshotRecord> =
-            kept(snapshots).filter(|record| last_complete.is_none_or(|last| record.commit.sequence > last)).collect();
+        let partial: Vec<&SnapshotRecord> = kept_records(snapshots)
+            .filter(|record| last_complete.is_none_or(|last| record.commit.sequence > last))
+            .collect();
         if partial.is_empty() {
             return None;
         }
@@ -124,18 +126,18 @@ impl PartialSnapshots {
     }
 }
 
-impl Largest {
+impl LargestConsumers {
     /// Takes a client and its snapshots into account. The largest clients must be added first.
     fn add(&mut self, client: &NamedUsage, snapshots: &[ReviewedSnapshot]) {
         if self.clients.len() < NAMED_MAX {
-            self.clients.push(LargeClient {
+            self.clients.push(LargeClientJson {
                 name: client.name.clone(),
                 bytes_own: client.usage.own,
                 bytes_shared: client.usage.shared,
             });
         }
-        for record in kept(snapshots) {
-            self.snapshots.push(LargeSnapshot {
+        for record in kept_records(snapshots) {
+            self.snapshots.push(LargeSnapshotJson {
                 id: record.id.to_string(),
                 client_name: client.name.clone(),
                 taken_ms: record.taken_at().0,

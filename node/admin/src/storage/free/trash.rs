@@ -9,7 +9,7 @@ use std::{
 
 #[cfg(target_os = "linux")]
 use node_s3::server::{capacity, trash};
-use node_session::{error::CliError, settings::Settings};
+use node_session::{error::CliError, settings::NodeSettings};
 use protocol::record::{Location, Storage};
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ pub const HOME_CONFIG: &str = "server.toml";
 pub const SERVICE_CONFIG: &str = "/etc/nuthatch/storage.toml";
 
 /// The trash of the storage that a configuration file describes.
-pub struct Trash {
+pub struct LocalTrash {
     config: PathBuf,
     /// The bucket and the prefix of the repository.
     location: String,
@@ -27,22 +27,22 @@ pub struct Trash {
 
 /// The bytes in a trash.
 #[derive(Default)]
-pub struct Contents {
+pub struct TrashContents {
     /// The bytes of this location's objects.
-    pub own: u64,
+    pub own_bytes: u64,
     /// The bytes of all other locations' objects.
-    pub foreign: u64,
+    pub foreign_bytes: u64,
     /// The buckets and prefixes of the other locations.
     pub foreign_locations: Vec<String>,
 }
 
-impl Trash {
+impl LocalTrash {
     /// Finds the configuration whose directory holds this location. None if the storage is elsewhere.
     pub fn find(wanted: &Location, given_config: Option<&Path>, home: &Path) -> Result<Option<Self>, CliError> {
         let storage = &wanted.storage;
         let location = format!("{}/{}", storage.bucket, storage.prefix).trim_matches('/').to_owned();
         if let Some(config) = given_config {
-            return if serves(Settings::load(config)?, storage)? {
+            return if serves(NodeSettings::load(config)?, storage)? {
                 Ok(Some(Self { config: config.into(), location }))
             } else {
                 Err(CliError::invalid(format!("{} does not serve the storage {:?}", config.display(), storage.name))
@@ -50,7 +50,7 @@ impl Trash {
             };
         }
         for config in [home.join(HOME_CONFIG), SERVICE_CONFIG.into()] {
-            let Ok(settings) = Settings::load(&config) else { continue };
+            let Ok(settings) = NodeSettings::load(&config) else { continue };
             // `setup` has made the first location. The others hold the same repository, but have their own trash.
             if wanted.slot == 0 && serves(settings, storage)? {
                 return Ok(Some(Self { config, location }));
@@ -65,21 +65,21 @@ impl Trash {
     }
 
     /// The most backup data that the storage's disk can hold beside its other files, if that is known.
-    pub fn capacity(&self) -> Result<Option<u64>, CliError> {
-        capacity_of(Settings::load(&self.config)?)
+    pub fn disk_capacity(&self) -> Result<Option<u64>, CliError> {
+        capacity_of(NodeSettings::load(&self.config)?)
     }
 
     /// Measures the trash.
-    pub async fn contents(&self) -> Result<Contents, CliError> {
-        let mut contents = Contents::default();
+    pub async fn contents(&self) -> Result<TrashContents, CliError> {
+        let mut contents = TrashContents::default();
         let preview = self.run_empty_trash(&[]).await?;
         for entry in preview["locations"].as_array().into_iter().flatten() {
             let location = entry["location"].as_str().unwrap_or_default();
             let bytes = entry["bytes"].as_u64().unwrap_or(0);
             if location == self.location {
-                contents.own = bytes;
+                contents.own_bytes = bytes;
             } else {
-                contents.foreign += bytes;
+                contents.foreign_bytes += bytes;
                 contents.foreign_locations.push(location.into());
             }
         }
@@ -114,16 +114,16 @@ fn serves(_: Settings, _: &Storage) -> Result<bool, CliError> {
 
 /// Whether these settings are those of the built-in storage that holds `storage`.
 #[cfg(target_os = "linux")]
-fn serves(settings: Settings, storage: &Storage) -> Result<bool, CliError> {
+fn serves(settings: NodeSettings, storage: &Storage) -> Result<bool, CliError> {
     let Some(role) = settings.storage else { return Ok(false) };
     // All locations hold the same repository, but each built-in storage has a CA of its own.
-    let ca_file = node_s3::server::Access::of(&role.dir).ca_file();
+    let ca_file = node_s3::server::AccessFiles::of(&role.dir).ca_file();
     let own_ca = node_session::storage::read_ca_certificates(&ca_file).unwrap_or_default();
     let has_another_ca = !own_ca.is_empty() && !storage.ca_certificates.is_empty() && own_ca != storage.ca_certificates;
     if has_another_ca {
         return Ok(false);
     }
-    trash::holds(&role.dir, storage)
+    trash::has_repository(&role.dir, storage)
         .map_err(|error| CliError::file("read", &role.dir, &error).hint("Run this as root or as the storage's user."))
 }
 
@@ -133,7 +133,7 @@ fn capacity_of(_: Settings) -> Result<Option<u64>, CliError> {
 }
 
 #[cfg(target_os = "linux")]
-fn capacity_of(settings: Settings) -> Result<Option<u64>, CliError> {
+fn capacity_of(settings: NodeSettings) -> Result<Option<u64>, CliError> {
     let Some(role) = settings.storage else { return Ok(None) };
     capacity(&role.dir).map_err(|error| CliError::file("measure", &role.dir, &error))
 }

@@ -16,7 +16,7 @@ use super::survey::{NAMED_MAX, PartialSnapshots};
 
 /// A backup that is running, or that has left partial snapshots.
 #[derive(Serialize, JsonSchema)]
-pub struct Unfinished {
+pub struct UnfinishedBackupJson {
     client_name: String,
     running: bool,
     waits_for_space: bool,
@@ -31,7 +31,7 @@ pub async fn find(
     session: &OperatorSession,
     repository: RepositoryId,
     partial_snapshots: &[PartialSnapshots],
-) -> Result<Vec<Unfinished>, CliError> {
+) -> Result<Vec<UnfinishedBackupJson>, CliError> {
     let usages = session.operator.usage(repository).await?;
     let clients = session.operator.clients().await?;
     let clients: BTreeMap<ClientId, _> = clients.iter().map(|client| (client.enrollment.client, client)).collect();
@@ -40,7 +40,7 @@ pub async fn find(
     for usage in usages {
         let status = clients.get(&usage.client).copied();
         let partial = partial_snapshots.iter().find(|partial| partial.client == usage.client);
-        let backup = Unfinished::new(usage.name, status, partial);
+        let backup = UnfinishedBackupJson::new(usage.name, status, partial);
         if backup.running || partial.is_some() {
             backups.push(backup);
         }
@@ -50,7 +50,7 @@ pub async fn find(
     Ok(backups)
 }
 
-impl Unfinished {
+impl UnfinishedBackupJson {
     fn new(client_name: String, status: Option<&ClientStatus>, partial: Option<&PartialSnapshots>) -> Self {
         let progress = status.and_then(|status| status.health()?.running());
         let wait = progress.and_then(|progress| progress.waits);

@@ -5,24 +5,24 @@ use std::{fs, path::Path};
 use super::read_kernel_file;
 
 /// The block devices by `MAJOR:MINOR`.
-const SYSFS: &str = "/sys/dev/block";
+const SYSFS_BLOCK_DEVICES: &str = "/sys/dev/block";
 
 /// Whether the device with this `MAJOR:MINOR` is a logical volume.
 pub fn is_logical_volume(device: &str) -> bool {
-    is_made_by(&Path::new(SYSFS).join(device), "LVM-")
+    has_dm_uuid_prefix(&Path::new(SYSFS_BLOCK_DEVICES).join(device), "LVM-")
 }
 
 /// The reason why a file system on a device that `lvs` has not listed gets no snapshot.
-pub fn reason(device: &str, file_system: &str) -> String {
-    reason_at(&Path::new(SYSFS).join(device), file_system)
+pub fn no_snapshot_reason(device: &str, file_system: &str) -> String {
+    no_snapshot_reason_at(&Path::new(SYSFS_BLOCK_DEVICES).join(device), file_system)
 }
 
-fn reason_at(device: &Path, file_system: &str) -> String {
-    if is_made_by(device, "LVM-") {
+fn no_snapshot_reason_at(device: &Path, file_system: &str) -> String {
+    if has_dm_uuid_prefix(device, "LVM-") {
         "it is on LVM, but the program lvs is not installed or does not list its volume".into()
     } else if !is_above_lvm(device) {
         format!("it is on {file_system} without LVM")
-    } else if is_made_by(device, "CRYPT-LUKS") {
+    } else if has_dm_uuid_prefix(device, "CRYPT-LUKS") {
         "it is on LUKS above LVM, and a snapshot of the encrypted volume cannot be opened without its key".into()
     } else {
         "another block device lies between its file system and LVM".into()
@@ -30,7 +30,7 @@ fn reason_at(device: &Path, file_system: &str) -> String {
 }
 
 /// Whether a device-mapper device belongs to the subsystem with this prefix, which starts the UUID of the device.
-fn is_made_by(device: &Path, prefix: &str) -> bool {
+fn has_dm_uuid_prefix(device: &Path, prefix: &str) -> bool {
     read_kernel_file(device.join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with(prefix.as_bytes()))
 }
 
@@ -38,7 +38,7 @@ fn is_made_by(device: &Path, prefix: &str) -> bool {
 /// the recursion ends.
 fn is_above_lvm(device: &Path) -> bool {
     let mut lower = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().map(|entry| entry.path());
-    lower.any(|lower| is_made_by(&lower, "LVM-") || is_above_lvm(&lower))
+    lower.any(|lower| has_dm_uuid_prefix(&lower, "LVM-") || is_above_lvm(&lower))
 }
 
 #[cfg(test)]
@@ -63,7 +63,7 @@ mod tests {
                 fs::write(device.join("dm/uuid"), uuid).unwrap();
                 device.push("slaves/lower");
             }
-            let reason = reason_at(top.path(), "xfs");
+            let reason = no_snapshot_reason_at(top.path(), "xfs");
             assert!(reason.contains(words), "{uuids_from_the_top:?}: {reason}");
         }
     }

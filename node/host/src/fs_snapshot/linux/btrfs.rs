@@ -22,7 +22,7 @@ use std::{
 
 use ::env::{
     files::Name,
-    fs_snapshot::{DESCRIPTORS, Volume, containing},
+    fs_snapshot::{PROC_SELF_FD, VolumeState, volume_containing},
 };
 use rustix::{
     fs::{Access, Mode, OFlags},
@@ -30,58 +30,64 @@ use rustix::{
 };
 
 use super::{
-    Candidate, Job, READ_ONLY, failed, programs::command, read_kernel_file, with_sources, workspace::Workspace,
+    FsSnapshotRun, READ_ONLY, SnapshotCandidate, failed_volume, programs::command, read_kernel_file,
+    volumes_with_sources, workspace::SnapshotWorkspace,
 };
-use crate::{files::DIRECTORY_PREFIX, mount_table};
+use crate::{files::FS_SNAPSHOT_DIR_PREFIX, mount_table};
 
 /// The kernel's list of mounted Btrfs file systems, by UUID.
-const SYSFS: &str = "/sys/fs/btrfs";
+const SYSFS_BTRFS: &str = "/sys/fs/btrfs";
 /// The inode number of every subvolume's top directory.
 const SUBVOLUME_INODE: u64 = 256;
 /// The limit on snapshots in one file system. Any user can create subvolumes, and each snapshot takes a transaction.
 const SNAPSHOTS_MAX: usize = 256;
 
 /// Takes the snapshots of one file system. An error means that none was taken.
-pub(super) fn take(run: &mut Job<'_>, candidate: &Candidate<'_>) -> io::Result<()> {
+pub(super) fn take(run: &mut FsSnapshotRun<'_>, candidate: &SnapshotCandidate<'_>) -> io::Result<()> {
     run.descriptors.push(candidate.mount.keep_busy()?);
     let uuid = uuid_of(&candidate.mount.source)?;
     let top_level = run.workspace.mount(&uuid, "btrfs", "subvolid=5", &candidate.mount.source)?;
-    let taken = take_below(run, candidate, uuid, &top_level);
+    let taken = take_through_top_level(run, candidate, uuid, &top_level);
     // The snapshots are usable even if this fails, and the removal at the end tries again.
     let _ = run.workspace.detach(&top_level);
     taken
 }
 
 /// Takes the snapshots through the mount of the top level.
-fn take_below(run: &mut Job<'_>, candidate: &Candidate<'_>, uuid: String, top_level: &Path) -> io::Result<()> {
+fn take_through_top_level(
+    run: &mut FsSnapshotRun<'_>,
+    candidate: &SnapshotCandidate<'_>,
+    uuid: String,
+    top_level: &Path,
+) -> io::Result<()> {
     if mount_table::read()?.get(top_level).is_none_or(|mount| mount.device != candidate.mount.device) {
         return Err(io::Error::other(format!("{} holds another file system", candidate.mount.source)));
     }
-    let subvolumes = list(&run.workspace, top_level)?;
+    let subvolumes = list_subvolumes(&run.workspace, top_level)?;
     run.journal.record(|locations| locations.btrfs.insert(uuid))?;
     let snapshots_path = top_level.join(run.workspace.directory_name());
     keeping_mtime(top_level, || Ok(rustix::fs::mkdir(&snapshots_path, Mode::RWXU)?))?;
-    let snapshots_dir = open_holder(&run.workspace, top_level)?;
+    let snapshots_dir = open_snapshots_dir(&run.workspace, top_level)?;
 
-    let visible = visible_paths(run, candidate, &subvolumes);
+    let visible = subvolume_views(run, candidate, &subvolumes);
     for view in &visible {
-        run.volumes.insert(view.path.clone(), Volume::Unneeded);
+        run.volumes.insert(view.path.clone(), VolumeState::Unneeded);
     }
-    let mut snapshotter = Snapshotter {
+    let mut snapshotter = SubvolumeSnapshotter {
         workspace: &run.workspace,
-        top: top_level,
-        holder: &snapshots_dir,
+        top_level,
+        snapshots_dir: &snapshots_dir,
         swap_files: swap_files(),
         attempts: 0,
     };
-    let mut snapshots: BTreeMap<&Path, Volume> = BTreeMap::new();
+    let mut snapshots: BTreeMap<&Path, VolumeState> = BTreeMap::new();
     for subvolume in needed_subvolumes(run, &visible) {
-        snapshots.entry(subvolume).or_insert_with(|| snapshotter.snapshot(subvolume).unwrap_or_else(failed));
+        snapshots.entry(subvolume).or_insert_with(|| snapshotter.snapshot(subvolume).unwrap_or_else(failed_volume));
     }
 
     for view in &visible {
         let Some(mut volume) = snapshots.get(view.subvolume).cloned() else { continue };
-        if let Volume::Snapshot { location, .. } = &mut volume {
+        if let VolumeState::Snapshot { location, .. } = &mut volume {
             location.extend(&view.inside);
         }
         run.volumes.insert(view.path.clone(), volume);
@@ -91,9 +97,9 @@ fn take_below(run: &mut Job<'_>, candidate: &Candidate<'_>, uuid: String, top_le
 }
 
 /// The subvolumes that the backup reads, the most important first. One that is visible twice is listed twice.
-fn needed_subvolumes<'a>(run: &Job<'_>, visible: &[Visible<'a>]) -> Vec<&'a Path> {
-    let with_sources = with_sources(&run.volumes, run.scope);
-    let mut needed: Vec<&Visible<'a>> =
+fn needed_subvolumes<'a>(run: &FsSnapshotRun<'_>, visible: &[SubvolumeView<'a>]) -> Vec<&'a Path> {
+    let with_sources = volumes_with_sources(&run.volumes, run.scope);
+    let mut needed: Vec<&SubvolumeView<'a>> =
         visible.iter().filter(|view| with_sources.contains(&view.path) || (run.scope.enters)(&view.path)).collect();
     // The limit must not cost the sources their snapshots.
     needed.sort_by_key(|view| (!with_sources.contains(&view.path), view.path.iter().count()));
@@ -101,27 +107,27 @@ fn needed_subvolumes<'a>(run: &Job<'_>, visible: &[Visible<'a>]) -> Vec<&'a Path
 }
 
 /// Takes numbered snapshots of the subvolumes of one file system.
-struct Snapshotter<'a> {
-    workspace: &'a Workspace,
+struct SubvolumeSnapshotter<'a> {
+    workspace: &'a SnapshotWorkspace,
     /// The mount of the top level.
-    top: &'a Path,
+    top_level: &'a Path,
     /// The directory that receives the snapshots.
-    holder: &'a File,
+    snapshots_dir: &'a File,
     swap_files: BTreeMap<u64, PathBuf>,
     attempts: usize,
 }
 
-impl Snapshotter<'_> {
+impl SubvolumeSnapshotter<'_> {
     /// Takes a read-only snapshot of one subvolume. A subvolume that is read-only or holds an active swap file gets
     /// none, and the result says so.
-    fn snapshot(&mut self, subvolume: &Path) -> io::Result<Volume> {
-        let source = open_below(self.top, subvolume)?;
+    fn snapshot(&mut self, subvolume: &Path) -> io::Result<VolumeState> {
+        let source = open_below(self.top_level, subvolume)?;
         if rustix::fs::access(descriptor_path(&source), Access::WRITE_OK) == Err(Errno::ROFS) {
             return Ok(READ_ONLY);
         }
         if let Some(swap_file) = self.swap_files.get(&source.metadata()?.dev()) {
             let path = swap_file.display();
-            return Ok(Volume::Unsupported(format!(
+            return Ok(VolumeState::Unsupported(format!(
                 "the active swap file {path} keeps its subvolume from having a snapshot"
             )));
         }
@@ -131,10 +137,10 @@ impl Snapshotter<'_> {
 
         let name = format!("{}-{}", self.workspace.snapshot_name(), self.attempts);
         self.attempts += 1;
-        let paths = [descriptor_path(&source), descriptor_path(self.holder).join(&name)];
+        let paths = [descriptor_path(&source), descriptor_path(self.snapshots_dir).join(&name)];
         self.workspace.run(command("btrfs").args(["subvolume", "snapshot", "-r"]).args(paths))?;
-        let location = Path::new(DESCRIPTORS).join(self.holder.as_raw_fd().to_string()).join(name);
-        Ok(Volume::Snapshot { method: "btrfs", location })
+        let location = Path::new(PROC_SELF_FD).join(self.snapshots_dir.as_raw_fd().to_string()).join(name);
+        Ok(VolumeState::Snapshot { method: "btrfs", location })
     }
 }
 
@@ -151,7 +157,7 @@ fn swap_files() -> BTreeMap<u64, PathBuf> {
 
 /// Keeps one of the machine's own mounts of a file system busy, if it has any.
 pub fn keep_busy(uuid: &str) -> Option<File> {
-    let is_workspace = |name: &OsStr| name.as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes());
+    let is_workspace = |name: &OsStr| name.as_bytes().starts_with(FS_SNAPSHOT_DIR_PREFIX.as_bytes());
     let mounts = mount_table::read().ok()?;
     let mut own_mounts =
         mounts.values().filter(|mount| mount.file_system == "btrfs" && !mount.point.iter().any(is_workspace));
@@ -159,7 +165,7 @@ pub fn keep_busy(uuid: &str) -> Option<File> {
 }
 
 /// A path at which the machine shows a subvolume, or a part of one.
-struct Visible<'a> {
+struct SubvolumeView<'a> {
     path: PathBuf,
     /// The subvolume, relative to the top level.
     subvolume: &'a Path,
@@ -168,18 +174,22 @@ struct Visible<'a> {
 }
 
 /// The file system's mount points, and the subvolumes that are nested below them.
-fn visible_paths<'a>(run: &Job<'_>, candidate: &Candidate<'_>, subvolumes: &'a BTreeSet<PathBuf>) -> Vec<Visible<'a>> {
+fn subvolume_views<'a>(
+    run: &FsSnapshotRun<'_>,
+    candidate: &SnapshotCandidate<'_>,
+    subvolumes: &'a BTreeSet<PathBuf>,
+) -> Vec<SubvolumeView<'a>> {
     let mut visible = Vec::new();
     for mount in &candidate.mounts {
         if let Some(subvolume) = mount.root.ancestors().find_map(|above| subvolumes.get(above)) {
             let inside = mount.root.iter().skip(subvolume.iter().count()).collect();
-            visible.push(Visible { path: mount.point.clone(), subvolume, inside });
+            visible.push(SubvolumeView { path: mount.point.clone(), subvolume, inside });
         }
         for subvolume in subvolumes.iter().filter(|subvolume| **subvolume != mount.root) {
             let Ok(below) = subvolume.strip_prefix(&mount.root) else { continue };
             let path = mount.point.join(below);
-            if containing(run.mounts, &path).is_some_and(|(point, _)| *point == mount.point) {
-                visible.push(Visible { path, subvolume, inside: PathBuf::new() });
+            if volume_containing(run.mounts, &path).is_some_and(|(point, _)| *point == mount.point) {
+                visible.push(SubvolumeView { path, subvolume, inside: PathBuf::new() });
             }
         }
     }
@@ -187,11 +197,11 @@ fn visible_paths<'a>(run: &Job<'_>, candidate: &Candidate<'_>, subvolumes: &'a B
 }
 
 /// The paths of all subvolumes, with an empty one for the top level, but without the snapshots of other backups.
-fn list(workspace: &Workspace, top_level: &Path) -> io::Result<BTreeSet<PathBuf>> {
+fn list_subvolumes(workspace: &SnapshotWorkspace, top_level: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let output = workspace.run(command("btrfs").args(["subvolume", "list"]).arg(top_level))?;
     // A line is `ID 257 gen 9 top level 5 path NAME`. A name can contain a newline, so each path is verified.
     let names = output.split(|byte| *byte == b'\n').filter_map(|line| line.splitn(9, |byte| *byte == b' ').nth(8));
-    let names = names.filter(|name| !name.starts_with(DIRECTORY_PREFIX.as_bytes()));
+    let names = names.filter(|name| !name.starts_with(FS_SNAPSHOT_DIR_PREFIX.as_bytes()));
     let is_subvolume = |path: &PathBuf| {
         open_below(top_level, path)
             .and_then(|opened| opened.metadata())
@@ -203,15 +213,16 @@ fn list(workspace: &Workspace, top_level: &Path) -> io::Result<BTreeSet<PathBuf>
 }
 
 /// Deletes the workspace's snapshots in one file system.
-pub fn remove(workspace: &Workspace, uuid: &str) -> io::Result<()> {
+pub fn remove(workspace: &SnapshotWorkspace, uuid: &str) -> io::Result<()> {
     let top_level = workspace.path.join(Name::new(uuid)?.as_os());
     if !mount_table::read()?.contains_key(&top_level) {
-        let mut devices = fs::read_dir(Path::new(SYSFS).join(uuid).join("devices")).into_iter().flatten().flatten();
+        let mut devices =
+            fs::read_dir(Path::new(SYSFS_BTRFS).join(uuid).join("devices")).into_iter().flatten().flatten();
         let absent = || io::Error::other(format!("the Btrfs file system {uuid} is not mounted"));
         let device = format!("/dev/{}", devices.next().ok_or_else(absent)?.file_name().to_string_lossy());
         workspace.mount(uuid, "btrfs", "subvolid=5", &device)?;
     }
-    let snapshots_dir = match open_holder(workspace, &top_level) {
+    let snapshots_dir = match open_snapshots_dir(workspace, &top_level) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
@@ -235,12 +246,13 @@ fn uuid_of(device: &str) -> io::Result<String> {
     let unknown = || io::Error::other(format!("its device {device} is not accessible"));
     let real_path = fs::canonicalize(device).map_err(|_| unknown())?;
     let name = real_path.file_name().ok_or_else(unknown)?;
-    let file_system = fs::read_dir(SYSFS)?.flatten().find(|entry| entry.path().join("devices").join(name).exists());
+    let file_system =
+        fs::read_dir(SYSFS_BTRFS)?.flatten().find(|entry| entry.path().join("devices").join(name).exists());
     Ok(file_system.ok_or_else(unknown)?.file_name().to_string_lossy().into_owned())
 }
 
 /// Opens the directory of the workspace's snapshots.
-fn open_holder(workspace: &Workspace, top_level: &Path) -> io::Result<File> {
+fn open_snapshots_dir(workspace: &SnapshotWorkspace, top_level: &Path) -> io::Result<File> {
     let snapshots_dir = open_below(top_level, Path::new(&workspace.directory_name()))?;
     let metadata = snapshots_dir.metadata()?;
     if metadata.uid() == 0 && metadata.mode() & 0o077 == 0 {

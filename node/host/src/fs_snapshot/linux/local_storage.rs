@@ -15,11 +15,11 @@ use rustix::fs::{major, minor};
 use super::read_kernel_file;
 
 /// The directory of a running storage on the device with this `MAJOR:MINOR`.
-pub fn on_device(device: &str) -> Option<PathBuf> {
+pub fn find_on_device(device: &str) -> Option<PathBuf> {
     let locks = read_kernel_file("/proc/locks").ok()?;
     let locks = String::from_utf8_lossy(&locks);
-    let processes: BTreeSet<u32> = locks.lines().filter_map(|line| holder(line, device)).collect();
-    processes.into_iter().find_map(|process| served_by(process, device))
+    let processes: BTreeSet<u32> = locks.lines().filter_map(|line| lock_holder_pid(line, device)).collect();
+    processes.into_iter().find_map(|process| directory_served_by(process, device))
 }
 
 /// Whether a file is on the device with this `MAJOR:MINOR`.
@@ -29,7 +29,7 @@ pub fn is_on_device(path: &Path, device: &str) -> bool {
 
 /// The process of a lock on the device. A line is `1: FLOCK ADVISORY WRITE PROCESS MAJOR:MINOR:INODE 0 EOF`, with
 /// hexadecimal device numbers.
-fn holder(line: &str, device: &str) -> Option<u32> {
+fn lock_holder_pid(line: &str, device: &str) -> Option<u32> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, "FLOCK", _, "WRITE", process, file, ..] = fields.as_slice() else { return None };
     let mut numbers = file.split(':').map(|number| u32::from_str_radix(number, 16).ok());
@@ -38,7 +38,7 @@ fn holder(line: &str, device: &str) -> Option<u32> {
 }
 
 /// The storage directory on `device` whose file `lock` the process has open, if there is one.
-fn served_by(process: u32, device: &str) -> Option<PathBuf> {
+fn directory_served_by(process: u32, device: &str) -> Option<PathBuf> {
     let process = PathBuf::from(format!("/proc/{process}"));
     fs::read_dir(process.join("fd")).ok()?.flatten().find_map(|descriptor| {
         let file = fs::read_link(descriptor.path()).ok().filter(|file| file.ends_with("lock"))?;
@@ -57,8 +57,8 @@ mod tests {
     #[test]
     fn device_numbers_of_locks_are_hexadecimal() {
         let line = "3: FLOCK  ADVISORY  WRITE 812 fd:10:131 0 EOF";
-        assert_eq!(holder(line, "253:16"), Some(812));
-        assert_eq!(holder(line, "253:10"), None);
-        assert_eq!(holder("3: -> FLOCK  ADVISORY  WRITE 813 fd:10:131 0 EOF", "253:16"), None);
+        assert_eq!(lock_holder_pid(line, "253:16"), Some(812));
+        assert_eq!(lock_holder_pid(line, "253:10"), None);
+        assert_eq!(lock_holder_pid("3: -> FLOCK  ADVISORY  WRITE 813 fd:10:131 0 EOF", "253:16"), None);
     }
 }

@@ -13,7 +13,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 pub use crate::retry::retry;
 
 /// The time limit of one program. A snapshot first flushes all dirty pages, which can take minutes.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(300);
 /// The characters that are kept from the end of an error message.
 const MESSAGE_CHARS_MAX: usize = 300;
 
@@ -40,18 +40,18 @@ pub fn run(command: &mut Command) -> io::Result<Vec<u8>> {
         _ => io::Error::other(format!("cannot run {program}: {error}")),
     })?;
     // A program that times out is not killed, because LVM would leave the volume suspended.
-    let status = retry(TIMEOUT, || {
+    let status = retry(PROGRAM_TIMEOUT, || {
         child.try_wait()?.ok_or_else(|| io::Error::new(io::ErrorKind::TimedOut, format!("{program} has timed out")))
     })?;
     if status.success() {
-        return contents(stdout);
+        return read_from_start(stdout);
     }
-    let message = String::from_utf8_lossy(&contents(stderr)?).split_whitespace().collect::<Vec<_>>().join(" ");
+    let message = String::from_utf8_lossy(&read_from_start(stderr)?).split_whitespace().collect::<Vec<_>>().join(" ");
     let message: String = message.chars().skip(message.chars().count().saturating_sub(MESSAGE_CHARS_MAX)).collect();
     Err(io::Error::other(format!("{program} failed ({status}): {message}").trim_end_matches([':', ' ', '.'])))
 }
 
-fn contents(mut file: File) -> io::Result<Vec<u8>> {
+fn read_from_start(mut file: File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;

@@ -18,40 +18,40 @@ use std::{
 use rustix::fs::FlockOperation;
 
 use super::programs::{self, command};
-use crate::{files::DIRECTORY_PREFIX, private_dir};
+use crate::{files::FS_SNAPSHOT_DIR_PREFIX, private_dir};
 
-const LOCK: &str = "lock";
+const LOCK_FILE: &str = "lock";
 /// The time for the threads of a cancelled backup, or the children of a killed one, to end.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A locked workspace.
-pub struct Workspace {
-    id: u64,
+pub struct SnapshotWorkspace {
+    backup_id: u64,
     pub path: PathBuf,
     lock: File,
     has_timed_out: AtomicBool,
 }
 
-impl Workspace {
+impl SnapshotWorkspace {
     /// Creates the workspace if it does not exist, and locks it.
     pub fn open(id: u64) -> io::Result<Self> {
-        let path = PathBuf::from(format!("/run/{DIRECTORY_PREFIX}{id:016x}"));
+        let path = PathBuf::from(format!("/run/{FS_SNAPSHOT_DIR_PREFIX}{id:016x}"));
         let lock = private_dir(&path)
-            .and_then(|()| OpenOptions::new().read(true).append(true).create(true).open(path.join(LOCK)))
+            .and_then(|()| OpenOptions::new().read(true).append(true).create(true).open(path.join(LOCK_FILE)))
             .map_err(|error| io::Error::other(format!("cannot create a directory in /run: {error}")))?;
         programs::retry(LOCK_TIMEOUT, || Ok(rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?))
             .map_err(|_| io::Error::other("they are still in use"))?;
-        Ok(Self { id, path, lock, has_timed_out: AtomicBool::new(false) })
+        Ok(Self { backup_id: id, path, lock, has_timed_out: AtomicBool::new(false) })
     }
 
     /// The name of this backup's snapshots, or the start of their names.
     pub fn snapshot_name(&self) -> String {
-        format!("nuthatch-{:016x}", self.id)
+        format!("nuthatch-{:016x}", self.backup_id)
     }
 
     /// The name of this backup's directories.
     pub fn directory_name(&self) -> String {
-        format!("{DIRECTORY_PREFIX}{:016x}", self.id)
+        format!("{FS_SNAPSHOT_DIR_PREFIX}{:016x}", self.backup_id)
     }
 
     /// Runs a program, which inherits the lock as its empty input. After one timeout no further program is started,
@@ -90,7 +90,7 @@ impl Workspace {
     pub fn unmount_all(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.path)? {
             let point = entry?.path();
-            if !point.ends_with(LOCK) && fs::remove_dir(&point).is_err() {
+            if !point.ends_with(LOCK_FILE) && fs::remove_dir(&point).is_err() {
                 self.detach(&point)?;
             }
         }
@@ -102,7 +102,7 @@ impl Workspace {
         if self.has_timed_out.into_inner() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        fs::remove_file(self.path.join(LOCK))?;
+        fs::remove_file(self.path.join(LOCK_FILE))?;
         fs::remove_dir(&self.path)
     }
 }

@@ -5,20 +5,20 @@
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
-use ::env::fs_snapshot::{ONLY_MOUNT_POINTS, Volume, containing};
+use ::env::fs_snapshot::{ONLY_MOUNT_POINTS, VolumeState, volume_containing};
 
-use super::{Candidate, Job, programs::command, workspace::Workspace};
-use crate::mount_table::{Mount, MountTable};
+use super::{FsSnapshotRun, SnapshotCandidate, programs::command, workspace::SnapshotWorkspace};
+use crate::mount_table::{MountEntry, MountTable};
 
 /// The directories that GRUB reads.
 const BOOT_DIRECTORIES: [&str; 3] = ["/boot", "/boot/grub", "/boot/grub2"];
 
 /// Returns the state to report if a snapshot of this dataset would do harm, or `None` if one may be taken.
-pub fn harm(dataset: &Mount, mounts: &MountTable, is_required: bool) -> Option<Volume> {
+pub fn state_if_harmful(dataset: &MountEntry, mounts: &MountTable, is_required: bool) -> Option<VolumeState> {
     let mut same_dataset = mounts.values().filter(|mount| mount.device == dataset.device);
-    let declined = |reason: &str| Some(Volume::Declined(reason.into()));
+    let declined = |reason: &str| Some(VolumeState::Declined(reason.into()));
     if dataset.is_read_only {
-        Some(Volume::Unsupported("it may be a ZFS replica, whose updates a snapshot would block".into()))
+        Some(VolumeState::Unsupported("it may be a ZFS replica, whose updates a snapshot would block".into()))
     } else if is_top_of_boot_pool(dataset, mounts) {
         if holds_only_mount_points(&dataset.point, mounts) {
             return Some(ONLY_MOUNT_POINTS);
@@ -48,18 +48,18 @@ fn holds_only_mount_points(directory: &Path, mounts: &MountTable) -> bool {
         .is_ok_and(|mut entries| entries.all(|entry| leads_to_mount && entry.is_ok_and(is_no_content)))
 }
 
-fn pool_of(dataset: &Mount) -> &str {
+fn pool_of(dataset: &MountEntry) -> &str {
     dataset.source.split('/').next().unwrap_or_default()
 }
 
-fn is_top_of_boot_pool(dataset: &Mount, mounts: &MountTable) -> bool {
-    let mut boot_mounts = BOOT_DIRECTORIES.iter().filter_map(|path| containing(mounts, Path::new(path)));
+fn is_top_of_boot_pool(dataset: &MountEntry, mounts: &MountTable) -> bool {
+    let mut boot_mounts = BOOT_DIRECTORIES.iter().filter_map(|path| volume_containing(mounts, Path::new(path)));
     boot_mounts.any(|(_, boot)| boot.file_system == "zfs" && pool_of(boot) == dataset.source)
 }
 
 /// Whether a mount is a container's layer or root. Docker and Podman mount a layer at `zfs/graph/ID` in their data
 /// directory, and containerd mounts a root at `io.containerd.runtime.VERSION/NAMESPACE/ID/rootfs`.
-fn is_container_root(mount: &Mount) -> bool {
+fn is_container_root(mount: &MountEntry) -> bool {
     let is_layer = mount.point.parent().is_some_and(|parent| parent.ends_with("zfs/graph"));
     let is_in_runtime = mount.point.iter().any(|name| name.as_encoded_bytes().starts_with(b"io.containerd.runtime."));
     let is_whole_dataset = mount.root.as_os_str().is_empty();
@@ -67,34 +67,34 @@ fn is_container_root(mount: &Mount) -> bool {
 }
 
 /// Takes and mounts the snapshots of these datasets. Those of one pool are taken by one command, which is atomic.
-pub(super) fn take<'a>(run: &mut Job<'_>, datasets: impl Iterator<Item = &'a Candidate<'a>>) {
-    let mut pools: BTreeMap<&str, Vec<&Candidate<'_>>> = BTreeMap::new();
+pub(super) fn take<'a>(run: &mut FsSnapshotRun<'_>, datasets: impl Iterator<Item = &'a SnapshotCandidate<'a>>) {
+    let mut pools: BTreeMap<&str, Vec<&SnapshotCandidate<'_>>> = BTreeMap::new();
     for dataset in datasets {
         pools.entry(pool_of(dataset.mount)).or_default().push(dataset);
         // A snapshot lacks the `.zfs` directory, through which a source may lead into another snapshot.
         let whole_mounts = dataset.mounts.iter().filter(|mount| mount.root.as_os_str().is_empty());
-        run.volumes.extend(whole_mounts.map(|mount| (mount.point.join(".zfs"), Volume::Unneeded)));
+        run.volumes.extend(whole_mounts.map(|mount| (mount.point.join(".zfs"), VolumeState::Unneeded)));
     }
     let name = run.workspace.snapshot_name();
     for (pool, datasets) in pools {
         let snapshots: Vec<String> =
             datasets.iter().map(|dataset| format!("{}@{name}", dataset.mount.source)).collect();
-        if let Err(error) = create(run, pool, &snapshots) {
+        if let Err(error) = create_snapshots(run, pool, &snapshots) {
             for dataset in &datasets {
-                dataset.fail(&error, &mut run.volumes);
+                dataset.mark_failed(&error, &mut run.volumes);
             }
             continue;
         }
         for (dataset, snapshot) in datasets.iter().zip(&snapshots) {
             match run.workspace.mount(&format!("zfs-{}", dataset.mount.device), "zfs", "ro", snapshot) {
-                Ok(point) => dataset.redirect("zfs", &point, run),
-                Err(error) => dataset.fail(&error, &mut run.volumes),
+                Ok(point) => dataset.redirect_to_snapshot("zfs", &point, run),
+                Err(error) => dataset.mark_failed(&error, &mut run.volumes),
             }
         }
     }
 }
 
-fn create(run: &mut Job<'_>, pool: &str, snapshots: &[String]) -> io::Result<()> {
+fn create_snapshots(run: &mut FsSnapshotRun<'_>, pool: &str, snapshots: &[String]) -> io::Result<()> {
     // A container often sees datasets whose pool it cannot manage. A journal entry for it could never be cleared.
     run.workspace.run(command("zfs").args(["list", "-H", "-o", "name", "--", pool]))?;
     run.journal.record(|locations| locations.zfs_pools.insert(pool.into()))?;
@@ -102,7 +102,7 @@ fn create(run: &mut Job<'_>, pool: &str, snapshots: &[String]) -> io::Result<()>
 }
 
 /// Destroys the workspace's snapshots in a pool. The `@` in each name ensures that it is not a dataset.
-pub fn remove(workspace: &Workspace, pool: &str) -> io::Result<()> {
+pub fn remove(workspace: &SnapshotWorkspace, pool: &str) -> io::Result<()> {
     let suffix = format!("@{}", workspace.snapshot_name());
     // Listing and sorting only by name spares ZFS from reading the properties of each snapshot.
     let arguments = ["list", "-H", "-o", "name", "-s", "name", "-t", "snapshot", "-r", "--", pool];
@@ -132,7 +132,10 @@ mod tests {
         let mounts = mount_table::parse(text.as_bytes()).unwrap();
         assert_eq!(mounts.len(), lines.len());
         let datasets = mounts.values().filter(|mount| mount.file_system == "zfs");
-        datasets.filter(|mount| harm(mount, &mounts, is_required).is_some()).map(|it| it.source.clone()).collect()
+        datasets
+            .filter(|mount| state_if_harmful(mount, &mounts, is_required).is_some())
+            .map(|it| it.source.clone())
+            .collect()
     }
 
     #[test]

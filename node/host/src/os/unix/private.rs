@@ -19,7 +19,7 @@ use rustix::{
 /// Creates a directory and its missing parents durably, with access for the owner only. A directory that exists keeps
 /// its attributes, because it may be shared on purpose.
 pub fn private_dir(path: &Path) -> io::Result<()> {
-    let parent = parent(path);
+    let parent = parent_or_current(path);
     match rustix::fs::mkdir(path, Mode::RWXU) {
         Ok(()) => sync_dir(parent),
         Err(Errno::EXIST) if path.is_dir() => Ok(()),
@@ -35,11 +35,11 @@ pub fn private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Gives a file that root created to the owner of its directory, so that a root command does not lock that user out.
-fn give_to_owner(path: &Path, file: impl AsFd) -> io::Result<()> {
+fn give_to_directory_owner(path: &Path, file: impl AsFd) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let directory = rustix::fs::stat(parent(path))?;
+    let directory = rustix::fs::stat(parent_or_current(path))?;
     let metadata = rustix::fs::fstat(&file)?;
     // A file with content or other hard links is not new, and may have been planted to gain ownership of it.
     let is_new = metadata.st_uid == 0 && metadata.st_size == 0 && metadata.st_nlink == 1;
@@ -53,7 +53,7 @@ fn give_to_owner(path: &Path, file: impl AsFd) -> io::Result<()> {
     }
 }
 
-fn parent(path: &Path) -> &Path {
+fn parent_or_current(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -66,14 +66,14 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::fsync(directory)?)
 }
 
-fn open(path: &Path, flags: OFlags) -> io::Result<File> {
+fn open_no_follow(path: &Path, flags: OFlags) -> io::Result<File> {
     Ok(rustix::fs::open(path, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)?.into())
 }
 
 /// Creates a new file that no other user can read.
 pub fn create_private_file(path: &Path) -> io::Result<File> {
-    let file = open(path, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
-    give_to_owner(path, &file)?;
+    let file = open_no_follow(path, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+    give_to_directory_owner(path, &file)?;
     Ok(file)
 }
 
@@ -117,8 +117,8 @@ pub fn check_trusted(path: &Path) -> io::Result<()> {
 
 /// Opens a private file for reading and writing, and creates it if it is missing. A link is not followed.
 pub(crate) fn open_or_create(path: &Path) -> io::Result<File> {
-    let file = open(path, OFlags::RDWR | OFlags::CREATE)?;
-    give_to_owner(path, &file)?;
+    let file = open_no_follow(path, OFlags::RDWR | OFlags::CREATE)?;
+    give_to_directory_owner(path, &file)?;
     Ok(file)
 }
 
@@ -129,7 +129,8 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
 
 /// Opens a file for writing, or returns `None` unless it is a regular file with a single link.
 pub(crate) fn open_plain_file(path: &Path, create: bool) -> io::Result<Option<File>> {
-    let file = open(path, OFlags::RDWR | OFlags::NONBLOCK | if create { OFlags::CREATE } else { OFlags::empty() })?;
+    let file =
+        open_no_follow(path, OFlags::RDWR | OFlags::NONBLOCK | if create { OFlags::CREATE } else { OFlags::empty() })?;
     let metadata = file.metadata()?;
     Ok((metadata.is_file() && metadata.nlink() == 1).then_some(file))
 }
@@ -137,12 +138,12 @@ pub(crate) fn open_plain_file(path: &Path, create: bool) -> io::Result<Option<Fi
 /// Whether a path is a regular file with a single link that belongs to the owner of its directory.
 pub(crate) fn is_own_file(path: &Path) -> io::Result<bool> {
     let metadata = path.symlink_metadata()?;
-    Ok(metadata.is_file() && metadata.nlink() == 1 && metadata.uid() == parent(path).metadata()?.uid())
+    Ok(metadata.is_file() && metadata.nlink() == 1 && metadata.uid() == parent_or_current(path).metadata()?.uid())
 }
 
 /// Writes and flushes a new private file at `temporary`, and renames it over `target`.
 pub(crate) fn replace(target: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = open(temporary, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+    let mut file = open_no_follow(temporary, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
     keep_owner(target, &file)?;
     io::Write::write_all(&mut file, bytes)?;
     file.sync_all()?;
@@ -163,7 +164,7 @@ fn keep_owner(old: &Path, new: &File) -> io::Result<()> {
             }
         }
         Ok(_) => Ok(()),
-        Err(Errno::NOENT) => give_to_owner(old, new),
+        Err(Errno::NOENT) => give_to_directory_owner(old, new),
         Err(error) => Err(error.into()),
     }
 }

@@ -7,20 +7,20 @@ use protocol::{ids::RepositoryId, record::Storage};
 use super::region;
 
 /// The endpoint of `s3://BUCKET`, unless the environment names another.
-pub const AWS: &str = "https://s3.amazonaws.com";
+pub const AWS_ENDPOINT: &str = "https://s3.amazonaws.com";
 
 /// The location of a repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Address {
+pub enum StorageAddress {
     /// A directory on this machine.
     Directory(PathBuf),
     /// A bucket, or a part of one.
-    Bucket(Bucket),
+    Bucket(BucketAddress),
 }
 
 /// The location of a repository at an S3 server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Bucket {
+pub struct BucketAddress {
     /// `scheme://host[:port]`, without the bucket.
     pub endpoint: String,
     /// The bucket's name. It is empty if the address has none.
@@ -31,7 +31,7 @@ pub struct Bucket {
     pub virtual_host: bool,
 }
 
-impl Address {
+impl StorageAddress {
     /// Parses an address. `default_endpoint` is the server of `s3://BUCKET`, if it is not AWS.
     pub fn parse(text: &str, default_endpoint: Option<&str>) -> Result<Self, String> {
         let text = text.trim();
@@ -42,7 +42,7 @@ impl Address {
             return Ok(Self::Directory(text.into()));
         }
         if let Some(rest) = text.strip_prefix("s3://") {
-            return of_aws_tools(rest, default_endpoint).map(Self::Bucket);
+            return parse_s3_url(rest, default_endpoint).map(Self::Bucket);
         }
         // A server may be called `s3`, with a port.
         let starts_with_port = |rest: &str| rest.split('/').next().is_some_and(|port| port.parse::<u16>().is_ok());
@@ -69,22 +69,22 @@ impl Address {
         }
         let (name, prefix) = split_bucket(path);
         let endpoint = format!("{}://{}", scheme.to_ascii_lowercase(), host.to_ascii_lowercase());
-        Ok(Self::Bucket(Bucket { endpoint, name, prefix, virtual_host: false }))
+        Ok(Self::Bucket(BucketAddress { endpoint, name, prefix, virtual_host: false }))
     }
 }
 
 /// Parses the `BUCKET/PREFIX` of an `s3://` address. Other tools put a server there, so a name that looks like a host
 /// is refused, and no request goes to AWS by mistake.
-fn of_aws_tools(rest: &str, default_endpoint: Option<&str>) -> Result<Bucket, String> {
+fn parse_s3_url(rest: &str, default_endpoint: Option<&str>) -> Result<BucketAddress, String> {
     let (name, prefix) = split_bucket(rest);
     if name.contains(':') || name.contains('.') && default_endpoint.is_none() {
         return Err(format!(
             "it is unclear whether {name} in s3://{rest} is a server or a bucket. For a server, write https://{rest}, or \
-             https://{name} with --bucket. For a bucket at AWS, write {AWS}/{rest}"
+             https://{name} with --bucket. For a bucket at AWS, write {AWS_ENDPOINT}/{rest}"
         ));
     }
-    let endpoint = default_endpoint.unwrap_or(AWS).trim_end_matches('/').into();
-    Ok(Bucket { endpoint, name, prefix, virtual_host: false })
+    let endpoint = default_endpoint.unwrap_or(AWS_ENDPOINT).trim_end_matches('/').into();
+    Ok(BucketAddress { endpoint, name, prefix, virtual_host: false })
 }
 
 fn split_bucket(path: &str) -> (String, String) {
@@ -93,14 +93,14 @@ fn split_bucket(path: &str) -> (String, String) {
     (name.into(), prefix.into())
 }
 
-impl Bucket {
+impl BucketAddress {
     /// Adds the options `--bucket` and `--prefix`, which must not contradict the address.
     pub fn with_options(mut self, name: Option<&str>, prefix: &str) -> Result<Self, String> {
         // The providers' consoles show the bucket in front of the endpoint's host name.
         let host = self.endpoint.strip_prefix("https://").unwrap_or_default().to_owned();
         let mut host_splits =
             host.match_indices('.').map(|(at, _)| (host[..at].to_owned(), format!("https://{}", &host[at + 1..])));
-        let is_known_provider = |endpoint: &str| endpoint == AWS || region::of_endpoint(endpoint).is_some();
+        let is_known_provider = |endpoint: &str| endpoint == AWS_ENDPOINT || region::of_endpoint(endpoint).is_some();
         if let Some((bucket, endpoint)) = host_splits.find(|(_, endpoint)| is_known_provider(endpoint)) {
             let prefix = format!("{}/{}", self.name, self.prefix).trim_matches('/').into();
             self = Self { endpoint, virtual_host: !bucket.contains('.'), name: bucket, prefix };
@@ -125,7 +125,7 @@ impl Bucket {
     }
 
     /// A record for this location that belongs to no repository yet.
-    pub fn storage(self, name: &str) -> Storage {
+    pub fn into_storage(self, name: &str) -> Storage {
         Storage {
             repository: RepositoryId([0; 16]),
             name: name.into(),
@@ -146,8 +146,10 @@ mod tests {
     use super::*;
 
     fn bucket(text: &str, name: Option<&str>, prefix: &str) -> Result<String, String> {
-        let Address::Bucket(bucket) = Address::parse(text, None)? else { return Ok("a directory".into()) };
-        let Bucket { endpoint, name, prefix, virtual_host } = bucket.with_options(name, prefix)?;
+        let StorageAddress::Bucket(bucket) = StorageAddress::parse(text, None)? else {
+            return Ok("a directory".into());
+        };
+        let BucketAddress { endpoint, name, prefix, virtual_host } = bucket.with_options(name, prefix)?;
         Ok(format!("{endpoint} {name} {prefix} {virtual_host}"))
     }
 
@@ -171,7 +173,9 @@ mod tests {
         ] {
             assert_eq!(bucket(text, None, "").as_deref(), Ok(expected), "{text}");
         }
-        let Ok(Address::Bucket(own)) = Address::parse("s3://my.backups", Some("https://own/")) else { panic!() };
+        let Ok(StorageAddress::Bucket(own)) = StorageAddress::parse("s3://my.backups", Some("https://own/")) else {
+            panic!()
+        };
         assert_eq!((&*own.endpoint, &*own.name), ("https://own", "my.backups"));
     }
 

@@ -4,7 +4,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 /// Returns the certificates of a file in DER. The file holds either one in DER or any number in PEM. The error says
 /// what it holds instead.
-pub fn certificates(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+pub fn parse_certificates(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     // DER begins with a sequence of a length that takes two more bytes, PEM with anything readable.
     if file.starts_with(&[0x30, 0x82]) {
         return Ok(vec![file.to_vec()]);
@@ -32,10 +32,10 @@ mod tests {
         };
         let (der, pem, key) = make();
         let (other_der, other_pem, _) = make();
-        assert_eq!(certificates(&der).unwrap(), std::slice::from_ref(&der));
-        assert_eq!(certificates(format!("Words.\n{pem}{key}{other_pem}").as_bytes()).unwrap(), [der, other_der]);
+        assert_eq!(parse_certificates(&der).unwrap(), std::slice::from_ref(&der));
+        assert_eq!(parse_certificates(format!("Words.\n{pem}{key}{other_pem}").as_bytes()).unwrap(), [der, other_der]);
         for nothing in ["", "words", &key, "-----BEGIN CERTIFICATE-----\n?\n-----END CERTIFICATE-----\n"] {
-            certificates(nothing.as_bytes()).unwrap_err();
+            parse_certificates(nothing.as_bytes()).unwrap_err();
         }
     }
 }

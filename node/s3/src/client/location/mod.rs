@@ -13,7 +13,7 @@ use ::env::store::StoreError;
 use hyper::Uri;
 use protocol::{
     limits::{OBJECT_PATH_BYTES_MAX, STORAGE_CA_BYTES_MAX},
-    names::is_path,
+    names::is_safe_object_path,
     record::{Storage, StorageFlag},
 };
 use rustls::{RootCertStore, pki_types::CertificateDer};
@@ -30,7 +30,7 @@ pub struct BucketLocation {
     /// The `host` header of those requests.
     pub host: String,
     /// Whether requests travel over TLS.
-    pub tls: bool,
+    pub uses_tls: bool,
     /// The region that signatures name.
     pub region: String,
     /// The bucket.
@@ -42,7 +42,7 @@ pub struct BucketLocation {
     /// The DER certificates of the only CAs trusted for this server. If empty, the machine's CAs are trusted.
     pub ca_certificates: Vec<Vec<u8>>,
     /// The optional headers of uploads.
-    pub form: UploadForm,
+    pub upload_form: UploadForm,
     /// Whether an admin has objects archived on purpose.
     pub allows_archive: bool,
 }
@@ -50,9 +50,9 @@ pub struct BucketLocation {
 impl BucketLocation {
     /// Checks a storage's record.
     pub fn of(storage: &Storage) -> Result<Self, StoreError> {
-        let (tls, authority) = server(&storage.endpoint, storage.has(StorageFlag::PlainHttp))?;
+        let (tls, authority) = parse_endpoint(&storage.endpoint, storage.has_flag(StorageFlag::PlainHttp))?;
         let bucket = &storage.bucket;
-        if !is_bucket(bucket) {
+        if !is_bucket_name(bucket) {
             return invalid(format!(
                 "{bucket:?} is not a bucket name: use 3 to 63 lower-case letters, digits, dots and hyphens"
             ));
@@ -65,7 +65,7 @@ impl BucketLocation {
         }
         let key_prefix = match storage.prefix.as_str() {
             "" => String::new(),
-            prefix if is_path(prefix) => format!("{prefix}/"),
+            prefix if is_safe_object_path(prefix) => format!("{prefix}/"),
             prefix => {
                 return invalid(format!(
                     "the prefix {prefix:?} cannot be used: use only letters, digits, '-', '.', '_', '~', and single \
@@ -88,21 +88,21 @@ impl BucketLocation {
             endpoint: format!("{scheme}://{authority}"),
             origin: format!("{scheme}://{host}"),
             host,
-            tls,
+            uses_tls: tls,
             region: storage.region.clone(),
             bucket: bucket.clone(),
             virtual_host: storage.virtual_host,
             key_prefix,
-            ca_certificates: ca_certificates(&storage.ca_certificates, tls)?,
-            form: UploadForm::of(storage),
-            allows_archive: storage.has(StorageFlag::Archive),
+            ca_certificates: check_ca_certificates(&storage.ca_certificates, tls)?,
+            upload_form: UploadForm::of(storage),
+            allows_archive: storage.has_flag(StorageFlag::Archive),
         })
     }
 
     /// The key in the bucket of a path in the repository.
-    pub fn key(&self, path: &str) -> Result<String, StoreError> {
+    pub fn key_of(&self, path: &str) -> Result<String, StoreError> {
         let key = format!("{}{path}", self.key_prefix);
-        if is_path(path) && key.len() <= OBJECT_PATH_BYTES_MAX {
+        if is_safe_object_path(path) && key.len() <= OBJECT_PATH_BYTES_MAX {
             Ok(key)
         } else {
             invalid(format!("{path:?} is not the path of an object"))
@@ -117,7 +117,10 @@ impl BucketLocation {
     /// The path in the repository that a request's path stands for; None if it
     /// leads anywhere else.
     pub fn path_of<'a>(&self, request_path: &'a str) -> Option<&'a str> {
-        request_path.strip_prefix(&self.request_root())?.strip_prefix(&self.key_prefix).filter(|path| is_path(path))
+        request_path
+            .strip_prefix(&self.request_root())?
+            .strip_prefix(&self.key_prefix)
+            .filter(|path| is_safe_object_path(path))
     }
 
     fn request_root(&self) -> String {
@@ -126,7 +129,7 @@ impl BucketLocation {
 }
 
 /// Returns whether the endpoint uses TLS, and its `host[:port]` without a default port.
-fn server(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreError> {
+fn parse_endpoint(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreError> {
     let expected_form = "expected https://host[:port]";
     let uri: Uri = match endpoint.trim_end_matches('/').parse() {
         Ok(uri) => uri,
@@ -162,31 +165,31 @@ pub const PLAIN_HTTP_RISK: &str = "Over plain HTTP, files stay encrypted, but an
 
 /// Whether an endpoint is plain HTTP to another machine.
 pub fn is_remote_http(endpoint: &str) -> bool {
-    server(endpoint, true).is_ok() && server(endpoint, false).is_err()
+    parse_endpoint(endpoint, true).is_ok() && parse_endpoint(endpoint, false).is_err()
 }
 
-fn address_of(host: &str) -> Option<IpAddr> {
+fn parse_ip(host: &str) -> Option<IpAddr> {
     host.trim_start_matches('[').trim_end_matches(']').parse().ok()
 }
 
 fn is_loopback(host: &str) -> bool {
-    host == "localhost" || address_of(host).is_some_and(|address| address.is_loopback())
+    host == "localhost" || parse_ip(host).is_some_and(|address| address.is_loopback())
 }
 
 fn is_ip(authority: &str) -> bool {
-    authority.parse::<std::net::SocketAddr>().is_ok() || address_of(authority).is_some()
+    authority.parse::<std::net::SocketAddr>().is_ok() || parse_ip(authority).is_some()
 }
 
 /// Whether this is a valid bucket name: 3 to 63 lower-case letters, digits, dots and hyphens, in labels as in a host
 /// name.
-pub fn is_bucket(name: &str) -> bool {
+pub fn is_bucket_name(name: &str) -> bool {
     (3..=63).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.')
         && name.split('.').all(|label| !label.is_empty() && !label.starts_with('-') && !label.ends_with('-'))
 }
 
 /// Checks that a storage's CAs are certificates within the size limit, and that it uses TLS.
-fn ca_certificates(given: &[Vec<u8>], tls: bool) -> Result<Vec<Vec<u8>>, StoreError> {
+fn check_ca_certificates(given: &[Vec<u8>], tls: bool) -> Result<Vec<Vec<u8>>, StoreError> {
     if !given.is_empty() && !tls {
         return invalid("a storage that uses plain HTTP has no certificate: omit --ca-file".into());
     }
@@ -244,8 +247,8 @@ mod tests {
         }
         BucketLocation::of(&storage("https://example.org", "", false)).unwrap();
         let mut allowed = storage("http://10.0.0.1:9000", "", false);
-        allowed.set(StorageFlag::PlainHttp, true);
-        assert!(!BucketLocation::of(&allowed).unwrap().tls);
+        allowed.set_flag(StorageFlag::PlainHttp, true);
+        assert!(!BucketLocation::of(&allowed).unwrap().uses_tls);
     }
 
     #[test]
@@ -293,7 +296,7 @@ mod tests {
     fn both_styles_put_the_bucket_where_they_say() {
         let location = BucketLocation::of(&storage("https://Example.org:443/", "fleet/one", false)).unwrap();
         assert_eq!(location.origin, "https://example.org");
-        assert_eq!(location.request_path(&location.key("a/b").unwrap()), "/backups/fleet/one/a/b");
+        assert_eq!(location.request_path(&location.key_of("a/b").unwrap()), "/backups/fleet/one/a/b");
         assert_eq!(location.path_of("/backups/fleet/one/a/b"), Some("a/b"));
         for foreign in ["/backups/fleet/two/a", "/other/fleet/one/a", "/backups/fleet/one/../a", "/backups/fleet/one/"]
         {
@@ -301,7 +304,7 @@ mod tests {
         }
         let location = BucketLocation::of(&storage("https://example.org:8443", "", true)).unwrap();
         assert_eq!(location.host, "backups.example.org:8443");
-        assert_eq!(location.request_path(&location.key("a/b").unwrap()), "/a/b");
+        assert_eq!(location.request_path(&location.key_of("a/b").unwrap()), "/a/b");
         BucketLocation::of(&storage("https://192.0.2.1", "", true)).unwrap_err();
     }
 }

@@ -5,20 +5,21 @@ use protocol::{limits::STORE_ERROR_BYTES_MAX, record::Storage};
 
 use crate::client::{
     stores::object_store::S3ObjectStore,
-    transport::{body::error_of, response::element},
+    transport::{body::read_error_body, response::xml_element},
 };
 
 /// The region that servers without regions expect.
 pub const DEFAULT: &str = "us-east-1";
 
 /// Providers whose endpoints are `s3.REGION.DOMAIN`.
-const DOMAINS: [&str; 5] = ["backblazeb2.com", "wasabisys.com", "scw.cloud", "io.cloud.ovh.net", "cloud.ovh.net"];
+const PROVIDER_DOMAINS: [&str; 5] =
+    ["backblazeb2.com", "wasabisys.com", "scw.cloud", "io.cloud.ovh.net", "cloud.ovh.net"];
 /// Hetzner's endpoints are `REGION.DOMAIN`.
-const HETZNER: &str = "your-objectstorage.com";
+const HETZNER_DOMAIN: &str = "your-objectstorage.com";
 
 /// A group of AWS regions with its own accounts, ARNs and host names.
 #[derive(Debug, Clone, Copy)]
-pub struct Partition {
+pub struct AwsPartition {
     /// Its name in an ARN.
     pub name: &'static str,
     domain: &'static str,
@@ -28,7 +29,7 @@ pub struct Partition {
     pub iam_region: &'static str,
 }
 
-impl Partition {
+impl AwsPartition {
     /// The partition of an AWS region.
     pub fn of(region: &str) -> Self {
         let (name, domain, iam_host, iam_region) = match region.split('-').collect::<Vec<_>>()[..] {
@@ -43,7 +44,7 @@ impl Partition {
 
 /// Whether a storage is at AWS.
 pub fn is_aws(storage: &Storage) -> bool {
-    storage.endpoint.ends_with(&format!(".{}", Partition::of(&storage.region).domain))
+    storage.endpoint.ends_with(&format!(".{}", AwsPartition::of(&storage.region).domain))
 }
 
 /// Whether an endpoint is one of Cloudflare R2's.
@@ -54,10 +55,10 @@ pub fn is_r2(endpoint: &str) -> bool {
 /// The region in the name of a known provider's endpoint.
 pub fn of_endpoint(endpoint: &str) -> Option<&str> {
     match endpoint.strip_prefix("https://")?.split_once('.')? {
-        (region, HETZNER) => Some(region),
+        (region, HETZNER_DOMAIN) => Some(region),
         ("s3", rest) => {
             let (region, domain) = rest.split_once('.')?;
-            (DOMAINS.contains(&domain) || domain == Partition::of(region).domain).then_some(region)
+            (PROVIDER_DOMAINS.contains(&domain) || domain == AwsPartition::of(region).domain).then_some(region)
         }
         _ => None,
     }
@@ -77,7 +78,9 @@ pub fn choose(storage: &mut Storage, given: Option<String>, inherited: Option<St
     let host_names_region = of_endpoint(&storage.endpoint).is_some();
     let region = if host_names_region { given } else { given.or(inherited) };
     match region {
-        Some(region) if storage.endpoint == super::address::AWS && is_region(&region) => apply(storage, region),
+        Some(region) if storage.endpoint == super::address::AWS_ENDPOINT && is_region(&region) => {
+            apply(storage, region)
+        }
         Some(region) => storage.region = region,
         None => {}
     }
@@ -89,23 +92,23 @@ fn is_region(text: &str) -> bool {
 
 /// Makes one request, and returns the region that a refusal names.
 #[env::boxed]
-pub async fn ask(store: &S3ObjectStore) -> Option<String> {
+pub async fn ask_server(store: &S3ObjectStore) -> Option<String> {
     const WHAT: &str = "the bucket's region";
-    let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &store.line.location.key_prefix)];
-    let response = store.ask(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await.ok()?;
+    let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &store.connection.location.key_prefix)];
+    let response = store.request(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await.ok()?;
     if response.status().is_success() {
         return None;
     }
     let header = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok()).map(str::to_owned);
-    let body = error_of(&store.line, WHAT, response).await;
-    header.or_else(|| element(&String::from_utf8_lossy(&body), "Region")).filter(|region| is_region(region))
+    let body = read_error_body(&store.connection, WHAT, response).await;
+    header.or_else(|| xml_element(&String::from_utf8_lossy(&body), "Region")).filter(|region| is_region(region))
 }
 
 /// Sets a storage's region. AWS serves a bucket only at the endpoint of its region.
 pub fn apply(storage: &mut Storage, region: String) {
     let is_regional = of_endpoint(&storage.endpoint).is_some() && is_aws(storage);
-    if region != storage.region && (is_regional || storage.endpoint == super::address::AWS) {
-        storage.endpoint = format!("https://s3.{region}.{}", Partition::of(&region).domain);
+    if region != storage.region && (is_regional || storage.endpoint == super::address::AWS_ENDPOINT) {
+        storage.endpoint = format!("https://s3.{region}.{}", AwsPartition::of(&region).domain);
     }
     storage.region = region;
 }
@@ -113,7 +116,7 @@ pub fn apply(storage: &mut Storage, region: String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Bucket;
+    use crate::client::BucketAddress;
 
     #[test]
     fn the_region_comes_from_the_names_of_known_providers_only() {
@@ -137,7 +140,8 @@ mod tests {
             ("https://s3.us-east-2.amazonaws.com", "https://s3.eu-west-1.amazonaws.com"),
             ("https://s3.example.org", "https://s3.example.org"),
         ] {
-            let mut storage = Bucket { endpoint: endpoint.into(), ..Bucket::default() }.storage("main");
+            let mut storage =
+                BucketAddress { endpoint: endpoint.into(), ..BucketAddress::default() }.into_storage("main");
             apply(&mut storage, "eu-west-1".into());
             assert_eq!((&*storage.endpoint, &*storage.region), (expected, "eu-west-1"));
         }
@@ -153,7 +157,8 @@ mod tests {
             ("s3.amazonaws.com", None, "s3.cn-north-1.amazonaws.com.cn cn-north-1"),
             ("s3.amazonaws.com", Some("us-gov-east-1"), "s3.us-gov-east-1.amazonaws.com us-gov-east-1"),
         ] {
-            let mut storage = Bucket { endpoint: format!("https://{host}"), ..Bucket::default() }.storage("main");
+            let mut storage =
+                BucketAddress { endpoint: format!("https://{host}"), ..BucketAddress::default() }.into_storage("main");
             choose(&mut storage, given.map(String::from), Some("cn-north-1".into()));
             assert_eq!(format!("{} {}", storage.endpoint, storage.region), format!("https://{expected}"));
         }

@@ -9,13 +9,13 @@ use protocol::{
 
 use crate::client::{
     location::invalid,
-    probe::bucket::setting,
+    probe::bucket::read_bucket_setting,
     stores::object_store::S3ObjectStore,
     transport::{
-        body::error_of,
-        response::{element, failure_in, is_transient},
+        body::read_error_body,
+        response::{failure_in, is_transient, xml_element},
     },
-    versioning::versions::Version,
+    versioning::versions::ObjectVersion,
 };
 
 const COMPLIANCE: &str = "COMPLIANCE";
@@ -23,45 +23,48 @@ const DAY_SECS: u64 = 86_400;
 
 /// A bucket's default retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rule {
+pub struct DefaultRetention {
     pub is_compliance: bool,
     pub days: u32,
     /// The storage's time when the rule was read, in whole seconds.
-    pub now: UnixMillis,
+    pub read_at: UnixMillis,
 }
 
 /// The lock of one version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Retention {
+pub struct VersionLock {
     pub is_compliance: bool,
     pub until: UnixMillis,
 }
 
-impl Rule {
+impl DefaultRetention {
     /// Reads the rule and the storage's clock.
     pub async fn read(store: &S3ObjectStore) -> Result<Self, LockError> {
-        let (status, headers, document) = setting(store, "object-lock").await?;
+        let (status, headers, document) = read_bucket_setting(store, "object-lock").await?;
         if status == 403 || is_transient(status) {
             let error = failure_in("the bucket's Object Lock", status, document.as_bytes());
-            return Err(denial(error, "s3:GetBucketObjectLockConfiguration", None));
+            return Err(name_permission(error, "s3:GetBucketObjectLockConfiguration", None));
         }
         let date = headers.get("date").and_then(|date| date.to_str().ok());
         Self::parse(&document, date, store.clock.now())
     }
 
     fn parse(document: &str, date: Option<&str>, own_time: UnixMillis) -> Result<Self, LockError> {
-        if element(document, "ObjectLockEnabled").as_deref() != Some("Enabled") {
+        if xml_element(document, "ObjectLockEnabled").as_deref() != Some("Enabled") {
             return Err(LockError::NoObjectLock);
         }
-        let number = |name: &str| element(document, name)?.trim().parse::<u32>().ok().filter(|number| *number > 0);
+        let number = |name: &str| xml_element(document, name)?.trim().parse::<u32>().ok().filter(|number| *number > 0);
         let days = number("Days").or_else(|| number("Years")?.checked_mul(365));
-        let (mode, days) = element(document, "Mode").zip(days).ok_or(LockError::NoDefaultRetention)?;
-        Ok(Self { is_compliance: mode == COMPLIANCE, days, now: storage_time(date, own_time)? })
+        let (mode, days) = xml_element(document, "Mode").zip(days).ok_or(LockError::NoDefaultRetention)?;
+        Ok(Self { is_compliance: mode == COMPLIANCE, days, read_at: storage_time(date, own_time)? })
     }
 
     /// The lock that an upload got when the rule was read.
-    pub fn retention(self) -> Retention {
-        Retention { is_compliance: self.is_compliance, until: self.now.plus_secs(u64::from(self.days) * DAY_SECS) }
+    pub fn lock_of_new_upload(self) -> VersionLock {
+        VersionLock {
+            is_compliance: self.is_compliance,
+            until: self.read_at.plus_secs(u64::from(self.days) * DAY_SECS),
+        }
     }
 }
 
@@ -77,7 +80,7 @@ fn storage_time(date: Option<&str>, own_time: UnixMillis) -> Result<UnixMillis, 
 }
 
 /// Names the permission that a request needs, if it was denied for lack of one.
-pub fn denial(error: StoreError, permission: &'static str, period_days: Option<u32>) -> LockError {
+pub fn name_permission(error: StoreError, permission: &'static str, period_days: Option<u32>) -> LockError {
     match &error {
         StoreError::Refused { answer, .. } if answer.starts_with("AccessDenied") => {
             LockError::Denied { permission, period_days }
@@ -87,28 +90,28 @@ pub fn denial(error: StoreError, permission: &'static str, period_days: Option<u
 }
 
 /// Reads the lock of a version. None if it never had one.
-pub async fn read(store: &S3ObjectStore, version: &Version) -> Result<Option<Retention>, StoreError> {
+pub async fn read(store: &S3ObjectStore, version: &ObjectVersion) -> Result<Option<VersionLock>, StoreError> {
     let what = format!("the lock of {}", version.key);
     let query = [("retention", ""), ("versionId", version.version_id.as_str())];
-    let response = store.ask(&what, Method::GET, &version.key, &query, STORE_ERROR_BYTES_MAX as u64).await?;
+    let response = store.request(&what, Method::GET, &version.key, &query, STORE_ERROR_BYTES_MAX as u64).await?;
     let status = response.status().as_u16();
-    let body = error_of(&store.line, &what, response).await;
+    let body = read_error_body(&store.connection, &what, response).await;
     let document = String::from_utf8_lossy(&body);
-    match (status, element(&document, "Code").as_deref()) {
-        (200, _) if document.contains("Retention") => Ok(parse(&document)),
+    match (status, xml_element(&document, "Code").as_deref()) {
+        (200, _) if document.contains("Retention") => Ok(parse_lock(&document)),
         (_, Some("NoSuchObjectLockConfiguration" | "ObjectLockConfigurationNotFoundError")) => Ok(None),
         _ => Err(failure_in(&what, status, &body)),
     }
 }
 
-fn parse(document: &str) -> Option<Retention> {
-    let until: jiff::Timestamp = element(document, "RetainUntilDate")?.parse().ok()?;
+fn parse_lock(document: &str) -> Option<VersionLock> {
+    let until: jiff::Timestamp = xml_element(document, "RetainUntilDate")?.parse().ok()?;
     let until = UnixMillis(u64::try_from(until.as_millisecond()).ok()?);
-    Some(Retention { is_compliance: element(document, "Mode")? == COMPLIANCE, until })
+    Some(VersionLock { is_compliance: xml_element(document, "Mode")? == COMPLIANCE, until })
 }
 
 /// Sets the lock of a version. The storage refuses to shorten one.
-pub async fn write(store: &S3ObjectStore, version: &Version, retention: Retention) -> Result<(), StoreError> {
+pub async fn write(store: &S3ObjectStore, version: &ObjectVersion, retention: VersionLock) -> Result<(), StoreError> {
     let what = format!("the lock of {}", version.key);
     let mode = if retention.is_compliance { COMPLIANCE } else { "GOVERNANCE" };
     let until = i64::try_from(retention.until.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
@@ -118,7 +121,7 @@ pub async fn write(store: &S3ObjectStore, version: &Version, retention: Retentio
          <RetainUntilDate>{until}</RetainUntilDate></Retention>"
     );
     let id: String = form_urlencoded::byte_serialize(version.version_id.as_bytes()).collect();
-    let path = format!("{}?retention=&versionId={id}", store.line.location.request_path(&version.key));
+    let path = format!("{}?retention=&versionId={id}", store.connection.location.request_path(&version.key));
     match store.put_document(&what, &path, document).await? {
         (200..300, _) => Ok(()),
         (status, body) => Err(failure_in(&what, status, &body)),
@@ -139,16 +142,19 @@ mod tests {
     #[test]
     fn a_lock_lasts_the_buckets_period_by_the_storages_clock() {
         let month = configuration("<Mode>COMPLIANCE</Mode><Days>30</Days>");
-        let retention = Rule::parse(&month, DATE, NOW.plus_secs(600)).unwrap().retention();
-        assert_eq!(retention, Retention { is_compliance: true, until: NOW.plus_secs(30 * DAY_SECS) });
+        let retention = DefaultRetention::parse(&month, DATE, NOW.plus_secs(600)).unwrap().lock_of_new_upload();
+        assert_eq!(retention, VersionLock { is_compliance: true, until: NOW.plus_secs(30 * DAY_SECS) });
 
         let year = configuration("<Mode>GOVERNANCE</Mode><Days>0</Days><Years>1</Years>");
-        assert_eq!(Rule::parse(&year, DATE, NOW), Ok(Rule { is_compliance: false, days: 365, now: NOW }));
+        assert_eq!(
+            DefaultRetention::parse(&year, DATE, NOW),
+            Ok(DefaultRetention { is_compliance: false, days: 365, read_at: NOW })
+        );
 
         for (date, own_time) in [(None, NOW), (DATE, UnixMillis(0)), (DATE, NOW.plus_secs(3600))] {
-            assert!(matches!(Rule::parse(&month, date, own_time), Err(LockError::Store(_))));
+            assert!(matches!(DefaultRetention::parse(&month, date, own_time), Err(LockError::Store(_))));
         }
-        assert_eq!(Rule::parse(&configuration(""), DATE, NOW), Err(LockError::NoDefaultRetention));
-        assert_eq!(Rule::parse("<ListBucketResult/>", DATE, NOW), Err(LockError::NoObjectLock));
+        assert_eq!(DefaultRetention::parse(&configuration(""), DATE, NOW), Err(LockError::NoDefaultRetention));
+        assert_eq!(DefaultRetention::parse("<ListBucketResult/>", DATE, NOW), Err(LockError::NoObjectLock));
     }
 }

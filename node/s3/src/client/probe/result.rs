@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum ProbeVerdict {
     /// The check passed.
     Good,
     /// Worth knowing, and no danger.
@@ -15,7 +15,7 @@ pub enum Verdict {
     Bad,
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for ProbeVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Good => "good",
@@ -32,31 +32,31 @@ pub struct ProbeResult {
     /// The check's stable name, for scripts.
     pub check: &'static str,
     /// The severity.
-    pub verdict: Verdict,
+    pub verdict: ProbeVerdict,
     /// The observed behaviour.
-    pub found: String,
+    pub observation: String,
     /// The consequence and the remedy, in a sentence or two. Empty if the check passed.
-    pub follows: String,
+    pub consequence: String,
 }
 
 impl ProbeResult {
     /// A passed check.
     pub fn good(check: &'static str, observation: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Good, found: observation.into(), follows: String::new() }
+        Self { check, verdict: ProbeVerdict::Good, observation: observation.into(), consequence: String::new() }
     }
 
     /// An informational finding.
     pub fn note(check: &'static str, observation: impl Into<String>, consequence: &str) -> Self {
-        Self { check, verdict: Verdict::Note, found: observation.into(), follows: consequence.into() }
+        Self { check, verdict: ProbeVerdict::Note, observation: observation.into(), consequence: consequence.into() }
     }
 
     /// A risk that can be mitigated.
     pub fn warning(check: &'static str, observation: impl Into<String>, consequence: &str) -> Self {
-        Self { check, verdict: Verdict::Warning, found: observation.into(), follows: consequence.into() }
+        Self { check, verdict: ProbeVerdict::Warning, observation: observation.into(), consequence: consequence.into() }
     }
 
     /// A finding that makes the storage unsafe to use.
     pub fn bad(check: &'static str, observation: impl Into<String>, consequence: &str) -> Self {
-        Self { check, verdict: Verdict::Bad, found: observation.into(), follows: consequence.into() }
+        Self { check, verdict: ProbeVerdict::Bad, observation: observation.into(), consequence: consequence.into() }
     }
 }

@@ -6,14 +6,14 @@ use node_host::OsRandom;
 use protocol::record::{Storage, StorageCredential};
 use serde_json::Value;
 
-use super::Admin;
+use super::BucketAdmin;
 use crate::client::{
     S3Storages,
     location::{
         invalid,
-        region::{Partition, is_aws},
+        region::{AwsPartition, is_aws},
     },
-    transport::response::element,
+    transport::response::xml_element,
 };
 
 /// The part of the bucket's name that fits into a user name of 64 characters.
@@ -22,7 +22,7 @@ const BUCKET_CHARS_MAX: usize = 44;
 /// The IAM endpoint that belongs to a storage, if it has one.
 pub fn endpoint_for(storage: &Storage) -> Option<String> {
     let named = std::env::var("AWS_ENDPOINT_URL_IAM").ok().filter(|url| !url.is_empty());
-    named.or_else(|| is_aws(storage).then(|| format!("https://{}", Partition::of(&storage.region).iam_host)))
+    named.or_else(|| is_aws(storage).then(|| format!("https://{}", AwsPartition::of(&storage.region).iam_host)))
 }
 
 /// Creates a user and its key. Returns the key, and the user in words.
@@ -32,12 +32,12 @@ pub async fn create_key(
     credential: &StorageCredential,
     policy: &Value,
 ) -> Result<(StorageCredential, String), StoreError> {
-    let region = Partition::of(&storage.region).iam_region.into();
+    let region = AwsPartition::of(&storage.region).iam_region.into();
     let mut service = Storage { endpoint: endpoint.into(), region, ..storage.clone() };
     service.virtual_host = false;
     service.ca_certificates = Vec::new();
     // These calls are not idempotent, so they are not repeated.
-    let admin = Admin { store: storages.s3_store(&service, credential)? };
+    let admin = BucketAdmin { store: storages.s3_store(&service, credential)? };
     let bucket: String = storage.bucket.chars().take(BUCKET_CHARS_MAX).collect();
     let user = format!("nuthatch-{bucket}-{}", data_encoding::HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<4>()));
     let call = async |action: &str, parameters: &[(&str, &str)]| {
@@ -50,7 +50,7 @@ pub async fn create_key(
     call("CreateUser", &[]).await?;
     call("PutUserPolicy", &[("PolicyName", "nuthatch"), ("PolicyDocument", &policy.to_string())]).await?;
     let answer = zeroize::Zeroizing::new(call("CreateAccessKey", &[]).await?);
-    match element(&answer, "AccessKeyId").zip(element(&answer, "SecretAccessKey")) {
+    match xml_element(&answer, "AccessKeyId").zip(xml_element(&answer, "SecretAccessKey")) {
         Some((access, secret)) => Ok((StorageCredential::new(access, secret), format!("the new IAM user {user}"))),
         None => invalid(format!("IAM returned no key for {user}: delete that user, and try again")),
     }

@@ -13,20 +13,20 @@ use protocol::record::StorageCredential;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::Admin;
+use super::BucketAdmin;
 use crate::client::location::invalid;
 
 /// A path that only MinIO answers without a credential.
-pub const HEALTH: &str = "/minio/health/live";
-const ADD_KEY: &str = "/minio/admin/v3/add-service-account";
+pub const HEALTH_PATH: &str = "/minio/health/live";
+const ADD_KEY_PATH: &str = "/minio/admin/v3/add-service-account";
 /// The number of the cipher suite Argon2id with ChaCha20-Poly1305.
-const SUITE: u8 = 1;
+const CIPHER_SUITE: u8 = 1;
 /// The flag of the last fragment of a stream. A request is shorter than one fragment, which holds 16 KiB.
 const LAST_FRAGMENT: u8 = 0x80;
 
 /// Creates a key that belongs to the administrator, and may do only what the policy allows.
 pub async fn create_key(
-    admin: &Admin,
+    admin: &BucketAdmin,
     credential: &StorageCredential,
     policy: &Value,
 ) -> Result<StorageCredential, StoreError> {
@@ -40,7 +40,7 @@ pub async fn create_key(
     let Some(body) = encrypt(&credential.secret_key, request.as_bytes(), random.array(), random.array()) else {
         return invalid("the request for a new key cannot be encrypted".into());
     };
-    admin.send("the new access key", "s3", (Method::PUT, ADD_KEY), &[], body.into()).await?;
+    admin.send("the new access key", "s3", (Method::PUT, ADD_KEY_PATH), &[], body.into()).await?;
     Ok(key)
 }
 
@@ -56,11 +56,11 @@ fn encrypt(secret_key: &str, plaintext: &[u8], salt: [u8; 32], nonce: [u8; 8]) -
     };
     // Each fragment is bound to the tag of an empty message with the number 0.
     let aad = [vec![LAST_FRAGMENT], seal(0, Payload { msg: &[], aad: &[] })?].concat();
-    Some([&salt[..], &[SUITE], &nonce, &seal(1, Payload { msg: plaintext, aad: &aad })?].concat())
+    Some([&salt[..], &[CIPHER_SUITE], &nonce, &seal(1, Payload { msg: plaintext, aad: &aad })?].concat())
 }
 
 /// Converts an error of the admin API, which is JSON, to S3's form. Anything else stays as it is.
-pub fn as_xml(answer: &[u8]) -> Vec<u8> {
+pub fn error_as_xml(answer: &[u8]) -> Vec<u8> {
     let Ok(error) = serde_json::from_slice::<Value>(answer) else { return answer.to_vec() };
     let [code, message] = ["Code", "Message"].map(|key| error[key].as_str().unwrap_or_default());
     format!("<Code>{code}</Code><Message>{message}</Message>").into_bytes()

@@ -21,13 +21,13 @@ use super::{
     S3Storages,
     built_in::RETENTION_DAYS,
     location::{invalid, region},
-    locks::retention::Rule,
+    locks::retention::DefaultRetention,
     stores::object_store::S3ObjectStore,
     transport::{
-        body::error_of,
-        response::{element, failure_in},
+        body::read_error_body,
+        response::{failure_in, xml_element},
     },
-    versioning::lifecycle::Rules,
+    versioning::lifecycle::LifecycleRules,
 };
 
 const XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
@@ -36,7 +36,7 @@ const KEY_DELAY_SECS: u32 = 60;
 
 /// The result of provisioning.
 #[derive(Debug)]
-pub struct Provisioned {
+pub struct ProvisionOutcome {
     /// The new key, if one was asked for.
     pub credential: Option<StorageCredential>,
     /// A sentence for each thing that was created, or could not be.
@@ -57,8 +57,8 @@ pub async fn run(
     storage: &Storage,
     credential: &StorageCredential,
     with_key: bool,
-) -> Result<Provisioned, StoreError> {
-    let admin = Admin { store: storages.s3_store(storage, credential)?.retrying() };
+) -> Result<ProvisionOutcome, StoreError> {
+    let admin = BucketAdmin { store: storages.s3_store(storage, credential)?.with_retries() };
     let (bucket_exists, is_minio) = admin.find_bucket().await?;
     let api = if is_minio { Some(KeyApi::Minio) } else { iam::endpoint_for(storage).map(KeyApi::Iam) };
     if with_key && api.is_none() {
@@ -76,15 +76,18 @@ pub async fn run(
     // A key that was made elsewhere may not be allowed to read the rules.
     if bucket_exists
         && !with_key
-        && let Ok(Some(rules)) = Rules::read(&admin.store).await
+        && let Ok(Some(rules)) = LifecycleRules::read(&admin.store).await
     {
-        notes.extend(rules.short_undo_period().map(|rule| format!("{rule} Keep them for at least 14 days.")));
+        notes.extend(rules.describe_short_undo().map(|rule| format!("{rule} Keep them for at least 14 days.")));
     }
     // MinIO knows only the standard partition, whatever its region is called.
-    let partition = region::Partition::of(if is_minio { region::DEFAULT } else { &storage.region });
+    let partition = region::AwsPartition::of(if is_minio { region::DEFAULT } else { &storage.region });
     // The key of a locked bucket is ready for the renewal of its locks.
-    let lock_days =
-        if bucket_exists && with_key { Rule::read(&admin.store).await.ok().map(|rule| rule.days) } else { None };
+    let lock_days = if bucket_exists && with_key {
+        DefaultRetention::read(&admin.store).await.ok().map(|rule| rule.days)
+    } else {
+        None
+    };
     let policy = user_policy(partition.name, &storage.bucket, &storage.prefix, lock_days);
     let (key, owner) = match api {
         Some(KeyApi::Minio) if with_key => {
@@ -93,35 +96,35 @@ pub async fn run(
         Some(KeyApi::Iam(endpoint)) if with_key => {
             iam::create_key(storages, (&endpoint, storage), credential, &policy).await?
         }
-        _ => return Ok(Provisioned { credential: None, notes }),
+        _ => return Ok(ProvisionOutcome { credential: None, notes }),
     };
     notes.push(format!("Created the access key {} of {owner}, limited to this repository.", key.access_key));
     let store = storages.s3_store(storage, &key)?;
     // Wait until the storage accepts the new key.
     for _ in 0..KEY_DELAY_SECS {
-        match store.list(super::PROBES).await {
+        match store.list(super::PROBE_DIRECTORY).await {
             Err(StoreError::Refused { .. }) => storages.clock.sleep(Duration::from_secs(1)).await,
             _ => break,
         }
     }
-    Ok(Provisioned { credential: Some(key), notes })
+    Ok(ProvisionOutcome { credential: Some(key), notes })
 }
 
 /// A server, with the administrator's credential.
-struct Admin {
+struct BucketAdmin {
     store: S3ObjectStore,
 }
 
-impl Admin {
+impl BucketAdmin {
     /// Whether the bucket exists, and whether the server is MinIO.
     async fn find_bucket(&self) -> Result<(bool, bool), StoreError> {
         const WHAT: &str = "the bucket";
         let query = [("list-type", "2"), ("max-keys", "1")];
-        let response = self.store.ask(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await?;
+        let response = self.store.request(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await?;
         let status = response.status().as_u16();
         let headers = response.headers().clone();
-        let body = error_of(&self.store.line, WHAT, response).await;
-        let exists = match (status, element(&String::from_utf8_lossy(&body), "Code").as_deref()) {
+        let body = read_error_body(&self.store.connection, WHAT, response).await;
+        let exists = match (status, xml_element(&String::from_utf8_lossy(&body), "Code").as_deref()) {
             (200, _) => true,
             (404, Some("NoSuchBucket")) => false,
             _ => return Err(failure_in(WHAT, status, &body)),
@@ -130,7 +133,7 @@ impl Admin {
             return Ok((exists, true));
         }
         // A reverse proxy may have replaced the `server` header.
-        let health = self.store.line.send(WHAT, Method::GET, minio::HEALTH, &[], None, 0).await;
+        let health = self.store.connection.send(WHAT, Method::GET, minio::HEALTH_PATH, &[], None, 0).await;
         let is_minio = health.is_ok_and(|response| response.status() == 200);
         Ok((exists, is_minio))
     }
@@ -164,10 +167,10 @@ impl Admin {
     }
 
     async fn put_setting(&self, what: &str, query: &str, document: String) -> Result<(), StoreError> {
-        let bucket = self.store.line.location.request_path("");
+        let bucket = self.store.connection.location.request_path("");
         let bucket = bucket.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or("/");
         let answer = self.store.put_document(what, &format!("{bucket}{query}"), document).await?;
-        accepted(what, answer).map(drop)
+        success_body(what, answer).map(drop)
     }
 
     /// Signs and sends a request with a body. Returns the body of a successful answer.
@@ -179,15 +182,15 @@ impl Admin {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<String, StoreError> {
-        accepted(what, self.store.send_signed(what, service, request, headers, body).await?)
+        success_body(what, self.store.send_signed(what, service, request, headers, body).await?)
     }
 }
 
 /// The body of an answer, if it is a success.
-fn accepted(what: &str, (status, body): (u16, Bytes)) -> Result<String, StoreError> {
+fn success_body(what: &str, (status, body): (u16, Bytes)) -> Result<String, StoreError> {
     if (200..300).contains(&status) {
         Ok(String::from_utf8_lossy(&body).into_owned())
     } else {
-        Err(failure_in(what, status, &minio::as_xml(&body)))
+        Err(failure_in(what, status, &minio::error_as_xml(&body)))
     }
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 /// The policy to attach to a user or an access key. With `lock_days`, it may renew locks of that length.
 pub fn user_policy(partition: &str, bucket: &str, prefix: &str, lock_days: Option<u32>) -> Value {
-    let objects = objects(partition, bucket, prefix);
+    let objects = objects_arn(partition, bucket, prefix);
     let bucket = format!("arn:{partition}:s3:::{bucket}");
     let mut on_bucket = vec![
         "s3:ListBucket",
@@ -85,7 +85,7 @@ pub fn bucket_policy(mut policy: Value, principal: &str) -> Value {
     policy
 }
 
-fn objects(partition: &str, bucket: &str, prefix: &str) -> String {
+fn objects_arn(partition: &str, bucket: &str, prefix: &str) -> String {
     match prefix {
         "" => format!("arn:{partition}:s3:::{bucket}/*"),
         prefix => format!("arn:{partition}:s3:::{bucket}/{prefix}/*"),

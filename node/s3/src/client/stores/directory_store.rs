@@ -18,18 +18,18 @@ use protocol::{
     format::marker,
     ids::Sha256,
     limits,
-    names::{MARKER, is_path},
+    names::{MARKER, is_safe_object_path},
     record::Storage,
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
 };
 
-use crate::client::{Bucket, location::invalid};
+use crate::client::{BucketAddress, location::invalid};
 
 /// The start of the endpoint of a directory.
 pub const SCHEME: &str = "file://";
 /// The ends of object files: the built-in storage adds one, and a copy of a bucket has none.
-const SUFFIXES: [&str; 2] = ["=", ""];
+const OBJECT_SUFFIXES: [&str; 2] = ["=", ""];
 /// Bounds of the search for a repository below the directory that a person names.
 const SEARCH_DEPTH_MAX: usize = 6;
 const SEARCH_DIRECTORIES_MAX: usize = 10_000;
@@ -42,8 +42,12 @@ pub fn directory_storage(path: &Path, name: &str) -> Result<Storage, String> {
         [repository] => {
             let repository =
                 repository.to_str().ok_or_else(|| format!("the name of {} is not UTF-8", repository.display()))?;
-            Ok(Bucket { endpoint: format!("{SCHEME}{repository}"), name: repository.into(), ..Bucket::default() }
-                .storage(name))
+            Ok(BucketAddress {
+                endpoint: format!("{SCHEME}{repository}"),
+                name: repository.into(),
+                ..BucketAddress::default()
+            }
+            .into_storage(name))
         }
         [] => Err(format!(
             "{shown} holds no repository that this user can read. Check that its disk is mounted, and try as root"
@@ -60,7 +64,8 @@ fn find_repositories(top: &Path) -> Vec<PathBuf> {
     let mut level = vec![top.to_path_buf()];
     let mut budget = SEARCH_DIRECTORIES_MAX;
     for _ in 0..=SEARCH_DEPTH_MAX {
-        let repositories: Vec<PathBuf> = level.iter().filter(|path| suffix_in(path).is_some()).cloned().collect();
+        let repositories: Vec<PathBuf> =
+            level.iter().filter(|path| object_suffix_in(path).is_some()).cloned().collect();
         if !repositories.is_empty() {
             return repositories;
         }
@@ -75,20 +80,20 @@ fn find_repositories(top: &Path) -> Vec<PathBuf> {
 
 /// The suffix of the object files in `root`, or `None` if that is no repository. The name of the marker shows the
 /// suffix. Without a valid marker, the three top directories must exist, and the files in `cluster` show it.
-fn suffix_in(root: &Path) -> Option<&'static str> {
+fn object_suffix_in(root: &Path) -> Option<&'static str> {
     let is_marked = |suffix: &&str| {
-        let read = read(&root.join(format!("{MARKER}{suffix}")), 0..limits::MARKER_BYTES_MAX as u64);
+        let read = read_file_range(&root.join(format!("{MARKER}{suffix}")), 0..limits::MARKER_BYTES_MAX as u64);
         // A repository in format 1 is found too, because it can be imported.
         read.is_ok_and(|bytes| matches!(marker::decode(&bytes), Ok(_) | Err(DecodeError::Draft { .. })))
     };
-    SUFFIXES.into_iter().find(is_marked).or_else(|| {
+    OBJECT_SUFFIXES.into_iter().find(is_marked).or_else(|| {
         let is_repository = ["client", "cluster", "domain"].iter().all(|name| root.join(name).is_dir());
         if !is_repository {
             return None;
         }
         let mut files = Vec::new();
-        walk(root, "cluster", &mut files).ok()?;
-        SUFFIXES.into_iter().find(|suffix| files.iter().any(|(name, _)| name.ends_with(suffix)))
+        collect_files(root, "cluster", &mut files).ok()?;
+        OBJECT_SUFFIXES.into_iter().find(|suffix| files.iter().any(|(name, _)| name.ends_with(suffix)))
     })
 }
 
@@ -102,7 +107,9 @@ pub struct DirectoryStore {
 impl DirectoryStore {
     /// Opens the repository whose marker is in `root`.
     pub fn open(root: &str, blocking: Arc<dyn Blocking>) -> Result<Self, StoreError> {
-        let Some(suffix) = suffix_in(Path::new(root)) else { return invalid(format!("{root} holds no repository")) };
+        let Some(suffix) = object_suffix_in(Path::new(root)) else {
+            return invalid(format!("{root} holds no repository"));
+        };
         Ok(Self { root: root.into(), suffix, blocking })
     }
 
@@ -111,15 +118,15 @@ impl DirectoryStore {
         path: &str,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        if !is_path(path) {
+        if !is_safe_object_path(path) {
             return invalid(format!("{path:?} is not the path of an object"));
         }
         let file = self.root.join(format!("{path}{}", self.suffix));
-        run_blocking(&*self.blocking, move || work(&file)).await.map_err(|error| failure(path, &error))
+        run_blocking(&*self.blocking, move || work(&file)).await.map_err(|error| store_error(path, &error))
     }
 }
 
-fn failure(path: &str, error: &io::Error) -> StoreError {
+fn store_error(path: &str, error: &io::Error) -> StoreError {
     match error.kind() {
         io::ErrorKind::NotFound => StoreError::NotFound { what: path.into() },
         io::ErrorKind::PermissionDenied => StoreError::Refused { what: path.into(), answer: error.to_string() },
@@ -127,7 +134,7 @@ fn failure(path: &str, error: &io::Error) -> StoreError {
     }
 }
 
-fn read(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
+fn read_file_range(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
     let file = os::open_for_reading(path)?;
     let file_len = file.metadata()?.len();
     read_range(file, file_len, range)
@@ -144,7 +151,7 @@ fn read_range(mut file: impl Read + Seek, file_len: u64, range: Range<u64>) -> i
 }
 
 /// Adds all files below `root/path`, by their paths from `root`.
-fn walk(root: &Path, path: &str, files: &mut Vec<(String, u64)>) -> io::Result<()> {
+fn collect_files(root: &Path, path: &str, files: &mut Vec<(String, u64)>) -> io::Result<()> {
     let entries = match fs::read_dir(root.join(path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
@@ -154,7 +161,7 @@ fn walk(root: &Path, path: &str, files: &mut Vec<(String, u64)>) -> io::Result<(
         let Ok(name) = entry.file_name().into_string() else { continue };
         let name = if path.is_empty() { name } else { format!("{path}/{name}") };
         match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => walk(root, &name, files)?,
+            Ok(metadata) if metadata.is_dir() => collect_files(root, &name, files)?,
             Ok(metadata) => files.push((name, metadata.len())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -163,18 +170,18 @@ fn walk(root: &Path, path: &str, files: &mut Vec<(String, u64)>) -> io::Result<(
     Ok(())
 }
 
-fn read_only<T>() -> Result<T, StoreError> {
+fn read_only_error<T>() -> Result<T, StoreError> {
     invalid("a directory can only be read from. To back up to it, use `nuthatch setup --dir`".into())
 }
 
 #[env::boxed]
 impl ObjectStore for DirectoryStore {
     fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
-        read_only()
+        read_only_error()
     }
 
     fn mint_get(&self, _: &str, _: UnixMillis) -> Result<ReadTicket, StoreError> {
-        read_only()
+        read_only_error()
     }
 
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
@@ -189,11 +196,11 @@ impl ObjectStore for DirectoryStore {
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        self.with_file(path, move |file| read(file, range)).await
+        self.with_file(path, move |file| read_file_range(file, range)).await
     }
 
     async fn put_new(&self, _: &str, _: Bytes) -> Result<(), StoreError> {
-        read_only()
+        read_only_error()
     }
 
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
@@ -202,18 +209,18 @@ impl ObjectStore for DirectoryStore {
         let suffix = self.suffix;
         let listed = run_blocking(&*self.blocking, move || {
             let mut files = Vec::new();
-            walk(&root, &below, &mut files)?;
+            collect_files(&root, &below, &mut files)?;
             let objects =
                 files.into_iter().filter_map(|(name, len)| Some((name.strip_suffix(suffix)?.to_owned(), len)));
-            let mut objects: Vec<(String, u64)> = objects.filter(|(name, _)| is_path(name)).collect();
+            let mut objects: Vec<(String, u64)> = objects.filter(|(name, _)| is_safe_object_path(name)).collect();
             objects.sort_unstable();
             Ok(objects)
         });
-        listed.await.map_err(|error: io::Error| failure(path, &error))
+        listed.await.map_err(|error: io::Error| store_error(path, &error))
     }
 
     async fn delete(&self, _: &str) -> Result<(), StoreError> {
-        read_only()
+        read_only_error()
     }
 }
 
@@ -228,6 +235,6 @@ mod tests {
         assert_eq!(read(5, 7..100).unwrap(), "");
         assert_eq!(read(9, 0..4).unwrap(), "0123");
         let cut = read(9, 0..100).unwrap_err();
-        assert!(matches!(failure("pack", &cut), StoreError::Unclear { .. }), "{cut}");
+        assert!(matches!(store_error("pack", &cut), StoreError::Unclear { .. }), "{cut}");
     }
 }

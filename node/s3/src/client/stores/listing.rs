@@ -5,20 +5,20 @@ use serde::Deserialize;
 /// One page of `ListObjectsV2`.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Page {
+pub struct ListingPage {
     /// Whether another page follows.
     pub is_truncated: bool,
     /// The token that requests the next page.
     pub next_continuation_token: Option<String>,
     /// The objects on this page.
     #[serde(default)]
-    pub contents: Vec<Object>,
+    pub contents: Vec<ListedObject>,
 }
 
 /// One object.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Object {
+pub struct ListedObject {
     /// Its key in the bucket.
     pub key: String,
     /// Its length in bytes.
@@ -33,7 +33,7 @@ pub fn is_archive_class(class: &str) -> bool {
 }
 
 /// Reads a page. The error says what is wrong with it.
-pub fn parse_page(body: &[u8]) -> Result<Page, String> {
+pub fn parse_page(body: &[u8]) -> Result<ListingPage, String> {
     let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
     quick_xml::de::from_str(text).map_err(|error| error.to_string())
 }
@@ -50,8 +50,8 @@ mod tests {
   <Contents><Key>p/a</Key><LastModified>2026-01-01T00:00:00Z</LastModified><ETag>&quot;1&quot;</ETag>
     <Size>12</Size><Owner><ID>x</ID><DisplayName/></Owner></Contents>
   <Contents><Key>p/b&lt;</Key><Size>0</Size></Contents></ListBucketResult>"#;
-        let object = |key: &str, size| Object { key: key.into(), size, storage_class: None };
-        let expected = Page {
+        let object = |key: &str, size| ListedObject { key: key.into(), size, storage_class: None };
+        let expected = ListingPage {
             is_truncated: true,
             next_continuation_token: Some("a&b=".into()),
             contents: vec![object("p/a", 12), object("p/b<", 0)],

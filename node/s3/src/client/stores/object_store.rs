@@ -19,7 +19,7 @@ use ::env::{
     disk::DiskSpace,
     locks::{LockError, LockReport, LockTask},
     run_blocking,
-    store::{Deletion, ListVisitor, StoreError, StoreSpace},
+    store::{DeleteEffect, ListVisitor, StoreError, StoreSpace},
 };
 use bytes::Bytes;
 use hyper::Method;
@@ -33,17 +33,17 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use super::listing::{Page, is_archive_class, parse_page};
+use super::listing::{ListingPage, is_archive_class, parse_page};
 use crate::client::{
     built_in,
     location::{BucketLocation, invalid},
     locks,
     tickets::{ticket_signer::TicketSigner, ticketed_store::S3TicketedStore},
     transport::{
-        body::{body_of, error_of},
+        body::{read_body, read_error_body},
         certificate_validity,
-        connection::{ORCHESTRATOR_POOL_MAX, Response, StorageConnection},
-        response::{failure_in, failure_of, is_transient},
+        connection::{ORCHESTRATOR_POOL_MAX, StorageConnection, StorageResponse},
+        response::{failure_in, failure_of_s3_error, is_transient},
     },
     versioning::{deletion, lifecycle},
 };
@@ -53,25 +53,25 @@ pub(crate) const PAGE_KEYS: u32 = 1000;
 /// Pages in a row with nothing on them.
 pub(crate) const EMPTY_PAGES_MAX: u32 = 10_000;
 /// The validity of this store's own pre-signed requests. It covers the permitted clock skew.
-const OWN_REQUEST: Duration = Duration::from_secs(PUT_TICKET_SECS);
+const OWN_REQUEST_VALIDITY: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
 /// The time for which a store that retries repeats one request, and its first delay. Each delay is twice the one
 /// before.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u32 = 6;
 
 /// Access to one storage with its credential.
 #[derive(Clone)]
 pub struct S3ObjectStore {
-    pub(crate) line: Arc<StorageConnection>,
+    pub(crate) connection: Arc<StorageConnection>,
     pub(crate) signer: TicketSigner,
     pub(crate) ticketed: S3TicketedStore,
-    s3: s3::Client,
+    presigner: s3::Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) blocking: Arc<dyn Blocking>,
     /// The number of times that a request without a clear answer is repeated.
-    retries: u32,
+    retries_max: u32,
 }
 
 impl S3ObjectStore {
@@ -82,23 +82,23 @@ impl S3ObjectStore {
         clock: Arc<dyn Clock>,
         blocking: Arc<dyn Blocking>,
     ) -> Result<Self, StoreError> {
-        let s3 = signer(&location, credential)?;
+        let s3 = build_presigner(&location, credential)?;
         let connection = Arc::new(StorageConnection::new(location.clone(), clock.clone(), ORCHESTRATOR_POOL_MAX)?);
         let signer = TicketSigner::new(location, credential)?;
         Ok(Self {
             ticketed: S3TicketedStore(connection.clone()),
-            line: connection,
+            connection,
             signer,
-            s3,
+            presigner: s3,
             clock,
             blocking,
-            retries: 0,
+            retries_max: 0,
         })
     }
 
     /// Makes the store repeat requests that get no clear answer, for a command that has no retry loop of its own.
-    pub(crate) fn retrying(self) -> Self {
-        Self { retries: RETRIES_MAX, ..self }
+    pub(crate) fn with_retries(self) -> Self {
+        Self { retries_max: RETRIES_MAX, ..self }
     }
 
     /// Repeats a request while it gets no clear answer, if this store retries.
@@ -111,8 +111,14 @@ impl S3ObjectStore {
 
     /// Sends a request without a body. If this store retries, a transient status is repeated too. The last response is
     /// returned whatever its status.
-    pub(crate) async fn send(&self, what: &str, method: Method, url: &str, len: u64) -> Result<Response, StoreError> {
-        let attempt = || Box::pin(self.line.send(what, method.clone(), url, &[], None, len));
+    pub(crate) async fn send(
+        &self,
+        what: &str,
+        method: Method,
+        url: &str,
+        len: u64,
+    ) -> Result<StorageResponse, StoreError> {
+        let attempt = || Box::pin(self.connection.send(what, method.clone(), url, &[], None, len));
         self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
     }
 
@@ -135,66 +141,84 @@ impl S3ObjectStore {
                     Ok(answer) => is_unclear(answer),
                     Err(error) => matches!(error, StoreError::Unclear { .. }),
                 };
-                if !should_retry || attempt >= self.retries || self.clock.monotonic() >= deadline {
+                if !should_retry || attempt >= self.retries_max || self.clock.monotonic() >= deadline {
                     return result;
                 }
             }
-            self.clock.sleep(Backoff::uncapped(RETRY_PAUSE).delay(attempt)).await;
+            self.clock.sleep(Backoff::uncapped(FIRST_RETRY_DELAY).delay(attempt)).await;
             attempt += 1;
         }
     }
 
     /// Sends a request for a key, or for the bucket if the key is empty. The response has at most `len` bytes.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         what: &str,
         method: Method,
         key: &str,
         query: &[(&str, &str)],
         len: u64,
-    ) -> Result<Response, StoreError> {
-        let url = self.presigned(what, &method, key, query)?;
+    ) -> Result<StorageResponse, StoreError> {
+        let url = self.presigned_url(what, &method, key, query)?;
         self.send(what, method, &url, len).await
     }
 
     /// Tries to overwrite an object, and returns whether that was allowed.
-    pub(crate) async fn overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
+    pub(crate) async fn try_overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
         // A bucket that demands a checksum would refuse a pre-signed upload for that reason alone.
-        let mut location = BucketLocation::clone(&self.line.location);
-        location.form.conditional = false;
-        let ticket =
-            self.signer.at(Arc::new(location)).put(path, body.len() as u64, &Sha256::of(&body), self.clock.now())?;
-        self.is_accepted(&ticket, body).await
+        let mut location = BucketLocation::clone(&self.connection.location);
+        location.upload_form.has_if_none_match = false;
+        let ticket = self.signer.with_location(Arc::new(location)).sign_put(
+            path,
+            body.len() as u64,
+            &Sha256::of(&body),
+            self.clock.now(),
+        )?;
+        self.try_upload(&ticket, body).await
     }
 
     /// Sends a ticket as it is. Only a clear answer counts as a refusal: anything else is repeated, and then an error.
-    pub(crate) async fn is_accepted(&self, ticket: &PutTicket, body: Bytes) -> Result<bool, StoreError> {
-        match self.retry(|| Box::pin(self.ticketed.send("a test object", ticket, body.clone(), None))).await {
+    pub(crate) async fn try_upload(&self, ticket: &PutTicket, body: Bytes) -> Result<bool, StoreError> {
+        match self.retry(|| Box::pin(self.ticketed.upload_unchecked("a test object", ticket, body.clone(), None))).await
+        {
             Ok(()) => Ok(true),
             Err(error @ (StoreError::Unclear { .. } | StoreError::Full { .. })) => Err(error),
             Err(_) => Ok(false),
         }
     }
 
-    fn presigned(&self, what: &str, method: &Method, key: &str, query: &[(&str, &str)]) -> Result<String, StoreError> {
-        let request =
-            self.s3.objects().presign(method.clone(), &*self.line.location.bucket, key).expires_in(OWN_REQUEST);
+    fn presigned_url(
+        &self,
+        what: &str,
+        method: &Method,
+        key: &str,
+        query: &[(&str, &str)],
+    ) -> Result<String, StoreError> {
+        let request = self
+            .presigner
+            .objects()
+            .presign(method.clone(), &*self.connection.location.bucket, key)
+            .expires_in(OWN_REQUEST_VALIDITY);
         let request = query.iter().fold(request, |request, (name, value)| request.query_param(*name, *value));
-        Ok(request.build().map_err(|error| failure_of(what, &error))?.url.to_string())
+        Ok(request.build().map_err(|error| failure_of_s3_error(what, &error))?.url.to_string())
     }
 
     /// Returns a successful response, and converts any other into the error that its status and body describe.
-    pub(crate) async fn well(&self, what: &str, response: Response) -> Result<Response, StoreError> {
+    pub(crate) async fn require_success(
+        &self,
+        what: &str,
+        response: StorageResponse,
+    ) -> Result<StorageResponse, StoreError> {
         match response.status() {
             status if status.is_success() => Ok(response),
-            status => Err(failure_in(what, status.as_u16(), &error_of(&self.line, what, response).await)),
+            status => Err(failure_in(what, status.as_u16(), &read_error_body(&self.connection, what, response).await)),
         }
     }
 
     /// The repository's objects whose keys begin with this, sorted by path. Some servers list in an order of their own.
-    async fn listed(&self, prefix: String, with_archived: bool) -> Result<Vec<(String, u64)>, StoreError> {
+    async fn list_sorted(&self, prefix: String, with_archived: bool) -> Result<Vec<(String, u64)>, StoreError> {
         let mut objects: Vec<(String, u64)> = Vec::new();
-        self.visit(prefix, with_archived, &mut |name, len| objects.push((name.to_owned(), len))).await?;
+        self.visit_objects(prefix, with_archived, &mut |name, len| objects.push((name.to_owned(), len))).await?;
         objects.sort_unstable();
         objects.dedup_by(|one, other| one.0 == other.0);
         Ok(objects)
@@ -202,21 +226,26 @@ impl S3ObjectStore {
 
     /// Calls `visit` with the path and length of each object whose key begins with `prefix`, in the server's order.
     /// Fails if the server repeats a page or a continuation token, because the listing would never end.
-    async fn visit(&self, prefix: String, with_archived: bool, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
-        let location = &self.line.location;
+    async fn visit_objects(
+        &self,
+        prefix: String,
+        with_archived: bool,
+        visit: &mut ListVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        let location = &self.connection.location;
         let what = format!("the listing of {prefix:?}");
         let mut token = None;
         let mut seen_tokens = BTreeSet::new();
         let mut seen_first_keys = BTreeSet::new();
         let mut empty_pages = 0;
         loop {
-            let page = self.page(&what, &prefix, token.as_deref()).await?;
+            let page = self.fetch_page(&what, &prefix, token.as_deref()).await?;
             // Where much was deleted, pages may be empty, and others follow.
             empty_pages = if page.contents.is_empty() { empty_pages + 1 } else { 0 };
             let is_repeated_page =
                 page.contents.first().is_some_and(|first| !seen_first_keys.insert(first.key.clone()));
             if is_repeated_page {
-                return endless(what);
+                return endless_listing_error(what);
             }
             for object in page.contents {
                 let name = match object.key.strip_prefix(&location.key_prefix) {
@@ -237,33 +266,34 @@ impl S3ObjectStore {
                 (true, Some(next)) if empty_pages <= EMPTY_PAGES_MAX && seen_tokens.insert(next.clone()) => {
                     token = Some(next)
                 }
-                (true, _) => return endless(what),
+                (true, _) => return endless_listing_error(what),
             }
         }
         Ok(())
     }
 
     /// The prefix of all keys below a path.
-    fn directory(&self, path: &str) -> Result<String, StoreError> {
+    fn directory_prefix(&self, path: &str) -> Result<String, StoreError> {
         Ok(match path.trim_end_matches('/') {
-            "" => self.line.location.key_prefix.clone(),
-            path => format!("{}/", self.line.location.key(path)?),
+            "" => self.connection.location.key_prefix.clone(),
+            path => format!("{}/", self.connection.location.key_of(path)?),
         })
     }
 
-    async fn page(&self, what: &str, prefix: &str, token: Option<&str>) -> Result<Page, StoreError> {
+    async fn fetch_page(&self, what: &str, prefix: &str, token: Option<&str>) -> Result<ListingPage, StoreError> {
         let max_keys = PAGE_KEYS.to_string();
         let mut query = vec![("list-type", "2"), ("max-keys", &max_keys), ("prefix", prefix)];
         query.extend(token.map(|token| ("continuation-token", token)));
-        let response = self.ask(what, Method::GET, "", &query, STORE_LIST_BYTES_MAX as u64).await?;
-        let body = body_of(&self.line, what, self.well(what, response).await?, STORE_LIST_BYTES_MAX).await?;
+        let response = self.request(what, Method::GET, "", &query, STORE_LIST_BYTES_MAX as u64).await?;
+        let body = read_body(&self.connection, what, self.require_success(what, response).await?, STORE_LIST_BYTES_MAX)
+            .await?;
         parse_page(&body).map_err(|reason| StoreError::unclear(what, format!("its page cannot be read: {reason}")))
     }
 }
 
 /// Builds the client that pre-signs requests.
-fn signer(location: &BucketLocation, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
-    let unusable = |error: s3::Error| failure_of(&location.endpoint, &error);
+fn build_presigner(location: &BucketLocation, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
+    let unusable = |error: s3::Error| failure_of_s3_error(&location.endpoint, &error);
     let style = if location.virtual_host { s3::AddressingStyle::VirtualHosted } else { s3::AddressingStyle::Path };
     let mut key = s3::Credentials::new(&*credential.access_key, &*credential.secret_key).map_err(unusable)?;
     if let Some(token) = &credential.session_token {
@@ -281,24 +311,24 @@ fn signer(location: &BucketLocation, credential: &StorageCredential) -> Result<s
 #[env::boxed]
 impl ObjectStore for S3ObjectStore {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
-        self.signer.put(path, len, hash, now)
+        self.signer.sign_put(path, len, hash, now)
     }
 
     fn mint_get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
-        self.signer.get(path, now)
+        self.signer.sign_get(path, now)
     }
 
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
-        let response = self.ask(path, Method::HEAD, &self.line.location.key(path)?, &[], 0).await?;
-        let response = self.well(path, response).await?;
-        self.line.note_expiration(path, response.headers());
+        let response = self.request(path, Method::HEAD, &self.connection.location.key_of(path)?, &[], 0).await?;
+        let response = self.require_success(path, response).await?;
+        self.connection.note_expiration(path, response.headers());
         let class = response.headers().get("x-amz-storage-class").and_then(|class| class.to_str().ok());
         let may_be_archived =
             class.is_some_and(is_archive_class) || response.headers().contains_key("x-amz-archive-status");
         // Only a read shows whether it has been thawed. An archived marker still shows that the repository is there.
         if may_be_archived
             && path != MARKER
-            && !self.line.location.allows_archive
+            && !self.connection.location.allows_archive
             && let Err(archived @ StoreError::Archived { .. }) = self.get_range(path, 0..1).await
         {
             return Err(archived);
@@ -308,12 +338,12 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {
-        let ticket = self.signer.get(path, self.clock.now())?;
+        let ticket = self.signer.sign_get(path, self.clock.now())?;
         self.retry(|| self.ticketed.read(&ticket, None, len_max)).await
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        let ticket = self.signer.get(path, self.clock.now())?;
+        let ticket = self.signer.sign_get(path, self.clock.now())?;
         self.retry(|| self.ticketed.read(&ticket, Some(range.clone()), OBJECT_BYTES_MAX)).await
     }
 
@@ -325,7 +355,7 @@ impl ObjectStore for S3ObjectStore {
 
     async fn put_hashed(&self, path: &str, body: Bytes, hash: &Sha256) -> Result<(), StoreError> {
         // Use a ticket, because the s3 crate's put cannot send `If-None-Match`.
-        let ticket = self.signer.put(path, body.len() as u64, hash, self.clock.now())?;
+        let ticket = self.signer.sign_put(path, body.len() as u64, hash, self.clock.now())?;
         let is_repeated = AtomicBool::new(false);
         let put = || async {
             match (is_repeated.swap(true, Relaxed), self.ticketed.put(&ticket, body.clone()).await) {
@@ -338,19 +368,19 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        self.listed(self.directory(path)?, true).await
+        self.list_sorted(self.directory_prefix(path)?, true).await
     }
 
     async fn list_each(&self, path: &str, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
-        self.visit(self.directory(path)?, true, visit).await
+        self.visit_objects(self.directory_prefix(path)?, true, visit).await
     }
 
     async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        self.listed(self.directory(path)?, self.line.location.allows_archive).await
+        self.list_sorted(self.directory_prefix(path)?, self.connection.location.allows_archive).await
     }
 
     async fn list_prefix(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        match self.listed(self.line.location.key(start)?, true).await {
+        match self.list_sorted(self.connection.location.key_of(start)?, true).await {
             // A server that encrypts names can list only whole directories. It refuses other prefixes, or finds nothing.
             Err(StoreError::Refused { .. }) => {}
             Ok(listed) if listed.is_empty() => {}
@@ -362,15 +392,15 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn delete(&self, path: &str) -> Result<(), StoreError> {
-        let response = self.ask(path, Method::DELETE, &self.line.location.key(path)?, &[], 0).await?;
-        match self.well(path, response).await {
+        let response = self.request(path, Method::DELETE, &self.connection.location.key_of(path)?, &[], 0).await?;
+        match self.require_success(path, response).await {
             Ok(_) | Err(StoreError::NotFound { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    async fn deletion(&self) -> Result<Deletion, StoreError> {
-        deletion::probe(self, &deletion::fresh_path()).await
+    async fn deletion(&self) -> Result<DeleteEffect, StoreError> {
+        deletion::probe(self, &deletion::fresh_probe_path()).await
     }
 
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
@@ -378,11 +408,11 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn locks(&self, task: LockTask) -> Result<LockReport, LockError> {
-        Box::pin(locks::run(&self.clone().retrying(), task)).await
+        Box::pin(locks::run(&self.clone().with_retries(), task)).await
     }
 
     async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {
-        certificate_validity::ask(&self.line.location).await
+        certificate_validity::fetch(&self.connection.location).await
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {
@@ -390,8 +420,8 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn space(&self) -> Result<StoreSpace, StoreError> {
-        let response = self.ask(MARKER, Method::HEAD, &self.line.location.key(MARKER)?, &[], 0).await?;
-        let response = self.well(MARKER, response).await?;
+        let response = self.request(MARKER, Method::HEAD, &self.connection.location.key_of(MARKER)?, &[], 0).await?;
+        let response = self.require_success(MARKER, response).await?;
         let number = |name: &str| response.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
         let disk = number(built_in::FREE_HEADER).zip(number(built_in::CAPACITY_HEADER));
         Ok(StoreSpace {
@@ -401,6 +431,6 @@ impl ObjectStore for S3ObjectStore {
     }
 }
 
-pub(crate) fn endless<T>(what: String) -> Result<T, StoreError> {
+pub(crate) fn endless_listing_error<T>(what: String) -> Result<T, StoreError> {
     Err(StoreError::unclear(what, "its pages repeat, or never end"))
 }

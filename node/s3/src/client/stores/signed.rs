@@ -7,7 +7,7 @@ use md5::{Digest as _, Md5};
 use protocol::limits::STORE_ERROR_BYTES_MAX;
 
 use super::object_store::S3ObjectStore;
-use crate::client::transport::{body::error_of, response::is_transient};
+use crate::client::transport::{body::read_error_body, response::is_transient};
 
 impl S3ObjectStore {
     /// Signs and sends a request for a path with its query. Returns the status and the body of the last answer.
@@ -19,15 +19,16 @@ impl S3ObjectStore {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<(u16, Bytes), StoreError> {
-        let url = format!("{}{path}", self.line.location.origin);
-        let mut headers = self.signer.authorize(service, (method.as_str(), &url), headers, &body, self.clock.now())?;
+        let url = format!("{}{path}", self.connection.location.origin);
+        let mut headers =
+            self.signer.authorization_headers(service, (method.as_str(), &url), headers, &body, self.clock.now())?;
         // The HTTP library omits the length of an empty body, and Google then creates no bucket.
         headers.push(("content-length".into(), body.len().to_string()));
         let len = STORE_ERROR_BYTES_MAX as u64;
-        let attempt = || Box::pin(self.line.send(what, method.clone(), &url, &headers, Some(&body), len));
+        let attempt = || Box::pin(self.connection.send(what, method.clone(), &url, &headers, Some(&body), len));
         let response = self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await?;
         let status = response.status().as_u16();
-        Ok((status, error_of(&self.line, what, response).await))
+        Ok((status, read_error_body(&self.connection, what, response).await))
     }
 
     /// Puts a setting of a bucket or of an object, for which servers demand a `Content-MD5`.
@@ -47,13 +48,14 @@ mod tests {
     use protocol::record::StorageCredential;
     use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
-    use crate::client::{Bucket, S3Storages};
+    use crate::client::{BucketAddress, S3Storages};
 
     #[tokio::test]
     async fn an_empty_document_states_its_length() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let storage = Bucket { endpoint, name: "bucket".into(), ..Bucket::default() }.storage("main");
+        let storage =
+            BucketAddress { endpoint, name: "bucket".into(), ..BucketAddress::default() }.into_storage("main");
         let credential = StorageCredential::new("access", "secret");
         let store = S3Storages::standalone().unwrap().s3_store(&storage, &credential).unwrap();
         let serve = async {

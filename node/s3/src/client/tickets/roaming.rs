@@ -20,7 +20,7 @@ use ::env::{
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use hyper::Method;
-use node_host::{UdpNet, proxy::Proxy, tunnel::tcp};
+use node_host::{UdpNet, proxy::HttpProxy, tunnel::tcp};
 use protocol::{
     record::Storage,
     wire::{PutTicket, ReadTicket},
@@ -37,7 +37,7 @@ use crate::client::{
     location::BucketLocation,
     transport::{
         connection::{CLIENT_POOL_MAX, StorageConnection},
-        relay::Relay,
+        relay::LoopbackRelay,
     },
 };
 
@@ -45,47 +45,51 @@ use crate::client::{
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The local address's head start, unless it is in use. Then it has to fail, so that congestion causes no change.
-const HEAD_START: Duration = Duration::from_millis(250);
+const LOCAL_HEAD_START: Duration = Duration::from_millis(250);
 
 /// The address in use, or the reason why none has answered yet. It is `None` before the first probe.
-type Choice = Option<Result<Arc<Route>, String>>;
+type RoamingChoice = Option<Result<Arc<RoamingRoute>, String>>;
 
 /// The connections to one of the addresses.
-struct Route {
+struct RoamingRoute {
     store: S3TicketedStore,
     /// Present for the public address.
-    relay: Option<Relay>,
+    relay: Option<LoopbackRelay>,
 }
 
 /// A `TicketedStore` that uses whichever address answers.
 pub struct RoamingStore {
     /// Only parses tickets.
     local: S3TicketedStore,
-    prober: Arc<Prober>,
-    task: OnceLock<JoinSet<()>>,
+    prober: Arc<AddressProber>,
+    prober_task: OnceLock<JoinSet<()>>,
 }
 
-struct Prober {
+struct AddressProber {
     location: Arc<BucketLocation>,
-    public: String,
+    public_address: String,
     clock: Arc<dyn Clock>,
     /// Requests notify it, so that an idle agent sends no probes.
     demand: Notify,
-    choice: watch::Sender<Choice>,
+    choice: watch::Sender<RoamingChoice>,
 }
 
 impl RoamingStore {
     pub fn new(local: S3TicketedStore, public: String, clock: Arc<dyn Clock>) -> Self {
-        let prober = Arc::new(Prober::new(local.0.location.clone(), public, clock));
-        Self { local, prober, task: OnceLock::new() }
+        let prober = Arc::new(AddressProber::new(local.0.location.clone(), public, clock));
+        Self { local, prober, prober_task: OnceLock::new() }
     }
 
     /// Runs a request at the chosen address, until it ends or the choice changes.
-    async fn request<T, F>(&self, ticket_address: &str, send: impl FnOnce(Arc<Route>) -> F) -> Result<T, StoreError>
+    async fn request<T, F>(
+        &self,
+        ticket_address: &str,
+        send: impl FnOnce(Arc<RoamingRoute>) -> F,
+    ) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,
     {
-        self.task.get_or_init(|| JoinSet::from_iter([self.prober.clone().run()]));
+        self.prober_task.get_or_init(|| JoinSet::from_iter([self.prober.clone().run()]));
         let unclear = |reason: String| StoreError::unclear(self.object_at(ticket_address).unwrap_or_default(), reason);
         let mut choice = self.prober.choice.subscribe();
         self.prober.demand.notify_one();
@@ -101,8 +105,8 @@ impl RoamingStore {
             }
         };
         tokio::select! {
-            done = send(route.clone()) => match (done, route.relay.as_ref().and_then(Relay::error)) {
-                (Err(StoreError::Unclear { .. }), Some(cause)) => Err(unclear(format!("{}: {cause}", self.prober.public))),
+            done = send(route.clone()) => match (done, route.relay.as_ref().and_then(LoopbackRelay::last_error)) {
+                (Err(StoreError::Unclear { .. }), Some(cause)) => Err(unclear(format!("{}: {cause}", self.prober.public_address))),
                 (done, _) => done,
             },
             () = changed => Err(unclear("the network has changed".into())),
@@ -110,9 +114,9 @@ impl RoamingStore {
     }
 }
 
-impl Prober {
+impl AddressProber {
     fn new(location: Arc<BucketLocation>, public: String, clock: Arc<dyn Clock>) -> Self {
-        Self { location, public, clock, demand: Notify::new(), choice: watch::Sender::new(None) }
+        Self { location, public_address: public, clock, demand: Notify::new(), choice: watch::Sender::new(None) }
     }
 
     /// Probes the addresses whenever requests ask for it. It publishes a new route only if the other address has won,
@@ -124,14 +128,14 @@ impl Prober {
             self.demand.notified().await;
             let own_ip = UdpNet.own_ip();
             let is_local_in_use = current == Some((false, own_ip));
-            let head_start = if is_local_in_use { PROBE_TIMEOUT } else { HEAD_START };
-            match self.race(head_start).await {
+            let head_start = if is_local_in_use { PROBE_TIMEOUT } else { LOCAL_HEAD_START };
+            match self.race_addresses(head_start).await {
                 Ok(route) => {
                     let is_public = route.relay.is_some();
                     let winner = Some((is_public, own_ip));
                     if current != winner {
                         current = winner;
-                        let address = if is_public { &self.public } else { &self.location.host };
+                        let address = if is_public { &self.public_address } else { &self.location.host };
                         tracing::info!(%address, "using this address of the storage");
                         self.choice.send_replace(Some(Ok(Arc::new(route))));
                     }
@@ -150,7 +154,7 @@ impl Prober {
 
     /// Returns the route of the first address that answers. The public one is tried once the local one has failed or
     /// has had its `head_start`. The error has the reasons of both.
-    async fn race(&self, head_start: Duration) -> Result<Route, String> {
+    async fn race_addresses(&self, head_start: Duration) -> Result<RoamingRoute, String> {
         let mut local = Box::pin(self.probe(None));
         let public = Box::pin(self.probe_public());
         let local_result = timeout(head_start, &mut local).await;
@@ -166,35 +170,35 @@ impl Prober {
         second.map_err(|second| format!("{first_reason}; {second}"))
     }
 
-    async fn probe_public(&self) -> Result<Route, String> {
-        let relay = Relay::start(&self.public, tcp::proxy_for(&self.public)).await;
+    async fn probe_public(&self) -> Result<RoamingRoute, String> {
+        let relay = LoopbackRelay::start(&self.public_address, tcp::proxy_for(&self.public_address)).await;
         let relay = relay.map_err(|error| format!("cannot listen on loopback: {error}"))?;
         self.probe(Some(relay)).await
     }
 
     /// Sends an unsigned request over a new connection. Any response will do, since TLS has identified the server.
-    async fn probe(&self, relay: Option<Relay>) -> Result<Route, String> {
+    async fn probe(&self, relay: Option<LoopbackRelay>) -> Result<RoamingRoute, String> {
         let location = self.location.clone();
         let clock = self.clock.clone();
         let connection = match &relay {
-            Some(relay) => StorageConnection::through(&relay.proxy, location, clock, CLIENT_POOL_MAX),
+            Some(relay) => StorageConnection::through_proxy(&relay.proxy, location, clock, CLIENT_POOL_MAX),
             None => StorageConnection::new(location, clock, CLIENT_POOL_MAX),
         };
         let mut connection = connection.map_err(|error| error.to_string())?;
         connection.is_roaming = true;
         connection.test_proxy().await;
-        let address = if relay.is_some() { &self.public } else { &self.location.host };
+        let address = if relay.is_some() { &self.public_address } else { &self.location.host };
         let route = connection.route();
         let answer = timeout(PROBE_TIMEOUT, Box::pin(route.http.request(Method::HEAD, "/").send_response())).await;
-        let reason = match answer.map(|answer| answer.map_err(|error| connection.broken("a probe", &error))) {
-            Ok(Ok(_)) => return Ok(Route { store: S3TicketedStore(Arc::new(connection)), relay }),
+        let reason = match answer.map(|answer| answer.map_err(|error| connection.transport_error("a probe", &error))) {
+            Ok(Ok(_)) => return Ok(RoamingRoute { store: S3TicketedStore(Arc::new(connection)), relay }),
             Ok(Err(StoreError::Unclear { reason, .. })) => reason,
-            Ok(Err(_)) | Err(_) => match Proxy::for_origin(&format!("https://{address}")).address() {
+            Ok(Err(_)) | Err(_) => match HttpProxy::for_origin(&format!("https://{address}")).address() {
                 Some(proxy) => format!("no answer, with the proxy {proxy} set in HTTPS_PROXY"),
                 None => "no answer".into(),
             },
         };
-        Err(format!("{address}: {}", relay.as_ref().and_then(Relay::error).unwrap_or(reason)))
+        Err(format!("{address}: {}", relay.as_ref().and_then(LoopbackRelay::last_error).unwrap_or(reason)))
     }
 }
 
@@ -205,7 +209,7 @@ impl S3Storages {
         let location = BucketLocation::of(storage).map_err(|error| error.to_string())?;
         // A slow lookup would fail the one probe. Its answer is kept, and the probe reports any error.
         let _ = UdpNet.resolve(address).await;
-        Prober::new(Arc::new(location), address.into(), self.clock.clone()).probe_public().await.map(drop)
+        AddressProber::new(Arc::new(location), address.into(), self.clock.clone()).probe_public().await.map(drop)
     }
 }
 

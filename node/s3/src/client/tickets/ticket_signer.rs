@@ -37,8 +37,8 @@ use crate::client::location::{BucketLocation, invalid};
 pub struct TicketSigner {
     location: Arc<BucketLocation>,
     identity: Identity,
-    in_headers: SigningSettings,
-    in_query: SigningSettings,
+    header_settings: SigningSettings,
+    query_settings: SigningSettings,
 }
 
 impl TicketSigner {
@@ -58,39 +58,39 @@ impl TicketSigner {
         in_query.payload_checksum_kind = PayloadChecksumKind::NoHeader;
         in_query.signature_location = SignatureLocation::QueryParams;
         in_query.expires_in = Some(Duration::from_secs(READ_TICKET_SECS));
-        Ok(Self { location, identity: key.into(), in_headers, in_query })
+        Ok(Self { location, identity: key.into(), header_settings: in_headers, query_settings: in_query })
     }
 
     /// A signer with the same credential for other settings.
-    pub fn at(&self, location: Arc<BucketLocation>) -> Self {
+    pub fn with_location(&self, location: Arc<BucketLocation>) -> Self {
         Self { location, ..self.clone() }
     }
 
     /// Signs a ticket that stores `len` bytes with this hash at `path`.
-    pub fn put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
+    pub fn sign_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         if len == 0 || len > OBJECT_BYTES_MAX as u64 {
             return invalid(format!(
                 "no ticket can be minted for {path}: it has {len} bytes, and the limit is {OBJECT_BYTES_MAX}"
             ));
         }
-        let request_path = self.location.request_path(&self.location.key(path)?);
+        let request_path = self.location.request_path(&self.location.key_of(path)?);
         let url = format!("{}{request_path}", self.location.origin);
         let len_text = len.to_string();
-        let form = self.location.form;
+        let form = self.location.upload_form;
         let checksum = data_encoding::BASE64.encode(&hash.0);
         // Clients do not send `host` themselves, but those of 0.1.0 refuse a ticket that lacks it.
         let mut own_headers = vec![("host", self.location.host.as_str()), ("content-length", len_text.as_str())];
-        if form.conditional {
+        if form.has_if_none_match {
             own_headers.push(("if-none-match", "*"));
         }
-        if form.acl {
+        if form.has_acl {
             own_headers.push(("x-amz-acl", "private"));
         }
-        if form.checksum {
+        if form.has_checksum {
             own_headers.push(("x-amz-checksum-sha256", checksum.as_str()));
         }
         let body = SignableBody::Precomputed(hash.to_string());
-        let signed = self.sign("s3", ("PUT", &url), &own_headers, body, &self.in_headers, now)?;
+        let signed = self.sign("s3", ("PUT", &url), &own_headers, body, &self.header_settings, now)?;
         // x-amz-date, x-amz-content-sha256, authorization, and a session token if there is one
         let signature_headers = signed.headers();
         let headers = own_headers
@@ -102,18 +102,18 @@ impl TicketSigner {
     }
 
     /// Signs a ticket that reads the object at `path` for `READ_TICKET_SECS`.
-    pub fn get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
-        let url = format!("{}{}", self.location.origin, self.location.request_path(&self.location.key(path)?));
+    pub fn sign_get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
+        let url = format!("{}{}", self.location.origin, self.location.request_path(&self.location.key_of(path)?));
         let own_headers = [("host", self.location.host.as_str())];
         let signed =
-            self.sign("s3", ("GET", &url), &own_headers, SignableBody::UnsignedPayload, &self.in_query, now)?;
+            self.sign("s3", ("GET", &url), &own_headers, SignableBody::UnsignedPayload, &self.query_settings, now)?;
         let mut request = Request::get(&url).body(()).map_err(|error| cannot_sign(&error))?;
         signed.apply_to_request_http1x(&mut request);
         Ok(ReadTicket { url: request.uri().to_string(), expires: now.plus_secs(READ_TICKET_SECS) })
     }
 
     /// The headers that authenticate any other request to this server, with a body.
-    pub fn authorize(
+    pub fn authorization_headers(
         &self,
         service: &str,
         request: (&str, &str),
@@ -122,7 +122,8 @@ impl TicketSigner {
         now: UnixMillis,
     ) -> Result<Vec<(String, String)>, StoreError> {
         let own_headers = [&[("host", self.location.host.as_str())], headers].concat();
-        let signed = self.sign(service, request, &own_headers, SignableBody::Bytes(body), &self.in_headers, now)?;
+        let signed =
+            self.sign(service, request, &own_headers, SignableBody::Bytes(body), &self.header_settings, now)?;
         let all = headers.iter().copied().chain(signed.headers());
         Ok(all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }

@@ -23,11 +23,11 @@ use protocol::{
 use crate::client::{
     location::invalid,
     transport::{
-        body::{body_of, cut, error_of, part_of, slices},
-        connection::{REROUTES_MAX, StorageConnection, time_for},
+        body::{read_body, read_error_body, read_range_body, slice_range, stream_in_slices},
+        connection::{REROUTES_MAX, StorageConnection, transfer_timeout},
         failover::AddressState,
         response::{failure_in, upload_failure},
-        route::Route,
+        route::HttpRoute,
     },
 };
 
@@ -43,7 +43,7 @@ impl S3TicketedStore {
         range: Option<Range<u64>>,
         len_max: usize,
     ) -> Result<Bytes, StoreError> {
-        let what = self.check_read(ticket)?;
+        let what = self.check_read_ticket(ticket)?;
         let wanted_bytes = range.as_ref().map_or(len_max as u64, |range| range.end.saturating_sub(range.start));
         if range.as_ref().is_some_and(Range::is_empty) {
             return Ok(Bytes::new());
@@ -52,16 +52,16 @@ impl S3TicketedStore {
         let response = self.0.send(what, Method::GET, &ticket.url, header.as_slice(), None, wanted_bytes).await?;
         self.0.note_expiration(what, response.headers());
         match (response.status().as_u16(), range) {
-            (200, None) => body_of(&self.0, what, response, len_max).await,
+            (200, None) => read_body(&self.0, what, response, len_max).await,
             // `rclone serve s3` sends a part with the status 200.
             (200, Some(range)) if response.headers().contains_key("content-range") => {
-                part_of(&self.0, what, response, &range, len_max).await
+                read_range_body(&self.0, what, response, &range, len_max).await
             }
             // A server may ignore the range and send all.
-            (200, Some(range)) => Ok(cut(body_of(&self.0, what, response, OBJECT_BYTES_MAX).await?, &range)),
-            (206, Some(range)) => part_of(&self.0, what, response, &range, len_max).await,
+            (200, Some(range)) => Ok(slice_range(read_body(&self.0, what, response, OBJECT_BYTES_MAX).await?, &range)),
+            (206, Some(range)) => read_range_body(&self.0, what, response, &range, len_max).await,
             (416, Some(_)) => Ok(Bytes::new()),
-            (status, _) => Err(match failure_in(what, status, &error_of(&self.0, what, response).await) {
+            (status, _) => Err(match failure_in(what, status, &read_error_body(&self.0, what, response).await) {
                 StoreError::Archived { what, .. } => {
                     StoreError::Archived { what, is_intended: self.0.location.allows_archive }
                 }
@@ -70,18 +70,18 @@ impl S3TicketedStore {
         }
     }
 
-    async fn write(
+    async fn check_and_upload(
         &self,
         ticket: &PutTicket,
         body: Bytes,
         throttle: Option<Arc<dyn Throttle>>,
     ) -> Result<(), StoreError> {
-        let what = self.check_put(ticket, &body)?;
-        self.send(what, ticket, body, throttle).await
+        let what = self.check_put_ticket(ticket, &body)?;
+        self.upload_unchecked(what, ticket, body, throttle).await
     }
 
     /// Sends a ticket as it is, without checking it.
-    pub(crate) async fn send(
+    pub(crate) async fn upload_unchecked(
         &self,
         what: &str,
         ticket: &PutTicket,
@@ -93,20 +93,20 @@ impl S3TicketedStore {
         let answer = loop {
             let bypassed_proxy = self.0.bypasses_proxy();
             let route = self.0.route();
-            let answer = self.attempt(what, &route, ticket, body.clone(), throttle.clone()).await?;
+            let answer = self.upload_once(what, &route, ticket, body.clone(), throttle.clone()).await?;
             let should_repeat = match &answer {
                 Ok(response) => {
                     let state = AddressState::of(response.status(), response.headers(), response.body());
-                    self.0.should_repeat(&route, &Method::PUT, state).await
+                    self.0.reroute_after_answer(&route, &Method::PUT, state).await
                 }
-                Err(error) => self.0.should_reroute(&route, bypassed_proxy, &Method::PUT, error).await,
+                Err(error) => self.0.reroute_after_error(&route, bypassed_proxy, &Method::PUT, error).await,
             };
             if !should_repeat || reroutes == REROUTES_MAX {
                 break answer;
             }
             reroutes += 1;
         };
-        let response = answer.map_err(|error| self.0.broken(what, &error))?;
+        let response = answer.map_err(|error| self.0.transport_error(what, &error))?;
         self.0.note_retry_after(response.status(), response.headers());
         self.0.check_proxy_status(what, response.status())?;
         match response.status() {
@@ -116,15 +116,15 @@ impl S3TicketedStore {
     }
 
     /// Sends one request, and gives it up if it stalls. The inner error is the HTTP library's.
-    async fn attempt(
+    async fn upload_once(
         &self,
         what: &str,
-        route: &Arc<Route>,
+        route: &Arc<HttpRoute>,
         ticket: &PutTicket,
         body: Bytes,
         throttle: Option<Arc<dyn Throttle>>,
     ) -> Result<reqx::Result<reqx::Response>, StoreError> {
-        let timeout = time_for(ticket.len);
+        let timeout = transfer_timeout(ticket.len);
         let mut request = route
             .http
             .put(ticket.path.clone())
@@ -139,18 +139,18 @@ impl S3TicketedStore {
         }
         let sent_bytes = Arc::new(AtomicUsize::new(0));
         let len = body.len();
-        let send = request.body_stream(slices(body, sent_bytes.clone(), throttle)).send_response();
+        let send = request.body_stream(stream_in_slices(body, sent_bytes.clone(), throttle)).send_response();
         tokio::select! {
             biased;
-            answer = self.0.watch(what, route, &sent_bytes, self.0.stalled(&sent_bytes, len), Box::pin(send)) => answer,
-            () = self.0.moved(&sent_bytes) => {
+            answer = self.0.watch_transfer(what, route, &sent_bytes, self.0.until_stalled(&sent_bytes, len), Box::pin(send)) => answer,
+            () = self.0.until_network_changes(&sent_bytes) => {
                 Err(StoreError::unclear(what, "the network has changed"))
             }
         }
     }
 
     /// The path that a ticket is for, if it may be used here.
-    fn check_put<'a>(&self, ticket: &'a PutTicket, body: &Bytes) -> Result<&'a str, StoreError> {
+    fn check_put_ticket<'a>(&self, ticket: &'a PutTicket, body: &Bytes) -> Result<&'a str, StoreError> {
         let Some(what) = self.0.location.path_of(&ticket.path) else {
             return invalid(format!("the ticket for {:?} is not for this repository", ticket.path));
         };
@@ -165,10 +165,10 @@ impl S3TicketedStore {
             ("content-length", ticket.len.to_string()),
             ("x-amz-content-sha256", ticket.hash.to_string()),
         ];
-        if self.0.location.form.conditional {
+        if self.0.location.upload_form.has_if_none_match {
             required.push(("if-none-match", "*".into()));
         }
-        match required.iter().find(|(name, value)| header(ticket, name) != Some(value)) {
+        match required.iter().find(|(name, value)| ticket_header(ticket, name) != Some(value)) {
             Some((name, _)) => invalid(format!("the ticket for {what} has no matching header {name}")),
             None => Ok(what),
         }
@@ -178,7 +178,7 @@ impl S3TicketedStore {
         self.0.location.path_of(url.strip_prefix(&self.0.location.origin)?.split('?').next()?)
     }
 
-    fn check_read<'a>(&self, ticket: &'a ReadTicket) -> Result<&'a str, StoreError> {
+    fn check_read_ticket<'a>(&self, ticket: &'a ReadTicket) -> Result<&'a str, StoreError> {
         match self.path_of_url(&ticket.url) {
             Some(what) => Ok(what),
             // The query is a signature: it does not belong into a message.
@@ -190,13 +190,13 @@ impl S3TicketedStore {
     }
 }
 
-fn header<'a>(ticket: &'a PutTicket, name: &str) -> Option<&'a str> {
+fn ticket_header<'a>(ticket: &'a PutTicket, name: &str) -> Option<&'a str> {
     ticket.headers.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
 }
 
 /// The name of a header of the ticket that its signature does not cover.
 fn unsigned_header(ticket: &PutTicket) -> Option<&str> {
-    let signed_names: Vec<&str> = header(ticket, "authorization")
+    let signed_names: Vec<&str> = ticket_header(ticket, "authorization")
         .and_then(|value| value.split_once("SignedHeaders="))
         .and_then(|(_, rest)| rest.split(',').next())
         .map(|names| names.split(';').collect())
@@ -208,7 +208,7 @@ fn unsigned_header(ticket: &PutTicket) -> Option<&str> {
 #[env::boxed]
 impl TicketedStore for S3TicketedStore {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError> {
-        self.write(ticket, body, None).await
+        self.check_and_upload(ticket, body, None).await
     }
 
     async fn put_throttled(
@@ -217,7 +217,7 @@ impl TicketedStore for S3TicketedStore {
         body: Bytes,
         throttle: Arc<dyn Throttle>,
     ) -> Result<(), StoreError> {
-        self.write(ticket, body, Some(throttle)).await
+        self.check_and_upload(ticket, body, Some(throttle)).await
     }
 
     fn object_at(&self, address: &str) -> Option<String> {

@@ -4,53 +4,54 @@ use ::env::{ObjectStore as _, store::StoreError};
 use bytes::Bytes;
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
-use crate::client::{ProbeResult, S3Storages, probe::bucket::setting, versioning::deletion};
+use crate::client::{ProbeResult, S3Storages, probe::bucket::read_bucket_setting, versioning::deletion};
 
-const BODY: &[u8] = b"Nuthatch tests which upload headers this storage accepts.\n";
+const TEST_BODY: &[u8] = b"Nuthatch tests which upload headers this storage accepts.\n";
 
 /// The optional headers that tickets for one storage have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UploadForm {
     /// `If-None-Match: *`, which Backblaze B2 rejects.
-    pub conditional: bool,
+    pub has_if_none_match: bool,
     /// `x-amz-acl: private`, which buckets without ACLs reject.
-    pub acl: bool,
+    pub has_acl: bool,
     /// `x-amz-checksum-sha256`, which AWS demands under Object Lock.
-    pub checksum: bool,
+    pub has_checksum: bool,
 }
 
 impl UploadForm {
     /// The form that a storage's record names.
     pub fn of(storage: &Storage) -> Self {
         Self {
-            conditional: !storage.has(StorageFlag::NoCondition),
-            acl: !storage.has(StorageFlag::NoAcl),
-            checksum: storage.has(StorageFlag::Checksum),
+            has_if_none_match: !storage.has_flag(StorageFlag::NoCondition),
+            has_acl: !storage.has_flag(StorageFlag::NoAcl),
+            has_checksum: storage.has_flag(StorageFlag::Checksum),
         }
     }
 
     /// Notes it in a storage's record.
     pub fn write_to(self, storage: &mut Storage) {
-        storage.set(StorageFlag::NoCondition, !self.conditional);
-        storage.set(StorageFlag::NoAcl, !self.acl);
-        storage.set(StorageFlag::Checksum, self.checksum);
+        storage.set_flag(StorageFlag::NoCondition, !self.has_if_none_match);
+        storage.set_flag(StorageFlag::NoAcl, !self.has_acl);
+        storage.set_flag(StorageFlag::Checksum, self.has_checksum);
     }
 
     /// All forms, the preferred ones first. `If-None-Match` is given up last, because 0.1.0 insists on it.
     fn candidates(prefers_checksum: bool) -> impl Iterator<Item = Self> {
         // Each bit gives up one preference. The lowest bit changes first.
         (0..8).map(move |bits| Self {
-            conditional: bits & 4 == 0,
-            acl: bits & 2 == 0,
-            checksum: (bits & 1 != 0) != prefers_checksum,
+            has_if_none_match: bits & 4 == 0,
+            has_acl: bits & 2 == 0,
+            has_checksum: (bits & 1 != 0) != prefers_checksum,
         })
     }
 
     /// Describes the form, and the protection that it gives up.
     pub fn finding(self) -> ProbeResult {
         const CHECK: &str = "upload_headers";
-        let checksum = if self.checksum { " Uploads carry a SHA-256 checksum, as Object Lock requires." } else { "" };
-        let (observation, consequence) = match (self.conditional, self.acl) {
+        let checksum =
+            if self.has_checksum { " Uploads carry a SHA-256 checksum, as Object Lock requires." } else { "" };
+        let (observation, consequence) = match (self.has_if_none_match, self.has_acl) {
             (true, true) => {
                 return ProbeResult::good(CHECK, format!("If-None-Match and x-amz-acl are accepted.{checksum}"));
             }
@@ -79,15 +80,15 @@ pub async fn detect(
 ) -> Result<UploadForm, StoreError> {
     // A default retention can be set on such a bucket at any time, and would then stop all uploads without a checksum.
     let (lock_status, _, lock_document) =
-        setting(&storages.s3_store(storage, credential)?.retrying(), "object-lock").await?;
+        read_bucket_setting(&storages.s3_store(storage, credential)?.with_retries(), "object-lock").await?;
     let can_lock = lock_status == 200 && lock_document.contains("Enabled");
     let mut refusal = None;
     for form in UploadForm::candidates(can_lock) {
         let mut candidate = storage.clone();
         form.write_to(&mut candidate);
-        let store = storages.s3_store(&candidate, credential)?.retrying();
-        let path = deletion::fresh_path();
-        match store.put_new(&path, Bytes::from_static(BODY)).await {
+        let store = storages.s3_store(&candidate, credential)?.with_retries();
+        let path = deletion::fresh_probe_path();
+        match store.put_new(&path, Bytes::from_static(TEST_BODY)).await {
             Ok(()) => {
                 // The probe reports a credential that may not delete.
                 let _ = store.delete(&path).await;

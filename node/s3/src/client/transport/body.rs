@@ -18,15 +18,15 @@ use tokio::io::AsyncReadExt as _;
 
 use super::{
     body_buffers::BodyBuffer,
-    connection::{Response, StorageConnection},
-    response::unclear,
+    connection::{StorageConnection, StorageResponse},
+    response::unclear_error,
 };
 
 /// Bytes passed to the connection at once, which is the granularity of stall detection.
 const SLICE_BYTES: usize = 64 << 10;
 
 /// Streams a body in throttled slices without copying, and counts progress in `sent_bytes`.
-pub fn slices(
+pub fn stream_in_slices(
     body: Bytes,
     sent_bytes: Arc<AtomicUsize>,
     throttle: Option<Arc<dyn Throttle>>,
@@ -47,10 +47,10 @@ pub fn slices(
 
 /// Reads a body of at most `len_max` bytes. Fails if its length differs from its `Content-Length`. `what` names the
 /// object in errors.
-pub async fn body_of(
+pub async fn read_body(
     connection: &StorageConnection,
     what: &str,
-    mut response: Response,
+    mut response: StorageResponse,
     len_max: usize,
 ) -> Result<Bytes, StoreError> {
     let header = response.headers().get("content-length").and_then(|value| value.to_str().ok());
@@ -66,11 +66,11 @@ pub async fn body_of(
         if body.capacity() == body.len() {
             body.reserve(SLICE_BYTES);
         }
-        let read = connection.soon(what, &response.route, response.stream.read_buf(body)).await?;
+        let read = connection.with_stall_timeout(what, &response.route, response.stream.read_buf(body)).await?;
         let read = match read {
             // The storage has closed the connection, and TLS's words for that would point at the network.
             Err(error) if content_length.is_some() && is_early_end(&error) => break,
-            read => read.map_err(|error| unclear(what, &error))?,
+            read => read.map_err(|error| unclear_error(what, &error))?,
         };
         if body.len() > len_max {
             return too_long();
@@ -97,22 +97,22 @@ fn is_early_end(error: &io::Error) -> bool {
 }
 
 /// Reads the answer to a range, which must be all of the range that exists.
-pub async fn part_of(
+pub async fn read_range_body(
     connection: &StorageConnection,
     what: &str,
-    response: Response,
+    response: StorageResponse,
     range: &Range<u64>,
     len_max: usize,
 ) -> Result<Bytes, StoreError> {
     let header = response.headers().get("content-range").and_then(|value| value.to_str().ok());
     let is_requested =
         |&(start, last, total): &(u64, u64, u64)| start == range.start && last + 1 == range.end.min(total);
-    let Some((start, last, total)) = header.and_then(content_range).filter(is_requested) else {
+    let Some((start, last, total)) = header.and_then(parse_content_range).filter(is_requested) else {
         let reason =
             format!("asked for bytes {} to {}, it sent {}", range.start, range.end, header.unwrap_or("something else"));
         return Err(StoreError::unclear(what, reason));
     };
-    let body = body_of(connection, what, response, len_max).await?;
+    let body = read_body(connection, what, response, len_max).await?;
     if body.len() as u64 == last + 1 - start {
         Ok(body)
     } else {
@@ -122,7 +122,7 @@ pub async fn part_of(
 }
 
 /// First, last and total of `bytes 0-9/20`.
-fn content_range(header: &str) -> Option<(u64, u64, u64)> {
+fn parse_content_range(header: &str) -> Option<(u64, u64, u64)> {
     let (range, total) = header.strip_prefix("bytes ")?.split_once('/')?;
     let (first, last) = range.split_once('-')?;
     let first = first.parse().ok()?;
@@ -132,16 +132,16 @@ fn content_range(header: &str) -> Option<(u64, u64, u64)> {
 }
 
 /// The part of a whole object that a range names, as far as it exists.
-pub fn cut(whole: Bytes, range: &Range<u64>) -> Bytes {
+pub fn slice_range(whole: Bytes, range: &Range<u64>) -> Bytes {
     let clamp = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(whole.len());
     whole.slice(clamp(range.start)..clamp(range.end))
 }
 
 /// The body of an error response, or of another short response. It is empty if it cannot be read, because the status
 /// says enough.
-pub async fn error_of(connection: &StorageConnection, what: &str, mut response: Response) -> Bytes {
+pub async fn read_error_body(connection: &StorageConnection, what: &str, mut response: StorageResponse) -> Bytes {
     if let Some(document) = response.error_document.take() {
         return document;
     }
-    body_of(connection, what, response, STORE_ERROR_BYTES_MAX).await.unwrap_or_default()
+    read_body(connection, what, response, STORE_ERROR_BYTES_MAX).await.unwrap_or_default()
 }

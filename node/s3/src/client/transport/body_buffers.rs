@@ -13,16 +13,16 @@ const CAPACITY_STEP: usize = 1 << 20;
 /// A reused buffer is at most this much longer than its body, because the caller's budget counts only the body.
 const SPARE_BYTES_MAX: usize = 3 << 20;
 /// The free buffers that are kept. A reader asks for the next one as soon as it has dropped one.
-const FREE_MAX: usize = 2;
+const FREE_BUFFERS_MAX: usize = 2;
 
-type Pool = Mutex<Vec<Vec<u8>>>;
+type BodyBufferPool = Mutex<Vec<Vec<u8>>>;
 
-static POOL: Mutex<Weak<Pool>> = Mutex::new(Weak::new());
+static POOL: Mutex<Weak<BodyBufferPool>> = Mutex::new(Weak::new());
 
 /// The buffer for one body.
 pub struct BodyBuffer {
     pub bytes: Vec<u8>,
-    pool: Option<Arc<Pool>>,
+    pool: Option<Arc<BodyBufferPool>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -42,7 +42,7 @@ impl BodyBuffer {
         Self::from_pool(pool, capacity)
     }
 
-    fn from_pool(pool: Arc<Pool>, capacity: usize) -> Self {
+    fn from_pool(pool: Arc<BodyBufferPool>, capacity: usize) -> Self {
         let fits = |bytes: &Vec<u8>| (capacity..=capacity + SPARE_BYTES_MAX).contains(&bytes.capacity());
         let mut free = lock(&pool);
         let reused = free.iter().position(fits).map(|index| free.swap_remove(index));
@@ -71,7 +71,7 @@ impl Drop for BodyBuffer {
     fn drop(&mut self) {
         let Some(pool) = &self.pool else { return };
         let mut free = lock(pool);
-        if free.len() < FREE_MAX {
+        if free.len() < FREE_BUFFERS_MAX {
             self.bytes.clear();
             free.push(std::mem::take(&mut self.bytes));
         }
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_buffer_is_reused_empty_and_only_for_a_body_of_about_its_length() {
-        let pool = Arc::<Pool>::default();
+        let pool = Arc::<BodyBufferPool>::default();
         let mut first = BodyBuffer::from_pool(pool.clone(), 9 << 20);
         first.bytes.push(7);
         assert_eq!(first.freeze(), [7].as_slice());

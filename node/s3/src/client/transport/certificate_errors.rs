@@ -9,7 +9,7 @@ use crate::client::location::BucketLocation;
 
 /// The explanation and remedy for an error whose cause is a refused certificate, or an answer that is not TLS. Returns
 /// `None` for other errors.
-pub fn reason(location: &BucketLocation, error: &(dyn Error + 'static)) -> Option<String> {
+pub fn explain(location: &BucketLocation, error: &(dyn Error + 'static)) -> Option<String> {
     let endpoint = &location.origin;
     let has_own_ca = !location.ca_certificates.is_empty();
     Some(match tls_error(error)? {
@@ -27,7 +27,7 @@ pub fn reason(location: &BucketLocation, error: &(dyn Error + 'static)) -> Optio
             CertificateError::NotValidForNameContext { presented, .. } => format!(
                 "{endpoint} presents a certificate for other names ({}): use one of those names, or issue a \
                  certificate for this one",
-                names(presented)
+                presented_names(presented)
             ),
             CertificateError::NotValidForName => format!(
                 "{endpoint} presents a certificate for another name: use that name, or issue a certificate for this one"
@@ -53,7 +53,7 @@ pub fn reason(location: &BucketLocation, error: &(dyn Error + 'static)) -> Optio
 }
 
 /// The names of a certificate, of which rustls writes `DnsName("a")` or `IpAddress(b)`.
-fn names(presented: &[String]) -> String {
+fn presented_names(presented: &[String]) -> String {
     let bare = |name: &String| {
         let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
         inner.unwrap_or(name).trim_matches('"').to_owned()

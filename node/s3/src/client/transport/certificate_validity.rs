@@ -6,37 +6,37 @@ use std::ops::Range;
 
 use ::env::store::StoreError;
 use hyper::http::uri::Authority;
-use node_host::notify::Trust;
+use node_host::notify::CertificateTrust;
 use protocol::time::UnixMillis;
 
 use crate::client::location::BucketLocation;
 
 /// The DER tags of a certificate's optional version, and of the two forms of a time (RFC 5280, section 4.1).
-const VERSION: u8 = 0xa0;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
+const VERSION_TAG: u8 = 0xa0;
+const UTC_TIME_TAG: u8 = 0x17;
+const GENERALIZED_TIME_TAG: u8 = 0x18;
 /// The fields between the version and the validity: the serial number, the signature algorithm and the issuer.
 const FIELDS_BEFORE_VALIDITY: usize = 3;
 
 /// The validity of the certificate that the server presents. None without TLS. The caller sets the timeout.
-pub async fn ask(location: &BucketLocation) -> Result<Option<Range<UnixMillis>>, StoreError> {
-    if !location.tls {
+pub async fn fetch(location: &BucketLocation) -> Result<Option<Range<UnixMillis>>, StoreError> {
+    if !location.uses_tls {
         return Ok(None);
     }
     let unclear = |reason: String| StoreError::unclear("its TLS certificate", reason);
     let authority = location.host.parse::<Authority>().map_err(|error| unclear(error.to_string()))?;
-    let trust = Trust::new(location.ca_certificates.clone());
+    let trust = CertificateTrust::new(location.ca_certificates.clone());
     let stream = trust.connect(&authority).await.map_err(|error| unclear(error.to_string()))?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let period = certificate.and_then(|certificate| validity(certificate));
+    let period = certificate.and_then(|certificate| parse_validity(certificate));
     period.map(Some).ok_or_else(|| unclear("its dates cannot be read".into()))
 }
 
 /// The validity of an X.509 certificate in DER.
-fn validity(mut der: &[u8]) -> Option<Range<UnixMillis>> {
+fn parse_validity(mut der: &[u8]) -> Option<Range<UnixMillis>> {
     let (_, mut certificate) = take_element(&mut der)?;
     let (_, mut fields) = take_element(&mut certificate)?;
-    let has_version = fields.first() == Some(&VERSION);
+    let has_version = fields.first() == Some(&VERSION_TAG);
     for _ in 0..FIELDS_BEFORE_VALIDITY + usize::from(has_version) {
         take_element(&mut fields)?;
     }
@@ -65,9 +65,9 @@ fn take_time(der: &mut &[u8]) -> Option<UnixMillis> {
     let (tag, text) = take_element(der)?;
     let text = str::from_utf8(text).ok()?;
     let century = match tag {
-        UTC_TIME if text < "50" => "20",
-        UTC_TIME => "19",
-        GENERALIZED_TIME => "",
+        UTC_TIME_TAG if text < "50" => "20",
+        UTC_TIME_TAG => "19",
+        GENERALIZED_TIME_TAG => "",
         _ => return None,
     };
     let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%SZ", format!("{century}{text}")).ok()?;
@@ -91,8 +91,8 @@ mod tests {
             params.not_after = date_time_ymd(last_year, 12, 31);
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
             let der: &[u8] = certificate.der();
-            assert_eq!(validity(der), Some(UnixMillis(secs.start * 1000)..UnixMillis(secs.end * 1000)));
-            assert!((0..der.len()).all(|len| validity(&der[..len]).is_none()));
+            assert_eq!(parse_validity(der), Some(UnixMillis(secs.start * 1000)..UnixMillis(secs.end * 1000)));
+            assert!((0..der.len()).all(|len| parse_validity(&der[..len]).is_none()));
         }
     }
 }

@@ -8,41 +8,41 @@ use std::{
 };
 
 use ::env::Clock;
-use node_host::proxy::Proxy;
+use node_host::proxy::HttpProxy;
 
-use super::route::Route;
+use super::route::HttpRoute;
 
 /// The interval at which a bypassed proxy is tested again.
 const RETEST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The direct way to a storage that normally has a proxy.
 pub struct ProxyFallback {
-    proxy: Proxy,
-    direct: Arc<Route>,
+    proxy: HttpProxy,
+    direct_route: Arc<HttpRoute>,
     clock: Arc<dyn Clock>,
     /// The time of the last test, if that found the proxy out of reach.
     unreachable_at: Mutex<Option<Duration>>,
 }
 
 impl ProxyFallback {
-    pub fn new(proxy: Proxy, direct: Arc<Route>, clock: Arc<dyn Clock>) -> Self {
-        Self { proxy, direct, clock, unreachable_at: Mutex::default() }
+    pub fn new(proxy: HttpProxy, direct: Arc<HttpRoute>, clock: Arc<dyn Clock>) -> Self {
+        Self { proxy, direct_route: direct, clock, unreachable_at: Mutex::default() }
     }
 
     /// The direct route, while the proxy is bypassed.
-    pub fn direct(&self) -> Option<&Arc<Route>> {
-        self.unreachable_at().is_some().then_some(&self.direct)
+    pub fn bypass_route(&self) -> Option<&Arc<HttpRoute>> {
+        self.unreachable_at().is_some().then_some(&self.direct_route)
     }
 
     /// Tests the proxy, and returns whether it is bypassed from now on.
-    pub async fn test(&self) -> bool {
+    pub async fn test_proxy(&self) -> bool {
         let is_bypassed = !self.proxy.is_reachable().await;
         *self.unreachable_at() = is_bypassed.then(|| self.clock.monotonic());
         is_bypassed
     }
 
     /// Tests a bypassed proxy again, if that is due.
-    pub async fn retest(&self) {
+    pub async fn retest_if_due(&self) {
         let now = self.clock.monotonic();
         let is_due = match &mut *self.unreachable_at() {
             Some(tested_at) if now >= *tested_at + RETEST_INTERVAL => {
@@ -53,14 +53,14 @@ impl ProxyFallback {
             _ => false,
         };
         if is_due {
-            Box::pin(self.test()).await;
+            Box::pin(self.test_proxy()).await;
         }
     }
 
     /// The way in use, as a phrase for error messages.
     pub fn describe(&self) -> String {
         let proxy = self.proxy.address().unwrap_or_default();
-        if self.direct().is_some() {
+        if self.bypass_route().is_some() {
             format!("without the proxy {proxy}, which cannot be reached")
         } else {
             format!("through the proxy {proxy}")

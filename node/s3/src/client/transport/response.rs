@@ -5,20 +5,20 @@ use ::env::store::{HOW_TO_FREE_SPACE, StoreError};
 /// Characters kept of what a storage says about a failure.
 const TEXT_CHARS_MAX: usize = 300;
 
-const PROBE_AGAIN: &str = "If the bucket's settings have changed, run `nuthatch storage add` again with --adopt: it \
+const PROBE_AGAIN_ADVICE: &str = "If the bucket's settings have changed, run `nuthatch storage add` again with --adopt: it \
     finds out which upload headers work";
-pub const BODY_LIMIT: &str = "The server, or a reverse proxy before it, limits the size of uploads. Allow 64 MiB; in \
+pub const BODY_LIMIT_ADVICE: &str = "The server, or a reverse proxy before it, limits the size of uploads. Allow 64 MiB; in \
     nginx, set `client_max_body_size 0`";
-const USAGE_LIMIT: &str = "The provider limits downloads or requests. Raise that limit, or wait until it is reset. \
+const USAGE_LIMIT_ADVICE: &str = "The provider limits downloads or requests. Raise that limit, or wait until it is reset. \
     Deleting backups does not help";
 
 /// Classifies an error response. `code` and `message` come from S3's error document, if there is one.
-pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str>) -> StoreError {
+pub fn classify_failure(what: &str, status: u16, code: Option<&str>, message: Option<&str>) -> StoreError {
     let what = what.to_string();
-    let answer = text(status, code, message);
+    let answer = answer_with_advice(status, code, message);
     match (status, code.unwrap_or_default()) {
         // The limit ends by itself, and the answer says nothing about the object or the credential.
-        _ if names_limit(code, message) => StoreError::unclear(what, answer),
+        _ if names_usage_limit(code, message) => StoreError::unclear(what, answer),
         (_, "InvalidObjectState") => StoreError::Archived { what, is_intended: false },
         // A missing bucket is a wrong configuration, and must not be taken for a missing object.
         (_, "NoSuchBucket") => StoreError::Refused { what, answer },
@@ -36,14 +36,17 @@ pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str
 /// Classifies the answer to an upload, which is the only request that can show a storage to be full.
 pub fn upload_failure(what: &str, status: u16, body: &[u8]) -> StoreError {
     let body = String::from_utf8_lossy(body);
-    let code = element(&body, "Code");
-    let message = element(&body, "Message");
+    let code = xml_element(&body, "Code");
+    let message = xml_element(&body, "Message");
     let code = code.as_deref();
     let message = message.as_deref();
     if !is_full(status, code, message) {
-        return failure(what, status, code, message);
+        return classify_failure(what, status, code, message);
     }
-    StoreError::Full { what: what.into(), answer: format!("{}. {HOW_TO_FREE_SPACE}", quote(status, code, message)) }
+    StoreError::Full {
+        what: what.into(),
+        answer: format!("{}. {HOW_TO_FREE_SPACE}", quote_answer(status, code, message)),
+    }
 }
 
 /// Whether the answer to an upload says that there is no space. Servers agree on no code for that.
@@ -51,11 +54,11 @@ fn is_full(status: u16, code: Option<&str>, message: Option<&str>) -> bool {
     let traffic = ["bandwidth", "transaction", "traffic", "requests", "request quota", "ratequota", "rate limit"];
     let is_about_traffic = matches!(status, 429 | 503) || mentions(code, message, &traffic);
     status == 507
-        || !is_about_traffic && (names_limit(code, message) || mentions(code, message, &["insufficientstorage"]))
+        || !is_about_traffic && (names_usage_limit(code, message) || mentions(code, message, &["insufficientstorage"]))
 }
 
 /// Whether an error names a quota or a usage cap of the provider.
-fn names_limit(code: Option<&str>, message: Option<&str>) -> bool {
+fn names_usage_limit(code: Option<&str>, message: Option<&str>) -> bool {
     mentions(code, message, &["quota", "cap exceeded"])
 }
 
@@ -70,37 +73,37 @@ fn mentions(code: Option<&str>, message: Option<&str>, phrases: &[&str]) -> bool
 
 /// Whether a request that got this status may succeed if it is repeated.
 pub fn is_transient(status: u16) -> bool {
-    matches!(failure("", status, None, None), StoreError::Unclear { .. }) && status >= 400
+    matches!(classify_failure("", status, None, None), StoreError::Unclear { .. }) && status >= 400
 }
 
 /// Classifies a response by the error document in its body.
 pub fn failure_in(what: &str, status: u16, body: &[u8]) -> StoreError {
     let body = String::from_utf8_lossy(body);
-    let code = element(&body, "Code");
-    let message = element(&body, "Message");
-    failure(what, status, code.as_deref(), message.as_deref())
+    let code = xml_element(&body, "Code");
+    let message = xml_element(&body, "Message");
+    classify_failure(what, status, code.as_deref(), message.as_deref())
 }
 
 /// Converts an error of the `s3` crate.
-pub fn failure_of(what: &str, error: &s3::Error) -> StoreError {
+pub fn failure_of_s3_error(what: &str, error: &s3::Error) -> StoreError {
     match error {
         s3::Error::Api { status, code, message, .. } | s3::Error::RateLimited { status, code, message, .. } => {
-            failure(what, status.as_u16(), code.as_deref(), message.as_deref())
+            classify_failure(what, status.as_u16(), code.as_deref(), message.as_deref())
         }
         s3::Error::InvalidConfig { message } | s3::Error::Signing { message } => {
             StoreError::Invalid { reason: format!("{what} cannot be requested: {message}") }
         }
-        other => unclear(what, other),
+        other => unclear_error(what, other),
     }
 }
 
 /// The error for a connection that could not be opened.
-pub fn unconnected(what: &str, reason: &str) -> StoreError {
-    StoreError::Unclear { what: what.into(), reason: clean(&without_paths(reason)), is_unconnected: true }
+pub fn connect_error(what: &str, reason: &str) -> StoreError {
+    StoreError::Unclear { what: what.into(), reason: sanitize(&without_paths(reason)), is_unconnected: true }
 }
 
 /// The error for a missing or truncated response.
-pub fn unclear(what: &str, error: &dyn std::error::Error) -> StoreError {
+pub fn unclear_error(what: &str, error: &dyn std::error::Error) -> StoreError {
     let mut reason = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -110,7 +113,7 @@ pub fn unclear(what: &str, error: &dyn std::error::Error) -> StoreError {
         }
         source = cause.source();
     }
-    StoreError::unclear(what, clean(&without_paths(&reason)))
+    StoreError::unclear(what, sanitize(&without_paths(&reason)))
 }
 
 /// Cuts URLs after the host: the error already has the path, and a read ticket's query is a signature.
@@ -127,22 +130,22 @@ fn without_paths(text: &str) -> String {
 }
 
 /// The storage's own words, with the status.
-fn quote(status: u16, code: Option<&str>, message: Option<&str>) -> String {
+fn quote_answer(status: u16, code: Option<&str>, message: Option<&str>) -> String {
     let parts: Vec<&str> = [code, message].into_iter().flatten().filter(|part| !part.trim().is_empty()).collect();
     if parts.is_empty() {
         format!("HTTP status {status}")
     } else {
-        clean(&format!("{} (HTTP status {status})", parts.join(": ")))
+        sanitize(&format!("{} (HTTP status {status})", parts.join(": ")))
     }
 }
 
 /// The storage's words, followed by advice.
-fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
-    let quoted = quote(status, code, message);
+fn answer_with_advice(status: u16, code: Option<&str>, message: Option<&str>) -> String {
+    let quoted = quote_answer(status, code, message);
     let wants_checksum = status == 400 && message.is_some_and(|message| message.contains("Content-MD5"));
     let advice = match advice(status, code.unwrap_or_default()) {
-        _ if status != 507 && names_limit(code, message) => Some(USAGE_LIMIT),
-        _ if wants_checksum => Some(PROBE_AGAIN),
+        _ if status != 507 && names_usage_limit(code, message) => Some(USAGE_LIMIT_ADVICE),
+        _ if wants_checksum => Some(PROBE_AGAIN_ADVICE),
         advice => advice,
     };
     match advice {
@@ -181,8 +184,8 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
             "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there (and \
              to delete, for pruning), and clocks must be right"
         }
-        (_, "AccessControlListNotSupported") => PROBE_AGAIN,
-        (413, _) | (_, "EntityTooLarge") => BODY_LIMIT,
+        (_, "AccessControlListNotSupported") => PROBE_AGAIN_ADVICE,
+        (413, _) | (_, "EntityTooLarge") => BODY_LIMIT_ADVICE,
         (507, _) => "The server needs a little free space on its disk even for this request",
         (407, _) => "The HTTP proxy requires a login: set HTTPS_PROXY to http://USER:PASSWORD@HOST:PORT",
         (405 | 501, _) => "The server does not support this request. Check that the address is an S3 endpoint",
@@ -192,13 +195,13 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
 }
 
 /// Truncates a server's message and replaces its control characters.
-pub fn clean(words: &str) -> String {
+pub fn sanitize(words: &str) -> String {
     words.chars().map(|c| if c.is_control() { ' ' } else { c }).take(TEXT_CHARS_MAX).collect()
 }
 
 /// The text of the first element of this name. Error documents are flat, so this
 /// needs no parser that could be led astray.
-pub fn element(document: &str, name: &str) -> Option<String> {
+pub fn xml_element(document: &str, name: &str) -> Option<String> {
     let (_, rest) = document.split_once(&format!("<{name}>"))?;
     let mut text = rest.split_once("</")?.0.to_string();
     // The ampersand comes last, or "&amp;lt;" would become "<".
@@ -224,10 +227,10 @@ mod tests {
     fn only_an_upload_that_lacks_space_means_full() {
         let cap = denial("Cannot download file, download bandwidth or transaction (Class B) cap exceeded.");
         for (error, advice) in [
-            (failure_in("a", 403, cap.as_bytes()), USAGE_LIMIT),
-            (failure_in("a", 403, body("QuotaExceeded").as_bytes()), USAGE_LIMIT),
+            (failure_in("a", 403, cap.as_bytes()), USAGE_LIMIT_ADVICE),
+            (failure_in("a", 403, body("QuotaExceeded").as_bytes()), USAGE_LIMIT_ADVICE),
             (failure_in("a", 507, b""), "a little free space"),
-            (upload_failure("a", 403, denial("Transaction cap exceeded").as_bytes()), USAGE_LIMIT),
+            (upload_failure("a", 403, denial("Transaction cap exceeded").as_bytes()), USAGE_LIMIT_ADVICE),
             (upload_failure("a", 403, denial("no access to arn:aws:s3:::quotas").as_bytes()), "The key may not"),
         ] {
             assert!(!matches!(error, StoreError::Full { .. }) && error.to_string().contains(advice), "{error}");
@@ -304,6 +307,9 @@ mod tests {
     fn the_storages_words_arrive_without_control_characters() {
         let error = failure_in("a", 403, body("AccessDenied").as_bytes()).to_string();
         assert!(error.starts_with("the storage refused a: AccessDenied: it's so [31m (HTTP status 403). The key may"));
-        assert_eq!(failure("a", 502, None, None).to_string(), "the storage request for a failed: HTTP status 502");
+        assert_eq!(
+            classify_failure("a", 502, None, None).to_string(),
+            "the storage request for a failed: HTTP status 502"
+        );
     }
 }

@@ -6,29 +6,29 @@
 
 use ::env::{
     ObjectStore as _, Rng,
-    store::{Deletion, StoreError},
+    store::{DeleteEffect, StoreError},
 };
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use hyper::{HeaderMap, Method};
 use node_host::OsRandom;
 
-use super::lifecycle::Rules;
+use super::lifecycle::LifecycleRules;
 use crate::client::{
     built_in::TRASH_HEADER,
     location::region,
-    probe::bucket::setting,
+    probe::bucket::read_bucket_setting,
     stores::object_store::S3ObjectStore,
     transport::{
-        body::error_of,
-        response::{element, failure_in, is_transient},
+        body::read_error_body,
+        response::{failure_in, is_transient, xml_element},
     },
 };
 
 /// The directory of all probe objects in a repository.
-pub const PROBES: &str = "cluster/probe";
+pub const PROBE_DIRECTORY: &str = "cluster/probe";
 
-const BODY: &[u8] = b"Nuthatch tests whether this storage delays deletion.\n";
+const PROBE_BODY: &[u8] = b"Nuthatch tests whether this storage delays deletion.\n";
 
 const MAY_NOT_DELETE: &str = "The storage's credential may not delete objects. \
     Turn on bucket versioning and allow it s3:DeleteObject, but not s3:DeleteObjectVersion.";
@@ -48,25 +48,27 @@ const MAY_DELETE_VERSIONS: &str = "The bucket is versioned, but the storage's cr
     Use a credential that has s3:DeleteObject, but not s3:DeleteObjectVersion.";
 
 /// A path that no other probe uses.
-pub fn fresh_path() -> String {
-    format!("{PROBES}/{}", HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<16>()))
+pub fn fresh_probe_path() -> String {
+    format!("{PROBE_DIRECTORY}/{}", HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<16>()))
 }
 
 /// Writes an object at `path`, deletes it, and tries to delete what the storage keeps of it.
 #[env::boxed]
-pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreError> {
+pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<DeleteEffect, StoreError> {
     // A full storage is the one that most needs pruning. Deleting a name that does not exist shows enough there.
-    let (version, full_error) = match store.put_new(path, Bytes::from_static(BODY)).await {
+    let (version, full_error) = match store.put_new(path, Bytes::from_static(PROBE_BODY)).await {
         Ok(()) => {
-            let response = store.ask(path, Method::HEAD, &store.line.location.key(path)?, &[], 0).await?;
-            (version_id(store.well(path, response).await?.headers()), None)
+            let response = store.request(path, Method::HEAD, &store.connection.location.key_of(path)?, &[], 0).await?;
+            (version_id(store.require_success(path, response).await?.headers()), None)
         }
         Err(full_error @ StoreError::Full { .. }) => (None, Some(full_error)),
         Err(error) => return Err(error),
     };
-    let Some(headers) = delete(store, path, None).await? else { return Ok(Deletion::Refused(MAY_NOT_DELETE.into())) };
+    let Some(headers) = try_delete(store, path, None).await? else {
+        return Ok(DeleteEffect::Refused(MAY_NOT_DELETE.into()));
+    };
     if headers.contains_key(TRASH_HEADER) {
-        return Ok(Deletion::Delayed);
+        return Ok(DeleteEffect::Delayed);
     }
     let is_marker = headers.get("x-amz-delete-marker").is_some_and(|value| value == "true");
     let marker = if is_marker { version_id(&headers) } else { None };
@@ -74,51 +76,52 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
         // Some servers make no marker for a name that does not exist, even in a versioned bucket.
         return match full_error {
             Some(full_error) => Err(full_error),
-            None => Ok(Deletion::Immediate(why_no_marker(store).await?.into())),
+            None => Ok(DeleteEffect::Immediate(explain_missing_marker(store).await?.into())),
         };
     };
     // An object lock may protect the young probe object but no old pack. It never protects a marker.
-    if delete(store, path, Some(&marker)).await?.is_some() {
+    if try_delete(store, path, Some(&marker)).await?.is_some() {
         // The object is visible again. The verdict stands even if it cannot be removed.
-        if version.is_some() && !matches!(delete(store, path, version.as_deref()).await, Ok(Some(_))) {
+        if version.is_some() && !matches!(try_delete(store, path, version.as_deref()).await, Ok(Some(_))) {
             let _ = store.delete(path).await;
         }
-        return Ok(Deletion::Immediate(MAY_DELETE_VERSIONS.into()));
+        return Ok(DeleteEffect::Immediate(MAY_DELETE_VERSIONS.into()));
     }
-    if version.is_some() && delete(store, path, version.as_deref()).await?.is_some() {
-        return Ok(Deletion::Immediate(MAY_DELETE_VERSIONS.into()));
+    if version.is_some() && try_delete(store, path, version.as_deref()).await?.is_some() {
+        return Ok(DeleteEffect::Immediate(MAY_DELETE_VERSIONS.into()));
     }
-    Ok(match Rules::read(store).await?.and_then(|rules| rules.short_undo_period()) {
-        Some(rule) => Deletion::Immediate(format!("{rule} Keep them for at least 14 days.")),
-        None => Deletion::Delayed,
+    Ok(match LifecycleRules::read(store).await?.and_then(|rules| rules.describe_short_undo()) {
+        Some(rule) => DeleteEffect::Immediate(format!("{rule} Keep them for at least 14 days.")),
+        None => DeleteEffect::Delayed,
     })
 }
 
 /// Explains a delete that left no marker.
-async fn why_no_marker(store: &S3ObjectStore) -> Result<&'static str, StoreError> {
-    if region::is_r2(&store.line.location.endpoint) {
+async fn explain_missing_marker(store: &S3ObjectStore) -> Result<&'static str, StoreError> {
+    if region::is_r2(&store.connection.location.endpoint) {
         return Ok(R2_HAS_NO_VERSIONING);
     }
-    Ok(match setting(store, "versioning").await? {
-        (200, _, document) if element(&document, "Status").as_deref() == Some("Enabled") => NO_MARKERS,
+    Ok(match read_bucket_setting(store, "versioning").await? {
+        (200, _, document) if xml_element(&document, "Status").as_deref() == Some("Enabled") => NO_MARKERS,
         (status, ..) if status == 403 || is_transient(status) => VERSIONING_UNKNOWN,
         _ => NOT_VERSIONED,
     })
 }
 
 /// Deletes an object or one of its versions. Returns the answer's headers, or None if permission was denied.
-async fn delete(store: &S3ObjectStore, path: &str, version: Option<&str>) -> Result<Option<HeaderMap>, StoreError> {
+async fn try_delete(store: &S3ObjectStore, path: &str, version: Option<&str>) -> Result<Option<HeaderMap>, StoreError> {
     let query = version.map(|version| ("versionId", version));
-    let response = store.ask(path, Method::DELETE, &store.line.location.key(path)?, query.as_slice(), 0).await?;
+    let response =
+        store.request(path, Method::DELETE, &store.connection.location.key_of(path)?, query.as_slice(), 0).await?;
     let status = response.status();
     // The built-in storage shows that it has a trash even if its disk is too full to move the probe there.
     if status.is_success() || (status == 507 && response.headers().contains_key(TRASH_HEADER)) {
         return Ok(Some(response.headers().clone()));
     }
-    let body = error_of(&store.line, path, response).await;
+    let body = read_error_body(&store.connection, path, response).await;
     // An expired token, a wrong clock or a cap is answered with 403 too, and says nothing about permissions.
     let is_denied =
-        status == 403 && element(&String::from_utf8_lossy(&body), "Code").as_deref() == Some("AccessDenied");
+        status == 403 && xml_element(&String::from_utf8_lossy(&body), "Code").as_deref() == Some("AccessDenied");
     match failure_in(path, status.as_u16(), &body) {
         StoreError::Refused { .. } if is_denied => Ok(None),
         error => Err(error),

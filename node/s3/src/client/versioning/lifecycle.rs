@@ -9,67 +9,67 @@ use protocol::names::MARKER;
 use serde::{Deserialize, de::IgnoredAny};
 
 use crate::client::{
-    PROBES, ProbeResult,
+    PROBE_DIRECTORY, ProbeResult,
     built_in::RETENTION_DAYS,
-    probe::bucket::setting,
+    probe::bucket::read_bucket_setting,
     stores::object_store::S3ObjectStore,
-    transport::response::{clean, failure_in, is_transient},
+    transport::response::{failure_in, is_transient, sanitize},
 };
 
 /// The header with which a storage announces that it will delete an object.
 pub const EXPIRATION_HEADER: &str = "x-amz-expiration";
-const CHECK: &str = "lifecycle";
+const CHECK_NAME: &str = "lifecycle";
 /// Follows the description of a rule that is known from the header alone.
-const UNCONFIRMED: &str = " Ceph also announces this for a rule that expires only old versions. Allow the credential \
+const UNCONFIRMED_CAVEAT: &str = " Ceph also announces this for a rule that expires only old versions. Allow the credential \
     s3:GetLifecycleConfiguration, so that the rule itself is read.";
 
 /// The enabled rules that can match objects of the repository.
 #[derive(Default, Deserialize)]
-pub struct Rules {
+pub struct LifecycleRules {
     #[serde(rename = "Rule", default)]
-    rules: Vec<Rule>,
+    rules: Vec<LifecycleRule>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Rule {
+struct LifecycleRule {
     #[serde(rename = "ID", default)]
     id: String,
     /// It is required, so that rules in another format count as unreadable and not as harmless.
     status: String,
     prefix: Option<String>,
     #[serde(default)]
-    filter: Filter,
+    filter: RuleFilter,
     #[serde(default)]
-    expiration: Expiration,
+    expiration: RuleExpiration,
     #[serde(default)]
-    noncurrent_version_expiration: Expiration,
+    noncurrent_version_expiration: RuleExpiration,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Filter {
+struct RuleFilter {
     prefix: Option<String>,
-    tag: Vec<Tag>,
-    and: Option<Box<Filter>>,
+    tag: Vec<RuleTag>,
+    and: Option<Box<RuleFilter>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Tag {
+struct RuleTag {
     key: Option<IgnoredAny>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Expiration {
+struct RuleExpiration {
     days: u64,
     date: Option<String>,
     noncurrent_days: Option<u64>,
     newer_noncurrent_versions: u64,
 }
 
-impl Rule {
+impl LifecycleRule {
     /// Whether the rule is enabled and can match objects of the repository below `key_prefix`. A rule that needs a tag,
     /// or that matches only probe objects, does not count.
     fn applies_to(&self, key_prefix: &str) -> bool {
@@ -82,24 +82,24 @@ impl Rule {
         // The repository's objects have no tags.
         let needs_tag = filter.tag.iter().any(|tag| tag.key.is_some());
         let matches_repository = [MARKER, "domain/", "client/", "cluster/"].into_iter().any(overlaps);
-        let matches_only_probes = prefix.starts_with(&format!("{key_prefix}{PROBES}"));
+        let matches_only_probes = prefix.starts_with(&format!("{key_prefix}{PROBE_DIRECTORY}"));
         self.status == "Enabled" && !needs_tag && matches_repository && !matches_only_probes
     }
 
-    fn deletes(&self, objects: &str, when: &str) -> String {
-        format!("The lifecycle rule {:?} deletes {objects} {}.", clean(&self.id), clean(when))
+    fn describe_deletion(&self, objects: &str, when: &str) -> String {
+        format!("The lifecycle rule {:?} deletes {objects} {}.", sanitize(&self.id), sanitize(when))
     }
 }
 
-fn after(days: u64) -> String {
+fn after_days(days: u64) -> String {
     format!("after {days} {}", if days == 1 { "day" } else { "days" })
 }
 
-impl Rules {
+impl LifecycleRules {
     /// Reads the rules. Returns None if the storage does not show them.
     pub async fn read(store: &S3ObjectStore) -> Result<Option<Self>, StoreError> {
-        match setting(store, "lifecycle").await? {
-            (200, _, document) => Ok(Self::parse(&document, &store.line.location.key_prefix)),
+        match read_bucket_setting(store, "lifecycle").await? {
+            (200, _, document) => Ok(Self::parse(&document, &store.connection.location.key_prefix)),
             (404, _, document) if document.contains("NoSuchLifecycle") => Ok(Some(Self::default())),
             (status, _, document) if is_transient(status) => {
                 Err(failure_in("the bucket's lifecycle", status, document.as_bytes()))
@@ -117,11 +117,11 @@ impl Rules {
     }
 
     /// Describes a rule that deletes live objects.
-    fn live_expiry(&self) -> Option<String> {
+    fn describe_live_expiry(&self) -> Option<String> {
         self.rules.iter().find_map(|rule| {
-            let Expiration { days, date, .. } = &rule.expiration;
-            let when = if *days > 0 { after(*days) } else { format!("from {} on", date.as_ref()?) };
-            Some(rule.deletes("live objects", &when))
+            let RuleExpiration { days, date, .. } = &rule.expiration;
+            let when = if *days > 0 { after_days(*days) } else { format!("from {} on", date.as_ref()?) };
+            Some(rule.describe_deletion("live objects", &when))
         })
     }
 
@@ -129,25 +129,26 @@ impl Rules {
     fn is_about_old_versions(&self, header: &str) -> bool {
         let id = header.split_once("rule-id=\"").and_then(|(_, rest)| rest.strip_suffix('"'));
         let mut named = self.rules.iter().filter(|rule| Some(rule.id.as_str()) == id);
-        self.live_expiry().is_none() && named.any(|rule| rule.noncurrent_version_expiration.noncurrent_days.is_some())
+        self.describe_live_expiry().is_none()
+            && named.any(|rule| rule.noncurrent_version_expiration.noncurrent_days.is_some())
     }
 
     /// The shortest time in days for which old versions are kept, and a description of its rule.
     fn undo_period(&self) -> Option<(u64, String)> {
-        let period = |rule: &Rule| {
+        let period = |rule: &LifecycleRule| {
             let expiration = &rule.noncurrent_version_expiration;
             // A deleted object has one version, which a rule that spares the newest versions never removes.
             if expiration.newer_noncurrent_versions > 0 {
                 return None;
             }
             let days = expiration.noncurrent_days?;
-            Some((days, rule.deletes("old versions", &after(days))))
+            Some((days, rule.describe_deletion("old versions", &after_days(days))))
         };
         self.rules.iter().filter_map(period).min()
     }
 
     /// Describes a rule that removes old versions too soon for deletion to count as delayed.
-    pub fn short_undo_period(&self) -> Option<String> {
+    pub fn describe_short_undo(&self) -> Option<String> {
         self.undo_period().filter(|(days, _)| *days < RETENTION_DAYS).map(|(_, rule)| rule)
     }
 }
@@ -155,35 +156,36 @@ impl Rules {
 /// Describes a lifecycle rule that deletes live objects, if there is one. A failure to read the rules is an error only
 /// if no expiration header shows such a rule. See `ObjectStore::expiry`.
 pub async fn expiry(store: &S3ObjectStore) -> Result<Option<String>, StoreError> {
-    let mut rules = Rules::read(store).await;
+    let mut rules = LifecycleRules::read(store).await;
     if rules.is_err() {
         // Without the rules, the header decides, and it is not always right.
-        rules = Rules::read(store).await;
+        rules = LifecycleRules::read(store).await;
     }
-    match expiry_under(store, rules.as_ref().ok().and_then(Option::as_ref)).await? {
+    match find_expiry(store, rules.as_ref().ok().and_then(Option::as_ref)).await? {
         None => rules.map(|_| None),
         description => Ok(description),
     }
 }
 
 /// Looks for an expiry in the rules, then on the marker, and then on the last object that was seen to have one.
-async fn expiry_under(store: &S3ObjectStore, rules: Option<&Rules>) -> Result<Option<String>, StoreError> {
-    if let Some(rule) = rules.and_then(Rules::live_expiry) {
+async fn find_expiry(store: &S3ObjectStore, rules: Option<&LifecycleRules>) -> Result<Option<String>, StoreError> {
+    if let Some(rule) = rules.and_then(LifecycleRules::describe_live_expiry) {
         return Ok(Some(rule));
     }
     // A test object stands in for the others only if the rules are unknown.
-    let expiring_path = store.line.expiring().filter(|path| rules.is_none() || !path.starts_with(PROBES));
+    let expiring_path =
+        store.connection.expiring_path().filter(|path| rules.is_none() || !path.starts_with(PROBE_DIRECTORY));
     for path in [Some(MARKER), expiring_path.as_deref()].into_iter().flatten() {
-        let response = store.ask(path, Method::HEAD, &store.line.location.key(path)?, &[], 0).await?;
+        let response = store.request(path, Method::HEAD, &store.connection.location.key_of(path)?, &[], 0).await?;
         if let Some(value) = response.headers().get(EXPIRATION_HEADER) {
             let value = String::from_utf8_lossy(value.as_bytes());
             if !rules.is_some_and(|rules| rules.is_about_old_versions(&value)) {
-                let caveat = if rules.is_none() { UNCONFIRMED } else { "" };
-                return Ok(Some(format!("A lifecycle rule deletes live objects ({}).{caveat}", clean(&value))));
+                let caveat = if rules.is_none() { UNCONFIRMED_CAVEAT } else { "" };
+                return Ok(Some(format!("A lifecycle rule deletes live objects ({}).{caveat}", sanitize(&value))));
             }
         }
         if is_transient(response.status().as_u16()) {
-            store.well(path, response).await?;
+            store.require_success(path, response).await?;
         }
     }
     Ok(None)
@@ -191,19 +193,19 @@ async fn expiry_under(store: &S3ObjectStore, rules: Option<&Rules>) -> Result<Op
 
 /// The result of `storage check` for the lifecycle rules.
 pub async fn finding(store: &S3ObjectStore, keeps_versions: bool, has_trash: bool) -> Result<ProbeResult, StoreError> {
-    let rules = Rules::read(store).await?;
-    Ok(match (expiry_under(store, rules.as_ref()).await?, rules) {
+    let rules = LifecycleRules::read(store).await?;
+    Ok(match (find_expiry(store, rules.as_ref()).await?, rules) {
         (Some(rule), _) => ProbeResult::bad(
-            CHECK,
+            CHECK_NAME,
             rule,
             "This destroys backups, even the newest, because they reuse old objects. Remove that expiration from the \
              bucket, and let retention and pruning delete old snapshots.",
         ),
-        (None, _) if has_trash => ProbeResult::good(CHECK, "The built-in storage needs no lifecycle rules."),
-        (None, Some(rules)) if keeps_versions => old_versions(&rules),
-        (None, Some(_)) => ProbeResult::good(CHECK, "No lifecycle rule deletes live objects."),
+        (None, _) if has_trash => ProbeResult::good(CHECK_NAME, "The built-in storage needs no lifecycle rules."),
+        (None, Some(rules)) if keeps_versions => old_versions_finding(&rules),
+        (None, Some(_)) => ProbeResult::good(CHECK_NAME, "No lifecycle rule deletes live objects."),
         (None, None) => ProbeResult::note(
-            CHECK,
+            CHECK_NAME,
             "The lifecycle rules cannot be read.",
             "Allow s3:GetLifecycleConfiguration, or check them yourself: none may expire live objects, and a versioned \
              bucket needs one that expires old versions after at least 14 days.",
@@ -211,16 +213,16 @@ pub async fn finding(store: &S3ObjectStore, keeps_versions: bool, has_trash: boo
     })
 }
 
-fn old_versions(rules: &Rules) -> ProbeResult {
+fn old_versions_finding(rules: &LifecycleRules) -> ProbeResult {
     match rules.undo_period() {
-        Some((RETENTION_DAYS.., rule)) => ProbeResult::good(CHECK, rule),
+        Some((RETENTION_DAYS.., rule)) => ProbeResult::good(CHECK_NAME, rule),
         Some((_, rule)) => ProbeResult::warning(
-            CHECK,
+            CHECK_NAME,
             rule,
             "That is too soon to notice and undo a delete. Keep them for at least 14 days.",
         ),
         None => ProbeResult::warning(
-            CHECK,
+            CHECK_NAME,
             "No lifecycle rule expires old versions, so pruning frees no space.",
             "Add a rule that expires old (noncurrent) versions after at least 14 days.",
         ),
@@ -230,12 +232,12 @@ fn old_versions(rules: &Rules) -> ProbeResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Verdict;
+    use crate::client::ProbeVerdict;
 
-    fn parse(rule: &str, key_prefix: &str) -> Rules {
+    fn parse(rule: &str, key_prefix: &str) -> LifecycleRules {
         let disabled = "<Rule><Status>Disabled</Status><Expiration><Days>1</Days></Expiration></Rule>";
         let rules = format!("{disabled}<Rule><ID>r</ID><Status>Enabled</Status>{rule}</Rule>");
-        Rules::parse(&format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>"), key_prefix).unwrap()
+        LifecycleRules::parse(&format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>"), key_prefix).unwrap()
     }
 
     #[test]
@@ -252,7 +254,7 @@ mod tests {
         ] {
             for when in ["<Days>30</Days>", "<Date>2030-01-01T00:00:00Z</Date>"] {
                 let rules = parse(&format!("{filter}<Expiration>{when}</Expiration>"), key_prefix);
-                assert_eq!(rules.live_expiry().is_some(), applies, "{filter} {when}");
+                assert_eq!(rules.describe_live_expiry().is_some(), applies, "{filter} {when}");
             }
         }
     }
@@ -261,24 +263,26 @@ mod tests {
     fn old_versions_must_expire_but_not_too_soon() {
         let markers = "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>";
         for (days, spared, verdict, words) in [
-            (14, 0, Verdict::Good, "after 14 days"),
-            (1, 0, Verdict::Warning, "after 1 day."),
-            (14, 1, Verdict::Warning, "frees no space"),
+            (14, 0, ProbeVerdict::Good, "after 14 days"),
+            (1, 0, ProbeVerdict::Warning, "after 1 day."),
+            (14, 1, ProbeVerdict::Warning, "frees no space"),
         ] {
             let rule = format!(
                 "{markers}<NoncurrentVersionExpiration><NoncurrentDays>{days}</NoncurrentDays>\
                  <NewerNoncurrentVersions>{spared}</NewerNoncurrentVersions></NoncurrentVersionExpiration>"
             );
             let rules = parse(&rule, "");
-            let finding = old_versions(&rules);
-            assert!(finding.verdict == verdict && finding.found.contains(words), "{finding:?}");
-            assert_eq!(rules.live_expiry(), None);
+            let finding = old_versions_finding(&rules);
+            assert!(finding.verdict == verdict && finding.observation.contains(words), "{finding:?}");
+            assert_eq!(rules.describe_live_expiry(), None);
         }
     }
 
     #[test]
     fn other_documents_are_not_taken_for_an_absence_of_rules() {
         let foreign = "<LifecycleConfiguration><Rule><Action><Delete/></Action></Rule></LifecycleConfiguration>";
-        assert!(["", "<ListBucketResult/>", foreign].iter().all(|document| Rules::parse(document, "").is_none()));
+        assert!(
+            ["", "<ListBucketResult/>", foreign].iter().all(|document| LifecycleRules::parse(document, "").is_none())
+        );
     }
 }

@@ -16,14 +16,14 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{histories::History, versions::Version};
+use super::{histories::ObjectHistory, versions::ObjectVersion};
 use crate::client::{
     location::BucketLocation, stores::object_store::S3ObjectStore, tickets::upload_form::UploadForm,
-    transport::body::body_of,
+    transport::body::read_body,
 };
 
 /// The result for one object.
-pub enum Outcome {
+pub enum RepairOutcome {
     /// Its current version is right, or it is not ours.
     Intact,
     /// Its original was stored again, or would be.
@@ -41,14 +41,14 @@ pub fn object_name(key: &str) -> Option<ObjectName> {
 /// stores nothing, and downloads old versions only of the marker.
 pub async fn repair(
     store: &S3ObjectStore,
-    mut history: History,
+    mut history: ObjectHistory,
     since: UnixMillis,
     dry_run: bool,
-) -> Result<Outcome, StoreError> {
-    let path = history.key.strip_prefix(&store.line.location.key_prefix).unwrap_or_default();
+) -> Result<RepairOutcome, StoreError> {
+    let path = history.key.strip_prefix(&store.connection.location.key_prefix).unwrap_or_default();
     let hash = object_name(path).map(|name| name.hash);
     if hash.is_none() && path != MARKER {
-        return Ok(Outcome::Intact);
+        return Ok(RepairOutcome::Intact);
     }
     let current = match store.get(path, OBJECT_BYTES_MAX).await {
         Ok(bytes) => Some(bytes),
@@ -60,34 +60,34 @@ pub async fn repair(
         if let Some(current) = &current
             && sha256(store, current).await == hash
         {
-            return Ok(Outcome::Intact);
+            return Ok(RepairOutcome::Intact);
         }
         if dry_run {
-            return Ok(Outcome::Restored);
+            return Ok(RepairOutcome::Restored);
         }
     }
 
-    history.versions.sort_by_key(|version| likelihood(version, since));
+    history.versions.sort_by_key(|version| original_first_key(version, since));
     for version in &history.versions {
-        let Some(bytes) = read(store, path, version).await? else { continue };
+        let Some(bytes) = download_version(store, path, version).await? else { continue };
         let version_hash = sha256(store, &bytes).await;
         let is_original = hash.map_or_else(|| marker::decode(&bytes).is_ok(), |hash| hash == version_hash);
         if !is_original {
             continue;
         }
         if current.as_ref() == Some(&bytes) {
-            return Ok(Outcome::Intact);
+            return Ok(RepairOutcome::Intact);
         }
         if !dry_run {
             store_again(store, path, bytes, &version_hash).await?;
         }
-        return Ok(Outcome::Restored);
+        return Ok(RepairOutcome::Restored);
     }
-    Ok(Outcome::Lost)
+    Ok(RepairOutcome::Lost)
 }
 
 /// Sorts the versions from before `since` first, from the newest, and then the others, from the oldest.
-fn likelihood(version: &Version, since: UnixMillis) -> (Reverse<Option<UnixMillis>>, UnixMillis) {
+fn original_first_key(version: &ObjectVersion, since: UnixMillis) -> (Reverse<Option<UnixMillis>>, UnixMillis) {
     let written = version.last_modified;
     (Reverse((written < since).then_some(written)), written)
 }
@@ -98,11 +98,15 @@ async fn sha256(store: &S3ObjectStore, bytes: &Bytes) -> Sha256 {
 }
 
 /// Downloads a version. None if it is gone, or longer than any object.
-async fn read(store: &S3ObjectStore, path: &str, version: &Version) -> Result<Option<Bytes>, StoreError> {
+async fn download_version(
+    store: &S3ObjectStore,
+    path: &str,
+    version: &ObjectVersion,
+) -> Result<Option<Bytes>, StoreError> {
     let query = [("versionId", version.version_id.as_str())];
     let download = || async {
-        let response = store.ask(path, Method::GET, &version.key, &query, version.size).await?;
-        body_of(&store.line, path, store.well(path, response).await?, OBJECT_BYTES_MAX).await
+        let response = store.request(path, Method::GET, &version.key, &query, version.size).await?;
+        read_body(&store.connection, path, store.require_success(path, response).await?, OBJECT_BYTES_MAX).await
     };
     match store.retry(|| Box::pin(download())).await {
         Ok(bytes) => Ok(Some(bytes)),
@@ -115,10 +119,12 @@ async fn read(store: &S3ObjectStore, path: &str, version: &Version) -> Result<Op
 async fn store_again(store: &S3ObjectStore, path: &str, bytes: Bytes, hash: &Sha256) -> Result<(), StoreError> {
     let mut result = Ok(());
     for checksum in [true, false] {
-        let form = UploadForm { conditional: false, acl: false, checksum };
-        let location = Arc::new(BucketLocation { form, ..BucketLocation::clone(&store.line.location) });
-        let ticket = store.signer.at(location).put(path, bytes.len() as u64, hash, store.clock.now())?;
-        result = store.retry(|| Box::pin(store.ticketed.send(path, &ticket, bytes.clone(), None))).await;
+        let form = UploadForm { has_if_none_match: false, has_acl: false, has_checksum: checksum };
+        let location =
+            Arc::new(BucketLocation { upload_form: form, ..BucketLocation::clone(&store.connection.location) });
+        let ticket =
+            store.signer.with_location(location).sign_put(path, bytes.len() as u64, hash, store.clock.now())?;
+        result = store.retry(|| Box::pin(store.ticketed.upload_unchecked(path, &ticket, bytes.clone(), None))).await;
         if !matches!(result, Err(StoreError::Refused { .. })) {
             break;
         }

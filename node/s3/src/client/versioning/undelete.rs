@@ -6,25 +6,25 @@ use ::env::store::StoreError;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::Method;
 use protocol::{
-    format::ledger::{HEADS, VOLUMES},
+    format::ledger::{HEADS_PREFIX, VOLUMES_PREFIX},
     names::MARKER,
     time::UnixMillis,
 };
 
 use super::{
-    histories::{Histories, History},
-    overwritten::{self, Outcome},
-    versions::Version,
+    histories::{HistoryListing, ObjectHistory},
+    overwritten::{self, RepairOutcome},
+    versions::ObjectVersion,
 };
 use crate::client::{
     built_in::TRASH_HEADER,
-    probe::bucket::setting,
+    probe::bucket::read_bucket_setting,
     stores::object_store::S3ObjectStore,
-    transport::response::{element, failure_in},
+    transport::response::{failure_in, xml_element},
 };
 
 /// The directories of a repository that hold backup data and ledger backups.
-const DIRECTORIES: [&str; 4] = ["domain", "client", VOLUMES, HEADS];
+const DATA_DIRECTORIES: [&str; 4] = ["domain", "client", VOLUMES_PREFIX, HEADS_PREFIX];
 /// The number of concurrent delete requests, which stays far below the providers' rate limits.
 const REQUESTS_MAX: usize = 16;
 /// The number of overwritten objects that are examined at once. Each may be held in memory.
@@ -67,50 +67,50 @@ impl From<StoreError> for UndeleteError {
 /// See `S3Storages::undelete`.
 #[env::boxed]
 pub async fn undelete(store: &S3ObjectStore, since: UnixMillis, dry_run: bool) -> Result<UndeleteStats, UndeleteError> {
-    let (status, headers, document) = setting(store, "versioning").await?;
+    let (status, headers, document) = read_bucket_setting(store, "versioning").await?;
     match status {
         _ if headers.contains_key(TRASH_HEADER) => return Err(UndeleteError::BuiltIn),
-        200 if element(&document, "Status").is_none() => return Err(UndeleteError::NotVersioned),
+        200 if xml_element(&document, "Status").is_none() => return Err(UndeleteError::NotVersioned),
         501 => return Err(UndeleteError::NotVersioned),
         // A credential may be allowed to list versions but not to read settings.
         200 | 403 => {}
         _ => return Err(failure_in("the bucket's versioning", status, document.as_bytes()).into()),
     }
     // The listing is finished first, because a page continues from a version that must still exist.
-    let mut plan = Plan { since, ..Plan::default() };
-    let mut listing = Histories::below(store, &DIRECTORIES)?;
+    let mut plan = UndeletePlan { since, ..UndeletePlan::default() };
+    let mut listing = HistoryListing::below(store, &DATA_DIRECTORIES)?;
     while let Some(page) = listing.next_page().await? {
         for history in page {
-            plan.add(history);
+            plan.add_object(history);
         }
     }
-    plan.add(Histories::of_object(store, MARKER).await?);
-    if plan.has_unmarked && plan.markers.is_empty() {
+    plan.add_object(HistoryListing::of_object(store, MARKER).await?);
+    if plan.has_unmarked && plan.delete_markers.is_empty() {
         return Err(UndeleteError::NoMarkers);
     }
     if !dry_run {
-        let removals = stream::iter(plan.markers).map(|marker| remove(store, marker));
+        let removals = stream::iter(plan.delete_markers).map(|marker| remove_delete_marker(store, marker));
         removals.buffer_unordered(REQUESTS_MAX).try_collect::<()>().await?;
     }
 
-    let repairs =
-        stream::iter(plan.rewritten).map(|history| Box::pin(overwritten::repair(store, history, since, dry_run)));
+    let repairs = stream::iter(plan.maybe_overwritten)
+        .map(|history| Box::pin(overwritten::repair(store, history, since, dry_run)));
     let mut repairs = repairs.buffer_unordered(OVERWRITTEN_MAX);
     let mut stats = plan.stats;
     while let Some(outcome) = repairs.try_next().await? {
         match outcome {
-            Outcome::Intact => {}
-            Outcome::Restored => stats.overwritten += 1,
-            Outcome::Lost => stats.expired += 1,
+            RepairOutcome::Intact => {}
+            RepairOutcome::Restored => stats.overwritten += 1,
+            RepairOutcome::Lost => stats.expired += 1,
         }
     }
     Ok(stats)
 }
 
-async fn remove(store: &S3ObjectStore, marker: Version) -> Result<(), StoreError> {
+async fn remove_delete_marker(store: &S3ObjectStore, marker: ObjectVersion) -> Result<(), StoreError> {
     let what = format!("the delete marker of {}", marker.key);
-    let response = store.ask(&what, Method::DELETE, &marker.key, &[("versionId", &marker.version_id)], 0).await?;
-    match store.well(&what, response).await {
+    let response = store.request(&what, Method::DELETE, &marker.key, &[("versionId", &marker.version_id)], 0).await?;
+    match store.require_success(&what, response).await {
         Ok(_) | Err(StoreError::NotFound { .. }) => Ok(()),
         Err(error) => Err(error),
     }
@@ -118,27 +118,27 @@ async fn remove(store: &S3ObjectStore, marker: Version) -> Result<(), StoreError
 
 /// The markers to remove, and the effect of removing them.
 #[derive(Default)]
-struct Plan {
+struct UndeletePlan {
     since: UnixMillis,
-    markers: Vec<Version>,
+    delete_markers: Vec<ObjectVersion>,
     /// The objects that have got a version with other bytes.
-    rewritten: Vec<History>,
+    maybe_overwritten: Vec<ObjectHistory>,
     stats: UndeleteStats,
     /// Whether some object has only old versions, and no marker.
     has_unmarked: bool,
 }
 
-impl Plan {
+impl UndeletePlan {
     /// Plans one object: its delete markers from `since` on are removed, and it is examined later if it may have been
     /// overwritten. The time of that does not matter, because no overwrite is ever wanted.
-    fn add(&mut self, mut history: History) {
-        let markers = std::mem::take(&mut history.markers);
+    fn add_object(&mut self, mut history: ObjectHistory) {
+        let markers = std::mem::take(&mut history.delete_markers);
         let has_current = history.is_live() || markers.iter().any(|marker| marker.is_latest);
         let (older_markers, recent_markers): (Vec<_>, Vec<_>) =
             markers.into_iter().partition(|marker| marker.last_modified < self.since);
         let is_deleted = recent_markers.iter().any(|marker| marker.is_latest);
         self.stats.markers += recent_markers.len() as u64;
-        self.markers.extend(recent_markers);
+        self.delete_markers.extend(recent_markers);
 
         let deleted_before = older_markers.iter().map(|marker| marker.last_modified).max();
         let newest = history.versions.iter().map(|version| (version.last_modified, version.size)).max();
@@ -157,7 +157,7 @@ impl Plan {
         let versions_differ =
             history.versions.windows(2).any(|pair| pair[0].size != pair[1].size || pair[0].etag != pair[1].etag);
         if (comes_back || history.is_live()) && versions_differ {
-            self.rewritten.push(history);
+            self.maybe_overwritten.push(history);
         }
     }
 }
@@ -192,24 +192,24 @@ mod tests {
             ("written-again", 1, 1),
         ];
         for page_size in 1..=entries.len() {
-            let mut plan = Plan { since: UnixMillis(10), ..Plan::default() };
+            let mut plan = UndeletePlan { since: UnixMillis(10), ..UndeletePlan::default() };
             for history in grouped(&entries, page_size) {
-                plan.add(history);
+                plan.add_object(history);
             }
             let expected = UndeleteStats { markers: 6, objects: 2, bytes: 120, overwritten: 0, expired: 1 };
             assert_eq!(plan.stats, expected, "{page_size}");
-            let rewritten: Vec<_> = plan.rewritten.iter().map(|history| &history.key).collect();
+            let rewritten: Vec<_> = plan.maybe_overwritten.iter().map(|history| &history.key).collect();
             assert_eq!(rewritten, ["overwritten", "overwritten-before"]);
-            assert!(plan.markers.iter().all(|marker| marker.size == 0 && marker.last_modified.0 >= 10));
+            assert!(plan.delete_markers.iter().all(|marker| marker.size == 0 && marker.last_modified.0 >= 10));
         }
     }
 
     #[test]
     fn an_object_that_was_deleted_without_a_marker_is_noticed() {
         for is_latest in [true, false] {
-            let only = Version { is_latest, size: 1, ..Version::default() };
-            let mut plan = Plan::default();
-            plan.add(History { versions: vec![only], ..History::default() });
+            let only = ObjectVersion { is_latest, size: 1, ..ObjectVersion::default() };
+            let mut plan = UndeletePlan::default();
+            plan.add_object(ObjectHistory { versions: vec![only], ..ObjectHistory::default() });
             assert_eq!(plan.has_unmarked, !is_latest);
         }
     }

@@ -7,17 +7,17 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct VersionPage {
     /// The versions that hold data.
-    pub versions: Vec<Version>,
+    pub versions: Vec<ObjectVersion>,
     /// The delete markers.
-    pub markers: Vec<Version>,
+    pub delete_markers: Vec<ObjectVersion>,
     /// The key and the version id after which the next page starts, if there is one.
-    pub next: Option<(String, String)>,
+    pub resume_after: Option<(String, String)>,
 }
 
 /// A version of an object, or a delete marker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Version {
+pub struct ObjectVersion {
     /// The object's key in the bucket.
     pub key: String,
     /// The id of this version.
@@ -37,23 +37,23 @@ pub struct Version {
 
 /// Versions and markers are interleaved, so the document is read as a sequence of elements.
 #[derive(Deserialize)]
-struct Document {
+struct VersionsDocument {
     #[serde(rename = "$value", default)]
-    elements: Vec<Element>,
+    elements: Vec<VersionsElement>,
 }
 
 #[derive(Deserialize)]
-enum Element {
+enum VersionsElement {
     IsTruncated(bool),
     NextKeyMarker(String),
     NextVersionIdMarker(String),
-    Version(Version),
-    DeleteMarker(Version),
+    Version(ObjectVersion),
+    DeleteMarker(ObjectVersion),
     #[serde(other)]
     Other,
 }
 
-fn timestamp<'de, D: Deserializer<'de>>(deserializer: D) -> Result<UnixMillis, D::Error> {
+fn deserialize_timestamp<'de, D: Deserializer<'de>>(deserializer: D) -> Result<UnixMillis, D::Error> {
     let time: jiff::Timestamp = String::deserialize(deserializer)?.parse().map_err(D::Error::custom)?;
     Ok(UnixMillis(u64::try_from(time.as_millisecond()).unwrap_or(0)))
 }
@@ -61,25 +61,25 @@ fn timestamp<'de, D: Deserializer<'de>>(deserializer: D) -> Result<UnixMillis, D
 /// Parses a page. The error says what is wrong with it.
 pub fn parse(body: &[u8]) -> Result<VersionPage, String> {
     let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
-    let document: Document = quick_xml::de::from_str(text).map_err(|error| error.to_string())?;
+    let document: VersionsDocument = quick_xml::de::from_str(text).map_err(|error| error.to_string())?;
     let mut page = VersionPage::default();
     let mut is_truncated = None;
     let mut next_key = String::new();
     let mut next_version = String::new();
     for element in document.elements {
         match element {
-            Element::IsTruncated(value) => is_truncated = Some(value),
-            Element::NextKeyMarker(key) => next_key = key,
-            Element::NextVersionIdMarker(id) => next_version = id,
-            Element::Version(version) => page.versions.push(version),
-            Element::DeleteMarker(marker) => page.markers.push(marker),
-            Element::Other => {}
+            VersionsElement::IsTruncated(value) => is_truncated = Some(value),
+            VersionsElement::NextKeyMarker(key) => next_key = key,
+            VersionsElement::NextVersionIdMarker(id) => next_version = id,
+            VersionsElement::Version(version) => page.versions.push(version),
+            VersionsElement::DeleteMarker(marker) => page.delete_markers.push(marker),
+            VersionsElement::Other => {}
         }
     }
     match is_truncated {
         None => Err("it does not say whether it is the last one".into()),
         Some(true) if next_key.is_empty() => Err("it does not say where the next one starts".into()),
-        Some(has_more) => Ok(VersionPage { next: has_more.then_some((next_key, next_version)), ..page }),
+        Some(has_more) => Ok(VersionPage { resume_after: has_more.then_some((next_key, next_version)), ..page }),
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
             entry("Version", "2", "<Size>7</Size>"),
             entry("DeleteMarker", "3", ""),
         );
-        let version = |id: &str, size| Version {
+        let version = |id: &str, size| ObjectVersion {
             key: "a".into(),
             version_id: id.into(),
             is_latest: false,
@@ -113,8 +113,8 @@ mod tests {
         };
         let expected = VersionPage {
             versions: vec![version("2", 7)],
-            markers: vec![version("1", 0), version("3", 0)],
-            next: Some(("a".into(), "3".into())),
+            delete_markers: vec![version("1", 0), version("3", 0)],
+            resume_after: Some(("a".into(), "3".into())),
         };
         assert_eq!(parse(text.as_bytes()).unwrap(), expected);
     }

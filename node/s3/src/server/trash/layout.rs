@@ -12,36 +12,36 @@ use std::{
 use protocol::time::UnixMillis;
 
 use crate::{
-    client::{built_in::NAME_BYTES_MAX, is_bucket},
-    server::directory::Key,
+    client::{built_in::TRASH_NAME_BYTES_MAX, is_bucket_name},
+    server::directory::BucketKey,
 };
 
 /// The directory of the trash, in the storage's directory.
-pub const TRASH: &str = "trash";
+pub const TRASH_DIRECTORY: &str = "trash";
 
 /// A deleted object.
 #[derive(Debug)]
-pub struct Entry {
+pub struct TrashEntry {
     /// Its file in the trash.
     pub file: PathBuf,
     /// The bucket that it was in.
     pub bucket: String,
     /// Its key there.
-    pub key: Key,
+    pub key: BucketKey,
     /// The time of its deletion, by the storage's wall clock.
-    pub deleted: UnixMillis,
+    pub deleted_at: UnixMillis,
     /// Its size in bytes.
     pub len: u64,
 }
 
 /// The file of a deleted object in a batch.
-pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted_at: UnixMillis) -> PathBuf {
+pub fn entry_path(batch: &Path, bucket: &str, key: &BucketKey, deleted_at: UnixMillis) -> PathBuf {
     let name = format!("{bucket},{}", key.as_str().replace('/', ","));
     let mut path = batch.to_path_buf();
     let mut rest = name.as_str();
-    while rest.len() > NAME_BYTES_MAX {
+    while rest.len() > TRASH_NAME_BYTES_MAX {
         // A split behind a comma lets the objects of one directory share a directory here too.
-        let piece_len = rest[..NAME_BYTES_MAX].rfind(',').map_or(NAME_BYTES_MAX, |comma| comma + 1);
+        let piece_len = rest[..TRASH_NAME_BYTES_MAX].rfind(',').map_or(TRASH_NAME_BYTES_MAX, |comma| comma + 1);
         let (piece, after) = rest.split_at(piece_len);
         path.push(piece);
         rest = after;
@@ -49,10 +49,10 @@ pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted_at: UnixMillis)
     path.join(format!("{rest}={}", deleted_at.0))
 }
 
-fn parse_name(name: &str) -> Option<(String, Key, UnixMillis)> {
+fn parse_name(name: &str) -> Option<(String, BucketKey, UnixMillis)> {
     let (object, deleted_at) = name.split_once('=')?;
-    let (bucket, key) = object.split_once(',').filter(|(bucket, _)| is_bucket(bucket))?;
-    Some((bucket.to_owned(), Key::parse(&key.replace(',', "/"))?, UnixMillis(deleted_at.parse().ok()?)))
+    let (bucket, key) = object.split_once(',').filter(|(bucket, _)| is_bucket_name(bucket))?;
+    Some((bucket.to_owned(), BucketKey::parse(&key.replace(',', "/"))?, UnixMillis(deleted_at.parse().ok()?)))
 }
 
 /// The batches with their start times, oldest first.
@@ -68,11 +68,11 @@ pub fn batches(trash: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
 }
 
 /// Calls `visit` for each entry of a batch. It skips foreign files, and entries that expire meanwhile.
-pub fn for_each_entry(batch: &Path, visit: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
+pub fn for_each_entry(batch: &Path, visit: &mut dyn FnMut(TrashEntry) -> io::Result<()>) -> io::Result<()> {
     walk(batch, "", visit)
 }
 
-fn walk(directory: &Path, start: &str, visit: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
+fn walk(directory: &Path, start: &str, visit: &mut dyn FnMut(TrashEntry) -> io::Result<()>) -> io::Result<()> {
     for dir_entry in if_found(fs::read_dir(directory))?.into_iter().flatten() {
         let dir_entry = dir_entry?;
         let Some(metadata) = if_found(dir_entry.metadata())? else { continue };
@@ -80,7 +80,7 @@ fn walk(directory: &Path, start: &str, visit: &mut dyn FnMut(Entry) -> io::Resul
         if metadata.is_dir() {
             walk(&dir_entry.path(), &name, visit)?;
         } else if let Some((bucket, key, deleted_at)) = parse_name(&name) {
-            visit(Entry { file: dir_entry.path(), bucket, key, deleted: deleted_at, len: metadata.len() })?;
+            visit(TrashEntry { file: dir_entry.path(), bucket, key, deleted_at, len: metadata.len() })?;
         }
     }
     Ok(())

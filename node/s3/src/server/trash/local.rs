@@ -19,17 +19,17 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::layout::{Entry, TRASH, batches, for_each_entry, if_found};
+use super::layout::{TRASH_DIRECTORY, TrashEntry, batches, for_each_entry, if_found};
 use crate::{
-    client::PROBES,
+    client::PROBE_DIRECTORY,
     server::{
-        directory::{BUCKETS, Key, parent},
+        directory::{BUCKETS_DIRECTORY, BucketKey, parent},
         temp_file::link_or_move,
     },
 };
 
 /// The directories at the top of a repository.
-const TOP_LEVEL: [&str; 3] = ["client", "cluster", "domain"];
+const TOP_LEVEL_DIRECTORIES: [&str; 3] = ["client", "cluster", "domain"];
 
 /// A number of objects and their total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct TrashStats {
 }
 
 impl TrashStats {
-    fn add(&mut self, entry: &Entry) {
+    fn add(&mut self, entry: &TrashEntry) {
         self.objects += 1;
         self.bytes += entry.len;
     }
@@ -58,24 +58,24 @@ impl std::iter::Sum for TrashStats {
 
 /// The result of a restore, or of its dry run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RestoreStats {
+pub struct TrashRestoreStats {
     /// The objects that are moved back.
     pub restored: TrashStats,
     /// The number of objects that stay in the trash because the storage has them again.
-    pub present: u64,
+    pub already_present: u64,
 }
 
 /// Whether a storage has ever served the directory `root`.
 pub fn is_storage(root: &Path) -> io::Result<bool> {
-    root.join(BUCKETS).try_exists()
+    root.join(BUCKETS_DIRECTORY).try_exists()
 }
 
 /// Whether the storage directory `root` has the marker of this storage's repository, in its bucket and prefix.
-pub fn holds(root: &Path, storage: &Storage) -> io::Result<bool> {
-    let Some(key) = Key::parse(format!("{}/{MARKER}", storage.prefix).trim_start_matches('/')) else {
+pub fn has_repository(root: &Path, storage: &Storage) -> io::Result<bool> {
+    let Some(key) = BucketKey::parse(format!("{}/{MARKER}", storage.prefix).trim_start_matches('/')) else {
         return Ok(false);
     };
-    let path = key.file_in(&root.join(BUCKETS).join(&storage.bucket));
+    let path = key.file_in(&root.join(BUCKETS_DIRECTORY).join(&storage.bucket));
     let Some(file) = if_found(fs::OpenOptions::new().read(true).open(path))? else { return Ok(false) };
     let mut bytes = Vec::new();
     file.take(MARKER_BYTES_MAX as u64).read_to_end(&mut bytes)?;
@@ -95,7 +95,7 @@ pub fn empty_locations(
     dry_run: bool,
 ) -> io::Result<BTreeMap<String, TrashStats>> {
     let mut stats = BTreeMap::<String, TrashStats>::new();
-    for (_, batch) in batches(&root.join(TRASH))? {
+    for (_, batch) in batches(&root.join(TRASH_DIRECTORY))? {
         for_each_entry(&batch, &mut |entry| {
             let location = location_of(&entry);
             if !is_selected(&location, only_location) {
@@ -126,9 +126,9 @@ fn remove_empty_directories(top: &Path) {
 
 /// Measures the backup data in the trash of `only_location`, or else of all locations. Everything counts except the
 /// cluster's own records, such as ledger backups, which the cluster keeps replacing.
-pub fn backup_data(root: &Path, only_location: Option<&str>) -> io::Result<TrashStats> {
+pub fn measure_backup_data(root: &Path, only_location: Option<&str>) -> io::Result<TrashStats> {
     let mut stats = TrashStats::default();
-    for (_, batch) in batches(&root.join(TRASH))? {
+    for (_, batch) in batches(&root.join(TRASH_DIRECTORY))? {
         for_each_entry(&batch, &mut |entry| {
             if is_selected(&location_of(&entry), only_location) && !is_cluster_record(&entry.key) {
                 stats.add(&entry);
@@ -144,18 +144,18 @@ fn is_selected(location: &str, only_location: Option<&str>) -> bool {
 }
 
 /// Whether a key is below the directory `cluster` of its repository.
-fn is_cluster_record(key: &Key) -> bool {
+fn is_cluster_record(key: &BucketKey) -> bool {
     let mut segments = key.as_str().rsplit('/');
     let is_marker = segments.next() == Some(MARKER);
-    !is_marker && segments.find(|segment| TOP_LEVEL.contains(segment)) == Some("cluster")
+    !is_marker && segments.find(|segment| TOP_LEVEL_DIRECTORIES.contains(segment)) == Some("cluster")
 }
 
 /// The bucket and the prefix of the repository that an entry belonged to. A prefix may contain the name of a top-level
 /// directory, but the rest of an object's path never does.
-fn location_of(entry: &Entry) -> String {
+fn location_of(entry: &TrashEntry) -> String {
     let mut segments: Vec<&str> = entry.key.as_str().split('/').collect();
     let is_marker = segments.pop() == Some(MARKER);
-    let top_level = segments.iter().rposition(|segment| TOP_LEVEL.contains(segment));
+    let top_level = segments.iter().rposition(|segment| TOP_LEVEL_DIRECTORIES.contains(segment));
     // The marker lies directly below the prefix, so all of its directories belong to that.
     if !is_marker && let Some(top_level) = top_level {
         segments.truncate(top_level);
@@ -166,20 +166,20 @@ fn location_of(entry: &Entry) -> String {
 
 /// Moves back the objects that were deleted at or after `since`, except probe objects. With `dry_run` it only counts
 /// them.
-pub fn restore(root: &Path, since: UnixMillis, dry_run: bool) -> io::Result<RestoreStats> {
-    let mut stats = RestoreStats::default();
+pub fn restore(root: &Path, since: UnixMillis, dry_run: bool) -> io::Result<TrashRestoreStats> {
+    let mut stats = TrashRestoreStats::default();
     // An object that was deleted several times has several entries, and counts once.
     let mut restored = BTreeSet::new();
-    for (_, batch) in batches(&root.join(TRASH))? {
+    for (_, batch) in batches(&root.join(TRASH_DIRECTORY))? {
         for_each_entry(&batch, &mut |entry| {
-            if entry.deleted < since || is_probe(&entry.key) {
+            if entry.deleted_at < since || is_probe(&entry.key) {
                 return Ok(());
             }
-            let file = entry.key.file_in(&root.join(BUCKETS).join(&entry.bucket));
+            let file = entry.key.file_in(&root.join(BUCKETS_DIRECTORY).join(&entry.bucket));
             // A missing file means that the entry has just expired.
             let Some(is_moved_back) = if_found(restore_entry(&entry, &file, dry_run))? else { return Ok(()) };
             if !is_moved_back {
-                stats.present += u64::from(!restored.contains(&file));
+                stats.already_present += u64::from(!restored.contains(&file));
             } else if restored.insert(file) {
                 stats.restored.add(&entry);
             }
@@ -191,7 +191,7 @@ pub fn restore(root: &Path, since: UnixMillis, dry_run: bool) -> io::Result<Rest
 
 /// Moves an entry back to `file`, and returns false if an object that is there already stays. That object is replaced
 /// only if the entry has the hash in its name, and the object does not.
-fn restore_entry(entry: &Entry, file: &Path, dry_run: bool) -> io::Result<bool> {
+fn restore_entry(entry: &TrashEntry, file: &Path, dry_run: bool) -> io::Result<bool> {
     let exists = file.try_exists()?;
     // Someone with the credential can delete an object and then store other bytes under its name.
     if exists {
@@ -219,7 +219,7 @@ fn restore_entry(entry: &Entry, file: &Path, dry_run: bool) -> io::Result<bool> 
 }
 
 /// Whether the key ends in an object name, and the file has the SHA-256 that this name contains.
-fn has_named_hash(file: &Path, key: &Key) -> io::Result<bool> {
+fn has_named_hash(file: &Path, key: &BucketKey) -> io::Result<bool> {
     let name = key.as_str().rsplit('/').next().and_then(|name| name.parse::<ObjectName>().ok());
     let Some(name) = name else { return Ok(false) };
     let mut bytes = Vec::new();
@@ -228,9 +228,9 @@ fn has_named_hash(file: &Path, key: &Key) -> io::Result<bool> {
 }
 
 /// Whether a key is `<prefix>/cluster/probe/<id>`, with or without a number behind it.
-fn is_probe(key: &Key) -> bool {
+fn is_probe(key: &BucketKey) -> bool {
     let key = format!("/{}", key.as_str());
-    key.rsplit_once(&format!("/{PROBES}/")).is_some_and(|(_, rest)| {
+    key.rsplit_once(&format!("/{PROBE_DIRECTORY}/")).is_some_and(|(_, rest)| {
         let id = rest.split('/').next().unwrap_or(rest);
         id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
     })

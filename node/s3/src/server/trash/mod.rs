@@ -31,10 +31,12 @@ use ::env::{Blocking, Clock, Disk as _, run_blocking};
 use node_host::{DataDir, private_dir, sync_dir};
 use tokio::sync::watch;
 
-use self::layout::{TRASH, batches, entry_path, if_found};
-pub use self::local::{RestoreStats, TrashStats, backup_data, empty, empty_locations, holds, is_storage, restore};
+use self::layout::{TRASH_DIRECTORY, batches, entry_path, if_found};
+pub use self::local::{
+    TrashRestoreStats, TrashStats, empty, empty_locations, has_repository, is_storage, measure_backup_data, restore,
+};
 use super::{
-    directory::{Key, parent},
+    directory::{BucketKey, parent},
     served_disk::ServedDisk,
 };
 pub use crate::client::built_in::RETENTION_DAYS;
@@ -47,28 +49,28 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(240);
 /// The same for an idle disk. It exceeds the interval of the daily ledger backup, which wakes the disk anyway.
 const IDLE_INTERVAL: Duration = Duration::from_secs(25 * 3600);
 /// The file with the running time in seconds.
-const CLOCK: &str = "clock";
+const CLOCK_FILE: &str = "clock";
 /// The file in the storage directory that marks a removable disk.
-const REMOVABLE: &str = "removable";
+const REMOVABLE_FILE: &str = "removable";
 /// The file with the Unix time, in seconds, at which a removable disk last saved its clock.
-const LAST_SEEN: &str = "last-seen";
+const LAST_SEEN_FILE: &str = "last-seen";
 /// The most of one absence that counts as running time.
 const ABSENCE_SECS_MAX: u64 = 7 * 86_400;
 /// A delete is tried this often, because `empty` may remove the batch's directory under it.
-const TRIES_MAX: usize = 4;
+const DELETE_TRIES_MAX: usize = 4;
 
 /// Marks the storage directory `root` as one on a removable disk.
 pub fn mark_removable(root: &Path) -> io::Result<()> {
-    DataDir::open(root)?.replace(REMOVABLE, b"")
+    DataDir::open(root)?.replace(REMOVABLE_FILE, b"")
 }
 
 /// Whether the storage directory `root` has that mark.
 pub(super) fn is_removable(root: &Path) -> bool {
-    root.join(REMOVABLE).exists()
+    root.join(REMOVABLE_FILE).exists()
 }
 
 /// The trash of a running storage. All its functions block, except the asynchronous one.
-pub struct Trash {
+pub struct StorageTrash {
     path: PathBuf,
     clock: Arc<dyn Clock>,
     /// The running time in seconds when the trash was opened.
@@ -83,24 +85,24 @@ pub struct Trash {
     is_disk_awake: AtomicBool,
 }
 
-impl fmt::Debug for Trash {
+impl fmt::Debug for StorageTrash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Trash").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
-impl Trash {
+impl StorageTrash {
     /// Opens the trash of the storage directory `root`. It writes nothing, because the disk may be full or read-only.
     pub(super) fn open(root: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
-        let path = root.join(TRASH);
+        let path = root.join(TRASH_DIRECTORY);
         let read = |name: &str| fs::read_to_string(path.join(name)).ok()?.trim().parse::<u64>().ok();
-        let absence_secs = match read(LAST_SEEN) {
+        let absence_secs = match read(LAST_SEEN_FILE) {
             Some(last_seen) if is_removable(root) => {
                 (clock.now().0 / 1000).saturating_sub(last_seen).min(ABSENCE_SECS_MAX)
             }
             _ => 0,
         };
-        let saved_secs = read(CLOCK).map(|secs| secs.saturating_add(absence_secs));
+        let saved_secs = read(CLOCK_FILE).map(|secs| secs.saturating_add(absence_secs));
         // A batch is named after a time that the clock has reached, even if that time was never saved.
         let newest_batch_secs = batches(&path)?.last().map(|(start_secs, _)| *start_secs);
         let opened_secs = saved_secs.max(newest_batch_secs).unwrap_or(0);
@@ -125,13 +127,13 @@ impl Trash {
     }
 
     /// Moves an object's file into the trash and makes its new name durable. Returns false if there is no such file.
-    pub(super) fn take(&self, file: &Path, bucket: &str, key: &Key) -> io::Result<bool> {
+    pub(super) fn move_in(&self, file: &Path, bucket: &str, key: &BucketKey) -> io::Result<bool> {
         self.note_write();
-        for _ in 0..TRIES_MAX {
+        for _ in 0..DELETE_TRIES_MAX {
             if if_found(fs::symlink_metadata(file))?.is_none() {
                 return Ok(false);
             }
-            if let Some(entry) = if_found(self.rename(file, bucket, key))? {
+            if let Some(entry) = if_found(self.move_into_batch(file, bucket, key))? {
                 if_found(sync_dir(parent(&entry)?))?;
                 return Ok(true);
             }
@@ -141,7 +143,7 @@ impl Trash {
 
     /// Moves a file into the current batch, and returns its new path. If the name is taken, the time of deletion in it
     /// is advanced.
-    fn rename(&self, file: &Path, bucket: &str, key: &Key) -> io::Result<PathBuf> {
+    fn move_into_batch(&self, file: &Path, bucket: &str, key: &BucketKey) -> io::Result<PathBuf> {
         let _naming = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
         let batch = self.path.join((self.running_secs() / BATCH_SECS * BATCH_SECS).to_string());
         let mut deleted_at = self.clock.now();
@@ -160,14 +162,15 @@ impl Trash {
             return Ok(());
         }
         // This comes first, so that a crash in between cannot make an absence count twice.
-        if self.path.with_file_name(REMOVABLE).exists() {
-            DataDir::open(&self.path)?.replace(LAST_SEEN, format!("{}\n", self.clock.now().0 / 1000).as_bytes())?;
+        if self.path.with_file_name(REMOVABLE_FILE).exists() {
+            DataDir::open(&self.path)?
+                .replace(LAST_SEEN_FILE, format!("{}\n", self.clock.now().0 / 1000).as_bytes())?;
         }
-        DataDir::open(&self.path)?.replace(CLOCK, format!("{}\n", self.running_secs()).as_bytes())
+        DataDir::open(&self.path)?.replace(CLOCK_FILE, format!("{}\n", self.running_secs()).as_bytes())
     }
 
     /// Removes each batch whose youngest possible entry has been kept long enough.
-    fn expire(&self) -> io::Result<()> {
+    fn remove_expired(&self) -> io::Result<()> {
         if self.disk.is_swapped() {
             return Ok(());
         }
@@ -202,7 +205,7 @@ impl Trash {
         let mut is_stopping = false;
         while !is_stopping {
             let trash = self.clone();
-            if let Err(error) = run_blocking(&*blocking, move || trash.expire()).await {
+            if let Err(error) = run_blocking(&*blocking, move || trash.remove_expired()).await {
                 tracing::warn!(target: "node::s3_server::trash", %error, "expired objects cannot be removed from the trash");
             }
             is_stopping = tokio::select! {

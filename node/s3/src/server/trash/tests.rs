@@ -9,13 +9,13 @@ use tempfile::TempDir;
 use testkit::FakeClock;
 
 use super::*;
-use crate::server::directory::Directory;
+use crate::server::directory::StorageDirectory;
 
 const DAY_SECS: u64 = 86_400;
 
 struct Storage {
-    directory: Directory,
-    trash: Trash,
+    directory: StorageDirectory,
+    trash: StorageTrash,
     clock: Arc<FakeClock>,
     root: TempDir,
 }
@@ -24,39 +24,39 @@ impl Storage {
     fn new() -> Self {
         let root = TempDir::new().unwrap();
         let clock = Arc::new(FakeClock::default());
-        let directory = Directory::open(root.path()).unwrap();
+        let directory = StorageDirectory::open(root.path()).unwrap();
         directory.create_bucket("bucket").unwrap();
-        Self { directory, trash: Trash::open(root.path(), clock.clone()).unwrap(), clock, root }
+        Self { directory, trash: StorageTrash::open(root.path(), clock.clone()).unwrap(), clock, root }
     }
 
     fn put(&self, key: &str, body: &'static str) {
         let mut temp_file = self.directory.create_temp_file().unwrap();
         temp_file.write(&[body.into()]).unwrap();
-        self.directory.publish(temp_file, "bucket", &Key::parse(key).unwrap()).unwrap();
+        self.directory.publish(temp_file, "bucket", &BucketKey::parse(key).unwrap()).unwrap();
     }
 
     fn put_and_delete(&self, key: &str, body: &'static str) {
         self.put(key, body);
-        self.directory.delete("bucket", &Key::parse(key).unwrap(), &self.trash).unwrap();
+        self.directory.delete("bucket", &BucketKey::parse(key).unwrap(), &self.trash).unwrap();
         assert_eq!(self.get(key), None);
     }
 
     fn get(&self, key: &str) -> Option<String> {
-        let (file, _) = self.directory.open_object("bucket", &Key::parse(key).unwrap()).ok()?;
+        let (file, _) = self.directory.open_object("bucket", &BucketKey::parse(key).unwrap()).ok()?;
         Some(io::read_to_string(file).unwrap())
     }
 
     /// Lets running time pass, and returns the number of objects that remain in the trash.
     fn run_for(&self, secs: u64) -> u64 {
         self.clock.monotonic_ms.fetch_add(secs * 1000, Relaxed);
-        self.trash.expire().unwrap();
+        self.trash.remove_expired().unwrap();
         empty(self.root.path(), true).unwrap().objects
     }
 
     /// Reopens the trash a year later, without saving its clock.
     fn crash(&mut self) {
         self.clock.advance_ms(365 * DAY_SECS * 1000);
-        self.trash = Trash::open(self.root.path(), self.clock.clone()).unwrap();
+        self.trash = StorageTrash::open(self.root.path(), self.clock.clone()).unwrap();
     }
 }
 
@@ -103,7 +103,7 @@ fn damaged_clock_file_shortens_nothing() {
     let mut storage = Storage::new();
     storage.run_for(100 * DAY_SECS);
     storage.put_and_delete("a", "1");
-    DataDir::open(&storage.trash.path).unwrap().replace(CLOCK, b"\0\0").unwrap();
+    DataDir::open(&storage.trash.path).unwrap().replace(CLOCK_FILE, b"\0\0").unwrap();
     storage.crash();
     storage.put_and_delete("b", "2");
     storage.crash();
@@ -138,7 +138,7 @@ fn packs_share_a_directory_and_fit_the_names_of_an_encrypted_remote() {
     storage.put_and_delete(&key(2), "pack");
     let batch = storage.trash.path.join("0");
     assert_eq!(batch.read_dir().unwrap().count(), 1);
-    let mut assert_fits = |entry: layout::Entry| {
+    let mut assert_fits = |entry: layout::TrashEntry| {
         assert!(entry.file.iter().all(|name| name.len() <= 143), "{entry:?}");
         Ok(())
     };
@@ -158,12 +158,12 @@ fn restore_skips_earlier_deletes_probes_and_present_objects() {
     let storage = Storage::new();
     storage.put_and_delete("earlier", "1");
     storage.clock.wall_ms.store(5, Relaxed);
-    let probe = format!("fleet/{}/{}", crate::client::PROBES, "0".repeat(32));
+    let probe = format!("fleet/{}/{}", crate::client::PROBE_DIRECTORY, "0".repeat(32));
     for key in ["cluster/probe/domain/later", "present", &probe] {
         storage.put_and_delete(key, "22");
     }
     storage.put("present", "333");
-    let expected = RestoreStats { restored: TrashStats { objects: 1, bytes: 2 }, present: 1 };
+    let expected = TrashRestoreStats { restored: TrashStats { objects: 1, bytes: 2 }, already_present: 1 };
     assert_eq!(restore(storage.root.path(), UnixMillis(5), true).unwrap(), expected);
     assert_eq!(storage.run_for(0), 4, "a dry run changes nothing");
     assert_eq!(restore(storage.root.path(), UnixMillis(5), false).unwrap(), expected);
@@ -217,7 +217,7 @@ fn emptying_one_location_spares_the_others() {
 #[test]
 fn ledger_backups_in_the_trash_are_not_backup_data() {
     let storage = Storage::new();
-    let count = |only: Option<&str>| backup_data(storage.root.path(), only).unwrap().objects;
+    let count = |only: Option<&str>| measure_backup_data(storage.root.path(), only).unwrap().objects;
     for key in ["cluster/ledger/1", "ours/cluster/volume/2", "domain/cluster/ledger/3"] {
         storage.put_and_delete(key, "1");
     }
@@ -249,14 +249,14 @@ fn the_trash_of_a_disk_that_was_swapped_in_is_left_alone() {
     let storage = Storage::new();
     let id = storage.root.path().join("id");
     fs::write(&id, "first").unwrap();
-    let trash = Trash::open(storage.root.path(), storage.clock.clone()).unwrap();
+    let trash = StorageTrash::open(storage.root.path(), storage.clock.clone()).unwrap();
     storage.put_and_delete("a", "deleted");
-    let trash = Trash { opened_secs: 30 * DAY_SECS, ..trash };
+    let trash = StorageTrash { opened_secs: 30 * DAY_SECS, ..trash };
     for (disk, batches_left) in [("second", 1), ("first", 0)] {
         fs::write(&id, disk).unwrap();
         trash.save_clock().unwrap();
-        trash.expire().unwrap();
-        assert_eq!(trash.path.join(CLOCK).exists(), disk == "first");
+        trash.remove_expired().unwrap();
+        assert_eq!(trash.path.join(CLOCK_FILE).exists(), disk == "first");
         assert_eq!(batches(&trash.path).unwrap().len(), batches_left);
     }
 }

@@ -6,11 +6,11 @@
 use std::path::Path;
 
 use env::{Clock as _, Rng};
-use node_host::{DataDir, OsRandom, SystemClock, human, passphrase::Passphrase, text::safe};
+use node_host::{DataDir, OsRandom, SystemClock, human, passphrase::Passphrase, text::escape_controls};
 use protocol::{kit_words, record::Storage};
 use zeroize::Zeroizing;
 
-use super::{Home, Part, Sheet, key_text};
+use super::{ClusterSheet, OperatorHome, SheetPart, key_text};
 use crate::{
     error::CliError,
     home::{EncryptedKeyFile, KeyKind},
@@ -18,20 +18,20 @@ use crate::{
     storage::recovery,
     terminal::{
         input,
-        output::{clear_screen, say},
+        output::{clear_screen, print_stderr},
     },
 };
 
 /// The empty file in the operator's directory which says that a first sheet exists.
-pub(in crate::home) const HOUSEHOLD: &str = "sheet-household";
+pub(in crate::home) const HOUSEHOLD_FILE: &str = "sheet-household";
 /// The start of the command that rebuilds a household's server with its page.
-pub(super) const REBUILD: &str = "sudo nuthatch setup --root-key - --web household";
+pub(super) const REBUILD_COMMAND: &str = "sudo nuthatch setup --root-key - --web household";
 /// The first paragraph of every later sheet.
 pub(super) const KEEP_FIRST: &str = "Keep the first sheet: only it has the passphrase and the fifteen words. Keep this\n\
     one with it. If only a location is new, you can instead write its address and\n\
     login on the first sheet, and confirm that with the code below.";
 
-const POWER: &str = "Whoever has this sheet controls your backups, and can read those of every\n\
+const SECRECY_WARNING: &str = "Whoever has this sheet controls your backups, and can read those of every\n\
     machine that accepts its words. Keep it on paper, away from the server and from\n\
     the backup disks. It is shown only once.";
 const ABOUT_MACHINE: &str = "Open that machine on the server's page, and choose \"Replace this machine\". Run\n\
@@ -40,10 +40,10 @@ const ABOUT_MACHINE: &str = "Open that machine on the server's page, and choose 
 const ABOUT_COPY: &str = "Otherwise use a copy. COPY is its disk's mount point, or its address. NEW_DISK\n\
     is the mount point of an empty disk.";
 const ABOUT_FILES: &str = "Without any server, the words and a copy return the files of the machine NAME:";
-const RESTORE: &str = "  sudo nuthatch restore latest FOLDER --kit-file - --from-storage COPY --client NAME";
+const RESTORE_COMMAND: &str = "  sudo nuthatch restore latest FOLDER --kit-file - --from-storage COPY --client NAME";
 
 /// The server that a first sheet describes.
-pub struct NewServer<'a> {
+pub struct SheetServer<'a> {
     /// The cluster's name.
     pub name: &'a str,
     /// The `HOST:PORT` of its orchestrator.
@@ -62,14 +62,14 @@ pub struct HouseholdKeys {
 }
 
 /// A question that only somebody with the sheet can answer.
-struct Challenge {
+struct SheetQuestion {
     question: String,
     answer: String,
 }
 
-impl Challenge {
+impl SheetQuestion {
     fn accepts(&self, typed: &str) -> bool {
-        kit_words::known(typed) == Some(self.answer.as_str())
+        kit_words::find_word(typed) == Some(self.answer.as_str())
             || key_text::normalize(typed) == key_text::normalize(&self.answer)
     }
 }
@@ -80,18 +80,18 @@ impl HouseholdKeys {
         let rng: &dyn Rng = &OsRandom;
         let passphrase = key_text::new_passphrase(rng);
         let seed = Zeroizing::new(rng.array::<32>());
-        let root_key = EncryptedKeyFile::seal(KeyKind::Root, &seed, None, &passphrase, rng)?;
+        let root_key = EncryptedKeyFile::encrypt(KeyKind::Root, &seed, None, &passphrase, rng)?;
         Ok(Self { passphrase, recovery_key: RecoveryKey::generate(), root_key })
     }
 
     /// Shows the sheet on the terminal until the user has answered the questions about their copy of it.
-    pub fn confirm(&self, server: &NewServer<'_>) -> Result<(), CliError> {
+    pub fn confirm(&self, server: &SheetServer<'_>) -> Result<(), CliError> {
         let sheet = Zeroizing::new(self.sheet(server)?.text());
         'shown: loop {
-            say(&format!("\n{}\n{}", *sheet, "=".repeat(80)));
+            print_stderr(&format!("\n{}\n{}", *sheet, "=".repeat(80)));
             input::ask("Print this sheet, or copy it by hand. Press Enter when you hold the paper.", Some("done"))?;
             clear_screen();
-            for challenge in self.challenges()? {
+            for challenge in self.questions()? {
                 loop {
                     let typed = input::ask(&challenge.question, Some("show the sheet again"))?;
                     if typed.starts_with("show the") {
@@ -100,7 +100,7 @@ impl HouseholdKeys {
                     if challenge.accepts(&typed) {
                         break;
                     }
-                    say("The sheet has something else there. Compare your paper with it.");
+                    print_stderr("The sheet has something else there. Compare your paper with it.");
                 }
             }
             return Ok(());
@@ -109,16 +109,16 @@ impl HouseholdKeys {
 
     /// Stores the encrypted root key in the operator's directory, and records that it is on a sheet.
     pub fn save(&self, path: &Path) -> Result<(), CliError> {
-        self.recovery_key.prepare(path)?;
+        self.recovery_key.save_binding_key(path)?;
         let disk = DataDir::open(path).map_err(|error| CliError::file("use the directory", path, &error))?;
-        let home = Home::on(std::sync::Arc::new(disk));
+        let home = OperatorHome::on_disk(std::sync::Arc::new(disk));
         home.put_root_key(&self.root_key)?;
         home.record_copy_of_root_key()?;
         home.mark_household()
     }
 
     /// Three random words, the passphrase, which alone has no checksum, and the end of the root key.
-    fn challenges(&self) -> Result<Vec<Challenge>, CliError> {
+    fn questions(&self) -> Result<Vec<SheetQuestion>, CliError> {
         const WORDS_PER_ROW: usize = 5;
         let words = self.recovery_key.words.words();
         let columns: [u8; 3] = (&OsRandom as &dyn Rng).array();
@@ -126,70 +126,72 @@ impl HouseholdKeys {
         for (row, column) in columns.into_iter().enumerate() {
             let index = row * WORDS_PER_ROW + usize::from(column) % WORDS_PER_ROW;
             let question = format!("On your paper, what is word {}?", index + 1);
-            challenges.push(Challenge { question, answer: words[index].into() });
+            challenges.push(SheetQuestion { question, answer: words[index].into() });
         }
 
-        challenges
-            .push(Challenge { question: "What is the passphrase?".into(), answer: self.passphrase.as_str().into() });
+        challenges.push(SheetQuestion {
+            question: "What is the passphrase?".into(),
+            answer: self.passphrase.as_str().into(),
+        });
 
         let lines = key_text::lines(&self.root_key)?;
-        challenges.push(Challenge {
+        challenges.push(SheetQuestion {
             question: format!("What are the last four characters of line {}?", lines.lines().count()),
             answer: lines.split_whitespace().last().unwrap_or_default().into(),
         });
         Ok(challenges)
     }
 
-    fn sheet(&self, server: &NewServer<'_>) -> Result<Sheet, CliError> {
+    fn sheet(&self, server: &SheetServer<'_>) -> Result<ClusterSheet, CliError> {
         let (storage, from_storage) = match server.bucket {
-            Some(bucket) => ("bucket", recovery::command(REBUILD, "--from", bucket)),
-            None => ("backup disk", format!("  {REBUILD} --dir MOUNT_POINT")),
+            Some(bucket) => ("bucket", recovery::command(REBUILD_COMMAND, "--from", bucket)),
+            None => ("backup disk", format!("  {REBUILD_COMMAND} --dir MOUNT_POINT")),
         };
         let mut parts = vec![
-            Part::Paragraph(POWER.into()),
-            Part::Heading("The fifteen words of the recovery key".into()),
-            Part::Verbatim(kit::rows(&self.recovery_key.words.words())),
-            Part::Heading("The root key, for a new server".into()),
-            Part::Paragraph(format!("Passphrase: {}", self.passphrase.as_str())),
-            Part::Key(key_text::lines(&self.root_key)?),
-            Part::Heading("If a machine is lost".into()),
-            Part::Paragraph(ABOUT_MACHINE.into()),
-            Part::Verbatim("  sudo nuthatch recover".into()),
-            Part::Heading("If the server is lost".into()),
-            Part::Paragraph(format!(
+            SheetPart::Paragraph(SECRECY_WARNING.into()),
+            SheetPart::Heading("The fifteen words of the recovery key".into()),
+            SheetPart::Verbatim(kit::numbered_rows(&self.recovery_key.words.words())),
+            SheetPart::Heading("The root key, for a new server".into()),
+            SheetPart::Paragraph(format!("Passphrase: {}", self.passphrase.as_str())),
+            SheetPart::Key(key_text::lines(&self.root_key)?),
+            SheetPart::Heading("If a machine is lost".into()),
+            SheetPart::Paragraph(ABOUT_MACHINE.into()),
+            SheetPart::Verbatim("  sudo nuthatch recover".into()),
+            SheetPart::Heading("If the server is lost".into()),
+            SheetPart::Paragraph(format!(
                 "Install Nuthatch on a new one, at {} if you can.\nIf the {storage} is left, run:",
-                safe(&server.address)
+                escape_controls(&server.address)
             )),
-            Part::Verbatim(from_storage),
-            Part::Paragraph(ABOUT_COPY.into()),
-            Part::Verbatim(format!("  {REBUILD} --from COPY --dir NEW_DISK")),
-            Part::Paragraph(ABOUT_FILES.into()),
-            Part::Verbatim(RESTORE.into()),
+            SheetPart::Verbatim(from_storage),
+            SheetPart::Paragraph(ABOUT_COPY.into()),
+            SheetPart::Verbatim(format!("  {REBUILD_COMMAND} --from COPY --dir NEW_DISK")),
+            SheetPart::Paragraph(ABOUT_FILES.into()),
+            SheetPart::Verbatim(RESTORE_COMMAND.into()),
         ];
         if server.bucket.is_some() {
-            parts.push(Part::Blank("The bucket's credential is kept at:"));
+            parts.push(SheetPart::Blank("The bucket's credential is kept at:"));
         }
-        parts.push(Part::Blank("Copies, with their addresses and logins:"));
+        parts.push(SheetPart::Blank("Copies, with their addresses and logins:"));
         let now = human::time(SystemClock::new().now());
-        Ok(Sheet { title: format!("Recovery sheet of the cluster {:?}, as of {now}", server.name), parts })
+        Ok(ClusterSheet { title: format!("Recovery sheet of the cluster {:?}, as of {now}", server.name), parts })
     }
 }
 
-impl Home {
+impl OperatorHome {
     /// Whether a first sheet has the root key's passphrase and the recovery key.
     pub fn is_household(&self) -> bool {
-        self.disk.exists(HOUSEHOLD).unwrap_or(false)
+        self.disk.exists(HOUSEHOLD_FILE).unwrap_or(false)
     }
 
     /// Records that such a sheet exists.
     pub fn mark_household(&self) -> Result<(), CliError> {
-        Ok(self.disk.replace(HOUSEHOLD, b"").map_err(|error| self.failure("write", &error))?)
+        Ok(self.disk.replace(HOUSEHOLD_FILE, b"").map_err(|error| self.io_failure("write", &error))?)
     }
 
     /// Removes what [`HouseholdKeys::save`] has stored. Call it only if no cluster was created with that root key.
     pub fn discard_household_keys(&self) -> Result<(), CliError> {
-        for name in [HOUSEHOLD, crate::home::root::ROOT] {
-            self.disk.remove(name).map_err(|error| self.failure("write", &error))?;
+        for name in [HOUSEHOLD_FILE, crate::home::root::ROOT_FILE] {
+            self.disk.remove(name).map_err(|error| self.io_failure("write", &error))?;
         }
         Ok(())
     }
@@ -198,32 +200,32 @@ impl Home {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::terminal::output::write_new;
+    use crate::terminal::output::write_secret_file;
 
     #[test]
     fn the_first_sheet_has_every_key_and_the_server_stores_neither_secret() {
         let directory = tempfile::tempdir().unwrap();
         let keys = HouseholdKeys::generate().unwrap();
-        let text = keys.sheet(&NewServer { name: "home", address: "nas:7300".into(), bucket: None }).unwrap().text();
+        let text = keys.sheet(&SheetServer { name: "home", address: "nas:7300".into(), bucket: None }).unwrap().text();
         let paper = directory.path().join("paper");
-        write_new(&paper, &text).unwrap();
+        write_secret_file(&paper, &text).unwrap();
 
         let passphrase = text.lines().find_map(|line| line.strip_prefix("Passphrase: ")).unwrap();
         assert_eq!(passphrase.replace('-', "").len() * 5, 100);
         let by_hand = Passphrase::new(&passphrase.replace('-', " ").replace('0', "o").to_uppercase());
-        let root_key = key_text::read(&paper).unwrap().open(KeyKind::Root, &by_hand).unwrap();
+        let root_key = key_text::read(&paper).unwrap().decrypt(KeyKind::Root, &by_hand).unwrap();
         assert_eq!(root_key.public(), keys.root_key.public().unwrap());
         assert_eq!(kit::read_recovery_key(&paper).unwrap().1, keys.recovery_key.public);
-        for challenge in keys.challenges().unwrap() {
+        for challenge in keys.questions().unwrap() {
             assert!(text.contains(&challenge.answer) && challenge.accepts(&challenge.answer.to_uppercase()));
             assert!(!challenge.accepts("something"));
         }
 
         let path = directory.path().join("home");
         keys.save(&path).unwrap();
-        let home = Home::on(std::sync::Arc::new(DataDir::open(&path).unwrap()));
+        let home = OperatorHome::on_disk(std::sync::Arc::new(DataDir::open(&path).unwrap()));
         assert!(!home.lacks_sheet(&[]));
-        let later = Sheet::new(String::new(), &home, &[], &[]).unwrap().text();
+        let later = ClusterSheet::new(String::new(), &home, &[], &[]).unwrap().text();
         assert!(later.contains("Keep the first sheet") && !later.contains(passphrase), "{later}");
         home.discard_household_keys().unwrap();
         assert!(!home.has_root_key() && !home.is_household());

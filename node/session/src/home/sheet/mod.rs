@@ -8,7 +8,7 @@ mod service;
 
 use node_host::{
     human,
-    text::{OPTION_BREAK, safe, word},
+    text::{OPTION_BREAK, escape_controls, shell_word},
 };
 use protocol::{
     failure::Failure,
@@ -17,9 +17,9 @@ use protocol::{
 use qrcode::{EcLevel, QrCode, render::svg};
 use quick_xml::escape::escape;
 
-pub(super) use self::household::HOUSEHOLD;
-pub use self::household::{HouseholdKeys, NewServer};
-use super::{Home, key_text};
+pub(super) use self::household::HOUSEHOLD_FILE;
+pub use self::household::{HouseholdKeys, SheetServer};
+use super::{OperatorHome, key_text};
 use crate::{
     command,
     error::CliError,
@@ -28,12 +28,12 @@ use crate::{
 };
 
 /// The file in the operator's directory that holds the code of the root key on the last confirmed sheet.
-const CONFIRMED: &str = "sheet-confirmed";
+const CONFIRMED_FILE: &str = "sheet-confirmed";
 /// The file beside it that lists the locations on that sheet, one on each line. It is empty or absent if they are unknown.
-const LOCATIONS: &str = "sheet-locations";
-const REBUILD: &str = "nuthatch setup --root-key -";
+const LOCATIONS_FILE: &str = "sheet-locations";
+const REBUILD_COMMAND: &str = "nuthatch setup --root-key -";
 
-const KEEP: &str = "Keep this sheet away from the server. With its passphrase and one of the\n\
+const ABOUT_KEEPING: &str = "Keep this sheet away from the server. With its passphrase and one of the\n\
     locations below, it rebuilds a lost server. Print it again when the root key\n\
     or a location changes.";
 const ABOUT_KEY: &str = "The key is encrypted with its passphrase. Type these lines when asked, or give\n\
@@ -55,7 +55,7 @@ pre { font-size: 9.5pt; white-space: pre-wrap; overflow-wrap: anywhere }
 @page { margin: 1.5cm }";
 
 /// A part of the sheet. The text and the page are two renderings of the same parts.
-enum Part {
+enum SheetPart {
     Heading(String),
     Paragraph(String),
     Verbatim(String),
@@ -66,12 +66,12 @@ enum Part {
 }
 
 /// The recovery sheet of a cluster.
-pub struct Sheet {
+pub struct ClusterSheet {
     title: String,
-    parts: Vec<Part>,
+    parts: Vec<SheetPart>,
 }
 
-impl Sheet {
+impl ClusterSheet {
     /// Collects the sheet.
     #[env::boxed]
     pub async fn of(session: &OperatorSession) -> Result<Self, CliError> {
@@ -95,34 +95,40 @@ impl Sheet {
     #[env::boxed]
     pub async fn confirm(session: &OperatorSession, code: &str) -> Result<(), CliError> {
         session.home.confirm_sheet(code, &storages(session).await?)?;
-        service::update(&session.home)
+        service::update_record(&session.home)
     }
 
-    fn new(title: String, home: &Home, addresses: &[String], storages: &[Storage]) -> Result<Self, CliError> {
+    fn new(title: String, home: &OperatorHome, addresses: &[String], storages: &[Storage]) -> Result<Self, CliError> {
         let key = home.encrypted_root_key()?;
-        let (keep, rebuild) =
-            if home.is_household() { (household::KEEP_FIRST, household::REBUILD) } else { (KEEP, REBUILD) };
-        let mut parts = vec![Part::Paragraph(keep.into()), Part::Heading("The root key".into())];
+        let (keep, rebuild) = if home.is_household() {
+            (household::KEEP_FIRST, household::REBUILD_COMMAND)
+        } else {
+            (ABOUT_KEEPING, REBUILD_COMMAND)
+        };
+        let mut parts = vec![SheetPart::Paragraph(keep.into()), SheetPart::Heading("The root key".into())];
         match &key {
-            Some(key) => parts.extend([Part::Key(key_text::lines(key)?), Part::Paragraph(ABOUT_KEY.into())]),
-            None => parts.push(Part::Paragraph(NO_KEY.into())),
+            Some(key) => parts.extend([SheetPart::Key(key_text::lines(key)?), SheetPart::Paragraph(ABOUT_KEY.into())]),
+            None => parts.push(SheetPart::Paragraph(NO_KEY.into())),
         }
         parts.extend([
-            Part::Blank("The passphrase is kept at:"),
-            Part::Heading("If the server is lost".into()),
-            Part::Paragraph(ABOUT_REBUILD.into()),
-            Part::Paragraph(format!("Machines look for the server at {}.", safe(&addresses.join(", ")))),
+            SheetPart::Blank("The passphrase is kept at:"),
+            SheetPart::Heading("If the server is lost".into()),
+            SheetPart::Paragraph(ABOUT_REBUILD.into()),
+            SheetPart::Paragraph(format!(
+                "Machines look for the server at {}.",
+                escape_controls(&addresses.join(", "))
+            )),
         ]);
         for storage in storages {
-            parts.extend(storage.locations().iter().flat_map(|location| describe(rebuild, storage, location)));
+            parts.extend(storage.locations().iter().flat_map(|location| location_parts(rebuild, storage, location)));
         }
         if let Some(key) = &key {
             let code = key_text::confirmation_code(key, &location_lines(storages))?;
             parts.extend([
-                Part::Heading("After printing".into()),
-                Part::Paragraph(ABOUT_CONFIRM.into()),
-                Part::Verbatim(format!("  {}", command!("nuthatch sheet --confirm CODE").line())),
-                Part::Paragraph(format!("Confirmation code: {code}")),
+                SheetPart::Heading("After printing".into()),
+                SheetPart::Paragraph(ABOUT_CONFIRM.into()),
+                SheetPart::Verbatim(format!("  {}", command!("nuthatch sheet --confirm CODE").line())),
+                SheetPart::Paragraph(format!("Confirmation code: {code}")),
             ]);
         }
         Ok(Self { title, parts })
@@ -130,10 +136,10 @@ impl Sheet {
 
     /// The sheet as plain text.
     pub fn text(&self) -> String {
-        let render = |part: &Part| match part {
-            Part::Heading(text) => format!("--- {text} ---"),
-            Part::Paragraph(text) | Part::Verbatim(text) | Part::Key(text) => text.trim_end().to_owned(),
-            Part::Blank(label) => format!("{label} ______________________________"),
+        let render = |part: &SheetPart| match part {
+            SheetPart::Heading(text) => format!("--- {text} ---"),
+            SheetPart::Paragraph(text) | SheetPart::Verbatim(text) | SheetPart::Key(text) => text.trim_end().to_owned(),
+            SheetPart::Blank(label) => format!("{label} ______________________________"),
         };
         let parts: Vec<String> = self.parts.iter().map(render).collect();
         format!("{}\n\n{}\n", self.title, parts.join("\n\n"))
@@ -153,11 +159,11 @@ impl Sheet {
         let mut html = format!("<h1>{}</h1>\n", escape(&self.title));
         for part in &self.parts {
             html += &match part {
-                Part::Heading(text) => format!("<h2>{}</h2>\n", escape(text)),
-                Part::Paragraph(text) => format!("<p>{}</p>\n", escape(text)),
-                Part::Verbatim(text) => format!("<pre>{}</pre>\n", escape(text.trim_end())),
-                Part::Key(lines) => format!("{}\n<pre>\n{lines}</pre>\n", qr_code(lines)?),
-                Part::Blank(label) => format!("<div class=\"blank\">{label}</div>\n"),
+                SheetPart::Heading(text) => format!("<h2>{}</h2>\n", escape(text)),
+                SheetPart::Paragraph(text) => format!("<p>{}</p>\n", escape(text)),
+                SheetPart::Verbatim(text) => format!("<pre>{}</pre>\n", escape(text.trim_end())),
+                SheetPart::Key(lines) => format!("{}\n<pre>\n{lines}</pre>\n", qr_code(lines)?),
+                SheetPart::Blank(label) => format!("<div class=\"blank\">{label}</div>\n"),
             };
         }
         Ok(html)
@@ -165,30 +171,33 @@ impl Sheet {
 }
 
 /// The command that rebuilds the server from one location. It begins with `rebuild`.
-fn describe(rebuild: &str, storage: &Storage, location: &Location) -> [Part; 3] {
+fn location_parts(rebuild: &str, storage: &Storage, location: &Location) -> [SheetPart; 3] {
     let is_primary = location.slot == storage.primary().slot;
     let role = if is_primary { "the primary" } else { "a copy" };
     let about = format!("{:?} is {role} of the storage {:?}", location.storage.name, storage.name);
     if let Some(address) = location.settings.remote() {
         return [
-            Part::Paragraph(format!("{about}.\n{}", recovery::remote_needs(&address))),
-            Part::Verbatim(format!("  {rebuild} --dir NEW_DISK{OPTION_BREAK}--from {}", word(&address))),
-            Part::Blank("The login is kept at:"),
+            SheetPart::Paragraph(format!("{about}.\n{}", recovery::remote_requirements(&address))),
+            SheetPart::Verbatim(format!("  {rebuild} --dir NEW_DISK{OPTION_BREAK}--from {}", shell_word(&address))),
+            SheetPart::Blank("The login is kept at:"),
         ];
     }
     if location.settings.is_removable || is_primary && recovery::is_built_in(&location.storage) {
         let options = if is_primary { "--dir MOUNT_POINT" } else { "--from MOUNT_POINT --dir NEW_DISK" };
         return [
-            Part::Paragraph(format!("{about}.\nIt is a disk, and was served at {}.", safe(&location.storage.endpoint))),
-            Part::Verbatim(format!("  {rebuild} {options}")),
-            Part::Blank("The disk is kept at:"),
+            SheetPart::Paragraph(format!(
+                "{about}.\nIt is a disk, and was served at {}.",
+                escape_controls(&location.storage.endpoint)
+            )),
+            SheetPart::Verbatim(format!("  {rebuild} {options}")),
+            SheetPart::Blank("The disk is kept at:"),
         ];
     }
     let start = if is_primary { rebuild.to_owned() } else { format!("{rebuild}{OPTION_BREAK}--dir NEW_DISK") };
     [
-        Part::Paragraph(format!("{about}.")),
-        Part::Verbatim(recovery::command(&start, "--from", &location.storage)),
-        Part::Blank("The credential is kept at:"),
+        SheetPart::Paragraph(format!("{about}.")),
+        SheetPart::Verbatim(recovery::command(&start, "--from", &location.storage)),
+        SheetPart::Blank("The credential is kept at:"),
     ]
 }
 
@@ -207,7 +216,7 @@ fn location_lines(storages: &[Storage]) -> String {
         for location in storage.locations() {
             let Storage { endpoint, bucket, prefix, .. } = &location.storage;
             let address = location.settings.remote().unwrap_or_else(|| format!("{endpoint}/{bucket}/{prefix}"));
-            lines.push(format!("{} {}\n", storage.repository, safe(&address)));
+            lines.push(format!("{} {}\n", storage.repository, escape_controls(&address)));
         }
     }
     lines.sort();
@@ -218,7 +227,7 @@ fn lacks_a_line(printed: &str, current: &str) -> bool {
     current.lines().any(|wanted| printed.lines().all(|line| line != wanted))
 }
 
-impl Home {
+impl OperatorHome {
     /// Whether no confirmed sheet has the current root key and all current locations. It is false without a readable
     /// root key. If the locations on the confirmed sheet are unknown, the current ones are recorded as those.
     pub fn lacks_sheet(&self, storages: &[Storage]) -> bool {
@@ -228,10 +237,10 @@ impl Home {
         }
 
         let current = location_lines(storages);
-        let printed = String::from_utf8_lossy(&self.disk.read(LOCATIONS).unwrap_or_default()).into_owned();
+        let printed = String::from_utf8_lossy(&self.disk.read(LOCATIONS_FILE).unwrap_or_default()).into_owned();
         if printed.is_empty() {
             // If this fails, the next call tries again.
-            let _ = self.disk.replace(LOCATIONS, current.as_bytes());
+            let _ = self.disk.replace(LOCATIONS_FILE, current.as_bytes());
             return false;
         }
         lacks_a_line(&printed, &current)
@@ -240,7 +249,7 @@ impl Home {
     /// Whether the confirmed sheet has the current root key. Returns `None` without a readable root key.
     fn is_root_key_confirmed(&self) -> Option<bool> {
         let code = self.confirmation_code("").ok()??;
-        Some(self.disk.read(CONFIRMED).is_ok_and(|confirmed| confirmed == code.as_bytes()))
+        Some(self.disk.read(CONFIRMED_FILE).is_ok_and(|confirmed| confirmed == code.as_bytes()))
     }
 
     fn confirm_sheet(&self, code: &str, storages: &[Storage]) -> Result<(), Failure> {
@@ -266,8 +275,8 @@ impl Home {
     /// unknown.
     fn record_sheet(&self, locations: &str) -> Result<(), Failure> {
         let Some(code) = self.confirmation_code("")? else { return Ok(()) };
-        self.disk.replace(LOCATIONS, locations.as_bytes()).map_err(|error| self.failure("write", &error))?;
-        self.disk.replace(CONFIRMED, code.as_bytes()).map_err(|error| self.failure("write", &error))
+        self.disk.replace(LOCATIONS_FILE, locations.as_bytes()).map_err(|error| self.io_failure("write", &error))?;
+        self.disk.replace(CONFIRMED_FILE, code.as_bytes()).map_err(|error| self.io_failure("write", &error))
     }
 
     fn confirmation_code(&self, locations: &str) -> Result<Option<String>, Failure> {
@@ -280,32 +289,33 @@ mod tests {
     use std::sync::Arc;
 
     use node_host::{DataDir, OsRandom, passphrase::Passphrase};
-    use node_s3::client::Bucket;
+    use node_s3::client::BucketAddress;
 
     use super::*;
     use crate::{
         home::{EncryptedKeyFile, KeyKind},
-        terminal::output::write_new,
+        terminal::output::write_secret_file,
     };
 
     #[test]
     fn a_sheet_holds_the_key_and_is_missing_until_its_code_is_typed() {
         let directory = tempfile::tempdir().unwrap();
-        let home = Home::on(Arc::new(DataDir::open(directory.path()).unwrap()));
-        let bucket = Bucket { endpoint: "https://s3.example.org".into(), name: "b".into(), ..Bucket::default() };
-        let storages = [bucket.clone().storage("<i>")];
-        let sheet = || Sheet::new("<b>".into(), &home, &[], &storages).unwrap();
+        let home = OperatorHome::on_disk(Arc::new(DataDir::open(directory.path()).unwrap()));
+        let bucket =
+            BucketAddress { endpoint: "https://s3.example.org".into(), name: "b".into(), ..BucketAddress::default() };
+        let storages = [bucket.clone().into_storage("<i>")];
+        let sheet = || ClusterSheet::new("<b>".into(), &home, &[], &storages).unwrap();
         assert!(!home.lacks_sheet(&storages) && sheet().text().contains("does not have the root key"));
 
         let passphrase = Passphrase::new("horse");
-        let root = home.root_key(&passphrase, &OsRandom).unwrap();
+        let root = home.open_or_create_root_key(&passphrase, &OsRandom).unwrap();
         let page = sheet().page().unwrap();
         assert!(page.contains("<svg") && page.contains("--from https://s3.example.org"), "{page}");
         assert!(!page.contains("<b>") && !page.contains("<i>"), "{page}");
         for (name, content) in [("page", page), ("text", sheet().text())] {
-            write_new(&directory.path().join(name), &content).unwrap();
+            write_secret_file(&directory.path().join(name), &content).unwrap();
             let key = key_text::read(&directory.path().join(name)).unwrap();
-            assert_eq!(key.open(KeyKind::Root, &passphrase).unwrap().public(), root.public());
+            assert_eq!(key.decrypt(KeyKind::Root, &passphrase).unwrap().public(), root.public());
         }
 
         let text = sheet().text();
@@ -316,7 +326,7 @@ mod tests {
         assert!(!home.lacks_sheet(&storages));
 
         // The old paper cannot vouch for a new location, and is still good once a location is gone.
-        let more = [storages[0].clone(), Bucket { name: "c".into(), ..bucket }.storage("far")];
+        let more = [storages[0].clone(), BucketAddress { name: "c".into(), ..bucket }.into_storage("far")];
         assert!(home.lacks_sheet(&more));
         home.confirm_sheet(code, &more).unwrap_err();
         assert!(!home.lacks_sheet(&[]));
@@ -325,7 +335,7 @@ mod tests {
         home.record_copy_of_root_key().unwrap();
         assert!(!home.lacks_sheet(&storages) && home.lacks_sheet(&more));
 
-        let rotated = EncryptedKeyFile::seal(KeyKind::Root, &[8; 32], Some(root.public()), &passphrase, &OsRandom);
+        let rotated = EncryptedKeyFile::encrypt(KeyKind::Root, &[8; 32], Some(root.public()), &passphrase, &OsRandom);
         home.put_root_key(&rotated.unwrap()).unwrap();
         assert!(home.lacks_sheet(&storages));
         home.confirm_sheet(code, &storages).unwrap_err();

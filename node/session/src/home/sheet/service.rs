@@ -4,15 +4,15 @@
 
 use std::path::Path;
 
-use super::{Home, LOCATIONS, Sheet, lacks_a_line, location_lines};
-use crate::{error::CliError, home::CLUSTER, session::OperatorSession, storage::storages};
+use super::{ClusterSheet, LOCATIONS_FILE, OperatorHome, lacks_a_line, location_lines};
+use crate::{error::CliError, home::CLUSTER_FILE, session::OperatorSession, storage::storages};
 
 /// The file in the service's directory: the public root key and the locations on the confirmed sheet, one on each line.
-const PRINTED: &str = "sheet-printed";
+const PRINTED_FILE: &str = "sheet-printed";
 /// The file in the operator's directory that holds the path of the service's directory.
-const SERVICE: &str = "sheet-service";
+const SERVICE_PATH_FILE: &str = "sheet-service";
 
-impl Sheet {
+impl ClusterSheet {
     /// Gives the web service in `directory` the record of the confirmed sheet, now and after each confirmation. An
     /// admin without the root key knows nothing of the sheet, and writes nothing.
     #[env::boxed]
@@ -23,19 +23,19 @@ impl Sheet {
         }
         // If the locations on the confirmed sheet are unknown, this call records the current ones.
         Self::is_missing(admin).await?;
-        let directory = crate::session::absolute(directory)?;
-        let saved = home.disk.replace(SERVICE, directory.to_string_lossy().as_bytes());
-        saved.map_err(|error| home.failure("write", &error))?;
-        update(home)
+        let directory = crate::session::absolute_path(directory)?;
+        let saved = home.disk.replace(SERVICE_PATH_FILE, directory.to_string_lossy().as_bytes());
+        saved.map_err(|error| home.io_failure("write", &error))?;
+        update_record(home)
     }
 }
 
 /// Rewrites the service's record, if this directory has set up a service that still exists.
-pub(super) fn update(home: &Home) -> Result<(), CliError> {
+pub(super) fn update_record(home: &OperatorHome) -> Result<(), CliError> {
     let read = |name: &str| home.disk.read(name).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let Ok(directory) = read(SERVICE) else { return Ok(()) };
+    let Ok(directory) = read(SERVICE_PATH_FILE) else { return Ok(()) };
     let directory = Path::new(&directory);
-    if !directory.join(CLUSTER).exists() {
+    if !directory.join(CLUSTER_FILE).exists() {
         return Ok(());
     }
 
@@ -43,9 +43,9 @@ pub(super) fn update(home: &Home) -> Result<(), CliError> {
     if let Some(key) = home.encrypted_root_key()?
         && home.is_root_key_confirmed() == Some(true)
     {
-        printed = format!("{}\n{}", key.public()?, read(LOCATIONS).unwrap_or_default());
+        printed = format!("{}\n{}", key.public()?, read(LOCATIONS_FILE).unwrap_or_default());
     }
-    write_readable(&directory.join(PRINTED), &printed)
+    write_readable(&directory.join(PRINTED_FILE), &printed)
 }
 
 /// Replaces a file that the service's own account must be able to read.
@@ -63,7 +63,7 @@ fn write_readable(path: &Path, text: &str) -> Result<(), CliError> {
 
 /// Whether the session's directory has a record, and that lacks the cluster's root key or one of its locations.
 pub(super) async fn lacks_sheet(session: &OperatorSession) -> Result<bool, CliError> {
-    let Ok(printed) = session.home.disk.read(PRINTED) else { return Ok(false) };
+    let Ok(printed) = session.home.disk.read(PRINTED_FILE) else { return Ok(false) };
     let (_, keyset) = session.operator.keyset().await?;
     let root_key = keyset.later_root().unwrap_or(session.operator.trust().root);
     let current = format!("{root_key}\n{}", location_lines(&storages(session).await?));

@@ -14,25 +14,25 @@ use protocol::{
 use zeroize::Zeroizing;
 
 use super::RecoveryKey;
-use crate::{command, error::CliError, session::OperatorSession, terminal::output::write_new};
+use crate::{command, error::CliError, session::OperatorSession, terminal::output::write_secret_file};
 
-fn file_name(key: &EscrowKey) -> String {
+fn binding_key_file_name(key: &EscrowKey) -> String {
     format!("new-recovery-key-{}", data_encoding::HEXLOWER.encode(&key.0.0[..8]))
 }
 
 impl RecoveryKey {
     /// Saves the binding key in the operator's directory, which is created if it is missing.
-    pub fn prepare(&self, home: &Path) -> Result<(), CliError> {
+    pub fn save_binding_key(&self, home: &Path) -> Result<(), CliError> {
         let created = std::fs::create_dir_all(home).and_then(|()| os::make_dir_private(home));
         created.map_err(|error| CliError::file("create", home, &error))?;
         let text = Zeroizing::new(data_encoding::HEXLOWER.encode(&BindingKey::of(&self.words).0));
-        write_new(&home.join(file_name(&self.public)), &text)
+        write_secret_file(&home.join(binding_key_file_name(&self.public)), &text)
     }
 }
 
-/// The binding key that [`RecoveryKey::prepare`] has saved for this public key, if any.
+/// The binding key that [`RecoveryKey::save_binding_key`] has saved for this public key, if any.
 pub fn prepared_binding_key(session: &OperatorSession, key: &EscrowKey) -> Result<Option<BindingKey>, CliError> {
-    let name = file_name(key);
+    let name = binding_key_file_name(key);
     let path = Path::new(&session.home.location()).join(&name);
     let text = match session.env().disk.read(&name) {
         Ok(text) => Zeroizing::new(text),
@@ -72,7 +72,7 @@ pub async fn set_recovery_key(
     root: &Signer,
 ) -> Result<(), CliError> {
     session.operator.set_recovery_key(domain, key, binding_key, root).await?;
-    let name = file_name(&key);
+    let name = binding_key_file_name(&key);
     match session.env().disk.remove(&name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(CliError::file("delete", &Path::new(&session.home.location()).join(name), &error))

@@ -7,8 +7,8 @@ use quick_xml::escape::escape;
 use zeroize::Zeroizing;
 
 use super::sheet::{
-    ABOUT_CA, ABOUT_CREDENTIAL, ABOUT_DIRECTORY, ABOUT_LOCATION, ABOUT_PREVIEW, ABOUT_RECOVER, ABOUT_RESTORE, Sheet,
-    WITHOUT_SERVER, about_earlier,
+    ABOUT_CA, ABOUT_CREDENTIAL, ABOUT_DIRECTORY, ABOUT_LOCATION, ABOUT_PREVIEW, ABOUT_RECOVER, ABOUT_RESTORE, KitSheet,
+    WITHOUT_SERVER, about_earlier_kit,
 };
 use crate::error::CliError;
 
@@ -23,7 +23,7 @@ pre { font-size: 9.5pt; white-space: pre-wrap; overflow-wrap: anywhere }
 @page { margin: 1.5cm }";
 
 /// Renders a sheet as HTML.
-pub fn page(sheet: &Sheet) -> Result<String, CliError> {
+pub fn page(sheet: &KitSheet) -> Result<String, CliError> {
     let name = escape(&sheet.client.name);
     let body = page_body(sheet)?;
     Ok(format!(
@@ -40,7 +40,7 @@ pub fn page(sheet: &Sheet) -> Result<String, CliError> {
 }
 
 /// The content of [`page`], without its styles.
-pub fn page_body(sheet: &Sheet) -> Result<String, CliError> {
+pub fn page_body(sheet: &KitSheet) -> Result<String, CliError> {
     let name = escape(&sheet.client.name);
     let client = sheet.client.client;
     let location = match sheet.storage {
@@ -53,8 +53,9 @@ pub fn page_body(sheet: &Sheet) -> Result<String, CliError> {
     } else {
         format!("<p>{ABOUT_CA}</p>\n<pre>{}</pre>\n", certificates.join("\n"))
     };
-    let copies = escape(sheet.copies());
-    let earlier = sheet.earlier.iter().map(|kit| Ok(format!("<p>{}:</p>\n{}", about_earlier(kit), words(kit)?)));
+    let copies = escape(sheet.copy_instructions());
+    let earlier =
+        sheet.earlier_kits.iter().map(|kit| Ok(format!("<p>{}:</p>\n{}", about_earlier_kit(kit), words_html(kit)?)));
     let earlier = earlier.collect::<Result<String, CliError>>()?;
     Ok(format!(
         "<h1>Nuthatch recovery kit for {name}</h1>
@@ -75,7 +76,7 @@ orchestrators get new addresses.</p>
 {ca}<pre>{copies}</pre>
 <p>Client {client}, enrolled {}.</p>
 ",
-        words(&sheet.kit)?,
+        words_html(&sheet.kit)?,
         escape(sheet.recover_command()),
         escape(sheet.restore_command()),
         human::time(sheet.client.at),
@@ -85,7 +86,7 @@ orchestrators get new addresses.</p>
 /// Renders the words of a kit and their QR code.
 ///
 /// Readers strip the tags, so the lines of `<ol>` and `</ol>` become the blank lines around the words.
-pub(super) fn words(kit: &KitWords) -> Result<String, CliError> {
+pub(super) fn words_html(kit: &KitWords) -> Result<String, CliError> {
     let words: String = kit.words().iter().map(|word| format!("<li>{word}</li>\n")).collect();
     let text = Zeroizing::new(kit.words().join(" "));
     let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::Q);

@@ -7,20 +7,20 @@ use node_host::OsRandom;
 use protocol::{format::escrow::EscrowKey, kit_words::KitWords};
 use quick_xml::escape::escape;
 
-use super::{input::typed, page, rows};
-use crate::{error::CliError, terminal::output::say};
+use super::{input::prompt_for_words, numbered_rows, page};
+use crate::{error::CliError, terminal::output::print_stderr};
 
-const ABOUT: &str = "These words decrypt the backups of every machine that consents to this key.\n\
+const ABOUT_WORDS: &str = "These words decrypt the backups of every machine that consents to this key.\n\
     Keep them on paper, away from the machines. To recover a machine, type them\n\
     only on its replacement, never on the server.";
 const ABOUT_TOKEN: &str = "If a machine is lost, run this on the server, with the machine's name:";
-const TOKEN: &str = "  nuthatch token create --recover NAME --output token";
+const TOKEN_COMMAND: &str = "  nuthatch token create --recover NAME --output token";
 const ABOUT_RECOVER: &str = "Take that file to the new machine, do not enroll it, run this as root or\n\
     administrator, and type the words:";
-const RECOVER: &str = "  nuthatch recover --token-file token --to DIRECTORY";
+const RECOVER_COMMAND: &str = "  nuthatch recover --token-file token --to DIRECTORY";
 const ABOUT_DISK: &str = "If the server is lost too, the words and any backup disk return files. No log\n\
     records that, so keep the words apart from the disks:";
-const RESTORE: &str = "  nuthatch restore latest DIRECTORY --kit-file - --from-storage DISK";
+const RESTORE_COMMAND: &str = "  nuthatch restore latest DIRECTORY --kit-file - --from-storage DISK";
 
 /// A recovery key that has just been generated.
 pub struct RecoveryKey {
@@ -34,14 +34,14 @@ impl RecoveryKey {
     /// Generates a key.
     pub fn generate() -> Self {
         let words = KitWords::recovery_key((&OsRandom as &dyn Rng).array());
-        Self { public: EscrowKey(words.kit().opener().public()), words }
+        Self { public: EscrowKey(words.kit().decryption_key().public()), words }
     }
 
     /// Shows the words on the terminal, and asks for them until they are typed correctly.
     pub fn confirm(&self) -> Result<(), CliError> {
-        say(&format!("{}\n\nWrite the words down, and then read them from your copy.", self.text()));
-        while typed("recovery key")? != self.words {
-            say("Those are not the words above. Compare your copy with them.");
+        print_stderr(&format!("{}\n\nWrite the words down, and then read them from your copy.", self.text()));
+        while prompt_for_words("recovery key")? != self.words {
+            print_stderr("Those are not the words above. Compare your copy with them.");
         }
         Ok(())
     }
@@ -49,9 +49,9 @@ impl RecoveryKey {
     /// The words and their instructions as plain text.
     pub fn text(&self) -> String {
         format!(
-            "Recovery key:\n\n{}\n{ABOUT}\n\n{ABOUT_TOKEN}\n\n{TOKEN}\n\n{ABOUT_RECOVER}\n\n{RECOVER}\n\n\
-             {ABOUT_DISK}\n\n{RESTORE}",
-            rows(&self.words.words())
+            "Recovery key:\n\n{}\n{ABOUT_WORDS}\n\n{ABOUT_TOKEN}\n\n{TOKEN_COMMAND}\n\n{ABOUT_RECOVER}\n\n{RECOVER_COMMAND}\n\n\
+             {ABOUT_DISK}\n\n{RESTORE_COMMAND}",
+            numbered_rows(&self.words.words())
         )
     }
 
@@ -66,19 +66,19 @@ impl RecoveryKey {
 {}
 </style>
 <h1>Nuthatch recovery key</h1>
-<p><b>{ABOUT}</b></p>
+<p><b>{ABOUT_WORDS}</b></p>
 {}<p>{}</p>
-<pre>{TOKEN}</pre>
+<pre>{TOKEN_COMMAND}</pre>
 <p>{ABOUT_RECOVER}</p>
-<pre>{RECOVER}</pre>
+<pre>{RECOVER_COMMAND}</pre>
 <p>{ABOUT_DISK}</p>
-<pre>{RESTORE}</pre>
+<pre>{RESTORE_COMMAND}</pre>
 <p>Its public key is not secret:</p>
 <pre>{}</pre>
 </html>
 ",
             page::STYLE,
-            page::words(&self.words)?,
+            page::words_html(&self.words)?,
             escape(ABOUT_TOKEN),
             self.public,
         ))

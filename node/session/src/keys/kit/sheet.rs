@@ -9,8 +9,8 @@ use control::network::addresses;
 use node_host::text;
 use protocol::{failure::Failure, kit_words::KitWords, record::Storage, replicated::Enrollment};
 
-use super::{ORCHESTRATOR_TIMEOUT, own_kit, rows};
-use crate::{command, error::CliError, storage::recovery, terminal::output::Output};
+use super::{ORCHESTRATOR_TIMEOUT, numbered_rows, own_kit};
+use crate::{command, error::CliError, storage::recovery, terminal::output::CommandOutput};
 
 pub(super) const ABOUT_RECOVER: &str = if cfg!(windows) {
     "If the machine is lost, these words bring its files back. Install Nuthatch on a\n\
@@ -31,37 +31,38 @@ pub(super) const ABOUT_LOCATION: &str =
 pub(super) const ABOUT_CA: &str = "CA_FILE is a file with the following CA certificate, which verifies the storage:";
 
 /// Everything that the owner of a machine should keep.
-pub struct Sheet {
+pub struct KitSheet {
     /// The client that the kit belongs to.
     pub client: Enrollment,
     /// The kit.
     pub kit: KitWords,
     /// The kits of the clients that this machine was before, newest first.
-    pub earlier: Vec<KitWords>,
+    pub earlier_kits: Vec<KitWords>,
     /// The storage that holds the backups, if an orchestrator answered.
     pub storage: Result<Storage, Failure>,
     /// The addresses of the orchestrators.
     orchestrators: Vec<String>,
 }
 
-impl Sheet {
+impl KitSheet {
     /// Collects a client's sheet. `file` holds the kit if that is no longer on the client's disk.
     #[env::boxed]
-    pub async fn of(client: &mut Client, file: Option<&Path>, output: Output) -> Result<Self, CliError> {
+    pub async fn of(client: &mut Client, file: Option<&Path>, output: CommandOutput) -> Result<Self, CliError> {
         let kit = own_kit(client.profile(), file, output)?;
-        client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        client.link().limit_retry_budget(ORCHESTRATOR_TIMEOUT);
         let storage = client.storage().await;
-        let earlier = client.profile().all().rev().skip(1).filter_map(MachineKeys::kit).collect();
+        let earlier = client.profile().all_keys().rev().skip(1).filter_map(MachineKeys::kit_words).collect();
         let address_lists = client.link().trust().addresses;
         let local = address_lists
             .iter()
-            .flat_map(|list| addresses::each(list))
+            .flat_map(|list| addresses::split_list(list))
             .filter(|address| !addresses::is_public(address));
-        let public =
-            address_lists.iter().filter_map(|list| addresses::each(list).find(|address| addresses::is_public(address)));
+        let public = address_lists
+            .iter()
+            .filter_map(|list| addresses::split_list(list).find(|address| addresses::is_public(address)));
         let orchestrators = local.chain(public).map(str::to_owned).collect();
         let client = if storage.is_ok() { client.current_enrollment().await } else { client.enrollment().clone() };
-        Ok(Self { client, kit, earlier, storage, orchestrators })
+        Ok(Self { client, kit, earlier_kits: earlier, storage, orchestrators })
     }
 
     /// The words, and the one command that replaces a lost machine.
@@ -69,12 +70,12 @@ impl Sheet {
         let client = &self.client;
         let mut text = format!(
             "Recovery kit for {}, client {}:\n\n{}\nKeep these words away from this machine. Anyone who has them can read its backups.\n\n",
-            text::safe(&client.name),
+            text::escape_controls(&client.name),
             client.client.short(),
-            rows(&self.kit.words()),
+            numbered_rows(&self.kit.words()),
         );
-        for kit in &self.earlier {
-            text.push_str(&format!("{}:\n\n{}\n", about_earlier(kit), rows(&kit.words())));
+        for kit in &self.earlier_kits {
+            text.push_str(&format!("{}:\n\n{}\n", about_earlier_kit(kit), numbered_rows(&kit.words())));
         }
         format!("{text}{ABOUT_RECOVER}\n\n{}\n\n{ABOUT_PREVIEW}\n", self.recover_command())
     }
@@ -102,13 +103,13 @@ impl Sheet {
         if !certificates.is_empty() {
             text.push_str(&format!("\n{ABOUT_CA}\n\n{}\n", certificates.join("\n")));
         }
-        text + &self.copies()
+        text + &self.copy_instructions()
     }
 
     /// The command with which another machine replaces this one.
     pub(super) fn recover_command(&self) -> String {
         let orchestrator_options =
-            self.orchestrators.iter().map(|address| format!("--orchestrator {}", text::word(address)));
+            self.orchestrators.iter().map(|address| format!("--orchestrator {}", text::shell_word(address)));
         ["  nuthatch recover --to DIRECTORY".to_owned()]
             .into_iter()
             .chain(orchestrator_options)
@@ -120,7 +121,7 @@ impl Sheet {
     pub(super) fn restore_command(&self) -> String {
         let mut lines = vec!["  nuthatch restore latest DIRECTORY --kit-file -".to_owned()];
         match &self.storage {
-            Ok(storage) => lines.extend(recovery::options("--from-storage", storage)),
+            Ok(storage) => lines.extend(recovery::location_options("--from-storage", storage)),
             Err(_) => lines.push("--from-storage URL --bucket BUCKET --prefix PREFIX".into()),
         }
         lines.push("--credentials-file CREDENTIAL".into());
@@ -133,12 +134,12 @@ impl Sheet {
     }
 
     /// The instructions for each copy of the storage.
-    pub(super) fn copies(&self) -> String {
+    pub(super) fn copy_instructions(&self) -> String {
         self.storage.iter().map(recovery::restore_from_copies).collect()
     }
 }
 
 /// Introduces the kit of an earlier client.
-pub(super) fn about_earlier(kit: &KitWords) -> String {
-    format!("Backups that this machine made earlier, as client {}, need this other kit", kit.client())
+pub(super) fn about_earlier_kit(kit: &KitWords) -> String {
+    format!("Backups that this machine made earlier, as client {}, need this other kit", kit.client_prefix_hex())
 }

@@ -15,7 +15,7 @@ use env::{
     files::{Kind, Metadata, SourceFile},
 };
 use protocol::time::{FileTime, UnixMillis};
-use repo::Problems;
+use repo::FileProblems;
 
 /// Bytes compared at a time.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -23,27 +23,27 @@ const BLOCK_BYTES: usize = 1 << 20;
 const NAMED_MAX: usize = 100;
 
 #[derive(Debug, Default)]
-pub struct Comparison {
+pub struct RestoreComparison {
     /// Files, directories and everything else that was compared.
     pub entries: u64,
     /// Regular files among them.
     pub files: u64,
     /// Bytes of them.
     pub bytes: u64,
-    pub differences: Names,
+    pub differences: PathFindings,
     /// The entries that were not compared.
-    pub excluded: Names,
+    pub excluded: PathFindings,
 }
 
 /// Paths with a reason: the count is exact, the list is cut.
 #[derive(Debug, Default)]
-pub struct Names {
+pub struct PathFindings {
     pub count: u64,
     /// The first of them.
     pub named: Vec<(String, String)>,
 }
 
-impl Names {
+impl PathFindings {
     fn add(&mut self, path: &Path, reason: impl Into<String>) {
         self.count += 1;
         if self.named.len() < NAMED_MAX {
@@ -54,46 +54,51 @@ impl Names {
 
 /// Two trees that should be the same.
 #[derive(Debug, Clone)]
-pub struct Pair {
+pub struct ComparedPaths {
     pub source: PathBuf,
     pub restored: PathBuf,
 }
 
 /// A comparison under way.
-struct Comparer<'a> {
+struct TreeComparer<'a> {
     files: &'a dyn Files,
     problems: BTreeMap<&'a str, &'a str>,
-    since: FileTime,
-    done: Comparison,
+    backup_started: FileTime,
+    comparison: RestoreComparison,
     /// Maps hard-linked source inodes to restored inodes, and back.
     links: [BTreeMap<(u64, u64), (u64, u64)>; 2],
     /// The pairs still to compare.
-    stack: Vec<Pair>,
+    pending: Vec<ComparedPaths>,
     buffers: [Vec<u8>; 2],
 }
 
 /// Compares trees with blocking I/O. `problems` and `backup_started` are the backup's file errors and start time.
-pub fn compare(files: &dyn Files, pairs: Vec<Pair>, problems: &Problems, backup_started: UnixMillis) -> Comparison {
+pub fn compare(
+    files: &dyn Files,
+    pairs: Vec<ComparedPaths>,
+    problems: &FileProblems,
+    backup_started: UnixMillis,
+) -> RestoreComparison {
     let since = FileTime {
         secs: i64::try_from(backup_started.0 / 1000).unwrap_or(i64::MAX),
         nanos: (backup_started.0 % 1000) as u32 * 1_000_000,
     };
-    let mut comparer = Comparer {
+    let mut comparer = TreeComparer {
         files,
-        problems: problems.named.iter().map(|problem| (problem.path.as_str(), problem.reason.as_str())).collect(),
-        since,
-        done: Comparison::default(),
+        problems: problems.listed.iter().map(|problem| (problem.path.as_str(), problem.reason.as_str())).collect(),
+        backup_started: since,
+        comparison: RestoreComparison::default(),
         links: Default::default(),
-        stack: pairs,
+        pending: pairs,
         buffers: [vec![0; BLOCK_BYTES], vec![0; BLOCK_BYTES]],
     };
-    while let Some(pair) = comparer.stack.pop() {
+    while let Some(pair) = comparer.pending.pop() {
         comparer.compare_pair(&pair);
     }
-    comparer.done
+    comparer.comparison
 }
 
-impl Comparer<'_> {
+impl TreeComparer<'_> {
     fn read_link(&self, path: &Path) -> io::Result<PathBuf> {
         let (directory, name) = self.files.open_parent(path)?;
         directory.read_link(name).map(PathBuf::from)
@@ -111,53 +116,53 @@ impl Comparer<'_> {
 
     /// Compares one entry and records any difference. An entry is excluded instead if the backup reported it, if its
     /// source cannot be inspected, or if it differs and has changed since the backup began.
-    fn compare_pair(&mut self, pair: &Pair) {
+    fn compare_pair(&mut self, pair: &ComparedPaths) {
         if let Some(reason) = self.problems.get(&*pair.source.to_string_lossy()) {
-            self.done.excluded.add(&pair.source, format!("was reported by the backup: {reason}"));
+            self.comparison.excluded.add(&pair.source, format!("was reported by the backup: {reason}"));
             return;
         }
         let source = match self.files.stat(&pair.source) {
             Ok(source) => source,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.done.excluded.add(&pair.source, "was removed since the backup");
+                self.comparison.excluded.add(&pair.source, "was removed since the backup");
                 return;
             }
             Err(error) => {
-                self.done.excluded.add(&pair.source, format!("cannot be inspected: {error}"));
+                self.comparison.excluded.add(&pair.source, format!("cannot be inspected: {error}"));
                 return;
             }
         };
-        let has_changed_since_backup = source.ctime >= self.since;
-        match self.differences(pair, &source) {
+        let has_changed_since_backup = source.ctime >= self.backup_started;
+        match self.find_difference(pair, &source) {
             Ok(None) => {}
             Ok(Some(_)) if has_changed_since_backup => {
-                self.done.excluded.add(&pair.source, "changed since the backup began")
+                self.comparison.excluded.add(&pair.source, "changed since the backup began")
             }
-            Ok(Some(difference)) => self.done.differences.add(&pair.source, difference),
+            Ok(Some(difference)) => self.comparison.differences.add(&pair.source, difference),
             Err(error) if has_changed_since_backup => {
-                self.done.excluded.add(&pair.source, format!("changed since the backup began ({error})"))
+                self.comparison.excluded.add(&pair.source, format!("changed since the backup began ({error})"))
             }
-            Err(error) => self.done.differences.add(&pair.source, format!("cannot be compared: {error}")),
+            Err(error) => self.comparison.differences.add(&pair.source, format!("cannot be compared: {error}")),
         }
     }
 
     /// Describes a pair's difference, if any, and queues a directory's children.
-    fn differences(&mut self, pair: &Pair, source: &Metadata) -> io::Result<Option<String>> {
+    fn find_difference(&mut self, pair: &ComparedPaths, source: &Metadata) -> io::Result<Option<String>> {
         let restored = match self.files.stat(&pair.restored) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some("is missing".into())),
             restored => restored?,
         };
-        self.done.entries += 1;
+        self.comparison.entries += 1;
         if source.kind != restored.kind {
             return Ok(Some(format!("was a {:?} and is a {:?}", source.kind, restored.kind)));
         }
         // Compare a directory's children even if its attributes differ.
-        let extra_entry = if source.kind == Kind::Directory { self.directory(pair)? } else { None };
-        if let Some(difference) = self.attributes(source, &restored) {
+        let extra_entry = if source.kind == Kind::Directory { self.compare_directories(pair)? } else { None };
+        if let Some(difference) = self.compare_attributes(source, &restored) {
             return Ok(Some(difference));
         }
         match source.kind {
-            Kind::File => self.file(pair, source, &restored),
+            Kind::File => self.compare_files(pair, source, &restored),
             Kind::Directory => Ok(extra_entry),
             Kind::Symlink => {
                 let source_target = self.read_link(&pair.source)?;
@@ -173,7 +178,7 @@ impl Comparer<'_> {
         }
     }
 
-    fn attributes(&self, source: &Metadata, restored: &Metadata) -> Option<String> {
+    fn compare_attributes(&self, source: &Metadata, restored: &Metadata) -> Option<String> {
         // The mode of a symbolic link means nothing.
         if source.kind != Kind::Symlink && source.mode != restored.mode {
             return Some(format!("had mode {:04o} and has {:04o}", source.mode, restored.mode));
@@ -191,8 +196,13 @@ impl Comparer<'_> {
     }
 
     /// Compares the length, hard links and content of two regular files, and describes the first difference.
-    fn file(&mut self, pair: &Pair, source: &Metadata, restored: &Metadata) -> io::Result<Option<String>> {
-        self.done.files += 1;
+    fn compare_files(
+        &mut self,
+        pair: &ComparedPaths,
+        source: &Metadata,
+        restored: &Metadata,
+    ) -> io::Result<Option<String>> {
+        self.comparison.files += 1;
         if source.len != restored.len {
             return Ok(Some(format!("had {} bytes and has {}", source.len, restored.len)));
         }
@@ -210,8 +220,8 @@ impl Comparer<'_> {
         let mut offset = 0;
         loop {
             let [source_block, restored_block] = &mut self.buffers;
-            let read = fill(&mut *readers[0], source_block)?;
-            let restored_read = fill(&mut *readers[1], restored_block)?;
+            let read = fill_buffer(&mut *readers[0], source_block)?;
+            let restored_read = fill_buffer(&mut *readers[1], restored_block)?;
             if source_block[..read] != restored_block[..restored_read] {
                 let equal_bytes = source_block
                     .iter()
@@ -224,28 +234,29 @@ impl Comparer<'_> {
             }
             offset += read as u64;
             if read == 0 {
-                self.done.bytes += offset;
+                self.comparison.bytes += offset;
                 return Ok(None);
             }
         }
     }
 
     /// Queues the source's children for comparison, and describes an entry that only the restored directory has.
-    fn directory(&mut self, pair: &Pair) -> io::Result<Option<String>> {
+    fn compare_directories(&mut self, pair: &ComparedPaths) -> io::Result<Option<String>> {
         let mut names = self.names(&pair.source)?;
         let mut restored = self.names(&pair.restored)?;
         names.sort();
         restored.sort();
-        let extra = restored.iter().find(|name| !names.has(name));
+        let extra = restored.iter().find(|name| !names.contains(name));
         let difference = extra.map(|name| format!("has the extra entry {:?}", name.to_string_lossy()));
-        let below = |name: &OsString| Pair { source: pair.source.join(name), restored: pair.restored.join(name) };
-        self.stack.extend(names.to_vec().iter().rev().map(below));
+        let below =
+            |name: &OsString| ComparedPaths { source: pair.source.join(name), restored: pair.restored.join(name) };
+        self.pending.extend(names.to_vec().iter().rev().map(below));
         Ok(difference)
     }
 }
 
 /// Reads until the buffer is full or the file ends.
-fn fill(file: &mut dyn SourceFile, buffer: &mut [u8]) -> io::Result<usize> {
+fn fill_buffer(file: &mut dyn SourceFile, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match file.read(&mut buffer[filled..])? {
@@ -295,14 +306,14 @@ mod tests {
             .unwrap();
     }
 
-    fn compared(change: impl FnOnce(&Path)) -> Comparison {
+    fn compared(change: impl FnOnce(&Path)) -> RestoreComparison {
         let work = tempfile::tempdir().unwrap();
-        let pair = Pair { source: work.path().join("a"), restored: work.path().join("b") };
+        let pair = ComparedPaths { source: work.path().join("a"), restored: work.path().join("b") };
         tree(&pair.source);
         tree(&pair.restored);
         change(&pair.restored);
         let future = UnixMillis(u64::MAX / 4);
-        compare(&HostFiles::new(), vec![pair], &Problems::default(), future)
+        compare(&HostFiles::new(), vec![pair], &FileProblems::default(), future)
     }
 
     #[test]
@@ -366,11 +377,11 @@ mod tests {
     #[test]
     fn files_changed_since_the_backup_are_listed_as_excluded() {
         let work = tempfile::tempdir().unwrap();
-        let pair = Pair { source: work.path().join("a"), restored: work.path().join("b") };
+        let pair = ComparedPaths { source: work.path().join("a"), restored: work.path().join("b") };
         tree(&pair.source);
         tree(&pair.restored);
         fs::remove_file(pair.restored.join("single")).unwrap();
-        let found = compare(&HostFiles::new(), vec![pair.clone()], &Problems::default(), UnixMillis(0));
+        let found = compare(&HostFiles::new(), vec![pair.clone()], &FileProblems::default(), UnixMillis(0));
         assert_eq!(found.differences.count, 0, "{found:?}");
         assert!(found.excluded.named.iter().any(|(path, _)| path.ends_with("/single")), "{found:?}");
     }

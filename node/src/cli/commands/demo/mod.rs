@@ -15,11 +15,11 @@ mod web;
 use std::path::PathBuf;
 
 use node_session::{
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output, signals::StopSignals},
+    error::{CliError, CommandExit},
+    terminal::{json_help, output::CommandOutput, signals::StopSignals},
 };
 
-use self::{report::JsonReport, storage::StorageArgs};
+use self::{report::DemoReport, storage::DemoStorageArgs};
 
 /// Try a backup and a restore on a temporary local cluster.
 ///
@@ -33,7 +33,7 @@ use self::{report::JsonReport, storage::StorageArgs};
 /// With --web, the demo instead enrolls five machines with a few backups each, of which one is late, and prints a link
 /// to their web page, whose charts have a month of sample data. Ctrl-C stops the fleet and removes it.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<JsonReport<'_>>("\
+#[command(after_long_help = json_help::with_keys::<DemoReport<'_>>("\
 Examples:
   nuthatch demo
   nuthatch demo /usr/share
@@ -42,7 +42,7 @@ Examples:
 
 Only with --keep does the JSON have work_dir, home, data_dir, restored,
 objects and pids. With --web, the JSON is that of `nuthatch web`."))]
-pub struct Args {
+pub struct DemoArgs {
     /// The directory to back up. Default: a generated sample tree of about 100 MB.
     dir: Option<PathBuf>,
     /// Leave the cluster running at the end, and print how to use it.
@@ -58,20 +58,20 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
     #[command(flatten)]
-    storage: StorageArgs,
+    storage: DemoStorageArgs,
 }
 
 /// Runs the demo.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: DemoArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let mut signals =
         StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
-    let mut stage = stage::Stage::open(&args).await?;
+    let mut stage = stage::DemoCluster::open(&args).await?;
     if args.web {
         let served = Box::pin(web::run(&mut stage, args.port.unwrap_or(0), &mut signals, output)).await;
         let ended = stage.end(false).await;
-        return served.and(ended).map(|_| Exit::Success);
+        return served.and(ended).map(|_| CommandExit::Success);
     }
-    let played = signals.guard(Box::pin(play::play(&args, output, &mut stage))).await;
+    let played = signals.run_until_signal(Box::pin(play::run_steps(&args, output, &mut stage))).await;
     let played = played.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")));
     let keep = args.keep && played.is_ok();
     let ended = stage.end(keep).await;
@@ -82,5 +82,5 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let kept = kept.as_ref().map(|kept| format!("\n{}", kept.text())).unwrap_or_default();
         format!("{}{kept}", report.table())
     });
-    Ok(if report.ok() { Exit::Success } else { Exit::Failed })
+    Ok(if report.has_passed() { CommandExit::Success } else { CommandExit::Failed })
 }

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use actors_client::{BackupRequest, Client, JobLimits, Reader as _, RestoreRequest};
-use actors_net::Pace;
+use actors_client::{BackupRequest, Client, ResourceLimits, RestoreRequest, SnapshotReader as _};
+use actors_net::KeepAlivePace;
 use env::{
     Env,
     files::{Kind, Name},
@@ -16,42 +16,46 @@ use env::{
 };
 use node_host::passphrase::Passphrase;
 use node_session::{
-    create::{new_cluster::NewCluster, tokens::NewToken},
+    create::{new_cluster::NewCluster, tokens::TokenSettings},
     error::CliError,
     session::{OperatorSession, client_env},
     storage::NewStorage,
     terminal::{
-        output::{Output, line},
-        progress::{Shown, watch},
+        output::{CommandOutput, print_line},
+        progress::{ProgressLabel, run_with_progress},
     },
 };
 use protocol::{crypto::aead::Cipher, failure::Code, record::Trust, token::Token};
-use repo::{CancellationToken, Outcome, Progress, ReadData, RestoreOptions};
+use repo::{BackupOutcome, CancellationToken, ReadData, RestoreOptions, RunProgress};
 
 use super::{
-    Args,
-    compare::{Pair, compare},
-    loss::{Loss, Moment, WatchedStorages, lose},
-    report::{Backup, Report},
+    DemoArgs,
+    compare::{ComparedPaths, compare},
+    loss::{KillTrigger, KilledOrchestrator, WatchedStorages, kill_when_triggered},
+    report::{DemoBackup, DemoResults},
     sample,
-    stage::Stage,
+    stage::DemoCluster,
 };
 
 /// The domain of the demo's clients.
 pub const DOMAIN: &str = "demo";
 const STEPS: u32 = 8;
 /// Slightly more than the age at which a backup considers a modified file stable.
-const SETTLES: Duration = Duration::from_millis(2200);
+const SETTLE_TIME: Duration = Duration::from_millis(2200);
 /// Long enough for the longest demo.
-pub const TOKEN_LASTS: Duration = Duration::from_secs(3600);
+pub const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Runs all steps.
-pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Report, CliError> {
+pub async fn run_steps(
+    args: &DemoArgs,
+    output: CommandOutput,
+    stage: &mut DemoCluster,
+) -> Result<DemoResults, CliError> {
     let mut number = 0;
     let mut step = |text: &str| {
         number += 1;
         if !output.is_json() {
-            line(&format!("[{number}/{STEPS}] {text}"));
+            print_line(&format!("[{number}/{STEPS}] {text}"));
         }
     };
     let user_source = args.dir.as_deref().map(|dir| source_directory(dir, stage)).transpose()?;
@@ -59,20 +63,20 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     // First, so that its files have settled when they are backed up: one that was
     // changed less than two seconds before is read again by the next backup.
     let real_env = client_env(&stage.path("client")).await?;
-    let player = Player { env: real_env.env().clone(), output };
+    let player = DemoRunner { env: real_env.env().clone(), output };
     let sample_dir = sample::location(&stage.path(""), user_source.is_none());
     step(if user_source.is_none() { "creating a sample tree" } else { "creating a few extra files to change later" });
-    player.make(&sample_dir, user_source.is_none()).await?;
-    let settled_at = player.env.clock.monotonic() + SETTLES;
+    player.create_sample(&sample_dir, user_source.is_none()).await?;
+    let settled_at = player.env.clock.monotonic() + SETTLE_TIME;
 
-    step(&match stage.elsewhere() {
+    step(&match stage.external_storage() {
         None => "starting three orchestrators and a storage as separate processes".into(),
         Some(storage) => {
             format!("starting three orchestrators as separate processes; the storage is {}", storage.endpoint)
         }
     });
-    let new_token = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };
-    let token = set_up(stage, async |session| Ok(new_token.make(session).await?.0)).await?;
+    let new_token = TokenSettings { domain: DOMAIN, uses: 1, lifetime: TOKEN_LIFETIME, tags: &[], name: "demo" };
+    let token = set_up_cluster(stage, async |session| Ok(new_token.create(session).await?.0)).await?;
     let sources: Vec<PathBuf> = user_source.iter().cloned().chain([sample_dir.clone()]).collect();
 
     step("enrolling a client with a single-use token");
@@ -82,13 +86,13 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     step("backing up, and killing the client's orchestrator halfway");
     let (client, first, loss) = player.first_backup(&sources, stage).await?;
     let mut client = client;
-    let failover = loss.as_ref().and_then(|loss| client.link().report().failover_done?.checked_sub(loss.at));
+    let failover = loss.as_ref().and_then(|loss| client.link().report().last_failover_at?.checked_sub(loss.killed_at));
     let last_orchestrator = client.link().report().connected.map(|orchestrator| orchestrator.name);
 
     step("changing a few files, and backing up again");
     let files = player.env.files.clone();
     let changed = sample_dir.clone();
-    run_blocking(&*player.env.blocking, move || sample::change(&*files, &changed))
+    run_blocking(&*player.env.blocking, move || sample::change_tree(&*files, &changed))
         .await
         .map_err(|error| CliError::file("change", &sample_dir, &error))?;
     let began = player.env.clock.now();
@@ -97,8 +101,10 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     step("restoring everything, and comparing every byte and attribute");
     let target = stage.path("restored");
     let (restored, restore_took) = player.restore(&mut client, &target).await?;
-    let pairs =
-        sources.iter().map(|source| Pair { source: source.clone(), restored: below(&target, source) }).collect();
+    let pairs = sources
+        .iter()
+        .map(|source| ComparedPaths { source: source.clone(), restored: restored_path(&target, source) })
+        .collect();
     let files = player.env.files.clone();
     let problems = second.problems.clone();
     let comparison = run_blocking(&*player.env.blocking, move || compare(&*files, pairs, &problems, began)).await;
@@ -110,19 +116,19 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     real_env.close().await;
 
     step("trying to enroll a second client with the spent token");
-    let token_refusal = second_key(stage, &token).await?;
+    let token_refusal = try_spent_token(stage, &token).await?;
 
     let source = match &user_source {
         Some(dir) => format!("{}, plus a few files that the demo created", dir.display()),
         None => "A sample tree".into(),
     };
-    Ok(Report {
+    Ok(DemoResults {
         source,
-        first,
-        second,
-        loss,
+        first_backup: first,
+        second_backup: second,
+        killed: loss,
         failover,
-        went_on_with: last_orchestrator,
+        last_orchestrator,
         restored,
         restore_took,
         comparison,
@@ -133,7 +139,7 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
 }
 
 /// The directory that the person named, without links in its path.
-fn source_directory(dir: &Path, stage: &Stage) -> Result<PathBuf, CliError> {
+fn source_directory(dir: &Path, stage: &DemoCluster) -> Result<PathBuf, CliError> {
     let source = std::fs::canonicalize(dir).map_err(|error| CliError::file("back up", dir, &error))?;
     let work = stage.path("");
     if work.starts_with(&source) || source.starts_with(&work) {
@@ -148,13 +154,13 @@ fn source_directory(dir: &Path, stage: &Stage) -> Result<PathBuf, CliError> {
 }
 
 /// The path of `source` after a whole snapshot is restored to `target`.
-fn below(target: &Path, source: &Path) -> PathBuf {
+fn restored_path(target: &Path, source: &Path) -> PathBuf {
     target.join(source.strip_prefix("/").unwrap_or(source))
 }
 
 /// Creates the cluster with its storage and its domain, and then runs `then` as its operator.
-pub async fn set_up<T>(
-    stage: &mut Stage,
+pub async fn set_up_cluster<T>(
+    stage: &mut DemoCluster,
     then: impl AsyncFnOnce(&OperatorSession) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
     let candidates = stage.start_orchestrators().await?;
@@ -162,12 +168,12 @@ pub async fn set_up<T>(
     let home = stage.path("home");
     // The root key of the demo's cluster protects nothing for longer than the demo.
     let passphrase = Passphrase::new("demo");
-    let new_cluster = NewCluster { name: "demo", candidates: &candidates, admin: "demo", passphrase: &passphrase };
-    new_cluster.make(&home).await?;
+    let new_cluster = NewCluster { name: "demo", candidates: &candidates, admin_name: "demo", passphrase: &passphrase };
+    new_cluster.create(&home).await?;
     let session = OperatorSession::open(&home).await?;
     let result = async {
         NewStorage::new(access.storage, access.credential).add(&session).await?;
-        stage.stores();
+        stage.mark_stored();
         session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm).await?;
         then(&session).await
     }
@@ -176,7 +182,7 @@ pub async fn set_up<T>(
 }
 
 /// Tries to enroll a second client with the token. Returns the error message if that is refused.
-async fn second_key(stage: &Stage, token: &Token) -> Result<Option<String>, CliError> {
+async fn try_spent_token(stage: &DemoCluster, token: &Token) -> Result<Option<String>, CliError> {
     let real = client_env(&stage.path("second-client")).await?;
     let joined = actors_client::enroll(real.env(), token, "second-client").await;
     real.close().await;
@@ -187,17 +193,17 @@ async fn second_key(stage: &Stage, token: &Token) -> Result<Option<String>, CliE
     }
 }
 
-struct Player {
+struct DemoRunner {
     env: Env,
-    output: Output,
+    output: CommandOutput,
 }
 
-impl Player {
-    async fn make(&self, root: &Path, is_only_source: bool) -> Result<(), CliError> {
+impl DemoRunner {
+    async fn create_sample(&self, root: &Path, is_only_source: bool) -> Result<(), CliError> {
         let files = self.env.files.clone();
         let directory = root.to_path_buf();
-        let size = if is_only_source { sample::WHOLE } else { sample::SMALL };
-        let created = run_blocking(&*self.env.blocking, move || sample::make(&*files, &directory, size)).await;
+        let size = if is_only_source { sample::FULL_SIZE } else { sample::SMALL_SIZE };
+        let created = run_blocking(&*self.env.blocking, move || sample::create_tree(&*files, &directory, size)).await;
         created.map_err(|error| CliError::file("create", root, &error))
     }
 
@@ -205,26 +211,28 @@ impl Player {
     async fn first_backup(
         &self,
         sources: &[PathBuf],
-        stage: &mut Stage,
-    ) -> Result<(Client, Backup, Option<Loss>), CliError> {
+        stage: &mut DemoCluster,
+    ) -> Result<(Client, DemoBackup, Option<KilledOrchestrator>), CliError> {
         let files = self.env.files.clone();
         let counted = sources.to_vec();
         let bytes =
             run_blocking(&*self.env.blocking, move || counted.iter().map(|source| bytes_below(&*files, source)).sum())
                 .await;
-        let progress = Arc::new(Progress::default());
-        let (trigger, kill_request) = Moment::new(bytes);
+        let progress = Arc::new(RunProgress::default());
+        let (trigger, kill_request) = KillTrigger::new(bytes);
         let mut env = self.env.clone();
-        env.storages = Arc::new(WatchedStorages { inner: env.storages, moment: trigger.clone() });
-        let mut client = Client::open(&env, Pace::Busy)?;
+        env.storages = Arc::new(WatchedStorages { inner: env.storages, trigger: trigger.clone() });
+        let mut client = Client::open(&env, KeepAlivePace::Busy)?;
         let link = client.link().clone();
         let started = env.clock.monotonic();
-        let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
+        let shown = ProgressLabel { verb: "backing up", transfer_verb: "uploaded", bytes_total: None };
         let mut loss = None;
         let outcome = {
-            let running = client.backup(request(sources, "first"), progress.clone(), CancellationToken::new());
-            let mut backup = pin!(watch(self.output, env.clock.clone(), shown, &progress, Box::pin(running)));
-            let mut losing = pin!(lose(kill_request, &trigger, &link, stage, &*env.clock));
+            let running =
+                client.back_up_named(backup_request(sources, "first"), progress.clone(), CancellationToken::new());
+            let mut backup =
+                pin!(run_with_progress(self.output, env.clock.clone(), shown, &progress, Box::pin(running)));
+            let mut losing = pin!(kill_when_triggered(kill_request, &trigger, &link, stage, &*env.clock));
             loop {
                 tokio::select! {
                     done = &mut backup => break done?,
@@ -233,19 +241,25 @@ impl Player {
             }
         };
         let took = env.clock.monotonic() - started;
-        let Outcome { stats, problems, .. } = outcome;
-        Ok((client, Backup { stats, problems, took }, loss.flatten()))
+        let BackupOutcome { stats, problems, .. } = outcome;
+        Ok((client, DemoBackup { stats, problems, took }, loss.flatten()))
     }
 
-    async fn backup(&self, client: &mut Client, sources: &[PathBuf], description: &str) -> Result<Backup, CliError> {
+    async fn backup(
+        &self,
+        client: &mut Client,
+        sources: &[PathBuf],
+        description: &str,
+    ) -> Result<DemoBackup, CliError> {
         let clock = self.env.clock.clone();
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(RunProgress::default());
         let started = clock.monotonic();
-        let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
-        let backup = client.backup(request(sources, description), progress.clone(), CancellationToken::new());
-        let Outcome { stats, problems, .. } =
-            watch(self.output, clock.clone(), shown, &progress, Box::pin(backup)).await?;
-        Ok(Backup { stats, problems, took: clock.monotonic() - started })
+        let shown = ProgressLabel { verb: "backing up", transfer_verb: "uploaded", bytes_total: None };
+        let backup =
+            client.back_up_named(backup_request(sources, description), progress.clone(), CancellationToken::new());
+        let BackupOutcome { stats, problems, .. } =
+            run_with_progress(self.output, clock.clone(), shown, &progress, Box::pin(backup)).await?;
+        Ok(DemoBackup { stats, problems, took: clock.monotonic() - started })
     }
 
     async fn restore(&self, client: &mut Client, target: &Path) -> Result<(repo::RestoreOutcome, Duration), CliError> {
@@ -255,42 +269,47 @@ impl Player {
             .cloned()
             .ok_or_else(|| CliError::internal("the new snapshots are missing from the list"))?;
         let clock = self.env.clock.clone();
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(RunProgress::default());
         let request = RestoreRequest {
             snapshot,
             path: None,
             target: target.into(),
             options: RestoreOptions::default(),
-            limits: JobLimits::default(),
+            limits: ResourceLimits::default(),
         };
         let started = clock.monotonic();
-        let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
+        let shown = ProgressLabel { verb: "restoring", transfer_verb: "fetched", bytes_total: None };
         let restore = client.restore(request, progress.clone(), CancellationToken::new());
-        let restored = watch(self.output, clock.clone(), shown, &progress, Box::pin(restore)).await?;
+        let restored = run_with_progress(self.output, clock.clone(), shown, &progress, Box::pin(restore)).await?;
         Ok((restored, clock.monotonic() - started))
     }
 
     async fn verify(&self, client: &mut Client) -> Result<repo::VerifyReport, CliError> {
         let snapshots = client.snapshots().await?;
         let clock = self.env.clock.clone();
-        let progress = Arc::new(Progress::default());
-        let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
-        let verification =
-            client.verify(&snapshots, ReadData::All, JobLimits::default(), progress.clone(), CancellationToken::new());
-        Ok(watch(self.output, clock, shown, &progress, Box::pin(verification)).await?)
+        let progress = Arc::new(RunProgress::default());
+        let shown = ProgressLabel { verb: "verifying", transfer_verb: "fetched", bytes_total: None };
+        let verification = client.verify(
+            &snapshots,
+            ReadData::All,
+            ResourceLimits::default(),
+            progress.clone(),
+            CancellationToken::new(),
+        );
+        Ok(run_with_progress(self.output, clock, shown, &progress, Box::pin(verification)).await?)
     }
 }
 
-fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
+fn backup_request(sources: &[PathBuf], description: &str) -> BackupRequest {
     BackupRequest {
         job: Default::default(),
         sources: sources.to_vec(),
-        rules: repo::Rules::default(),
+        rules: repo::BackupRules::default(),
         stream: None,
         host: "demo-client".into(),
         description: description.into(),
         tags: Vec::new(),
-        limits: JobLimits::default(),
+        limits: ResourceLimits::default(),
         retry_policy: actors_client::RetryPolicy::default(),
         overrides: Default::default(),
     }

@@ -4,46 +4,46 @@ use std::time::Duration;
 
 use node_host::human;
 use node_session::error::ErrorCode;
-use protocol::format::manifest::Stats;
-use repo::{Problems, RestoreOutcome, VerifyReport};
+use protocol::format::manifest::BackupStats;
+use repo::{FileProblems, RestoreOutcome, VerifyReport};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    compare::{Comparison, Names},
-    loss::Loss,
-    stage::Kept,
+    compare::{PathFindings, RestoreComparison},
+    loss::KilledOrchestrator,
+    stage::KeptCluster,
 };
 
-const WRONG: &str = "The demo failed at least one check; the report has the details.";
+const FAILURE_MESSAGE: &str = "The demo failed at least one check; the report has the details.";
 /// Names that the table shows.
 const SHOWN_MAX: usize = 10;
 
 /// One backup.
-pub struct Backup {
-    pub stats: Stats,
+pub struct DemoBackup {
+    pub stats: BackupStats,
     /// The files that it could not read.
-    pub problems: Problems,
+    pub problems: FileProblems,
     pub took: Duration,
 }
 
 /// Everything that was measured.
-pub struct Report {
+pub struct DemoResults {
     /// A description of the source.
     pub source: String,
     /// The first backup, during which an orchestrator was lost.
-    pub first: Backup,
+    pub first_backup: DemoBackup,
     /// The second, after a small change.
-    pub second: Backup,
+    pub second_backup: DemoBackup,
     /// The killed orchestrator.
-    pub loss: Option<Loss>,
+    pub killed: Option<KilledOrchestrator>,
     /// From the kill to the first answer of another orchestrator.
     pub failover: Option<Duration>,
     /// The orchestrator that the client ended with.
-    pub went_on_with: Option<String>,
+    pub last_orchestrator: Option<String>,
     pub restored: RestoreOutcome,
     pub restore_took: Duration,
-    pub comparison: Comparison,
+    pub comparison: RestoreComparison,
     /// The error message, if the spent token was refused.
     pub token_refusal: Option<String>,
     /// The result of verifying all stored data.
@@ -52,19 +52,19 @@ pub struct Report {
     pub bytes_via_orchestrators: u64,
 }
 
-impl Report {
-    fn identical(&self) -> bool {
+impl DemoResults {
+    fn is_identical(&self) -> bool {
         self.comparison.differences.count == 0 && self.comparison.entries > 0
     }
 
     fn bytes_stored(&self) -> u64 {
-        self.first.stats.bytes_stored + self.second.stats.bytes_stored
+        self.first_backup.stats.bytes_stored + self.second_backup.stats.bytes_stored
     }
 
     /// Whether all went as it should.
-    pub fn ok(&self) -> bool {
-        self.identical()
-            && self.loss.is_some()
+    pub fn has_passed(&self) -> bool {
+        self.is_identical()
+            && self.killed.is_some()
             && self.failover.is_some()
             && self.token_refusal.is_some()
             && self.verified.damages_count == 0
@@ -72,15 +72,15 @@ impl Report {
     }
 
     /// The JSON output.
-    pub fn json<'a>(&'a self, kept: Option<&'a Kept>) -> JsonReport<'a> {
-        let first = &self.first.stats;
-        let second = &self.second.stats;
-        JsonReport {
-            ok: self.ok(),
-            code: (!self.ok()).then_some(ErrorCode::Internal.as_str()),
-            message: (!self.ok()).then_some(WRONG),
-            identical: self.identical(),
-            orchestrator_killed: self.loss.is_some(),
+    pub fn json<'a>(&'a self, kept: Option<&'a KeptCluster>) -> DemoReport<'a> {
+        let first = &self.first_backup.stats;
+        let second = &self.second_backup.stats;
+        DemoReport {
+            ok: self.has_passed(),
+            code: (!self.has_passed()).then_some(ErrorCode::Internal.as_str()),
+            message: (!self.has_passed()).then_some(FAILURE_MESSAGE),
+            identical: self.is_identical(),
+            orchestrator_killed: self.killed.is_some(),
             token_reuse_refused: self.token_refusal.is_some(),
             files: second.files,
             directories: second.directories,
@@ -89,9 +89,9 @@ impl Report {
             bytes_stored: self.bytes_stored(),
             bytes_via_orchestrators: self.bytes_via_orchestrators,
             failover_ms: self.failover.map(|failover| failover.as_millis() as u64),
-            killed_after_bytes_stored: self.loss.as_ref().map(|loss| loss.bytes_stored),
-            first: backup_json(&self.first),
-            second: backup_json(&self.second),
+            killed_after_bytes_stored: self.killed.as_ref().map(|loss| loss.bytes_stored),
+            first: backup_json(&self.first_backup),
+            second: backup_json(&self.second_backup),
             restore_seconds: self.restore_took.as_secs_f64(),
             restore_problems: self.restored.problems.count,
             entries_compared: self.comparison.entries,
@@ -107,9 +107,9 @@ impl Report {
 
     /// The text output.
     pub fn table(&self) -> String {
-        let first = &self.first;
-        let second = &self.second;
-        let both = |name: &str, cell: fn(&Backup) -> String| vec![name.into(), cell(first), cell(second)];
+        let first = &self.first_backup;
+        let second = &self.second_backup;
+        let both = |name: &str, cell: fn(&DemoBackup) -> String| vec![name.into(), cell(first), cell(second)];
         let rows = [
             vec![String::new(), "first backup".into(), "after a change".into()],
             both("files", |backup| human::count(backup.stats.files)),
@@ -124,7 +124,7 @@ impl Report {
             both("unreadable files", |backup| human::count(backup.problems.count)),
         ];
         let mut text = format!("\n{}\n\n{}\n", self.source, human::columns(&rows, &[1, 2]));
-        text.push_str(&human::columns(&self.findings(), &[]));
+        text.push_str(&human::columns(&self.check_rows(), &[]));
         for (title, names) in
             [("Differences", &self.comparison.differences), ("Not compared", &self.comparison.excluded)]
         {
@@ -135,27 +135,27 @@ impl Report {
                 text.push_str(&format!("  {path}: {reason}\n"));
             }
         }
-        for problem in self.restored.problems.named.iter().take(SHOWN_MAX) {
+        for problem in self.restored.problems.listed.iter().take(SHOWN_MAX) {
             text.push_str(&format!("  not restored: {}: {}\n", problem.path, problem.reason));
         }
-        text.push_str(&format!("\n{}\n", if self.ok() { "All checks passed." } else { WRONG }));
+        text.push_str(&format!("\n{}\n", if self.has_passed() { "All checks passed." } else { FAILURE_MESSAGE }));
         text
     }
 
-    fn findings(&self) -> Vec<Vec<String>> {
-        let lost = match &self.loss {
+    fn check_rows(&self) -> Vec<Vec<String>> {
+        let lost = match &self.killed {
             Some(loss) => {
                 format!("{} at {}, after {} had been stored", loss.name, loss.address, human::bytes(loss.bytes_stored))
             }
             None => "none: the client was not connected at that moment".into(),
         };
-        let went_on = match (&self.failover, &self.went_on_with) {
+        let went_on = match (&self.failover, &self.last_orchestrator) {
             (Some(took), Some(name)) => format!("to {name} in {:.2} s", took.as_secs_f64()),
             _ => "not observed".into(),
         };
         let share = human::percent(self.bytes_via_orchestrators, self.bytes_stored());
         let comparison = &self.comparison;
-        let verdict = if self.identical() { "identical" } else { "NOT identical" };
+        let verdict = if self.is_identical() { "identical" } else { "NOT identical" };
         let damages = match self.verified.damages_count {
             0 => format!("no damage; {} read and decrypted", human::bytes(self.verified.bytes_read)),
             count => format!("{} DAMAGED", human::count(count)),
@@ -195,7 +195,7 @@ impl Report {
 
 /// The demo's JSON output. It sets `ok` itself, because a demo that fails a check still has measurements.
 #[derive(Serialize, JsonSchema)]
-pub struct JsonReport<'a> {
+pub struct DemoReport<'a> {
     ok: bool,
     code: Option<&'a str>,
     message: Option<&'a str>,
@@ -210,23 +210,23 @@ pub struct JsonReport<'a> {
     bytes_via_orchestrators: u64,
     failover_ms: Option<u64>,
     killed_after_bytes_stored: Option<u64>,
-    first: JsonBackup,
-    second: JsonBackup,
+    first: DemoBackupJson,
+    second: DemoBackupJson,
     restore_seconds: f64,
     restore_problems: u64,
     entries_compared: u64,
     bytes_compared: u64,
     differences: u64,
-    difference_list: Vec<JsonPath<'a>>,
+    difference_list: Vec<DemoPathJson<'a>>,
     excluded: u64,
-    excluded_list: Vec<JsonPath<'a>>,
+    excluded_list: Vec<DemoPathJson<'a>>,
     verify_damages: u64,
     #[serde(flatten)]
-    kept: Option<&'a Kept>,
+    kept: Option<&'a KeptCluster>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct JsonBackup {
+struct DemoBackupJson {
     files: u64,
     files_unchanged: u64,
     bytes_source: u64,
@@ -238,13 +238,13 @@ struct JsonBackup {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct JsonPath<'a> {
+struct DemoPathJson<'a> {
     path: &'a str,
     reason: &'a str,
 }
 
-fn backup_json(Backup { stats, problems, took }: &Backup) -> JsonBackup {
-    JsonBackup {
+fn backup_json(DemoBackup { stats, problems, took }: &DemoBackup) -> DemoBackupJson {
+    DemoBackupJson {
         files: stats.files,
         files_unchanged: stats.files_unchanged,
         bytes_source: stats.bytes_source,
@@ -256,6 +256,6 @@ fn backup_json(Backup { stats, problems, took }: &Backup) -> JsonBackup {
     }
 }
 
-fn paths_json(names: &Names) -> Vec<JsonPath<'_>> {
-    names.named.iter().map(|(path, reason)| JsonPath { path, reason }).collect()
+fn paths_json(names: &PathFindings) -> Vec<DemoPathJson<'_>> {
+    names.named.iter().map(|(path, reason)| DemoPathJson { path, reason }).collect()
 }

@@ -14,7 +14,7 @@ use env::{
 
 /// The number of files of each kind.
 #[derive(Debug, Clone, Copy)]
-pub struct Size {
+pub struct SampleTreeSize {
     /// Small files that read like text.
     pub documents: u32,
     /// Files of 4 MB that read like logs.
@@ -24,9 +24,9 @@ pub struct Size {
 }
 
 /// About 100 MB.
-pub const WHOLE: Size = Size { documents: 3000, logs: 8, media: 3 };
+pub const FULL_SIZE: SampleTreeSize = SampleTreeSize { documents: 3000, logs: 8, media: 3 };
 /// Used together with a directory that the user gave.
-pub const SMALL: Size = Size { documents: 24, logs: 0, media: 0 };
+pub const SMALL_SIZE: SampleTreeSize = SampleTreeSize { documents: 24, logs: 0, media: 0 };
 
 const LOG_BYTES: usize = 4 << 20;
 const MEDIA_BYTES: usize = 12 << 20;
@@ -35,71 +35,76 @@ const WORDS: &str = "backup chunk pack index tree snapshot commit lease epoch ti
     or but when then where who what how why the a an of to in on with by from is was will be not never always every";
 
 /// Makes the tree below `root`, which does not exist.
-pub fn make(files: &dyn Files, root: &Path, size: Size) -> io::Result<()> {
-    let maker = Maker { files };
-    maker.directory(root)?;
+pub fn create_tree(files: &dyn Files, root: &Path, size: SampleTreeSize) -> io::Result<()> {
+    let maker = SampleWriter { files };
+    maker.create_dir(root)?;
     for number in 0..size.documents {
         let directory = root.join(format!("documents/{:02}", number / 100));
         if number % 100 == 0 {
-            maker.directories(&directory)?;
+            maker.create_dir_all(&directory)?;
         }
         let len = 200 + (u64::from(number) * 7919 % 16_000) as usize;
         let mode = [0o644, 0o600, 0o640, 0o444][number as usize % 4];
-        maker.file(&directory.join(format!("document-{number:04}.txt")), &prose(number, len), mode, number)?;
+        maker.create_file(&directory.join(format!("document-{number:04}.txt")), &prose(number, len), mode, number)?;
     }
     if size.logs > 0 {
-        maker.directories(&root.join("logs"))?;
+        maker.create_dir_all(&root.join("logs"))?;
     }
     for number in 0..size.logs {
-        maker.file(&root.join(format!("logs/service-{number}.log")), &log(number), 0o640, number)?;
+        maker.create_file(&root.join(format!("logs/service-{number}.log")), &log_lines(number), 0o640, number)?;
     }
     if size.media > 0 {
-        maker.directories(&root.join("media"))?;
+        maker.create_dir_all(&root.join("media"))?;
     }
     for number in 0..size.media {
-        maker.file(&root.join(format!("media/film-{number}.bin")), &noise(number, MEDIA_BYTES), 0o644, number)?;
+        maker.create_file(
+            &root.join(format!("media/film-{number}.bin")),
+            &noise(number, MEDIA_BYTES),
+            0o644,
+            number,
+        )?;
     }
     if size.media > 0 {
         // Nearly a copy: what deduplication is for.
         let mut cut = noise(0, MEDIA_BYTES);
         cut.splice(5_000_000..5_000_000, *b"a few bytes more in the middle");
-        maker.file(&root.join("media/film-0 (cut).bin"), &cut, 0o644, 1)?;
+        maker.create_file(&root.join("media/film-0 (cut).bin"), &cut, 0o644, 1)?;
     }
-    maker.oddities(&root.join("odd"))
+    maker.create_oddities(&root.join("odd"))
 }
 
 /// A small change: one file longer, one gone, one new, one with another mode, one
 /// with another name.
-pub fn change(files: &dyn Files, root: &Path) -> io::Result<()> {
-    let maker = Maker { files };
+pub fn change_tree(files: &dyn Files, root: &Path) -> io::Result<()> {
+    let maker = SampleWriter { files };
     let document = |number: u32| root.join(format!("documents/00/document-{number:04}.txt"));
     let mut longer = prose(1, 5000);
     longer.extend_from_slice(b"\nOne line more.\n");
     maker.remove(&document(1))?;
-    maker.file(&document(1), &longer, 0o644, 90)?;
+    maker.create_file(&document(1), &longer, 0o644, 90)?;
     maker.remove(&document(2))?;
-    maker.file(&root.join("documents/00/new.txt"), &prose(77_777, 9000), 0o644, 91)?;
-    maker.attributes(&document(3), Kind::File, 0o755, 3)?;
-    maker.link(&document(4), &root.join("documents/00/renamed.txt"))?;
+    maker.create_file(&root.join("documents/00/new.txt"), &prose(77_777, 9000), 0o644, 91)?;
+    maker.set_mode_and_age(&document(3), Kind::File, 0o755, 3)?;
+    maker.hard_link(&document(4), &root.join("documents/00/renamed.txt"))?;
     maker.remove(&document(4))
 }
 
-struct Maker<'a> {
+struct SampleWriter<'a> {
     files: &'a dyn Files,
 }
 
-impl Maker<'_> {
+impl SampleWriter<'_> {
     /// Creates names, file types, modes and times that backup programs often get wrong.
-    fn oddities(&self, root: &Path) -> io::Result<()> {
-        self.directory(root)?;
-        self.file(&root.join("empty"), b"", 0o644, 5)?;
-        self.file(&root.join("one byte"), b"x", 0o644, 6)?;
-        self.file(&root.join("set-user-id"), b"#!/bin/sh\n", 0o4755, 7)?;
-        self.file(&root.join("owner only reads"), b"secret\n", 0o400, 8)?;
-        self.file(&root.join("from before 1970"), b"old\n", 0o644, 9)?;
-        self.times(&root.join("from before 1970"), FileTime { secs: -86_400, nanos: 1 })?;
-        self.file(&root.join("far future"), b"new\n", 0o644, 9)?;
-        self.times(&root.join("far future"), FileTime { secs: 4_102_444_800, nanos: 999_999_999 })?;
+    fn create_oddities(&self, root: &Path) -> io::Result<()> {
+        self.create_dir(root)?;
+        self.create_file(&root.join("empty"), b"", 0o644, 5)?;
+        self.create_file(&root.join("one byte"), b"x", 0o644, 6)?;
+        self.create_file(&root.join("set-user-id"), b"#!/bin/sh\n", 0o4755, 7)?;
+        self.create_file(&root.join("owner only reads"), b"secret\n", 0o400, 8)?;
+        self.create_file(&root.join("from before 1970"), b"old\n", 0o644, 9)?;
+        self.set_mtime(&root.join("from before 1970"), FileTime { secs: -86_400, nanos: 1 })?;
+        self.create_file(&root.join("far future"), b"new\n", 0o644, 9)?;
+        self.set_mtime(&root.join("far future"), FileTime { secs: 4_102_444_800, nanos: 999_999_999 })?;
         for name in [
             &b"caf\xe9 in Latin-1"[..],
             b"\xff\xfe",
@@ -109,9 +114,9 @@ impl Maker<'_> {
             b"-rf",
             b"...",
         ] {
-            self.file(&root.join(OsStr::from_bytes(name)), name, 0o644, 10)?;
+            self.create_file(&root.join(OsStr::from_bytes(name)), name, 0o644, 10)?;
         }
-        self.file(&root.join(OsString::from("n".repeat(255))), b"a long name\n", 0o644, 11)?;
+        self.create_file(&root.join(OsString::from("n".repeat(255))), b"a long name\n", 0o644, 11)?;
         let links: [(&str, &[u8]); 4] = [
             ("relative", b"empty"),
             ("dangling", b"nowhere/at all"),
@@ -122,60 +127,60 @@ impl Maker<'_> {
             let link = self.files.directory(root)?.symlink(Name::new(name)?, OsStr::from_bytes(target))?;
             link.set_attributes(&attributes(Kind::Symlink, 0o777, 12))?;
         }
-        self.directory(&root.join("links"))?;
-        self.file(&root.join("first name"), &prose(500, 20_000), 0o644, 13)?;
-        self.link(&root.join("first name"), &root.join("second name"))?;
-        self.link(&root.join("first name"), &root.join("links/third name"))?;
+        self.create_dir(&root.join("links"))?;
+        self.create_file(&root.join("first name"), &prose(500, 20_000), 0o644, 13)?;
+        self.hard_link(&root.join("first name"), &root.join("second name"))?;
+        self.hard_link(&root.join("first name"), &root.join("links/third name"))?;
         let mut deep = root.join("deep");
         for _ in 0..30 {
-            self.directory(&deep)?;
+            self.create_dir(&deep)?;
             deep.push("er");
         }
-        self.file(&deep.with_file_name("bottom"), b"down here\n", 0o644, 14)?;
+        self.create_file(&deep.with_file_name("bottom"), b"down here\n", 0o644, 14)?;
         for (name, mode) in [("empty directory", 0o755), ("shared", 0o1777), ("group's", 0o2750), ("private", 0o700)] {
-            self.directory(&root.join(name))?;
-            self.attributes(&root.join(name), Kind::Directory, mode, 15)?;
+            self.create_dir(&root.join(name))?;
+            self.set_mode_and_age(&root.join(name), Kind::Directory, mode, 15)?;
         }
-        self.attributes(&root.join("links"), Kind::Directory, 0o755, 16)
+        self.set_mode_and_age(&root.join("links"), Kind::Directory, 0o755, 16)
     }
 
-    fn directory(&self, path: &Path) -> io::Result<()> {
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
         let (above, name) = self.files.open_parent(path)?;
         above.create_dir(name).map(drop)
     }
 
     /// Creates a directory and its missing parents.
-    fn directories(&self, path: &Path) -> io::Result<()> {
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         if let Some(above) = path.parent()
             && self.files.directory(path).is_err()
         {
-            self.directories(above)?;
-            self.directory(path)?;
+            self.create_dir_all(above)?;
+            self.create_dir(path)?;
         }
         Ok(())
     }
 
-    fn file(&self, path: &Path, bytes: &[u8], mode: u32, age: u32) -> io::Result<()> {
+    fn create_file(&self, path: &Path, bytes: &[u8], mode: u32, age: u32) -> io::Result<()> {
         let (directory, name) = self.files.open_parent(path)?;
         let mut file = directory.create_file(name)?;
         file.write_at(0, bytes)?;
         file.finish(bytes.len() as u64, &attributes(Kind::File, mode, age))
     }
 
-    fn attributes(&self, path: &Path, kind: Kind, mode: u32, age: u32) -> io::Result<()> {
-        self.settle(path, &attributes(kind, mode, age))
+    fn set_mode_and_age(&self, path: &Path, kind: Kind, mode: u32, age: u32) -> io::Result<()> {
+        self.set_attributes(path, &attributes(kind, mode, age))
     }
 
-    fn times(&self, path: &Path, mtime: FileTime) -> io::Result<()> {
-        self.settle(path, &Attributes { mtime, ..attributes(Kind::File, 0o644, 0) })
+    fn set_mtime(&self, path: &Path, mtime: FileTime) -> io::Result<()> {
+        self.set_attributes(path, &Attributes { mtime, ..attributes(Kind::File, 0o644, 0) })
     }
 
-    fn settle(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {
+    fn set_attributes(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {
         let (directory, name) = self.files.open_parent(path)?;
         directory.open_handle(name)?.set_attributes(attributes)
     }
 
-    fn link(&self, existing: &Path, path: &Path) -> io::Result<()> {
+    fn hard_link(&self, existing: &Path, path: &Path) -> io::Result<()> {
         let (from, existing) = self.files.open_parent(existing)?;
         let (directory, name) = self.files.open_parent(path)?;
         directory.hard_link(name, &*from.open_handle(existing)?)
@@ -219,7 +224,7 @@ fn prose(number: u32, len: usize) -> Vec<u8> {
 }
 
 /// Lines that resemble each other.
-fn log(number: u32) -> Vec<u8> {
+fn log_lines(number: u32) -> Vec<u8> {
     let mut text = Vec::with_capacity(LOG_BYTES + 128);
     for (line, choice) in noise(number ^ 0x3000_0000, LOG_BYTES / 32).chunks(2).enumerate() {
         if text.len() >= LOG_BYTES {

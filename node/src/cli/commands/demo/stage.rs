@@ -7,21 +7,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors_operator::Candidate;
+use actors_operator::AdoptionCandidate;
 use env::Disk as _;
 use node_host::DataDir;
 use node_session::{
-    child::{Process, address},
+    child::{ChildNode, parse_address},
     error::CliError,
-    terminal::output::say,
+    terminal::output::print_stderr,
 };
 use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    Args,
-    storage::{StorageAccess, random, storage},
+    DemoArgs,
+    storage::{DemoStorage, demo_storage, random_hex},
 };
 
 /// Orchestrators: the fewest that survive the loss of one.
@@ -30,30 +30,30 @@ const ORCHESTRATORS: [&str; 3] = ["a", "b", "c"];
 const BUCKET: &str = "demo";
 
 /// The demo's directory and processes.
-pub struct Stage {
-    work: PathBuf,
+pub struct DemoCluster {
+    work_dir: PathBuf,
     /// Whether the demo created the directory. If not, cleanup only empties it.
-    made: bool,
+    has_created_dir: bool,
     disk: DataDir,
     keep: bool,
-    orchestrators: Vec<Orchestrator>,
-    storage: Option<Process>,
-    agents: Vec<Process>,
+    orchestrators: Vec<DemoOrchestrator>,
+    storage: Option<ChildNode>,
+    agents: Vec<ChildNode>,
     /// The S3 that is used instead of a storage of the demo's own.
-    elsewhere: Option<StorageAccess>,
+    external_storage: Option<DemoStorage>,
     /// Whether something was stored there.
-    stored: bool,
+    has_stored: bool,
 }
 
-struct Orchestrator {
-    process: Process,
+struct DemoOrchestrator {
+    process: ChildNode,
     address: SocketAddr,
-    lost: bool,
+    is_killed: bool,
 }
 
 /// The cluster that `--keep` leaves running.
 #[derive(Serialize, JsonSchema)]
-pub struct Kept {
+pub struct KeptCluster {
     work_dir: PathBuf,
     home: PathBuf,
     data_dir: PathBuf,
@@ -63,7 +63,7 @@ pub struct Kept {
     pids: Vec<u32>,
 }
 
-impl Kept {
+impl KeptCluster {
     /// Explains how to use the cluster and how to stop it.
     pub fn text(&self) -> String {
         let home = self.home.display();
@@ -89,12 +89,12 @@ impl Kept {
     }
 }
 
-impl Stage {
+impl DemoCluster {
     /// Makes the directory.
-    pub async fn open(args: &Args) -> Result<Self, CliError> {
-        let elsewhere = StorageAccess::named(&args.storage).await?;
+    pub async fn open(args: &DemoArgs) -> Result<Self, CliError> {
+        let elsewhere = DemoStorage::from_args(&args.storage).await?;
         let (work, made) = match &args.work_dir {
-            Some(path) => given(path)?,
+            Some(path) => prepare_work_dir(path)?,
             None => {
                 let made = tempfile::Builder::new().prefix("nuthatch-demo-").tempdir();
                 let made = made.map_err(|error| CliError::file("work in", &std::env::temp_dir(), &error))?;
@@ -110,140 +110,146 @@ impl Stage {
         }
         let disk = DataDir::open(&work).map_err(|error| CliError::file("work in", &work, &error))?;
         Ok(Self {
-            work,
-            made,
+            work_dir: work,
+            has_created_dir: made,
             disk,
             keep: args.keep,
             orchestrators: Vec::new(),
             storage: None,
             agents: Vec::new(),
-            elsewhere,
-            stored: false,
+            external_storage: elsewhere,
+            has_stored: false,
         })
     }
 
     /// A place in the demo's directory.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.work.join(name)
+        self.work_dir.join(name)
     }
 
     /// Starts the orchestrators.
-    pub async fn start_orchestrators(&mut self) -> Result<Vec<Candidate>, CliError> {
+    pub async fn start_orchestrators(&mut self) -> Result<Vec<AdoptionCandidate>, CliError> {
         let mut candidates = Vec::new();
         for name in ORCHESTRATORS {
             let file = format!("orchestrator-{name}");
             let config = |listen: &str| {
-                format!("data_dir = {}\nroles = [\"orchestrator\"]\nlisten = \"{listen}\"\n", quoted(&self.path(&file)))
+                format!(
+                    "data_dir = {}\nroles = [\"orchestrator\"]\nlisten = \"{listen}\"\n",
+                    toml_string(&self.path(&file))
+                )
             };
             let path = self.write(&format!("{file}.toml"), &config("127.0.0.1:0"))?;
-            let (process, [listens, code]) = Process::start(name, &path, self.keep, ["listening on ", "code "]).await?;
+            let (process, [listens, code]) =
+                ChildNode::start(name, &path, self.keep, ["listening on ", "code "]).await?;
             let code = code.parse().map_err(|error| CliError::internal(format!("orchestrator {name}: {error}")))?;
             // Pin the port, so that a restart keeps the address.
             self.write(&format!("{file}.toml"), &config(&listens))?;
-            candidates.push(Candidate { name: name.into(), address: listens.clone(), code });
-            self.orchestrators.push(Orchestrator { process, address: address(&listens)?, lost: false });
+            candidates.push(AdoptionCandidate { name: name.into(), address: listens.clone(), code });
+            self.orchestrators.push(DemoOrchestrator { process, address: parse_address(&listens)?, is_killed: false });
         }
         Ok(candidates)
     }
 
     /// The S3 that is used instead of a storage of the demo's own, if one is.
-    pub fn elsewhere(&self) -> Option<&Storage> {
-        self.elsewhere.as_ref().map(|access| &access.storage)
+    pub fn external_storage(&self) -> Option<&Storage> {
+        self.external_storage.as_ref().map(|access| &access.storage)
     }
 
     /// Records that the storage needs cleaning up.
-    pub fn stores(&mut self) {
-        self.stored = true;
+    pub fn mark_stored(&mut self) {
+        self.has_stored = true;
     }
 
     /// Starts the storage, if it is not elsewhere.
-    pub async fn start_storage(&mut self) -> Result<StorageAccess, CliError> {
-        if let Some(elsewhere) = &self.elsewhere {
+    pub async fn start_storage(&mut self) -> Result<DemoStorage, CliError> {
+        if let Some(elsewhere) = &self.external_storage {
             return Ok(elsewhere.clone());
         }
-        let credential = StorageCredential::new(random(20), random(40));
+        let credential = StorageCredential::new(random_hex(20), random_hex(40));
         let access = self.write("access-key", &credential.access_key)?;
         let secret = self.write("secret-key", &credential.secret_key)?;
         let config = |listen: &str| {
             format!(
                 "data_dir = {}\nroles = [\"storage\"]\n[storage]\nlisten = \"{listen}\"\nbucket = \"{BUCKET}\"\naccess_key_file = {}\nsecret_key_file = {}\n",
-                quoted(&self.path("storage")),
-                quoted(&access),
-                quoted(&secret),
+                toml_string(&self.path("storage")),
+                toml_string(&access),
+                toml_string(&secret),
             )
         };
         let path = self.write("storage.toml", &config("127.0.0.1:0"))?;
-        let (process, [endpoint]) = Process::start("storage", &path, self.keep, ["serving "]).await?;
+        let (process, [endpoint]) = ChildNode::start("storage", &path, self.keep, ["serving "]).await?;
         // Pin the port, so that a restart keeps the address.
         self.write("storage.toml", &config(endpoint.trim_start_matches("http://")))?;
         self.storage = Some(process);
-        Ok(StorageAccess { storage: storage(endpoint, BUCKET, "repository".into()), credential })
+        Ok(DemoStorage { storage: demo_storage(endpoint, BUCKET, "repository".into()), credential })
     }
 
     /// Starts the agent of the client that is enrolled in `data_dir`.
     pub async fn start_agent(&mut self, name: &str, data_dir: &Path) -> Result<(), CliError> {
-        let config = format!("data_dir = {}\nroles = [\"client\"]\n", quoted(data_dir));
+        let config = format!("data_dir = {}\nroles = [\"client\"]\n", toml_string(data_dir));
         let path = self.write(&format!("agent-{name}.toml"), &config)?;
-        self.agents.push(Process::start(name, &path, self.keep, ["client "]).await?.0);
+        self.agents.push(ChildNode::start(name, &path, self.keep, ["client "]).await?.0);
         Ok(())
     }
 
     /// Kills the orchestrator of this name, as a power cut would. Returns its name
     /// and address; None if there is none, or it is gone already.
     pub fn kill_orchestrator(&mut self, name: &str) -> Result<Option<(String, SocketAddr)>, CliError> {
-        let Some(orchestrator) =
-            self.orchestrators.iter_mut().find(|orchestrator| orchestrator.process.name == name && !orchestrator.lost)
+        let Some(orchestrator) = self
+            .orchestrators
+            .iter_mut()
+            .find(|orchestrator| orchestrator.process.name == name && !orchestrator.is_killed)
         else {
             return Ok(None);
         };
         orchestrator.process.kill()?;
-        orchestrator.lost = true;
+        orchestrator.is_killed = true;
         Ok(Some((orchestrator.process.name.clone(), orchestrator.address)))
     }
 
     /// Stops and removes everything. With `keep`, restarts the killed orchestrator and describes the cluster instead.
-    pub async fn end(mut self, keep: bool) -> Result<Option<Kept>, CliError> {
+    pub async fn end(mut self, keep: bool) -> Result<Option<KeptCluster>, CliError> {
         if keep {
-            return self.leave().await.map(Some);
+            return self.leave_running().await.map(Some);
         }
         let orchestrators = self.orchestrators.iter_mut().map(|orchestrator| &mut orchestrator.process);
         for process in self.agents.iter_mut().chain(orchestrators).chain(&mut self.storage) {
-            process.end().await;
+            process.kill_and_wait().await;
         }
-        if self.stored
-            && let Some(elsewhere) = &self.elsewhere
+        if self.has_stored
+            && let Some(elsewhere) = &self.external_storage
             && let Err(trouble) = elsewhere.clear().await
         {
-            say(&format!("Note: {trouble}"));
+            print_stderr(&format!("Note: {trouble}"));
         }
-        let removed = remove(&self.work, self.made);
+        let removed = remove_tree(&self.work_dir, self.has_created_dir);
         removed.map_err(|error| {
-            CliError::file("remove", &self.work, &error)
+            CliError::file("remove", &self.work_dir, &error)
                 .hint("Nothing uses it any more, so you can remove it yourself.")
         })?;
         Ok(None)
     }
 
     /// Restarts the killed orchestrator, and describes the cluster that stays running.
-    async fn leave(&mut self) -> Result<Kept, CliError> {
-        for orchestrator in self.orchestrators.iter_mut().filter(|orchestrator| orchestrator.lost) {
-            orchestrator.process.end().await;
+    async fn leave_running(&mut self) -> Result<KeptCluster, CliError> {
+        for orchestrator in self.orchestrators.iter_mut().filter(|orchestrator| orchestrator.is_killed) {
+            orchestrator.process.kill_and_wait().await;
             orchestrator.process.restart().await?;
         }
         let processes = self.orchestrators.iter().map(|orchestrator| &orchestrator.process).chain(&self.storage);
-        let objects = match &self.elsewhere {
-            Some(StorageAccess { storage, .. }) => {
+        let objects = match &self.external_storage {
+            Some(DemoStorage { storage, .. }) => {
                 format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
             }
             None => self.path("storage/objects").display().to_string(),
         };
-        Ok(Kept {
-            work_dir: self.work.clone(),
+        Ok(KeptCluster {
+            work_dir: self.work_dir.clone(),
             home: self.path("home"),
             data_dir: self.path("client"),
             restored: self.path("restored"),
             objects,
-            pids: processes.filter_map(Process::id).collect(),
+            pids: processes.filter_map(ChildNode::id).collect(),
         })
     }
 
@@ -255,7 +261,7 @@ impl Stage {
 }
 
 /// Creates the user's working directory, or checks that it is empty. Also returns whether it was created.
-fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
+fn prepare_work_dir(path: &Path) -> Result<(PathBuf, bool), CliError> {
     match fs::read_dir(path) {
         Ok(mut entries) => match entries.next() {
             None => Ok((path.to_path_buf(), false)),
@@ -275,18 +281,18 @@ fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
 }
 
 /// Quotes a path for TOML, which accepts JSON strings.
-fn quoted(path: &Path) -> String {
+fn toml_string(path: &Path) -> String {
     serde_json::Value::from(path.to_string_lossy()).to_string()
 }
 
 /// Removes what is in `path`, and `path` itself if `removes_itself`. Directories that
 /// were restored without the right to write in them get it back first.
-fn remove(path: &Path, removes_itself: bool) -> io::Result<()> {
+fn remove_tree(path: &Path, removes_itself: bool) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
             fs::set_permissions(entry.path(), fs::Permissions::from_mode(0o700))?;
-            remove(&entry.path(), true)?;
+            remove_tree(&entry.path(), true)?;
         } else {
             fs::remove_file(entry.path())?;
         }

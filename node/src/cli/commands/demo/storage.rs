@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use data_encoding::HEXLOWER;
 use env::{Rng, Storages as _, store::StoreError};
 use node_host::OsRandom;
-use node_s3::client::{Bucket, S3Storages};
+use node_s3::client::{BucketAddress, S3Storages};
 use node_session::{
     error::CliError,
     storage::{
@@ -17,7 +17,7 @@ use protocol::record::{Storage, StorageCredential};
 
 /// The options for an S3 server. The demo stores below a fresh prefix, and deletes that if the credential allows it.
 #[derive(Debug, clap::Args)]
-pub struct StorageArgs {
+pub struct DemoStorageArgs {
     /// Use this S3 server instead of the built-in storage. The address is as for `storage add --endpoint`.
     #[arg(long, value_name = "URL")]
     s3: Option<String>,
@@ -42,15 +42,15 @@ pub struct StorageArgs {
 
 /// The demo's storage and its credential.
 #[derive(Clone)]
-pub struct StorageAccess {
+pub struct DemoStorage {
     pub storage: Storage,
     /// Its credential.
     pub credential: StorageCredential,
 }
 
-impl StorageAccess {
+impl DemoStorage {
     /// A fresh prefix on the server of `--s3`, if that is given.
-    pub async fn named(args: &StorageArgs) -> Result<Option<Self>, CliError> {
+    pub async fn from_args(args: &DemoStorageArgs) -> Result<Option<Self>, CliError> {
         let Some(address) = &args.s3 else { return Ok(None) };
         let options = BucketArgs {
             bucket: args.bucket.clone(),
@@ -62,7 +62,7 @@ impl StorageAccess {
             allow_http: args.allow_http,
         };
         let (mut storage, credential) = read_location(address, &options, "demo").await?;
-        storage.prefix = format!("{}/nuthatch-demo-{}", storage.prefix, random(16)).trim_start_matches('/').into();
+        storage.prefix = format!("{}/nuthatch-demo-{}", storage.prefix, random_hex(16)).trim_start_matches('/').into();
         Ok(Some(Self { storage, credential }))
     }
 
@@ -85,11 +85,11 @@ impl StorageAccess {
 }
 
 /// A storage of the demo.
-pub fn storage(endpoint: String, bucket: &str, prefix: String) -> Storage {
-    Bucket { endpoint, name: bucket.into(), prefix, virtual_host: false }.storage("demo")
+pub fn demo_storage(endpoint: String, bucket: &str, prefix: String) -> Storage {
+    BucketAddress { endpoint, name: bucket.into(), prefix, virtual_host: false }.into_storage("demo")
 }
 
 /// Up to 64 random hexadecimal digits.
-pub fn random(len: usize) -> String {
+pub fn random_hex(len: usize) -> String {
     HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<32>())[..len].to_owned()
 }

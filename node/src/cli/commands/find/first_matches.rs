@@ -6,10 +6,10 @@ use std::{pin::pin, time::Duration};
 
 use actors_client::{
     snapshots,
-    snapshots::{Catalog, SearchResults},
+    snapshots::{SearchResults, SnapshotCatalog},
 };
 use node_host::{human, text::safe_path};
-use node_session::terminal::output::Output;
+use node_session::terminal::output::CommandOutput;
 use protocol::{format::tree::Entry, ids::SnapshotId, path::Path};
 use repo::{CancellationToken, NamePattern, RepoError};
 use tokio::sync::mpsc;
@@ -21,11 +21,11 @@ const SHOWN_MAX: usize = 20;
 
 /// Searches the snapshots. If that takes longer than `QUIET_TIME`, it prints the first matches while it runs.
 pub async fn find(
-    catalog: &Catalog,
+    catalog: &SnapshotCatalog,
     pattern: NamePattern,
     under: &Path,
     limit: usize,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<SearchResults, RepoError> {
     let (sender, mut matches) = mpsc::channel(SHOWN_MAX);
     let mut on_match = |snapshot: SnapshotId, path: &Path, _: &Entry| {

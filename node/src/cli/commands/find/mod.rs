@@ -6,25 +6,25 @@ pub(super) mod report;
 use actors_client::{snapshots, snapshots::SearchResults};
 use node_host::{human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::{paths, patterns},
     reader::{ReadArgs, ReaderSession},
     render::json_lines::json_line,
     terminal::{
         json_help,
-        output::{Output, line},
+        output::{CommandOutput, print_line},
     },
 };
 use protocol::{
     path::{Path, PathBuf},
     system::System,
 };
-use repo::{CancellationToken, FoundPath, NamePattern, Version};
+use repo::{CancellationToken, FoundPath, NamePattern, PathVersion};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::report::{Searched, VersionInfo};
-use super::snapshot::describe::kind;
+use self::report::{SearchExtent, VersionInfo};
+use super::snapshot::describe::kind_name_and_letter;
 
 /// The number of paths that a search holds in memory without `--limit`. Each takes about 500 bytes.
 const PATHS_MAX: usize = 1_000_000;
@@ -42,7 +42,7 @@ const PATHS_MAX: usize = 1_000_000;
 #[command(after_long_help = help())]
 #[allow(rustdoc::broken_intra_doc_links, reason = "the help text shows a glob in brackets")]
 #[command(mut_arg("with_sources", |arg| arg.visible_alias("path")))]
-pub struct Args {
+pub struct FindArgs {
     /// A part of a name, or a glob. Quote a glob, so that the shell does not expand it.
     pattern: String,
     /// More plain words. A path must then contain all the words, and its last name at least one.
@@ -65,7 +65,7 @@ pub struct Args {
 }
 
 fn help() -> String {
-    let help = json_help::with_keys::<Match>(
+    let help = json_help::with_keys::<FindMatch>(
         "\
 Examples:
   nuthatch find invoice
@@ -76,27 +76,27 @@ Examples:
 With --json, each version is one object on its own line. `snapshot` is the
 one to restore from, and `snapshots` lists all that have this version.",
     );
-    json_help::with_keys::<Report>(&format!("{help}\n\nThe last line has the totals:"))
+    json_help::with_keys::<FindReport>(&format!("{help}\n\nThe last line has the totals:"))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Match {
+struct FindMatch {
     path: String,
     #[serde(flatten)]
     version: VersionInfo,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct FindReport {
     paths: usize,
     versions: usize,
     truncated: bool,
     #[serde(flatten)]
-    searched: Searched,
+    searched: SearchExtent,
 }
 
 /// Runs `find`.
-pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(mut args: FindArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     args.ignore_case |= cfg!(windows);
     let pattern = if args.more_words.is_empty() {
         NamePattern::parse(&resolve_dots(&patterns::with_slashes(&args.pattern, System::CURRENT))?, args.ignore_case)
@@ -115,11 +115,11 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
 
 async fn find(
     session: &ReaderSession,
-    args: &Args,
+    args: &FindArgs,
     pattern: NamePattern,
     under: &Path,
-    output: Output,
-) -> Result<Exit, CliError> {
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     session.list(Some(under)).await?;
     let limit = args.limit.map_or(PATHS_MAX, |limit| limit as usize);
     let results = first_matches::find(&session.catalog, pattern, under, limit, output).await?;
@@ -132,9 +132,9 @@ async fn find(
 
     print_matches(&results, args.long, output);
     let versions = results.paths.iter().map(|path| path.versions.len()).sum();
-    let searched = Searched::new(&results);
-    output.object(Report { paths: results.paths.len(), versions, truncated: results.is_truncated, searched });
-    output.status(&summary(session, &results, versions, args));
+    let searched = SearchExtent::new(&results);
+    output.object(FindReport { paths: results.paths.len(), versions, truncated: results.is_truncated, searched });
+    output.status(&summary_text(session, &results, versions, args));
     if lacks_directory {
         output.note(&format!("Note: {} is not in any of these snapshots.", safe_path(under)));
     }
@@ -144,7 +144,7 @@ async fn find(
     }
     output.note(&format!("Note: more paths match. Narrow the search, or raise --limit above {limit}."));
     // A result that the user's own --limit has cut is complete, but one that the default limit has cut is not.
-    Ok(if args.limit.is_some() { exit } else { Exit::FileErrors })
+    Ok(if args.limit.is_some() { exit } else { CommandExit::FileErrors })
 }
 
 /// Makes a pattern absolute if it starts with `./` or `../`.
@@ -160,25 +160,25 @@ fn resolve_dots(pattern: &str) -> Result<String, CliError> {
     Ok(format!("{}/{rest}", repo::escape_pattern(base.to_string_lossy().trim_end_matches('/'))))
 }
 
-fn print_matches(results: &SearchResults, long: bool, output: Output) {
-    let mut table = Table { long, time_width: 0 };
+fn print_matches(results: &SearchResults, long: bool, output: CommandOutput) {
+    let mut table = MatchTable { is_long: long, time_width: 0 };
     let needs_header = !output.is_json() && !results.paths.is_empty();
     if needs_header && let Some(first) = results.listing.first() {
         // The abbreviation of the time zone may be one letter longer in summer.
         table.time_width = human::time(first.record.taken_at()).len() + 1;
         let main = ["SNAPSHOT", "LAST BACKUP", "SNAPSHOTS", "SIZE", "PATH"];
         let details = ["MODE", "UID", "GID", "MODIFIED"];
-        line(&table.row(main.map(String::from), details.map(String::from)));
+        print_line(&table.row(main.map(String::from), details.map(String::from)));
     }
     for path in &results.paths {
         for version in &path.versions {
             let is_written = if output.is_json() {
-                json_line(Match {
+                json_line(FindMatch {
                     path: path.path.to_string_lossy().into_owned(),
                     version: VersionInfo::new(results, version),
                 })
             } else {
-                line(&table.version(results, path, version))
+                print_line(&table.version_row(results, path, version))
             };
             if !is_written {
                 return;
@@ -188,14 +188,14 @@ fn print_matches(results: &SearchResults, long: bool, output: Output) {
 }
 
 /// Columns of fixed width, so that a million rows need not be formatted before the first is printed.
-struct Table {
-    long: bool,
+struct MatchTable {
+    is_long: bool,
     time_width: usize,
 }
 
-impl Table {
-    fn version(&self, results: &SearchResults, path: &FoundPath, version: &Version) -> String {
-        let source = results.source_of(version);
+impl MatchTable {
+    fn version_row(&self, results: &SearchResults, path: &FoundPath, version: &PathVersion) -> String {
+        let source = results.snapshot_to_restore(version);
         let attributes = &version.entry.attributes;
         let main = [
             source.map(|snapshot| snapshot.record.id.short()).unwrap_or_default(),
@@ -205,23 +205,23 @@ impl Table {
             report::path_text(results, &path.path, version),
         ];
         let details = || {
-            let mode = format!("{}{:04o}", kind(&version.entry.what).1, attributes.mode);
+            let mode = format!("{}{:04o}", kind_name_and_letter(&version.entry.what).1, attributes.mode);
             [mode, attributes.uid.to_string(), attributes.gid.to_string(), human::file_time(attributes.mtime)]
         };
-        self.row(main, if self.long { details() } else { Default::default() })
+        self.row(main, if self.is_long { details() } else { Default::default() })
     }
 
     fn row(&self, [id, time, count, size, path]: [String; 5], [mode, uid, gid, modified]: [String; 4]) -> String {
         let width = self.time_width;
         let details =
-            if self.long { format!("{mode:<5} {uid:>5} {gid:>5}  {modified:<width$} ") } else { String::new() };
+            if self.is_long { format!("{mode:<5} {uid:>5} {gid:>5}  {modified:<width$} ") } else { String::new() };
         format!("{id:<8}  {time:<width$} {count:>9} {size:>10}  {details}{path}")
     }
 }
 
-fn summary(session: &ReaderSession, results: &SearchResults, versions: usize, args: &Args) -> String {
+fn summary_text(session: &ReaderSession, results: &SearchResults, versions: usize, args: &FindArgs) -> String {
     let snapshots = human::counted(results.listing.len() as u64, "snapshot");
-    let Some((path, version)) = report::example(results, session) else {
+    let Some((path, version)) = report::example_version(results, session) else {
         if !args.more_words.is_empty() {
             return format!("No path in {snapshots} has all of the words {:?}. Put a glob in quotes.", args.pattern);
         }

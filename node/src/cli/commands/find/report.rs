@@ -1,25 +1,25 @@
 //! The parts of their output that `find` and `versions` have in common.
 
 use actors_client::snapshots::SearchResults;
-use control::snapshots::{Loss, NoMatch, SnapshotFilter};
+use control::snapshots::{DataLoss, NoMatch, SnapshotFilter};
 use node_host::{
     human,
-    text::{listed_path, safe, safe_path},
+    text::{escape_controls, listed_path, safe_path},
 };
 use node_session::{
-    advice::Word,
+    advice::ShellWord,
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     reader::{ReadArgs, ReaderSession},
-    selection::no_match_of,
-    terminal::output::Output,
+    selection::no_match_error,
+    terminal::output::CommandOutput,
 };
-use protocol::{format::tree::What, path::Path};
-use repo::Version;
+use protocol::{format::tree::EntryContent, path::Path};
+use repo::PathVersion;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cli::commands::snapshot::describe::{EntryInfo, escaped, labels, size};
+use crate::cli::commands::snapshot::describe::{EntryInfo, escaped_path, file_size, labels_text};
 
 /// The number of unreadable directories that are printed. JSON output has more.
 const UNREADABLE_PRINTED_MAX: usize = 10;
@@ -37,10 +37,10 @@ pub struct VersionInfo {
 }
 
 impl VersionInfo {
-    pub fn new(results: &SearchResults, version: &Version) -> Self {
+    pub fn new(results: &SearchResults, version: &PathVersion) -> Self {
         let times = || results.snapshots_of(version).map(|snapshot| snapshot.record.taken_at().0);
         Self {
-            snapshot: results.source_of(version).map(|snapshot| snapshot.record.id.to_string()),
+            snapshot: results.snapshot_to_restore(version).map(|snapshot| snapshot.record.id.to_string()),
             snapshots: results.snapshots_of(version).map(|snapshot| snapshot.record.id.to_string()).collect(),
             first_taken_ms: times().next(),
             last_taken_ms: times().next_back(),
@@ -51,7 +51,7 @@ impl VersionInfo {
 
 /// The extent of a search.
 #[derive(Serialize, JsonSchema)]
-pub struct Searched {
+pub struct SearchExtent {
     snapshots_searched: usize,
     unreadable: Vec<UnreadableInfo>,
 }
@@ -63,7 +63,7 @@ struct UnreadableInfo {
     reason: String,
 }
 
-impl Searched {
+impl SearchExtent {
     pub fn new(results: &SearchResults) -> Self {
         let unreadable = results.unreadable.iter().map(|failure| UnreadableInfo {
             snapshot: failure.snapshot.to_string(),
@@ -78,50 +78,50 @@ impl Searched {
 pub fn require_snapshots(results: &SearchResults, filter: &SnapshotFilter) -> Result<(), CliError> {
     match (results.listing.is_empty(), filter.is_empty()) {
         (false, _) => Ok(()),
-        (true, false) => Err(no_match_of(filter)),
+        (true, false) => Err(no_match_error(filter)),
         (true, true) => Err(NoMatch::NoSnapshots.into()),
     }
 }
 
 /// Reports what could not be searched, and returns the exit code.
-pub fn note_unreadable(results: &SearchResults, output: Output) -> Exit {
+pub fn note_unreadable(results: &SearchResults, output: CommandOutput) -> CommandExit {
     if results.unreadable.is_empty() {
-        return Exit::Success;
+        return CommandExit::Success;
     }
     for failure in results.unreadable.iter().take(UNREADABLE_PRINTED_MAX) {
         output.note(&format!(
             "{}:{}: {}",
             failure.snapshot.short(),
             safe_path(&failure.path),
-            safe(&failure.error.full_message())
+            escape_controls(&failure.error.full_message())
         ));
     }
     output.note(&format!(
         "The results may be incomplete, because parts of some snapshots cannot be read. Run {}.",
         command!("nuthatch verify")
     ));
-    Exit::FileErrors
+    CommandExit::FileErrors
 }
 
 /// The size of a file, or a dash for anything else.
-pub fn size_text(version: &Version) -> String {
-    size(&version.entry.what).map_or_else(|| "-".into(), human::bytes)
+pub fn size_text(version: &PathVersion) -> String {
+    file_size(&version.entry.what).map_or_else(|| "-".into(), human::bytes)
 }
 
 /// A path with a slash or a link target, and warnings about the snapshot that is offered.
-pub fn path_text(results: &SearchResults, path: &Path, version: &Version) -> String {
+pub fn path_text(results: &SearchResults, path: &Path, version: &PathVersion) -> String {
     let path = match &version.entry.what {
-        What::Directory { .. } => listed_path(path, true),
-        What::Symlink { target } => format!("{} -> {}", safe_path(path), escaped(target)),
+        EntryContent::Directory { .. } => listed_path(path, true),
+        EntryContent::Symlink { target } => format!("{} -> {}", safe_path(path), escaped_path(target)),
         _ => safe_path(path),
     };
     format!("{path}{}", source_labels(results, version))
 }
 
 /// Warnings about the snapshot that is offered for a version, each in parentheses.
-pub fn source_labels(results: &SearchResults, version: &Version) -> String {
-    let Some(source) = results.source_of(version) else { return String::new() };
-    labels(&[
+pub fn source_labels(results: &SearchResults, version: &PathVersion) -> String {
+    let Some(source) = results.snapshot_to_restore(version) else { return String::new() };
+    labels_text(&[
         (!source.record.commit.complete, "in a partial snapshot"),
         (!source.is_committed, "in an interrupted snapshot"),
         (!source.is_own, "by another machine"),
@@ -129,12 +129,13 @@ pub fn source_labels(results: &SearchResults, version: &Version) -> String {
 }
 
 /// The version of the first path that an example restores: the one from before a loss, or else the newest.
-pub fn example<'a>(results: &'a SearchResults, session: &ReaderSession) -> Option<(&'a Path, &'a Version)> {
+pub fn example_version<'a>(results: &'a SearchResults, session: &ReaderSession) -> Option<(&'a Path, &'a PathVersion)> {
     let first = results.paths.first()?;
     let newest = first.versions.first()?;
-    let version_before = |loss: &Loss| {
-        let is_before =
-            |version: &&Version| results.snapshots_of(version).any(|snapshot| snapshot.record.id == loss.earlier.id);
+    let version_before = |loss: &DataLoss| {
+        let is_before = |version: &&PathVersion| {
+            results.snapshots_of(version).any(|snapshot| snapshot.record.id == loss.earlier.id)
+        };
         let before = first.versions.iter().find(is_before)?;
         loss.affects(Some(&before.entry.what), Some(&newest.entry.what)).then_some(before)
     };
@@ -142,13 +143,13 @@ pub fn example<'a>(results: &'a SearchResults, session: &ReaderSession) -> Optio
 }
 
 /// The commands that bring a version back, indented and ready to be copied into a shell.
-pub fn restore_commands(results: &SearchResults, path: &Path, version: &Version, read: &ReadArgs) -> String {
-    let id = results.source_of(version).map(|snapshot| snapshot.record.id.short()).unwrap_or_default();
-    let path = Word::path(path);
-    let options = read.options();
+pub fn restore_commands(results: &SearchResults, path: &Path, version: &PathVersion, read: &ReadArgs) -> String {
+    let id = results.snapshot_to_restore(version).map(|snapshot| snapshot.record.id.short()).unwrap_or_default();
+    let path = ShellWord::path(path);
+    let options = read.typed_options();
     let restore = command!("nuthatch restore {}:{} ./restored", id, path).words(&options);
     let mut text = format!("  {}", restore.line());
-    if matches!(version.entry.what, What::File { .. }) {
+    if matches!(version.entry.what, EntryContent::File { .. }) {
         let dump = command!("nuthatch dump {}:{}", id, path).words(&options);
         text += &format!("\n  {} | {PAGER}", dump.line());
     }

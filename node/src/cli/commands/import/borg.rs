@@ -13,10 +13,10 @@ use std::{
 use async_trait::async_trait;
 use control::series::without_dates;
 use env::Env;
-use node_formats::tar_reader::{Archive, problem};
+use node_formats::tar_reader::{TarReader, problem_entry};
 use node_session::{
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output},
+    error::{CliError, CommandExit},
+    terminal::{json_help, output::CommandOutput},
 };
 use repo::EntrySource;
 use serde::Deserialize;
@@ -24,7 +24,7 @@ use tempfile::TempDir;
 
 use super::{
     history,
-    history::{History, HistoryArgs, OldSnapshot, Report},
+    history::{HistoryArgs, HistoryImportReport, ImportableHistory, OldSnapshot},
     program,
     program::ProgramArgs,
 };
@@ -32,7 +32,7 @@ use super::{
 /// An archive with more sources was made from a list of files. Their common parent is recorded instead.
 const SOURCES_MAX: usize = 64;
 /// The file error for a file that `borg check --repair` has patched.
-const BROKEN: &str = "Borg has lost some of its data, and exports zeros in its place";
+const BROKEN_FILE_REASON: &str = "Borg has lost some of its data, and exports zeros in its place";
 
 /// Import the archives of a Borg repository.
 ///
@@ -45,12 +45,12 @@ const BROKEN: &str = "Borg has lost some of its data, and exports zeros in its p
 ///
 /// Borg's export leaves out extended attributes, ACLs and file flags, stores holes as zeros, and cuts times to seconds.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<HistoryImportReport>("\
 Examples:
   nuthatch import borg --repo /srv/borg --dry-run
   nuthatch import borg --repo ssh://backup@nas/./web1
   nuthatch import borg --repo /srv/borg --snapshot web1-2026-01-31"))]
-pub struct Args {
+pub struct ImportBorgArgs {
     /// The Borg repository. The default is BORG_REPO.
     #[arg(long, short, value_name = "REPOSITORY")]
     repo: Option<OsString>,
@@ -61,7 +61,7 @@ pub struct Args {
 }
 
 /// Runs `import borg`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: ImportBorgArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let scratch = program::scratch_directory()?;
     // Borg writes to its security directory if a repository is new to it, or has changed or moved. With a copy, it
     // still notices a replaced repository.
@@ -69,7 +69,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         copy_security_records(&security, &scratch.path().join("security"))
             .map_err(|error| CliError::file("copy", &security, &error))?;
     }
-    history::run(&Borg { args: &args, scratch }, &args.history, output).await
+    history::run(&BorgHistory { args: &args, scratch }, &args.history, output).await
 }
 
 /// The directory in which Borg remembers the repositories that it has seen.
@@ -100,12 +100,12 @@ fn copy_security_records(from: &Path, to: &Path) -> io::Result<()> {
 
 /// The output of `borg list --json`.
 #[derive(Deserialize)]
-struct List {
-    archives: Vec<Listed>,
+struct BorgList {
+    archives: Vec<BorgArchive>,
 }
 
 #[derive(Deserialize)]
-struct Listed {
+struct BorgArchive {
     id: String,
     name: String,
     start: String,
@@ -113,13 +113,13 @@ struct Listed {
     comment: String,
 }
 
-struct Borg<'a> {
-    args: &'a Args,
+struct BorgHistory<'a> {
+    args: &'a ImportBorgArgs,
     scratch: TempDir,
 }
 
-impl Borg<'_> {
-    fn borg(&self, words: &[&str]) -> Command {
+impl BorgHistory<'_> {
+    fn command(&self, words: &[&str]) -> Command {
         let mut command = self.args.program.command("borg");
         if let Some(repo) = &self.args.repo {
             command.env("BORG_REPO", repo);
@@ -133,12 +133,12 @@ impl Borg<'_> {
 }
 
 #[async_trait(?Send)]
-impl History for Borg<'_> {
+impl ImportableHistory for BorgHistory<'_> {
     fn program(&self) -> &'static str {
         "borg"
     }
 
-    fn losses(&self) -> Option<&'static str> {
+    fn export_limitations(&self) -> Option<&'static str> {
         Some(
             "Borg's export leaves out extended attributes, ACLs and file flags, stores holes as zeros, and cuts times \
              to seconds.",
@@ -146,9 +146,11 @@ impl History for Borg<'_> {
     }
 
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
-        let list: List = program::list(env, self.borg(&["list", "--json", "--format", "{hostname}{comment}"])).await?;
-        let convert = |archive: Listed| -> Result<OldSnapshot, CliError> {
-            let taken_at = program::time(&archive.start).or_else(|_| program::time(&format!("{}Z", archive.start)))?;
+        let list: BorgList =
+            program::read_json(env, self.command(&["list", "--json", "--format", "{hostname}{comment}"])).await?;
+        let convert = |archive: BorgArchive| -> Result<OldSnapshot, CliError> {
+            let taken_at =
+                program::parse_time(&archive.start).or_else(|_| program::parse_time(&format!("{}Z", archive.start)))?;
             Ok(OldSnapshot {
                 id: archive.id,
                 taken_at,
@@ -169,38 +171,38 @@ impl History for Borg<'_> {
     async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
         // Borg expands placeholders such as {now} in the name of an archive.
         let archive = format!("::{}", snapshot.name.replace('{', "{{").replace('}', "}}"));
-        let items = self.borg(&["list", "--format", "{health}/{bpath}{NUL}", &archive]);
-        let survey = program::read(env, items, survey).await?;
+        let items = self.command(&["list", "--format", "{health}/{bpath}{NUL}", &archive]);
+        let survey = program::read_output(env, items, survey_archive).await?;
         snapshot.sources = survey.sources.into_iter().collect();
-        let export = program::export(env, self.borg(&["export-tar", &archive, "-"])).await?;
-        let broken = survey.broken.into_iter().map(|path| problem(path, BROKEN.into()));
-        Ok(Box::new(Archive::export(export, survey.items).starting_with(broken.collect())))
+        let export = program::start_export(env, self.command(&["export-tar", &archive, "-"])).await?;
+        let broken = survey.broken_files.into_iter().map(|path| problem_entry(path, BROKEN_FILE_REASON.into()));
+        Ok(Box::new(TarReader::of_export(export, survey.item_count).starting_with(broken.collect())))
     }
 }
 
 /// The facts about an archive that its export does not have, or has too late.
 #[derive(Debug, Default)]
-struct Survey {
+struct BorgArchiveSurvey {
     /// Borg does not record its sources, and they determine the series before the export is read.
     sources: BTreeSet<PathBuf>,
     /// Files with lost data.
-    broken: Vec<PathBuf>,
+    broken_files: Vec<PathBuf>,
     /// The number of items, each of which is an entry of the export.
-    items: u64,
+    item_count: u64,
 }
 
 /// Reads NUL-separated items of the form `HEALTH/PATH`, and derives the archive's sources: the items that lie below no
 /// other item. More than `SOURCES_MAX` sources are replaced by their common parent.
-fn survey(items: impl BufRead) -> io::Result<Survey> {
-    let mut survey = Survey::default();
+fn survey_archive(items: impl BufRead) -> io::Result<BorgArchiveSurvey> {
+    let mut survey = BorgArchiveSurvey::default();
     for item in items.split(0) {
         let item = item?;
-        survey.items += 1;
+        survey.item_count += 1;
         let slash = item.iter().position(|byte| *byte == b'/');
         let (health, path) = item.split_at(slash.ok_or_else(|| io::Error::other("cannot understand Borg's list"))?);
         let path: PathBuf = Path::new(OsStr::from_bytes(path)).components().collect();
         if health == b"broken" {
-            survey.broken.push(path.clone());
+            survey.broken_files.push(path.clone());
         }
         if path.ancestors().any(|parent| survey.sources.contains(parent)) {
             continue;
@@ -223,11 +225,11 @@ mod tests {
 
     #[test]
     fn sources_are_the_outermost_items() {
-        let found = survey(&b"healthy/etc\0broken/etc/a\0healthy/srv/www\0healthy/srv/www/b\0"[..]).unwrap();
+        let found = survey_archive(&b"healthy/etc\0broken/etc/a\0healthy/srv/www\0healthy/srv/www/b\0"[..]).unwrap();
         assert_eq!(Vec::from_iter(found.sources), ["/etc", "/srv/www"].map(PathBuf::from));
-        assert_eq!(found.broken, [Path::new("/etc/a")]);
-        assert_eq!(Vec::from_iter(survey(&b"healthy/.\0healthy/a\0"[..]).unwrap().sources), [Path::new("/")]);
+        assert_eq!(found.broken_files, [Path::new("/etc/a")]);
+        assert_eq!(Vec::from_iter(survey_archive(&b"healthy/.\0healthy/a\0"[..]).unwrap().sources), [Path::new("/")]);
         let files: String = (0..200).map(|number| format!("healthy/srv/{number}\0")).collect();
-        assert_eq!(Vec::from_iter(survey(files.as_bytes()).unwrap().sources), [Path::new("/srv")]);
+        assert_eq!(Vec::from_iter(survey_archive(files.as_bytes()).unwrap().sources), [Path::new("/srv")]);
     }
 }

@@ -15,11 +15,11 @@ use std::{
 use async_trait::async_trait;
 use env::Env;
 use jiff::Timestamp;
-use node_formats::tar_reader::{Archive, problem};
-use node_host::text::safe;
+use node_formats::tar_reader::{TarReader, problem_entry};
+use node_host::text::escape_controls;
 use node_session::{
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output},
+    error::{CliError, CommandExit},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::time::FileTime;
 use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata};
@@ -28,7 +28,7 @@ use tempfile::TempDir;
 
 use super::{
     history,
-    history::{History, HistoryArgs, OldSnapshot, Report},
+    history::{HistoryArgs, HistoryImportReport, ImportableHistory, OldSnapshot},
     program,
     program::ProgramArgs,
 };
@@ -48,12 +48,12 @@ use super::{
 ///
 /// A repository server shows each user only their own snapshots, so run the command with each user's configuration.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<HistoryImportReport>("\
 Examples:
   nuthatch import kopia --dry-run
   nuthatch import kopia --host web1
   nuthatch import kopia -- --config-file /root/kopia/repository.config"))]
-pub struct Args {
+pub struct ImportKopiaArgs {
     #[command(flatten)]
     program: ProgramArgs,
     #[command(flatten)]
@@ -61,16 +61,21 @@ pub struct Args {
 }
 
 /// Runs `import kopia`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: ImportKopiaArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let scratch = program::scratch_directory()?;
-    let kopia =
-        Kopia { args: &args, scratch, roots: RefCell::default(), lost: RefCell::default(), users: RefCell::default() };
+    let kopia = KopiaHistory {
+        args: &args,
+        scratch,
+        roots: RefCell::default(),
+        lost: RefCell::default(),
+        users: RefCell::default(),
+    };
     let exit = history::run(&kopia, &args.history, output).await;
     if let [user] = &Vec::from_iter(kopia.users.take())[..] {
         output.note(&format!(
             "Kopia lists only the snapshots of {}. A repository server hides those of other users: import them with \
              `-- --config-file FILE` and their configuration.",
-            safe(user)
+            escape_controls(user)
         ));
     }
     history::warn_of_lost(exit, &kopia.lost.take(), output)
@@ -78,35 +83,35 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 
 /// An element of `kopia manifest list --json`.
 #[derive(Deserialize)]
-struct Manifest {
+struct KopiaManifest {
     id: String,
 }
 
 /// An element of `kopia snapshot list --json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Listed {
+struct KopiaSnapshot {
     id: String,
-    source: Source,
+    source: KopiaSource,
     start_time: String,
     #[serde(default)]
     description: String,
     /// The reason why the snapshot is only a checkpoint.
     incomplete: Option<String>,
-    root_entry: Option<Root>,
-    stats: Option<Stats>,
+    root_entry: Option<KopiaRootEntry>,
+    stats: Option<KopiaStats>,
     tags: Option<BTreeMap<String, String>>,
     pins: Option<Vec<String>>,
 }
 
-impl Listed {
+impl KopiaSnapshot {
     fn is_complete(&self) -> bool {
         self.incomplete.as_deref().is_none_or(str::is_empty)
     }
 }
 
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct Source {
+struct KopiaSource {
     host: String,
     #[serde(default, rename = "userName")]
     user: String,
@@ -115,14 +120,14 @@ struct Source {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Stats {
+struct KopiaStats {
     total_size: Option<u64>,
 }
 
 /// The source's own attributes. Kopia omits those that are zero.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Root {
+struct KopiaRootEntry {
     #[serde(rename = "type")]
     kind: String,
     /// An octal number.
@@ -130,13 +135,13 @@ struct Root {
     mtime: String,
     uid: u32,
     gid: u32,
-    summ: Summary,
+    summ: KopiaTreeTotals,
 }
 
 /// The totals of a snapshot's tree.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Summary {
+struct KopiaTreeTotals {
     files: u64,
     symlinks: u64,
     /// The source counts too.
@@ -144,32 +149,32 @@ struct Summary {
     num_failed: u64,
     num_ignored_errors: u64,
     /// The first ten of the entries that could not be backed up.
-    errors: Vec<Failed>,
+    errors: Vec<KopiaFileError>,
 }
 
 #[derive(Deserialize)]
-struct Failed {
+struct KopiaFileError {
     path: PathBuf,
     error: String,
 }
 
-impl Summary {
+impl KopiaTreeTotals {
     /// A file error for each entry that Kopia names as missing, and one for all others.
     fn problems(&self) -> impl Iterator<Item = ImportEntry> {
         let mut problems = Vec::new();
         for failed in &self.errors {
-            problems.push(problem(failed.path.clone(), format!("Kopia could not back it up: {}", failed.error)));
+            problems.push(problem_entry(failed.path.clone(), format!("Kopia could not back it up: {}", failed.error)));
         }
         let unnamed = (self.num_failed + self.num_ignored_errors).saturating_sub(self.errors.len() as u64);
         if unnamed > 0 {
             let reason = format!("Kopia could not back up {unnamed} of the entries below it, which it does not name");
-            problems.push(problem(PathBuf::new(), reason));
+            problems.push(problem_entry(PathBuf::new(), reason));
         }
         problems.into_iter()
     }
 }
 
-impl Root {
+impl KopiaRootEntry {
     /// The entry that the export lacks, if the source is a directory.
     fn entry(&self) -> Option<ImportEntry> {
         let nanos = self.mtime.parse::<Timestamp>().map_or(0, Timestamp::as_nanosecond);
@@ -181,19 +186,19 @@ impl Root {
     }
 }
 
-struct Kopia<'a> {
-    args: &'a Args,
+struct KopiaHistory<'a> {
+    args: &'a ImportKopiaArgs,
     scratch: TempDir,
     /// The roots from the list, by snapshot id.
-    roots: RefCell<BTreeMap<String, Root>>,
+    roots: RefCell<BTreeMap<String, KopiaRootEntry>>,
     /// One message for each snapshot that the list has left out.
     lost: RefCell<Vec<String>>,
     /// Each `USER@HOST` in the list.
     users: RefCell<BTreeSet<String>>,
 }
 
-impl Kopia<'_> {
-    fn kopia(&self, words: &[&str]) -> Command {
+impl KopiaHistory<'_> {
+    fn command(&self, words: &[&str]) -> Command {
         let mut command = self.args.program.command("kopia");
         command.env("KOPIA_CACHE_DIRECTORY", self.scratch.path().join("cache"));
         command.env("KOPIA_LOG_DIR", self.scratch.path().join("logs"));
@@ -207,17 +212,17 @@ impl Kopia<'_> {
     }
 
     /// Describes the snapshots that the list lacks, and the wanted sources that have only checkpoints.
-    fn unimportable(&self, manifests: &[Manifest], listed: &[Listed]) -> Vec<String> {
+    fn unimportable(&self, manifests: &[KopiaManifest], listed: &[KopiaSnapshot]) -> Vec<String> {
         let ids: BTreeSet<&String> = listed.iter().map(|snapshot| &snapshot.id).collect();
         let unlisted = manifests.iter().filter(|snapshot| !ids.contains(&snapshot.id));
         let mut reasons: Vec<String> =
-            unlisted.map(|snapshot| format!("Kopia cannot read {}", safe(&snapshot.id))).collect();
+            unlisted.map(|snapshot| format!("Kopia cannot read {}", escape_controls(&snapshot.id))).collect();
 
-        let mut seen_sources: BTreeSet<&Source> =
+        let mut seen_sources: BTreeSet<&KopiaSource> =
             listed.iter().filter(|snapshot| snapshot.is_complete()).map(|snapshot| &snapshot.source).collect();
-        for Listed { source, .. } in listed {
+        for KopiaSnapshot { source, .. } in listed {
             if self.args.history.wants_all_of(&source.host) && seen_sources.insert(source) {
-                reasons.push(format!("Kopia has never completed a backup of {}", safe(&source.path)));
+                reasons.push(format!("Kopia has never completed a backup of {}", escape_controls(&source.path)));
             }
         }
         reasons
@@ -225,34 +230,35 @@ impl Kopia<'_> {
 }
 
 #[async_trait(?Send)]
-impl History for Kopia<'_> {
+impl ImportableHistory for KopiaHistory<'_> {
     fn program(&self) -> &'static str {
         "kopia"
     }
 
-    fn losses(&self) -> Option<&'static str> {
+    fn export_limitations(&self) -> Option<&'static str> {
         Some("Kopia's export rounds times to seconds.")
     }
 
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
         // `snapshot list` skips a snapshot that it cannot load, and still exits with 0.
-        let manifests = self.kopia(&["manifest", "list", "--filter=type:snapshot", "--json"]);
-        let manifests: Vec<Manifest> = program::list(env, manifests).await?;
-        let listed: Vec<Listed> = program::list(env, self.kopia(&["snapshot", "list", "--all", "--json"])).await?;
+        let manifests = self.command(&["manifest", "list", "--filter=type:snapshot", "--json"]);
+        let manifests: Vec<KopiaManifest> = program::read_json(env, manifests).await?;
+        let listed: Vec<KopiaSnapshot> =
+            program::read_json(env, self.command(&["snapshot", "list", "--all", "--json"])).await?;
         *self.lost.borrow_mut() = self.unimportable(&manifests, &listed);
         *self.users.borrow_mut() =
             listed.iter().map(|snapshot| format!("{}@{}", snapshot.source.user, snapshot.source.host)).collect();
         let mut snapshots = Vec::new();
-        for snapshot in listed.into_iter().filter(Listed::is_complete) {
+        for snapshot in listed.into_iter().filter(KopiaSnapshot::is_complete) {
             let tag = |(key, value): (String, String)| format!("{}:{value}", key.strip_prefix("tag:").unwrap_or(&key));
             self.roots.borrow_mut().extend(snapshot.root_entry.map(|root| (snapshot.id.clone(), root)));
             snapshots.push(OldSnapshot {
                 // `kopia restore` accepts no prefix of an id.
                 name: snapshot.id.clone(),
                 id: snapshot.id,
-                taken_at: program::time(&snapshot.start_time)?,
+                taken_at: program::parse_time(&snapshot.start_time)?,
                 host: snapshot.source.host,
-                sources: vec![program::source(&snapshot.source.path)],
+                sources: vec![program::source_path(&snapshot.source.path)],
                 series: snapshot.source.user,
                 tags: snapshot.tags.into_iter().flatten().map(tag).collect(),
                 pins: snapshot.pins.unwrap_or_default(),
@@ -264,35 +270,39 @@ impl History for Kopia<'_> {
     }
 
     async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
-        let restore = self.kopia(&["restore", "--mode=tar", &snapshot.id, "/dev/stdout"]);
+        let restore = self.command(&["restore", "--mode=tar", &snapshot.id, "/dev/stdout"]);
         let root = self.roots.borrow_mut().remove(&snapshot.id).unwrap_or_default();
         let listed = root.summ.files + root.summ.symlinks + root.summ.dirs.saturating_sub(1);
-        let archive = Archive::export(program::export(env, restore).await?, listed).excusing(merged_names);
+        let archive = TarReader::of_export(program::start_export(env, restore).await?, listed)
+            .with_loss_reasons(merged_names_reason);
         let archive = archive.starting_with(root.entry().into_iter().chain(root.summ.problems()).collect());
         let source = snapshot.sources.first().cloned().unwrap_or_default();
-        Ok(Box::new(Export { archive, source, stub: None }))
+        Ok(Box::new(KopiaTarExport { archive, source, stub: None }))
     }
 }
 
 /// Kopia stores each byte of a name that is not UTF-8 as U+FFFD. It keeps one of the entries that then have the same
 /// name, while its totals count all of them.
-fn merged_names(name: &[u8]) -> Option<&'static str> {
+fn merged_names_reason(name: &[u8]) -> Option<&'static str> {
     let is_changed = String::from_utf8_lossy(name).contains(char::REPLACEMENT_CHARACTER);
     is_changed.then_some("Kopia has merged names that are not UTF-8")
 }
 
 /// Kopia's tar output, with absolute paths and Unix modes.
-struct Export {
-    archive: Archive,
+struct KopiaTarExport {
+    archive: TarReader,
     source: PathBuf,
     /// The last entry, if `kopia snapshot fix` has put it in the place of a damaged one.
     stub: Option<PathBuf>,
 }
 
-impl EntrySource for Export {
+impl EntrySource for KopiaTarExport {
     fn next_entry(&mut self) -> io::Result<Option<ImportEntry>> {
         if let Some(stub) = self.stub.take() {
-            return Ok(Some(problem(stub, "Kopia has lost the original, and exports this note in its place".into())));
+            return Ok(Some(problem_entry(
+                stub,
+                "Kopia has lost the original, and exports this note in its place".into(),
+            )));
         }
         Ok(self.archive.next_entry()?.map(|mut entry| {
             entry.path = self.source.join(&entry.path);

@@ -57,13 +57,13 @@ pub fn scratch_directory() -> Result<TempDir, CliError> {
 }
 
 /// The standard output of a program. Dropping it ends the program.
-pub struct Running {
+pub struct RunningProgram {
     name: String,
     child: Child,
     output: ChildStdout,
 }
 
-impl Read for Running {
+impl Read for RunningProgram {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = self.output.read(buffer)?;
         if len > 0 || buffer.is_empty() {
@@ -76,7 +76,7 @@ impl Read for Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningProgram {
     fn drop(&mut self) {
         // Both fail only if it has already ended.
         let _ = self.child.kill();
@@ -84,7 +84,7 @@ impl Drop for Running {
     }
 }
 
-impl Running {
+impl RunningProgram {
     /// Starts a program. `hint` says what to do if it cannot be run.
     pub fn start(command: &mut Command, hint: &str) -> Result<Self, CliError> {
         let name = safe_path(command.get_program());
@@ -96,18 +96,20 @@ impl Running {
 }
 
 /// Starts a program, and passes its output to `read` on a thread that may block.
-pub async fn read<T: Send + 'static>(
+pub async fn read_output<T: Send + 'static>(
     env: &Env,
     mut command: Command,
-    read: impl FnOnce(BufReader<Running>) -> io::Result<T> + Send + 'static,
+    read: impl FnOnce(BufReader<RunningProgram>) -> io::Result<T> + Send + 'static,
 ) -> Result<T, CliError> {
-    let running = BufReader::new(Running::start(&mut command, "Install it, or give its path with --program.")?);
-    run_blocking(&*env.blocking, move || read(running)).await.map_err(|error| CliError::invalid(error.to_string()))
+    let running = BufReader::new(RunningProgram::start(&mut command, "Install it, or give its path with --program.")?);
+    run_blocking(&*env.blocking, move || read_output(running))
+        .await
+        .map_err(|error| CliError::invalid(error.to_string()))
 }
 
 /// Starts an export and waits for its first bytes, so that a password prompt comes before the progress bar.
-pub async fn export(env: &Env, command: Command) -> Result<BufReader<Running>, CliError> {
-    read(env, command, |mut output| {
+pub async fn start_export(env: &Env, command: Command) -> Result<BufReader<RunningProgram>, CliError> {
+    read_output(env, command, |mut output| {
         output.fill_buf()?;
         Ok(output)
     })
@@ -115,9 +117,9 @@ pub async fn export(env: &Env, command: Command) -> Result<BufReader<Running>, C
 }
 
 /// Runs a program that prints a list of snapshots as JSON.
-pub async fn list<T: DeserializeOwned + Send + 'static>(env: &Env, command: Command) -> Result<T, CliError> {
+pub async fn read_json<T: DeserializeOwned + Send + 'static>(env: &Env, command: Command) -> Result<T, CliError> {
     let name = safe_path(command.get_program());
-    read(env, command, move |output| {
+    read_output(env, command, move |output| {
         let mut json = Vec::new();
         output.take(LIST_BYTES_MAX).read_to_end(&mut json)?;
         serde_json::from_slice(&json)
@@ -127,18 +129,18 @@ pub async fn list<T: DeserializeOwned + Send + 'static>(env: &Env, command: Comm
 }
 
 /// Runs a program that prints one id on each line.
-pub async fn lines(env: &Env, command: Command) -> Result<Vec<String>, CliError> {
-    read(env, command, |output| output.take(LIST_BYTES_MAX).lines().collect()).await
+pub async fn read_lines(env: &Env, command: Command) -> Result<Vec<String>, CliError> {
+    read_output(env, command, |output| output.take(LIST_BYTES_MAX).lines().collect()).await
 }
 
 /// Parses an RFC 3339 time in a list.
-pub fn time(text: &str) -> Result<UnixMillis, CliError> {
+pub fn parse_time(text: &str) -> Result<UnixMillis, CliError> {
     let millis = text.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
     millis.map(UnixMillis).ok_or_else(|| CliError::invalid(format!("a snapshot has the invalid time {text:?}")))
 }
 
 /// Converts a source in a list to an absolute path. As in restic, `C:\Users` from Windows becomes `/C/Users`.
-pub fn source(text: &str) -> PathBuf {
+pub fn source_path(text: &str) -> PathBuf {
     if text.starts_with('/') {
         text.into()
     } else {

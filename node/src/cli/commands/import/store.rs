@@ -2,21 +2,21 @@
 
 use std::{path::PathBuf, pin::pin, sync::Arc};
 
-use actors_client::{BackupRequest, Client, Contention, RetryPolicy};
+use actors_client::{BackupRequest, Client, LockContention, RetryPolicy};
 use env::Clock;
 use node_session::{
     error::CliError,
-    render::run_result::stopped,
+    render::run_result::stopped_error,
     terminal::{
-        output::Output,
-        progress::{Shown, watch},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_with_progress},
         signals::StopSignals,
     },
 };
-use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome, Progress, Rules, Stream};
+use repo::{BackupOutcome, BackupRules, BackupStream, CancellationToken, EntrySource, ImportOrigin, RunProgress};
 
 /// A snapshot that is ready to be read.
-pub struct Import {
+pub struct OpenedImport {
     pub origin: ImportOrigin,
     pub entries: Box<dyn EntrySource>,
     pub host: String,
@@ -31,34 +31,35 @@ pub struct Import {
 }
 
 /// Makes a snapshot of an import. It waits for a running backup of this client, and for the orchestrators' rate limit.
-pub async fn store(
+pub async fn store_import(
     client: &mut Client,
     clock: Arc<dyn Clock>,
-    import: Import,
+    import: OpenedImport,
     cancel: &CancellationToken,
-    output: Output,
-) -> Result<Outcome, CliError> {
-    let Import { origin, entries, host, sources, series_paths, tags, description, bytes } = import;
+    output: CommandOutput,
+) -> Result<BackupOutcome, CliError> {
+    let OpenedImport { origin, entries, host, sources, series_paths, tags, description, bytes } = import;
     let me = format!("an import in process {}", std::process::id());
     let request = BackupRequest {
         sources,
-        rules: Rules { series: series_paths, ..Rules::default() },
-        stream: Some(Stream::import(origin, entries)),
+        rules: BackupRules { series_names: series_paths, ..BackupRules::default() },
+        stream: Some(BackupStream::import(origin, entries)),
         description,
         tags,
-        retry_policy: RetryPolicy { me, contention: Contention::Wait, ..RetryPolicy::default() },
+        retry_policy: RetryPolicy { lock_holder: me, contention: LockContention::Wait, ..RetryPolicy::default() },
         ..BackupRequest::by_policy(host)
     };
-    let progress = Arc::new(Progress::new(!output.is_json()));
-    let shown = Shown { verb: "importing", moved: "uploaded", bytes_total: bytes.filter(|bytes| *bytes > 0) };
-    let backup = Box::pin(client.backup(request, progress.clone(), cancel.clone()));
-    let done = watch(output, clock, shown, &progress, backup).await;
-    done.map_err(stopped("import", "Run the same command again. It reuses the data that was already uploaded."))
+    let progress = Arc::new(RunProgress::new(!output.is_json()));
+    let shown =
+        ProgressLabel { verb: "importing", transfer_verb: "uploaded", bytes_total: bytes.filter(|bytes| *bytes > 0) };
+    let backup = Box::pin(client.back_up_named(request, progress.clone(), cancel.clone()));
+    let done = run_with_progress(output, clock, shown, &progress, backup).await;
+    done.map_err(stopped_error("import", "Run the same command again. It reuses the data that was already uploaded."))
 }
 
 /// Runs an import, and cancels it on Ctrl-C. A second Ctrl-C does not wait for it to end.
 pub async fn until_stopped<T>(
-    output: Output,
+    output: CommandOutput,
     cancel: &CancellationToken,
     import: impl Future<Output = Result<T, CliError>>,
 ) -> Result<T, CliError> {

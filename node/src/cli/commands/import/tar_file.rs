@@ -9,25 +9,25 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use actors_client::{Client, Reader as _};
-use node_formats::tar_reader::{Archive, decompressor};
+use actors_client::{Client, SnapshotReader as _};
+use node_formats::tar_reader::{TarReader, decompressor};
 use node_host::{host_name, human, text::safe_path};
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
-    options::{args::DataArgs, since::Since, value_parsers::label},
-    render::run_result::{FileError, finish},
-    session::absolute,
-    terminal::{json_help, output::Output},
+    error::{CliError, CommandExit, ErrorCode},
+    options::{args::DataArgs, since::SinceTime, value_parsers::label},
+    render::run_result::{FileError, report_file_errors},
+    session::absolute_path,
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::time::UnixMillis;
-use repo::{CancellationToken, ImportOrigin, Kind, Snapshot};
+use repo::{CancellationToken, ImportOrigin, RepoErrorKind, Snapshot};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    program::Running,
-    store::{Import, store, until_stopped},
+    program::RunningProgram,
+    store::{OpenedImport, store_import, until_stopped},
 };
 
 /// The start of the origin that a snapshot records. The archive's path follows.
@@ -42,12 +42,12 @@ const ORIGIN_PREFIX: &str = "tar archive ";
 /// be compressed. A truncated or damaged archive, or a name that contains `..`, is an error and makes no snapshot. The
 /// exit code is 3 if an attribute of some file could not be imported.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<ImportTarReport>("\
 Examples:
   nuthatch import tar etc.tar.gz
   nuthatch import tar www.tar --source /srv/www --time 2024-03-01 --tag old
   ssh nas cat home.tar | nuthatch import tar - --time '2023-12-31 23:00'"))]
-pub struct Args {
+pub struct ImportTarArgs {
     /// The archive, or - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -56,7 +56,7 @@ pub struct Args {
     /// A time is local unless it ends with Z or an offset. The default is the modification time of FILE, or the current
     /// time for a pipe.
     #[arg(long, value_name = "TIME", value_parser = Since::parse)]
-    time: Option<Since>,
+    time: Option<SinceTime>,
     /// The machine that the archive was made on. The default is this one.
     #[arg(long, value_name = "HOST", value_parser = label)]
     host: Option<String>,
@@ -77,7 +77,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct ImportTarReport {
     snapshot: String,
     taken_ms: u64,
     files: u64,
@@ -89,9 +89,9 @@ struct Report {
 }
 
 /// Runs `import tar`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let sources = args.sources.iter().map(|path| absolute(path)).collect::<Result<Vec<_>, _>>()?;
-    let (archive, modified) = open(&args.file)?;
+pub async fn run(args: ImportTarArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let sources = args.sources.iter().map(|path| absolute_path(path)).collect::<Result<Vec<_>, _>>()?;
+    let (archive, modified) = open_archive(&args.file)?;
     let mut session = args.data.open().await?;
     let clock = session.env().clock.clone();
     let cancel = CancellationToken::new();
@@ -118,7 +118,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let host = args.host.unwrap_or_else(host_name);
     let tags = args.tags;
     let description = args.description;
-    let import = Import {
+    let import = OpenedImport {
         origin,
         entries: Box::new(archive),
         host,
@@ -132,27 +132,28 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return session.close(Err(error)).await;
     }
     let done =
-        until_stopped(output, &cancel, Box::pin(store(&mut session.client, clock, import, &cancel, output))).await;
+        until_stopped(output, &cancel, Box::pin(store_import(&mut session.client, clock, import, &cancel, output)))
+            .await;
     let name = if args.file == Path::new("-") { "standard input".into() } else { safe_path(&args.file) };
     let outcome = session.close(done).await.map_err(|error| match error.code {
         ErrorCode::Invalid => CliError { message: format!("cannot import {name}: {}", error.message), ..error },
         _ => error,
     })?;
     let stats = outcome.stats;
-    let report = Report {
-        snapshot: outcome.snapshot.to_string(),
+    let report = ImportTarReport {
+        snapshot: outcome.snapshot_id.to_string(),
         taken_ms: taken_at.0,
         files: stats.files,
         directories: stats.directories,
         bytes_source: stats.bytes_source,
         bytes_stored: stats.bytes_stored,
         problems: outcome.problems.count,
-        problem_list: FileError::list(&outcome.problems.named),
+        problem_list: FileError::list(&outcome.problems.listed),
     };
     output.result(report, || {
         format!(
             "Snapshot {} of {}\nImported {} ({}), stored {}",
-            outcome.snapshot.short(),
+            outcome.snapshot_id.short(),
             human::time(taken_at),
             human::counted(stats.files, "file"),
             human::bytes(stats.bytes_source),
@@ -165,16 +166,16 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             "Without --time, the snapshot has {origin}. `latest` prefers it to every backup that was made before then."
         ));
     }
-    Ok(finish(&outcome.problems, "could not be imported completely", output))
+    Ok(report_file_errors(&outcome.problems, "could not be imported completely", output))
 }
 
 /// Refuses an archive from whose earlier import a rewrite has removed files.
-async fn require_not_rewritten(client: &mut Client, import: &Import) -> Result<(), CliError> {
+async fn require_not_rewritten(client: &mut Client, import: &OpenedImport) -> Result<(), CliError> {
     let mut records = client.snapshots().await?;
-    records.retain(|record| record.imported() == Some(import.origin.taken_at));
+    records.retain(|record| record.original_time() == Some(import.origin.taken_at));
     for shown in client.show_all(&records).await? {
         let snapshot = match shown {
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => continue,
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => continue,
             shown => shown?,
         };
         if snapshot.manifest.original().is_some() && is_same_archive(&snapshot, import) {
@@ -190,10 +191,10 @@ async fn require_not_rewritten(client: &mut Client, import: &Import) -> Result<(
 
 /// Whether a snapshot of the same time came from this archive. An archive has no id, and may have moved to another
 /// directory, so its file name and its sources decide.
-fn is_same_archive(snapshot: &Snapshot, import: &Import) -> bool {
+fn is_same_archive(snapshot: &Snapshot, import: &OpenedImport) -> bool {
     let file_name = |origin: &str| Some(Path::new(origin.strip_prefix(ORIGIN_PREFIX)?).file_name()?.to_owned());
     let has_same_name =
-        ImportOrigin::name_in(&snapshot.manifest.program).and_then(file_name) == file_name(&import.origin.name);
+        ImportOrigin::name_in_program(&snapshot.manifest.program).and_then(file_name) == file_name(&import.origin.name);
     let has_same_sources =
         import.sources.is_empty() || repo::sources(snapshot).any(|source| import.sources.contains(&source));
     has_same_name && has_same_sources && snapshot.manifest.host == import.host
@@ -201,12 +202,12 @@ fn is_same_archive(snapshot: &Snapshot, import: &Import) -> bool {
 
 /// Opens the archive, and returns its modification time if it is a regular file.
 #[allow(clippy::disallowed_methods, reason = "the archive is a file or pipe of the real machine")]
-fn open(path: &Path) -> Result<(Archive, Option<UnixMillis>), CliError> {
+fn open_archive(path: &Path) -> Result<(TarReader, Option<UnixMillis>), CliError> {
     if path == Path::new("-") {
         if io::stdin().is_terminal() {
             return Err(CliError::usage("standard input is a terminal").hint("Pipe an archive in, or name its file."));
         }
-        return Ok((Archive::new(io::stdin()), None));
+        return Ok((TarReader::new(io::stdin()), None));
     }
     let cannot_read = |error: io::Error| CliError::file("read", path, &error);
     let file = File::open(path).map_err(cannot_read)?;
@@ -223,9 +224,9 @@ fn open(path: &Path) -> Result<(Archive, Option<UnixMillis>), CliError> {
     let archive = match program {
         Some(program) => {
             let hint = "The archive is compressed. Install that program, or decompress the archive first.";
-            Archive::new(Running::start(Command::new(program).arg("-dc").stdin(file), hint)?)
+            TarReader::new(RunningProgram::start(Command::new(program).arg("-dc").stdin(file), hint)?)
         }
-        None => Archive::new(file),
+        None => TarReader::new(file),
     };
     Ok((archive, millis.map(UnixMillis)))
 }

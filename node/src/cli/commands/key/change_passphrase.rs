@@ -6,13 +6,13 @@ use std::{
 };
 
 use ::env::Disk as _;
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use node_host::{DataDir, text};
 use node_session::{
     error::CliError,
     options::args::DataArgs,
-    session::absolute,
-    terminal::{input, json_help, output::Output},
+    session::absolute_path,
+    terminal::{input, json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,13 +30,13 @@ const OPERATOR_LOCK: &str = "lock";
 /// Stop any node that uses the keys first, and give it one of the two variables afterwards. If you forget the
 /// passphrase, only the recovery kit can decrypt the backups.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<ChangePassphraseReport<'_>>("\
 Examples:
   nuthatch key change-passphrase
   nuthatch key change-passphrase --home ~/.config/nuthatch
   NUTHATCH_PASSPHRASE_COMMAND='pass show nuthatch' \\
     nuthatch snapshot create /home"))]
-pub struct Args {
+pub struct ChangePassphraseArgs {
     /// Read the new passphrase from the first line of this file instead of asking for it.
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
@@ -51,16 +51,16 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct ChangePassphraseReport<'a> {
     directory: &'a Path,
     files: usize,
     sealed: bool,
 }
 
-pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
+pub fn run(args: &ChangePassphraseArgs, output: CommandOutput) -> Result<(), CliError> {
     let path = match &args.home {
-        Some(home) => absolute(home)?,
-        None if args.data.agent().is_some() => return Err(node_session::local::needs_keys()),
+        Some(home) => absolute_path(home)?,
+        None if args.data.agent().is_some() => return Err(node_session::local::needs_keys_error()),
         None => args.data.path()?,
     };
     let refused = |error: io::Error| CliError::file("use the directory", &path, &error);
@@ -73,7 +73,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     }
     let disk = DataDir::open(&path).map_err(refused)?;
     if !args.remove {
-        warn(&disk)?;
+        warn_of_forgetting(&disk)?;
     }
     let passphrase =
         if args.remove { None } else { Some(input::new_passphrase(args.passphrase_file.as_deref(), "these keys")?) };
@@ -88,7 +88,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     if files == 0 {
         return Err(vacant());
     }
-    output.result(Report { directory: &path, files, sealed: passphrase.is_some() }, || {
+    output.result(ChangePassphraseReport { directory: &path, files, sealed: passphrase.is_some() }, || {
         let directory = text::safe_path(&path);
         match passphrase {
             Some(_) => format!("The keys in {directory} are encrypted. Commands that use them need the passphrase."),
@@ -99,9 +99,9 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
 }
 
 /// Warns about the consequences of a forgotten passphrase.
-fn warn(disk: &DataDir) -> Result<(), CliError> {
-    match Profile::load(disk)? {
-        Some(client) if !client.present().is_kit_kept() => tracing::warn!(
+fn warn_of_forgetting(disk: &DataDir) -> Result<(), CliError> {
+    match ClientProfile::load(disk)? {
+        Some(client) if !client.current_keys().is_kit_confirmed() => tracing::warn!(
             "if you forget this passphrase, nobody can decrypt this machine's backups; save its recovery kit first \
              (nuthatch key export, nuthatch key check)"
         ),

@@ -7,7 +7,7 @@ use node_session::{
     error::CliError,
     keys::{custody, kit},
     options::args::DataArgs,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::failure::Code;
 use schemars::JsonSchema;
@@ -19,23 +19,23 @@ use serde::Serialize;
 /// has not been saved. The kit is then removed from this machine's disk, because a thief could use it to take over the
 /// client.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<KeyCheckReport>("\
 Examples:
   nuthatch key check
   ssh other cat kit | nuthatch key check"))]
-pub struct Args {
+pub struct KeyCheckArgs {
     #[command(flatten)]
     data: DataArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct KeyCheckReport {
     client: String,
     name: String,
     checked_ms: u64,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: KeyCheckArgs, output: CommandOutput) -> Result<(), CliError> {
     let data = args.data.path()?;
     let mut session = args.data.open().await?;
     let now = session.env().clock.now();
@@ -46,11 +46,11 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             ));
         }
         let kits = kit::read(Path::new("-"))?;
-        session.client.link().try_for(kit::ORCHESTRATOR_TIMEOUT);
-        match session.client.refresh().await {
+        session.client.link().limit_retry_budget(kit::ORCHESTRATOR_TIMEOUT);
+        match session.client.refresh_configuration().await {
             // The client may have another kit by now. If no orchestrator answers, the local state has to do.
             Err(failure) if failure.code == Code::Denied => Err(failure.into()),
-            _ => Ok(actors_client::identity::kit::check(session.env(), &kits).await?),
+            _ => Ok(actors_client::identity::kit::confirm_and_erase(session.env(), &kits).await?),
         }
     };
     let checked = checked.await;
@@ -59,12 +59,12 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     }
     let client = session.client.current_enrollment().await;
     session.close(checked).await?;
-    let report = Report { client: client.client.to_string(), name: client.name.clone(), checked_ms: now.0 };
+    let report = KeyCheckReport { client: client.client.to_string(), name: client.name.clone(), checked_ms: now.0 };
     output.result(report, || {
         format!(
             "The recovery kit is correct. It decrypts all backups of {} (client {}).\n\
              The kit has been removed from this machine, so keep your copy safe.",
-            text::safe(&client.name),
+            text::escape_controls(&client.name),
             client.client.short()
         )
     });

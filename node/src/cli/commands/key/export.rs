@@ -5,12 +5,12 @@ use std::{io::IsTerminal as _, path::PathBuf};
 use node_host::text;
 use node_session::{
     error::CliError,
-    keys::{kit, kit::Sheet},
+    keys::{kit, kit::KitSheet},
     options::args::DataArgs,
     storage,
     terminal::{
         json_help,
-        output::{Output, write_new},
+        output::{CommandOutput, write_secret_file},
     },
 };
 use protocol::kit_words::KitWords;
@@ -26,14 +26,14 @@ use serde::Serialize;
 /// Anyone who has the kit can read the backups. Keep it in a safe place, away from this machine, and verify your copy
 /// with `nuthatch key check`.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<KeyExportReport<'_>>("\
 Examples:
   nuthatch key export
   nuthatch key export --page kit.html
 
 In JSON, `earlier` lists the kits that this machine had before `separate`.
 `storage` is null if no orchestrator answered."))]
-pub struct Args {
+pub struct KeyExportArgs {
     /// Write a printable HTML page, which also has the words as a QR code.
     #[arg(long, value_name = "FILE", conflicts_with = "output")]
     page: Option<PathBuf>,
@@ -48,7 +48,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct KeyExportReport<'a> {
     client: String,
     name: &'a str,
     words: Vec<&'a str>,
@@ -56,23 +56,23 @@ struct Report<'a> {
     storage: Option<storage::StorageJson>,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: KeyExportArgs, output: CommandOutput) -> Result<(), CliError> {
     let mut session = args.data.open().await?;
-    let sheet = Sheet::of(&mut session.client, args.kit_file.as_deref(), output).await;
+    let sheet = KitSheet::of(&mut session.client, args.kit_file.as_deref(), output).await;
     let sheet = session.close(sheet).await?;
-    let report = Report {
+    let report = KeyExportReport {
         client: sheet.client.client.to_string(),
         name: &sheet.client.name,
         words: sheet.kit.words(),
-        earlier: sheet.earlier.iter().map(KitWords::words).collect(),
-        storage: sheet.storage.as_ref().ok().map(storage::object),
+        earlier: sheet.earlier_kits.iter().map(KitWords::words).collect(),
+        storage: sheet.storage.as_ref().ok().map(storage::storage_json),
     };
     let (path, content, advice) = match &args.page {
         Some(path) => (Some(path), kit::page(&sheet)?, "Print it, and then delete the file."),
         None => (args.output.as_ref(), sheet.text(), "Copy it to a safe place, and then delete it from this machine."),
     };
     if let Some(path) = path {
-        write_new(path, &content)?;
+        write_secret_file(path, &content)?;
     }
     output.result(report, || match path {
         Some(path) => format!("Wrote {}. {advice}", text::safe_path(path)),

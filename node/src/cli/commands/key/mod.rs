@@ -6,27 +6,27 @@ mod export;
 mod rotate;
 
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// Manage this machine's recovery kit, keys and passphrase.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
-pub enum Command {
-    Export(export::Args),
-    Check(check::Args),
-    Rotate(rotate::Args),
-    ChangePassphrase(change_passphrase::Args),
+pub enum KeyCommand {
+    Export(export::KeyExportArgs),
+    Check(check::KeyCheckArgs),
+    Rotate(rotate::KeyRotateArgs),
+    ChangePassphrase(change_passphrase::ChangePassphraseArgs),
 }
 
 /// Runs a `key` command.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: KeyCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Export(args) => export::run(args, output).await?,
-        Command::Check(args) => check::run(args, output).await?,
-        Command::Rotate(args) => rotate::run(args, output).await?,
-        Command::ChangePassphrase(args) => change_passphrase::run(&args, output)?,
+        KeyCommand::Export(args) => export::run(args, output).await?,
+        KeyCommand::Check(args) => check::run(args, output).await?,
+        KeyCommand::Rotate(args) => rotate::run(args, output).await?,
+        KeyCommand::ChangePassphrase(args) => change_passphrase::run(&args, output)?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use actors_client::{Profile, Recovery};
+use actors_client::{ClientProfile, ClientRecovery};
 use env::Env;
 use node_session::{
     command,
@@ -14,8 +14,8 @@ use node_session::{
     },
     lookup::choose,
     options::args::DataArgs,
-    session::{ClientSession, again},
-    terminal::{json_help, output::Output},
+    session::{ClientSession, resumable_error},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,12 +30,12 @@ use serde::Serialize;
 ///
 /// The command shows a preview and asks for confirmation, unless you give --yes.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<KeyRotateReport>>("\
 Examples:
   nuthatch key rotate
   nuthatch key rotate --new-kit --kit-file kit --yes
   nuthatch key rotate --new-kit --token-file token"))]
-pub struct Args {
+pub struct KeyRotateArgs {
     /// Read the kit from this file, or from standard input with `-`. Needed once `key check` has removed it here.
     #[arg(long, value_name = "FILE")]
     kit_file: Option<PathBuf>,
@@ -54,12 +54,12 @@ pub struct Args {
 
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum Report {
+enum KeyRotateReport {
     Preview { client: String },
     Rotated(NewKeysReport),
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub async fn run(args: KeyRotateArgs, output: CommandOutput) -> Result<(), CliError> {
     let (real, client) = args.data.open().await?.into_parts();
     let env = real.env();
     client.close().await?;
@@ -69,7 +69,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         return rotated.map(drop);
     }
     let mut session = ClientSession::of(real)?;
-    output.result(Report::Rotated(new_keys::finish(&mut session.client, false, output).await), || {
+    output.result(KeyRotateReport::Rotated(new_keys::finish(&mut session.client, false, output).await), || {
         "This machine has new keys and remains the same client. If you keep a copy of its file `client`, replace it."
             .into()
     });
@@ -84,24 +84,26 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 /// Previews the rotation and, if confirmed, replaces the keys. Returns whether the machine has new keys.
-async fn rotate(env: &Env, args: &Args, output: Output) -> Result<bool, CliError> {
+async fn rotate(env: &Env, args: &KeyRotateArgs, output: CommandOutput) -> Result<bool, CliError> {
     let token = args.token_file.as_deref().map(recovery_token::read).transpose()?;
-    let is_resumed = Recovery::resume(env, &lock_holder()).await.map_err(again)?.is_some();
-    let (profile, ..) = Profile::enrolled(&*env.disk)?;
-    let keys = profile.present();
+    let is_resumed = ClientRecovery::resume(env, &lock_holder()).await.map_err(resumable_error)?.is_some();
+    let (profile, ..) = ClientProfile::load_enrolled(&*env.disk)?;
+    let keys = profile.current_keys();
     // An interrupted rotation has just been finished. Rotate again only if it did not make the requested new kit.
     if is_resumed && (keys.has_new_kit() || !args.new_kit) {
         return Ok(true);
     }
     let recovery = match &token {
         // An earlier run may have been interrupted before it could point out the new kit.
-        Some(token) if Recovery::has_used(env, token) && !keys.is_kit_kept() => {
-            Recovery::confirm_keys(env).await.map_err(again)?;
+        Some(token) if ClientRecovery::has_used_token(env, token) && !keys.is_kit_confirmed() => {
+            ClientRecovery::confirm_keys(env).await.map_err(resumable_error)?;
             output.note("An earlier run with this token has replaced the keys and the kit. This run changes nothing.");
             return Ok(true);
         }
-        Some(token) => Recovery::of_this_machine(env, token).await?,
-        None => Recovery::find(env, &kit::own_kit(&profile, args.kit_file.as_deref(), output)?, &[]).await?,
+        Some(token) => ClientRecovery::of_this_machine(env, token).await?,
+        None => {
+            ClientRecovery::find_by_kit(env, &kit::own_kit(&profile, args.kit_file.as_deref(), output)?, &[]).await?
+        }
     };
 
     let mut would = vec![
@@ -111,9 +113,14 @@ async fn rotate(env: &Env, args: &Args, output: Output) -> Result<bool, CliError
     if args.new_kit {
         would.push("create a new recovery kit, so that the old kit cannot decrypt later backups".into());
     }
-    if !choose::confirmed(output, args.yes, &would, Report::Preview { client: profile.client().to_string() }) {
+    if !choose::confirm_or_preview(
+        output,
+        args.yes,
+        &would,
+        KeyRotateReport::Preview { client: profile.client().to_string() },
+    ) {
         return Ok(false);
     }
-    recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again)?;
+    recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(resumable_error)?;
     Ok(true)
 }

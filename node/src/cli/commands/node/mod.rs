@@ -9,38 +9,38 @@ mod trash;
 mod vouch;
 
 use node_session::{
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 
 /// Run an orchestrator, an agent or the built-in storage.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
-pub enum Command {
-    Run(run::Args),
+pub enum NodeCommand {
+    Run(run::NodeRunArgs),
     #[cfg(not(target_os = "linux"))]
     #[command(subcommand)]
     Service(service::Command),
     #[cfg(target_os = "linux")]
-    Vouch(vouch::Args),
+    Vouch(vouch::NodeVouchArgs),
     #[cfg(target_os = "linux")]
-    EmptyTrash(trash::EmptyArgs),
+    EmptyTrash(trash::EmptyTrashArgs),
     #[cfg(target_os = "linux")]
-    RestoreTrash(trash::RestoreArgs),
+    RestoreTrash(trash::RestoreTrashArgs),
 }
 
 /// Runs a `node` command.
-pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+pub async fn run(command: NodeCommand, output: CommandOutput) -> Result<CommandExit, CliError> {
     match command {
-        Command::Run(args) => run::run(args).await?,
+        NodeCommand::Run(args) => run::run(args).await?,
         #[cfg(not(target_os = "linux"))]
         Command::Service(command) => service::run(command, output).await?,
         #[cfg(target_os = "linux")]
-        Command::Vouch(args) => vouch::run(args, output).await?,
+        NodeCommand::Vouch(args) => vouch::run(args, output).await?,
         #[cfg(target_os = "linux")]
-        Command::EmptyTrash(args) => trash::empty(&args, output)?,
+        NodeCommand::EmptyTrash(args) => trash::empty(&args, output)?,
         #[cfg(target_os = "linux")]
-        Command::RestoreTrash(args) => trash::restore(&args, output)?,
+        NodeCommand::RestoreTrash(args) => trash::restore(&args, output)?,
     }
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

@@ -20,7 +20,7 @@ Example:
   nuthatch node run --config /etc/nuthatch/orchestrator.toml
 
 Example files for every role: deploy/examples/*.toml")]
-pub struct Args {
+pub struct NodeRunArgs {
     /// The node's configuration, in TOML.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -39,7 +39,7 @@ pub struct Args {
     supervised: bool,
 }
 
-pub async fn run(args: Args) -> Result<(), CliError> {
-    let Args { config, with_parent, mount_only, trial, supervised } = args;
+pub async fn run(args: NodeRunArgs) -> Result<(), CliError> {
+    let NodeRunArgs { config, with_parent, mount_only, trial, supervised } = args;
     service::run(&config, RunOptions { with_parent, mount_only, trial, supervised }).await
 }

@@ -11,7 +11,7 @@ use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use node_host::{SystemClock, human, remote_fs};
 use node_s3::server::{
     trash,
-    trash::{RestoreStats, TrashStats},
+    trash::{TrashRestoreStats, TrashStats},
 };
 use node_session::{
     command,
@@ -19,9 +19,9 @@ use node_session::{
     lookup::choose,
     options::since::SinceArgs,
     render::trash::{amount, reindex_advice},
-    settings::Settings,
+    settings::NodeSettings,
     systemd::STORAGE_CONFIG,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -33,10 +33,10 @@ use serde::Serialize;
 /// Run it on the storage's machine, as root or as the storage's
 /// user. The storage can keep running.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::Preview<EmptyReport>>("\
+#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<EmptyTrashReport>>("\
 Example:
   nuthatch node empty-trash --config /etc/nuthatch/storage.toml --yes"))]
-pub struct EmptyArgs {
+pub struct EmptyTrashArgs {
     /// The storage node's configuration, in TOML.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -54,11 +54,11 @@ pub struct EmptyArgs {
 /// it on the storage's machine, as root or as the storage's user. The storage can keep
 /// running.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::Preview<RestoreReport>>("\
+#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<RestoreTrashReport>>("\
 Example:
   nuthatch node restore-trash --config /etc/nuthatch/storage.toml \\
     --since 3d --yes"))]
-pub struct RestoreArgs {
+pub struct RestoreTrashArgs {
     /// The storage node's configuration, in TOML.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -70,23 +70,23 @@ pub struct RestoreArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct EmptyReport {
+struct EmptyTrashReport {
     acted: bool,
     objects: u64,
     bytes: u64,
-    locations: Vec<LocationReport>,
+    locations: Vec<TrashLocationReport>,
 }
 
 /// The share of one repository.
 #[derive(Serialize, JsonSchema)]
-struct LocationReport {
+struct TrashLocationReport {
     location: String,
     objects: u64,
     bytes: u64,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct RestoreReport {
+struct RestoreTrashReport {
     acted: bool,
     since_ms: u64,
     objects: u64,
@@ -95,17 +95,17 @@ struct RestoreReport {
 }
 
 /// `node empty-trash`.
-pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
+pub fn empty(args: &EmptyTrashArgs, output: CommandOutput) -> Result<(), CliError> {
     let directory = enter_storage(&args.config)?;
     let emptied = trash::empty_locations(Path::new("."), args.only.as_deref(), !args.yes)
-        .map_err(|error| failed("empty the trash in", &directory, &error))?;
+        .map_err(|error| storage_error("empty the trash in", &directory, &error))?;
     let TrashStats { objects, bytes } = emptied.values().copied().sum();
     let locations = emptied
         .into_iter()
-        .map(|(location, TrashStats { objects, bytes })| LocationReport { location, objects, bytes })
+        .map(|(location, TrashStats { objects, bytes })| TrashLocationReport { location, objects, bytes })
         .collect();
-    let report = EmptyReport { acted: args.yes, objects, bytes, locations };
-    let describe = |trashed: &LocationReport| {
+    let report = EmptyTrashReport { acted: args.yes, objects, bytes, locations };
+    let describe = |trashed: &TrashLocationReport| {
         format!(
             "permanently remove {} of {} from the trash, so that no earlier prune there can be undone",
             amount(trashed.objects, trashed.bytes),
@@ -114,8 +114,8 @@ pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
     };
     let would: Vec<String> = report.locations.iter().map(describe).collect();
     if objects > 0 && !args.yes {
-        let data = trash::backup_data(Path::new("."), args.only.as_deref())
-            .map_err(|error| failed("read the trash in", &directory, &error))?;
+        let data = trash::measure_backup_data(Path::new("."), args.only.as_deref())
+            .map_err(|error| storage_error("read the trash in", &directory, &error))?;
         output.note(&contents_note(data));
     }
     if objects == 0 {
@@ -123,7 +123,7 @@ pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
             Some(only) => format!("The trash has no objects of {only:?}."),
             None => "The trash is empty.".into(),
         });
-    } else if choose::decided(output, args.yes, &would, &report) {
+    } else if choose::proceed_or_preview(output, args.yes, &would, &report) {
         output.result(report, || format!("Removed {} from the trash.", amount(objects, bytes)));
     }
     Ok(())
@@ -139,18 +139,18 @@ fn contents_note(data: TrashStats) -> String {
 }
 
 /// `node restore-trash`.
-pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), CliError> {
+pub fn restore(args: &RestoreTrashArgs, output: CommandOutput) -> Result<(), CliError> {
     let since = args.since.time.resolve(SystemClock::new().now())?;
     let directory = enter_storage(&args.config)?;
-    let RestoreStats { restored: TrashStats { objects, bytes }, present } =
+    let TrashRestoreStats { restored: TrashStats { objects, bytes }, already_present: present } =
         trash::restore(Path::new("."), since, !args.yes)
-            .map_err(|error| failed("restore from the trash in", &directory, &error))?;
-    let report = RestoreReport { acted: args.yes, since_ms: since.0, objects, bytes, present };
+            .map_err(|error| storage_error("restore from the trash in", &directory, &error))?;
+    let report = RestoreTrashReport { acted: args.yes, since_ms: since.0, objects, bytes, present };
     let restored = format!("{} deleted since {}", amount(objects, bytes), human::time(since));
     if present > 0 {
         output.note(&format!("Skipping {} that the storage has again.", human::counted(present, "deleted object")));
     }
-    if choose::decided(output, args.yes, &[format!("restore {restored}")], &report) {
+    if choose::proceed_or_preview(output, args.yes, &[format!("restore {restored}")], &report) {
         output.result(report, || format!("Restored {restored}.\n{}", reindex_advice("NAME")));
     }
     Ok(())
@@ -162,7 +162,7 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), CliError> {
 /// storage's user planted is followed with root's rights. That user may be unable to reach the directory by its path,
 /// as with systemd's `DynamicUser`, so all further paths are relative.
 fn enter_storage(config: &Path) -> Result<PathBuf, CliError> {
-    let Some(storage) = Settings::load(config)?.storage else {
+    let Some(storage) = NodeSettings::load(config)?.storage else {
         return Err(CliError::usage(format!("{} does not configure the storage role", config.display()))
             .hint("Give the configuration of the node that runs the built-in storage."));
     };
@@ -181,7 +181,7 @@ fn enter_storage(config: &Path) -> Result<PathBuf, CliError> {
     };
     match enter() {
         Ok(true) => Ok(storage.dir),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("open", &storage.dir, &error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(storage_error("open", &storage.dir, &error)),
         _ => Err(CliError::not_found(format!("{} holds no storage", storage.dir.display()))
             .hint("Run this on the storage's machine, and check that its disk is mounted.")),
     }
@@ -198,7 +198,7 @@ fn unmounted_remote(config: &Path, port: u16) -> CliError {
     CliError::not_found("the copy's remote is not mounted").hint(format!("{start}, and run this command again."))
 }
 
-fn failed(verb: &str, directory: &Path, error: &io::Error) -> CliError {
+fn storage_error(verb: &str, directory: &Path, error: &io::Error) -> CliError {
     CliError::file(verb, directory, error).hint(match error.kind() {
         io::ErrorKind::PermissionDenied => "Run this as root or as the storage's user.",
         _ => "Check the disk, and then repeat the command to continue.",

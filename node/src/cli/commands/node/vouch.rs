@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use node_session::{
     error::CliError,
-    settings::Settings,
-    terminal::{json_help, output::Output},
+    settings::NodeSettings,
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -21,24 +21,24 @@ use crate::service;
 /// directory from a backup. In that case, start with an empty data directory and use `nuthatch orchestrator add
 /// --replace`.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<NodeVouchReport<'_>>("\
 Example:
   nuthatch node vouch --config /etc/nuthatch/orchestrator.toml"))]
-pub struct Args {
+pub struct NodeVouchArgs {
     /// The node's configuration, in TOML.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct NodeVouchReport<'a> {
     data_dir: &'a Path,
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let settings = Settings::load(&args.config)?;
+pub async fn run(args: NodeVouchArgs, output: CommandOutput) -> Result<(), CliError> {
+    let settings = NodeSettings::load(&args.config)?;
     service::vouch(&settings).await?;
-    output.result(Report { data_dir: &settings.data_dir }, || {
+    output.result(NodeVouchReport { data_dir: &settings.data_dir }, || {
         format!("The node will accept the data directory {}. Start it again.", settings.data_dir.display())
     });
     Ok(())

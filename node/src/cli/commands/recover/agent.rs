@@ -19,6 +19,6 @@ pub fn prepare(env: &Env, data: &Path) -> String {
     if let Err(error) = manager::write_config(env, data) {
         return format!("Warning: scheduled backups are not set up: {error}. Fix that, and run this command again.");
     }
-    let start = advice::start_agent(data);
+    let start = advice::start_agent_command(data);
     format!("Once the files are back in place, start scheduled backups: {start}")
 }

@@ -1,15 +1,15 @@
 //! The wording of the cautions that only `recover` has. The kinds are stable names in its JSON output.
 
-use actors_client::RecoveryJob;
+use actors_client::UnfinishedRecovery;
 use control::advice::Cure;
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use node_session::{
-    advice::Word,
+    advice::ShellWord,
     command,
-    selection::{Level, Wording},
+    selection::{CautionLevel, CautionWording},
 };
 use protocol::{
     ids::SnapshotId,
@@ -19,29 +19,32 @@ use protocol::{
 };
 use repo::RepoError;
 
-use super::plan::{Layer, Reason, listed};
+use super::plan::{LeftOutReason, RecoveryLayer, paths_text};
 
 /// A snapshot's id and date.
-pub fn named(record: &SnapshotRecord) -> String {
+pub fn snapshot_label(record: &SnapshotRecord) -> String {
     format!("snapshot {} of {}", record.id.short(), human::time(record.taken_at()))
 }
 
-fn note(kind: &'static str, text: String, alternative: Option<SnapshotId>) -> Wording {
-    Wording { kind, level: Level::Note, text, alternative }
+fn note(kind: &'static str, text: String, alternative: Option<SnapshotId>) -> CautionWording {
+    CautionWording { kind, level: CautionLevel::Note, text, alternative }
 }
 
-fn warning(kind: &'static str, text: String) -> Wording {
-    Wording { kind, level: Level::Warning, text, alternative: None }
+fn warning(kind: &'static str, text: String) -> CautionWording {
+    CautionWording { kind, level: CautionLevel::Warning, text, alternative: None }
 }
 
-pub fn unreadable(record: &SnapshotRecord, error: &RepoError) -> Wording {
+pub fn unreadable(record: &SnapshotRecord, error: &RepoError) -> CautionWording {
     let reason = error.full_message();
-    let text =
-        format!("The files of {} are missing or older, because it cannot be read: {}", named(record), safe(&reason));
+    let text = format!(
+        "The files of {} are missing or older, because it cannot be read: {}",
+        snapshot_label(record),
+        escape_controls(&reason)
+    );
     warning("unreadable", text)
 }
 
-pub fn forgotten(id: SnapshotId) -> Wording {
+pub fn forgotten(id: SnapshotId) -> CautionWording {
     let text = format!(
         "The files of snapshot {} are missing or older, because it was forgotten after this recovery began. An admin \
          can undelete it for seven days.",
@@ -51,48 +54,48 @@ pub fn forgotten(id: SnapshotId) -> Wording {
 }
 
 /// `paths` are the snapshot's sources.
-pub fn unused(record: &SnapshotRecord, job: Option<JobName>, paths: &str) -> Wording {
+pub fn unused(record: &SnapshotRecord, job: Option<JobName>, paths: &str) -> CautionWording {
     let job = job.map(|job| format!(" (job {job})")).unwrap_or_default();
-    let text = format!("There are newer snapshots of {paths}, so {}{job} is not used.", named(record));
+    let text = format!("There are newer snapshots of {paths}, so {}{job} is not used.", snapshot_label(record));
     note("unused", text, Some(record.id))
 }
 
 /// `path` is the file of a stream, which another job's newer stream has too.
-pub fn same_stream(record: &SnapshotRecord, job: &JobName, path: &str) -> Wording {
+pub fn same_stream(record: &SnapshotRecord, job: &JobName, path: &str) -> CautionWording {
     let text = format!(
         "The job {job} is not restored, because a newer snapshot has another file named {path}. Its newest is {}.",
-        named(record)
+        snapshot_label(record)
     );
-    Wording { alternative: Some(record.id), ..warning("same_stream", text) }
+    CautionWording { alternative: Some(record.id), ..warning("same_stream", text) }
 }
 
-pub fn left_out(layer: &Layer, job: &str, reason: &Reason) -> Wording {
+pub fn left_out(layer: &RecoveryLayer, job: &str, reason: &LeftOutReason) -> CautionWording {
     let why = match reason {
-        Reason::WaitsFor(path) => format!("waits for {}", safe_path(path)),
-        Reason::Removed => "is no longer in the policy".into(),
+        LeftOutReason::WaitsFor(path) => format!("waits for {}", safe_path(path)),
+        LeftOutReason::Removed => "is no longer in the policy".into(),
     };
     let text = format!(
         "The job {job} {why}, so it is restored only with --with-job {job}. It has {} in {}.",
-        listed(layer.region.roots()),
-        named(&layer.record)
+        paths_text(layer.region.roots()),
+        snapshot_label(&layer.record)
     );
     note("job_left_out", text, Some(layer.record.id))
 }
 
 /// `older` is the newest snapshot that was made without `rules`.
-pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rules: &[&str]) -> Wording {
+pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rules: &[&str]) -> CautionWording {
     let text = format!(
         "The files that snapshot {} excludes by '{}' are not restored; {find} searches all snapshots by name. The \
          files may be in {}, which excludes less.",
         newer.id.short(),
-        safe(&rules.join("', '")),
-        named(older),
+        escape_controls(&rules.join("', '")),
+        snapshot_label(older),
         find = command!("nuthatch find NAME")
     );
     note("excluded", text, Some(older.id))
 }
 
-pub fn later_unused(recovery: &RecoveryJob, count: usize) -> Wording {
+pub fn later_unused(recovery: &UnfinishedRecovery, count: usize) -> CautionWording {
     let text = format!(
         "This continues the recovery that began at {}, and leaves out {} made since. To start anew from the newest \
          snapshots, first run {}.",
@@ -103,7 +106,7 @@ pub fn later_unused(recovery: &RecoveryJob, count: usize) -> Wording {
     note("later_unused", text, None)
 }
 
-pub fn missing_drive(record: &SnapshotRecord, drive: &Path) -> Wording {
+pub fn missing_drive(record: &SnapshotRecord, drive: &Path) -> CautionWording {
     let drive = safe_path(drive);
     let text = format!(
         "{drive} cannot be opened on this machine, so its files are not restored. To restore them elsewhere: nuthatch \
@@ -113,7 +116,7 @@ pub fn missing_drive(record: &SnapshotRecord, drive: &Path) -> Wording {
     warning("missing_drive", text)
 }
 
-pub fn filled(damaged: &SnapshotRecord, filler: &Layer) -> Wording {
+pub fn filled_from_older(damaged: &SnapshotRecord, filler: &RecoveryLayer) -> CautionWording {
     let text = format!(
         "Snapshot {} has damaged directories, so this recovery took {}. Later changes are missing there, and deleted \
          files may be back.",
@@ -123,30 +126,30 @@ pub fn filled(damaged: &SnapshotRecord, filler: &Layer) -> Wording {
     warning("filled_from_older", text)
 }
 
-pub fn older_files() -> Wording {
+pub fn older_files() -> CautionWording {
     let text = "An earlier run took files from older snapshots, and this run could not replace all of them. The \
                 destination may still hold older files. To get the last state, repeat this command with an empty directory after --to.";
     warning("older_files", text.into())
 }
 
 /// `examples` are the first of the kept files.
-pub fn edits_kept(count: u64, examples: &[PathBuf]) -> Wording {
+pub fn edits_kept(count: u64, examples: &[PathBuf]) -> CautionWording {
     let text = format!(
         "This run kept {} that changed after the recovery began, and did not restore the backed-up version: {}. If a \
          program has created a file anew, get the old one with {restore} from a snapshot above. --overwrite always \
          replaces all such files, and also undoes your own edits.",
         human::counted(count, "file"),
-        listed(examples.iter().map(PathBuf::as_path)),
+        paths_text(examples.iter().map(PathBuf::as_path)),
         restore = command!("nuthatch restore ID:PATH DIRECTORY").as_written()
     );
     warning("edits_kept", text)
 }
 
-pub fn device_image(snapshot: SnapshotId, path: &Path) -> Wording {
+pub fn device_image(snapshot: SnapshotId, path: &Path) -> CautionWording {
     let text = format!(
         "{} is the image of a block device, and is not restored. To write it to a device: {}",
         safe_path(path),
-        command!("nuthatch restore {}:{} DEVICE", snapshot.short(), Word::path(path)).line()
+        command!("nuthatch restore {}:{} DEVICE", snapshot.short(), ShellWord::path(path)).line()
     );
     warning("device_image", text)
 }

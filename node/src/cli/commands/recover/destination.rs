@@ -8,13 +8,13 @@ use protocol::{
     path::{Path, PathBuf, is_windows},
     system::System,
 };
-use repo::Region;
+use repo::PathRegion;
 
-use super::plan::Layer;
+use super::plan::RecoveryLayer;
 
 /// The place to which files are restored.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Destination {
+pub enum RecoveryDestination {
     /// Files keep their absolute paths below this directory, in which each drive is a directory.
     Below(PathBuf),
     /// Each drive of the snapshots is restored to itself. The files of other systems go below this directory.
@@ -23,33 +23,33 @@ pub enum Destination {
 
 /// A directory of a snapshot, or all of it, with the target to which it is restored.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct RestoreRoute {
     pub start: Option<PathBuf>,
     pub target: PathBuf,
 }
 
-impl Destination {
+impl RecoveryDestination {
     /// `is_all_drives` says that the user typed `/` on Windows. The root of the only drive that was backed up means
     /// the same, because nobody wants `C:\C\Users`.
-    pub fn new(target: &Path, is_all_drives: bool, layers: &[Layer]) -> Self {
+    pub fn new(target: &Path, is_all_drives: bool, layers: &[RecoveryLayer]) -> Self {
         let mut roots = layers.iter().flat_map(|layer| layer.region.roots());
         let is_only_drive = cfg!(windows) && roots.all(|root| drive_of(root).is_some_and(|drive| drive == target));
         if is_all_drives || is_only_drive { Self::Drives(target.into()) } else { Self::Below(target.into()) }
     }
 
     /// The routes by which a region is restored.
-    pub fn routes(&self, region: &Region) -> Vec<Route> {
+    pub fn routes(&self, region: &PathRegion) -> Vec<RestoreRoute> {
         match self {
             Self::Drives(_) if region.roots().all(|root| drive_of(root).is_some()) => {
                 let drives: BTreeSet<PathBuf> = region.roots().filter_map(drive_of).collect();
-                drives.into_iter().map(|drive| Route { start: Some(drive.clone()), target: drive }).collect()
+                drives.into_iter().map(|drive| RestoreRoute { start: Some(drive.clone()), target: drive }).collect()
             }
-            Self::Below(target) | Self::Drives(target) => vec![Route { start: None, target: target.clone() }],
+            Self::Below(target) | Self::Drives(target) => vec![RestoreRoute { start: None, target: target.clone() }],
         }
     }
 
     /// The location at which a path of the old machine is restored.
-    pub fn of(&self, path: &Path) -> PathBuf {
+    pub fn restored_path(&self, path: &Path) -> PathBuf {
         match self {
             Self::Drives(_) if is_windows(path) => path.into(),
             // A restore names drives as an archive does.
@@ -68,7 +68,7 @@ impl Destination {
     }
 }
 
-impl Route {
+impl RestoreRoute {
     /// Makes an absolute path of the snapshot relative to the start. The result is empty if the path is the start or
     /// lies above it, and `None` if it is unrelated to the start.
     pub fn below_start(&self, path: &Path) -> Option<PathBuf> {
@@ -90,15 +90,16 @@ fn drive_of(path: &Path) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    fn routes(roots: &[&str]) -> Vec<Route> {
-        Destination::Drives("/C:".into()).routes(&Region::of(roots.iter().map(PathBuf::from)))
+    fn routes(roots: &[&str]) -> Vec<RestoreRoute> {
+        RecoveryDestination::Drives("/C:".into()).routes(&PathRegion::of(roots.iter().map(PathBuf::from)))
     }
 
     #[test]
     fn each_drive_and_share_is_restored_to_itself() {
-        let in_place = ["/C:", "/D:", "/UNC:/nas/home"].map(|at| Route { start: Some(at.into()), target: at.into() });
+        let in_place =
+            ["/C:", "/D:", "/UNC:/nas/home"].map(|at| RestoreRoute { start: Some(at.into()), target: at.into() });
         assert_eq!(routes(&["/C:/Users", "/C:/Data", "/D:", "/UNC:/nas/home/ada"]), in_place);
-        assert_eq!(routes(&["/dump.sql"]), [Route { start: None, target: "/C:".into() }]);
+        assert_eq!(routes(&["/dump.sql"]), [RestoreRoute { start: None, target: "/C:".into() }]);
 
         let below = ["/C:/Users/ada", "/", "/D:/Users"].map(|path| in_place[0].below_start(path.as_ref()));
         assert_eq!(below, [Some("Users/ada".into()), Some(PathBuf::new()), None]);

@@ -5,30 +5,34 @@
 
 use std::path::{Path, PathBuf};
 
-use actors_client::{Profile, RecoveryJob, is_scheduled};
+use actors_client::{ClientProfile, UnfinishedRecovery, is_scheduled};
 use node_host::{os, text::safe_path};
 use node_session::{
     command,
     error::CliError,
     keys::recovery_token,
     platform::AS_ADMIN,
-    session::{ORCHESTRATOR_DATA, absolute, client_env},
+    session::{ORCHESTRATOR_DATA, absolute_path, client_env},
     storage::location::expand_home,
     terminal::{
         input,
-        output::{Output, say},
+        output::{CommandOutput, print_stderr},
     },
 };
 use protocol::recovery_token::RecoveryToken;
 
-use super::{Args, secret::Secret};
+use super::{RecoverArgs, secret::TakeoverSecret};
 use crate::service::manager;
 
 const DEFAULT_FOLDER: &str = if cfg!(windows) { r"C:\Recovered" } else { "/recovered" };
 
 /// Asks for the secret and sets the destination, if this run is guided. That needs a machine which is not enrolled, or
 /// whose recovery is unfinished.
-pub async fn ask(args: &mut Args, data: &Path, output: Output) -> Result<Option<Secret>, CliError> {
+pub async fn ask(
+    args: &mut RecoverArgs,
+    data: &Path,
+    output: CommandOutput,
+) -> Result<Option<TakeoverSecret>, CliError> {
     let has_secret = args.token_file.is_some() || args.kit_file != Path::new("-") || !args.orchestrators.is_empty();
     if has_secret || args.to.is_some() || args.yes || args.new_kit || !input::can_ask(output) {
         return Ok(None);
@@ -37,12 +41,12 @@ pub async fn ask(args: &mut Args, data: &Path, output: Output) -> Result<Option<
     let mut is_unfinished = false;
     if data.is_dir() {
         let real = client_env(data).await?;
-        if let Ok((profile, ..)) = Profile::enrolled(&*real.env().disk) {
+        if let Ok((profile, ..)) = ClientProfile::load_enrolled(&*real.env().disk) {
             is_enrolled = true;
             // A run that ends right after the takeover leaves new keys, and neither a record nor an agent.
             let has_agent = is_scheduled(real.env()) || data.join(manager::CONFIG).exists();
-            let is_just_taken_over = profile.present().has_new_kit() && !has_agent;
-            is_unfinished = is_just_taken_over || RecoveryJob::load(real.env()).is_some();
+            let is_just_taken_over = profile.current_keys().has_new_kit() && !has_agent;
+            is_unfinished = is_just_taken_over || UnfinishedRecovery::load(real.env()).is_some();
         }
         real.close().await;
     }
@@ -51,7 +55,7 @@ pub async fn ask(args: &mut Args, data: &Path, output: Output) -> Result<Option<
         (true, false) => return Ok(None),
         (true, true) => {
             let question = "This machine's recovery is unfinished. In which folder should it continue?";
-            (Secret::OwnKeys, ask_folder(question)?)
+            (TakeoverSecret::OwnKeys, ask_folder(question)?)
         }
         (false, _) if !os::is_elevated() && args.data.data_dir.is_none() => {
             return Err(CliError::denied("replacing a machine restores the files of all its users")
@@ -61,7 +65,7 @@ pub async fn ask(args: &mut Args, data: &Path, output: Output) -> Result<Option<
             return Err(CliError::denied("this machine is a backup server, and the words must never be typed on one")
                 .hint("To get a lost server's own folders back, follow \"After a fire\" in the manual, from step 4."));
         }
-        (false, _) => (Secret::Token(ask_token()?), ask_new_folder()?),
+        (false, _) => (TakeoverSecret::Token(ask_token()?), ask_new_folder()?),
     };
     args.to = Some(folder);
     args.is_guided = true;
@@ -73,7 +77,7 @@ fn ask_token() -> Result<RecoveryToken, CliError> {
         let line = input::ask("Paste the line that \"Replace this machine\" shows on the server's page:", None)?;
         match recovery_token::parse(&line) {
             Ok(token) => return Ok(token),
-            Err(error) => say(&format!(
+            Err(error) => print_stderr(&format!(
                 "nuthatch: {}\nTry again. If the page shows no line for this machine, press Ctrl-C and run {}.",
                 error.message,
                 command!("nuthatch recover --orchestrator HOST:PORT --to FOLDER")
@@ -83,7 +87,7 @@ fn ask_token() -> Result<RecoveryToken, CliError> {
 }
 
 fn ask_folder(question: &str) -> Result<PathBuf, CliError> {
-    absolute(&expand_home(input::ask(question, Some(DEFAULT_FOLDER))?.into()))
+    absolute_path(&expand_home(input::ask(question, Some(DEFAULT_FOLDER))?.into()))
 }
 
 fn ask_new_folder() -> Result<PathBuf, CliError> {
@@ -93,7 +97,7 @@ fn ask_new_folder() -> Result<PathBuf, CliError> {
         if !is_in_use {
             return Ok(folder);
         }
-        say(&format!("{} is in use. Choose another.", safe_path(&folder)));
+        print_stderr(&format!("{} is in use. Choose another.", safe_path(&folder)));
     }
 }
 
@@ -101,7 +105,7 @@ fn ask_new_folder() -> Result<PathBuf, CliError> {
 pub async fn start_agent(data: &Path) -> Result<bool, CliError> {
     let question = "Move the files to where they belong, in another window. Backups should start only then, or the newest \
         one would lack them. Start them now?";
-    if data != os::system_data_dir() || !input::decides(question) {
+    if data != os::system_data_dir() || !input::ask_until_yes_no(question) {
         return Ok(false);
     }
     let real = client_env(data).await?;

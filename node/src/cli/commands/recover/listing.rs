@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use actors_client::{
-    KitReader, Reader as _, Recovery, snapshots,
-    snapshots::{ListedSnapshot, Scope},
+    ClientRecovery, KitReader, SnapshotReader as _, snapshots,
+    snapshots::{ListedSnapshot, SelectionScope},
 };
-use control::snapshots::{Caution, SnapshotFilter, SnapshotRef, in_time_order, newest_of_each_job};
+use control::snapshots::{SnapshotCaution, SnapshotFilter, SnapshotRef, in_time_order, newest_of_each_job};
 use env::Env;
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use node_session::{
     error::CliError,
-    selection::{Wording, unknown_job},
-    terminal::output::Output,
+    selection::{CautionWording, unknown_job},
+    terminal::output::CommandOutput,
 };
 use protocol::{job::JobName, replicated::SnapshotRecord};
 use repo::RepoError;
@@ -23,40 +23,40 @@ use repo::RepoError;
 /// The number of the newest snapshots that are listed. The newest of each job is listed too.
 const LISTED_MAX: usize = 5;
 /// The time for which an unreachable storage may delay the preview. The takeover does not need the storage.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Prints the newest snapshots, or the reason why they cannot be read. It revokes nothing.
-pub async fn show(env: &Env, recovery: &Recovery, output: Output) {
-    if recovery.found.status.snapshots == 0 {
+pub async fn show_newest(env: &Env, recovery: &ClientRecovery, output: CommandOutput) {
+    if recovery.predecessor.status.snapshots == 0 {
         return;
     }
     let listed = async {
-        let mut reader = recovery.reader(env).await?;
-        let listed = newest(&mut reader).await;
+        let mut reader = recovery.open_reader(env).await?;
+        let listed = newest_snapshots(&mut reader).await;
         reader.link().close().await;
         listed
     };
-    let reason = match tokio::time::timeout(TIMEOUT, listed).await {
+    let reason = match tokio::time::timeout(LISTING_TIMEOUT, listed).await {
         Ok(Ok((listed, cautions))) => {
-            let lines: Vec<String> = listed.iter().map(line).collect();
+            let lines: Vec<String> = listed.iter().map(snapshot_line).collect();
             output.note(&format!("Its newest snapshots (the audit log records this reading):\n{}", lines.join("\n")));
             for caution in &cautions {
-                output.note(&format!("Warning: {}", Wording::of(caution).text));
+                output.note(&format!("Warning: {}", CautionWording::of(caution).text));
             }
             return;
         }
         Ok(Err(error)) => error.full_message(),
         Err(_) => "the storage does not answer".to_owned(),
     };
-    output.note(&format!("Note: its snapshots cannot be listed before the takeover: {}", safe(&reason)));
+    output.note(&format!("Note: its snapshots cannot be listed before the takeover: {}", escape_controls(&reason)));
 }
 
 /// Refuses a job without snapshots while nothing has changed. If they cannot be listed yet, the restore refuses it.
-pub async fn require_jobs(env: &Env, recovery: &Recovery, jobs: &[JobName]) -> Result<(), CliError> {
+pub async fn require_jobs(env: &Env, recovery: &ClientRecovery, jobs: &[JobName]) -> Result<(), CliError> {
     if jobs.is_empty() {
         return Ok(());
     }
-    let Ok(mut reader) = recovery.reader(env).await else { return Ok(()) };
+    let Ok(mut reader) = recovery.open_reader(env).await else { return Ok(()) };
     let mut refusal = None;
     for job in jobs {
         if let Ok(Some(existing)) = snapshots::jobs_instead_of(&mut reader, job).await {
@@ -69,7 +69,7 @@ pub async fn require_jobs(env: &Env, recovery: &Recovery, jobs: &[JobName]) -> R
 }
 
 /// The newest snapshots, and the cautions of `latest`.
-async fn newest(reader: &mut KitReader) -> Result<(Vec<ListedSnapshot>, Vec<Caution>), RepoError> {
+async fn newest_snapshots(reader: &mut KitReader) -> Result<(Vec<ListedSnapshot>, Vec<SnapshotCaution>), RepoError> {
     let all = reader.snapshots().await?;
     let complete = in_time_order(all.iter().filter(|snapshot| snapshot.commit.complete));
     let older_count = complete.len().saturating_sub(LISTED_MAX);
@@ -78,11 +78,11 @@ async fn newest(reader: &mut KitReader) -> Result<(Vec<ListedSnapshot>, Vec<Caut
     let newest: Vec<SnapshotRecord> = older_of_jobs.chain(&complete[older_count..]).copied().cloned().collect();
     let listed = snapshots::list(reader, &newest, &[], &SnapshotFilter::default()).await?;
 
-    let latest = Box::pin(snapshots::select(reader, &Scope::of(&all), &SnapshotRef::Latest.into(), &[])).await;
+    let latest = Box::pin(snapshots::select(reader, &SelectionScope::of(&all), &SnapshotRef::Latest.into(), &[])).await;
     Ok((listed, latest.map(|selection| selection.cautions).unwrap_or_default()))
 }
 
-fn line(listed: &ListedSnapshot) -> String {
+fn snapshot_line(listed: &ListedSnapshot) -> String {
     let contents = match &listed.contents {
         Ok(snapshot) => {
             let sources: Vec<String> = repo::sources(snapshot).map(|source| safe_path(&source)).collect();

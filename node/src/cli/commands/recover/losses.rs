@@ -4,31 +4,35 @@
 //! later one lacks.
 
 use actors_client::{
-    Client, Reader as _,
-    snapshots::{Scope, select},
+    Client, SnapshotReader as _,
+    snapshots::{SelectionScope, select},
 };
 use control::{
     retention::thresholds::is_back,
-    snapshots::{Loss, SnapshotRef},
+    snapshots::{DataLoss, SnapshotRef},
 };
-use node_session::{error::CliError, selection::Reporter};
+use node_session::{error::CliError, selection::CautionReporter};
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     ids::SnapshotId,
     path::Path,
 };
 
-use super::plan::Layer;
+use super::plan::RecoveryLayer;
 
 /// Shows the cautions, and returns the earlier snapshots that they name for having more data.
-pub async fn warn(client: &mut Client, layers: &[Layer], reporter: &Reporter) -> Result<Vec<SnapshotId>, CliError> {
+pub async fn show_cautions(
+    client: &mut Client,
+    layers: &[RecoveryLayer],
+    reporter: &CautionReporter,
+) -> Result<Vec<SnapshotId>, CliError> {
     let all = client.snapshots().await?;
-    let scope = Scope::of(&all);
+    let scope = SelectionScope::of(&all);
     for layer in layers {
         let address = SnapshotRef::IdPrefix(layer.record.id.to_string()).into();
         for caution in Box::pin(select(client, &scope, &address, &[])).await?.cautions {
             match caution.loss() {
-                Some(loss) if is_made_up(client, layers, layer, loss).await => {}
+                Some(loss) if is_compensated(client, layers, layer, loss).await => {}
                 _ => reporter.show(&caution),
             }
         }
@@ -42,7 +46,12 @@ pub async fn warn(client: &mut Client, layers: &[Layer], reporter: &Reporter) ->
 
 /// Whether the recovery compensates for the loss in `shrunk`: the earlier snapshot is a layer too, and the older layers
 /// of either series add enough bytes for the loss to count as ended.
-async fn is_made_up(client: &mut Client, layers: &[Layer], shrunk: &Layer, loss: &Loss) -> bool {
+async fn is_compensated(
+    client: &mut Client,
+    layers: &[RecoveryLayer],
+    shrunk: &RecoveryLayer,
+    loss: &DataLoss,
+) -> bool {
     let (Some(before), Some(after)) = (&loss.before, &loss.after) else { return false };
     if !layers.iter().any(|layer| layer.record.id == loss.earlier.id) {
         return false;
@@ -58,13 +67,13 @@ async fn is_made_up(client: &mut Client, layers: &[Layer], shrunk: &Layer, loss:
 }
 
 /// The length of a layer's files, as far as they can be listed.
-async fn bytes_in(client: &mut Client, layer: &Layer) -> u64 {
+async fn bytes_in(client: &mut Client, layer: &RecoveryLayer) -> u64 {
     let mut bytes = 0_u64;
     let is_outermost = |root: &&Path| !root.ancestors().skip(1).any(|above| layer.region.contains(above));
     for root in layer.region.roots().filter(is_outermost) {
         let mut count = |path: &Path, entry: &Entry| {
             // A backup counts the names of one file once.
-            if let What::File { len, .. } = entry.what
+            if let EntryContent::File { len, .. } = entry.what
                 && layer.region.contains(path)
             {
                 bytes = bytes.saturating_add(len / entry.attributes.links.max(1));

@@ -16,14 +16,14 @@ mod takeover;
 
 use std::collections::BTreeSet;
 
-use actors_client::{Client, RecoveryJob};
-use control::escrow::Consent;
+use actors_client::{Client, UnfinishedRecovery};
+use control::escrow::EscrowConsent;
 use env::Env;
 use node_host::text::safe_path;
 use node_session::{
     command,
-    error::{CliError, Exit},
-    keys::{custody::Owner, new_keys, new_keys::NewKeysReport},
+    error::{CliError, CommandExit},
+    keys::{custody::MachineOwner, new_keys, new_keys::NewKeysReport},
     lookup::choose,
     options::{
         args::DataArgs,
@@ -31,27 +31,27 @@ use node_session::{
         value_parsers::{address_or_url, job_name},
     },
     restore::{target, target::OverwriteMode},
-    selection::{Reporter, require_job},
+    selection::{CautionReporter, require_job},
     session::{ClientSession, client_env},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     ids::SnapshotId,
     job::JobName,
     path::{Path, PathBuf},
 };
-use repo::{RestoreOptions, Selection};
+use repo::{RestoreOptions, RestoreSelection};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::{
-    destination::Destination,
-    files::{Files, RestoredSnapshot},
-    job::StoredJob,
-    plan::{Layer, Plan, PlannedSnapshot},
-    resume::Resume,
-    secret::Secret,
-    takeover::{Takeover, take_over},
+    destination::RecoveryDestination,
+    files::{RecoveryRestore, RestoredSnapshot},
+    job::StoredRecovery,
+    plan::{PlannedSnapshot, RecoveryLayer, RecoveryPlan},
+    resume::RecoveryProgress,
+    secret::TakeoverSecret,
+    takeover::{TakeoverOutcome, take_over},
 };
 
 /// Replace a lost machine, using its kit, a recovery key or escrow.
@@ -76,7 +76,7 @@ use self::{
 /// files that it has written, and keeps those that were edited since. Until it has finished or you give --abandon, the
 /// machine has a health issue and those snapshots do not expire.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
+#[command(after_long_help = json_help::with_keys::<choose::PreviewJson<RecoverReport>>("\
 Examples:
   nuthatch recover
   nuthatch recover --orchestrator one.example.org:7300 --to /srv/back
@@ -86,7 +86,7 @@ Examples:
   nuthatch recover --token-file token --to /srv/back
 
 If no orchestrator is left: nuthatch restore --kit-file - --from-storage"))]
-pub struct Args {
+pub struct RecoverArgs {
     /// The address of an orchestrator. May be given several times.
     #[arg(long = "orchestrator", value_name = "HOST:PORT", value_parser = address_or_url)]
     orchestrators: Vec<String>,
@@ -130,7 +130,7 @@ pub struct Args {
     /// The owner of this machine. Default: personal, which uses no escrow key until you consent here. The replacement
     /// of a company machine has no default, and a terminal asks.
     #[arg(long, value_enum, ignore_case = true)]
-    owner: Option<Owner>,
+    owner: Option<MachineOwner>,
     /// End an unfinished recovery without restoring the remaining files. This needs no kit, and changes no restored
     /// file.
     #[arg(long, conflicts_with_all = ["to", "token_file", "new_kit", "owner"])]
@@ -147,7 +147,7 @@ pub struct Args {
 
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum Report {
+enum RecoverReport {
     /// The preview of a recovery.
     Preview { name: String, client: String, snapshots: u64 },
     /// The preview of a repeated run, in which only the restore remains.
@@ -168,13 +168,13 @@ enum Report {
 }
 
 /// Runs `recover`.
-pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(mut args: RecoverArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     if args.abandon {
         return Box::pin(job::abandon(&args.data, output)).await;
     }
     let data = args.data.path()?;
     let asked_secret = Box::pin(guided::ask(&mut args, &data, output)).await?;
-    let target = args.to.as_deref().map(paths::local).transpose()?;
+    let target = args.to.as_deref().map(paths::stored_local_path).transpose()?;
     if let Some(path) = args.first.iter().find(|path| !path.is_absolute()) {
         return Err(CliError::usage(format!(
             "{} is not absolute: give the full path that it had on the old machine",
@@ -184,14 +184,14 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     if let Some(target) = &target {
         args.exclude = patterns::expand(&args.exclude, &[target, Path::new("/")])?;
     }
-    let secret = asked_secret.map_or_else(|| Secret::read(&args), Ok)?;
-    args.new_kit |= matches!(secret, Secret::Token(_));
+    let secret = asked_secret.map_or_else(|| TakeoverSecret::read(&args), Ok)?;
+    args.new_kit |= matches!(secret, TakeoverSecret::Token(_));
     let real_env = client_env(&data).await?;
     let began = real_env.env().clock.monotonic();
     let takeover = match Box::pin(take_over(real_env.env(), &mut args, &secret, target.as_deref(), output)).await {
-        stopped @ (Ok(Takeover::Declined) | Err(_)) => {
+        stopped @ (Ok(TakeoverOutcome::Declined) | Err(_)) => {
             real_env.close().await;
-            return stopped.map(|_| Exit::Success);
+            return stopped.map(|_| CommandExit::Success);
         }
         Ok(takeover) => takeover,
     };
@@ -203,29 +203,29 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let client = &mut session.client;
     let done = async {
         // A later run does not ask for the owner again, so nothing that can fail comes before this.
-        if takeover == Takeover::Done {
+        if takeover == TakeoverOutcome::Done {
             record_owner(client, &args).await?;
         }
         let Some(target) = &target else {
             let keys = finish_takeover(client, &args, output).await?;
-            let news = taken_over(&keys);
-            output.result(Report::Recovered(keys), || {
+            let news = takeover_text(&keys);
+            output.result(RecoverReport::Recovered(keys), || {
                 format!(
                     "{news}\nNext: {snapshot_list}, then {restore}",
                     snapshot_list = command!("nuthatch snapshot list").line(),
                     restore = command!("nuthatch restore").line()
                 )
             });
-            return Ok(Some(Exit::Success));
+            return Ok(Some(CommandExit::Success));
         };
         let seconds = || (env.clock.monotonic() - began).as_secs_f64();
-        restore(&env, client, &args, target, takeover, seconds, output).await
+        restore_last_state(&env, client, &args, target, takeover, seconds, output).await
     };
     let done = Box::pin(done).await;
     let is_recovered = matches!(done, Ok(Some(_)));
     let next = (is_recovered && !args.new_system).then(|| agent::prepare(&env, &data));
-    let Some(exit) = session.close(done).await? else { return Ok(Exit::Success) };
-    if args.is_guided && exit == Exit::Success && Box::pin(guided::start_agent(&data)).await? {
+    let Some(exit) = session.close(done).await? else { return Ok(CommandExit::Success) };
+    if args.is_guided && exit == CommandExit::Success && Box::pin(guided::start_agent(&data)).await? {
         output.status("The agent is running, and backs up this machine from now on.");
     } else if let Some(next) = next {
         output.note(&next);
@@ -234,49 +234,49 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 /// Previews the restore of the last state and, if confirmed, runs it. Returns `None` if it was only previewed.
-async fn restore(
+async fn restore_last_state(
     env: &Env,
     client: &mut Client,
-    args: &Args,
+    args: &RecoverArgs,
     target: &Path,
-    takeover: Takeover,
+    takeover: TakeoverOutcome,
     seconds: impl Fn() -> f64,
-    output: Output,
-) -> Result<Option<Exit>, CliError> {
+    output: CommandOutput,
+) -> Result<Option<CommandExit>, CliError> {
     // A preview of a repeated run changes nothing, not even the owner.
     let mut keys = None;
     let mut new_recovery = None;
-    if takeover == Takeover::Done || args.yes {
+    if takeover == TakeoverOutcome::Done || args.yes {
         new_system::save_new_kit(args, client)?;
-        if takeover == Takeover::Done && RecoveryJob::load(env).is_none() {
+        if takeover == TakeoverOutcome::Done && UnfinishedRecovery::load(env).is_none() {
             // Its failure must not keep the user from seeing a new kit.
             new_recovery = Some(job::begin(client, env.clock.now()).await);
         }
         let new_keys = finish_takeover(client, args, output).await?;
-        output.note(&taken_over(&new_keys));
+        output.note(&takeover_text(&new_keys));
         keys = Some(new_keys);
     }
 
-    let reporter = Reporter::new(output, String::new());
-    let unfinished = new_recovery.transpose()?.or_else(|| RecoveryJob::load(env));
+    let reporter = CautionReporter::new(output, String::new());
+    let unfinished = new_recovery.transpose()?.or_else(|| UnfinishedRecovery::load(env));
     for job in &args.with_jobs {
         require_job(client, Some(job)).await?;
     }
-    let mut plan = Box::pin(Plan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
-    new_system::check(args, &plan.layers)?;
-    let larger_snapshots = losses::warn(client, &plan.layers, &reporter).await?;
+    let mut plan = Box::pin(RecoveryPlan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
+    new_system::require_whole_system(args, &plan.layers)?;
+    let larger_snapshots = losses::show_cautions(client, &plan.layers, &reporter).await?;
     for caution in plan.notes.iter().chain(&plan.unreadable) {
         reporter.show_worded(caution.clone());
     }
 
     let is_all_drives = args.to.as_deref().is_some_and(target::is_all_drives);
-    let destination = Destination::new(target, is_all_drives, &plan.layers);
+    let destination = RecoveryDestination::new(target, is_all_drives, &plan.layers);
     let restored_before = skip_restored(env, args, &destination, &mut plan, output).await;
     if super::running_system::is_at_risk(target, args.overwrite, &args.exclude) {
         super::running_system::warn(|file| plan.layers.iter().any(|layer| layer.region.contains(file)), output);
     }
     if !confirm_restore(&plan, &destination, args, output) {
-        if takeover == Takeover::Done {
+        if takeover == TakeoverOutcome::Done {
             output.note("This machine keeps the client that it has taken over. Run this again to restore its files.");
         }
         return Ok(None);
@@ -288,42 +288,46 @@ async fn restore(
     };
 
     let options = restore_options(args);
-    let mut stored_recovery = StoredJob::new(unfinished, &plan, env.clock.now());
-    let mut files = Box::pin(Files::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
+    let mut stored_recovery = StoredRecovery::new(unfinished, &plan, env.clock.now());
+    let mut files =
+        Box::pin(RecoveryRestore::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
     stored_recovery.save(files.client(), &plan.layers).await;
-    Box::pin(files.supersede(stored_recovery.used())).await?;
+    Box::pin(files.supersede_older_files(stored_recovery.used_snapshots())).await?;
     // The paths of --first are restored now, so the main pass leaves them out.
-    let mut excluded = files.first(&args.first).await?;
+    let mut excluded = files.restore_first(&args.first).await?;
     let images = leave_out_images(&plan, args, target, &reporter);
     excluded.extend_from_slice(&images);
     let first_seconds = (!args.first.is_empty()).then(&seconds);
-    let (restored, exit) = Box::pin(files.all(&excluded, &mut stored_recovery)).await?;
-    let exit = if images.is_empty() { exit } else { Exit::FileErrors };
+    let (restored, exit) = Box::pin(files.restore_rest(&excluded, &mut stored_recovery)).await?;
+    let exit = if images.is_empty() { exit } else { CommandExit::FileErrors };
 
     job::conclude(client, exit, output).await;
-    if exit == Exit::Success && !plan.jobs_left_out.is_empty() {
-        let jobs = restored_before.into_iter().chain(plan.layers.iter().map(Layer::job_name));
-        Resume::save_restored(env, &destination, jobs).await;
+    if exit == CommandExit::Success && !plan.jobs_left_out.is_empty() {
+        let jobs = restored_before.into_iter().chain(plan.layers.iter().map(RecoveryLayer::job_name));
+        RecoveryProgress::save_restored(env, &destination, jobs).await;
     }
     new_system::install_keys(args, client, output)?;
 
-    let caveat = caveat(&larger_snapshots, &plan);
-    let planned = plan.layers.iter().map(Layer::json).collect();
-    output.result(Report::Restored { keys, first_seconds, seconds: seconds(), planned, restored }, || match exit {
-        Exit::Success => format!("Restored its files to {}.{caveat}", destination.text()),
-        _ => format!("Some of its files could not be restored to {}.{caveat}", destination.text()),
-    });
+    let caveat = missing_files_caveat(&larger_snapshots, &plan);
+    let planned = plan.layers.iter().map(RecoveryLayer::json).collect();
+    output.result(
+        RecoverReport::Restored { keys, first_seconds, seconds: seconds(), planned, restored },
+        || match exit {
+            CommandExit::Success => format!("Restored its files to {}.{caveat}", destination.text()),
+            _ => format!("Some of its files could not be restored to {}.{caveat}", destination.text()),
+        },
+    );
     Ok(Some(exit))
 }
 
-fn restore_options(args: &Args) -> RestoreOptions {
+fn restore_options(args: &RecoverArgs) -> RestoreOptions {
     RestoreOptions {
         overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
-        selection: Selection { exclude: args.exclude.clone(), ..Selection::default() },
+        selection: RestoreSelection { exclude: args.exclude.clone(), ..RestoreSelection::default() },
         numeric_owners: args.numeric_owners,
         data_dirs: target::data_dirs(&args.data),
         trust_directories: args.trust_directories,
-        open_target: true,
+        lets_all_enter_target: true,
         dry_run: None,
     }
 }
@@ -331,15 +335,15 @@ fn restore_options(args: &Args) -> RestoreOptions {
 /// Leaves out the jobs that an earlier recovery has restored, if this run only adds others. Returns their names.
 async fn skip_restored(
     env: &Env,
-    args: &Args,
-    destination: &Destination,
-    plan: &mut Plan,
-    output: Output,
+    args: &RecoverArgs,
+    destination: &RecoveryDestination,
+    plan: &mut RecoveryPlan,
+    output: CommandOutput,
 ) -> BTreeSet<String> {
     if args.with_jobs.is_empty() || args.overwrite.is_some() {
         return BTreeSet::new();
     }
-    let skipped = Resume::skip_restored(env, destination, &mut plan.layers).await;
+    let skipped = RecoveryProgress::skip_restored(env, destination, &mut plan.layers).await;
     for job in &skipped {
         output.note(&format!("The job {job} was restored by an earlier run, so its files stay as they are."));
     }
@@ -347,7 +351,7 @@ async fn skip_restored(
 }
 
 /// Recalls the cautions about missing files, which may have scrolled away during the restore.
-fn caveat(larger_snapshots: &[SnapshotId], plan: &Plan) -> String {
+fn missing_files_caveat(larger_snapshots: &[SnapshotId], plan: &RecoveryPlan) -> String {
     let mut text = String::new();
     if !larger_snapshots.is_empty() {
         let ids: Vec<String> = larger_snapshots.iter().map(|id| id.short().to_string()).collect();
@@ -362,7 +366,12 @@ fn caveat(larger_snapshots: &[SnapshotId], plan: &Plan) -> String {
 
 /// Warns of the block device images and returns their paths, if the destination is a system, whose `/dev` is no place
 /// for them. Images that `--exclude` already covers are not returned.
-fn leave_out_images(plan: &Plan, args: &Args, target: &Path, reporter: &Reporter) -> Vec<PathBuf> {
+fn leave_out_images(
+    plan: &RecoveryPlan,
+    args: &RecoverArgs,
+    target: &Path,
+    reporter: &CautionReporter,
+) -> Vec<PathBuf> {
     let is_system = args.new_system || target.parent().is_none();
     if !is_system {
         return Vec::new();
@@ -379,19 +388,24 @@ fn leave_out_images(plan: &Plan, args: &Args, target: &Path, reporter: &Reporter
 }
 
 /// Lists the snapshots that will be restored, and returns whether to go on.
-fn confirm_restore(plan: &Plan, destination: &Destination, args: &Args, output: Output) -> bool {
+fn confirm_restore(
+    plan: &RecoveryPlan,
+    destination: &RecoveryDestination,
+    args: &RecoverArgs,
+    output: CommandOutput,
+) -> bool {
     if args.yes {
         for layer in &plan.layers {
             output.note(&format!("Restoring {}.", layer.text()));
         }
     }
     let mut would: Vec<String> = plan.layers.iter().map(|layer| format!("restore {}", layer.text())).collect();
-    would.push(format!("write those files to {}{}", destination.text(), overwriting(args)));
-    let preview = Report::RestorePreview { planned: plan.layers.iter().map(Layer::json).collect() };
-    choose::confirmed(output, args.yes, &would, preview)
+    would.push(format!("write those files to {}{}", destination.text(), overwrite_phrase(args)));
+    let preview = RecoverReport::RestorePreview { planned: plan.layers.iter().map(RecoveryLayer::json).collect() };
+    choose::confirm_or_preview(output, args.yes, &would, preview)
 }
 
-fn overwriting(args: &Args) -> &'static str {
+fn overwrite_phrase(args: &RecoverArgs) -> &'static str {
     match args.overwrite {
         None | Some(OverwriteMode::Never) => "",
         Some(_) => ", over existing files",
@@ -399,20 +413,24 @@ fn overwriting(args: &Args) -> &'static str {
 }
 
 /// Records the machine's owner, and deposits its new keys.
-async fn finish_takeover(client: &mut Client, args: &Args, output: Output) -> Result<NewKeysReport, CliError> {
+async fn finish_takeover(
+    client: &mut Client,
+    args: &RecoverArgs,
+    output: CommandOutput,
+) -> Result<NewKeysReport, CliError> {
     record_owner(client, args).await?;
     let has_token = args.token_file.is_some() || args.is_guided;
     let uses_recovery_key = has_token && client.profile().consent.escrow.is_some();
     Ok(new_keys::finish(client, uses_recovery_key, output).await)
 }
 
-async fn record_owner(client: &mut Client, args: &Args) -> Result<(), CliError> {
+async fn record_owner(client: &mut Client, args: &RecoverArgs) -> Result<(), CliError> {
     if let Some(owner) = args.owner {
-        client.consent(Consent { ownership: owner.into(), ..client.profile().consent }).await?;
+        client.save_consent(EscrowConsent { ownership: owner.into(), ..client.profile().consent }).await?;
     }
     Ok(())
 }
 
-fn taken_over(keys: &NewKeysReport) -> String {
+fn takeover_text(keys: &NewKeysReport) -> String {
     format!("This machine is now {:?}. The old machine's keys no longer work.", keys.name)
 }

@@ -8,17 +8,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors_client::{Client, Profile};
+use actors_client::{Client, ClientProfile};
 use node_host::{DataDir, os, text::safe_path};
-use node_session::{error::CliError, session::absolute, terminal::output::Output};
+use node_session::{error::CliError, session::absolute_path, terminal::output::CommandOutput};
 
-use super::{Args, plan::Layer};
+use super::{RecoverArgs, plan::RecoveryLayer};
 
 /// The data directory that the shipped units use, below the root directory.
 const DATA_DIR: &str = "var/lib/nuthatch";
 
 /// Fails if a new system is asked for, and the snapshots hold only a part of one.
-pub fn check(args: &Args, layers: &[Layer]) -> Result<(), CliError> {
+pub fn require_whole_system(args: &RecoverArgs, layers: &[RecoveryLayer]) -> Result<(), CliError> {
     let is_whole = layers.iter().flat_map(|layer| layer.region.roots()).any(|root| root.parent().is_none());
     let can_boot = is_whole && cfg!(target_os = "linux");
     if !args.new_system || can_boot {
@@ -31,9 +31,9 @@ pub fn check(args: &Args, layers: &[Layer]) -> Result<(), CliError> {
 
 /// Copies the keys into a new system before its restore, if they hold the only copy of a new kit. Without them, a reboot
 /// of the rescue system would lock the owner out.
-pub fn save_new_kit(args: &Args, client: &Client) -> Result<(), CliError> {
-    let keys = client.profile().present();
-    let is_only_copy = keys.has_new_kit() && !keys.is_kit_kept();
+pub fn save_new_kit(args: &RecoverArgs, client: &Client) -> Result<(), CliError> {
+    let keys = client.profile().current_keys();
+    let is_only_copy = keys.has_new_kit() && !keys.is_kit_confirmed();
     match args.to.as_deref() {
         Some(root) if args.new_system && is_only_copy && cfg!(target_os = "linux") => {
             copy_keys(args, client, root).map(drop)
@@ -43,7 +43,7 @@ pub fn save_new_kit(args: &Args, client: &Client) -> Result<(), CliError> {
 }
 
 /// Copies the keys into the destination, if a new system is asked for.
-pub fn install_keys(args: &Args, client: &Client, output: Output) -> Result<(), CliError> {
+pub fn install_keys(args: &RecoverArgs, client: &Client, output: CommandOutput) -> Result<(), CliError> {
     if !args.new_system {
         return Ok(());
     }
@@ -58,14 +58,14 @@ pub fn install_keys(args: &Args, client: &Client, output: Output) -> Result<(), 
 }
 
 /// Copies the keys into the data directory below `root`, and returns that.
-fn copy_keys(args: &Args, client: &Client, root: &Path) -> Result<PathBuf, CliError> {
-    let root = absolute(root)?;
+fn copy_keys(args: &RecoverArgs, client: &Client, root: &Path) -> Result<PathBuf, CliError> {
+    let root = absolute_path(root)?;
     let path = root.join(DATA_DIR);
     let install = || {
         fs::create_dir_all(&root)?;
         let directory = make_data_dir(&root)?;
         let existing_profile =
-            Profile::load(&DataDir::open(&directory)?).map_err(|failure| io::Error::other(failure.message))?;
+            ClientProfile::load(&DataDir::open(&directory)?).map_err(|failure| io::Error::other(failure.message))?;
         if existing_profile.is_some_and(|profile| profile.client() != client.enrollment().client) {
             return Err(io::Error::other("it holds the keys of another client"));
         }

@@ -14,11 +14,11 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{destination::Destination, plan::Layer};
+use super::{destination::RecoveryDestination, plan::RecoveryLayer};
 
 /// The progress of a restore. Paths are stored as they are shown.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Resume {
+pub struct RecoveryProgress {
     destination: String,
     /// Whether the destination had none of the files when the restore began, so that it has written those that exist.
     pub was_free: bool,
@@ -35,7 +35,7 @@ pub struct Resume {
     restored_jobs: Vec<String>,
 }
 
-impl Resume {
+impl RecoveryProgress {
     /// The progress of an unfinished restore to this destination, or else a new start.
     pub async fn load(env: &Env, destination: String) -> Self {
         let disk = env.disk.clone();
@@ -46,11 +46,15 @@ impl Resume {
 
     /// Drops the layers that a finished recovery has restored and that are still there, so that a run with `--with-job`
     /// adds only the other jobs. Returns the names of their jobs.
-    pub async fn skip_restored(env: &Env, destination: &Destination, layers: &mut Vec<Layer>) -> BTreeSet<String> {
+    pub async fn skip_restored(
+        env: &Env,
+        destination: &RecoveryDestination,
+        layers: &mut Vec<RecoveryLayer>,
+    ) -> BTreeSet<String> {
         let restored_jobs = Self::load(env, destination.text()).await.restored_jobs;
         let mut skipped = BTreeSet::new();
         for layer in layers.iter().filter(|layer| restored_jobs.contains(&layer.job_name())) {
-            let roots: Vec<PathBuf> = layer.region.roots().map(|root| destination.of(root)).collect();
+            let roots: Vec<PathBuf> = layer.region.roots().map(|root| destination.restored_path(root)).collect();
             let files = env.files.clone();
             if run_blocking(&*env.blocking, move || roots.iter().any(|root| files.stat(root).is_ok())).await {
                 skipped.insert(layer.job_name());
@@ -61,7 +65,7 @@ impl Resume {
     }
 
     /// Records the jobs of a recovery that has finished without some others.
-    pub async fn save_restored(env: &Env, destination: &Destination, jobs: impl Iterator<Item = String>) {
+    pub async fn save_restored(env: &Env, destination: &RecoveryDestination, jobs: impl Iterator<Item = String>) {
         Self { destination: destination.text(), restored_jobs: jobs.collect(), ..Self::default() }.save(env).await;
     }
 

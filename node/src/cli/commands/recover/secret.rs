@@ -2,7 +2,7 @@
 
 use std::{io::IsTerminal as _, path::Path};
 
-use actors_client::Recovery;
+use actors_client::ClientRecovery;
 use env::Env;
 use node_session::{
     error::CliError,
@@ -10,19 +10,19 @@ use node_session::{
 };
 use protocol::{kit_words::KitWords, recovery_token::RecoveryToken};
 
-use super::Args;
+use super::RecoverArgs;
 
 /// The secret that signs the new keys.
-pub enum Secret {
+pub enum TakeoverSecret {
     Kit(KitWords),
     Token(RecoveryToken),
     /// None is needed, because this machine has taken over the client and only the restore remains.
     OwnKeys,
 }
 
-impl Secret {
+impl TakeoverSecret {
     /// Reads the token if there is one, and otherwise the kit.
-    pub fn read(args: &Args) -> Result<Self, CliError> {
+    pub fn read(args: &RecoverArgs) -> Result<Self, CliError> {
         let Some(path) = &args.token_file else { return Ok(Self::Kit(kit::read(&args.kit_file)?.swap_remove(0))) };
         let stdin = Path::new("-");
         if path == stdin && args.kit_file == stdin && !std::io::stdin().is_terminal() {
@@ -35,20 +35,20 @@ impl Secret {
     }
 
     /// Looks up the client and decrypts its key ring. Returns `None` if this machine has already taken it over.
-    pub async fn find(&self, env: &Env, args: &Args) -> Result<Option<Recovery>, CliError> {
+    pub async fn find_recovery(&self, env: &Env, args: &RecoverArgs) -> Result<Option<ClientRecovery>, CliError> {
         match self {
             Self::OwnKeys => Ok(None),
-            Self::Kit(words) if Recovery::has_replaced(env, words) => Ok(None),
+            Self::Kit(words) if ClientRecovery::has_replaced_kit(env, words) => Ok(None),
             Self::Kit(words) => {
-                let recovery = Recovery::find(env, words, &args.orchestrators).await?;
+                let recovery = ClientRecovery::find_by_kit(env, words, &args.orchestrators).await?;
                 // With --new-kit, the keys must be replaced even if this machine has already taken over the client.
-                Ok((args.new_kit || !recovery.is_done(env)).then_some(recovery))
+                Ok((args.new_kit || !recovery.has_current_keys(env)).then_some(recovery))
             }
-            Self::Token(token) if Recovery::has_used(env, token) => Ok(None),
+            Self::Token(token) if ClientRecovery::has_used_token(env, token) => Ok(None),
             Self::Token(token) => {
                 // Check the token first, so that nobody types fifteen words in vain.
-                let client = Recovery::find_by_token(env, token).await?;
-                Ok(Some(Recovery::with_keys(client, &kit::read_for_token(&args.kit_file)?)?))
+                let client = ClientRecovery::find_by_token(env, token).await?;
+                Ok(Some(ClientRecovery::with_keys(client, &kit::read_for_token(&args.kit_file)?)?))
             }
         }
     }

@@ -1,27 +1,27 @@
 //! The first step of `recover`: previews the takeover of a client, and replaces its keys.
 
-use actors_client::{Profile, Recovery};
+use actors_client::{ClientProfile, ClientRecovery};
 use env::Env;
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use node_session::{
     command,
     error::CliError,
-    keys::{custody::Owner, new_keys::lock_holder},
+    keys::{custody::MachineOwner, new_keys::lock_holder},
     lookup::choose,
     restore::target,
-    session::again,
-    terminal::{input, output::Output},
+    session::resumable_error,
+    terminal::{input, output::CommandOutput},
 };
 use protocol::{path::Path, replicated::Ownership};
 
-use super::{Args, Report, listing, overwriting, secret::Secret};
+use super::{RecoverArgs, RecoverReport, listing, overwrite_phrase, secret::TakeoverSecret};
 
 /// The state of the client's keys after the first step.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Takeover {
+pub enum TakeoverOutcome {
     /// The user has only seen the preview.
     Declined,
     /// This run has replaced the keys.
@@ -33,52 +33,58 @@ pub enum Takeover {
 /// Previews the recovery and, if confirmed, takes over the client.
 pub async fn take_over(
     env: &Env,
-    args: &mut Args,
-    secret: &Secret,
+    args: &mut RecoverArgs,
+    secret: &TakeoverSecret,
     target: Option<&Path>,
-    output: Output,
-) -> Result<Takeover, CliError> {
+    output: CommandOutput,
+) -> Result<TakeoverOutcome, CliError> {
     if let Some(target) = target {
         target::refuse_data_dir(env, &args.data, target).await?;
     }
-    Recovery::resume(env, &lock_holder()).await.map_err(again)?;
-    let Some(recovery) = secret.find(env, args).await? else {
-        Recovery::confirm_keys(env).await.map_err(again)?;
-        return Ok(Takeover::DoneBefore);
+    ClientRecovery::resume(env, &lock_holder()).await.map_err(resumable_error)?;
+    let Some(recovery) = secret.find_recovery(env, args).await? else {
+        ClientRecovery::confirm_keys(env).await.map_err(resumable_error)?;
+        return Ok(TakeoverOutcome::DoneBefore);
     };
 
     Box::pin(listing::require_jobs(env, &recovery, &args.with_jobs)).await?;
     choose_owner(env, &recovery, args, output)?;
-    let mut would = would(&recovery, args);
+    let mut would = preview_lines(&recovery, args);
     if !args.yes && !output.is_json() {
-        Box::pin(listing::show(env, &recovery, output)).await;
+        Box::pin(listing::show_newest(env, &recovery, output)).await;
     }
     if let Some(typed) = args.to.as_deref() {
         would.push(format!(
             "list the snapshots that make up its last state, and restore them to {}{}",
             safe_path(typed),
-            overwriting(args)
+            overwrite_phrase(args)
         ));
     }
-    let status = &recovery.found.status;
-    let preview = Report::Preview {
+    let status = &recovery.predecessor.status;
+    let preview = RecoverReport::Preview {
         name: status.enrollment.name.clone(),
         client: status.enrollment.client.to_string(),
         snapshots: status.snapshots,
     };
-    if !choose::confirmed(output, args.yes, &would, preview) {
-        return Ok(Takeover::Declined);
+    if !choose::confirm_or_preview(output, args.yes, &would, preview) {
+        return Ok(TakeoverOutcome::Declined);
     }
-    recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again)?;
-    advise(&recovery, args, output);
-    Ok(Takeover::Done)
+    recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(resumable_error)?;
+    note_remaining_risks(&recovery, args, output);
+    Ok(TakeoverOutcome::Done)
 }
 
 /// Has the user choose the owner of a company machine's replacement, which would otherwise leave escrow unnoticed.
 /// Only orchestrators say that the old machine was the company's, so their word cannot count as consent.
-fn choose_owner(env: &Env, recovery: &Recovery, args: &mut Args, output: Output) -> Result<(), CliError> {
-    let was_company = recovery.found.status.custody().is_some_and(|custody| custody.ownership == Ownership::Company);
-    let keeps_own_consent = Profile::enrolled(&*env.disk).is_ok();
+fn choose_owner(
+    env: &Env,
+    recovery: &ClientRecovery,
+    args: &mut RecoverArgs,
+    output: CommandOutput,
+) -> Result<(), CliError> {
+    let was_company =
+        recovery.predecessor.status.custody().is_some_and(|custody| custody.ownership == Ownership::Company);
+    let keeps_own_consent = ClientProfile::load_enrolled(&*env.disk).is_ok();
     if !was_company || keeps_own_consent || args.owner.is_some() {
         return Ok(());
     }
@@ -86,25 +92,25 @@ fn choose_owner(env: &Env, recovery: &Recovery, args: &mut Args, output: Output)
         return Err(CliError::usage("the old machine belonged to the company, so its replacement needs an owner")
             .hint("Add --owner company to keep it in the company's escrow, or --owner personal to leave that."));
     }
-    let is_company = input::decides(
+    let is_company = input::ask_until_yes_no(
         "The old machine belonged to the company. Does this one too? The company can then decrypt its backups by \
          escrow, and upgrade its program.",
     );
-    args.owner = Some(if is_company { Owner::Company } else { Owner::Personal });
+    args.owner = Some(if is_company { MachineOwner::Company } else { MachineOwner::Personal });
     Ok(())
 }
 
 /// The effects of the takeover, as lines of the preview.
-fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
-    let status = &recovery.found.status;
+fn preview_lines(recovery: &ClientRecovery, args: &RecoverArgs) -> Vec<String> {
+    let status = &recovery.predecessor.status;
     let newest = status.newest.map(|at| format!(", the newest from {}", human::time(at))).unwrap_or_default();
-    let last_seen = recovery.found.machine.as_ref();
-    let last_seen =
-        last_seen.map(|machine| format!(" ({}, last seen {})", safe(&machine.host), human::time(machine.seen)));
+    let last_seen = recovery.predecessor.machine.as_ref();
+    let last_seen = last_seen
+        .map(|machine| format!(" ({}, last seen {})", escape_controls(&machine.host), human::time(machine.seen)));
     let mut would = vec![
         format!(
             "make this machine the client {} ({}), with its {}{newest}",
-            safe(&status.enrollment.name),
+            escape_controls(&status.enrollment.name),
             status.enrollment.client.short(),
             human::counted(status.snapshots, "snapshot")
         ),
@@ -125,9 +131,9 @@ fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
 }
 
 /// Points out what a thief of the old machine can still do.
-fn advise(recovery: &Recovery, args: &Args, output: Output) {
+fn note_remaining_risks(recovery: &ClientRecovery, args: &RecoverArgs, output: CommandOutput) {
     // The old machine reported its own custody, so a thief may have forged it.
-    let custody = recovery.found.status.custody().unwrap_or_default();
+    let custody = recovery.predecessor.status.custody().unwrap_or_default();
     if !args.new_kit {
         let when = if custody.kit_kept {
             "until `key check` was run there"
@@ -148,11 +154,11 @@ fn advise(recovery: &Recovery, args: &Args, output: Output) {
             command!("nuthatch escrow consent")
         ));
     }
-    for (client, name) in &recovery.found.copies {
+    for (client, name) in &recovery.predecessor.copies {
         output.note(&format!(
             "Note: {} ({}) was cloned from the old machine and remains a client. If it is not yours, ask an admin to \
              revoke it.",
-            safe(name),
+            escape_controls(name),
             client.short()
         ));
     }

@@ -3,35 +3,38 @@
 use std::sync::Arc;
 
 use actors_client::{
-    JobLimits, Reader, RestoreRequest,
-    snapshots::{Parts, read_job_names},
+    ResourceLimits, RestoreRequest, SnapshotReader,
+    snapshots::{FolderParts, read_job_names},
 };
-use control::snapshots::{Caution, SnapshotRef, newest_of_other_series};
+use control::snapshots::{SnapshotCaution, SnapshotRef, newest_of_other_series};
 use env::Env;
-use node_host::text::safe;
+use node_host::text::escape_controls;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     reader::ReaderSession,
-    render::run_result::stopped,
+    render::run_result::stopped_error,
     restore::{
-        delete::Deletion,
+        delete::RestoreDeletion,
         other_jobs::{self, RestoredPart},
         summary, target,
     },
-    selection::unreadable,
+    selection::unreadable_snapshot,
     terminal::{
-        output::Output,
-        progress::{Shown, follow},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_cancellable},
     },
 };
 use protocol::{ids::SnapshotId, path::Path};
-use repo::{CancellationToken, Kind, Listing, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
+use repo::{
+    CancellationToken, OverwritePolicy, RepoErrorKind, RestoreListener, RestoreOptions, RestoreOutcome,
+    RestoreSelection, RunProgress,
+};
 
 use super::{
-    Args,
+    RestoreArgs,
     notes::{note_absent_files, note_full_disk, warn_of_other_jobs, warn_of_running_system},
-    report::{Report, print_planned, verdict},
-    selection::{adds_parts, below_start, find_parts, select},
+    report::{RestoreCommandReport, print_planned, verdict_text},
+    selection::{below_start, find_parts_of_other_jobs, restores_other_jobs, select_snapshot},
 };
 
 /// The most snapshots of other source paths that a restore of `latest` mentions.
@@ -40,50 +43,50 @@ const OTHERS_LISTED_MAX: usize = 5;
 /// Restores files into a directory, applies or previews `--delete`, and prints the result.
 pub(super) async fn restore(
     session: &ReaderSession,
-    args: &Args,
+    args: &RestoreArgs,
     target: &Path,
-    output: Output,
-) -> Result<Exit, CliError> {
-    let snapshot = select(session, args, output).await?;
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let snapshot = select_snapshot(session, args, output).await?;
     let id = snapshot.id;
     let mut other_series = match args.source.snapshot {
         SnapshotRef::Latest => newest_of_other_series(session.catalog.records().await?.to_vec(), &snapshot),
         _ => Vec::new(),
     };
 
-    let parts = Box::pin(find_parts(session, args, &snapshot)).await?;
-    let no_parts = Parts::default();
-    let added_parts = if adds_parts(session, args) { &parts } else { &no_parts };
+    let parts = Box::pin(find_parts_of_other_jobs(session, args, &snapshot)).await?;
+    let no_parts = FolderParts::default();
+    let added_parts = if restores_other_jobs(session, args) { &parts } else { &no_parts };
     for part in added_parts.supplied() {
-        output.status(&other_jobs::supplied(part).text);
+        output.status(&other_jobs::supplied_note(part).text);
         other_series.retain(|other| other.commit.series != part.snapshot.commit.series);
     }
     other_series.truncate(OTHERS_LISTED_MAX);
 
-    let mut locked_reader = session.catalog.reader().await?;
+    let mut locked_reader = session.catalog.lock_reader().await?;
     let reader = &mut **locked_reader;
     let job_names = read_job_names(reader, &other_series).await;
     warn_of_running_system(reader, args, &snapshot, target, output).await;
     // With --delete, the parent must not become the target, because the user has not named its other files.
     let target = if args.source.path.as_deref() == Some(target) && !args.delete {
-        target::original_place(reader, &snapshot, target).await
+        target::original_directory(reader, &snapshot, target).await
     } else {
         target
     };
     let path = args.source.path.clone();
-    let options = options(args, output);
+    let options = restore_options(args, output);
     let request = RestoreRequest {
         snapshot: snapshot.clone(),
         path,
         target: target.into(),
         options,
-        limits: JobLimits::default(),
+        limits: ResourceLimits::default(),
     };
 
-    let deletion = if args.delete { Some(Deletion::plan(reader, &request, output).await?) } else { None };
+    let deletion = if args.delete { Some(RestoreDeletion::plan(reader, &request, output).await?) } else { None };
     let resume = resume_advice(id, args, added_parts);
-    let requests = added_parts.requests(request);
-    let done = run_job(session.env(), reader, args, requests, &resume, output).await;
+    let requests = added_parts.split_request(request);
+    let done = run_restore(session.env(), reader, args, requests, &resume, output).await;
     drop(locked_reader);
     // What --include has not found may be in another job.
     if done.is_err() && !args.include.is_empty() {
@@ -99,10 +102,14 @@ pub(super) async fn restore(
     };
 
     let layers = added_parts.supplied().map(RestoredPart::of).collect();
-    let report = Report { deletion: deletion.as_ref(), layers, ..Report::new(session, &snapshot, &outcome, seconds) };
+    let report = RestoreCommandReport {
+        deletion: deletion.as_ref(),
+        layers,
+        ..RestoreCommandReport::new(session, &snapshot, &outcome, seconds)
+    };
     let has_failed = report.failure.is_some();
     output.result(report, || {
-        let verdict = verdict(&outcome, target, args.dry_run);
+        let verdict = verdict_text(&outcome, target, args.dry_run);
         match &deletion {
             Some(deletion) => format!("{verdict}\n{}", deletion.text()),
             None => verdict,
@@ -110,72 +117,78 @@ pub(super) async fn restore(
     });
 
     if outcome.has_withheld {
-        session.cautions.show(&Caution::Withheld);
+        session.cautions.show(&SnapshotCaution::Withheld);
     }
     for warning in progress.warnings() {
-        output.note(&format!("Warning: {}", safe(&warning)));
+        output.note(&format!("Warning: {}", escape_controls(&warning)));
     }
-    summary::left(&outcome, output);
+    summary::print_notes(&outcome, output);
     note_absent_files(&outcome, &other_series, &job_names, output);
     let lacks_part = warn_of_other_jobs(session, args, &parts, target);
     let exit = summary::finish(&outcome, output);
-    if outcome.no_room > 0 {
-        note_full_disk(outcome.no_room, &resume, output);
+    if outcome.no_space_problems > 0 {
+        note_full_disk(outcome.no_space_problems, &resume, output);
     }
-    let deletion_exit = deletion.map_or(Exit::Success, |deletion| deletion.finish(output));
+    let deletion_exit = deletion.map_or(CommandExit::Success, |deletion| deletion.finish(output));
     if args.delete && !args.yes {
         // The advice names the id, because `latest` may be another snapshot by then.
         output
             .note(&format!("Nothing was changed. To restore and delete, name snapshot {} and add --yes.", id.short()));
     }
     Ok(match exit {
-        _ if has_failed => Exit::Failed,
-        Exit::Success if lacks_part && deletion_exit == Exit::Success => Exit::FileErrors,
-        Exit::Success => deletion_exit,
+        _ if has_failed => CommandExit::Failed,
+        CommandExit::Success if lacks_part && deletion_exit == CommandExit::Success => CommandExit::FileErrors,
+        CommandExit::Success => deletion_exit,
         exit => exit,
     })
 }
 
 /// Checks the target and runs the restore. Returns its outcome, its duration in seconds and its final progress.
-async fn run_job(
+async fn run_restore(
     env: &Env,
-    reader: &mut dyn Reader,
-    args: &Args,
+    reader: &mut dyn SnapshotReader,
+    args: &RestoreArgs,
     mut requests: Vec<RestoreRequest>,
     resume: &str,
-    output: Output,
-) -> Result<(RestoreOutcome, f64, Arc<Progress>), CliError> {
+    output: CommandOutput,
+) -> Result<(RestoreOutcome, f64, Arc<RunProgress>), CliError> {
     let request = &requests[0];
     // The total size is known in advance only for a whole snapshot.
-    let is_whole = args.source.path.is_none() && request.options.selection == Selection::default();
+    let is_whole = args.source.path.is_none() && request.options.selection == RestoreSelection::default();
     let bytes_total = match reader.show(&request.snapshot).await {
         Ok(shown) => is_whole.then_some(shown.manifest.stats.bytes_source),
-        Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => return Err(unreadable(error)),
+        Err(error) if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => {
+            return Err(unreadable_snapshot(error));
+        }
         // The restore itself waits for a storage that is offline.
         Err(_) => None,
     };
     if args.overwrite.is_none() && target::is_occupied(env, &request.target).await {
         for request in &mut requests {
             target::refuse_collisions(env, reader, request.clone(), output).await?;
-            request.options.overwrite = Overwrite::Never;
+            request.options.overwrite = OverwritePolicy::Never;
         }
     }
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();
     let started = env.clock.monotonic();
-    let shown = Shown { verb: if args.dry_run { "comparing" } else { "restoring" }, moved: "fetched", bytes_total };
+    let shown = ProgressLabel {
+        verb: if args.dry_run { "comparing" } else { "restoring" },
+        transfer_verb: "fetched",
+        bytes_total,
+    };
     let restoring = Box::pin(reader.restore_all(requests, progress.clone(), cancel.clone()));
-    let done = follow(output, env.clock.clone(), shown, &progress, &cancel, restoring).await?;
+    let done = run_cancellable(output, env.clock.clone(), shown, &progress, &cancel, restoring).await?;
     let resume = format!("The files restored so far are kept. To resume, {resume}.");
     let outcome = done.map_err(|error| match error.kind {
-        Kind::Corrupt => unreadable(error),
-        _ => stopped("restore", resume)(error),
+        RepoErrorKind::Corrupt => unreadable_snapshot(error),
+        _ => stopped_error("restore", resume)(error),
     })?;
     Ok((outcome, (env.clock.monotonic() - started).as_secs_f64(), progress))
 }
 
 /// The steps that resume a restore. They name the id, because `latest` may be another snapshot by then.
-fn resume_advice(id: SnapshotId, args: &Args, added_parts: &Parts) -> String {
+fn resume_advice(id: SnapshotId, args: &RestoreArgs, added_parts: &FolderParts) -> String {
     // Another --overwrite than the user's would replace or keep the wrong files.
     let options = if args.overwrite.is_some() { "the same options" } else { "--overwrite if-changed" };
     let mut advice = format!("restore {} again with {options}", id.short());
@@ -185,19 +198,19 @@ fn resume_advice(id: SnapshotId, args: &Args, added_parts: &Parts) -> String {
     advice
 }
 
-fn options(args: &Args, output: Output) -> RestoreOptions {
+fn restore_options(args: &RestoreArgs, output: CommandOutput) -> RestoreOptions {
     RestoreOptions {
         overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
-        selection: Selection {
+        selection: RestoreSelection {
             paths: args.paths.iter().map(|path| below_start(path).to_path_buf()).collect(),
             include: args.include.clone(),
             exclude: args.exclude.clone(),
-            ..Selection::default()
+            ..RestoreSelection::default()
         },
         numeric_owners: args.numeric_owners,
         data_dirs: target::data_dirs(&args.read.data),
         trust_directories: args.trust_directories,
-        open_target: false,
-        dry_run: args.dry_run.then(|| Listing::new(move |action, path| print_planned(action, path, output))),
+        lets_all_enter_target: false,
+        dry_run: args.dry_run.then(|| RestoreListener::new(move |action, path| print_planned(action, path, output))),
     }
 }

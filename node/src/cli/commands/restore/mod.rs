@@ -9,7 +9,7 @@ use control::snapshots::SnapshotAddress;
 use node_host::{human, text::safe_path};
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::{paths, patterns},
     reader::{ReadArgs, ReaderSession},
     restore::{
@@ -17,13 +17,13 @@ use node_session::{
         target::{self, OverwriteMode},
     },
     selection::{NextStep, address_parser},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::path::{Path, PathBuf};
 
 use self::{
-    report::{PlannedAction, Report},
-    selection::select,
+    report::{PlannedAction, RestoreCommandReport},
+    selection::select_snapshot,
 };
 
 /// Restore a snapshot, or part of one.
@@ -54,7 +54,7 @@ use self::{
 /// that is mounted or too small is refused.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
-pub struct Args {
+pub struct RestoreArgs {
     /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally a path in it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = address_parser())]
     source: SnapshotAddress,
@@ -102,7 +102,7 @@ pub struct Args {
 }
 
 fn help() -> String {
-    let help = json_help::with_keys::<Report<'_>>(
+    let help = json_help::with_keys::<RestoreCommandReport<'_>>(
         "\
 Examples:
   nuthatch restore latest /tmp/restored
@@ -134,9 +134,10 @@ the latter with a `reason`."
 }
 
 /// Runs `restore`.
-pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(mut args: RestoreArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let destination = args.destination.as_deref().or(args.target.as_deref());
-    let target = paths::local(destination.ok_or_else(|| CliError::usage("give the directory to restore into"))?)?;
+    let target =
+        paths::stored_local_path(destination.ok_or_else(|| CliError::usage("give the directory to restore into"))?)?;
     let is_device = device::is_block_device(&target)?;
     check_options(&args, is_device)?;
     if args.source.path.is_none() && destination.is_some_and(target::is_all_drives) {
@@ -148,12 +149,12 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
         ));
     }
     if args.delete && args.read.is_through_agent() {
-        return Err(node_session::local::needs_keys());
+        return Err(node_session::local::needs_keys_error());
     }
     // Without --yes, --delete only previews the restore and the deletions.
     args.dry_run |= args.delete && !args.yes;
     if args.delete && !args.dry_run {
-        super::self_test::allow_deletion(&args.read.data)?;
+        super::self_test::require_pass_for_deletion(&args.read.data)?;
     }
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
     args.include = patterns::expand(&args.include, &[&target, &start])?;
@@ -168,7 +169,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 /// Refuses the options that do not apply to this kind of destination.
-fn check_options(args: &Args, is_device: bool) -> Result<(), CliError> {
+fn check_options(args: &RestoreArgs, is_device: bool) -> Result<(), CliError> {
     let has_selection = !(args.paths.is_empty() && args.include.is_empty() && args.exclude.is_empty());
     let may_keep = matches!(args.overwrite, Some(OverwriteMode::Never | OverwriteMode::IfNewer));
     let refusal = if !is_device {
@@ -186,21 +187,21 @@ fn check_options(args: &Args, is_device: bool) -> Result<(), CliError> {
 
 async fn restore_device(
     session: &ReaderSession,
-    args: &Args,
+    args: &RestoreArgs,
     image: &Path,
     device: &Path,
-    output: Output,
-) -> Result<Exit, CliError> {
-    let snapshot = select(session, args, output).await?;
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let snapshot = select_snapshot(session, args, output).await?;
     let trusts_directories = args.trust_directories;
     let request = DeviceRequest { image, device, is_dry_run: args.dry_run, is_confirmed: args.yes, trusts_directories };
     let started = session.env().clock.monotonic();
     let outcome = Box::pin(device::restore(session, &snapshot, &request, output)).await?;
     let seconds = (session.env().clock.monotonic() - started).as_secs_f64();
 
-    output.result(Report::new(session, &snapshot, &outcome, seconds), || {
+    output.result(RestoreCommandReport::new(session, &snapshot, &outcome, seconds), || {
         let verb = if args.dry_run { "Would write" } else { "Wrote" };
         format!("{verb} the image of {} to the device {}", human::bytes(outcome.bytes), safe_path(device))
     });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }

@@ -1,28 +1,28 @@
 //! The warnings and notes around a restore: what it may overwrite, and which files it does not bring back.
 
-use actors_client::{Reader, snapshots::Parts};
+use actors_client::{SnapshotReader, snapshots::FolderParts};
 use control::snapshots::JobNames;
 use node_host::human;
 use node_session::{
-    reader::ReaderSession, render::run_result::note_never_saved, restore::other_jobs, terminal::output::Output,
+    reader::ReaderSession, render::run_result::note_never_saved, restore::other_jobs, terminal::output::CommandOutput,
 };
 use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::RestoreOutcome;
 
 use super::{
-    Args,
-    report::described,
-    selection::{adds_parts, named_folders},
+    RestoreArgs,
+    report::snapshot_label,
+    selection::{named_folders, restores_other_jobs},
 };
 use crate::cli::commands::running_system;
 
 /// Warns if the running system's configuration is replaced without the user having selected it.
 pub(super) async fn warn_of_running_system(
-    reader: &mut dyn Reader,
-    args: &Args,
+    reader: &mut dyn SnapshotReader,
+    args: &RestoreArgs,
     snapshot: &SnapshotRecord,
     target: &Path,
-    output: Output,
+    output: CommandOutput,
 ) {
     let is_from_root = args.source.path.as_deref().is_none_or(|path| path == Path::new("/"));
     let is_whole = is_from_root && args.paths.is_empty() && args.include.is_empty();
@@ -36,8 +36,13 @@ pub(super) async fn warn_of_running_system(
 }
 
 /// Warns of the parts that other jobs hold and that were not restored. Returns whether the user has asked for any.
-pub(super) fn warn_of_other_jobs(session: &ReaderSession, args: &Args, parts: &Parts, target: &Path) -> bool {
-    let has_added = adds_parts(session, args);
+pub(super) fn warn_of_other_jobs(
+    session: &ReaderSession,
+    args: &RestoreArgs,
+    parts: &FolderParts,
+    target: &Path,
+) -> bool {
+    let has_added = restores_other_jobs(session, args);
     let start = args.source.path.as_deref();
     let lacking = parts.found.iter().filter(|part| part.is_on_request || !has_added);
     let mut warnings: Vec<_> =
@@ -45,7 +50,7 @@ pub(super) fn warn_of_other_jobs(session: &ReaderSession, args: &Args, parts: &P
 
     let wants_whole = other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args));
     if wants_whole && let Some(error) = &parts.error {
-        warnings.push(other_jobs::unchecked(error));
+        warnings.push(other_jobs::unchecked_warning(error));
     }
     // Patterns may have ruled the part out.
     let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();
@@ -61,11 +66,11 @@ pub(super) fn note_absent_files(
     outcome: &RestoreOutcome,
     other_series: &[SnapshotRecord],
     names: &JobNames,
-    output: Output,
+    output: CommandOutput,
 ) {
-    note_never_saved(outcome.never_saved, output);
+    note_never_saved(outcome.backup_problems, output);
     if !other_series.is_empty() {
-        let newest: Vec<_> = other_series.iter().map(|other| described(other, names)).collect();
+        let newest: Vec<_> = other_series.iter().map(|other| snapshot_label(other, names)).collect();
         output.note(&format!(
             "Note: this machine also has snapshots of a different set of source paths. The newest are: {}.",
             newest.join(", ")
@@ -73,7 +78,7 @@ pub(super) fn note_absent_files(
     }
 }
 
-pub(super) fn note_full_disk(item_count: u64, resume: &str, output: Output) {
+pub(super) fn note_full_disk(item_count: u64, resume: &str, output: CommandOutput) {
     let items = human::counted(item_count, "item");
     output.note(&format!("There was not enough disk space for {items}. To resume, free some space, then {resume}."));
 }

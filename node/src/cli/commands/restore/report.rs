@@ -5,13 +5,13 @@ use node_host::{human, text::safe_path};
 use node_session::{
     error::ErrorCode,
     reader::ReaderSession,
-    render::{run_result::JobFailure, json_lines::json_line},
+    render::{json_lines::json_line, run_result::RunFailureJson},
     restore::{
         delete::DeletionReport,
         other_jobs::RestoredPart,
-        summary::{self, RestoreStats},
+        summary::{self, RestoreStatsJson},
     },
-    terminal::output::{Output, line},
+    terminal::output::{CommandOutput, print_line},
 };
 use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::{RestoreAction, RestoreOutcome};
@@ -19,20 +19,20 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Report<'a> {
+pub(super) struct RestoreCommandReport<'a> {
     pub(super) snapshot: String,
     pub(super) complete: bool,
     pub(super) larger_snapshots: Vec<String>,
     pub(super) layers: Vec<RestoredPart>,
     #[serde(flatten)]
-    pub(super) stats: RestoreStats,
+    pub(super) stats: RestoreStatsJson,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) deletion: Option<&'a DeletionReport>,
     #[serde(flatten)]
-    pub(super) failure: Option<JobFailure>,
+    pub(super) failure: Option<RunFailureJson>,
 }
 
-impl Report<'_> {
+impl RestoreCommandReport<'_> {
     pub(super) fn new(
         session: &ReaderSession,
         snapshot: &SnapshotRecord,
@@ -46,7 +46,7 @@ impl Report<'_> {
             layers: Vec::new(),
             stats: summary::json(outcome, seconds),
             deletion: None,
-            failure: failure(outcome),
+            failure: total_failure(outcome),
         }
     }
 }
@@ -59,23 +59,23 @@ pub(super) struct PlannedAction {
 }
 
 /// A snapshot's id and time, and its job unless that is `main`.
-pub(super) fn described(snapshot: &SnapshotRecord, names: &JobNames) -> String {
+pub(super) fn snapshot_label(snapshot: &SnapshotRecord, names: &JobNames) -> String {
     let job = names.name(snapshot).filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
     format!("{} from {}{}", snapshot.id.short(), human::time(snapshot.taken_at()), job.unwrap_or_default())
 }
 
-pub(super) fn verdict(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {
+pub(super) fn verdict_text(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {
     if outcome.is_all_excluded() {
         return format!("Nothing was restored to {}, because --exclude rules out every file", safe_path(target));
     }
-    if failure(outcome).is_some() {
+    if total_failure(outcome).is_some() {
         return format!("Nothing could be restored to {}", safe_path(target));
     }
     let verb = if is_dry_run { "Would restore" } else { "Restored" };
     format!("{verb} {}", summary::text_with_target(outcome, target))
 }
 
-pub(super) fn print_planned(action: RestoreAction, path: &Path, output: Output) {
+pub(super) fn print_planned(action: RestoreAction, path: &Path, output: CommandOutput) {
     let (name, sign) = match action {
         RestoreAction::Made => ("make", '+'),
         RestoreAction::Replaced => ("replace", 'M'),
@@ -86,20 +86,20 @@ pub(super) fn print_planned(action: RestoreAction, path: &Path, output: Output) 
     let _ = if output.is_json() {
         json_line(PlannedAction { deed: name, path: path.to_string_lossy().into_owned() })
     } else {
-        line(&format!("{sign} {}", safe_path(path)))
+        print_line(&format!("{sign} {}", safe_path(path)))
     };
 }
 
 /// The failure to report if there was something to restore and none of it was restored.
-fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
+fn total_failure(outcome: &RestoreOutcome) -> Option<RunFailureJson> {
     if outcome.is_all_excluded() {
-        return Some(JobFailure::new(ErrorCode::NotFound, "nothing was restored: --exclude rules out every file"));
+        return Some(RunFailureJson::new(ErrorCode::NotFound, "nothing was restored: --exclude rules out every file"));
     }
     let has_failed = outcome.is_empty() && (outcome.problems.count > 0 || !outcome.skipped_data_dirs.is_empty());
-    let code = match (outcome.no_room, outcome.problems.count) {
+    let code = match (outcome.no_space_problems, outcome.problems.count) {
         (1.., _) => ErrorCode::NoRoom,
         (_, 1..) => ErrorCode::Corrupt,
         _ => ErrorCode::Invalid,
     };
-    has_failed.then(|| JobFailure::new(code, "none of the requested files could be restored"))
+    has_failed.then(|| RunFailureJson::new(code, "none of the requested files could be restored"))
 }

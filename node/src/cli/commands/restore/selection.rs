@@ -1,35 +1,39 @@
 //! Selects what a restore reads: the snapshot, the paths in it, and the parts of them that other jobs back up.
 
-use actors_client::snapshots::{Parts, read_job_names};
+use actors_client::snapshots::{FolderParts, read_job_names};
 use control::snapshots::SnapshotRef;
 use node_session::{
     error::CliError,
     reader::ReaderSession,
     restore::{other_jobs, target::OverwriteMode},
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
 
-use super::{Args, report::described};
+use super::{RestoreArgs, report::snapshot_label};
 
 /// Resolves the snapshot with the help of the `--path` values, and prints its id and time.
-pub(super) async fn select(session: &ReaderSession, args: &Args, output: Output) -> Result<SnapshotRecord, CliError> {
+pub(super) async fn select_snapshot(
+    session: &ReaderSession,
+    args: &RestoreArgs,
+    output: CommandOutput,
+) -> Result<SnapshotRecord, CliError> {
     let snapshot = session.resolve(&args.source, &absolute_paths(args)).await?;
 
-    let names = read_job_names(&mut **session.catalog.reader().await?, std::slice::from_ref(&snapshot)).await;
-    output.status(&format!("Snapshot {}", described(&snapshot, &names)));
+    let names = read_job_names(&mut **session.catalog.lock_reader().await?, std::slice::from_ref(&snapshot)).await;
+    output.status(&format!("Snapshot {}", snapshot_label(&snapshot, &names)));
     // The restore itself reports a manifest that cannot be read.
-    if let Ok(contents) = session.catalog.reader().await?.show(&snapshot).await {
+    if let Ok(contents) = session.catalog.lock_reader().await?.show(&snapshot).await {
         session.cautions.show_failed_dumps(&contents);
     }
     Ok(snapshot)
 }
 
 /// The values of --path as absolute paths in the snapshot.
-fn absolute_paths(args: &Args) -> Vec<PathBuf> {
+fn absolute_paths(args: &RestoreArgs) -> Vec<PathBuf> {
     let start = args.source.path.as_deref().unwrap_or(Path::new("/"));
     args.paths.iter().map(|path| start.join(below_start(path)).components().collect()).collect()
 }
@@ -40,18 +44,18 @@ pub(super) fn below_start(path: &Path) -> &Path {
 }
 
 /// The paths that the user has named, as absolute paths in the snapshot.
-pub(super) fn named_folders(args: &Args) -> Vec<PathBuf> {
+pub(super) fn named_folders(args: &RestoreArgs) -> Vec<PathBuf> {
     if args.paths.is_empty() { Vec::from_iter(args.source.path.clone()) } else { absolute_paths(args) }
 }
 
 /// Finds what other jobs hold of the named folders, or else of the snapshot's sources. An id means one snapshot.
-pub(super) async fn find_parts(
+pub(super) async fn find_parts_of_other_jobs(
     session: &ReaderSession,
-    args: &Args,
+    args: &RestoreArgs,
     snapshot: &SnapshotRecord,
-) -> Result<Parts, CliError> {
+) -> Result<FolderParts, CliError> {
     if matches!(args.source.snapshot, SnapshotRef::IdPrefix(_)) {
-        return Ok(Parts::default());
+        return Ok(FolderParts::default());
     }
     let named = named_folders(args);
     let is_bare = named.is_empty();
@@ -61,7 +65,7 @@ pub(super) async fn find_parts(
 
 /// Whether the parts of other jobs are restored too. They never replace live files, such as a database that `main`
 /// leaves to its own job. An --include would have to match in each snapshot.
-pub(super) fn adds_parts(session: &ReaderSession, args: &Args) -> bool {
+pub(super) fn restores_other_jobs(session: &ReaderSession, args: &RestoreArgs) -> bool {
     let keeps_files = !args.delete && args.overwrite.is_none_or(|mode| mode == OverwriteMode::Never);
     let wants_whole = other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args));
     wants_whole && keeps_files && args.include.is_empty()

@@ -8,14 +8,14 @@ use node_host::os;
 use node_session::platform::AS_ADMIN;
 use protocol::path::from_host;
 
-use super::{CheckError, CheckResult, Repository, ensure, system};
+use super::{CheckError, CheckResult, ScratchRepository, ensure, system};
 
 pub(super) fn require_elevation() -> CheckResult {
     if os::is_elevated() { Ok(()) } else { Err(CheckError::Unsupported(format!("run the self-test {AS_ADMIN}"))) }
 }
 
 /// A restore must be able to recognise what an interrupted one has left.
-pub(super) fn unfinished_files(repository: &mut Repository) -> CheckResult {
+pub(super) fn unfinished_files(repository: &mut ScratchRepository) -> CheckResult {
     const SETGID: u32 = 0o2000;
     let name = Name::new("entry")?;
     let directory = repository.env.files.directory(&from_host(&repository.source))?.create_dir(name)?;
@@ -40,11 +40,11 @@ pub(super) fn unfinished_files(repository: &mut Repository) -> CheckResult {
 }
 
 /// The guards must see who owns a directory and who can write to it, and an ordered restore must be private.
-pub(super) fn permissions(repository: &mut Repository) -> CheckResult {
+pub(super) fn permissions(repository: &mut ScratchRepository) -> CheckResult {
     require_elevation()?;
     let path = &repository.target;
     let open = || repository.env.files.directory(&from_host(path));
-    let is_shared = || open().and_then(|entry| Ok(entry.metadata()?.is_shared(|| entry.xattrs())));
+    let is_shared = || open().and_then(|entry| Ok(entry.metadata()?.is_writable_by_others(|| entry.xattrs())));
     let is_ours =
         || open()?.metadata().map(|entry| entry.uid == 0 || Some(entry.uid) == repository.env.files.own_user());
     node_host::private_dir(path)?;
@@ -69,7 +69,7 @@ fn plant_link(link: &Path, outside: &Path) -> io::Result<()> {
 }
 
 /// A link in the place of a restored directory must not be followed.
-pub(super) fn link_in_target(repository: &mut Repository) -> CheckResult {
+pub(super) fn link_in_target(repository: &mut ScratchRepository) -> CheckResult {
     let outside = repository.source.with_file_name("outside");
     plant_link(&repository.target.join("directory"), &outside).map_err(CheckError::setup)?;
     fs::create_dir(repository.source.join("directory"))?;
@@ -87,7 +87,7 @@ pub(super) fn link_in_target(repository: &mut Repository) -> CheckResult {
 }
 
 /// A privileged restore must refuse a target behind a link that another user could have planted.
-pub(super) fn link_above_target(repository: &mut Repository) -> CheckResult {
+pub(super) fn link_above_target(repository: &mut ScratchRepository) -> CheckResult {
     require_elevation()?;
     let outside = repository.source.with_file_name("outside");
     let link = repository.target.join("link");
@@ -103,7 +103,7 @@ pub(super) fn link_above_target(repository: &mut Repository) -> CheckResult {
 }
 
 /// `restore --delete` must keep a file under another spelling of its name, and must not delete through a link.
-pub(super) fn delete(repository: &mut Repository) -> CheckResult {
+pub(super) fn delete(repository: &mut ScratchRepository) -> CheckResult {
     let target = repository.target.clone();
     let outside = repository.source.with_file_name("outside");
     let spellings = [("name", "NAME"), ("caf\u{e9}", "cafe\u{301}")];

@@ -22,22 +22,22 @@ use std::{
 
 use actors_client::self_test;
 use env::Env;
-use node_host::{CacheSettings, DataDir, host_name, human, private_dir, text::safe};
+use node_host::{CacheSettings, DataDir, host_name, human, private_dir, text::escape_controls};
 use node_session::{
-    advice::Word,
+    advice::ShellWord,
     command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     options::args::DataArgs,
     platform::AS_ADMIN,
     real_env::{EnvSettings, RealEnv},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::system::System;
 use repo::RepoError;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::repository::Repository;
+use self::repository::ScratchRepository;
 #[cfg(unix)]
 use self::unix as system;
 #[cfg(windows)]
@@ -52,11 +52,11 @@ use self::windows as system;
 /// On Windows and macOS, ordered restores, `restore --delete` and restores by ordinary users are refused until every
 /// required check has passed. The service runs the test by itself until then.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SelfTestReport>("\
 Examples:
   nuthatch self-test
   nuthatch self-test --dir /mnt/data"))]
-pub struct Args {
+pub struct SelfTestArgs {
     /// Test the file system of this directory instead of the temporary directory's.
     ///
     /// The result is then not recorded.
@@ -68,7 +68,7 @@ pub struct Args {
 
 /// The JSON output. It sets `ok` itself, because a failed run still lists its checks.
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SelfTestReport {
     ok: bool,
     #[schemars(with = "Option<String>")]
     code: Option<ErrorCode>,
@@ -115,14 +115,14 @@ impl From<RepoError> for CheckError {
 }
 
 type CheckResult<T = ()> = Result<T, CheckError>;
-type Check = (&'static str, fn(&mut Repository) -> CheckResult);
+type NamedCheck = (&'static str, fn(&mut ScratchRepository) -> CheckResult);
 
 fn ensure(condition: bool, failure: &str) -> CheckResult {
     if condition { Ok(()) } else { Err(CheckError::Failed(failure.into())) }
 }
 
 /// The checks that every system has.
-const CHECKS: &[Check] = &[
+const CHECKS: &[NamedCheck] = &[
     ("contents", trees::contents),
     ("names", trees::names),
     ("attributes", trees::attributes),
@@ -148,7 +148,7 @@ fn required_result(checks: &[CheckInfo]) -> &'static str {
 }
 
 /// Runs all checks, and records the result for the agent.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SelfTestArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let checks = run_checks(&parent, output).await.map_err(|error| {
         CliError::file("run the self-test in", &parent, &error).hint("Name a writable directory with --dir DIR.")
@@ -157,7 +157,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let passed = count(PASSED);
     let failed = count(FAILED);
     let unsupported = count(UNSUPPORTED);
-    let report = Report {
+    let report = SelfTestReport {
         ok: failed == 0,
         code: (failed > 0).then_some(ErrorCode::Internal),
         message: format!("{passed} passed, {failed} failed, {unsupported} unsupported"),
@@ -167,20 +167,22 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let note = if System::CURRENT == System::Linux || args.dir.is_some() {
         Ok(None)
     } else {
-        record(&args.data, required_result(&report.checks)).map(Some)
+        record_result(&args.data, required_result(&report.checks)).map(Some)
     };
     output.result(&report, || {
-        let row = |check: &CheckInfo| vec![check.name.into(), check.result.into(), safe(&check.reason).into_owned()];
+        let row = |check: &CheckInfo| {
+            vec![check.name.into(), check.result.into(), escape_controls(&check.reason).into_owned()]
+        };
         let table = human::columns(&report.checks.iter().map(row).collect::<Vec<_>>(), &[]);
         format!("{table}\n{}.", report.message)
     });
     if let Some(note) = note? {
         output.note(note);
     }
-    Ok(if report.ok { Exit::Success } else { Exit::Failed })
+    Ok(if report.ok { CommandExit::Success } else { CommandExit::Failed })
 }
 
-async fn run_checks(parent: &Path, output: Output) -> io::Result<Vec<CheckInfo>> {
+async fn run_checks(parent: &Path, output: CommandOutput) -> io::Result<Vec<CheckInfo>> {
     // On Windows, a canonical path is exempt from the limits on lengths and names.
     let temporary = tempfile::Builder::new().prefix("nuthatch-self-test-").tempdir_in(fs::canonicalize(parent)?)?;
     let root = temporary.path().join("private");
@@ -197,9 +199,9 @@ async fn run_checks(parent: &Path, output: Output) -> io::Result<Vec<CheckInfo>>
     Ok(checks)
 }
 
-fn run_check(env: &Env, root: &Path, (name, check): &Check) -> CheckInfo {
+fn run_check(env: &Env, root: &Path, (name, check): &NamedCheck) -> CheckInfo {
     let (result, reason) =
-        match Repository::new(env, &root.join(name)).and_then(|mut repository| check(&mut repository)) {
+        match ScratchRepository::new(env, &root.join(name)).and_then(|mut repository| check(&mut repository)) {
             Ok(()) => (PASSED, String::new()),
             Err(CheckError::Failed(reason)) => (FAILED, reason),
             Err(CheckError::Unsupported(reason)) => (UNSUPPORTED, reason),
@@ -208,7 +210,7 @@ fn run_check(env: &Env, root: &Path, (name, check): &Check) -> CheckInfo {
 }
 
 /// Records a pass of the required checks, or revokes it after a failure. Returns a note for the user.
-fn record(data: &DataArgs, result: &str) -> Result<&'static str, CliError> {
+fn record_result(data: &DataArgs, result: &str) -> Result<&'static str, CliError> {
     let path = data.path()?;
     let may_revoke_pass = result == FAILED && path.exists();
     if result == PASSED || may_revoke_pass {
@@ -223,7 +225,7 @@ fn record(data: &DataArgs, result: &str) -> Result<&'static str, CliError> {
 }
 
 /// Refuses `restore --delete` on Windows and macOS until the self-test has passed.
-pub(super) fn allow_deletion(data: &DataArgs) -> Result<(), CliError> {
+pub(super) fn require_pass_for_deletion(data: &DataArgs) -> Result<(), CliError> {
     if System::CURRENT == System::Linux {
         return Ok(());
     }
@@ -234,7 +236,7 @@ pub(super) fn allow_deletion(data: &DataArgs) -> Result<(), CliError> {
             return Ok(());
         }
     }
-    let command = command!("nuthatch self-test --data-dir {}", Word::path(&path));
+    let command = command!("nuthatch self-test --data-dir {}", ShellWord::path(&path));
     Err(CliError::denied("--delete is off until the self-test has passed on this machine")
         .hint(format!("Nothing was changed. Run {command} {AS_ADMIN}, or restore without --delete.")))
 }

@@ -16,7 +16,7 @@ use protocol::{
     format::{
         keys::{Generation, IndexKeys},
         kit::{Kit, OwnSecret},
-        manifest::Stats,
+        manifest::BackupStats,
     },
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
@@ -27,31 +27,31 @@ use protocol::{
     time::UnixMillis,
 };
 use repo::{
-    Author, BackupJob, CancellationToken, Context, Keys, Kind, NoJournal, Objects, Outcome, Overwrite, Problems,
-    RepoError, RestoreJob, RestoreOptions, Rules, Segments,
+    AuthorKeys, BackupOutcome, BackupRules, BackupRun, CancellationToken, FileProblems, IndexSegments, NoPackJournal,
+    OverwritePolicy, RepoContext, RepoError, RepoErrorKind, RepoKeys, RepoObjects, RestoreOptions, RestoreRun,
 };
 use tokio::{runtime::Handle, sync::Mutex};
 
 use super::{CheckError, CheckResult};
 
 /// The directories and snapshots of one check.
-pub(super) struct Repository {
+pub(super) struct ScratchRepository {
     pub env: Env,
     /// The directory that is backed up. It starts empty.
     pub source: PathBuf,
     /// The directory to restore into. It does not exist at first.
     pub target: PathBuf,
-    context: Context,
-    backups: Vec<Outcome>,
+    context: RepoContext,
+    backups: Vec<BackupOutcome>,
 }
 
-impl Repository {
+impl ScratchRepository {
     pub fn new(env: &Env, directory: &Path) -> CheckResult<Self> {
         let source = directory.join("source");
         let target = directory.join("target");
         node_host::private_dir(directory)?;
         fs::create_dir(&source)?;
-        let context = Context::new(env, Arc::new(MemoryObjects::default()), Arc::new(random_keys(&*env.rng)?));
+        let context = RepoContext::new(env, Arc::new(MemoryObjects::default()), Arc::new(random_keys(&*env.rng)?));
         Ok(Self { env: env.clone(), source, target, context, backups: Vec::new() })
     }
 
@@ -60,12 +60,12 @@ impl Repository {
     }
 
     /// Backs up the live source.
-    pub fn back_up(&mut self) -> CheckResult<Stats> {
+    pub fn back_up(&mut self) -> CheckResult<BackupStats> {
         self.back_up_from(self.env.files.clone())
     }
 
     /// Backs up the source as `files` shows it. A problem with any file is a failure.
-    pub fn back_up_from(&mut self, files: Arc<dyn Files>) -> CheckResult<Stats> {
+    pub fn back_up_from(&mut self, files: Arc<dyn Files>) -> CheckResult<BackupStats> {
         let sources = vec![from_host(&self.source)];
         let keys = &self.context.keys;
         let number = self.backups.len() as u64 + 1;
@@ -78,31 +78,35 @@ impl Repository {
             granted: now,
             expires: UnixMillis(u64::MAX),
             view: View { index: number, own: self.segments(), ..View::default() },
-            parent: last.map(|last| ParentSnapshot { id: last.snapshot, object: last.facts.object, epoch: 0 }),
+            parent: last.map(|last| ParentSnapshot {
+                id: last.snapshot_id,
+                object: last.commit_facts.object,
+                epoch: 0,
+            }),
             parent_complete: None,
-            series: keys.series(&sources),
-            previous: last.map(|last| last.snapshot),
+            series: keys.series_id(&sources),
+            previous: last.map(|last| last.snapshot_id),
             sequence: number,
         };
-        let job = BackupJob {
+        let job = BackupRun {
             sources,
-            rules: Rules::default(),
+            rules: BackupRules::default(),
             stream: None,
             lease,
             host: self.env.host.name(),
             description: String::new(),
             tags: Vec::new(),
             program: "nuthatch self-test".into(),
-            started: now,
+            started_at: now,
             memory_bytes: limits::MEMORY_BYTES_MIN,
-            uploads: Some(1),
-            left: Vec::new(),
-            journal: Arc::new(NoJournal),
-            wind_up: CancellationToken::new(),
-            part_bytes: u64::MAX,
+            parallel_uploads: Some(1),
+            uncommitted_packs: Vec::new(),
+            journal: Arc::new(NoPackJournal),
+            end_part: CancellationToken::new(),
+            part_bytes_max: u64::MAX,
             cancel: CancellationToken::new(),
         };
-        let context = Context { files, ..self.context.clone() };
+        let context = RepoContext { files, ..self.context.clone() };
         let outcome = Handle::current().block_on(repo::backup(context, job, &mut None, Arc::default()))?;
         refuse_problems("back up", &outcome.problems)?;
         self.backups.push(outcome.clone());
@@ -127,14 +131,14 @@ impl Repository {
         refuse_problems("delete", &deleted.unwrap_or_default().problems)
     }
 
-    fn restore_job(&self) -> CheckResult<RestoreJob> {
+    fn restore_job(&self) -> CheckResult<RestoreRun> {
         let last = self.backups.last().ok_or_else(|| RepoError::internal("there is no backup to restore"))?;
-        Ok(RestoreJob {
-            snapshot: last.facts.object,
-            segments: Segments { own: self.segments(), ..Segments::default() },
+        Ok(RestoreRun {
+            snapshot: last.commit_facts.object,
+            segments: IndexSegments { own: self.segments(), ..IndexSegments::default() },
             path: Some(from_host(&self.source)),
             target: from_host(&self.target),
-            options: RestoreOptions { overwrite: Overwrite::Always, ..RestoreOptions::default() },
+            options: RestoreOptions { overwrite: OverwritePolicy::Always, ..RestoreOptions::default() },
             memory_bytes: limits::MEMORY_BYTES_MIN,
             downloads: Some(1),
             cancel: CancellationToken::new(),
@@ -142,17 +146,17 @@ impl Repository {
     }
 
     fn segments(&self) -> Vec<ObjectName> {
-        self.backups.iter().flat_map(|backup| backup.facts.segments.iter().copied()).collect()
+        self.backups.iter().flat_map(|backup| backup.commit_facts.segments.iter().copied()).collect()
     }
 }
 
-fn refuse_problems(verb: &str, problems: &Problems) -> CheckResult {
-    let Some(problem) = problems.named.first() else { return Ok(()) };
+fn refuse_problems(verb: &str, problems: &FileProblems) -> CheckResult {
+    let Some(problem) = problems.listed.first() else { return Ok(()) };
     let name = problem.path.rsplit('/').next().unwrap_or_default();
     Err(CheckError::Failed(format!("cannot {verb} {name:?}: {}", problem.reason)))
 }
 
-fn random_keys(rng: &dyn Rng) -> Result<Keys, RepoError> {
+fn random_keys(rng: &dyn Rng) -> Result<RepoKeys, RepoError> {
     let domain = Domain {
         id: DomainId(rng.array()),
         name: "self-test".into(),
@@ -166,18 +170,19 @@ fn random_keys(rng: &dyn Rng) -> Result<Keys, RepoError> {
     };
     let kit = Kit(rng.array());
     let signer = Signer::from_seed(&rng.array());
-    let key_certificate = kit.authorize(signer.public(), ClientId::of_key(&signer.public()), signer.public());
+    let key_certificate =
+        kit.issue_first_certificate(signer.public(), ClientId::of_key(&signer.public()), signer.public());
     let own = vec![OwnSecret { number: 1, secret: rng.array() }];
-    let author = Author { signer, own, key_certificate, ring_key: kit.first_ring_key() };
+    let author = AuthorKeys { signer, own_secrets: own, key_certificate, ring_key: kit.first_ring_key() };
     let generation = Generation { number: 0, cipher: Cipher::Aes256Gcm, secret: rng.array() };
-    Keys::new(domain, author, &[generation], IndexKeys::new(rng.array()))
+    RepoKeys::new(domain, author, &[generation], IndexKeys::new(rng.array()))
 }
 
 #[derive(Default)]
 struct MemoryObjects(Mutex<BTreeMap<String, Bytes>>);
 
 #[env::boxed]
-impl Objects for MemoryObjects {
+impl RepoObjects for MemoryObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.0.lock().await.insert(key.to_string(), body);
         Ok(())
@@ -185,7 +190,7 @@ impl Objects for MemoryObjects {
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
         let body = self.0.lock().await.get(&key.to_string()).cloned();
-        let body = body.ok_or_else(|| RepoError::new(Kind::NotFound, format!("{key} does not exist")))?;
+        let body = body.ok_or_else(|| RepoError::new(RepoErrorKind::NotFound, format!("{key} does not exist")))?;
         let Some(Range { start, end }) = range else { return Ok(body) };
         let end = end.min(body.len() as u64);
         Ok(body.slice(start.min(end) as usize..end as usize))

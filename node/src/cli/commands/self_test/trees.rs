@@ -10,9 +10,9 @@ use std::{
 };
 
 use env::files::Name;
-use protocol::{format::manifest::Stats, path::from_host};
+use protocol::{format::manifest::BackupStats, path::from_host};
 
-use super::{CheckError, CheckResult, Repository, ensure, system};
+use super::{CheckError, CheckResult, ScratchRepository, ensure, system};
 
 /// A backup reads a file again if it was changed less than two seconds before the previous backup.
 pub(super) const SETTLE_TIME: Duration = Duration::from_millis(2500);
@@ -22,8 +22,8 @@ const UNCHANGED_ATTEMPTS: u32 = 10;
 
 /// Repeats `back_up` until it finds a file unchanged. A file is rightly read again if a virus scanner had it open.
 pub(super) fn expect_unchanged(
-    repository: &mut Repository,
-    back_up: impl Fn(&mut Repository) -> CheckResult<Stats>,
+    repository: &mut ScratchRepository,
+    back_up: impl Fn(&mut ScratchRepository) -> CheckResult<BackupStats>,
     failure: &str,
 ) -> CheckResult {
     for _ in 0..UNCHANGED_ATTEMPTS {
@@ -36,7 +36,7 @@ pub(super) fn expect_unchanged(
 }
 
 /// Backs up the source, restores it and compares.
-pub(super) fn round_trip(repository: &mut Repository) -> CheckResult {
+pub(super) fn round_trip(repository: &mut ScratchRepository) -> CheckResult {
     repository.back_up()?;
     repository.restore()?;
     compare(&repository.source, &repository.target)
@@ -69,7 +69,7 @@ pub(super) fn compare(original: &Path, restored: &Path) -> CheckResult {
 }
 
 /// Covers an empty directory, an empty file, and a file of several chunks with holes.
-pub(super) fn contents(repository: &mut Repository) -> CheckResult {
+pub(super) fn contents(repository: &mut ScratchRepository) -> CheckResult {
     let mut data = vec![0; 2 << 20];
     repository.env.rng.fill(&mut data);
     let create = |source: &Path| {
@@ -88,7 +88,7 @@ pub(super) fn contents(repository: &mut Repository) -> CheckResult {
 }
 
 /// Covers both Unicode normal forms, the names that Windows reserves, and a path beyond its 260 characters.
-pub(super) fn names(repository: &mut Repository) -> CheckResult {
+pub(super) fn names(repository: &mut ScratchRepository) -> CheckResult {
     let deep = repository.source.join("a".repeat(140)).join("b".repeat(140));
     fs::create_dir_all(&deep).map_err(CheckError::setup)?;
     for name in ["caf\u{e9}", "nai\u{308}ve", "\u{1f426}", "Mixed Case", "CON", "dot.", "space "] {
@@ -97,7 +97,7 @@ pub(super) fn names(repository: &mut Repository) -> CheckResult {
     round_trip(repository)
 }
 
-pub(super) fn attributes(repository: &mut Repository) -> CheckResult {
+pub(super) fn attributes(repository: &mut ScratchRepository) -> CheckResult {
     let file = repository.source.join("file");
     fs::write(&file, "content").and_then(|()| system::add_attributes(&file)).map_err(CheckError::setup)?;
     round_trip(repository)?;
@@ -108,7 +108,7 @@ pub(super) fn attributes(repository: &mut Repository) -> CheckResult {
     Ok(())
 }
 
-pub(super) fn hard_links(repository: &mut Repository) -> CheckResult {
+pub(super) fn hard_links(repository: &mut ScratchRepository) -> CheckResult {
     let first = repository.source.join("first");
     let second = repository.source.join("second");
     fs::write(&first, "old").and_then(|()| fs::hard_link(&first, second)).map_err(CheckError::setup)?;
@@ -117,7 +117,7 @@ pub(super) fn hard_links(repository: &mut Repository) -> CheckResult {
     ensure(fs::read(repository.target.join("second"))? == b"new", "a hard link was restored as a copy")
 }
 
-pub(super) fn symbolic_links(repository: &mut Repository) -> CheckResult {
+pub(super) fn symbolic_links(repository: &mut ScratchRepository) -> CheckResult {
     let create = |source: &Path| {
         system::symlink_file(Path::new("missing").join("file"), source.join("dangling"))?;
         system::symlink_dir("..", source.join("parent"))?;
@@ -129,12 +129,12 @@ pub(super) fn symbolic_links(repository: &mut Repository) -> CheckResult {
 }
 
 /// An unchanged file must not be read, and a changed one must be, even if it keeps its length and modification time.
-pub(super) fn changes(repository: &mut Repository) -> CheckResult {
+pub(super) fn changes(repository: &mut ScratchRepository) -> CheckResult {
     let path = repository.source.join("file");
     fs::write(&path, "old").map_err(CheckError::setup)?;
     repository.sleep(SETTLE_TIME);
     repository.back_up()?;
-    expect_unchanged(repository, Repository::back_up, "an unchanged file was read again")?;
+    expect_unchanged(repository, ScratchRepository::back_up, "an unchanged file was read again")?;
     let modified = fs::metadata(&path)?.modified()?;
     fs::write(&path, "new")?;
     File::options().write(true).open(&path)?.set_modified(modified)?;
@@ -142,7 +142,7 @@ pub(super) fn changes(repository: &mut Repository) -> CheckResult {
 }
 
 /// A restore must replace a read-only file.
-pub(super) fn overwrite(repository: &mut Repository) -> CheckResult {
+pub(super) fn overwrite(repository: &mut ScratchRepository) -> CheckResult {
     fs::write(repository.source.join("file"), "original").map_err(CheckError::setup)?;
     round_trip(repository)?;
     let restored = repository.target.join("file");

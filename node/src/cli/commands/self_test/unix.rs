@@ -10,9 +10,9 @@ use std::{
 
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use super::Check;
+use super::NamedCheck;
 
-pub(super) const CHECKS: &[Check] = &[];
+pub(super) const CHECKS: &[NamedCheck] = &[];
 
 const XATTR: &str = if cfg!(target_os = "linux") { "user.self-test" } else { "self-test" };
 /// The id of the system's `daemon` or `bin` account.

@@ -5,18 +5,18 @@ use std::{
     path::Path,
 };
 
-use control::policy::{self, Change};
+use control::policy::{self, FieldChange};
 use env::Rng;
 use nix::net::if_::InterfaceFlags;
 use node_host::{DataDir, OsRandom, os, passphrase::Passphrase};
 use node_session::{
     command,
     error::CliError,
-    home::Home,
+    home::OperatorHome,
     render::policy_text,
     settings::is_host,
-    storage::location::Keys,
-    terminal::{input, output::Output},
+    storage::location::StorageKeys,
+    terminal::{input, output::CommandOutput},
 };
 use protocol::{
     format::escrow::EscrowKey,
@@ -25,69 +25,76 @@ use protocol::{
 };
 
 use super::{
-    Args, household,
-    prompt::{Rejected, is_refusal, until_valid},
-    rebuild::source::Source,
-    state::{Choices, SERVER_DATA, Stage, State},
-    storage::{self, Chosen},
+    SetupArgs, household,
+    prompt::{PromptError, is_refusal, until_valid},
+    rebuild::source::RebuildSource,
+    state::{SERVER_DATA, SetupChoices, SetupStage, SetupState},
+    storage::{self, StorageChoice},
     systemd, this_machine,
 };
 
 const ADDRESS_QUESTION: &str =
     "At which host name or IP address do the other machines reach this one? It should not change.";
-const PORT: u16 = 7300;
+const DEFAULT_PORT: u16 = 7300;
 /// The address of a server that no other machine uses. Unlike one on the network, it never changes.
 const LOOPBACK: &str = "127.0.0.1";
 
 /// The answers that are not kept in the state.
-pub struct Answers {
+pub struct SetupAnswers {
     /// Whether this machine has no cluster yet.
-    pub is_new: bool,
+    pub is_new_cluster: bool,
     /// The bucket, until the cluster has its storage. None for the built-in storage.
-    pub bucket: Option<(Storage, Keys)>,
+    pub bucket: Option<(Storage, StorageKeys)>,
     /// The passphrase of the root key, if this run has asked for it or generated it.
     pub passphrase: Option<Passphrase>,
     /// The cluster's first policy.
-    pub policy: Layer,
+    pub first_policy: Layer,
     /// The public half of the domain's recovery key.
     pub recovery_key: Option<EscrowKey>,
 }
 
 /// The result of the questions.
-pub enum Gathered {
+pub enum GatheredSetup {
     /// The state and the answers with which a new cluster goes on.
-    New(Box<(State, Answers)>),
+    NewCluster(Box<(SetupState, SetupAnswers)>),
     /// The storage holds a cluster, which is to be rebuilt.
-    Lost(Box<Source>),
+    LostCluster(Box<RebuildSource>),
 }
 
 /// Collects the choices. It creates only the storage's directory.
-pub async fn gather(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<Gathered, CliError> {
+pub async fn gather(
+    args: &SetupArgs,
+    home: &Path,
+    earlier: Option<SetupState>,
+    output: CommandOutput,
+) -> Result<GatheredSetup, CliError> {
     let has_cluster = has_cluster(home)?;
-    let mut choices = choices(args, earlier.as_ref(), has_cluster)?;
+    let mut choices = merge_choices(args, earlier.as_ref(), has_cluster)?;
     // Bad sources are refused before any question is asked.
     first_policy(&choices.sources, None)?;
-    // `is_new` means that this machine has no cluster yet.
+    // `is_new_cluster` means that this machine has no cluster yet.
     let (mut state, is_new) = match earlier {
         // Until the orchestrator is adopted, nothing depends on its address.
-        Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => (unchanged(args, earlier)?, false),
-        None if has_cluster => return Err(not_ours(format!("{} holds the keys of a cluster", home.display()))),
+        Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => (require_same_address(args, earlier)?, false),
+        None if has_cluster => {
+            return Err(foreign_setup_error(format!("{} holds the keys of a cluster", home.display())));
+        }
         mut earlier => {
             if let Some(earlier) = &mut earlier {
                 household::discard_unused_keys(earlier, home, output)?;
                 choices.recovery_key = earlier.choices.recovery_key;
             }
-            (begin(args, home, earlier, output).await?, true)
+            (initial_state(args, home, earlier, output).await?, true)
         }
     };
     state.choices = choices;
     let bucket = match Box::pin(storage::choose(args, &mut state, is_new, output)).await? {
-        Chosen::Settled => None,
-        Chosen::Bucket(bucket) => Some(*bucket),
-        Chosen::Cluster(source) => return Ok(Gathered::Lost(source)),
+        StorageChoice::Settled => None,
+        StorageChoice::Bucket(bucket) => Some(*bucket),
+        StorageChoice::LostCluster(source) => return Ok(GatheredSetup::LostCluster(source)),
     };
     if is_new && args.is_guided(output) {
-        state.own_sources = this_machine::ask(&state.choices.sources).await?;
+        state.own_sources = this_machine::ask_sources(&state.choices.sources).await?;
         if args.address.is_none() {
             ask_address(args, &mut state).await?;
         }
@@ -96,17 +103,21 @@ pub async fn gather(args: &Args, home: &Path, earlier: Option<State>, output: Ou
     let policy = first_policy(&state.choices.sources, state.directory.as_deref())?;
     let needs_passphrase = !has_cluster && !state.is_household;
     let passphrase = if needs_passphrase { Some(root_passphrase(args, output).await?) } else { None };
-    Ok(Gathered::New(Box::new((state, Answers { is_new, bucket, passphrase, policy, recovery_key: None }))))
+    Ok(GatheredSetup::NewCluster(Box::new((
+        state,
+        SetupAnswers { is_new_cluster: is_new, bucket, passphrase, first_policy: policy, recovery_key: None },
+    ))))
 }
 
 /// Whether the operator's directory has the keys of a cluster.
 pub fn has_cluster(home: &Path) -> Result<bool, CliError> {
-    Ok(open(home)?.is_some_and(|disk| Home::on(std::sync::Arc::new(disk)).check_vacant().is_err()))
+    Ok(open_if_present(home)?
+        .is_some_and(|disk| OperatorHome::on_disk(std::sync::Arc::new(disk)).check_vacant().is_err()))
 }
 
 /// Asks whether other machines use this server, and at which address. An ordinary user who backs up their own folders
 /// most likely has none.
-async fn ask_address(args: &Args, state: &mut State) -> Result<(), CliError> {
+async fn ask_address(args: &SetupArgs, state: &mut SetupState) -> Result<(), CliError> {
     let known_address = state.address.clone();
     let is_probably_alone = state.own_sources.is_some() && !os::is_elevated() && args.machines.is_none();
     let (question, default) = if is_probably_alone {
@@ -118,7 +129,7 @@ async fn ask_address(args: &Args, state: &mut State) -> Result<(), CliError> {
         (format!("{ADDRESS_QUESTION} Without other machines, type none."), known_address.as_str())
     };
     let answer = until_valid(true, async || {
-        let answer = input::ask(&question, Some(default)).map_err(Rejected::Fatal)?;
+        let answer = input::ask(&question, Some(default)).map_err(PromptError::Fatal)?;
         if is_refusal(&answer) { Ok(None) } else { Ok(Some(check_address(&answer)?)) }
     });
     let answer = answer.await?;
@@ -127,22 +138,22 @@ async fn ask_address(args: &Args, state: &mut State) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn root_passphrase(args: &Args, output: Output) -> Result<Passphrase, CliError> {
+async fn root_passphrase(args: &SetupArgs, output: CommandOutput) -> Result<Passphrase, CliError> {
     const WHAT: &str = "the root key";
     if let Some(file) = &args.root.passphrase_file {
         return input::new_passphrase(Some(file), WHAT);
     }
     output.status("The root key rebuilds a lost server. A passphrase protects it.");
     until_valid(input::can_ask(output), async || {
-        input::ask_new_passphrase(WHAT).map_err(Rejected::Fatal)?.map_err(Rejected::Answer)
+        input::ask_new_passphrase(WHAT).map_err(PromptError::Fatal)?.map_err(PromptError::WrongAnswer)
     })
     .await
 }
 
 /// Merges the flags of this run over those of earlier runs. Fails if a flag changes a choice that has taken effect.
-fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, CliError> {
+fn merge_choices(args: &SetupArgs, earlier: Option<&SetupState>, has_cluster: bool) -> Result<SetupChoices, CliError> {
     let before = earlier.map(|state| state.choices.clone()).unwrap_or_default();
-    let after = Choices {
+    let after = SetupChoices {
         name: args.name.as_ref().unwrap_or(&before.name).clone(),
         sources: if args.sources.is_empty() { &before.sources } else { &args.sources }.clone(),
         machines: args.machines.unwrap_or(before.machines),
@@ -150,7 +161,7 @@ fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Ch
         recovery_key: before.recovery_key,
     };
     let Some(earlier) = earlier else { return Ok(after) };
-    let is_done = earlier.stage == Stage::Done;
+    let is_done = earlier.stage == SetupStage::Done;
     let (flag, hint) = if has_cluster && after.name != before.name {
         ("--name", "Leave it out.".to_owned())
     } else if is_done && after.sources != before.sources {
@@ -175,7 +186,7 @@ fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, Cli
     }
     changes.push("fs_snapshot=auto".into());
     changes.push("local_users+=restore,backup".into());
-    apply(changes.into_iter(), layer)
+    apply_settings(changes.into_iter(), layer)
 }
 
 /// A pattern that matches only this text.
@@ -192,7 +203,7 @@ fn literal_pattern(text: &str) -> String {
 
 /// A policy that names only sources.
 pub fn sources_policy(sources: &[String]) -> Result<Layer, CliError> {
-    apply(source_settings(sources), Layer::default())
+    apply_settings(source_settings(sources), Layer::default())
 }
 
 /// The settings for a list of sources: the first replaces the inherited list, and the others add to it.
@@ -200,23 +211,24 @@ fn source_settings(sources: &[String]) -> impl Iterator<Item = String> {
     sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }))
 }
 
-fn apply(settings: impl Iterator<Item = String>, mut layer: Layer) -> Result<Layer, CliError> {
-    let changes = settings.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
-    Change::apply_all(&changes, &mut layer, None, None);
-    policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
+fn apply_settings(settings: impl Iterator<Item = String>, mut layer: Layer) -> Result<Layer, CliError> {
+    let changes =
+        settings.map(|text| FieldChange::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
+    FieldChange::apply_all(&changes, &mut layer, None, None);
+    policy::check_layer(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
     Ok(layer)
 }
 
-fn open(path: &Path) -> Result<Option<DataDir>, CliError> {
+fn open_if_present(path: &Path) -> Result<Option<DataDir>, CliError> {
     path.is_dir().then(|| DataDir::open(path)).transpose().map_err(|error| CliError::file("read", path, &error))
 }
 
 /// Whether the orchestrator in this data directory belongs to a cluster.
 pub fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
-    Ok(open(data_dir)?.is_some_and(|disk| actors_orchestrator::is_adopted(&disk)))
+    Ok(open_if_present(data_dir)?.is_some_and(|disk| actors_orchestrator::is_adopted(&disk)))
 }
 
-pub fn not_ours(what: String) -> CliError {
+pub fn foreign_setup_error(what: String) -> CliError {
     CliError::invalid(format!("{what} that this setup did not begin. Nothing was changed")).hint(format!(
         "To add a machine to an existing cluster, run {}. To rebuild a lost server, give its recovery sheet with \
          --root-key.",
@@ -225,34 +237,44 @@ pub fn not_ours(what: String) -> CliError {
 }
 
 /// Refuses flags that contradict a cluster that exists.
-pub fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
+pub fn require_same_address(args: &SetupArgs, state: SetupState) -> Result<SetupState, CliError> {
     let is_other = args.address.as_ref().is_some_and(|address| address.trim_matches(['[', ']']) != state.address)
         || args.port.is_some_and(|port| port != 0 && port != state.port);
     if is_other {
-        return Err(CliError::invalid(format!("this server was set up at {}", state.socket(state.port)))
+        return Err(CliError::invalid(format!("this server was set up at {}", state.host_port(state.port)))
             .hint("Leave --address and --port out. To move the server, see \"Change addresses\" in docs/cluster.md."));
     }
     Ok(state)
 }
 
 /// The state of a new cluster's server. A person is asked for the address later, after the folders.
-async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
+async fn initial_state(
+    args: &SetupArgs,
+    home: &Path,
+    earlier: Option<SetupState>,
+    output: CommandOutput,
+) -> Result<SetupState, CliError> {
     let known_address =
         earlier.as_ref().filter(|state| !state.is_alone).map(|state| state.address.clone()).or_else(local_address);
     let address = if args.is_guided(output) && args.address.is_none() {
         known_address.unwrap_or_else(|| LOOPBACK.into())
     } else {
-        address(args, known_address, output).await?
+        choose_address(args, known_address, output).await?
     };
-    let State { recovery_key, directory, storage_port, .. } = earlier.unwrap_or_default();
-    Ok(State { recovery_key, directory, storage_port, ..new_state(args, home, address, None).await? })
+    let SetupState { recovery_key, directory, storage_port, .. } = earlier.unwrap_or_default();
+    Ok(SetupState { recovery_key, directory, storage_port, ..new_state(args, home, address, None).await? })
 }
 
 /// The state of a server that belongs to no cluster yet. `old_port` is that of a server which it replaces.
-pub async fn new_state(args: &Args, home: &Path, address: String, old_port: Option<u16>) -> Result<State, CliError> {
+pub async fn new_state(
+    args: &SetupArgs,
+    home: &Path,
+    address: String,
+    old_port: Option<u16>,
+) -> Result<SetupState, CliError> {
     let is_service = !args.no_service && systemd::is_installed().await;
     let (data_dir, configured_port) =
-        if is_service { systemd::orchestrator(args.port)? } else { (home.join(SERVER_DATA), None) };
+        if is_service { systemd::orchestrator_dir_and_port(args.port)? } else { (home.join(SERVER_DATA), None) };
     if is_adopted(&data_dir)? {
         return Err(CliError::invalid(format!(
             "the orchestrator in {} belongs to a cluster that this setup did not begin. Nothing was changed",
@@ -260,25 +282,29 @@ pub async fn new_state(args: &Args, home: &Path, address: String, old_port: Opti
         ))
         .hint("If that cluster is no longer in use, stop the orchestrator and move that directory aside."));
     }
-    let port = port(args, configured_port, old_port)?;
+    let port = choose_port(args, configured_port, old_port)?;
     let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
-    Ok(State { address, port, data_dir, is_service, repository, ..State::default() })
+    Ok(SetupState { address, port, data_dir, is_service, repository, ..SetupState::default() })
 }
 
 /// The orchestrator's port: the one in its configuration, or else the wanted or the old one if that is free.
-pub fn port(args: &Args, configured: Option<u16>, old: Option<u16>) -> Result<u16, CliError> {
+pub fn choose_port(args: &SetupArgs, configured: Option<u16>, old: Option<u16>) -> Result<u16, CliError> {
     match configured {
         Some(port) => Ok(port),
-        None => free_port(args.port.or(old).unwrap_or(PORT), "--port", super::tcp::bind_both),
+        None => free_port(args.port.or(old).unwrap_or(DEFAULT_PORT), "--port", super::tcp::bind_both),
     }
 }
 
 /// The address from the flag, from the terminal, or else `known_address`.
-pub async fn address(args: &Args, known_address: Option<String>, output: Output) -> Result<String, CliError> {
+pub async fn choose_address(
+    args: &SetupArgs,
+    known_address: Option<String>,
+    output: CommandOutput,
+) -> Result<String, CliError> {
     let is_typed = args.address.is_none() && input::can_ask(output);
     until_valid(is_typed, async || {
         let address = match args.address.as_ref().or(known_address.as_ref()) {
-            _ if is_typed => input::ask(ADDRESS_QUESTION, known_address.as_deref()).map_err(Rejected::Fatal)?,
+            _ if is_typed => input::ask(ADDRESS_QUESTION, known_address.as_deref()).map_err(PromptError::Fatal)?,
             Some(address) => address.clone(),
             None => {
                 return Err(CliError::usage("this machine has no network address").hint("Add --address HOST.").into());

@@ -2,21 +2,21 @@
 
 use std::{path::Path, time::Duration};
 
-use actors_operator::Candidate;
+use actors_operator::AdoptionCandidate;
 use control::policy::Policies;
 use env::Clock as _;
 use node_admin::{
-    missing::{self, Missing},
-    policy::amendment::{self, Amendment},
+    missing::{self, MissingSafeguard},
+    policy::amendment::{self, PendingAmendment},
 };
 use node_host::{DataDir, SystemClock, host_name};
 use node_s3::{
-    client::{Bucket, PLAIN_HTTP_RISK},
-    server::Access,
+    client::{BucketAddress, PLAIN_HTTP_RISK},
+    server::AccessFiles,
 };
 use node_session::{
     command,
-    create::{new_cluster::NewCluster, tokens::NewToken},
+    create::{new_cluster::NewCluster, tokens::TokenSettings},
     error::CliError,
     keys::root,
     lookup::domain::domains,
@@ -24,13 +24,13 @@ use node_session::{
     storage::{
         NewStorage,
         args::CredentialArgs,
-        location::Keys,
-        probe::dangers,
+        location::StorageKeys,
+        probe::risk_warnings,
         read_ca_certificates, read_credential,
         recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
         storages,
     },
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{
     crypto::adoption::AdoptionCode,
@@ -41,21 +41,21 @@ use protocol::{
 };
 
 use super::{
-    Args,
-    answers::{Answers, has_cluster},
+    SetupArgs,
+    answers::{SetupAnswers, has_cluster},
     recovery_key,
-    state::{Stage, State},
-    storage::{STORAGE, location},
+    state::{SetupStage, SetupState},
+    storage::{STORAGE_NAME, bucket_location},
     this_machine,
 };
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The time that a service may take to start, and the delay between two checks.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
-pub const START_PAUSE: Duration = Duration::from_millis(100);
+pub const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of a setup.
-pub struct Outcome {
+pub struct SetupOutcome {
     /// The cluster's name.
     pub name: String,
     /// The storage's directory or address.
@@ -63,9 +63,9 @@ pub struct Outcome {
     /// The names of the storage's copies.
     pub copies: Vec<String>,
     /// The safeguards that the cluster lacks.
-    pub missing: Vec<Missing>,
+    pub missing_safeguards: Vec<MissingSafeguard>,
     /// Whether weekly pruning is on.
-    pub is_pruned: bool,
+    pub has_pruning: bool,
     /// The first token, unless an earlier run has shown it.
     pub token: Option<FirstToken>,
 }
@@ -78,68 +78,79 @@ pub struct FirstToken {
 }
 
 /// The code that the server's orchestrator generates when it first starts.
-pub async fn adoption_code(state: &State) -> Result<AdoptionCode, CliError> {
+pub async fn adoption_code(state: &SetupState) -> Result<AdoptionCode, CliError> {
     let open = || DataDir::open(state.data_dir.is_dir().then_some(&state.data_dir)?).ok();
-    started(state, "orchestrator", || actors_orchestrator::adoption_code(&open()?)).await
+    wait_for_role(state, "orchestrator", || actors_orchestrator::adoption_code(&open()?)).await
 }
 
 /// Creates whatever the cluster lacks. The domain, the policy and the first token are made only until the setup has
 /// finished once, so that a later run keeps an admin's changes.
 pub async fn configure(
-    args: &Args,
+    args: &SetupArgs,
     home: &Path,
-    state: &mut State,
-    answers: Answers,
-    output: Output,
-) -> Result<Outcome, CliError> {
+    state: &mut SetupState,
+    answers: SetupAnswers,
+    output: CommandOutput,
+) -> Result<SetupOutcome, CliError> {
     if let Some(passphrase) = &answers.passphrase
         && !has_cluster(home)?
     {
         let code = adoption_code(state).await?;
-        let candidates = [Candidate { name: host_name(), address: state.socket(state.port), code }];
-        NewCluster { name: &state.choices.name, candidates: &candidates, admin: &root::user(), passphrase }
-            .make(home)
-            .await?;
+        let candidates = [AdoptionCandidate { name: host_name(), address: state.host_port(state.port), code }];
+        NewCluster {
+            name: &state.choices.name,
+            candidates: &candidates,
+            admin_name: &root::default_admin_name(),
+            passphrase,
+        }
+        .create(home)
+        .await?;
     }
     OperatorSession::with(&args.home, async |session| {
-        if state.stage == Stage::Begun && storages(session).await?.is_empty() {
+        if state.stage == SetupStage::Begun && storages(session).await?.is_empty() {
             output.status("Testing the storage.");
             add_storage(session, args, state, answers.bucket, output).await?;
         } else if let Some((wanted, _)) = &answers.bucket {
-            output.note(&format!("Note: the cluster has a storage already, so {} is not added.", location(wanted)));
+            output.note(&format!(
+                "Note: the cluster has a storage already, so {} is not added.",
+                bucket_location(wanted)
+            ));
         }
         let storage = own_storage(state, storages(session).await?)?;
         let name = session.operator.keyset().await?.1.name;
-        let is_unfinished = state.stage < Stage::Done;
+        let is_unfinished = state.stage < SetupStage::Done;
         if is_unfinished {
-            state.stage = Stage::StorageAdded;
+            state.stage = SetupStage::StorageAdded;
             state.save(home)?;
             if domains(session).await?.is_empty() {
                 session.create_domain(&name, &storage.name, Trust::Trusting, node_host::fastest_cipher()).await?;
             }
-            Box::pin(set_policy(session, Selector::Cluster, &answers.policy)).await?.consequences.note(output);
+            Box::pin(set_policy(session, Selector::Cluster, &answers.first_policy))
+                .await?
+                .consequences
+                .print_as_notes(output);
             if let Some(key) = answers.recovery_key {
-                recovery_key::set(session, args, &name, key, answers.passphrase.as_ref()).await?;
+                recovery_key::set_as_escrow_key(session, args, &name, key, answers.passphrase.as_ref()).await?;
             }
         }
         if is_unfinished || args.irreversible {
             enable_pruning(session, &storage, state.choices.irreversible, output).await?;
         }
         if is_unfinished && state.directory.is_some() {
-            read_regularly(session, &storage).await?;
+            schedule_monthly_read(session, &storage).await?;
         }
         if is_unfinished {
             Box::pin(this_machine::enroll(session, state, output)).await?;
         }
-        let mut outcome = outcome(session, state).await?;
+        let mut outcome = describe_cluster(session, state).await?;
         // A household's page makes its tokens.
         if is_unfinished && !state.is_alone && !state.is_household {
             let uses = state.choices.machines;
-            let new_token = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
-            let (token, expires_ms) = new_token.make(session).await?;
+            let new_token = TokenSettings { domain: &name, uses, lifetime: TOKEN_LIFETIME, tags: &[], name: "setup" };
+            let (token, expires_ms) = new_token.create(session).await?;
             outcome.token = Some(FirstToken { text: token.to_text(), uses, expires_ms });
         }
-        state.stage = Stage::Done;
+        state.stage = SetupStage::Done;
         state.save(home)?;
         Ok(outcome)
     })
@@ -147,46 +158,48 @@ pub async fn configure(
 }
 
 /// Describes the cluster as it is, without a token.
-pub async fn outcome(session: &OperatorSession, state: &State) -> Result<Outcome, CliError> {
+pub async fn describe_cluster(session: &OperatorSession, state: &SetupState) -> Result<SetupOutcome, CliError> {
     let storage = own_storage(state, storages(session).await?)?;
-    let pruning = session.operator.pruning().await?.storages;
-    Ok(Outcome {
+    let pruning = session.operator.pruning_status().await?.storages;
+    Ok(SetupOutcome {
         name: session.operator.keyset().await?.1.name,
-        location: state.directory.as_ref().map_or_else(|| location(&storage), |path| path.display().to_string()),
+        location: state.directory.as_ref().map_or_else(|| bucket_location(&storage), |path| path.display().to_string()),
         copies: storage.copies().into_iter().map(|copy| copy.storage.name).collect(),
-        missing: Box::pin(missing::gather(session)).await?,
-        is_pruned: pruning.iter().any(|status| status.repository == storage.repository && status.schedule.is_some()),
+        missing_safeguards: Box::pin(missing::gather(session)).await?,
+        has_pruning: pruning.iter().any(|status| status.repository == storage.repository && status.schedule.is_some()),
         token: None,
     })
 }
 
 /// Has the leader read the built-in storage once a month, which costs nothing and finds a failing disk early.
-async fn read_regularly(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
+async fn schedule_monthly_read(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
     let primary = storage.primary();
     let settings = LocationSettings { read_every_secs: Some(limits::COPY_READ_EVERY_SECS), ..primary.settings };
-    Ok(session.operator.set_copy(storage.repository, primary.slot, settings).await?)
+    Ok(session.operator.set_location_settings(storage.repository, primary.slot, settings).await?)
 }
 
 /// The storage that this setup has added, or the only one if someone has finished that step by hand.
-pub fn own_storage(state: &State, mut storages: Vec<Storage>) -> Result<Storage, CliError> {
+pub fn own_storage(state: &SetupState, mut storages: Vec<Storage>) -> Result<Storage, CliError> {
     match storages.iter().position(|storage| storage.repository.to_string() == state.repository) {
         Some(index) => Ok(storages.swap_remove(index)),
-        None if state.stage == Stage::Done => Err(CliError::invalid("the storage that setup added has been removed")
-            .hint(format!("Manage storages with {}.", command!("nuthatch storage")))),
+        None if state.stage == SetupStage::Done => {
+            Err(CliError::invalid("the storage that setup added has been removed")
+                .hint(format!("Manage storages with {}.", command!("nuthatch storage"))))
+        }
         None if storages.len() == 1 => Ok(storages.swap_remove(0)),
         None => Err(CliError::retry("the orchestrator does not show the storage yet")),
     }
 }
 
 /// Waits until a role has started, which `find` shows by returning something.
-async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> Result<T, CliError> {
+async fn wait_for_role<T>(state: &SetupState, role: &str, find: impl Fn() -> Option<T>) -> Result<T, CliError> {
     let clock = SystemClock::new();
     let deadline = clock.monotonic() + START_TIMEOUT;
     while clock.monotonic() < deadline {
         if let Some(found) = find() {
             return Ok(found);
         }
-        clock.sleep(START_PAUSE).await;
+        clock.sleep(START_POLL_INTERVAL).await;
     }
     let log = if state.is_service { format!("`journalctl -u nuthatch-{role}`") } else { "server.log".into() };
     Err(CliError::internal(format!("the {role} has not started")).hint(format!("{log} says why.")))
@@ -194,17 +207,17 @@ async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> 
 
 async fn add_storage(
     session: &OperatorSession,
-    args: &Args,
-    state: &State,
-    bucket: Option<(Storage, Keys)>,
-    output: Output,
+    args: &SetupArgs,
+    state: &SetupState,
+    bucket: Option<(Storage, StorageKeys)>,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
     let (mut storage, credential) = match (bucket, &state.directory) {
         (Some((mut storage, keys)), _) => {
             let credential = keys.prepare(&mut storage, &args.options, output).await?;
             (storage, credential)
         }
-        (None, Some(directory)) => built_in(state, directory).await?,
+        (None, Some(directory)) => built_in_storage(state, directory).await?,
         (None, None) => {
             return Err(CliError::invalid("the cluster has no storage")
                 .hint(format!("Add one with {}.", command!("nuthatch storage add"))));
@@ -212,23 +225,23 @@ async fn add_storage(
     };
     storage.repository = state.repository.parse().map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;
     let added = NewStorage::new(storage, credential).add(session).await?;
-    for danger in dangers(&added.findings) {
+    for danger in risk_warnings(&added.findings) {
         output.note(&format!("Note: {danger}"));
     }
-    if added.storage.has(StorageFlag::PlainHttp) {
+    if added.storage.has_flag(StorageFlag::PlainHttp) {
         output.note(&format!("Note: {PLAIN_HTTP_RISK}"));
     }
     Ok(())
 }
 
 /// The built-in storage, with the credential and CA that it has made.
-pub async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCredential), CliError> {
-    let access = Access::of(directory);
-    started(state, "storage", || directory.join("buckets").join(BUILT_IN_BUCKET).is_dir().then_some(())).await?;
-    let endpoint = format!("https://{}", state.socket(state.storage_port));
+pub async fn built_in_storage(state: &SetupState, directory: &Path) -> Result<(Storage, StorageCredential), CliError> {
+    let access = AccessFiles::of(directory);
+    wait_for_role(state, "storage", || directory.join("buckets").join(BUILT_IN_BUCKET).is_dir().then_some(())).await?;
+    let endpoint = format!("https://{}", state.host_port(state.storage_port));
     let mut storage =
-        Bucket { endpoint, name: BUILT_IN_BUCKET.into(), prefix: BUILT_IN_PREFIX.into(), virtual_host: false }
-            .storage(STORAGE);
+        BucketAddress { endpoint, name: BUILT_IN_BUCKET.into(), prefix: BUILT_IN_PREFIX.into(), virtual_host: false }
+            .into_storage(STORAGE_NAME);
     storage.ca_certificates = read_ca_certificates(&access.ca_file())?;
     let file = CredentialArgs { credentials_file: Some(access.credentials_file()), ..Default::default() };
     Ok((storage, read_credential(&file)?))
@@ -239,13 +252,13 @@ pub async fn set_policy(
     session: &OperatorSession,
     selector: Selector,
     policy: &Layer,
-) -> Result<amendment::Outcome, CliError> {
+) -> Result<amendment::AmendOutcome, CliError> {
     let change = |before: &Policies| {
         let mut after = before.clone();
         after.entry(selector.clone()).or_default().settings.extend(policy.settings.clone());
         Ok(after)
     };
-    let amendment = Amendment::new(session, "setup", false).await?;
+    let amendment = PendingAmendment::new(session, "setup", false).await?;
     Ok(amendment.apply(&change).await?)
 }
 
@@ -255,7 +268,7 @@ async fn enable_pruning(
     session: &OperatorSession,
     storage: &Storage,
     irreversible: bool,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<(), CliError> {
     let action = PruneAction::Enable(PruneOptions { irreversible, ..PruneOptions::default() });
     match session.operator.order_prune(storage.repository, action).await {

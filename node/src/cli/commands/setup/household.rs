@@ -12,34 +12,34 @@ use node_host::{DataDir, passphrase::Passphrase};
 use node_session::{
     error::CliError,
     home::{
-        Home,
-        sheet::{HouseholdKeys, NewServer},
+        OperatorHome,
+        sheet::{HouseholdKeys, SheetServer},
     },
-    session::absolute,
+    session::absolute_path,
     storage::location::expand_home,
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
-use node_web::service::{NewService, PAGE_ACCOUNT, check_granted_folder, grant_folders};
+use node_web::service::{NewWebService, PAGE_ACCOUNT, check_granted_folder, grant_folders};
 use protocol::failure::Code;
 
 use super::{
-    Args,
-    answers::Answers,
-    prompt::{Rejected, is_refusal, until_valid},
-    state::{Stage, State},
+    SetupArgs,
+    answers::SetupAnswers,
+    prompt::{PromptError, is_refusal, until_valid},
+    state::{SetupStage, SetupState},
     this_machine, web,
 };
 
 const QUESTION: &str = "Set this up for a household? You then keep one password for a web page, and one printed sheet.";
 const DEFAULT_PAGE_FOLDER: &str = "/srv";
 
-pub fn open_home(path: &Path) -> Result<Home, CliError> {
+pub fn open_home(path: &Path) -> Result<OperatorHome, CliError> {
     let disk = DataDir::open(path).map_err(|error| CliError::file("use the directory", path, &error))?;
-    Ok(Home::on(Arc::new(disk)))
+    Ok(OperatorHome::on_disk(Arc::new(disk)))
 }
 
 /// Whether a new cluster is a household's. It is offered where the page runs apart from the admin's keys.
-pub fn is_wanted(args: &Args, state: &State, home: &Path, output: Output) -> Result<bool, CliError> {
+pub fn is_wanted(args: &SetupArgs, state: &SetupState, home: &Path, output: CommandOutput) -> Result<bool, CliError> {
     // An interrupted setup of the other kind has keys that the user has chosen or written down.
     let has_keys = state.recovery_key.is_some() || home.is_dir() && open_home(home)?.has_root_key();
     if has_keys || state.is_alone || !args.is_guided(output) {
@@ -61,7 +61,7 @@ pub fn is_wanted(args: &Args, state: &State, home: &Path, output: Output) -> Res
 }
 
 /// Forgets the keys of a run that ended before it had a cluster. The answers may change now, and so may the sheet.
-pub fn discard_unused_keys(state: &mut State, home: &Path, output: Output) -> Result<(), CliError> {
+pub fn discard_unused_keys(state: &mut SetupState, home: &Path, output: CommandOutput) -> Result<(), CliError> {
     if !state.is_household {
         return Ok(());
     }
@@ -77,14 +77,14 @@ pub fn discard_unused_keys(state: &mut State, home: &Path, output: Output) -> Re
 /// Asks for the page's folders and password, and has the sheet printed. A run that resumes asks for the passphrase on
 /// that sheet instead. Returns the page to set up.
 pub async fn ask(
-    args: &Args,
-    state: &mut State,
-    answers: &mut Answers,
+    args: &SetupArgs,
+    state: &mut SetupState,
+    answers: &mut SetupAnswers,
     home: &Path,
-    output: Output,
-) -> Result<Option<NewService>, CliError> {
-    if !answers.is_new {
-        if state.stage < Stage::Done || !state.has_page {
+    output: CommandOutput,
+) -> Result<Option<NewWebService>, CliError> {
+    if !answers.is_new_cluster {
+        if state.stage < SetupStage::Done || !state.has_page {
             answers.passphrase = Some(ask_passphrase(args, home, output).await?);
         }
         return web::ask(args, state, home, answers.passphrase.as_ref(), output).await;
@@ -94,7 +94,7 @@ pub async fn ask(
     let keys = HouseholdKeys::generate()?;
     let page = web::ask(args, state, home, Some(&keys.passphrase), output).await?;
     let bucket = answers.bucket.as_ref().map(|(storage, _)| storage);
-    keys.confirm(&NewServer { name: &state.choices.name, address: state.socket(state.port), bucket })?;
+    keys.confirm(&SheetServer { name: &state.choices.name, address: state.host_port(state.port), bucket })?;
 
     // The state comes first, so that a later run knows whose root key it finds.
     state.recovery_key = Some(keys.recovery_key.public.to_string());
@@ -105,14 +105,14 @@ pub async fn ask(
     Ok(page)
 }
 
-async fn ask_passphrase(args: &Args, home: &Path, output: Output) -> Result<Passphrase, CliError> {
+async fn ask_passphrase(args: &SetupArgs, home: &Path, output: CommandOutput) -> Result<Passphrase, CliError> {
     output.status("The setup continues. It needs the passphrase from the sheet that you have printed.");
     let home = open_home(home)?;
     until_valid(args.is_guided(output), async || {
-        let passphrase = args.root.passphrase().map_err(Rejected::Fatal)?;
+        let passphrase = args.root.passphrase().map_err(PromptError::Fatal)?;
         home.open_root_key(&passphrase).map_err(|failure| match failure.code {
-            Code::Denied => Rejected::Answer(CliError::denied("that is not the passphrase on the sheet")),
-            _ => Rejected::Fatal(failure.into()),
+            Code::Denied => PromptError::WrongAnswer(CliError::denied("that is not the passphrase on the sheet")),
+            _ => PromptError::Fatal(failure.into()),
         })?;
         Ok(passphrase)
     })
@@ -120,7 +120,7 @@ async fn ask_passphrase(args: &Args, home: &Path, output: Output) -> Result<Pass
 }
 
 /// Asks which of this machine's folders the page may show. Only systemd gives the page an account to grant them to.
-async fn ask_page_folders(state: &State) -> Result<Vec<PathBuf>, CliError> {
+async fn ask_page_folders(state: &SetupState) -> Result<Vec<PathBuf>, CliError> {
     if !state.is_service {
         return Ok(Vec::new());
     }
@@ -135,12 +135,12 @@ async fn ask_page_folders(state: &State) -> Result<Vec<PathBuf>, CliError> {
     until_valid(true, async || {
         let question = "Which folders of this machine may the page restore? Whoever has its password can read them. \
             Separate them with commas, or type none.";
-        let answer = input::ask(question, Some(&proposed)).map_err(Rejected::Fatal)?;
+        let answer = input::ask(question, Some(&proposed)).map_err(PromptError::Fatal)?;
         let answer = if ["y", "yes"].contains(&answer.to_lowercase().as_str()) { &proposed } else { &answer };
         let mut folders = Vec::new();
         if !is_refusal(answer) {
             for typed in this_machine::split_folders(answer) {
-                folders.push(check_granted_folder(&absolute(&expand_home(typed.into()))?)?);
+                folders.push(check_granted_folder(&absolute_path(&expand_home(typed.into()))?)?);
             }
         }
         Ok(folders)
@@ -149,7 +149,7 @@ async fn ask_page_folders(state: &State) -> Result<Vec<PathBuf>, CliError> {
 }
 
 /// Finishes a household's page once its service is ready: grants it the folders, and records that it is done.
-pub fn finish_page(state: &mut State, home: &Path) -> Result<(), CliError> {
+pub fn finish_page(state: &mut SetupState, home: &Path) -> Result<(), CliError> {
     if !state.is_household || state.has_page {
         return Ok(());
     }

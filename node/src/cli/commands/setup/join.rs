@@ -7,24 +7,24 @@ use std::path::Path;
 use node_host::{DataDir, host_name};
 use node_session::{
     command,
-    error::{CliError, Exit},
-    terminal::output::Output,
+    error::{CliError, CommandExit},
+    terminal::output::CommandOutput,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    Args,
+    SetupArgs,
     answers::{self, is_adopted},
     cluster::adoption_code,
     listen_for_signals,
-    server::{Lifetime, Server, configured_orchestrator},
-    state::{SERVER_CONFIG, SERVER_DATA, Stage, State},
+    server::{ServerLifetime, SetupServer, configured_orchestrator},
+    state::{SERVER_CONFIG, SERVER_DATA, SetupStage, SetupState},
     systemd,
 };
 
 #[derive(Serialize, JsonSchema)]
-struct Report<'a> {
+struct SetupJoinReport<'a> {
     name: &'a str,
     address: &'a str,
     /// The adoption code, unless the node belongs to a cluster already.
@@ -33,25 +33,30 @@ struct Report<'a> {
     config: &'a Path,
 }
 
-pub async fn run(args: &Args, home: &Path, output: Output) -> Result<Exit, CliError> {
-    if State::load(home)?.is_some() {
+pub async fn run(args: &SetupArgs, home: &Path, output: CommandOutput) -> Result<CommandExit, CliError> {
+    if SetupState::load(home)?.is_some() {
         return Err(CliError::invalid("`setup` has made this machine the server of a cluster. Nothing was changed")
             .hint("Use --join on the machine that is to be added."));
     }
-    let state = plan(args, home, output).await?;
+    let state = plan_state(args, home, output).await?;
     if !state.is_service {
         DataDir::open(home).map_err(|error| CliError::file("create", home, &error))?;
     }
     let mut signals = listen_for_signals()?;
     output.status("Starting the orchestrator.");
-    let mut server = Server::start(&state, home, Lifetime::attached(args, output)).await?;
+    let mut server = SetupServer::start(&state, home, ServerLifetime::attached(args, output)).await?;
     let code = if is_adopted(&state.data_dir)? { None } else { Some(adoption_code(&state).await?.to_string()) };
 
     let name = args.name.clone().unwrap_or_else(host_name);
-    let address = state.socket(state.port);
-    let config = state.config(home);
-    let report =
-        Report { name: &name, address: &address, code: code.as_deref(), service: state.is_service, config: &config };
+    let address = state.host_port(state.port);
+    let config = state.config_path(home);
+    let report = SetupJoinReport {
+        name: &name,
+        address: &address,
+        code: code.as_deref(),
+        service: state.is_service,
+        config: &config,
+    };
     // The next step is for another machine, so it must not repeat the options of this command.
     output.result(report, || {
         let next_step = match &code {
@@ -68,25 +73,25 @@ pub async fn run(args: &Args, home: &Path, output: Output) -> Result<Exit, CliEr
     });
 
     server.finish(&mut signals).await?;
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// The settings of a server without a storage.
-async fn plan(args: &Args, home: &Path, output: Output) -> Result<State, CliError> {
+async fn plan_state(args: &SetupArgs, home: &Path, output: CommandOutput) -> Result<SetupState, CliError> {
     let is_service = !args.no_service && systemd::is_installed().await;
     let (data_dir, configured_port) = if is_service {
-        systemd::orchestrator(args.port)?
+        systemd::orchestrator_dir_and_port(args.port)?
     } else {
         configured_orchestrator(&home.join(SERVER_CONFIG), home.join(SERVER_DATA), args.port)?
     };
     // Only the packaged configuration of an unused orchestrator may still be changed.
-    let stage = if is_service && !is_adopted(&data_dir)? { Stage::Begun } else { Stage::Done };
-    Ok(State {
+    let stage = if is_service && !is_adopted(&data_dir)? { SetupStage::Begun } else { SetupStage::Done };
+    Ok(SetupState {
         stage,
-        address: answers::address(args, answers::local_address(), output).await?,
-        port: answers::port(args, configured_port, None)?,
+        address: answers::choose_address(args, answers::local_address(), output).await?,
+        port: answers::choose_port(args, configured_port, None)?,
         data_dir,
         is_service,
-        ..State::default()
+        ..SetupState::default()
     })
 }

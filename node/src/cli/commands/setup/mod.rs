@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 use node_session::{
     advice, command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     keys::kit::RecoveryKey,
     options::{
         args::{HomeArgs, RootKeyArgs},
@@ -36,20 +36,20 @@ use node_session::{
     },
     terminal::{
         input, json_help,
-        output::{Output, line},
+        output::{CommandOutput, print_line},
         signals::StopSignals,
     },
 };
-use node_web::service::NewService;
+use node_web::service::NewWebService;
 use protocol::limits::TOKEN_USES_MAX;
 
 pub use self::server::advise_start;
 use self::{
-    answers::Gathered,
-    cluster::Outcome,
-    report::{Report, Summary},
-    server::{Lifetime, Server},
-    state::{Stage, State},
+    answers::GatheredSetup,
+    cluster::SetupOutcome,
+    report::{SetupReport, SetupSummary},
+    server::{ServerLifetime, SetupServer},
+    state::{SetupStage, SetupState},
 };
 
 /// Set up this machine as a backup server, or rebuild a lost one.
@@ -73,7 +73,7 @@ use self::{
 ///
 /// To grow the cluster to three orchestrators, run it with --join on two more machines.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+#[command(after_long_help = json_help::with_keys::<SetupReport<'_>>("\
 Examples:
   nuthatch setup --dir /mnt/backup
   nuthatch setup --dir /mnt/backup --address nas.lan --passphrase-file pass
@@ -86,7 +86,7 @@ Examples:
 With --json the server does not stay in the foreground. With --join, the keys
 are name, address, code, service and config. The preview of a rebuild has the
 keys of `cluster rebuild`."))]
-pub struct Args {
+pub struct SetupArgs {
     /// The S3 address to store in, written as for `storage add --endpoint`. Without a prefix, `nuthatch` is used.
     #[arg(value_name = "S3-ADDRESS", conflicts_with = "dir")]
     storage: Option<String>,
@@ -164,9 +164,9 @@ const FOR_NEW_CLUSTER: [&str; 18] = [
     "RebuildArgs",
 ];
 
-impl Args {
+impl SetupArgs {
     /// Whether a person answers the questions. With a passphrase file, it is a script that happens to have a terminal.
-    fn is_guided(&self, output: Output) -> bool {
+    fn is_guided(&self, output: CommandOutput) -> bool {
         input::can_ask(output) && self.root.passphrase_file.is_none()
     }
 
@@ -179,27 +179,27 @@ impl Args {
 }
 
 /// The server that a setup works with.
-struct Running {
-    server: Server,
+struct StartedServer {
+    server: SetupServer,
     signals: StopSignals,
 }
 
 /// A cluster that works, and the rest of what the setup must do or show.
-struct Ready {
-    outcome: Outcome,
-    page: Option<NewService>,
+struct ReadyCluster {
+    outcome: SetupOutcome,
+    page: Option<NewWebService>,
     /// The recovery key, if no terminal has shown its words.
-    unshown: Option<RecoveryKey>,
+    unshown_key: Option<RecoveryKey>,
     is_rebuilt: bool,
 }
 
 /// Runs `setup`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SetupArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let home = args.home.path()?;
     if args.join {
         return Box::pin(join::run(&args, &home, output)).await;
     }
-    let mut earlier = State::load(&home)?;
+    let mut earlier = SetupState::load(&home)?;
     if rebuild::is_wanted(&args, earlier.as_ref())? {
         return Box::pin(rebuild::run(&args, &home, None, output)).await;
     }
@@ -207,8 +207,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         opening::plan(&args, state)?;
     }
     let (mut state, mut answers) = match Box::pin(answers::gather(&args, &home, earlier, output)).await? {
-        Gathered::New(gathered) => *gathered,
-        Gathered::Lost(source) => return Box::pin(rebuild::run(&args, &home, Some(*source), output)).await,
+        GatheredSetup::NewCluster(gathered) => *gathered,
+        GatheredSetup::LostCluster(source) => return Box::pin(rebuild::run(&args, &home, Some(*source), output)).await,
     };
     let (page, unshown) = if state.is_household {
         (Box::pin(household::ask(&args, &mut state, &mut answers, &home, output)).await?, None)
@@ -216,15 +216,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let page = web::ask(&args, &state, &home, answers.passphrase.as_ref(), output).await?;
         (page, recovery_key::ask(&args, &mut state, &home, output)?)
     };
-    answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
+    answers.recovery_key = recovery_key::public_key(&state, unshown.as_ref())?;
 
     Box::pin(opening::begin(&mut state, &home, output)).await?;
-    let steps = async |state: &mut State| {
+    let steps = async |state: &mut SetupState| {
         Box::pin(opening::finish(&args, state, &home, output)).await?;
         Box::pin(cluster::configure(&args, &home, state, answers, output)).await
     };
-    let (running, outcome) = Box::pin(start_and(&args, &home, &mut state, steps, output)).await?;
-    let ready = Ready { outcome, page, unshown, is_rebuilt: false };
+    let (running, outcome) = Box::pin(start_server_and(&args, &home, &mut state, steps, output)).await?;
+    let ready = ReadyCluster { outcome, page, unshown_key: unshown, is_rebuilt: false };
     Box::pin(conclude(&args, &home, &mut state, running, ready, output)).await
 }
 
@@ -234,28 +234,28 @@ fn listen_for_signals() -> Result<StopSignals, CliError> {
 
 /// Starts the server, and runs the `steps` that need it. If they fail or are interrupted, it stops the server again,
 /// unless one was running before this command.
-async fn start_and<T>(
-    args: &Args,
+async fn start_server_and<T>(
+    args: &SetupArgs,
     home: &Path,
-    state: &mut State,
-    steps: impl AsyncFnOnce(&mut State) -> Result<T, CliError>,
-    output: Output,
-) -> Result<(Running, T), CliError> {
+    state: &mut SetupState,
+    steps: impl AsyncFnOnce(&mut SetupState) -> Result<T, CliError>,
+    output: CommandOutput,
+) -> Result<(StartedServer, T), CliError> {
     let mut signals = listen_for_signals()?;
     state.save(home)?;
     output.status("Starting the server.");
-    let lifetime = if state.was_running { Lifetime::Background } else { Lifetime::of(args, output) };
-    let mut server = Server::start(state, home, lifetime).await?;
-    let done = signals.guard(Box::pin(steps(state))).await;
+    let lifetime = if state.was_running { ServerLifetime::Background } else { ServerLifetime::of(args, output) };
+    let mut server = SetupServer::start(state, home, lifetime).await?;
+    let done = signals.run_until_signal(Box::pin(steps(state))).await;
     let error = match done.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
-        Ok(done) => return Ok((Running { server, signals }, done)),
+        Ok(done) => return Ok((StartedServer { server, signals }, done)),
         Err(error) => error,
     };
     // A server that was running before goes on serving this machine.
     if !state.was_running {
         server.stop().await;
     }
-    if state.stage == Stage::Done {
+    if state.stage == SetupStage::Done {
         return Err(error);
     }
     let hint = error.hint.clone().map(|hint| hint + " ").unwrap_or_default();
@@ -264,31 +264,31 @@ async fn start_and<T>(
 
 /// Adds the fleet page, prints the result, and backs up this machine.
 async fn conclude(
-    args: &Args,
+    args: &SetupArgs,
     home: &Path,
-    state: &mut State,
-    Running { mut server, mut signals }: Running,
-    Ready { outcome, page, unshown, is_rebuilt }: Ready,
-    output: Output,
-) -> Result<Exit, CliError> {
+    state: &mut SetupState,
+    StartedServer { mut server, mut signals }: StartedServer,
+    ReadyCluster { outcome, page, unshown_key: unshown, is_rebuilt }: ReadyCluster,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     // The token is shown only once, so neither a failure here nor a long backup may come before the result.
     let page = Box::pin(web::configure(page, home)).await;
     let page = page.and_then(|page| household::finish_page(state, home).map(|()| page));
     let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
-    let mut exit = if page.is_ok() { Exit::Success } else { Exit::Failed };
+    let mut exit = if page.is_ok() { CommandExit::Success } else { CommandExit::Failed };
     let page = page.ok().flatten();
     let summary =
-        Summary { state, home, outcome: &outcome, page: page.as_ref(), unshown: unshown.as_ref(), is_rebuilt };
+        SetupSummary { state, home, outcome: &outcome, page: page.as_ref(), unshown_key: unshown.as_ref(), is_rebuilt };
 
     if state.is_household {
         let mut agent = None;
-        let server_keeps_running = state.is_service || server.lifetime == Lifetime::Background;
+        let server_keeps_running = state.is_service || server.lifetime == ServerLifetime::Background;
         if state.own_sources.is_some() && server_keeps_running {
             match Box::pin(this_machine::start_agent(state.is_service)).await {
                 Ok(started) => agent = started,
                 Err(error) => {
                     output.error(&error);
-                    exit = Exit::Failed;
+                    exit = CommandExit::Failed;
                 }
             }
         }
@@ -296,7 +296,7 @@ async fn conclude(
     } else if state.own_sources.is_some() && args.is_guided(output) {
         summary.print(None, output);
         let backup = Box::pin(protect_this_machine(home, state, &server, output)).await;
-        exit = if exit == Exit::Success { backup } else { exit };
+        exit = if exit == CommandExit::Success { backup } else { exit };
     } else {
         summary.print(Some(server.describe(state, home, None)), output);
     }
@@ -305,28 +305,33 @@ async fn conclude(
 }
 
 /// Makes the first backup and starts the agent. Whatever fails, it says how to stop what is running.
-async fn protect_this_machine(home: &Path, state: &mut State, server: &Server, output: Output) -> Exit {
+async fn protect_this_machine(
+    home: &Path,
+    state: &mut SetupState,
+    server: &SetupServer,
+    output: CommandOutput,
+) -> CommandExit {
     let failed = |error: CliError| {
         output.error(&error);
-        Exit::Failed
+        CommandExit::Failed
     };
-    let mut exit = Exit::Success;
+    let mut exit = CommandExit::Success;
     if !state.is_backed_up {
         exit = Box::pin(this_machine::back_up(output)).await.unwrap_or_else(failed);
-        state.is_backed_up = exit != Exit::Failed;
+        state.is_backed_up = exit != CommandExit::Failed;
         exit = state.save(home).map_or_else(failed, |()| exit);
     }
     let mut agent = None;
-    if server.lifetime == Lifetime::Background {
+    if server.lifetime == ServerLifetime::Background {
         match Box::pin(this_machine::start_agent(state.is_service)).await {
             Ok(started) => {
                 agent = started;
                 let status = command!("nuthatch schedule status");
-                line(&format!("Later backups follow by themselves: {}", status.line()));
+                print_line(&format!("Later backups follow by themselves: {}", status.line()));
             }
             Err(error) => exit = failed(error),
         }
     }
-    line(&advice::render(&server.describe(state, home, agent.as_ref())));
+    print_line(&advice::render(&server.describe(state, home, agent.as_ref())));
     exit
 }

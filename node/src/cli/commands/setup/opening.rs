@@ -19,31 +19,31 @@ use node_session::{
     session::OperatorSession,
     storage::{NewStorage, storages},
     systemd::{STORAGE_CONFIG, write_config},
-    terminal::{input::read_file, output::Output},
+    terminal::{input::read_file, output::CommandOutput},
 };
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
-    Args,
+    SetupArgs,
     answers::check_address,
     cluster,
-    state::{Stage, State},
+    state::{SetupStage, SetupState},
     systemd, web,
 };
 
 /// The time that the running server may take to stop, and the delay between two checks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-const STOP_PAUSE: Duration = Duration::from_millis(100);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The command line of a node has little more than two paths.
 const COMMAND_LINE_BYTES_MAX: u64 = 16 << 10;
 
 /// Marks the state as opening if `--address` gives a new address to a finished server that listens only on loopback, or
 /// whose opening was interrupted. It writes nothing.
-pub fn plan(args: &Args, state: &mut State) -> Result<(), CliError> {
+pub fn plan(args: &SetupArgs, state: &mut SetupState) -> Result<(), CliError> {
     let Some(address) = args.address.as_deref().map(check_address).transpose()? else { return Ok(()) };
     // An open server must keep its address, or the machines that use it would lose it.
     let is_closed = state.is_on_loopback() || state.is_opening;
-    if state.stage == Stage::Done && is_closed && address != state.address {
+    if state.stage == SetupStage::Done && is_closed && address != state.address {
         state.address = address;
         state.is_opening = true;
         state.is_alone = false;
@@ -52,34 +52,39 @@ pub fn plan(args: &Args, state: &mut State) -> Result<(), CliError> {
 }
 
 /// Changes the configuration, and stops the server so that it starts with that.
-pub async fn begin(state: &mut State, home: &Path, output: Output) -> Result<(), CliError> {
+pub async fn begin(state: &mut SetupState, home: &Path, output: CommandOutput) -> Result<(), CliError> {
     if !state.is_opening {
         return Ok(());
     }
     output.status(&format!("Opening the server at {}.", state.address));
     state.save(home)?;
-    let config = state.config(home);
-    write_config(&config, &announcing(&reconfigured(&read_file(&config)?, state), state))?;
+    let config = state.config_path(home);
+    write_config(&config, &with_announced_address(&with_new_listeners(&read_file(&config)?, state), state))?;
     if state.is_service && state.directory.is_some() {
         let config = Path::new(STORAGE_CONFIG);
-        write_config(config, &reconfigured(&read_file(config)?, state))?;
+        write_config(config, &with_new_listeners(&read_file(config)?, state))?;
     }
 
     if state.is_service {
         systemd::stop(state).await?;
     } else if let Some(server) = process_of(&config) {
-        stop(server).await?;
+        stop_server(server).await?;
         state.was_running = true;
     }
     Ok(())
 }
 
 /// Tells the operator's directory and the cluster the new address, once the server runs again.
-pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output) -> Result<(), CliError> {
+pub async fn finish(
+    args: &SetupArgs,
+    state: &mut SetupState,
+    home: &Path,
+    output: CommandOutput,
+) -> Result<(), CliError> {
     if !state.is_opening {
         return Ok(());
     }
-    let address = state.socket(state.port);
+    let address = state.host_port(state.port);
     Box::pin(announce_once_started(args, state)).await.map_err(|error| {
         error.hint(format!(
             "Check that the address leads to this machine, and run {} again.",
@@ -93,7 +98,7 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
     if let Some(port) = web::loopback_port(state, home)
         && !state.is_on_loopback()
     {
-        let url = format!("https://{}", state.socket(port));
+        let url = format!("https://{}", state.host_port(port));
         output.note(&format!(
             "Note: The fleet page is still only on this machine. To open it, run {}.",
             command!("nuthatch web init {}", url)
@@ -107,24 +112,24 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
 }
 
 /// systemd does not wait until a service listens, which takes seconds on a small machine.
-async fn announce_once_started(args: &Args, state: &State) -> Result<(), CliError> {
+async fn announce_once_started(args: &SetupArgs, state: &SetupState) -> Result<(), CliError> {
     let clock = SystemClock::new();
     let deadline = clock.monotonic() + cluster::START_TIMEOUT;
     loop {
-        let attempt = OperatorSession::with(&args.home, async |session| announce(session, state).await);
+        let attempt = OperatorSession::with(&args.home, async |session| announce_address(session, state).await);
         let announced = Box::pin(attempt).await;
         let is_unanswered = announced.as_ref().is_err_and(|error| error.code == ErrorCode::Retry);
         if !is_unanswered || !state.is_service || clock.monotonic() >= deadline {
             return announced;
         }
-        clock.sleep(cluster::START_PAUSE).await;
+        clock.sleep(cluster::START_POLL_INTERVAL).await;
     }
 }
 
-async fn announce(session: &OperatorSession, state: &State) -> Result<(), CliError> {
-    session.operator.reconnect(&[state.socket(state.port)]).await?;
+async fn announce_address(session: &OperatorSession, state: &SetupState) -> Result<(), CliError> {
+    session.operator.reconnect(&[state.host_port(state.port)]).await?;
     let Some(directory) = &state.directory else { return Ok(()) };
-    let (mut storage, credential) = cluster::built_in(state, directory).await?;
+    let (mut storage, credential) = cluster::built_in_storage(state, directory).await?;
     let registered = cluster::own_storage(state, storages(session).await?)?;
     // After a promotion, the primary is no longer on this server's disk.
     if registered.ca_certificates == storage.ca_certificates {
@@ -135,7 +140,7 @@ async fn announce(session: &OperatorSession, state: &State) -> Result<(), CliErr
 }
 
 /// A configuration that listens at the new address, and has a certificate for it. All other lines stay as they are.
-fn reconfigured(text: &str, state: &State) -> String {
+fn with_new_listeners(text: &str, state: &SetupState) -> String {
     let edit = |line: &str| -> Option<String> {
         let table: toml::Table = line.parse().ok()?;
         let (key, value) = table.iter().next()?;
@@ -144,7 +149,7 @@ fn reconfigured(text: &str, state: &State) -> String {
                 let value = value.as_str()?;
                 let port = value.rsplit_once(':')?.1.parse().ok()?;
                 let is_from_setup = is_loopback(value) || value.starts_with("[::]:");
-                is_from_setup.then(|| format!("{key} = \"{}\"", state.listen(port)))
+                is_from_setup.then(|| format!("{key} = \"{}\"", state.listen_address(port)))
             }
             "names" => {
                 let name = toml::Value::from(state.address.as_str());
@@ -159,9 +164,9 @@ fn reconfigured(text: &str, state: &State) -> String {
 }
 
 /// An orchestrator's configuration with the address that it announces, which new tokens then carry.
-fn announcing(text: &str, state: &State) -> String {
+fn with_announced_address(text: &str, state: &SetupState) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
-    let setting = format!("address = {}", toml::Value::from(state.socket(state.port)));
+    let setting = format!("address = {}", toml::Value::from(state.host_port(state.port)));
     let mut top_level = lines.iter().take_while(|line| !line.starts_with('['));
     match top_level.position(|line| line.split('=').next().map(str::trim) == Some("address")) {
         Some(index) => lines[index] = &setting,
@@ -191,7 +196,7 @@ fn config_of(process: &Path) -> Option<PathBuf> {
     }
 }
 
-async fn stop(server: Pid) -> Result<(), CliError> {
+async fn stop_server(server: Pid) -> Result<(), CliError> {
     let id = server.as_raw_nonzero();
     let failed = |why: String| {
         CliError::retry(format!("the server (process {id}) {why}")).hint("Stop it, and run this command again.")
@@ -209,7 +214,7 @@ async fn stop(server: Pid) -> Result<(), CliError> {
         if clock.monotonic() >= deadline {
             return Err(failed("has not stopped".into()));
         }
-        clock.sleep(STOP_PAUSE).await;
+        clock.sleep(STOP_POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -220,8 +225,8 @@ mod tests {
 
     #[test]
     fn only_the_addresses_of_a_configuration_change_and_only_once() {
-        let state = State { address: "nas.lan".into(), port: 7300, ..State::default() };
-        let open = |text: &str| announcing(&reconfigured(text, &state), &state);
+        let state = SetupState { address: "nas.lan".into(), port: 7300, ..SetupState::default() };
+        let open = |text: &str| with_announced_address(&with_new_listeners(text, &state), &state);
         let before = "# Mine.\nlisten = \"127.0.0.1:7300\"\nmetrics_listen = \"127.0.0.1:9730\"\n\n\
                       [storage]\nlisten = \"127.0.0.1:9300\"\nnames = [\"127.0.0.1\"]\n";
         let after = "# Mine.\naddress = \"nas.lan:7300\"\nlisten = \"[::]:7300\"\nmetrics_listen = \"127.0.0.1:9730\"\n\n\

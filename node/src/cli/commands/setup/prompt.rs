@@ -1,18 +1,18 @@
 //! Repetition of a question until its answer is usable.
 
-use node_session::{error::CliError, terminal::output::say};
+use node_session::{error::CliError, terminal::output::print_stderr};
 
 /// The failure of one attempt to get an answer.
-pub enum Rejected {
+pub enum PromptError {
     /// The answer is wrong, and another one may work.
-    Answer(CliError),
+    WrongAnswer(CliError),
     /// No other answer would help, as when the terminal is closed.
     Fatal(CliError),
 }
 
-impl From<CliError> for Rejected {
+impl From<CliError> for PromptError {
     fn from(error: CliError) -> Self {
-        Self::Answer(error)
+        Self::WrongAnswer(error)
     }
 }
 
@@ -25,13 +25,15 @@ pub fn is_refusal(answer: &str) -> bool {
 /// a flag, so it gets only one attempt.
 pub async fn until_valid<T>(
     is_typed: bool,
-    mut attempt: impl AsyncFnMut() -> Result<T, Rejected>,
+    mut attempt: impl AsyncFnMut() -> Result<T, PromptError>,
 ) -> Result<T, CliError> {
     loop {
         match attempt().await {
             Ok(answer) => return Ok(answer),
-            Err(Rejected::Answer(error)) if is_typed => say(&format!("nuthatch: {error}\nTry again, or press Ctrl-C.")),
-            Err(Rejected::Answer(error) | Rejected::Fatal(error)) => return Err(error),
+            Err(PromptError::WrongAnswer(error)) if is_typed => {
+                print_stderr(&format!("nuthatch: {error}\nTry again, or press Ctrl-C."))
+            }
+            Err(PromptError::WrongAnswer(error) | PromptError::Fatal(error)) => return Err(error),
         }
     }
 }
@@ -42,9 +44,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_wrong_typed_answer_is_asked_again() {
-        let wrong: fn(CliError) -> Rejected = Rejected::Answer;
+        let wrong: fn(CliError) -> PromptError = PromptError::WrongAnswer;
         for (is_typed, reject, expected) in
-            [(true, wrong, Some(3)), (false, wrong, None), (true, Rejected::Fatal, None)]
+            [(true, wrong, Some(3)), (false, wrong, None), (true, PromptError::Fatal, None)]
         {
             let mut attempts = 0;
             let answer = until_valid(is_typed, async || {

@@ -11,29 +11,34 @@ use node_session::{
     error::CliError,
     keys::kit::{self, RecoveryKey},
     session::OperatorSession,
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
 use protocol::format::escrow::EscrowKey;
 
 use super::{
-    Args,
-    state::{Stage, State},
+    SetupArgs,
+    state::{SetupStage, SetupState},
 };
 
 const QUESTION: &str = "Create one recovery key of fifteen words for all machines? Otherwise you must keep a recovery \
     kit for each. Whoever has the words and a backup disk can read the backups of the machines that accept the key, \
     and no log records that.";
-const CREATE: &str = "run `nuthatch escrow create --words`, and then the command that it prints";
+const CREATE_ADVICE: &str = "run `nuthatch escrow create --words`, and then the command that it prints";
 
 /// Creates the key if it is wanted. Returns it if no terminal has shown its words, so that the final report must.
-pub fn ask(args: &Args, state: &mut State, home: &Path, output: Output) -> Result<Option<RecoveryKey>, CliError> {
-    if state.stage == Stage::Done {
+pub fn ask(
+    args: &SetupArgs,
+    state: &mut SetupState,
+    home: &Path,
+    output: CommandOutput,
+) -> Result<Option<RecoveryKey>, CliError> {
+    if state.stage == SetupStage::Done {
         if args.recovery_key && !state.choices.recovery_key {
             return Err(CliError::invalid("this server was set up without --recovery-key. Nothing was changed")
-                .hint(format!("To add one, {CREATE}.")));
+                .hint(format!("To add one, {CREATE_ADVICE}.")));
         }
         if args.recovery_key {
-            output.note(&format!("Note: the recovery key is shown only once. If you do not have it, {CREATE}."));
+            output.note(&format!("Note: the recovery key is shown only once. If you do not have it, {CREATE_ADVICE}."));
         }
         return Ok(None);
     }
@@ -45,12 +50,12 @@ pub fn ask(args: &Args, state: &mut State, home: &Path, output: Output) -> Resul
     // Machines accept the key when they enroll, so this question cannot wait. One machine needs only its kit.
     let is_offered = args.is_guided(output) && !state.is_alone;
     let is_wanted = args.recovery_key || state.choices.recovery_key;
-    state.choices.recovery_key = is_wanted || is_offered && input::agrees(QUESTION);
+    state.choices.recovery_key = is_wanted || is_offered && input::ask_yes_no(QUESTION);
     if !state.choices.recovery_key {
         return Ok(None);
     }
     let key = RecoveryKey::generate();
-    key.prepare(home)?;
+    key.save_binding_key(home)?;
     if !can_ask {
         return Ok(Some(key));
     }
@@ -60,16 +65,16 @@ pub fn ask(args: &Args, state: &mut State, home: &Path, output: Output) -> Resul
 }
 
 /// The public half of the key that the domain gets. `unshown` is the result of `ask`.
-pub fn public(state: &State, unshown: Option<&RecoveryKey>) -> Result<Option<EscrowKey>, CliError> {
+pub fn public_key(state: &SetupState, unshown: Option<&RecoveryKey>) -> Result<Option<EscrowKey>, CliError> {
     let confirmed = state.recovery_key.as_deref().map(str::parse).transpose();
     let confirmed = confirmed.map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;
     Ok(confirmed.or(unshown.map(|key| key.public)))
 }
 
 /// Makes it the domain's escrow key. A run that resumes has no `passphrase` yet, and asks for it.
-pub async fn set(
+pub async fn set_as_escrow_key(
     session: &OperatorSession,
-    args: &Args,
+    args: &SetupArgs,
     domain: &str,
     key: EscrowKey,
     passphrase: Option<&Passphrase>,
@@ -78,12 +83,12 @@ pub async fn set(
         Some(passphrase) => session.home.open_root_key(passphrase)?,
         None => args.root.unlock(session)?,
     };
-    let domain = session.domain(domain).await?;
+    let domain = session.find_domain(domain).await?;
     kit::set_escrow_key(session, &domain.id, key, &root).await
 }
 
 /// The machines' keys, as the end of a sentence about the things to keep.
-pub fn to_keep(state: &State) -> String {
+pub fn keys_to_keep_text(state: &SetupState) -> String {
     let export = command!("nuthatch key export").as_written();
     if state.choices.recovery_key {
         format!("the recovery key.\nA machine that declines that key needs its own recovery kit ({export}).")

@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use node_admin::missing::{Missing, Safeguard};
+use node_admin::missing::{ClusterSafeguard, MissingSafeguard};
 use node_host::human;
-use node_session::{command, create::tokens::LOOPBACK_ONLY, keys::kit::RecoveryKey, terminal::output::Output};
-use node_web::service::Prepared;
+use node_session::{command, create::tokens::LOOPBACK_ONLY, keys::kit::RecoveryKey, terminal::output::CommandOutput};
+use node_web::service::PreparedService;
 use protocol::time::UnixMillis;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{cluster::Outcome, recovery_key, state::State, tcp, this_machine, web};
+use super::{cluster::SetupOutcome, recovery_key, state::SetupState, tcp, this_machine, web};
 
 #[derive(Serialize, JsonSchema)]
-pub struct Report<'a> {
+pub struct SetupReport<'a> {
     name: &'a str,
     address: String,
     home: &'a Path,
@@ -24,7 +24,7 @@ pub struct Report<'a> {
     token: Option<&'a str>,
     token_uses: Option<u32>,
     token_expires_ms: Option<u64>,
-    web: Option<&'a Prepared>,
+    web: Option<&'a PreparedService>,
     recovery_key: Option<Vec<&'static str>>,
     rebuilt: bool,
     /// The names of the safeguards that the cluster still lacks.
@@ -32,36 +32,36 @@ pub struct Report<'a> {
 }
 
 /// Everything that the result mentions.
-pub struct Summary<'a> {
-    pub state: &'a State,
+pub struct SetupSummary<'a> {
+    pub state: &'a SetupState,
     pub home: &'a Path,
-    pub outcome: &'a Outcome,
-    pub page: Option<&'a Prepared>,
+    pub outcome: &'a SetupOutcome,
+    pub page: Option<&'a PreparedService>,
     /// The recovery key, if no terminal has shown its words.
-    pub unshown: Option<&'a RecoveryKey>,
+    pub unshown_key: Option<&'a RecoveryKey>,
     pub is_rebuilt: bool,
 }
 
-impl Summary<'_> {
+impl SetupSummary<'_> {
     /// Prints it. `ending` says whether the server keeps running.
-    pub fn print(&self, ending: Option<String>, output: Output) {
+    pub fn print(&self, ending: Option<String>, output: CommandOutput) {
         let Self { state, home, outcome, .. } = self;
         let token = outcome.token.as_ref();
-        let report = Report {
+        let report = SetupReport {
             name: &outcome.name,
-            address: state.socket(state.port),
+            address: state.host_port(state.port),
             home,
             storage: &outcome.location,
-            pruning: outcome.is_pruned,
+            pruning: outcome.has_pruning,
             service: state.is_service,
-            config: &state.config(home),
+            config: &state.config_path(home),
             token: token.map(|token| token.text.as_str()),
             token_uses: token.map(|token| token.uses),
             token_expires_ms: token.map(|token| token.expires_ms),
             web: self.page,
-            recovery_key: self.unshown.map(|key| key.words.words()),
+            recovery_key: self.unshown_key.map(|key| key.words.words()),
             rebuilt: self.is_rebuilt,
-            missing: outcome.missing.iter().map(|missing| missing.safeguard.name()).collect(),
+            missing: outcome.missing_safeguards.iter().map(|missing| missing.safeguard.name()).collect(),
         };
         output.result_with_advice(report, || {
             if state.is_household && !self.is_rebuilt {
@@ -81,10 +81,10 @@ impl Summary<'_> {
         if state.is_on_loopback() {
             parts.push(LOOPBACK_ONLY.into());
         } else {
-            parts.push(format!("If this machine has a firewall, open {}, and the page's port.", self.ports(true)));
+            parts.push(format!("If this machine has a firewall, open {}, and the page's port.", self.ports_text(true)));
         }
         if state.has_page {
-            parts.extend(self.page.map(Prepared::text));
+            parts.extend(self.page.map(PreparedService::text));
             let url = web::url(state, self.home).unwrap_or_default();
             parts
                 .push(format!("Keep the password and the sheet. Next, sign in and choose \"Add a machine\":\n  {url}"));
@@ -96,21 +96,21 @@ impl Summary<'_> {
 
     fn for_one_machine(&self) -> Vec<String> {
         let mut parts = vec![format!("Backups are stored in {}.", self.outcome.location)];
-        parts.extend(missing(&self.outcome.missing, true));
-        parts.extend(self.unshown.map(RecoveryKey::text));
-        parts.extend(self.page.map(Prepared::text));
+        parts.extend(missing_safeguards_text(&self.outcome.missing_safeguards, true));
+        parts.extend(self.unshown_key.map(RecoveryKey::text));
+        parts.extend(self.page.map(PreparedService::text));
         parts
     }
 
     fn for_several_machines(&self) -> Vec<String> {
         let Self { state, outcome, .. } = self;
-        let remote_access_advice = tcp::advice(&state.config(self.home));
+        let remote_access_advice = tcp::forwarding_advice(&state.config_path(self.home));
         let verb = if self.is_rebuilt { "is rebuilt" } else { "is ready" };
         let mut parts =
-            vec![format!("The cluster {:?} {verb}.", outcome.name), self.facts(remote_access_advice.is_some())];
-        parts.extend(missing(&outcome.missing, false));
+            vec![format!("The cluster {:?} {verb}.", outcome.name), self.facts_text(remote_access_advice.is_some())];
+        parts.extend(missing_safeguards_text(&outcome.missing_safeguards, false));
         if self.is_rebuilt {
-            parts.extend(self.page.map(Prepared::text));
+            parts.extend(self.page.map(PreparedService::text));
             parts.push(if state.is_household {
                 "To bring a lost machine back, choose \"Replace this machine\" on the page.".into()
             } else { format!(
@@ -133,9 +133,9 @@ impl Summary<'_> {
         }
         parts.push(format!(
             "Away from this machine, keep the recovery sheet, its passphrase, and {}",
-            recovery_key::to_keep(state)
+            recovery_key::keys_to_keep_text(state)
         ));
-        parts.extend(self.unshown.map(RecoveryKey::text));
+        parts.extend(self.unshown_key.map(RecoveryKey::text));
         parts.push(web::text(self.page, state, self.home));
         parts.push(match &outcome.token {
             Some(token) => format!(
@@ -156,13 +156,13 @@ impl Summary<'_> {
         parts
     }
 
-    fn ports(&self, has_tcp: bool) -> String {
+    fn ports_text(&self, has_tcp: bool) -> String {
         let kinds = if has_tcp { "UDP and TCP" } else { "UDP" };
         let storage = self.state.directory.as_ref().map(|_| format!(" and TCP port {}", self.state.storage_port));
         format!("{kinds} port {}{}", self.state.port, storage.unwrap_or_default())
     }
 
-    fn facts(&self, has_tcp: bool) -> String {
+    fn facts_text(&self, has_tcp: bool) -> String {
         let Self { state, outcome, .. } = self;
         let mut lines = vec![format!("Storage    {}", outcome.location)];
         // Only the first run knows that nobody has changed the policy.
@@ -178,10 +178,10 @@ impl Summary<'_> {
         if !outcome.copies.is_empty() {
             lines.push(format!("Copies     {}", outcome.copies.join(", ")));
         }
-        let ports = self.ports(has_tcp);
+        let ports = self.ports_text(has_tcp);
         let firewall = if state.is_on_loopback() { "" } else { "; open them in the firewall" };
         lines.push(format!("Server     {}, {ports}{firewall}", state.address));
-        lines.push(match (outcome.is_pruned, state.rebuild.is_some()) {
+        lines.push(match (outcome.has_pruning, state.rebuild.is_some()) {
             (true, _) => format!(
                 "Pruning    weekly; {} shows the retention",
                 command!("nuthatch policy get cluster").as_written()
@@ -203,10 +203,10 @@ impl Summary<'_> {
 /// Lists the missing safeguards that need a person's action, each with its command, or returns `None` if there are
 /// none. With several machines, the recovery kit's line shows its own step instead, because kits are saved on those
 /// machines.
-fn missing(all: &[Missing], is_alone: bool) -> Option<String> {
-    let line = |missing: &Missing| {
+fn missing_safeguards_text(all: &[MissingSafeguard], is_alone: bool) -> Option<String> {
+    let line = |missing: &MissingSafeguard| {
         let step = match missing.safeguard {
-            Safeguard::Kit if !is_alone => missing.step.clone(),
+            ClusterSafeguard::Kit if !is_alone => missing.step.clone(),
             safeguard => command!("nuthatch").words(safeguard.command()?).line(),
         };
         Some(format!("\n  {:<26}{step}", missing.safeguard.name()))
@@ -221,8 +221,9 @@ mod tests {
 
     #[test]
     fn a_missing_kit_names_its_machine_unless_there_is_only_one() {
-        let all = [Missing { safeguard: Safeguard::Kit, step: "On desk, run `nuthatch key export`.".into() }];
-        assert!(missing(&all, false).unwrap().ends_with("  On desk, run `nuthatch key export`."));
-        assert!(missing(&all, true).unwrap().ends_with("  nuthatch key export"));
+        let all =
+            [MissingSafeguard { safeguard: ClusterSafeguard::Kit, step: "On desk, run `nuthatch key export`.".into() }];
+        assert!(missing_safeguards_text(&all, false).unwrap().ends_with("  On desk, run `nuthatch key export`."));
+        assert!(missing_safeguards_text(&all, true).unwrap().ends_with("  nuthatch key export"));
     }
 }

@@ -8,19 +8,19 @@ use std::{
 use env::Disk as _;
 use node_host::DataDir;
 use node_session::{
-    child::Process,
+    child::ChildNode,
     command,
     error::{CliError, ErrorCode},
     options::args::HomeArgs,
-    settings::Settings,
-    terminal::{output::Output, signals::StopSignals},
+    settings::NodeSettings,
+    terminal::{output::CommandOutput, signals::StopSignals},
 };
 
-use super::{Args, state::State, systemd};
+use super::{SetupArgs, state::SetupState, systemd};
 
 /// The time for which a server runs that is no systemd service.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Lifetime {
+pub enum ServerLifetime {
     /// Until the setup is done.
     Setup,
     /// Until Ctrl-C. The command waits for that.
@@ -29,14 +29,14 @@ pub enum Lifetime {
     Background,
 }
 
-impl Lifetime {
+impl ServerLifetime {
     /// The lifetime of a server that never outlives the command.
-    pub fn attached(args: &Args, output: Output) -> Self {
+    pub fn attached(args: &SetupArgs, output: CommandOutput) -> Self {
         if args.no_run || output.is_json() { Self::Setup } else { Self::Foreground }
     }
 
     /// The lifetime of a cluster's first server, which stays in the background after an interactive setup.
-    pub fn of(args: &Args, output: Output) -> Self {
+    pub fn of(args: &SetupArgs, output: CommandOutput) -> Self {
         match Self::attached(args, output) {
             Self::Foreground if args.is_guided(output) => Self::Background,
             other => other,
@@ -45,32 +45,32 @@ impl Lifetime {
 }
 
 /// A running server. It has a child process only if this command has started one.
-pub struct Server {
-    child: Option<Process>,
-    pub lifetime: Lifetime,
+pub struct SetupServer {
+    child: Option<ChildNode>,
+    pub lifetime: ServerLifetime,
 }
 
-impl Server {
+impl SetupServer {
     /// Starts whatever is not running yet.
-    pub async fn start(state: &State, home: &Path, lifetime: Lifetime) -> Result<Self, CliError> {
+    pub async fn start(state: &SetupState, home: &Path, lifetime: ServerLifetime) -> Result<Self, CliError> {
         if state.is_service {
             return systemd::start(state).await.map(|()| Self { child: None, lifetime });
         }
-        let config = state.config(home);
+        let config = state.config_path(home);
         let roles = if state.directory.is_some() { r#"["orchestrator", "storage"]"# } else { r#"["orchestrator"]"# };
         let text = format!(
-            "{HEADING}data_dir = {}\nroles = {roles}\nlisten = \"{}\"\n{}",
-            quoted(&state.data_dir),
-            state.listen(state.port),
-            super::tcp::settings(state) + &storage_section(state),
+            "{CONFIG_HEADING}data_dir = {}\nroles = {roles}\nlisten = \"{}\"\n{}",
+            toml_string(&state.data_dir),
+            state.listen_address(state.port),
+            super::tcp::config_lines(state) + &storage_section(state),
         );
         write_config(state, &config, &text)?;
         let disk = DataDir::open(&state.data_dir).map_err(|error| CliError::file("create", &state.data_dir, &error))?;
         if is_running(&disk) {
             return Ok(Self { child: None, lifetime });
         }
-        let outlives = lifetime == Lifetime::Background;
-        let (child, _) = Process::start("the server", &config, outlives, ["listening on "]).await?;
+        let outlives = lifetime == ServerLifetime::Background;
+        let (child, _) = ChildNode::start("the server", &config, outlives, ["listening on "]).await?;
         Ok(Self { child: Some(child), lifetime })
     }
 
@@ -82,11 +82,11 @@ impl Server {
     }
 
     /// Says whether the server keeps running, and how to stop and start it. `agent` runs in the background too.
-    pub fn describe(&self, state: &State, home: &Path, agent: Option<&Process>) -> String {
-        let command = command!("nuthatch node run --config {}", state.config(home).display()).line();
-        let server = if self.lifetime == Lifetime::Background { self.child.as_ref() } else { None };
+    pub fn describe(&self, state: &SetupState, home: &Path, agent: Option<&ChildNode>) -> String {
+        let command = command!("nuthatch node run --config {}", state.config_path(home).display()).line();
+        let server = if self.lifetime == ServerLifetime::Background { self.child.as_ref() } else { None };
         let ids: Vec<String> =
-            server.into_iter().chain(agent).filter_map(Process::id).map(|id| id.to_string()).collect();
+            server.into_iter().chain(agent).filter_map(ChildNode::id).map(|id| id.to_string()).collect();
         if !ids.is_empty() {
             return format!(
                 "Nuthatch runs in the background. To stop it: kill {}\n\
@@ -98,7 +98,7 @@ impl Server {
         match (&self.child, self.lifetime) {
             _ if state.is_service => "The server runs as a systemd service, and starts at boot.".into(),
             (None, _) => "The server is running already.".into(),
-            (_, Lifetime::Foreground) => {
+            (_, ServerLifetime::Foreground) => {
                 format!("The server runs until you press Ctrl-C. To start it again:\n  {command}")
             }
             _ => format!("The server is not running. Start it with:\n  {command}"),
@@ -107,11 +107,11 @@ impl Server {
 
     /// Ends the command's part in the server's lifetime. In the foreground, it fails if the server ends before a signal.
     pub async fn finish(&mut self, signals: &mut StopSignals) -> Result<(), CliError> {
-        if self.child.is_none() || self.lifetime == Lifetime::Background {
+        if self.child.is_none() || self.lifetime == ServerLifetime::Background {
             return Ok(());
         }
-        if self.lifetime == Lifetime::Foreground
-            && let Some(error) = signals.guard(self.failure()).await
+        if self.lifetime == ServerLifetime::Foreground
+            && let Some(error) = signals.run_until_signal(self.wait_for_failure()).await
         {
             return Err(error);
         }
@@ -120,9 +120,9 @@ impl Server {
     }
 
     /// Waits until the child process ends by itself.
-    async fn failure(&mut self) -> CliError {
+    async fn wait_for_failure(&mut self) -> CliError {
         let Some(process) = &mut self.child else { return std::future::pending().await };
-        process.ended().await;
+        process.wait_for_exit().await;
         CliError::internal("the server has stopped").hint(format!("{} says why.", process.log().display()))
     }
 }
@@ -149,9 +149,9 @@ pub fn advise_start(error: CliError) -> CliError {
 
 fn home_of_stopped_server() -> Option<PathBuf> {
     let home = HomeArgs { home: std::env::var_os("NUTHATCH_HOME").map(Into::into) }.path().ok()?;
-    let state = State::load(&home).ok()??;
+    let state = SetupState::load(&home).ok()??;
     // A server that has lost its data directory needs a rebuild.
-    if state.is_service || state.stage != super::state::Stage::Done || !state.data_dir.is_dir() {
+    if state.is_service || state.stage != super::state::SetupStage::Done || !state.data_dir.is_dir() {
         return None;
     }
     let disk = DataDir::open(&state.data_dir).ok()?;
@@ -167,7 +167,7 @@ pub fn configured_orchestrator(
     if !config.exists() {
         return Ok((default_data, None));
     }
-    let settings = Settings::load(config)?;
+    let settings = NodeSettings::load(config)?;
     let port = settings.listen.port();
     if wanted_port.is_some_and(|wanted| wanted != 0 && wanted != port) {
         return Err(CliError::usage(format!("{} has the port {port}", config.display()))
@@ -177,24 +177,24 @@ pub fn configured_orchestrator(
 }
 
 /// The first line of the files that setup writes.
-pub const HEADING: &str = "# Written by `nuthatch setup`. docs/configuration.md describes the settings.\n";
+pub const CONFIG_HEADING: &str = "# Written by `nuthatch setup`. docs/configuration.md describes the settings.\n";
 
 /// The `[storage]` section, or nothing without the built-in storage.
-pub fn storage_section(state: &State) -> String {
+pub fn storage_section(state: &SetupState) -> String {
     let Some(directory) = &state.directory else { return String::new() };
-    let listen = state.listen(state.storage_port);
+    let listen = state.listen_address(state.storage_port);
     let name = toml::Value::from(&*state.address);
-    format!("\n[storage]\nlisten = \"{listen}\"\ndir = {}\nnames = [{name}]\n", quoted(directory))
+    format!("\n[storage]\nlisten = \"{listen}\"\ndir = {}\nnames = [{name}]\n", toml_string(directory))
 }
 
 /// A path as a TOML string.
-pub fn quoted(path: &Path) -> toml::Value {
+pub fn toml_string(path: &Path) -> toml::Value {
     (&*path.to_string_lossy()).into()
 }
 
 /// Writes a file that holds no secret. Once the cluster has its storage, a file that exists is the admin's to edit.
-pub fn write_config(state: &State, path: &Path, text: &str) -> Result<(), CliError> {
-    if state.stage > super::state::Stage::Begun && path.exists() {
+pub fn write_config(state: &SetupState, path: &Path, text: &str) -> Result<(), CliError> {
+    if state.stage > super::state::SetupStage::Begun && path.exists() {
         return Ok(());
     }
     node_session::systemd::write_config(path, text)

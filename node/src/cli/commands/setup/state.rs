@@ -11,7 +11,7 @@ use node_host::DataDir;
 use node_session::error::CliError;
 use serde::{Deserialize, Serialize};
 
-const FILE: &str = "setup.json";
+const STATE_FILE: &str = "setup.json";
 
 /// The server's configuration and data directory in the operator's directory, where systemd does not run it.
 pub const SERVER_CONFIG: &str = "server.toml";
@@ -20,7 +20,7 @@ pub const SERVER_DATA: &str = "server";
 /// The steps that cannot be read off the cluster itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Stage {
+pub enum SetupStage {
     /// The choices are made.
     #[default]
     Begun,
@@ -32,7 +32,7 @@ pub enum Stage {
 
 /// The flags that a run after an interruption need not repeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Choices {
+pub struct SetupChoices {
     /// The name of the cluster and of its domain.
     pub name: String,
     /// The sources of the first policy. Without any, the default applies.
@@ -46,7 +46,7 @@ pub struct Choices {
     pub recovery_key: bool,
 }
 
-impl Default for Choices {
+impl Default for SetupChoices {
     fn default() -> Self {
         Self { name: "home".into(), sources: Vec::new(), machines: 5, irreversible: false, recovery_key: false }
     }
@@ -54,7 +54,7 @@ impl Default for Choices {
 
 /// The choices of a setup that rebuilds a lost cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Rebuild {
+pub struct RebuildChoices {
     /// The directory or URL that it reads.
     pub source: String,
     /// Whether that location's objects are copied to a new primary.
@@ -65,9 +65,9 @@ pub struct Rebuild {
 
 /// The state of a setup.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct State {
+pub struct SetupState {
     /// How far it has come.
-    pub stage: Stage,
+    pub stage: SetupStage,
     /// The host name or IP address at which this machine is reached.
     pub address: String,
     /// The orchestrator's UDP port.
@@ -97,7 +97,7 @@ pub struct State {
     #[serde(default)]
     pub has_page: bool,
     /// The remaining choices.
-    pub choices: Choices,
+    pub choices: SetupChoices,
     /// The folders of this machine, if it is backed up too. An empty list follows the cluster's policy.
     #[serde(default)]
     pub own_sources: Option<Vec<String>>,
@@ -115,17 +115,17 @@ pub struct State {
     pub was_running: bool,
     /// The rebuild, if this server replaces a lost one.
     #[serde(default)]
-    pub rebuild: Option<Rebuild>,
+    pub rebuild: Option<RebuildChoices>,
 }
 
-impl State {
+impl SetupState {
     /// Reads the state of an earlier run.
     pub fn load(home: &Path) -> Result<Option<Self>, CliError> {
         if !home.is_dir() {
             return Ok(None);
         }
-        let unreadable = |error: io::Error| CliError::file("read", &home.join(FILE), &error);
-        let bytes = match DataDir::open(home).and_then(|directory| directory.read(FILE)) {
+        let unreadable = |error: io::Error| CliError::file("read", &home.join(STATE_FILE), &error);
+        let bytes = match DataDir::open(home).and_then(|directory| directory.read(STATE_FILE)) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(unreadable(error)),
@@ -136,31 +136,31 @@ impl State {
 
     /// Writes it durably.
     pub fn save(&self, home: &Path) -> Result<(), CliError> {
-        let write = || DataDir::open(home)?.replace(FILE, &serde_json::to_vec_pretty(self)?);
-        write().map_err(|error| CliError::file("write", &home.join(FILE), &error))
+        let write = || DataDir::open(home)?.replace(STATE_FILE, &serde_json::to_vec_pretty(self)?);
+        write().map_err(|error| CliError::file("write", &home.join(STATE_FILE), &error))
     }
 
     /// The configuration of the node that runs the orchestrator.
-    pub fn config(&self, home: &Path) -> PathBuf {
+    pub fn config_path(&self, home: &Path) -> PathBuf {
         if self.is_service { super::systemd::ORCHESTRATOR_CONFIG.into() } else { home.join(SERVER_CONFIG) }
     }
 
     /// `HOST:PORT` of this machine.
-    pub fn socket(&self, port: u16) -> String {
+    pub fn host_port(&self, port: u16) -> String {
         if self.is_ipv6() { format!("[{}]:{port}", self.address) } else { format!("{}:{port}", self.address) }
     }
 
     /// The address to listen on: all of both families, unless this machine is reached on loopback only.
-    pub fn listen(&self, port: u16) -> String {
+    pub fn listen_address(&self, port: u16) -> String {
         match self.address.parse::<std::net::IpAddr>() {
-            Ok(address) if address.is_loopback() => self.socket(port),
+            Ok(address) if address.is_loopback() => self.host_port(port),
             _ => format!("[::]:{port}"),
         }
     }
 
     /// Whether no other machine can reach the server.
     pub fn is_on_loopback(&self) -> bool {
-        control::network::addresses::is_loopback(&self.socket(self.port))
+        control::network::addresses::is_loopback(&self.host_port(self.port))
     }
 
     fn is_ipv6(&self) -> bool {

@@ -3,16 +3,16 @@
 use std::{io, net::SocketAddr, path::Path};
 
 use node_host::sockets::{tcp_listener, udp_socket};
-use node_session::{command, error::CliError, settings::Settings, terminal::input::read_file};
+use node_session::{command, error::CliError, settings::NodeSettings, terminal::input::read_file};
 
 use super::{
-    server::{HEADING, write_config},
-    state::State,
+    server::{CONFIG_HEADING, write_config},
+    state::SetupState,
 };
 
 /// The configuration that the package installs. It opens no TCP port and none for IPv6, because an upgrade installs it
 /// too.
-const PACKAGED: &str = include_str!("../../../../../deploy/examples/orchestrator.toml");
+const PACKAGED_CONFIG: &str = include_str!("../../../../../deploy/examples/orchestrator.toml");
 /// The attempts to find a random port that is free for both protocols.
 const ATTEMPTS_MAX: usize = 16;
 
@@ -23,31 +23,31 @@ pub fn bind_both(address: SocketAddr) -> io::Result<SocketAddr> {
 }
 
 /// The lines for the orchestrator's configuration.
-pub fn settings(state: &State) -> String {
-    let mut lines = format!("tcp_listen = \"{}\"\n", state.listen(state.port));
+pub fn config_lines(state: &SetupState) -> String {
+    let mut lines = format!("tcp_listen = \"{}\"\n", state.listen_address(state.port));
     if state.directory.is_some() {
-        lines += &format!("tcp_storage = \"{}\"\n", state.listen(state.storage_port));
+        lines += &format!("tcp_storage = \"{}\"\n", state.listen_address(state.storage_port));
     }
     lines
 }
 
 /// Adds the TCP settings to the packaged configuration, and makes it listen on IPv6 too. A file counts as unedited, and
 /// is rewritten, only if it is the packaged text after at most the lines that setup writes.
-pub fn add_to_packaged(state: &State, path: &Path) -> Result<(), CliError> {
-    let is_from_setup = |line: &str| line == HEADING.trim_end() || line.starts_with("tcp_");
-    let for_both_families = PACKAGED.replace("\nlisten = \"0.0.0.0:", "\nlisten = \"[::]:");
+pub fn add_to_packaged(state: &SetupState, path: &Path) -> Result<(), CliError> {
+    let is_from_setup = |line: &str| line == CONFIG_HEADING.trim_end() || line.starts_with("tcp_");
+    let for_both_families = PACKAGED_CONFIG.replace("\nlisten = \"0.0.0.0:", "\nlisten = \"[::]:");
     let text = read_file(path)?;
-    match text.strip_suffix(PACKAGED).or_else(|| text.strip_suffix(&for_both_families)) {
-        Some(head) if head.is_empty() || head.starts_with(HEADING) && head.lines().all(is_from_setup) => {
-            write_config(state, path, &format!("{HEADING}{}{for_both_families}", settings(state)))
+    match text.strip_suffix(PACKAGED_CONFIG).or_else(|| text.strip_suffix(&for_both_families)) {
+        Some(head) if head.is_empty() || head.starts_with(CONFIG_HEADING) && head.lines().all(is_from_setup) => {
+            write_config(state, path, &format!("{CONFIG_HEADING}{}{for_both_families}", config_lines(state)))
         }
         _ => Ok(()),
     }
 }
 
 /// Says which port to forward, if the server listens on TCP.
-pub fn advice(config: &Path) -> Option<String> {
-    let port = Settings::load(config).ok()?.tcp_listen?.port();
+pub fn forwarding_advice(config: &Path) -> Option<String> {
+    let port = NodeSettings::load(config).ok()?.tcp_listen?.port();
     let set_public = command!("nuthatch cluster set-public PUBLIC_NAME:{}", port).as_written().line();
     Some(format!(
         "For machines away from home, forward TCP port {port} on your router, and run:\n\

@@ -6,32 +6,32 @@ use std::{
     time::Duration,
 };
 
-use actors_client::{BackupRequest, Profile, identity::enroll::join_cluster, is_scheduled};
-use control::{escrow::Consent, policy, run_outcome::RunOutcome};
+use actors_client::{BackupRequest, ClientProfile, identity::enroll::join_cluster, is_scheduled};
+use control::{escrow::EscrowConsent, policy, run_outcome::RunOutcome};
 use node_host::{host_name, human, os, text};
 use node_session::{
-    child::Process,
+    child::ChildNode,
     command,
-    create::tokens::NewToken,
-    error::{CliError, Exit},
+    create::tokens::TokenSettings,
+    error::{CliError, CommandExit},
     keys::custody,
     options::args::DataArgs,
     render::run_result,
-    session::{ClientSession, OperatorSession, absolute, client_env},
+    session::{ClientSession, OperatorSession, absolute_path, client_env},
     storage::location::expand_home,
     terminal::{
         input,
-        output::Output,
-        progress::{Shown, follow},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_cancellable},
     },
 };
 use protocol::{ids::ClientId, record::Selector, replicated::Ownership, system::System};
-use repo::{CancellationToken, Progress};
+use repo::{CancellationToken, RunProgress};
 
 use super::{
     answers, cluster,
-    prompt::{Rejected, is_refusal, until_valid},
-    state::State,
+    prompt::{PromptError, is_refusal, until_valid},
+    state::SetupState,
 };
 use crate::service::manager;
 
@@ -48,7 +48,7 @@ pub fn data_dir() -> Result<PathBuf, CliError> {
 }
 
 /// Asks for this machine's folders. `None` leaves the machine out, and an empty list follows the cluster's policy.
-pub async fn ask(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliError> {
+pub async fn ask_sources(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliError> {
     // The container that runs a setup has neither the machine's folders nor a lasting agent.
     if node_host::is_in_own_image() || data_dir()?.join(env::client_files::KEYS).exists() {
         return Ok(None);
@@ -60,14 +60,14 @@ pub async fn ask(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliE
     until_valid(true, async || {
         let question =
             "Which folders of this machine should be backed up now? Separate them with commas, or type none.";
-        let answer = input::ask(question, Some(&proposed)).map_err(Rejected::Fatal)?;
+        let answer = input::ask(question, Some(&proposed)).map_err(PromptError::Fatal)?;
         let answer = if ["y", "yes"].contains(&answer.to_lowercase().as_str()) { &proposed } else { &answer };
         if is_refusal(answer) {
             Ok(None)
         } else if *answer == inherited {
             Ok(Some(Vec::new()))
         } else {
-            Ok(Some(folders(answer)?))
+            Ok(Some(parse_folders(answer)?))
         }
     })
     .await
@@ -82,9 +82,9 @@ pub fn split_folders(answer: &str) -> Vec<&str> {
 }
 
 /// The absolute paths of the folders in an answer.
-fn folders(answer: &str) -> Result<Vec<String>, CliError> {
+fn parse_folders(answer: &str) -> Result<Vec<String>, CliError> {
     let folder = |typed: &str| {
-        let path: PathBuf = absolute(&expand_home(typed.into()))?.components().collect();
+        let path: PathBuf = absolute_path(&expand_home(typed.into()))?.components().collect();
         path.read_dir().map_err(|error| CliError::file("read the folder", &path, &error))?;
         path.into_os_string().into_string().map_err(|_| CliError::usage(format!("the path of {typed} is not UTF-8")))
     };
@@ -97,11 +97,11 @@ fn folders(answer: &str) -> Result<Vec<String>, CliError> {
 }
 
 /// Enrolls the machine, and gives it its own folders. They are not the cluster's, because other machines lack them.
-pub async fn enroll(session: &OperatorSession, state: &State, output: Output) -> Result<(), CliError> {
+pub async fn enroll(session: &OperatorSession, state: &SetupState, output: CommandOutput) -> Result<(), CliError> {
     let Some(sources) = &state.own_sources else { return Ok(()) };
     let data = data_dir()?;
     let real = client_env(&data).await?;
-    if let Err(error) = Box::pin(join(session, real.env(), &state.choices.name)).await {
+    if let Err(error) = Box::pin(redeem_own_token(session, real.env(), &state.choices.name)).await {
         real.close().await;
         return Err(error);
     }
@@ -117,59 +117,63 @@ pub async fn enroll(session: &OperatorSession, state: &State, output: Output) ->
 }
 
 /// Redeems a token of its own, unless an interrupted run has done that.
-async fn join(session: &OperatorSession, env: &env::Env, domain: &str) -> Result<(), CliError> {
+async fn redeem_own_token(session: &OperatorSession, env: &env::Env, domain: &str) -> Result<(), CliError> {
     let root = session.operator.trust().root;
-    if Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.trust().root == root) {
+    if ClientProfile::load_enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.trust().root == root) {
         return Ok(());
     }
-    let new = NewToken { domain, uses: 1, lasts: TOKEN_LIFETIME, tags: &[], name: "server" };
-    let (token, _) = new.make(session).await?;
+    let new = TokenSettings { domain, uses: 1, lifetime: TOKEN_LIFETIME, tags: &[], name: "server" };
+    let (token, _) = new.create(session).await?;
     join_cluster(env, &token, &host_name(), Ownership::Personal).await?;
     Ok(())
 }
 
 /// Accepts the domain's recovery key without a question, because the same person has just created it.
-async fn finish_enrollment(machine: &mut ClientSession, data: &Path, output: Output) -> Result<ClientId, CliError> {
-    let escrow = machine.client.escrow_asked().await?;
-    let consent = Consent { escrow, ..machine.client.profile().consent };
-    machine.client.consent(consent).await?;
+async fn finish_enrollment(
+    machine: &mut ClientSession,
+    data: &Path,
+    output: CommandOutput,
+) -> Result<ClientId, CliError> {
+    let escrow = machine.client.requested_escrow_key().await?;
+    let consent = EscrowConsent { escrow, ..machine.client.profile().consent };
+    machine.client.save_consent(consent).await?;
     custody::deposit(&mut machine.client, output).await;
     manager::write_config(machine.env(), data)?;
     Ok(machine.client.enrollment().client)
 }
 
 /// Makes the first backup, as the agent would.
-pub async fn back_up(output: Output) -> Result<Exit, CliError> {
+pub async fn back_up(output: CommandOutput) -> Result<CommandExit, CliError> {
     let mut session = ClientSession::open(&data_dir()?).await?;
     let clock = session.env().clock.clone();
-    let progress = Arc::new(Progress::new(true));
+    let progress = Arc::new(RunProgress::new(true));
     let cancel = CancellationToken::new();
-    let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
+    let shown = ProgressLabel { verb: "backing up", transfer_verb: "uploaded", bytes_total: None };
     let backup = Box::pin(async {
         let request = BackupRequest::by_policy(host_name());
-        let ran = Box::pin(session.client.run(request, progress.clone(), cancel.clone())).await?;
+        let ran = Box::pin(session.client.back_up_by_policy(request, progress.clone(), cancel.clone())).await?;
         // If this fails, the agent reports the run later.
-        let _ = session.client.record_runs().await;
-        ran.made.map(|stored| (stored, RunOutcome::of(&ran.finished.run)))
+        let _ = session.client.send_status_report().await;
+        ran.result.map(|stored| (stored, RunOutcome::of(&ran.finished.run)))
     });
-    let done = follow(output, clock, shown, &progress, &cancel, backup).await;
+    let done = run_cancellable(output, clock, shown, &progress, &cancel, backup).await;
     let done = done.and_then(|done| {
-        done.map_err(run_result::stopped("first backup", format!("{} resumes it.", command!("nuthatch backup"))))
+        done.map_err(run_result::stopped_error("first backup", format!("{} resumes it.", command!("nuthatch backup"))))
     });
     let (stored, outcome) = session.close(done).await?;
 
     for warning in progress.warnings() {
-        output.note(&format!("Warning: {}", text::safe(&warning)));
+        output.note(&format!("Warning: {}", text::escape_controls(&warning)));
     }
     let files = human::counted(stored.stats.files, "file");
     output.status(&format!("\nBacked up {files} ({}).", human::bytes(stored.stats.bytes_source)));
-    run_result::finish(&stored.problems, "could not be backed up", output);
+    run_result::report_file_errors(&stored.problems, "could not be backed up", output);
     Ok(outcome.into())
 }
 
 /// Starts the agent unless it runs: as a service, or else as a process that outlives this command. Returns that
 /// process, if it has started one.
-pub async fn start_agent(may_use_service: bool) -> Result<Option<Process>, CliError> {
+pub async fn start_agent(may_use_service: bool) -> Result<Option<ChildNode>, CliError> {
     let data = data_dir()?;
     let real = client_env(&data).await?;
     let is_running = is_scheduled(real.env()) || may_use_service && is_started_as_service(real.env(), &data).await;
@@ -177,7 +181,7 @@ pub async fn start_agent(may_use_service: bool) -> Result<Option<Process>, CliEr
     if is_running {
         return Ok(None);
     }
-    Ok(Some(Process::start("the agent", &data.join(manager::CONFIG), true, ["client "]).await?.0))
+    Ok(Some(ChildNode::start("the agent", &data.join(manager::CONFIG), true, ["client "]).await?.0))
 }
 
 async fn is_started_as_service(env: &env::Env, data: &Path) -> bool {
@@ -198,9 +202,9 @@ mod tests {
             std::fs::create_dir(path).unwrap();
         }
 
-        assert_eq!(folders(&odd).unwrap(), [odd.as_str()]);
-        assert_eq!(folders(&format!("{plain}/ , /,")).unwrap(), [plain.as_str(), "/"]);
-        assert!(folders(&format!("{plain}, {plain}s")).unwrap_err().message.contains("Documentss"));
-        folders(",").unwrap_err();
+        assert_eq!(parse_folders(&odd).unwrap(), [odd.as_str()]);
+        assert_eq!(parse_folders(&format!("{plain}/ , /,")).unwrap(), [plain.as_str(), "/"]);
+        assert!(parse_folders(&format!("{plain}, {plain}s")).unwrap_err().message.contains("Documentss"));
+        parse_folders(",").unwrap_err();
     }
 }

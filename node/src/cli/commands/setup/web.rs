@@ -9,20 +9,21 @@ use node_host::{DataDir, passphrase::Passphrase};
 use node_session::{
     command,
     error::{CliError, ErrorCode},
-    home::Home,
+    home::OperatorHome,
     options::value_parsers::keyword,
     session::OperatorSession,
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
 use node_web::service::{
-    AdminGrant, DEFAULT_PORT, NewService, Prepared, SYSTEM_DIRECTORY, Settings, new_password, new_unlock_passphrase,
+    AdminGrant, DEFAULT_PORT, NewWebService, PreparedService, SYSTEM_DIRECTORY, WebServiceSettings, new_password,
+    new_unlock_passphrase,
 };
 use protocol::record::{Person, Role};
 
 use super::{
-    Args,
-    prompt::{Rejected, until_valid},
-    state::{Stage, State},
+    SetupArgs,
+    prompt::{PromptError, until_valid},
+    state::{SetupStage, SetupState},
 };
 
 /// The options of `setup` for the fleet page.
@@ -60,7 +61,7 @@ impl WebArgs {
 
 /// Whether the lost server's fleet page could order backups, or `None` if it had no page. A page is a person named
 /// `web` or `web-*`, and the one that expires last counts.
-pub fn former_role<'a>(people: impl Iterator<Item = &'a Person>) -> Option<bool> {
+pub fn former_page_may_order<'a>(people: impl Iterator<Item = &'a Person>) -> Option<bool> {
     let pages = people.filter(|person| person.name == "web" || person.name.starts_with("web-"));
     pages.max_by_key(|page| page.expires).map(|page| page.role == Some(Role::Operator))
 }
@@ -69,20 +70,20 @@ pub fn former_role<'a>(people: impl Iterator<Item = &'a Person>) -> Option<bool>
 ///
 /// `root` is the passphrase of the root key, if the setup has asked for it already.
 pub async fn ask(
-    setup: &Args,
-    state: &State,
+    setup: &SetupArgs,
+    state: &SetupState,
     home: &Path,
     root: Option<&Passphrase>,
-    output: Output,
-) -> Result<Option<NewService>, CliError> {
+    output: CommandOutput,
+) -> Result<Option<NewWebService>, CliError> {
     let args = &setup.web;
     let role = if state.is_household && !state.has_page { Some("household") } else { args.web.as_deref() };
     let is_admin = role == Some("admin");
     if args.web_unlock_passphrase_file.is_some() && !is_admin {
         return Err(CliError::usage("--web-unlock-passphrase-file needs --web admin"));
     }
-    let directory = directory(state, home);
-    let present = Settings::load(&directory).ok();
+    let directory = page_directory(state, home);
+    let present = WebServiceSettings::load(&directory).ok();
     let can_ask = input::can_ask(output);
     let file = args.web_password_file.as_deref();
     let former_may_order = state.rebuild.as_ref().and_then(|rebuild| rebuild.page_may_order);
@@ -90,7 +91,7 @@ pub async fn ask(
         (Some("none"), _) => return Ok(None),
         (Some(role), _) => role != "viewer",
         (None, Some(may_order)) if file.is_some() => may_order,
-        (None, Some(may_order)) if present.is_none() && can_ask && state.stage < Stage::Done => {
+        (None, Some(may_order)) if present.is_none() && can_ask && state.stage < SetupStage::Done => {
             output.status("The lost server had a fleet page. Its password was lost with it.");
             if may_order {
                 output.status(&format!(
@@ -120,20 +121,20 @@ pub async fn ask(
     if file.is_none() && !can_ask {
         return Err(CliError::usage("the fleet page needs a password").hint("Give it with --web-password-file FILE."));
     }
-    let password = until_valid(file.is_none(), async || new_password(file).map_err(rejected)).await?;
+    let password = until_valid(file.is_none(), async || new_password(file).map_err(to_prompt_error)).await?;
     let root = || root.cloned().map_or_else(|| root_passphrase(setup, home), Ok);
     if role == Some("household") {
-        let new_service = NewService::household(directory, settings, password, root()?);
+        let new_service = NewWebService::household(directory, settings, password, root()?);
         new_service.check()?;
         new_service.check_for_admin()?;
         return Ok(Some(new_service));
     }
     let password = Some(password);
-    let mut new_service = NewService {
+    let mut new_service = NewWebService {
         directory,
         settings,
         may_order: Some(may_order),
-        admin: None,
+        admin_grant: None,
         password,
         certificate: None,
         is_household: false,
@@ -141,30 +142,32 @@ pub async fn ask(
     new_service.check()?;
     if is_admin {
         new_service.check_for_admin()?;
-        new_service.admin = Some(ask_unlock_passphrase(args, root()?, new_service.password.as_ref(), output).await?);
+        new_service.admin_grant =
+            Some(ask_unlock_passphrase(args, root()?, new_service.password.as_ref(), output).await?);
     }
     Ok(Some(new_service))
 }
 
-fn directory(state: &State, home: &Path) -> PathBuf {
+fn page_directory(state: &SetupState, home: &Path) -> PathBuf {
     if state.is_service { SYSTEM_DIRECTORY.into() } else { home.join("web") }
 }
 
 /// The port of this server's page, if it has one that other machines cannot reach.
-pub fn loopback_port(state: &State, home: &Path) -> Option<u16> {
-    let settings = Settings::load(&directory(state, home)).ok()?;
+pub fn loopback_port(state: &SetupState, home: &Path) -> Option<u16> {
+    let settings = WebServiceSettings::load(&page_directory(state, home)).ok()?;
     (settings.socket().ip().is_loopback() && !settings.behind_proxy).then(|| settings.socket().port())
 }
 
-fn rejected(error: CliError) -> Rejected {
-    if error.code == ErrorCode::Usage { Rejected::Answer(error) } else { Rejected::Fatal(error) }
+fn to_prompt_error(error: CliError) -> PromptError {
+    if error.code == ErrorCode::Usage { PromptError::WrongAnswer(error) } else { PromptError::Fatal(error) }
 }
 
 /// Asks for the passphrase of an existing root key. A rebuild has not stored that key yet, so it is checked later.
-fn root_passphrase(setup: &Args, home: &Path) -> Result<Passphrase, CliError> {
+fn root_passphrase(setup: &SetupArgs, home: &Path) -> Result<Passphrase, CliError> {
     let passphrase = setup.root.passphrase()?;
     if home.is_dir() {
-        let home = Home::on(Arc::new(DataDir::open(home).map_err(|error| CliError::file("use", home, &error))?));
+        let home =
+            OperatorHome::on_disk(Arc::new(DataDir::open(home).map_err(|error| CliError::file("use", home, &error))?));
         if home.has_root_key() {
             home.open_root_key(&passphrase)?;
         }
@@ -176,7 +179,7 @@ async fn ask_unlock_passphrase(
     args: &WebArgs,
     root: Passphrase,
     password: Option<&Passphrase>,
-    output: Output,
+    output: CommandOutput,
 ) -> Result<AdminGrant, CliError> {
     let file = args.web_unlock_passphrase_file.as_deref();
     let is_typed = file.is_none() && input::can_ask(output);
@@ -187,26 +190,28 @@ async fn ask_unlock_passphrase(
             .hint("Give it with --web-unlock-passphrase-file FILE."));
     }
     until_valid(is_typed, async || {
-        let unlock = new_unlock_passphrase(file, "--web-unlock-passphrase-file").map_err(rejected)?;
-        let grant = AdminGrant { root: root.clone(), unlock: Some(unlock) };
-        grant.check(password).map_err(rejected)?;
+        let unlock = new_unlock_passphrase(file, "--web-unlock-passphrase-file").map_err(to_prompt_error)?;
+        let grant = AdminGrant { root_passphrase: root.clone(), unlock_passphrase: Some(unlock) };
+        grant.check(password).map_err(to_prompt_error)?;
         Ok(grant)
     })
     .await
 }
 
-fn new_settings(state: &State, port: u16) -> Result<Settings, CliError> {
-    let listener = state.listen(port).parse().map_err(std::io::Error::other).and_then(node_host::sockets::tcp_listener);
+fn new_settings(state: &SetupState, port: u16) -> Result<WebServiceSettings, CliError> {
+    let listener =
+        state.listen_address(port).parse().map_err(std::io::Error::other).and_then(node_host::sockets::tcp_listener);
     let free = listener.and_then(|listener| listener.local_addr()).map_err(|error| {
         CliError::invalid(format!("the fleet page cannot use TCP port {port}: {error}"))
             .hint("Choose another with --web-port.")
     })?;
-    let url = format!("https://{}", state.socket(free.port())).parse().map_err(|why: String| CliError::usage(why))?;
-    Ok(Settings { url, listen: Some(free), behind_proxy: false, allow_http: false })
+    let url =
+        format!("https://{}", state.host_port(free.port())).parse().map_err(|why: String| CliError::usage(why))?;
+    Ok(WebServiceSettings { url, listen: Some(free), behind_proxy: false, allow_http: false })
 }
 
 /// Sets the service up, if one is wanted. The cluster must be running.
-pub async fn configure(new_service: Option<NewService>, home: &Path) -> Result<Option<Prepared>, CliError> {
+pub async fn configure(new_service: Option<NewWebService>, home: &Path) -> Result<Option<PreparedService>, CliError> {
     let Some(new_service) = new_service else { return Ok(None) };
     let session = OperatorSession::open(home).await?;
     let prepared = Box::pin(new_service.prepare(&session)).await;
@@ -214,18 +219,18 @@ pub async fn configure(new_service: Option<NewService>, home: &Path) -> Result<O
 }
 
 /// The address of this server's page, if it has one.
-pub fn url(state: &State, home: &Path) -> Option<String> {
-    Settings::load(&directory(state, home)).ok().map(|settings| settings.url.to_string())
+pub fn url(state: &SetupState, home: &Path) -> Option<String> {
+    WebServiceSettings::load(&page_directory(state, home)).ok().map(|settings| settings.url.to_string())
 }
 
 /// The paragraph about the page in the final report.
-pub fn text(prepared: Option<&Prepared>, state: &State, home: &Path) -> String {
+pub fn text(prepared: Option<&PreparedService>, state: &SetupState, home: &Path) -> String {
     match (prepared, url(state, home)) {
         (Some(prepared), _) => prepared.text(),
         (None, Some(url)) => format!("The fleet page is at {url}."),
         (None, None) => format!(
             "To manage the backups in a browser, run {}.",
-            command!("nuthatch web init {} --role admin", format!("https://{}", state.socket(DEFAULT_PORT)))
+            command!("nuthatch web init {} --role admin", format!("https://{}", state.host_port(DEFAULT_PORT)))
         ),
     }
 }

@@ -1,6 +1,6 @@
 //! The part of `snapshot retention` that lets the retention policy apply to imported snapshots.
 
-use control::retention::{ACCEPT_IMPORTS, Reason};
+use control::retention::{ACCEPT_IMPORTS, KeepReason};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
@@ -16,7 +16,7 @@ const OLD_ORCHESTRATORS: &str =
 
 /// The options that accept imported snapshots.
 #[derive(Debug, clap::Args)]
-pub struct AcceptArgs {
+pub struct AcceptImportsArgs {
     /// Preview retention for the imported snapshots too, by their original times. They never expire until this is
     /// confirmed with --yes, and later imports have to be accepted again. Those that Kopia had pinned are then pinned.
     #[arg(long, group = "decision")]
@@ -26,7 +26,7 @@ pub struct AcceptArgs {
     pub yes: bool,
 }
 
-impl AcceptArgs {
+impl AcceptImportsArgs {
     /// Fetches the review with these policy overrides, and accepts the imports in it if that was confirmed. Also returns
     /// the sentence that says what was changed, or what the next step is.
     pub async fn review(
@@ -40,7 +40,7 @@ impl AcceptArgs {
                 .hint(format!("Change the policy first, with {}.", command!("nuthatch policy set"))));
         }
         let current = session.operator.review_snapshots(client, Some(overrides.clone())).await?;
-        let waiting = current.snapshots.items.iter().filter(|snapshot| Reason::Imported.keeps(snapshot));
+        let waiting = current.snapshots.items.iter().filter(|snapshot| KeepReason::Imported.keeps(snapshot));
         let leases: Vec<_> = waiting.map(|snapshot| snapshot.record.commit.lease).collect();
         let imports = human::counted(leases.len() as u64, "imported snapshot");
         let command = command!("nuthatch snapshot retention {} --accept-imports", client.short());

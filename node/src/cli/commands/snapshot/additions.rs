@@ -7,14 +7,14 @@ use node_session::{
     render::additions::{EXCLUSION_ADVICE, change},
 };
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
-use repo::{Additions, RepoError, Snapshot};
+use repo::{AddedData, RepoError, Snapshot};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// The additions of a snapshot to an earlier one.
-pub struct Growth {
+pub struct SnapshotGrowth {
     since: SnapshotId,
-    additions: Additions,
+    additions: AddedData,
     /// Whether a caution names the earlier snapshot. The additions may then be encrypted files, which must not be excluded.
     follows_loss: bool,
 }
@@ -35,7 +35,7 @@ struct AdditionInfo {
     exclude: Option<String>,
 }
 
-impl Growth {
+impl SnapshotGrowth {
     /// Compares a snapshot with the previous one of the same sources, if there is one.
     pub async fn find(
         session: &ReaderSession,
@@ -45,8 +45,8 @@ impl Growth {
         let records = session.catalog.records().await?;
         let Some(previous) = predecessor(&records, record) else { return Ok(None) };
         let view = session.catalog.view(record).await?;
-        let before = view.snapshot(previous.commit.object).await?;
-        let additions = repo::additions(&view, &before, snapshot).await?;
+        let before = view.open_snapshot(previous.commit.object).await?;
+        let additions = repo::find_added_data(&view, &before, snapshot).await?;
         let follows_loss = session.cautions.larger_snapshots().contains(&previous.id);
         Ok(Some(Self { since: previous.id, additions, follows_loss }))
     }
@@ -57,7 +57,7 @@ impl Growth {
             bytes: addition.bytes,
             directory: addition.is_directory,
             new: addition.is_new,
-            exclude: addition.exclusion(),
+            exclude: addition.exclude_pattern(),
         });
         GrowthInfo { since: self.since.to_string(), bytes: self.additions.bytes, largest: largest.collect() }
     }
@@ -72,7 +72,7 @@ impl Growth {
         let mut rows = vec![["ADDED", "CHANGE", "PATTERN THAT EXCLUDES IT"].map(String::from).to_vec()];
         for addition in &self.additions.largest {
             let unspellable = || format!("none for {}", listed_path(&addition.path, addition.is_directory));
-            let pattern = addition.exclusion().unwrap_or_else(unspellable);
+            let pattern = addition.exclude_pattern().unwrap_or_else(unspellable);
             rows.push(vec![human::bytes(addition.bytes), change(addition).into(), pattern]);
         }
         (rows.len() > 1 && !self.follows_loss).then(|| format!("{}\n{EXCLUSION_ADVICE}", human::columns(&rows, &[0])))

@@ -5,8 +5,8 @@ use node_host::{human, text::safe_path};
 use protocol::{
     codec::blob::Blob,
     format::{
-        manifest::{Manifest, Stats},
-        tree::{Entry, What},
+        manifest::{BackupStats, Manifest},
+        tree::{Entry, EntryContent},
     },
     path::{OsStr, OsStrExt as _},
     replicated::{Forgotten, ForgottenBy, SnapshotRecord},
@@ -36,7 +36,7 @@ impl RecordInfo {
             id: record.id.to_string(),
             at_ms: record.at.0,
             taken_ms: record.taken_at().0,
-            imported: record.imported().is_some(),
+            imported: record.original_time().is_some(),
             complete: record.commit.complete,
             job: names.name(record).map(|job| job.to_string()),
             bytes_stored: record.commit.bytes_stored,
@@ -76,7 +76,7 @@ impl SnapshotInfo {
             error: contents.err().map(ToString::to_string),
             manifest: contents.ok().map(|Snapshot { manifest, .. }| ManifestInfo {
                 host: manifest.host.clone(),
-                paths: manifest.paths.iter().map(lossy).collect(),
+                paths: manifest.paths.iter().map(lossy_path).collect(),
                 description: manifest.description.clone(),
                 tags: manifest.tags.clone(),
                 files: manifest.stats.files,
@@ -102,7 +102,7 @@ pub struct DetailedStats {
 }
 
 impl DetailedStats {
-    pub fn new(stats: &Stats) -> Self {
+    pub fn new(stats: &BackupStats) -> Self {
         Self {
             files_unchanged: stats.files_unchanged,
             directories: stats.directories,
@@ -136,22 +136,22 @@ impl EntryInfo {
     pub fn new(entry: &Entry) -> Self {
         let attributes = &entry.attributes;
         Self {
-            kind: kind(&entry.what).0,
+            kind: kind_name_and_letter(&entry.what).0,
             mode: attributes.mode,
             uid: attributes.uid,
             gid: attributes.gid,
-            size: size(&entry.what),
+            size: file_size(&entry.what),
             mtime_s: attributes.mtime.secs,
             mtime_ns: attributes.mtime.nanos,
             birth_s: attributes.birth.map(|birth| birth.secs),
             flags: entry.flags,
-            target: if let What::Symlink { target } = &entry.what { Some(lossy(target)) } else { None },
+            target: if let EntryContent::Symlink { target } = &entry.what { Some(lossy_path(target)) } else { None },
         }
     }
 }
 
 /// The contents of a snapshot in one line.
-pub fn contents_text(stats: &Stats) -> String {
+pub fn contents_text(stats: &BackupStats) -> String {
     let mut text = format!(
         "{} ({} unchanged), {} {}, {}, {}",
         human::counted(stats.files, "file"),
@@ -171,7 +171,7 @@ pub fn contents_text(stats: &Stats) -> String {
 
 /// The source paths of a snapshot in one short line.
 pub fn paths_text(manifest: &Manifest) -> String {
-    abbreviate(manifest.paths.iter().map(escaped), " ", PATHS_CHARS_MAX)
+    abbreviate(manifest.paths.iter().map(escaped_path), " ", PATHS_CHARS_MAX)
 }
 
 /// Joins the first items, as far as they fit into `width` characters, and counts the rest. The first is always whole.
@@ -188,7 +188,7 @@ pub fn abbreviate(mut items: impl ExactSizeIterator<Item = String>, separator: &
 }
 
 /// The labels that apply, each in parentheses.
-pub fn labels(labels: &[(bool, &str)]) -> String {
+pub fn labels_text(labels: &[(bool, &str)]) -> String {
     labels.iter().filter(|(applies, _)| *applies).map(|(_, label)| format!(" ({label})")).collect()
 }
 
@@ -212,32 +212,32 @@ pub fn forgotten_text(forgotten: &Forgotten) -> String {
 }
 
 /// A stored path, escaped for a terminal.
-pub fn escaped(path: &Blob) -> String {
+pub fn escaped_path(path: &Blob) -> String {
     safe_path(OsStr::from_bytes(&path.0))
 }
 
 /// A stored path for JSON, in which bytes that are not UTF-8 are replaced.
-pub fn lossy(path: &Blob) -> String {
+pub fn lossy_path(path: &Blob) -> String {
     String::from_utf8_lossy(&path.0).into_owned()
 }
 
 /// The type of an entry: its name in JSON, and its letter as in `ls -l`.
-pub fn kind(what: &What) -> (&'static str, char) {
+pub fn kind_name_and_letter(what: &EntryContent) -> (&'static str, char) {
     match what {
-        What::File { .. } => ("file", '-'),
-        What::Directory { .. } => ("directory", 'd'),
-        What::Symlink { .. } => ("symlink", 'l'),
-        What::Fifo => ("fifo", 'p'),
-        What::Socket => ("socket", 's'),
-        What::CharDevice { .. } => ("char_device", 'c'),
-        What::BlockDevice { .. } => ("block_device", 'b'),
-        What::Other => ("other", '?'),
+        EntryContent::File { .. } => ("file", '-'),
+        EntryContent::Directory { .. } => ("directory", 'd'),
+        EntryContent::Symlink { .. } => ("symlink", 'l'),
+        EntryContent::Fifo => ("fifo", 'p'),
+        EntryContent::Socket => ("socket", 's'),
+        EntryContent::CharDevice { .. } => ("char_device", 'c'),
+        EntryContent::BlockDevice { .. } => ("block_device", 'b'),
+        EntryContent::Other => ("other", '?'),
     }
 }
 
 /// The size of an entry, if it is a regular file.
-pub fn size(what: &What) -> Option<u64> {
-    if let What::File { len, .. } = what { Some(*len) } else { None }
+pub fn file_size(what: &EntryContent) -> Option<u64> {
+    if let EntryContent::File { len, .. } = what { Some(*len) } else { None }
 }
 
 #[cfg(test)]

@@ -3,21 +3,21 @@
 use control::snapshots::SnapshotRef;
 use node_host::{human, text::listed_path};
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::paths,
     reader::{ReadArgs, ReaderSession},
     render::json_lines::json_line,
     terminal::{
         json_help,
-        output::{Output, line},
+        output::{CommandOutput, print_line},
     },
 };
 use protocol::path::PathBuf;
-use repo::{Change, DiffSummary, Difference};
+use repo::{ChangeKind, DiffSummary, PathChange};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{kind, size};
+use super::describe::{file_size, kind_name_and_letter};
 
 /// Show the differences between two snapshots.
 ///
@@ -27,7 +27,7 @@ use super::describe::{kind, size};
 /// it. The running time depends on the number of differences, not on the size of the snapshots.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
-pub struct Args {
+pub struct SnapshotDiffArgs {
     /// The first snapshot: an id prefix, `latest` or `latest~N`.
     #[arg(value_name = "BEFORE")]
     before: SnapshotRef,
@@ -52,7 +52,7 @@ With --json, each change is one object on its own line. `change` is added,
 removed, modified, metadata or type. In `path`, bytes that are not UTF-8 are
 replaced. `total_size` is that of a directory that was added or removed.",
     );
-    json_help::with_keys::<Report>(&format!("{help}\n\nThe last line has the totals:"))
+    json_help::with_keys::<SnapshotDiffReport>(&format!("{help}\n\nThe last line has the totals:"))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -68,7 +68,7 @@ struct ChangeInfo {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SnapshotDiffReport {
     added: u64,
     removed: u64,
     modified: u64,
@@ -80,40 +80,48 @@ struct Report {
 }
 
 /// Runs `snapshot diff`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SnapshotDiffArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let session = args.read.open(output).await?;
     let done = Box::pin(diff(&session, args, output)).await;
     session.close(done).await
 }
 
-async fn diff(session: &ReaderSession, args: Args, output: Output) -> Result<Exit, CliError> {
+async fn diff(session: &ReaderSession, args: SnapshotDiffArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let paths = std::slice::from_ref(&args.path);
     let before = session.resolve(&args.before.into(), paths).await?;
     let after = session.resolve(&args.after.into(), paths).await?;
-    let mut visit = |change: &Change<'_>| {
-        if output.is_json() { json_line(change_info(change)) } else { line(&change_text(change)) }
+    let mut visit = |change: &PathChange<'_>| {
+        if output.is_json() { json_line(change_info(change)) } else { print_line(&change_text(change)) }
     };
-    let summary = session.catalog.reader().await?.diff(&before, &after, args.path, &mut visit).await?;
+    let summary = session.catalog.lock_reader().await?.diff(&before, &after, args.path, &mut visit).await?;
 
-    let DiffSummary { added, removed, modified, metadata, types, bytes_added, bytes_removed } = summary;
-    let report = Report { added, removed, modified, metadata, types, bytes_added, bytes_removed };
+    let DiffSummary {
+        added,
+        removed,
+        modified,
+        metadata_changed: metadata,
+        type_changed: types,
+        bytes_added,
+        bytes_removed,
+    } = summary;
+    let report = SnapshotDiffReport { added, removed, modified, metadata, types, bytes_added, bytes_removed };
     output.result(report, || summary_text(&summary));
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
-fn signs(difference: Difference) -> (&'static str, char) {
+fn name_and_sign(difference: ChangeKind) -> (&'static str, char) {
     match difference {
-        Difference::Added => ("added", '+'),
-        Difference::Removed => ("removed", '-'),
-        Difference::Modified => ("modified", 'M'),
-        Difference::Metadata => ("metadata", 'U'),
-        Difference::Type => ("type", 'T'),
+        ChangeKind::Added => ("added", '+'),
+        ChangeKind::Removed => ("removed", '-'),
+        ChangeKind::Modified => ("modified", 'M'),
+        ChangeKind::Metadata => ("metadata", 'U'),
+        ChangeKind::Type => ("type", 'T'),
     }
 }
 
-fn change_text(change: &Change<'_>) -> String {
+fn change_text(change: &PathChange<'_>) -> String {
     let entry = change.after.or(change.before);
-    let is_directory = entry.is_some_and(|entry| kind(&entry.what).1 == 'd');
+    let is_directory = entry.is_some_and(|entry| kind_name_and_letter(&entry.what).1 == 'd');
     let added = change.directory_added.map_or(change.bytes_added, |size| size.bytes);
     let removed = change.directory_removed.map_or(change.bytes_removed, |size| size.bytes);
     let sizes = match (added, removed) {
@@ -122,16 +130,16 @@ fn change_text(change: &Change<'_>) -> String {
         (0, _) => format!("  (-{})", human::bytes(removed)),
         _ => format!("  (+{}, -{})", human::bytes(added), human::bytes(removed)),
     };
-    format!("{} {}{sizes}", signs(change.difference).1, listed_path(change.path, is_directory))
+    format!("{} {}{sizes}", name_and_sign(change.kind).1, listed_path(change.path, is_directory))
 }
 
-fn change_info(change: &Change<'_>) -> ChangeInfo {
+fn change_info(change: &PathChange<'_>) -> ChangeInfo {
     ChangeInfo {
-        change: signs(change.difference).0,
+        change: name_and_sign(change.kind).0,
         path: change.path.to_string_lossy().into_owned(),
-        kind: change.after.or(change.before).map(|entry| kind(&entry.what).0),
-        size: change.after.and_then(|entry| size(&entry.what)),
-        size_before: change.before.and_then(|entry| size(&entry.what)),
+        kind: change.after.or(change.before).map(|entry| kind_name_and_letter(&entry.what).0),
+        size: change.after.and_then(|entry| file_size(&entry.what)),
+        size_before: change.before.and_then(|entry| file_size(&entry.what)),
         bytes_added: change.bytes_added,
         bytes_removed: change.bytes_removed,
         total_size: change.directory_added.or(change.directory_removed).map(|size| size.bytes),
@@ -139,7 +147,15 @@ fn change_info(change: &Change<'_>) -> ChangeInfo {
 }
 
 fn summary_text(summary: &DiffSummary) -> String {
-    let DiffSummary { added, removed, modified, metadata, types, bytes_added, bytes_removed } = *summary;
+    let DiffSummary {
+        added,
+        removed,
+        modified,
+        metadata_changed: metadata,
+        type_changed: types,
+        bytes_added,
+        bytes_removed,
+    } = *summary;
     if added + removed + modified + metadata + types == 0 {
         return "No differences".into();
     }

@@ -6,20 +6,20 @@ use clap::ArgGroup;
 use control::snapshots::is_of_job;
 use node_admin::client::{
     comparisons,
-    forget::{Choice, Request},
-    leavers::Leavers,
+    forget::{ForgetPlan, ForgetRequest},
+    leavers::RevokedMachines,
 };
 use node_host::human;
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     lookup::clients,
     options::value_parsers::job_name,
-    render::jobs::{UNNAMED, add_job_column},
+    render::jobs::{UNNAMED_JOB_NOTE, add_job_column},
     selection::unknown_job,
     session::OperatorSession,
     settings::units,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{job::JobName, replicated::SnapshotRecord, wire::ReviewedSnapshot};
 use schemars::JsonSchema;
@@ -27,7 +27,7 @@ use serde::Serialize;
 
 use super::{
     describe::RecordInfo,
-    review::{ClientArgs, client_status},
+    review::{SnapshotOwnerArgs, client_status},
 };
 
 /// Snapshots that the preview lists. The rest are counted.
@@ -44,7 +44,7 @@ const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --exp
 #[derive(Debug, clap::Args)]
 #[command(group(ArgGroup::new("which").args(["snapshots", "expired", "forgotten", "all", "revoked_for"])))]
 #[command(group(ArgGroup::new("any").required(true).multiple(true).args(["snapshots", "expired", "forgotten", "all", "revoked_for", "job"])))]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SnapshotForgetReport>("\
 Examples:
   nuthatch snapshot forget --client laptop 3fa9 77c0 --yes
   nuthatch snapshot forget --client old-laptop --all --yes
@@ -53,7 +53,7 @@ Examples:
 To free space today, at the cost of the seven days to undelete:
   nuthatch snapshot forget --client laptop --expired --now --yes
   nuthatch storage prune --now"))]
-pub struct Args {
+pub struct SnapshotForgetArgs {
     /// The snapshots, each by an id prefix. The partial snapshots of the same backup are forgotten with each.
     #[arg(value_name = "SNAPSHOT")]
     snapshots: Vec<String>,
@@ -84,37 +84,37 @@ pub struct Args {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    whose: ClientArgs,
+    whose: SnapshotOwnerArgs,
 }
 
-impl Args {
+impl SnapshotForgetArgs {
     /// Whether all snapshots of the client, or of its job, are selected.
     fn selects_all(&self) -> bool {
         self.all || (self.snapshots.is_empty() && !self.expired && !self.forgotten)
     }
 
-    fn request(&self) -> Request<'_> {
-        Request {
-            snapshots: &self.snapshots,
+    fn request(&self) -> ForgetRequest<'_> {
+        ForgetRequest {
+            id_prefixes: &self.snapshots,
             all: self.selects_all(),
             expired: self.expired,
             forgotten: self.forgotten,
             job: self.job.as_ref(),
-            now: self.now,
+            skips_grace: self.now,
         }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SnapshotForgetReport {
     acted: bool,
     now: bool,
     warnings: Vec<String>,
-    snapshots: Vec<Item>,
+    snapshots: Vec<SnapshotForgetItem>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Item {
+struct SnapshotForgetItem {
     #[serde(flatten)]
     record: RecordInfo,
     client: String,
@@ -122,11 +122,11 @@ struct Item {
 }
 
 /// Runs `snapshot forget`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SnapshotForgetArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let (choices, warnings) = OperatorSession::with(&args.whose.home, async |session| {
         let mut warnings = Vec::new();
         let clients = if let Some(age) = args.revoked_for {
-            let leavers = Leavers::find(session, age).await?;
+            let leavers = RevokedMachines::find(session, age).await?;
             warnings = leavers.warnings;
             leavers.due
         } else if args.all_clients {
@@ -134,13 +134,13 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         } else if args.selects_all()
             && let Some(name) = &args.whose.client
         {
-            vec![clients::only_among(&session.operator.clients().await?, name)?.clone()]
+            vec![clients::find_unambiguous(&session.operator.clients().await?, name)?.clone()]
         } else {
             vec![client_status(session, args.whose.client.as_deref(), &args.whose.data).await?]
         };
         let mut choices = Vec::new();
         for status in clients {
-            choices.push(Choice::fetch(session, status, &args.request()).await?);
+            choices.push(ForgetPlan::fetch(session, status, &args.request()).await?);
         }
         require_job(&args, &choices)?;
         if args.expired && choices.iter().all(|choice| choice.review.rules.is_empty()) {
@@ -158,16 +158,16 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         Ok((choices, warnings))
     })
     .await?;
-    show(&args, &choices, warnings, output);
-    Ok(Exit::Success)
+    print_result(&args, &choices, warnings, output);
+    Ok(CommandExit::Success)
 }
 
 /// Refuses a job of which no client has a snapshot.
-fn require_job(args: &Args, choices: &[Choice]) -> Result<(), CliError> {
+fn require_job(args: &SnapshotForgetArgs, choices: &[ForgetPlan]) -> Result<(), CliError> {
     let Some(job) = &args.job else { return Ok(()) };
     let mut existing = BTreeSet::new();
     let mut has_unnamed = false;
-    for Choice { names, review, .. } in choices {
+    for ForgetPlan { job_names: names, review, .. } in choices {
         for ReviewedSnapshot { record, disposition, .. } in &review.snapshots.items {
             if is_of_job(record, job) {
                 return Ok(());
@@ -178,11 +178,11 @@ fn require_job(args: &Args, choices: &[Choice]) -> Result<(), CliError> {
             }
         }
     }
-    let note = if has_unnamed { UNNAMED } else { "" };
+    let note = if has_unnamed { UNNAMED_JOB_NOTE } else { "" };
     Err(unknown_job(job, &existing, note))
 }
 
-fn show(args: &Args, choices: &[Choice], mut warnings: Vec<String>, output: Output) {
+fn print_result(args: &SnapshotForgetArgs, choices: &[ForgetPlan], mut warnings: Vec<String>, output: CommandOutput) {
     let mut chosen = Vec::new();
     for choice in choices {
         chosen.extend(choice.chosen.iter().map(|snapshot| (choice, snapshot)));
@@ -190,8 +190,8 @@ fn show(args: &Args, choices: &[Choice], mut warnings: Vec<String>, output: Outp
     }
 
     let warning_lines: String = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
-    let snapshots = chosen.iter().map(|(choice, snapshot)| item(choice, snapshot)).collect();
-    output.result_with_advice(Report { acted: args.yes, now: args.now, warnings, snapshots }, || {
+    let snapshots = chosen.iter().map(|(choice, snapshot)| json_item(choice, snapshot)).collect();
+    output.result_with_advice(SnapshotForgetReport { acted: args.yes, now: args.now, warnings, snapshots }, || {
         if chosen.is_empty() {
             format!("{warning_lines}{}", nothing_to_forget(args, choices))
         } else {
@@ -200,21 +200,21 @@ fn show(args: &Args, choices: &[Choice], mut warnings: Vec<String>, output: Outp
     });
 }
 
-fn item(choice: &Choice, snapshot: &SnapshotRecord) -> Item {
-    Item {
-        record: RecordInfo::new(snapshot, &choice.names),
+fn json_item(choice: &ForgetPlan, snapshot: &SnapshotRecord) -> SnapshotForgetItem {
+    SnapshotForgetItem {
+        record: RecordInfo::new(snapshot, &choice.job_names),
         client: choice.client.client.to_string(),
         client_name: choice.client.name.clone(),
     }
 }
 
-fn nothing_to_forget(args: &Args, choices: &[Choice]) -> String {
-    let is_final = choices.iter().all(|choice| comparisons::warning(&choice.review).is_none());
+fn nothing_to_forget(args: &SnapshotForgetArgs, choices: &[ForgetPlan]) -> String {
+    let is_final = choices.iter().all(|choice| comparisons::uncompared_warning(&choice.review).is_none());
     let next = if args.expired && args.now && is_final { NOTHING_EXPIRED } else { "" };
     format!("There is nothing left to forget.{next}")
 }
 
-fn table(chosen: &[(&Choice, &SnapshotRecord)]) -> String {
+fn table(chosen: &[(&ForgetPlan, &SnapshotRecord)]) -> String {
     let mut rows = vec![["ID", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];
     let mut job_labels = Vec::new();
     for (choice, snapshot) in chosen.iter().take(LISTED_MAX) {
@@ -225,7 +225,7 @@ fn table(chosen: &[(&Choice, &SnapshotRecord)]) -> String {
             human::bytes(snapshot.commit.bytes_stored),
             format!("{}{mark}", choice.client.name),
         ]);
-        job_labels.push(choice.names.label(snapshot));
+        job_labels.push(choice.job_names.label(snapshot));
     }
     add_job_column(&mut rows, 4, &job_labels);
 
@@ -237,7 +237,7 @@ fn table(chosen: &[(&Choice, &SnapshotRecord)]) -> String {
 }
 
 /// Says what has happened or would happen, and when the space becomes free.
-fn conclusion(args: &Args, count: usize) -> String {
+fn conclusion(args: &SnapshotForgetArgs, count: usize) -> String {
     let counted = human::counted(count as u64, "snapshot");
     let mut text = match (args.yes, args.now) {
         (false, false) => format!("This would forget {counted}. Nothing was changed. Add --yes to do it."),

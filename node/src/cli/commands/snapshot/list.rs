@@ -10,11 +10,11 @@ use control::{
 use node_host::human;
 use node_session::{
     command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     reader::{ReadArgs, ReaderSession},
     render::jobs::add_job_column,
     selection::purged,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     record::Location,
@@ -25,7 +25,7 @@ use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{RecordInfo, SnapshotInfo, abbreviate, forgotten_text, labels, paths_text};
+use super::describe::{RecordInfo, SnapshotInfo, abbreviate, forgotten_text, labels_text, paths_text};
 
 /// The width of the tags in the table. `snapshot show` prints all of them.
 const TAGS_CHARS_MAX: usize = 30;
@@ -36,7 +36,7 @@ const TAGS_CHARS_MAX: usize = 30;
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
 #[command(mut_arg("with_sources", |arg| arg.visible_alias("path")))]
-pub struct Args {
+pub struct SnapshotListArgs {
     /// List the forgotten snapshots instead, and until when each can be undeleted.
     #[arg(long)]
     forgotten: bool,
@@ -48,7 +48,7 @@ pub struct Args {
 }
 
 fn help() -> String {
-    let help = json_help::with_keys::<Report>(
+    let help = json_help::with_keys::<SnapshotListReport>(
         "Examples:\n  nuthatch snapshot list\n  nuthatch snapshot list --tag daily --since 2w\n  nuthatch snapshot list --job db\n  nuthatch snapshot list --forgotten",
     );
     json_help::with_keys::<ForgottenReport>(&format!(
@@ -69,15 +69,15 @@ With --forgotten, the keys are different:"
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
-    snapshots: Vec<Item>,
+struct SnapshotListReport {
+    snapshots: Vec<SnapshotListItem>,
     missing: Vec<u64>,
     damaged: Vec<DamagedCommit>,
     machines: Vec<OtherMachine>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Item {
+struct SnapshotListItem {
     #[serde(flatten)]
     info: SnapshotInfo,
     decided: bool,
@@ -114,7 +114,7 @@ struct ForgottenItem {
 }
 
 /// Runs `snapshot list`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SnapshotListArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let session = args.read.open(output).await?;
     let done = if args.forgotten {
         Box::pin(list_forgotten(&session, &args.read, output)).await
@@ -124,31 +124,36 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     session.close(done).await
 }
 
-async fn list(session: &ReaderSession, args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Exit, CliError> {
+async fn list(
+    session: &ReaderSession,
+    args: &ReadArgs,
+    latest: Option<u32>,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let mut listed = session.list(None).await?.to_vec();
     if let Some(latest) = latest {
         keep_newest(&mut listed, latest);
     }
-    let item = |entry: &ListedSnapshot| Item {
+    let item = |entry: &ListedSnapshot| SnapshotListItem {
         info: SnapshotInfo::new(&entry.record, entry.contents.as_ref()),
         decided: entry.is_committed,
         own: entry.is_own,
         held: entry.record.is_held(),
-        state: entry.data.name(),
-        lacks: entry.data.missing_chunks(),
+        state: entry.data_state.name(),
+        lacks: entry.data_state.missing_chunks(),
     };
     let machine = |entry: Machine| OtherMachine { host: entry.host, since_ms: entry.since.0, seen_ms: entry.seen.0 };
     let damaged =
         |(object, error): (&str, &CliError)| DamagedCommit { object: object.into(), reason: error.message.clone() };
-    let report = Report {
+    let report = SnapshotListReport {
         snapshots: listed.iter().map(item).collect(),
         missing: session.gaps.missing(),
         damaged: session.gaps.damaged().map(damaged).collect(),
         machines: session.clones().await?.others.iter().cloned().map(machine).collect(),
     };
-    output.result(report, || text(&listed, args));
+    output.result(report, || listing_text(&listed, args));
 
-    let rescue = session.catalog.reader().await?.rescue();
+    let rescue = session.catalog.lock_reader().await?.rescue_options();
     Ok(note_damage(&listed, &rescue, output))
 }
 
@@ -166,7 +171,7 @@ fn keep_newest(listed: &mut Vec<ListedSnapshot>, count: u32) {
     listed.reverse();
 }
 
-fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
+fn listing_text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
     if listed.is_empty() && args.is_filtered() {
         return format!(
             "No snapshot matches the options. --source must be exactly a path that was backed up; {} shows the \
@@ -175,17 +180,17 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
         );
     }
     if args.is_through_agent() {
-        return own_text(listed);
+        return local_user_text(listed);
     }
     if listed.is_empty() {
         return format!("There are no snapshots yet. Create one with {}.", command!("nuthatch snapshot create PATH"));
     }
     let table = table(listed);
     // Only orchestrators check for missing data, and a finding gets a note of its own.
-    if args.is_from_storage() || listed.iter().any(|snapshot| snapshot.data.missing_chunks() > 0) {
+    if args.is_from_storage() || listed.iter().any(|snapshot| snapshot.data_state.missing_chunks() > 0) {
         return table;
     }
-    match listed.iter().filter(|snapshot| snapshot.data == DataState::Unchecked).count() as u64 {
+    match listed.iter().filter(|snapshot| snapshot.data_state == DataState::Unchecked).count() as u64 {
         0 => format!("{table}\nAll snapshots have been checked, and no data is known to be missing."),
         1 => format!("{table}\n1 snapshot has not yet been checked for missing data."),
         count => format!("{table}\n{} snapshots have not yet been checked for missing data.", human::count(count)),
@@ -216,7 +221,7 @@ fn table(listed: &[ListedSnapshot]) -> String {
 /// Whether the table needs a column for the host. Only imports bring the snapshots of other hosts to a client.
 fn has_other_hosts(listed: &[ListedSnapshot]) -> bool {
     let hosts: BTreeSet<String> = listed.iter().filter_map(host).collect();
-    hosts.len() > 1 && listed.iter().any(|snapshot| snapshot.record.imported().is_some())
+    hosts.len() > 1 && listed.iter().any(|snapshot| snapshot.record.original_time().is_some())
 }
 
 fn host(listed: &ListedSnapshot) -> Option<String> {
@@ -225,7 +230,7 @@ fn host(listed: &ListedSnapshot) -> Option<String> {
 }
 
 /// The list of a user who sees only their own files, and so none of the machine's totals.
-fn own_text(listed: &[ListedSnapshot]) -> String {
+fn local_user_text(listed: &[ListedSnapshot]) -> String {
     if listed.is_empty() {
         return format!(
             "No snapshot has files of yours. {} shows which folders are backed up.",
@@ -262,9 +267,9 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
         Ok(Snapshot { manifest, .. }) => {
             let stats = &manifest.stats;
             let mut paths = paths_text(manifest);
-            paths += &labels(&[
+            paths += &labels_text(&[
                 (!record.commit.complete, "partial"),
-                (record.imported().is_some() && manifest.original().is_none(), "imported"),
+                (record.original_time().is_some() && manifest.original().is_none(), "imported"),
                 (manifest.original().is_some(), "rewritten"),
                 (record.is_pinned(), "pinned"),
                 (!listed.is_committed, "interrupted"),
@@ -274,10 +279,10 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
             (human::count(stats.files), human::bytes(stats.bytes_source), paths)
         }
     };
-    paths += &labels(&[
+    paths += &labels_text(&[
         (record.is_held(), "held"),
         (!listed.is_own, "by another machine"),
-        (listed.data.missing_chunks() > 0, "data missing"),
+        (listed.data_state.missing_chunks() > 0, "data missing"),
     ]);
     let tags = listed.contents.as_ref().map(tags_text);
     let time = human::time(record.taken_at());
@@ -286,15 +291,15 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
 }
 
 /// Reports the snapshots that are unreadable or have missing data, and returns the exit code.
-fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, output: Output) -> Exit {
-    let mut exit = Exit::Success;
+fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, output: CommandOutput) -> CommandExit {
+    let mut exit = CommandExit::Success;
     for ListedSnapshot { record, contents, .. } in listed {
         if let Err(error) = contents {
             output.note(&format!("{}: {}", record.id.short(), CliError::from(error.clone())));
-            exit = Exit::FileErrors;
+            exit = CommandExit::FileErrors;
         }
     }
-    let incomplete = listed.iter().filter(|snapshot| snapshot.data.missing_chunks() > 0).count();
+    let incomplete = listed.iter().filter(|snapshot| snapshot.data_state.missing_chunks() > 0).count();
     if incomplete > 0 {
         output.note(&format!(
             "{} cannot be restored completely, because some data is missing, damaged or archived. {rescue} Otherwise \
@@ -303,15 +308,19 @@ fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, outp
             human::counted(incomplete as u64, "snapshot"),
             verify = command!("nuthatch verify")
         ));
-        exit = Exit::FileErrors;
+        exit = CommandExit::FileErrors;
     }
     exit
 }
 
-async fn list_forgotten(session: &ReaderSession, args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
+async fn list_forgotten(
+    session: &ReaderSession,
+    args: &ReadArgs,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let now = session.env().clock.now();
-    let copies = session.catalog.reader().await?.copies().await;
-    let mut forgotten = session.catalog.reader().await?.forgotten().await?;
+    let copies = session.catalog.lock_reader().await?.copies().await;
+    let mut forgotten = session.catalog.lock_reader().await?.forgotten().await?;
     // The ledger remembers a purged snapshot for weeks, but only a copy's delay keeps one readable.
     forgotten.retain(|(_, details)| match details {
         Some(details) if details.purged.is_some() => retaining_copy(details, &copies, now).is_some(),
@@ -323,7 +332,7 @@ async fn list_forgotten(session: &ReaderSession, args: &ReadArgs, output: Output
     let matching: BTreeSet<_> = records.iter().map(|record| record.id).collect();
     forgotten.retain(|(record, _)| matching.contains(&record.id));
 
-    let names = read_job_names(&mut **session.catalog.reader().await?, &records).await;
+    let names = read_job_names(&mut **session.catalog.lock_reader().await?, &records).await;
     let snapshots = forgotten.iter().map(|(record, details)| forgotten_item(record, *details, &names)).collect();
     output.result(ForgottenReport { snapshots }, || {
         if forgotten.is_empty() {
@@ -340,7 +349,7 @@ async fn list_forgotten(session: &ReaderSession, args: &ReadArgs, output: Output
         let shift = add_job_column(&mut rows, 2, &labels);
         human::columns(&rows, &[2 + shift])
     });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// The copy whose delay keeps the data of a purged snapshot for the longest time.

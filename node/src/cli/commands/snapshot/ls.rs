@@ -3,25 +3,25 @@
 use control::snapshots::SnapshotAddress;
 use node_host::{human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     options::paths,
     reader::ReadArgs,
     render::json_lines::json_line,
     selection,
     terminal::{
         json_help,
-        output::{Output, line},
+        output::{CommandOutput, print_line},
     },
 };
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{Path, PathBuf},
 };
-use repo::{Largest, Size, Sizes};
+use repo::{DirectorySize, DirectorySizer, LargestItems};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{EntryInfo, escaped, kind, size};
+use super::describe::{EntryInfo, escaped_path, file_size, kind_name_and_letter};
 
 /// The bytes of directory data that a listing by name reads to measure directories: about 200,000 files.
 const MEASURED_BYTES_MAX: u64 = 32 << 20;
@@ -33,7 +33,7 @@ const SORTED_MAX: usize = 100_000;
 /// The size of a directory is the total length of the files below it. Measuring reads all of its subdirectories, so a
 /// listing by name gives up after about 200,000 files and shows `-`. A listing by size measures everything.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Item>("\
+#[command(after_long_help = json_help::with_keys::<SnapshotLsItem>("\
 Examples:
   nuthatch snapshot ls latest
   nuthatch snapshot ls 3fa9 /etc --recursive
@@ -43,7 +43,7 @@ Examples:
 With --json, each file is one object on its own line. In `path` and `target`,
 bytes that are not UTF-8 are replaced. `total_size` and `total_files` describe
 a directory that was measured."))]
-pub struct Args {
+pub struct SnapshotLsArgs {
     /// The snapshot: an id prefix, `latest` or `latest~N`. With a path, `latest` is the newest snapshot that has it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     address: SnapshotAddress,
@@ -58,13 +58,13 @@ pub struct Args {
     recursive: bool,
     /// The order of the entries.
     #[arg(long, value_name = "ORDER", value_enum, default_value = "name")]
-    sort: Order,
+    sort: LsOrder,
     #[command(flatten)]
     read: ReadArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Order {
+enum LsOrder {
     /// By name, each directory before its contents.
     Name,
     /// The largest first.
@@ -72,7 +72,7 @@ enum Order {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Item {
+struct SnapshotLsItem {
     path: String,
     #[serde(flatten)]
     entry: EntryInfo,
@@ -81,19 +81,20 @@ struct Item {
 }
 
 /// Runs `snapshot ls`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SnapshotLsArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let start = selection::either_path(&args.address, args.path)?.unwrap_or_else(|| "/".into());
     let session = args.read.open(output).await?;
     let listed = async {
         let record = session.resolve(&args.address, std::slice::from_ref(&start)).await?;
-        let mut reader = session.catalog.reader().await?;
-        let mut sizes = Sizes::within(if args.sort == Order::Size { u64::MAX } else { MEASURED_BYTES_MAX });
-        let mut largest = Largest::new(SORTED_MAX);
+        let mut reader = session.catalog.lock_reader().await?;
+        let mut sizes =
+            DirectorySizer::with_budget(if args.sort == LsOrder::Size { u64::MAX } else { MEASURED_BYTES_MAX });
+        let mut largest = LargestItems::new(SORTED_MAX);
         let mut is_any_unmeasured = false;
-        let mut visit = |path: &Path, entry: &Entry, total: Option<Size>| {
-            is_any_unmeasured |= total.is_none() && matches!(entry.what, What::Directory { .. });
-            let row = Row::new(path, entry, total, output);
-            if args.sort == Order::Name {
+        let mut visit = |path: &Path, entry: &Entry, total: Option<DirectorySize>| {
+            is_any_unmeasured |= total.is_none() && matches!(entry.what, EntryContent::Directory { .. });
+            let row = LsRow::new(path, entry, total, output);
+            if args.sort == LsOrder::Name {
                 return row.print();
             }
             largest.offer(shown_size(entry, total).unwrap_or(0), row);
@@ -101,8 +102,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         };
         let listed = reader.ls_measured(&record, start, args.recursive, &mut sizes, &mut visit).await;
 
-        let dropped = largest.dropped();
-        let _ = largest.into_sorted().into_iter().all(Row::print);
+        let dropped = largest.dropped_count();
+        let _ = largest.into_sorted().into_iter().all(LsRow::print);
         if dropped > 0 {
             output.note(&format!("Note: the {} smallest entries are not listed.", human::count(dropped)));
         }
@@ -110,24 +111,24 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             output.status("Some directories are too large to measure quickly. --sort size measures all of them.");
         }
         listed?;
-        Ok(Exit::Success)
+        Ok(CommandExit::Success)
     }
     .await;
     session.close(listed).await
 }
 
 /// One line of the output.
-enum Row {
+enum LsRow {
     Text(String),
-    Json(Box<Item>),
+    Json(Box<SnapshotLsItem>),
 }
 
-impl Row {
-    fn new(path: &Path, entry: &Entry, total: Option<Size>, output: Output) -> Self {
+impl LsRow {
+    fn new(path: &Path, entry: &Entry, total: Option<DirectorySize>, output: CommandOutput) -> Self {
         if !output.is_json() {
             return Self::Text(entry_text(path, entry, total));
         }
-        Self::Json(Box::new(Item {
+        Self::Json(Box::new(SnapshotLsItem {
             path: path.to_string_lossy().into_owned(),
             entry: EntryInfo::new(entry),
             total_size: total.map(|total| total.bytes),
@@ -138,23 +139,26 @@ impl Row {
     /// Returns false if the output is closed.
     fn print(self) -> bool {
         match self {
-            Self::Text(text) => line(&text),
+            Self::Text(text) => print_line(&text),
             Self::Json(item) => json_line(*item),
         }
     }
 }
 
-fn shown_size(entry: &Entry, total: Option<Size>) -> Option<u64> {
-    total.map(|total| total.bytes).or_else(|| size(&entry.what))
+fn shown_size(entry: &Entry, total: Option<DirectorySize>) -> Option<u64> {
+    total.map(|total| total.bytes).or_else(|| file_size(&entry.what))
 }
 
-fn entry_text(path: &Path, entry: &Entry, total: Option<Size>) -> String {
+fn entry_text(path: &Path, entry: &Entry, total: Option<DirectorySize>) -> String {
     let attributes = &entry.attributes;
-    let arrow =
-        if let What::Symlink { target } = &entry.what { format!(" -> {}", escaped(target)) } else { String::new() };
+    let arrow = if let EntryContent::Symlink { target } = &entry.what {
+        format!(" -> {}", escaped_path(target))
+    } else {
+        String::new()
+    };
     format!(
         "{}{:04o} {:>5} {:>5} {:>9}  {}  {}{arrow}",
-        kind(&entry.what).1,
+        kind_name_and_letter(&entry.what).1,
         attributes.mode,
         attributes.uid,
         attributes.gid,

@@ -2,14 +2,14 @@
 
 use node_host::{
     human, os,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
-use node_session::{command, terminal::output::Output};
+use node_session::{command, terminal::output::CommandOutput};
 use protocol::{
     codec::blob::Blob,
-    format::{manifest::Manifest, platform::NotStored, reading::Reading},
+    format::{manifest::Manifest, platform::NotStoredCounts, reading::Reading},
 };
-use repo::{Outcome, Problems};
+use repo::{BackupOutcome, FileProblems};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -55,8 +55,8 @@ pub fn text(Reading { path, method, reason }: &Reading) -> String {
 }
 
 /// Prints how a backup has read its sources.
-pub fn note(outcome: &Outcome, output: Output) {
-    for what in not_stored(outcome.not_stored) {
+pub fn note_readings(outcome: &BackupOutcome, output: CommandOutput) {
+    for what in not_stored_phrases(outcome.not_stored) {
         output.note(&format!("Not backed up: {what}."));
     }
     if outcome.not_stored.cloud_only > 0 {
@@ -72,20 +72,21 @@ pub fn note(outcome: &Outcome, output: Output) {
     }
     // An ordinary user never gets a file system snapshot, so that is no news. `snapshot show` has the readings.
     let is_usual = |reading: &Reading| reading.method == Reading::LIVE;
-    if !os::is_elevated() && outcome.readings.iter().all(is_usual) {
+    if !os::is_elevated() && outcome.read_methods.iter().all(is_usual) {
         return;
     }
-    for reading in outcome.readings.iter().take(PRINTED_MAX) {
-        output.note(&safe(&format!("Read {}.", text(reading))));
+    for reading in outcome.read_methods.iter().take(PRINTED_MAX) {
+        output.note(&escape_controls(&format!("Read {}.", text(reading))));
     }
-    if outcome.readings.len() > PRINTED_MAX {
-        let rest = human::counted((outcome.readings.len() - PRINTED_MAX) as u64, "more path");
-        output.note(&format!("For {rest}, see {}.", command!("nuthatch snapshot show {}", outcome.snapshot.short())));
+    if outcome.read_methods.len() > PRINTED_MAX {
+        let rest = human::counted((outcome.read_methods.len() - PRINTED_MAX) as u64, "more path");
+        output
+            .note(&format!("For {rest}, see {}.", command!("nuthatch snapshot show {}", outcome.snapshot_id.short())));
     }
 }
 
 /// A phrase for each kind of data that a backup on Windows or macOS has left out by design.
-pub fn not_stored(NotStored { cloud_only, with_streams, .. }: NotStored) -> Vec<String> {
+pub fn not_stored_phrases(NotStoredCounts { cloud_only, with_streams, .. }: NotStoredCounts) -> Vec<String> {
     let mut phrases = Vec::new();
     if cloud_only > 0 {
         phrases.push(human::counted(cloud_only, "cloud-only item"));
@@ -97,11 +98,12 @@ pub fn not_stored(NotStored { cloud_only, with_streams, .. }: NotStored) -> Vec<
 }
 
 /// Prints the remedy if a backup has stored files while they changed.
-pub fn note_torn_files(outcome: &Outcome, output: Output) {
+pub fn note_torn_files(outcome: &BackupOutcome, output: CommandOutput) {
     // A file system snapshot does not help a database without its journal. Its reason has the remedy.
-    let lacks_journal = |reason: &str| [Problems::MISSING_JOURNAL, Problems::OPEN_TRANSACTION].contains(&reason);
-    if outcome.problems.named.iter().any(|problem| problem.is_torn() && !lacks_journal(&problem.reason)) {
-        let remedy = match outcome.readings.is_empty() {
+    let lacks_journal =
+        |reason: &str| [FileProblems::MISSING_JOURNAL, FileProblems::OPEN_TRANSACTION].contains(&reason);
+    if outcome.problems.listed.iter().any(|problem| problem.is_torn() && !lacks_journal(&problem.reason)) {
+        let remedy = match outcome.read_methods.is_empty() {
             _ if cfg!(target_os = "macos") => "Close the program that writes it",
             false if cfg!(windows) => "Back it up from a shadow copy, as an administrator",
             true => "Set fs_snapshot=auto in the policy",

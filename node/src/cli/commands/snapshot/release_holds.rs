@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use node_admin::client::holds::{self, CONSEQUENCE, Preview};
-use node_session::{advice::Command, command, error::CliError, session::OperatorSession, terminal::json_help};
+use node_admin::client::holds::{self, HoldReleasePreview, RELEASE_CONSEQUENCE};
+use node_session::{advice::AdvisedCommand, command, error::CliError, session::OperatorSession, terminal::json_help};
 use protocol::{ids::ClientId, wire::SnapshotReview};
 
-use super::{retention::Report, review::ClientArgs};
+use super::{retention::SnapshotRetentionReport, review::SnapshotOwnerArgs};
 
 /// Let retention expire the snapshots that are held.
 ///
 /// A hold keeps a snapshot after the backups have lost data or a disk, which can mean ransomware. Release it if the change
 /// was intended. Without --yes, this only shows what would expire.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SnapshotRetentionReport>("\
 Examples:
   nuthatch snapshot release-holds laptop --snapshot 3fa9c2d1
   nuthatch snapshot release-holds laptop --snapshot 3fa9c2d1 --yes"))]
-pub struct Args {
+pub struct ReleaseHoldsArgs {
     /// The client, by name or id. Default: the client on this machine.
     #[arg(value_name = "CLIENT")]
     pub(super) name: Option<String>,
@@ -28,11 +28,11 @@ pub struct Args {
     #[arg(short, long)]
     pub(super) yes: bool,
     #[command(flatten)]
-    pub(super) whose: ClientArgs,
+    pub(super) whose: SnapshotOwnerArgs,
 }
 
 /// The command that previews a release in the series of a snapshot, or else in all series.
-fn release_command(client: ClientId, snapshot: Option<&str>) -> Command {
+fn release_command(client: ClientId, snapshot: Option<&str>) -> AdvisedCommand {
     match snapshot {
         Some(id) => command!("nuthatch snapshot release-holds {} --snapshot {}", client.short(), id),
         None => command!("nuthatch snapshot release-holds {}", client.short()),
@@ -72,7 +72,7 @@ pub async fn review(
     snapshot: Option<&str>,
     is_confirmed: bool,
 ) -> Result<(SnapshotReview, String), CliError> {
-    let Preview { review, warning, release } = Preview::fetch(session, client, snapshot).await?;
+    let HoldReleasePreview { review, warning, release } = HoldReleasePreview::fetch(session, client, snapshot).await?;
     let warning = warning.map(|warning| format!("Warning: {warning}\n")).unwrap_or_default();
     let closing = match release {
         None if snapshot.is_some() => {
@@ -81,8 +81,8 @@ pub async fn review(
         None => format!("{warning}No snapshot is held. This command changed nothing."),
         Some(release) if is_confirmed => release.apply(session).await?,
         Some(release) => format!(
-            "{warning}This is a preview without holds, and changed nothing.\n{CONSEQUENCE}\nTo release {}, run: {}",
-            release.holds,
+            "{warning}This is a preview without holds, and changed nothing.\n{RELEASE_CONSEQUENCE}\nTo release {}, run: {}",
+            release.count_text,
             release_command(client, snapshot).words("--yes").line()
         ),
     };

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use control::snapshots::{JobNames, RetentionState, has_named_job};
 use node_host::human;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::{
     replicated::{Disposition, Forgotten},
@@ -17,10 +17,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    accept_imports::AcceptArgs,
+    accept_imports::AcceptImportsArgs,
     describe::{RecordInfo, forgotten_text},
     release_holds,
-    review::{ClientArgs, client_status},
+    review::{SnapshotOwnerArgs, client_status},
 };
 
 /// Show which snapshots the retention policy keeps, and why.
@@ -28,7 +28,7 @@ use super::{
 /// With FIELD=VALUE, it shows what would happen if the policy had those values. Nothing is changed, except by
 /// `--yes`.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SnapshotRetentionReport>("\
 Examples:
   nuthatch snapshot retention laptop
   nuthatch snapshot retention laptop keep_daily=7 keep_monthly=12
@@ -36,7 +36,7 @@ Examples:
 
 A snapshot's state is keep, expire, expired or forgotten. Its `job` is null if
 the policy no longer has that job."))]
-pub struct Args {
+pub struct SnapshotRetentionArgs {
     /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
     #[arg(value_name = "CLIENT|FIELD=VALUE")]
     words: Vec<String>,
@@ -47,12 +47,12 @@ pub struct Args {
     #[arg(skip)]
     released_snapshot: Option<String>,
     #[command(flatten)]
-    accept: AcceptArgs,
+    accept: AcceptImportsArgs,
     #[command(flatten)]
-    whose: ClientArgs,
+    whose: SnapshotOwnerArgs,
 }
 
-impl Args {
+impl SnapshotRetentionArgs {
     /// The client that a word or --client names.
     fn client_name(&self) -> Result<Option<&str>, CliError> {
         let mut names = self.words.iter().filter(|word| !word.contains('=')).chain(&self.whose.client);
@@ -68,38 +68,38 @@ impl Args {
         let mut overrides = Vec::new();
         for word in &self.words {
             if let Some((field, value)) = word.split_once('=') {
-                overrides.push((control::policy::Field::stored_name(field).to_owned(), value.to_owned()));
+                overrides.push((control::policy::PolicyField::stored_name(field).to_owned(), value.to_owned()));
             }
         }
         overrides
     }
 }
 
-impl From<release_holds::Args> for Args {
-    fn from(release_holds::Args { name, snapshot, yes, whose }: release_holds::Args) -> Self {
+impl From<release_holds::ReleaseHoldsArgs> for SnapshotRetentionArgs {
+    fn from(release_holds::ReleaseHoldsArgs { name, snapshot, yes, whose }: release_holds::ReleaseHoldsArgs) -> Self {
         Self {
             words: Vec::from_iter(name),
             release_holds: true,
             released_snapshot: snapshot,
-            accept: AcceptArgs { accept_imports: false, yes },
+            accept: AcceptImportsArgs { accept_imports: false, yes },
             whose,
         }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Report {
+pub(super) struct SnapshotRetentionReport {
     client: String,
     name: String,
     rules: Vec<String>,
     hold: Option<String>,
     kept: u64,
     expiring: u64,
-    snapshots: Vec<Item>,
+    snapshots: Vec<SnapshotRetentionItem>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Item {
+struct SnapshotRetentionItem {
     #[serde(flatten)]
     record: RecordInfo,
     lineage: String,
@@ -110,7 +110,7 @@ struct Item {
 }
 
 /// Runs `snapshot retention`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SnapshotRetentionArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let name = args.client_name()?;
     let overrides = args.overrides();
     let is_trial = !overrides.is_empty();
@@ -138,14 +138,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     };
     let kept = count(&[RetentionState::Keep]);
     let expiring = count(&[RetentionState::Expire, RetentionState::Expired]);
-    let report = Report {
+    let report = SnapshotRetentionReport {
         client: client.client.to_string(),
         name: client.name.clone(),
         rules: review.rules.clone(),
         hold: review.hold.clone(),
         kept,
         expiring,
-        snapshots: all.iter().map(|snapshot| item(snapshot, &names)).collect(),
+        snapshots: all.iter().map(|snapshot| json_item(snapshot, &names)).collect(),
     };
     output.result_with_advice(report, || {
         let heading = heading(&review, &client.name, is_trial);
@@ -154,7 +154,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let expiring = human::count(expiring);
         format!("{heading}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}", tables(&review, &names))
     });
-    Ok(Exit::Success)
+    Ok(CommandExit::Success)
 }
 
 /// States the rules, and the hold that suspends them.
@@ -173,19 +173,19 @@ fn heading(review: &SnapshotReview, client_name: &str, is_trial: bool) -> String
     heading
 }
 
-fn forgotten(snapshot: &ReviewedSnapshot) -> Option<&Forgotten> {
+fn forgotten_details(snapshot: &ReviewedSnapshot) -> Option<&Forgotten> {
     snapshot.disposition.as_ref().and_then(Disposition::forgotten)
 }
 
-fn item(snapshot: &ReviewedSnapshot, names: &JobNames) -> Item {
+fn json_item(snapshot: &ReviewedSnapshot, names: &JobNames) -> SnapshotRetentionItem {
     let record = &snapshot.record;
-    Item {
+    SnapshotRetentionItem {
         record: RecordInfo::new(record, names),
         lineage: record.commit.series.to_string(),
         repository: record.repository.to_string(),
         state: RetentionState::of(snapshot).name(),
         reasons: snapshot.keep.clone().unwrap_or_default(),
-        grace_ends_ms: forgotten(snapshot).map(|details| details.grace_ends().0),
+        grace_ends_ms: forgotten_details(snapshot).map(|details| details.grace_ends().0),
     }
 }
 
@@ -200,7 +200,7 @@ fn tables(review: &SnapshotReview, names: &JobNames) -> String {
         if by_series.len() > 1 || has_jobs {
             let first = &snapshots[0].record;
             let job = if has_jobs { format!(", job {}", names.label(first)) } else { String::new() };
-            let kind = if first.imported().is_some() && first.replaces().is_none() { " (imported)" } else { "" };
+            let kind = if first.original_time().is_some() && first.replaces().is_none() { " (imported)" } else { "" };
             text += &format!("Set of paths {number} of {}{job}{kind}:\n", by_series.len());
         }
         let mut rows = vec![["ID", "TIME", "ADDED", "STATE", "REASON"].map(String::from).to_vec()];
@@ -212,7 +212,7 @@ fn tables(review: &SnapshotReview, names: &JobNames) -> String {
                  backed up do not age. Keep them while you need those files: they may be the only copy.\n";
     }
     if records().any(|record| names.name(record).is_none()) {
-        text += &format!("\n{}\n", node_session::render::jobs::UNNAMED);
+        text += &format!("\n{}\n", node_session::render::jobs::UNNAMED_JOB_NOTE);
     }
     text
 }
@@ -228,7 +228,7 @@ fn group_by_series(review: &SnapshotReview) -> Vec<Vec<&ReviewedSnapshot>> {
     let mut groups: Vec<Vec<&ReviewedSnapshot>> = by_series.into_values().collect();
     for snapshots in &mut groups {
         // Imports and replacements may have been committed in any order.
-        if snapshots.iter().any(|snapshot| snapshot.record.imported().is_some()) {
+        if snapshots.iter().any(|snapshot| snapshot.record.original_time().is_some()) {
             snapshots.sort_by_key(|snapshot| snapshot.record.taken_at());
         }
     }
@@ -238,7 +238,7 @@ fn group_by_series(review: &SnapshotReview) -> Vec<Vec<&ReviewedSnapshot>> {
 
 fn row(snapshot: &ReviewedSnapshot) -> Vec<String> {
     let record = &snapshot.record;
-    let reason = match (snapshot.keep.as_deref().unwrap_or_default(), forgotten(snapshot)) {
+    let reason = match (snapshot.keep.as_deref().unwrap_or_default(), forgotten_details(snapshot)) {
         ([], Some(forgotten)) => forgotten_text(forgotten),
         ([], None) if !record.commit.complete => "partial, and a complete snapshot follows it".into(),
         ([], None) => "no rule keeps it".into(),

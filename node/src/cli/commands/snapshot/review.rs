@@ -1,6 +1,6 @@
 //! Lookup of the client that `forget`, `undelete`, `pin`, `unpin` and `retention` act on.
 
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use node_session::{
     command,
     error::CliError,
@@ -12,7 +12,7 @@ use protocol::{ids::ClientId, replicated::Enrollment, wire::ClientStatus};
 
 /// The options that select a client, and the keys that act on it.
 #[derive(Debug, clap::Args)]
-pub struct ClientArgs {
+pub struct SnapshotOwnerArgs {
     /// The client, by name or id. Default: the client on this machine.
     #[arg(long, value_name = "CLIENT")]
     pub client: Option<String>,
@@ -25,7 +25,11 @@ pub struct ClientArgs {
 }
 
 /// The client that was named, or else the one on this machine, or else the only one.
-pub async fn client(session: &OperatorSession, named: Option<&str>, data: &DataArgs) -> Result<Enrollment, CliError> {
+pub async fn client_enrollment(
+    session: &OperatorSession,
+    named: Option<&str>,
+    data: &DataArgs,
+) -> Result<Enrollment, CliError> {
     Ok(client_status(session, named, data).await?.enrollment)
 }
 
@@ -38,7 +42,7 @@ pub async fn client_status(
 ) -> Result<ClientStatus, CliError> {
     let all = session.operator.clients().await?;
     if let Some(name) = named {
-        return Ok(clients::among(&all, name)?.clone());
+        return Ok(clients::find_among(&all, name)?.clone());
     }
     let local = local_client(data).await;
     let only = if all.len() == 1 && local.is_none() { all.first() } else { None };
@@ -51,7 +55,7 @@ pub async fn client_status(
 
 async fn local_client(data: &DataArgs) -> Option<ClientId> {
     let real = reader_env(&data.path().ok()?).await.ok()?;
-    let profile = Profile::load(&*real.env().disk);
+    let profile = ClientProfile::load(&*real.env().disk);
     real.close().await;
     Some(profile.ok()??.client())
 }

@@ -3,10 +3,10 @@
 use control::snapshots::SnapshotRef;
 use node_host::{human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     reader::{ReadArgs, ReaderSession},
     render::run_result::FileError,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::replicated::SnapshotRecord;
 use repo::Snapshot;
@@ -14,8 +14,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    additions::{Growth, GrowthInfo},
-    describe::{DetailedStats, SnapshotInfo, contents_text, escaped},
+    additions::{GrowthInfo, SnapshotGrowth},
+    describe::{DetailedStats, SnapshotInfo, contents_text, escaped_path},
     readings::{self, ReadingInfo},
 };
 
@@ -24,11 +24,11 @@ use super::{
 /// They include the largest additions since the previous snapshot of the same sources, each with the pattern that would
 /// exclude it.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SnapshotShowReport>("\
 Examples:
   nuthatch snapshot show latest
   nuthatch snapshot show 3fa9"))]
-pub struct Args {
+pub struct SnapshotShowArgs {
     /// The snapshot: an id prefix, `latest` or `latest~N`.
     #[arg(value_name = "SNAPSHOT")]
     snapshot: SnapshotRef,
@@ -37,7 +37,7 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SnapshotShowReport {
     #[serde(flatten)]
     info: SnapshotInfo,
     #[serde(flatten)]
@@ -56,22 +56,22 @@ struct Report {
 }
 
 /// Runs `snapshot show`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SnapshotShowArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let session = args.read.open(output).await?;
     let done = Box::pin(show(&session, args, output)).await;
     session.close(done).await
 }
 
-async fn show(session: &ReaderSession, args: Args, output: Output) -> Result<Exit, CliError> {
+async fn show(session: &ReaderSession, args: SnapshotShowArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     let record = session.resolve(&args.snapshot.into(), &[]).await?;
-    let snapshot = session.catalog.reader().await?.show(&record).await?;
-    let growth = Box::pin(Growth::find(session, &record, &snapshot)).await.unwrap_or_else(|error| {
+    let snapshot = session.catalog.lock_reader().await?.show(&record).await?;
+    let growth = Box::pin(SnapshotGrowth::find(session, &record, &snapshot)).await.unwrap_or_else(|error| {
         output.note(&format!("Note: cannot compare with the previous snapshot: {}", CliError::from(error).message));
         None
     });
 
     let Snapshot { manifest, commit, .. } = &snapshot;
-    let report = Report {
+    let report = SnapshotShowReport {
         info: SnapshotInfo::new(&record, Ok(&snapshot)),
         stats: DetailedStats::new(&manifest.stats),
         sequence: commit.sequence,
@@ -84,13 +84,18 @@ async fn show(session: &ReaderSession, args: Args, output: Output) -> Result<Exi
         problem_list: FileError::list(&manifest.problems),
         started_ms: manifest.started.0,
         finished_ms: manifest.finished.0,
-        added: growth.as_ref().map(Growth::json),
+        added: growth.as_ref().map(SnapshotGrowth::json),
     };
-    output.result(report, || text(&record, &snapshot, growth.as_ref(), args.read.is_through_agent()));
-    Ok(Exit::Success)
+    output.result(report, || details_text(&record, &snapshot, growth.as_ref(), args.read.is_through_agent()));
+    Ok(CommandExit::Success)
 }
 
-fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, is_excerpt: bool) -> String {
+fn details_text(
+    record: &SnapshotRecord,
+    snapshot: &Snapshot,
+    growth: Option<&SnapshotGrowth>,
+    is_excerpt: bool,
+) -> String {
     let mut facts = origin_facts(record, snapshot);
     // The readings and statistics describe the whole machine, so a user's part of a snapshot has none.
     if !is_excerpt {
@@ -100,20 +105,20 @@ fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, i
         facts.push(("Added", growth.summary()));
     }
     facts.extend(history_facts(snapshot));
-    facts.extend(remarks(record, snapshot));
+    facts.extend(optional_facts(record, snapshot));
 
     let rows: Vec<Vec<String>> = facts.into_iter().map(|(label, value)| vec![label.into(), value]).collect();
     let facts = human::columns(&rows, &[]);
-    match growth.and_then(Growth::table) {
+    match growth.and_then(SnapshotGrowth::table) {
         Some(table) => format!("{facts}\n{table}"),
         None => facts,
     }
 }
 
 /// A label and its value. The label is empty if the value continues a list.
-type Fact = (&'static str, String);
+type LabelledFact = (&'static str, String);
 
-fn origin_facts(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<Fact> {
+fn origin_facts(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<LabelledFact> {
     let manifest = &snapshot.manifest;
     let mut facts = vec![("Snapshot", snapshot.id.to_string())];
     if !manifest.description.is_empty() {
@@ -128,7 +133,7 @@ fn origin_facts(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<Fact> {
     }
     for (index, path) in manifest.paths.iter().enumerate() {
         let label = if index == 0 { "Paths" } else { "" };
-        facts.push((label, escaped(path)));
+        facts.push((label, escaped_path(path)));
     }
     facts
 }
@@ -137,15 +142,15 @@ fn time_text(record: &SnapshotRecord, snapshot: &Snapshot) -> String {
     let manifest = &snapshot.manifest;
     if manifest.original().is_some() {
         format!("{}, rewritten at {}", human::time(record.taken_at()), human::time(record.at))
-    } else if record.imported().is_some() {
+    } else if record.original_time().is_some() {
         format!("{}, imported at {}", human::time(record.taken_at()), human::time(record.at))
     } else {
-        let seconds = manifest.finished.since(manifest.started) as f64 / 1000.0;
+        let seconds = manifest.finished.millis_since(manifest.started) as f64 / 1000.0;
         format!("{}, took {}", human::time(manifest.started), human::seconds(seconds))
     }
 }
 
-fn content_facts(snapshot: &Snapshot) -> Vec<Fact> {
+fn content_facts(snapshot: &Snapshot) -> Vec<LabelledFact> {
     let mut facts = Vec::new();
     for (index, reading) in readings::of_manifest(&snapshot.manifest, snapshot.is_foreign()).iter().enumerate() {
         let label = if index == 0 { "Read" } else { "" };
@@ -158,7 +163,7 @@ fn content_facts(snapshot: &Snapshot) -> Vec<Fact> {
     facts
 }
 
-fn history_facts(snapshot: &Snapshot) -> Vec<Fact> {
+fn history_facts(snapshot: &Snapshot) -> Vec<LabelledFact> {
     let previous = snapshot.commit.previous.map_or_else(|| "none".into(), |previous| previous.short());
     let mut facts = vec![("Previous", previous), ("Written by", snapshot.manifest.program.clone())];
     if let Some(original) = snapshot.manifest.original() {
@@ -168,13 +173,13 @@ fn history_facts(snapshot: &Snapshot) -> Vec<Fact> {
 }
 
 /// The facts that only some snapshots have: exclusions, tags and errors.
-fn remarks(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<Fact> {
+fn optional_facts(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<LabelledFact> {
     let manifest = &snapshot.manifest;
     let mut facts = Vec::new();
     if !manifest.excludes.is_empty() {
         facts.push(("Excluded", manifest.excludes.join(" ")));
     }
-    for what in readings::not_stored(manifest.not_stored()) {
+    for what in readings::not_stored_phrases(manifest.not_stored()) {
         facts.push(("Left out", what));
     }
     if !manifest.tags.is_empty() {

@@ -1,6 +1,6 @@
 //! The issues that are judged from the answers of the orchestrators.
 
-use control::cluster_health::{Answers, ClusterView, Wording, check};
+use control::cluster_health::{ClusterView, IssueFormatters, OrchestratorAnswers, check_cluster};
 use protocol::{
     ids::Hash,
     record::{Keyset, Orchestrator},
@@ -69,12 +69,12 @@ impl Facts for Vec<Node> {
         let nodes: Vec<_> = keyset.orchestrators.iter().cloned().zip(statuses).collect();
         let view =
             ClusterView::new(&testing::keyset(1), &keyset, &nodes, self[0].status.voters.iter().copied().collect());
-        let answers = Answers {
+        let answers = OrchestratorAnswers {
             inspections: self.iter().map(|node| Ok(node.inspection.clone())).collect(),
             supported_versions: Vec::new(),
-            examinations: self.iter().map(|node| Ok(node.diagnostics.clone())).collect(),
+            diagnostics: self.iter().map(|node| Ok(node.diagnostics.clone())).collect(),
         };
-        let issues = check(&view, &answers, NOW, &Wording::PLAIN);
+        let issues = check_cluster(&view, &answers, NOW, &IssueFormatters::PLAIN);
         issues.iter().find(|issue| issue.kind == *kind).map(|issue| issue.advice.clone())
     }
 }

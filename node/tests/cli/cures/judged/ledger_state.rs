@@ -1,6 +1,6 @@
 //! The issues that are judged from the ledger and the policy.
 
-use control::{Ledger, RecordSet, cluster_health::describe_storages, health::Judge, policy::Change};
+use control::{Ledger, RecordSet, cluster_health::describe_storages, health::HealthJudge, policy::FieldChange};
 use protocol::{
     record::{Layer, Payload, Selector},
     replicated::{Applied, Cause, ClientReport, Command, CopyStep, FailedUpgrade, IssueKind, Run, TornFiles},
@@ -35,10 +35,10 @@ impl Machine {
     }
 
     fn set_policy(&mut self, settings: &[&str]) {
-        let changes: Vec<Change> =
-            ["storage=main"].iter().chain(settings).map(|text| Change::parse(text).unwrap()).collect();
+        let changes: Vec<FieldChange> =
+            ["storage=main"].iter().chain(settings).map(|text| FieldChange::parse(text).unwrap()).collect();
         let mut layer = Layer::default();
-        Change::apply_all(&changes, &mut layer, None, None);
+        FieldChange::apply_all(&changes, &mut layer, None, None);
         self.revision += 1;
         self.records.insert_all(testing::policy_records(self.revision, &[(Selector::Cluster, layer)].into()));
     }
@@ -77,7 +77,7 @@ impl Machine {
 impl Facts for Machine {
     fn advice(&self, kind: &IssueKind) -> Option<String> {
         let enrollment = self.ledger.enrollment(&client(0)).unwrap();
-        let (health, _) = Judge::default().health(&self.records, &self.ledger, enrollment, self.now).unwrap();
+        let (health, _) = HealthJudge::default().health(&self.records, &self.ledger, enrollment, self.now).unwrap();
         let storages = describe_storages((&self.records, &self.ledger), &Default::default(), self.now);
         let of_storages = storages.into_iter().flat_map(|storage| storage.issues).map(|(_, issue)| issue);
         health.issues.into_iter().chain(of_storages).find(|issue| issue.kind == *kind).map(|issue| issue.advice)

@@ -78,7 +78,8 @@ fn an_emptied_primary_is_read_around_and_refilled() {
     let status = sites.fleet.operator(&["cluster", "status"]);
     assert!(status.stdout.contains("storage add main --refill --endpoint http"), "{status:?}");
     sites.fleet.add_storage("main", &["--refill"]).well();
-    let heads = files(&sites.fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS));
+    let heads =
+        files(&sites.fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS_PREFIX));
     assert!(!heads.is_empty(), "the new disk has no ledger backup to rebuild from");
     sites.copy("run far").well();
     assert_eq!(sites.copy("list").well()["primaries"][0]["repaired"], 0, "the new disk is not blamed");

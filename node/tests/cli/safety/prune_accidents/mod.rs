@@ -108,7 +108,7 @@ fn pruning_works_after_a_rebuild_from_between_forgetting_and_purging() {
     server.run(PRUNE).fails(1, "invalid", &["do not know"]);
     server.run(&format!("{PRUNE} --ignore-unknown")).well();
     server.stop();
-    let heads = server.path(REPOSITORY).join(protocol::format::ledger::HEADS);
+    let heads = server.path(REPOSITORY).join(protocol::format::ledger::HEADS_PREFIX);
     let later = server.objects().into_iter().filter(|object| object.starts_with(&heads) && !earlier.contains(object));
     for head in later {
         fs::remove_file(head).unwrap();

@@ -173,10 +173,14 @@ fn arns_follow_the_partition_of_the_region() {
 async fn retry_after_holds_back_the_next_request() {
     let fleet = Fleet::waiting();
     let proxy = Proxy::start(&fleet.storage.said[0], &[Quirk::RetryAfter]);
-    let bucket =
-        node_s3::client::Bucket { endpoint: proxy.endpoint.clone(), name: "bucket".into(), ..Default::default() };
+    let bucket = node_s3::client::BucketAddress {
+        endpoint: proxy.endpoint.clone(),
+        name: "bucket".into(),
+        ..Default::default()
+    };
     let credential = StorageCredential::new("the-access-key", "the-secret-key");
-    let store = node_s3::client::S3Storages::standalone().unwrap().store(&bucket.storage("main"), &credential).unwrap();
+    let store =
+        node_s3::client::S3Storages::standalone().unwrap().store(&bucket.into_storage("main"), &credential).unwrap();
     assert!(matches!(store.head("a").await, Err(StoreError::Unclear { .. })));
     tokio::time::timeout(Duration::from_millis(500), store.head("a")).await.unwrap_err();
     assert_eq!(proxy.requests(), 1);

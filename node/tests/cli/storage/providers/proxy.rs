@@ -8,7 +8,7 @@ use std::{
 };
 
 use env::Storages as _;
-use node_s3::client::{Bucket, S3Storages};
+use node_s3::client::{BucketAddress, S3Storages};
 use protocol::{record::StorageCredential, time::UnixMillis};
 
 /// A provider's deviation from what Nuthatch would like.
@@ -173,7 +173,7 @@ impl Request {
     /// Signs an upload again without its session token, which the built-in storage refuses. None if it is no valid one.
     fn remove_session_token(&mut self) -> Option<()> {
         let endpoint = format!("http://{}", self.header("host")?);
-        let storage = Bucket { endpoint, name: "bucket".into(), ..Default::default() }.storage("main");
+        let storage = BucketAddress { endpoint, name: "bucket".into(), ..Default::default() }.into_storage("main");
         let path = self.path().strip_prefix("/bucket/")?.to_owned();
         let hash = self.header("x-amz-content-sha256")?.parse().ok()?;
         let signed_at = UnixMillis(self.header("x-amz-date")?.parse::<jiff::Timestamp>().ok()?.as_millisecond() as u64);

@@ -10,7 +10,7 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use node_admin::alert::{Tested, remove_target, save_target};
+use node_admin::alert::{AlertTestOutcome, remove_target, save_target};
 use node_host::notify::{self, services::SERVICES};
 use node_session::{error::CliError, options::value_parsers};
 use protocol::{
@@ -24,17 +24,17 @@ use tokio::sync::oneshot;
 use crate::{
     command::CommandLine,
     error::PageError,
-    fleet::{Fleet, Shared, read, widgets::shown},
-    page::{Notice, Page, Prose, render},
+    fleet::{FleetState, SharedFleet, widgets::safe_text, with_page_timeout},
+    page::{ActionNotice, MessageHtml, PageContext, render},
 };
 
 /// The time for a new target to reach the other orchestrators.
-const GOSSIP_PAUSE: Duration = Duration::from_secs(3);
+const GOSSIP_DELAY: Duration = Duration::from_secs(3);
 
 /// The fields of the form, as they were typed.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct TargetForm {
+pub(crate) struct AlertTargetForm {
     /// `command` shows the command instead of adding the target.
     action: String,
     name: String,
@@ -53,28 +53,28 @@ pub(crate) struct TargetForm {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Named {
+pub(crate) struct TargetNameForm {
     name: String,
 }
 
 #[derive(Template)]
 #[template(path = "fleet/alert_target.html")]
-struct TargetPage {
-    page: Page,
-    form: TargetForm,
+struct AlertTargetPage {
+    page: PageContext,
+    form: AlertTargetForm,
     services: [&'static str; SERVICES.len()],
     /// The command for an admin, once the form has been filled in by somebody else.
     command: Option<CommandLine>,
     error: Option<PageError>,
 }
 
-impl TargetPage {
-    fn new(page: Page, form: TargetForm) -> Self {
+impl AlertTargetPage {
+    fn new(page: PageContext, form: AlertTargetForm) -> Self {
         Self { page, form, services: SERVICES.map(|service| service.name), command: None, error: None }
     }
 }
 
-impl TargetForm {
+impl AlertTargetForm {
     fn is_webhook(&self) -> bool {
         self.channel == "webhook"
     }
@@ -109,7 +109,7 @@ impl TargetForm {
     }
 
     /// The commands that add and test the target.
-    fn command(&self, page: &Page) -> Result<CommandLine, PageError> {
+    fn command(&self, page: &PageContext) -> Result<CommandLine, PageError> {
         let name = self.name()?;
         let mut add = page.operator_command("alert add").arg(&name);
         if self.is_webhook() {
@@ -132,42 +132,49 @@ impl TargetForm {
     }
 }
 
-pub(crate) async fn show(page: Page) -> Result<Response, PageError> {
-    page.unlock_for_household()?;
-    let form = TargetForm { name: "admin".into(), service: "ntfy".into(), ..TargetForm::default() };
-    render(&TargetPage::new(page, form))
+pub(crate) async fn show(page: PageContext) -> Result<Response, PageError> {
+    page.require_household_unlock()?;
+    let form = AlertTargetForm { name: "admin".into(), service: "ntfy".into(), ..AlertTargetForm::default() };
+    render(&AlertTargetPage::new(page, form))
 }
 
 pub(crate) async fn submit(
-    State(fleet): Shared,
-    page: Page,
-    Form(form): Form<TargetForm>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(form): Form<AlertTargetForm>,
 ) -> Result<Response, PageError> {
     let error = if form.action == "command" {
         match form.command(&page) {
-            Ok(command) => return render(&TargetPage { command: Some(command), ..TargetPage::new(page, form) }),
+            Ok(command) => {
+                return render(&AlertTargetPage { command: Some(command), ..AlertTargetPage::new(page, form) });
+            }
             Err(error) => error,
         }
     } else {
         fleet.require_admin("add alert targets", "alert add").await?;
-        match Box::pin(add(&fleet, &page, &form)).await {
-            Ok(notice) => return Ok(page.redirect("/alerts", notice)),
+        match Box::pin(add_target(&fleet, &page, &form)).await {
+            Ok(notice) => return Ok(page.redirect_with_notice("/alerts", notice)),
             Err(error) => error,
         }
     };
-    Ok((error.status, render(&TargetPage { error: Some(error), ..TargetPage::new(page, form) })?).into_response())
+    Ok((error.status, render(&AlertTargetPage { error: Some(error), ..AlertTargetPage::new(page, form) })?)
+        .into_response())
 }
 
 /// Validates the form, then saves and tests the target. That runs in a task of its own, so that a target that fails the
 /// test is removed even if the browser leaves.
-async fn add(fleet: &Arc<Fleet>, page: &Page, form: &TargetForm) -> Result<Notice, PageError> {
+async fn add_target(
+    fleet: &Arc<FleetState>,
+    page: &PageContext,
+    form: &AlertTargetForm,
+) -> Result<ActionNotice, PageError> {
     let session = &fleet.session;
     let name = form.name()?;
     let command = form.command(page)?;
     let channel = form.channel()?;
     let destination = notify::describe(&channel).map_err(PageError::invalid)?;
-    if read(session.operator.targets()).await?.iter().any(|target| target.name == name) {
-        return Err(PageError::invalid(format!("a target named {} exists already", shown(&name)))
+    if with_page_timeout(session.operator.alert_targets()).await?.iter().any(|target| target.name == name) {
+        return Err(PageError::invalid(format!("a target named {} exists already", safe_text(&name)))
             .hint("Choose another name, or first remove that target on the Alerts page."));
     }
     let matcher = Matcher { severity: Severity::Warning, ..Matcher::default() };
@@ -181,62 +188,73 @@ async fn add(fleet: &Arc<Fleet>, page: &Page, form: &TargetForm) -> Result<Notic
     fleet.tasks.spawn(async move { _ = sender.send(Box::pin(save_if_reachable(&task_fleet, &target)).await) });
     let notes = receiver.await.map_err(|_| CliError::internal("the task that adds the target has ended"))??;
     let text =
-        shown(&format!("Added the alert target {name}: {destination}. Check that the test message has arrived."));
-    Ok(Notice { notes, ..Notice::new(text, command) })
+        safe_text(&format!("Added the alert target {name}: {destination}. Check that the test message has arrived."));
+    Ok(ActionNotice { notes, ..ActionNotice::new(text, command) })
 }
 
 /// Saves a target and tests it. One that receives nothing is removed again, or it would pass for a safeguard.
-async fn save_if_reachable(fleet: &Fleet, target: &Target) -> Result<Vec<Prose>, PageError> {
+async fn save_if_reachable(fleet: &FleetState, target: &Target) -> Result<Vec<MessageHtml>, PageError> {
     save_target(&fleet.session, target).await?;
-    let outcome = match test_new(fleet, &target.name).await {
+    let outcome = match test_new_target(fleet, &target.name).await {
         Ok(notes) => Ok(notes),
         Err(error) => Err(error.hint(match remove_target(&fleet.session, &target.name).await {
             Ok(()) => "The target was not kept. Correct the form, and type its secrets again.",
             Err(_) => "The target is saved all the same. Remove it on the Alerts page.",
         })),
     };
-    fleet.forget_health();
+    fleet.invalidate_health();
     outcome
 }
 
 /// Sends a test message to a target that was just saved, and returns the warnings. If an orchestrator does not know the
 /// target yet, the test is repeated once after a delay.
-async fn test_new(fleet: &Fleet, name: &str) -> Result<Vec<Prose>, PageError> {
-    let mut tested = Tested::send(&fleet.session, name).await?;
-    if tested.results.iter().any(|(_, delivery)| delivery.as_ref().is_err_and(|failure| failure.code == Code::NotFound))
+async fn test_new_target(fleet: &FleetState, name: &str) -> Result<Vec<MessageHtml>, PageError> {
+    let mut tested = AlertTestOutcome::send(&fleet.session, name).await?;
+    if tested
+        .deliveries
+        .iter()
+        .any(|(_, delivery)| delivery.as_ref().is_err_and(|failure| failure.code == Code::NotFound))
     {
-        fleet.session.env().clock.sleep(GOSSIP_PAUSE).await;
-        tested = Tested::send(&fleet.session, name).await?;
+        fleet.session.env().clock.sleep(GOSSIP_DELAY).await;
+        tested = AlertTestOutcome::send(&fleet.session, name).await?;
     }
     // The real alerts have had no time to arrive.
-    notes(&Tested { waiting: None, ..tested })
+    test_warnings(&AlertTestOutcome { undelivered_alerts: None, ..tested })
 }
 
 /// The warnings after a test. Fails if no orchestrator has delivered its message.
-fn notes(tested: &Tested) -> Result<Vec<Prose>, PageError> {
+fn test_warnings(tested: &AlertTestOutcome) -> Result<Vec<MessageHtml>, PageError> {
     let failures =
-        tested.results.iter().filter_map(|(node, delivery)| Some((&node.name, &delivery.as_ref().err()?.message)));
+        tested.deliveries.iter().filter_map(|(node, delivery)| Some((&node.name, &delivery.as_ref().err()?.message)));
     let failures: Vec<_> = failures.collect();
-    let have_all_failed = failures.len() == tested.results.len();
+    let have_all_failed = failures.len() == tested.deliveries.len();
     if have_all_failed && let Some((_, why)) = failures.first() {
         return Err(CliError::invalid(format!("the test message was not delivered: {why}")).into());
     }
     let failed = failures.iter().map(|(node, why)| format!("Warning: the orchestrator {node} could not send: {why}"));
-    Ok(failed.chain(tested.warning()).map(|note| Prose::new(&note)).collect())
+    Ok(failed.chain(tested.warning()).map(|note| MessageHtml::new(&note)).collect())
 }
 
-pub(crate) async fn test(State(fleet): Shared, page: Page, Form(form): Form<Named>) -> Result<Response, PageError> {
+pub(crate) async fn test(
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(form): Form<TargetNameForm>,
+) -> Result<Response, PageError> {
     let command = page.operator_command("alert test").arg(&form.name);
     fleet.require_admin_for("test alert targets", &command).await?;
-    let notes = notes(&Box::pin(Tested::send(&fleet.session, &form.name)).await?)?;
-    let text = format!("Sent a test message to {}.", shown(&form.name));
-    Ok(page.redirect("/alerts", Notice { notes, ..Notice::new(text, command) }))
+    let notes = test_warnings(&Box::pin(AlertTestOutcome::send(&fleet.session, &form.name)).await?)?;
+    let text = format!("Sent a test message to {}.", safe_text(&form.name));
+    Ok(page.redirect_with_notice("/alerts", ActionNotice { notes, ..ActionNotice::new(text, command) }))
 }
 
-pub(crate) async fn remove(State(fleet): Shared, page: Page, Form(form): Form<Named>) -> Result<Response, PageError> {
+pub(crate) async fn remove(
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(form): Form<TargetNameForm>,
+) -> Result<Response, PageError> {
     let command = page.operator_command("alert remove").arg(&form.name);
     fleet.require_admin_for("remove alert targets", &command).await?;
     Box::pin(remove_target(&fleet.session, &form.name)).await?;
-    fleet.forget_health();
-    Ok(page.done("/alerts", format!("Removed the alert target {}.", shown(&form.name)), command))
+    fleet.invalidate_health();
+    Ok(page.redirect_with_result("/alerts", format!("Removed the alert target {}.", safe_text(&form.name)), command))
 }

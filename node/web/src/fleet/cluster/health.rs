@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_operator::Survey;
+use actors_operator::ClusterSurvey;
 use axum::http::StatusCode;
 use control::cluster_health::{ClusterIssue, ClusterIssues};
 use node_admin::cluster::status;
-use node_session::home::sheet::Sheet;
+use node_session::home::sheet::ClusterSheet;
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
     wire::{NodeStatus, StorageHealth},
@@ -16,10 +16,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::fleet::{Fleet, read, widgets::Issue};
+use crate::fleet::{FleetState, widgets::IssueView, with_page_timeout};
 
 /// The checks send requests to every storage, so all pages share a result for this long.
-const REUSE_FOR: Duration = Duration::from_secs(5);
+const FRESH_FOR: Duration = Duration::from_secs(5);
 /// The time that a page waits for a new result.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// An older result says too little about the present to be shown, even while a check is running.
@@ -39,24 +39,24 @@ pub(crate) struct ClusterHealth {
 #[derive(Default)]
 pub(crate) struct HealthCache {
     latest: watch::Sender<Option<(Instant, Arc<ClusterHealth>)>>,
-    checking: Arc<Mutex<()>>,
+    check_lock: Arc<Mutex<()>>,
 }
 
 /// The problems and warnings, the most severe first, without those that only follow from another.
-pub(crate) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
+pub(crate) fn serious_issues(cluster_issues: &ClusterIssues) -> Vec<IssueView> {
     let serious = cluster_issues.problems().chain(cluster_issues.warnings());
-    serious.filter(|issue| !cluster_issues.is_consequence(issue)).map(Issue::of).collect()
+    serious.filter(|issue| !cluster_issues.is_consequence(issue)).map(IssueView::of).collect()
 }
 
 impl ClusterHealth {
     /// Runs the health checks. A failure to run them becomes a critical issue, unless the key lacks the permission.
-    pub(crate) async fn check(fleet: &Fleet) -> Self {
-        match super::check(fleet).await {
-            Ok((Survey { roster, issues: cluster_issues, .. }, _)) => {
+    pub(crate) async fn check(fleet: &FleetState) -> Self {
+        match super::run_health_checks(fleet).await {
+            Ok((ClusterSurvey { roster, issues: cluster_issues, .. }, _)) => {
                 let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
                 let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
-                let lacks_sheet = read(Sheet::is_missing(&fleet.session)).await.unwrap_or(false);
-                Self { cluster_issues, storages: status::storages(&roster), has_alert_target, lacks_sheet }
+                let lacks_sheet = with_page_timeout(ClusterSheet::is_missing(&fleet.session)).await.unwrap_or(false);
+                Self { cluster_issues, storages: status::storage_health(&roster), has_alert_target, lacks_sheet }
             }
             // An owner sees only one machine, whose own issues include those of its storage.
             Err(error) if error.status == StatusCode::FORBIDDEN => Self::default(),
@@ -76,28 +76,28 @@ impl HealthCache {
     }
 }
 
-impl Fleet {
+impl FleetState {
     /// Makes the next page check again, after a change that the last result does not show.
-    pub(crate) fn forget_health(&self) {
-        self.health.latest.send_replace(None);
+    pub(crate) fn invalidate_health(&self) {
+        self.health_cache.latest.send_replace(None);
     }
 
     /// The cluster's health. Unless the cached result is fresh, this starts a check in the background and waits briefly
     /// for it. Returns `None` if no result is younger than `AGE_MAX`.
     pub(crate) async fn health(self: &Arc<Self>) -> Option<Arc<ClusterHealth>> {
-        let mut results = self.health.latest.subscribe();
-        if let Some(fresh) = self.health.younger_than(REUSE_FOR) {
+        let mut results = self.health_cache.latest.subscribe();
+        if let Some(fresh) = self.health_cache.younger_than(FRESH_FOR) {
             return Some(fresh);
         }
-        if let Ok(check_guard) = self.health.checking.clone().try_lock_owned() {
+        if let Ok(check_guard) = self.health_cache.check_lock.clone().try_lock_owned() {
             let fleet = self.clone();
             self.tasks.spawn(async move {
                 let health = ClusterHealth::check(&fleet).await;
-                fleet.health.latest.send_replace(Some((Instant::now(), Arc::new(health))));
+                fleet.health_cache.latest.send_replace(Some((Instant::now(), Arc::new(health))));
                 drop(check_guard);
             });
         }
         let _ = timeout(WAIT_MAX, results.changed()).await;
-        self.health.younger_than(AGE_MAX)
+        self.health_cache.younger_than(AGE_MAX)
     }
 }

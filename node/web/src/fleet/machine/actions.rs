@@ -7,8 +7,8 @@ use axum::{
     extract::{Path, State},
     response::Response,
 };
-use control::policy::{Change, Policies};
-use node_admin::{client::rename, policy::amendment::Amendment};
+use control::policy::{FieldChange, Policies};
+use node_admin::{client::rename, policy::amendment::PendingAmendment};
 use node_host::human;
 use node_session::{create::tokens, lookup::clients, options::value_parsers};
 use protocol::{
@@ -24,12 +24,12 @@ use crate::{
     command::CommandLine,
     error::PageError,
     fleet::{
-        Fleet, Shared,
-        policies::preview::{Preview, saved},
-        read,
-        widgets::shown,
+        FleetState, SharedFleet,
+        policies::preview::{PolicyPreviewPage, redirect_after_save},
+        widgets::safe_text,
+        with_page_timeout,
     },
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 /// The defaults of `nuthatch order`: the lifetime of an order and of a pause, and the percentage that `verify` reads.
@@ -39,7 +39,7 @@ const VERIFY_PERCENT: u8 = 1;
 /// A button on the page.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
+pub(crate) enum MachineAction {
     Backup,
     Pause,
     PauseUntil,
@@ -56,8 +56,8 @@ pub(crate) enum Action {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct ActionForm {
-    action: Action,
+pub(crate) struct MachineActionForm {
+    action: MachineAction,
     #[serde(default)]
     tag: String,
     /// Whether to show what a change of tags would do, instead of saving it.
@@ -74,9 +74,9 @@ pub(crate) struct ActionForm {
     until: String,
 }
 
-impl Action {
+impl MachineAction {
     /// The command that does the same as this button. Only `Tag` and `Untag` use `tag`.
-    pub(crate) fn command(self, page: &Page, client: &str, tag: &str) -> CommandLine {
+    pub(crate) fn command(self, page: &PageContext, client: &str, tag: &str) -> CommandLine {
         let about = |command: &str| page.operator_command(command).arg(client);
         let order = |command: &str| page.operator_command(command).arg(format!("client:{client}"));
         match self {
@@ -97,58 +97,62 @@ impl Action {
 }
 
 /// The name that selects this client in a command, or its id if the name is ambiguous.
-pub(crate) fn command_name(all_clients: &[ClientStatus], client: &ClientStatus) -> String {
+pub(crate) fn name_in_commands(all_clients: &[ClientStatus], client: &ClientStatus) -> String {
     let enrollment = &client.enrollment;
-    match clients::among(all_clients, &enrollment.name) {
+    match clients::find_among(all_clients, &enrollment.name) {
         Ok(resolved) if resolved.enrollment.client == enrollment.client => enrollment.name.clone(),
         _ => enrollment.client.to_string(),
     }
 }
 
-pub(crate) async fn act(
-    State(fleet): Shared,
-    page: Page,
+pub(crate) async fn handle_button(
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Form(form): Form<ActionForm>,
+    Form(form): Form<MachineActionForm>,
 ) -> Result<Response, PageError> {
-    let all_clients = read(fleet.session.operator.clients()).await?;
-    let client = clients::among(&all_clients, &name_or_id)?;
-    let mut command = form.action.command(&page, &command_name(&all_clients, client), form.tag.trim());
+    let all_clients = with_page_timeout(fleet.session.operator.clients()).await?;
+    let client = clients::find_among(&all_clients, &name_or_id)?;
+    let mut command = form.action.command(&page, &name_in_commands(&all_clients, client), form.tag.trim());
     let tomorrow = fleet.now().plus_secs(ONE_DAY.as_secs());
     let text = match form.action {
-        Action::Backup => order(&fleet, client, Task::BackUp, "to back up").await,
-        Action::Pause => order(&fleet, client, Task::Pause(tomorrow), "to pause for one day").await,
-        Action::PauseUntil => {
+        MachineAction::Backup => give_order(&fleet, client, Task::BackUp, "to back up").await,
+        MachineAction::Pause => give_order(&fleet, client, Task::Pause(tomorrow), "to pause for one day").await,
+        MachineAction::PauseUntil => {
             let now = fleet.now();
             let until = end_of_pause(&form.until, now)?;
-            command = command.option("--for", format!("{}h", until.since(now).div_ceil(3_600_000)));
-            order(&fleet, client, Task::Pause(until), &format!("to pause until {}", human::time(until))).await
+            command = command.option("--for", format!("{}h", until.millis_since(now).div_ceil(3_600_000)));
+            give_order(&fleet, client, Task::Pause(until), &format!("to pause until {}", human::time(until))).await
         }
-        Action::Resume => order(&fleet, client, Task::Resume, "to resume its schedule").await,
-        Action::Verify => {
+        MachineAction::Resume => give_order(&fleet, client, Task::Resume, "to resume its schedule").await,
+        MachineAction::Verify => {
             let ordered = format!("to check its snapshots, and to read about {VERIFY_PERCENT}% of the data");
-            order(&fleet, client, Task::Verify(VERIFY_PERCENT), &ordered).await
+            give_order(&fleet, client, Task::Verify(VERIFY_PERCENT), &ordered).await
         }
-        Action::Diagnose => order(&fleet, client, Task::Diagnose, "to report its recent errors").await,
-        Action::Silence | Action::Unsilence => silence(&fleet, client, form.action == Action::Silence).await,
-        Action::Tag | Action::Untag => return Box::pin(tag(&fleet, page, client, &form, command)).await,
-        Action::Rename => {
+        MachineAction::Diagnose => give_order(&fleet, client, Task::Diagnose, "to report its recent errors").await,
+        MachineAction::Silence | MachineAction::Unsilence => {
+            set_silence(&fleet, client, form.action == MachineAction::Silence).await
+        }
+        MachineAction::Tag | MachineAction::Untag => {
+            return Box::pin(change_tag(&fleet, page, client, &form, command)).await;
+        }
+        MachineAction::Rename => {
             command = command.arg(form.name.trim());
             Box::pin(change_name(&fleet, client, form.name.trim(), &command)).await
         }
-        Action::Revoke | Action::RevokeKeys => {
+        MachineAction::Revoke | MachineAction::RevokeKeys => {
             command = command.flag("--yes");
             Box::pin(revoke(&fleet, client, &form)).await
         }
     };
-    Ok(page.done(&format!("/fleet/{}", client.enrollment.client), text?, command))
+    Ok(page.redirect_with_result(&format!("/fleet/{}", client.enrollment.client), text?, command))
 }
 
 /// Gives the client an order that lasts one day, and returns the confirmation. `ordered` completes the sentence
 /// "Ordered NAME".
-async fn order(fleet: &Fleet, client: &ClientStatus, task: Task, ordered: &str) -> Result<String, PageError> {
-    fleet.session.operator.order(Selector::Client(client.enrollment.client), task, ONE_DAY).await?;
-    let name = shown(&client.enrollment.name);
+async fn give_order(fleet: &FleetState, client: &ClientStatus, task: Task, ordered: &str) -> Result<String, PageError> {
+    fleet.session.operator.order_task(Selector::Client(client.enrollment.client), task, ONE_DAY).await?;
+    let name = safe_text(&client.enrollment.name);
     Ok(format!("Ordered {name} {ordered}. If it is offline, the order waits for up to one day."))
 }
 
@@ -168,22 +172,22 @@ fn end_of_pause(date: &str, now: UnixMillis) -> Result<UnixMillis, PageError> {
 }
 
 async fn change_name(
-    fleet: &Fleet,
+    fleet: &FleetState,
     client: &ClientStatus,
     name: &str,
     command: &CommandLine,
 ) -> Result<String, PageError> {
     fleet.require_admin_for("rename machines", command).await?;
     let (before, _) = rename::rename(&fleet.session, &client.enrollment.client.to_string(), name).await?;
-    Ok(shown(&format!("Renamed {} to {name}.", before.name)))
+    Ok(safe_text(&format!("Renamed {} to {name}.", before.name)))
 }
 
 /// Silences the client's alerts for a week if `begins`, and otherwise ends the silence. Returns the confirmation.
-async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<String, PageError> {
+async fn set_silence(fleet: &FleetState, client: &ClientStatus, begins: bool) -> Result<String, PageError> {
     fleet.require_admin("silence alerts", "alert silence").await?;
     let until = begins.then(|| fleet.now().plus_secs(7 * ONE_DAY.as_secs()));
-    fleet.session.operator.silence(client.enrollment.client, until, "").await?;
-    let name = shown(&client.enrollment.name);
+    fleet.session.operator.silence_alerts(client.enrollment.client, until, "").await?;
+    let name = safe_text(&client.enrollment.name);
     Ok(match until {
         Some(until) => format!("Alerts about {name} are silenced until {}.", human::time(until)),
         None => format!("Alerts about {name} are sent again."),
@@ -191,57 +195,63 @@ async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<S
 }
 
 /// Adds or removes a tag in the client's own policy, or only previews that change if the form asks for it.
-async fn tag(
-    fleet: &Fleet,
-    page: Page,
+async fn change_tag(
+    fleet: &FleetState,
+    page: PageContext,
     client: &ClientStatus,
-    form: &ActionForm,
+    form: &MachineActionForm,
     command: CommandLine,
 ) -> Result<Response, PageError> {
     fleet.require_admin("change tags", "client tag").await?;
     let tag = value_parsers::label(form.tag.trim()).map_err(|why| PageError::invalid(format!("Tag: {why}")))?;
-    let adds = form.action == Action::Tag;
+    let adds = form.action == MachineAction::Tag;
     let sign = if adds { '+' } else { '-' };
-    let changes = [Change::parse(&format!("tags{sign}={tag}")).map_err(PageError::invalid)?];
+    let changes = [FieldChange::parse(&format!("tags{sign}={tag}")).map_err(PageError::invalid)?];
     let change = |before: &Policies| -> Result<Policies, Failure> {
         let mut after = before.clone();
-        Change::apply_all(&changes, after.entry(Selector::Client(client.enrollment.client)).or_default(), None, None);
+        FieldChange::apply_all(
+            &changes,
+            after.entry(Selector::Client(client.enrollment.client)).or_default(),
+            None,
+            None,
+        );
         Ok(after)
     };
 
-    let amendment = read(Amendment::new(&fleet.session, "", form.preview)).await?;
+    let amendment = with_page_timeout(PendingAmendment::new(&fleet.session, "", form.preview)).await?;
     let outcome = amendment.apply(&change).await?;
     if form.preview {
         let action = if adds { "tag" } else { "untag" };
         let inputs = vec![("action".into(), action.into()), ("tag".into(), tag)];
-        return render(&Preview::of_tag(page, &client.enrollment, inputs, outcome, command));
+        return render(&PolicyPreviewPage::of_tag(page, &client.enrollment, inputs, outcome, command));
     }
     let verb = if adds { "Added" } else { "Removed" };
-    let text = shown(&format!("{verb} the tag {tag}, in policy revision {}.", outcome.number));
-    Ok(saved(&page, &format!("/fleet/{}", client.enrollment.client), text, &outcome, command))
+    let text = safe_text(&format!("{verb} the tag {tag}, in policy revision {}.", outcome.revision));
+    Ok(redirect_after_save(&page, &format!("/fleet/{}", client.enrollment.client), text, &outcome, command))
 }
 
 /// Revokes the client, or only its keys, if the user has typed its name. Returns the confirmation, which warns if the
 /// client's enrollment token is still usable.
-async fn revoke(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<String, PageError> {
+async fn revoke(fleet: &FleetState, client: &ClientStatus, form: &MachineActionForm) -> Result<String, PageError> {
     fleet.require_admin("revoke machines", "client revoke").await?;
     let operator = &fleet.session.operator;
-    let name = shown(&client.enrollment.name);
+    let name = safe_text(&client.enrollment.name);
     if form.confirm.trim() != name.trim() {
         return Err(PageError::invalid("nothing was revoked").hint(format!("Type the name {name} to confirm.")));
     }
-    let token = read(operator.tokens()).await?.into_iter().find(|token| token.token == client.enrollment.token);
-    let mut text = if form.action == Action::RevokeKeys {
+    let token =
+        with_page_timeout(operator.tokens()).await?.into_iter().find(|token| token.token == client.enrollment.token);
+    let mut text = if form.action == MachineAction::RevokeKeys {
         operator.revoke_keys(&client.enrollment, "").await?;
         format!("Revoked the keys of {name}. Its recovery kit lets another machine take over.")
     } else {
         operator.revoke_client(client.enrollment.client, "").await?;
         format!("Revoked {name}. Keep its recovery kit, which can still restore its snapshots.")
     };
-    if let Some(token) = token.filter(|token| tokens::left(token, fleet.now()) > 0) {
+    if let Some(token) = token.filter(|token| tokens::uses_left(token, fleet.now()) > 0) {
         text += &format!(
             " Its token {} is still usable. Revoke it too if it may be on the machine.",
-            tokens::called(&token)
+            tokens::name_with_id(&token)
         );
     }
     Ok(text)

@@ -11,45 +11,46 @@ use protocol::{
     wire::ClientStatus,
 };
 
-use super::actions::command_name;
+use super::actions::name_in_commands;
 use crate::{
     error::PageError,
     fleet::{
-        Fleet, read,
-        widgets::{shown, with_query},
+        FleetState,
+        widgets::{safe_text, with_query},
+        with_page_timeout,
     },
 };
 
 /// A machine, with its names for pages and for commands.
-pub(crate) struct Chosen {
+pub(crate) struct ChosenMachine {
     pub(crate) client: ClientStatus,
     pub(crate) id: ClientId,
     pub(crate) name: String,
     /// The argument that selects it in a command.
-    pub(crate) word: String,
+    pub(crate) command_arg: String,
 }
 
-impl Chosen {
-    pub(crate) async fn find(fleet: &Fleet, name_or_id: &str) -> Result<Self, PageError> {
-        Self::among(&read(fleet.session.operator.clients()).await?, name_or_id)
+impl ChosenMachine {
+    pub(crate) async fn find(fleet: &FleetState, name_or_id: &str) -> Result<Self, PageError> {
+        Self::among(&with_page_timeout(fleet.session.operator.clients()).await?, name_or_id)
     }
 
     /// Selects the machine that `name_or_id` names from a list of all clients.
     pub(crate) fn among(all_clients: &[ClientStatus], name_or_id: &str) -> Result<Self, PageError> {
-        let client = clients::among(all_clients, name_or_id)?;
+        let client = clients::find_among(all_clients, name_or_id)?;
         let enrollment = &client.enrollment;
-        let command_arg = command_name(all_clients, client);
-        Ok(Self { id: enrollment.client, name: shown(&enrollment.name), word: command_arg, client: client.clone() })
+        let command_arg = name_in_commands(all_clients, client);
+        Ok(Self { id: enrollment.client, name: safe_text(&enrollment.name), command_arg, client: client.clone() })
     }
 
     /// Whether a household's service runs on this machine, which the agent beside it tells by its newest snapshot.
-    pub(crate) async fn is_households_server(&self, fleet: &Fleet) -> bool {
+    pub(crate) async fn is_households_server(&self, fleet: &FleetState) -> bool {
         if !fleet.is_household {
             return false;
         }
         let agent = LocalLink::new(node_host::local::dialer());
         let request = Request::Files(FileRequest::KnownSnapshots);
-        let agent_snapshots = read(agent.call::<KnownSnapshots>(&request)).await;
+        let agent_snapshots = with_page_timeout(agent.call::<KnownSnapshots>(&request)).await;
         agent_snapshots.is_ok_and(|agent_snapshots| {
             agent_snapshots.list.records.last().is_some_and(|newest| newest.client == self.id)
         })
@@ -68,6 +69,6 @@ impl Chosen {
 
     /// The path of the full editor for its policy, after the prefix.
     pub(crate) fn editor_path(&self) -> String {
-        with_query("/policies/edit", &[("who", &format!("client:{}", self.word))])
+        with_query("/policies/edit", &[("who", &format!("client:{}", self.command_arg))])
     }
 }

@@ -19,26 +19,27 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use super::{actions::ONE_DAY, chosen::Chosen};
+use super::{actions::ONE_DAY, chosen::ChosenMachine};
 use crate::{
     command::CommandLine,
     error::PageError,
     fleet::{
-        Fleet, Shared, read,
-        widgets::{Moment, with_query},
+        FleetState, SharedFleet,
+        widgets::{RelativeTime, with_query},
+        with_page_timeout,
     },
-    page::{Page, render},
+    page::{PageContext, render},
     restore::decode_path,
 };
 
 #[derive(Template)]
 #[template(path = "fleet/order_restore.html")]
-struct RestorePage {
-    page: Page,
-    machine: Chosen,
-    form: RestoreForm,
+struct OrderRestorePage {
+    page: PageContext,
+    machine: ChosenMachine,
+    form: OrderRestoreForm,
     /// The age of the snapshot, if the form names one.
-    taken: Option<Moment>,
+    taken: Option<RelativeTime>,
     has_snapshots: bool,
     may_order: bool,
     /// The command that restores the whole snapshot on the machine itself.
@@ -48,7 +49,7 @@ struct RestorePage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct RestoreForm {
+pub(crate) struct OrderRestoreForm {
     /// The snapshot's full id, or nothing for the latest.
     snapshot: String,
     /// The path as it was typed.
@@ -59,11 +60,11 @@ pub(crate) struct RestoreForm {
 
 /// Whether this page may order a machine to restore. A service needs more than its role, because its password is
 /// shared and a restore writes files on the machine: it must be a household's, and be unlocked.
-fn may_order_restore(page: &Page) -> bool {
+fn may_order_restore(page: &PageContext) -> bool {
     if page.is_service() { page.is_household() && page.offers_changes() } else { page.may_order() }
 }
 
-impl RestoreForm {
+impl OrderRestoreForm {
     fn source(&self) -> Result<RestoreSource, PageError> {
         let snapshot = if self.snapshot.is_empty() { "latest" } else { &self.snapshot };
         if self.browsed.is_empty() {
@@ -75,16 +76,21 @@ impl RestoreForm {
     }
 }
 
-impl RestorePage {
-    async fn load(fleet: &Fleet, page: Page, machine: Chosen, form: RestoreForm) -> Result<Self, PageError> {
-        let snapshots = read(fleet.session.operator.snapshots(machine.id)).await?;
+impl OrderRestorePage {
+    async fn load(
+        fleet: &FleetState,
+        page: PageContext,
+        machine: ChosenMachine,
+        form: OrderRestoreForm,
+    ) -> Result<Self, PageError> {
+        let snapshots = with_page_timeout(fleet.session.operator.snapshots(machine.id)).await?;
         let snapshot = snapshots.iter().find(|snapshot| snapshot.id.to_string() == form.snapshot);
         if snapshot.is_none() && !form.snapshot.is_empty() {
             return Err(PageError::not_found("this machine has no such snapshot"));
         }
         let address = snapshot.map_or_else(|| "latest".into(), |snapshot| snapshot.id.short());
         Ok(Self {
-            taken: snapshot.map(|snapshot| Moment::new(snapshot.taken_at(), fleet.now())),
+            taken: snapshot.map(|snapshot| RelativeTime::new(snapshot.taken_at(), fleet.now())),
             has_snapshots: !snapshots.is_empty(),
             may_order: may_order_restore(&page) && !machine.client.revoked,
             command: CommandLine::new("restore").arg(address).arg("restored"),
@@ -95,7 +101,7 @@ impl RestorePage {
         })
     }
 
-    async fn order(&self, fleet: &Fleet) -> Result<Response, PageError> {
+    async fn give_order(&self, fleet: &FleetState) -> Result<Response, PageError> {
         let source = self.form.source()?;
         fleet.session.operator.order_restore(self.machine.id, &source, ONE_DAY).await?;
         let mut text = format!("Ordered {} to restore. Recent orders shows where the files are.", self.machine.name);
@@ -104,18 +110,18 @@ impl RestorePage {
         }
         let path = StoredPath::new(OsStr::from_bytes(&source.path.0));
         let address = format!("{}:{}", source.snapshot, safe_path(path));
-        let command = self.page.operator_command("order restore").arg(&self.machine.word).arg(address);
-        Ok(self.page.done(&self.machine.path(""), text, command))
+        let command = self.page.operator_command("order restore").arg(&self.machine.command_arg).arg(address);
+        Ok(self.page.redirect_with_result(&self.machine.path(""), text, command))
     }
 }
 
 pub(crate) async fn show(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Query(form): Query<RestoreForm>,
+    Query(form): Query<OrderRestoreForm>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &name_or_id).await?;
+    let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
     let can_show_files =
         page.is_own_machine(machine.id) || (page.offers_changes() && machine.is_households_server(&fleet).await);
     if can_show_files {
@@ -123,15 +129,15 @@ pub(crate) async fn show(
         return Ok(Redirect::to(&format!("{}{files}", page.base)).into_response());
     }
     // A link must not fill in a path that the user did not type.
-    let form = RestoreForm { snapshot: form.snapshot, ..RestoreForm::default() };
-    render(&RestorePage::load(&fleet, page, machine, form).await?)
+    let form = OrderRestoreForm { snapshot: form.snapshot, ..OrderRestoreForm::default() };
+    render(&OrderRestorePage::load(&fleet, page, machine, form).await?)
 }
 
 pub(crate) async fn submit(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Form(form): Form<RestoreForm>,
+    Form(form): Form<OrderRestoreForm>,
 ) -> Result<Response, PageError> {
     if !may_order_restore(&page) {
         let refusal = CliError::denied("this page cannot order a restore");
@@ -140,10 +146,12 @@ pub(crate) async fn submit(
     if page.is_service() {
         fleet.require_admin("order a restore", "order restore").await?;
     }
-    let machine = Chosen::find(&fleet, &name_or_id).await?;
-    let restore_page = RestorePage::load(&fleet, page, machine, form).await?;
-    match restore_page.order(&fleet).await {
+    let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
+    let restore_page = OrderRestorePage::load(&fleet, page, machine, form).await?;
+    match restore_page.give_order(&fleet).await {
         Ok(response) => Ok(response),
-        Err(error) => Ok((error.status, render(&RestorePage { error: Some(error), ..restore_page })?).into_response()),
+        Err(error) => {
+            Ok((error.status, render(&OrderRestorePage { error: Some(error), ..restore_page })?).into_response())
+        }
     }
 }

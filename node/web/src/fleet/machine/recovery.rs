@@ -6,15 +6,15 @@ use axum::{
     extract::{Path, State},
     response::Response,
 };
-use node_admin::token::recovery::{self, Request};
+use node_admin::token::recovery::{self, RecoveryTokenRequest};
 use serde::Deserialize;
 
-use super::{actions::ONE_DAY, chosen::Chosen};
+use super::{actions::ONE_DAY, chosen::ChosenMachine};
 use crate::{
     command::CommandLine,
     error::PageError,
-    fleet::{Shared, read},
-    page::{Notice, NoticeToken, Page, Prose, render},
+    fleet::{SharedFleet, with_page_timeout},
+    page::{ActionNotice, MessageHtml, NoticeToken, PageContext, render},
 };
 
 const HOUSEHOLD_STEPS: &str = "Install Nuthatch on the new machine, run `sudo nuthatch recover` as the sheet says, and \
@@ -24,8 +24,8 @@ const HOUSEHOLD_STEPS: &str = "Install Nuthatch on the new machine, run `sudo nu
 #[derive(Template)]
 #[template(path = "fleet/recovery.html")]
 struct RecoveryPage {
-    page: Page,
-    machine: Chosen,
+    page: PageContext,
+    machine: ChosenMachine,
     /// The last contact, and the signs that the person who asks may be a thief.
     facts: Vec<String>,
     /// Whether a key other than the machine's own kit can decrypt its backups.
@@ -39,54 +39,54 @@ struct RecoveryPage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct TokenForm {
+pub(crate) struct RecoveryTokenForm {
     read_only: Option<String>,
 }
 
-fn command(page: &Page, machine: &Chosen, is_read_only: bool) -> CommandLine {
+fn token_command(page: &PageContext, machine: &ChosenMachine, is_read_only: bool) -> CommandLine {
     // A read-only token refuses a name that a revoked machine had too.
-    let client = if is_read_only { machine.id.short() } else { machine.word.clone() };
+    let client = if is_read_only { machine.id.short() } else { machine.command_arg.clone() };
     let command = page.operator_command("token create").option("--recover", client);
     if is_read_only { command.flag("--read-only") } else { command }
 }
 
 /// A machine that has declined the recovery key is private, so a household's page has no say over its keys.
-fn may_be_replaced_by_household(machine: &Chosen) -> bool {
-    machine.has_recovery_key() && !machine.client.is_ended()
+fn may_be_replaced_by_household(machine: &ChosenMachine) -> bool {
+    machine.has_recovery_key() && !machine.client.is_permanently_revoked()
 }
 
 pub(crate) async fn show(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
 ) -> Result<Response, PageError> {
-    let all_clients = read(fleet.session.operator.clients_anywhere()).await?;
-    let machine = Chosen::among(&all_clients, &name_or_id)?;
+    let all_clients = with_page_timeout(fleet.session.operator.clients_with_connections()).await?;
+    let machine = ChosenMachine::among(&all_clients, &name_or_id)?;
     let is_server = machine.is_households_server(&fleet).await;
     if may_be_replaced_by_household(&machine) && !is_server {
-        page.unlock_for_household()?;
+        page.require_household_unlock()?;
     }
     let custody = machine.client.custody().unwrap_or_default();
     render(&RecoveryPage {
-        offers_kit: !machine.client.is_ended() && (custody.kit_kept || !machine.has_recovery_key()),
+        offers_kit: !machine.client.is_permanently_revoked() && (custody.kit_kept || !machine.has_recovery_key()),
         is_server,
         facts: recovery::facts_to_check(&machine.client, &all_clients),
         has_other_key: custody.escrow.is_some(),
-        command: command(&page, &machine, machine.client.is_ended()),
+        command: token_command(&page, &machine, machine.client.is_permanently_revoked()),
         page,
         machine,
     })
 }
 
 pub(crate) async fn create(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Form(form): Form<TokenForm>,
+    Form(form): Form<RecoveryTokenForm>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &name_or_id).await?;
+    let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
     let is_read_only = form.read_only.is_some();
-    let command = command(&page, &machine, is_read_only);
+    let command = token_command(&page, &machine, is_read_only);
     fleet.require_admin_for("create recovery tokens", &command).await?;
     if page.is_service() && (is_read_only || !may_be_replaced_by_household(&machine)) {
         return Err(PageError::invalid("this page can only replace a machine that has accepted the recovery key")
@@ -94,17 +94,17 @@ pub(crate) async fn create(
     }
 
     let id = machine.id.to_string();
-    let request = Request { client: &id, is_read_only, lasts: ONE_DAY, name: None };
+    let request = RecoveryTokenRequest { client: &id, is_read_only, lifetime: ONE_DAY, name: None };
     let created = Box::pin(recovery::create(&fleet.session, request)).await?;
     let notes = if page.is_household() {
-        vec![Prose::new(HOUSEHOLD_STEPS)]
+        vec![MessageHtml::new(HOUSEHOLD_STEPS)]
     } else {
-        created.notes.iter().flat_map(|note| note.lines()).map(Prose::of_line).collect()
+        created.notes.iter().flat_map(|note| note.lines()).map(MessageHtml::of_line).collect()
     };
-    let notice = Notice {
+    let notice = ActionNotice {
         token: Some(NoticeToken::Recovery(created.text)),
         notes,
-        ..Notice::new(format!("Created a recovery token for {}. It is shown only once.", machine.name), command)
+        ..ActionNotice::new(format!("Created a recovery token for {}. It is shown only once.", machine.name), command)
     };
-    Ok(page.redirect(&machine.path(""), notice))
+    Ok(page.redirect_with_notice(&machine.path(""), notice))
 }

@@ -15,12 +15,12 @@ const HEIGHT_MIN: f64 = 4.0;
 
 /// The value that a chart shows.
 #[derive(Clone, Copy)]
-pub(super) enum Measure {
+pub(super) enum ChartMeasure {
     Size,
     Duration,
 }
 
-impl Measure {
+impl ChartMeasure {
     fn title(self) -> &'static str {
         match self {
             Self::Size => "Size",
@@ -28,14 +28,14 @@ impl Measure {
         }
     }
 
-    fn of(self, record: &RunRecord) -> Option<u64> {
+    fn value_of(self, record: &RunRecord) -> Option<u64> {
         match self {
             Self::Size => record.bytes,
             Self::Duration => record.duration_ms,
         }
     }
 
-    fn text(self, value: u64) -> String {
+    fn format_value(self, value: u64) -> String {
         match self {
             Self::Size => human::bytes(value),
             Self::Duration => human::span(value),
@@ -49,13 +49,13 @@ pub(super) struct RunChart {
     title: &'static str,
     /// The value at the top of the chart.
     highest: String,
-    bars: Vec<Bar>,
+    bars: Vec<RunBar>,
     width: String,
     first: String,
     last: String,
 }
 
-struct Bar {
+struct RunBar {
     x: String,
     y: String,
     height: String,
@@ -65,14 +65,14 @@ struct Bar {
 
 impl RunChart {
     /// Returns `None` unless there are two runs to compare, and one has the value.
-    pub(super) fn new(measure: Measure, oldest_first: &[&ListedRun]) -> Option<Self> {
+    pub(super) fn new(measure: ChartMeasure, oldest_first: &[&ListedRun]) -> Option<Self> {
         let runs = &oldest_first[oldest_first.len().saturating_sub(BARS_MAX)..];
         let [first, .., last] = runs else { return None };
-        let highest = runs.iter().filter_map(|listed| measure.of(&listed.record)).max()?;
+        let highest = runs.iter().filter_map(|listed| measure.value_of(&listed.record)).max()?;
         let slot = 100.0 / runs.len().max(SLOTS_MIN) as f64;
 
         let bar = |(index, listed): (usize, &&ListedRun)| {
-            let value = measure.of(&listed.record);
+            let value = measure.value_of(&listed.record);
             let height = (value.unwrap_or(0) as f64 * 100.0 / highest.max(1) as f64).max(HEIGHT_MIN);
             let class = match run_history::outcome(listed) {
                 Some(RunOutcome::Complete) => "day-good",
@@ -80,9 +80,9 @@ impl RunChart {
                 Some(RunOutcome::Failed(_)) => "day-failed",
                 Some(RunOutcome::Interrupted) | None => "day-none",
             };
-            let amount = value.map(|value| format!(", {}", measure.text(value))).unwrap_or_default();
+            let amount = value.map(|value| format!(", {}", measure.format_value(value))).unwrap_or_default();
             // Bars are aligned right, and each fills the middle 70% of its slot.
-            Bar {
+            RunBar {
                 x: format!("{:.3}", 100.0 - ((runs.len() - index) as f64 - 0.15) * slot),
                 y: format!("{:.2}", 100.0 - height),
                 height: format!("{height:.2}"),
@@ -93,7 +93,7 @@ impl RunChart {
         let date = |listed: &ListedRun| human::time(listed.record.run.at).chars().take("2026-01-31".len()).collect();
         Some(Self {
             title: measure.title(),
-            highest: measure.text(highest),
+            highest: measure.format_value(highest),
             bars: runs.iter().enumerate().map(bar).collect(),
             width: format!("{:.3}", slot * 0.7),
             first: date(first),
@@ -115,10 +115,10 @@ mod tests {
             ListedRun { number: Some(1), snapshot: None, record: RunRecord { bytes, ..RunRecord::new(None, run) } }
         };
         let runs = [Some(u64::MAX), None, Some(u64::MAX / 2)].map(listed);
-        let chart = RunChart::new(Measure::Size, &runs.each_ref()).unwrap();
+        let chart = RunChart::new(ChartMeasure::Size, &runs.each_ref()).unwrap();
         let bars: Vec<_> = chart.bars.iter().map(|bar| (bar.height.as_str(), bar.class)).collect();
         assert_eq!(bars, [("100.00", "day-good"), ("4.00", "day-failed"), ("50.00", "day-good")]);
-        assert!(RunChart::new(Measure::Duration, &runs.each_ref()).is_none());
-        assert_eq!(RunChart::new(Measure::Size, &[&runs[0]; 500]).unwrap().bars.len(), BARS_MAX);
+        assert!(RunChart::new(ChartMeasure::Duration, &runs.each_ref()).is_none());
+        assert_eq!(RunChart::new(ChartMeasure::Size, &[&runs[0]; 500]).unwrap().bars.len(), BARS_MAX);
     }
 }

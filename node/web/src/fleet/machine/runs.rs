@@ -8,7 +8,7 @@ use axum::{
 };
 use control::{run_history, run_outcome::RunOutcome, snapshots::JobNames};
 use node_admin::{
-    client::runs::{ONLY_SNAPSHOTS, explanation, has_messages, outcome_name},
+    client::runs::{NO_FAILURE_HISTORY_NOTE, explain_outcome, has_error_messages, outcome_name},
     order::find_run,
 };
 use node_host::human;
@@ -20,16 +20,17 @@ use protocol::{
 use serde::Deserialize;
 
 use super::{
-    actions::{ONE_DAY, command_name},
-    run_chart::{Measure, RunChart},
+    actions::{ONE_DAY, name_in_commands},
+    run_chart::{ChartMeasure, RunChart},
 };
 use crate::{
     error::PageError,
     fleet::{
-        Fleet, Shared, read,
-        widgets::{Badge, Moment, label, shown},
+        FleetState, SharedFleet,
+        widgets::{RelativeTime, StatusBadge, safe_text, to_label},
+        with_page_timeout,
     },
-    page::Page,
+    page::PageContext,
 };
 
 /// The newest runs that the table shows. The others are folded, except for a few failures.
@@ -42,7 +43,7 @@ const CHARTED_JOBS_MAX: usize = 4;
 /// The section of a machine's page.
 #[derive(Template)]
 #[template(path = "fleet/runs.html")]
-pub(crate) struct Runs {
+pub(crate) struct RunsSection {
     /// The address to which the button posts, unless the visitor may give no order.
     errors_href: Option<String>,
     shows_jobs: bool,
@@ -54,12 +55,12 @@ pub(crate) struct Runs {
 }
 
 struct RunRow {
-    started: Moment,
+    started: RelativeTime,
     job: String,
     duration: String,
     size: String,
     added: String,
-    badge: Badge,
+    badge: StatusBadge,
     explanation: Option<String>,
     /// The run's number, if its machine has messages about it.
     messages: Option<u64>,
@@ -76,23 +77,23 @@ impl RunRow {
             Some(RunOutcome::Failed(_)) => "critical",
         };
         Self {
-            started: Moment::new(record.run.at, now),
+            started: RelativeTime::new(record.run.at, now),
             job: names.label_of(record.key.job),
             duration: or_dash(record.duration_ms.map(human::span)),
             size: or_dash(record.bytes.map(human::bytes)),
             added: or_dash(record.bytes_stored.map(human::bytes)),
-            badge: Badge::new(tone, outcome_name(listed)),
-            explanation: explanation(listed).map(|text| label(&text)),
-            messages: if has_messages(listed) { listed.number } else { None },
+            badge: StatusBadge::new(tone, outcome_name(listed)),
+            explanation: explain_outcome(listed).map(|text| to_label(&text)),
+            messages: if has_error_messages(listed) { listed.number } else { None },
         }
     }
 }
 
-impl Runs {
+impl RunsSection {
     /// Returns `None` if there are no runs, or they cannot be listed: the page is useful without them.
-    pub(crate) async fn fetch(fleet: &Fleet, page: &Page, client: &ClientStatus) -> Option<Self> {
+    pub(crate) async fn fetch(fleet: &FleetState, page: &PageContext, client: &ClientStatus) -> Option<Self> {
         let id = client.enrollment.client;
-        let (runs, has_failures) = read(fleet.session.operator.runs(id)).await.ok()?;
+        let (runs, has_failures) = with_page_timeout(fleet.session.operator.runs(id)).await.ok()?;
         let names = JobNames::of_client(client);
 
         let mut jobs = Vec::new();
@@ -117,7 +118,7 @@ impl Runs {
         let mut charts = Vec::new();
         for job in &jobs {
             let of_job: Vec<&ListedRun> = runs.iter().rev().filter(|listed| listed.record.key.job == *job).collect();
-            let measures = [Measure::Size, Measure::Duration].into_iter();
+            let measures = [ChartMeasure::Size, ChartMeasure::Duration].into_iter();
             let pair: Vec<RunChart> = measures.filter_map(|measure| RunChart::new(measure, &of_job)).collect();
             if !pair.is_empty() && charts.len() < CHARTED_JOBS_MAX {
                 charts.push((names.label_of(*job), pair));
@@ -134,32 +135,33 @@ impl Runs {
             charts,
             recent,
             earlier,
-            note: (!has_failures).then_some(ONLY_SNAPSHOTS),
+            note: (!has_failures).then_some(NO_FAILURE_HISTORY_NOTE),
         })
     }
 }
 
 #[derive(Deserialize)]
-pub(crate) struct ErrorsForm {
+pub(crate) struct RunErrorsForm {
     run: u64,
 }
 
 /// Orders the machine to send the error messages of a run. The page shows them with the order's result.
 pub(crate) async fn ask_for_errors(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Form(form): Form<ErrorsForm>,
+    Form(form): Form<RunErrorsForm>,
 ) -> Result<Response, PageError> {
     let operator = &fleet.session.operator;
-    let all_clients = read(operator.clients()).await?;
-    let client = clients::among(&all_clients, &name_or_id)?;
+    let all_clients = with_page_timeout(operator.clients()).await?;
+    let client = clients::find_among(&all_clients, &name_or_id)?;
     let id = client.enrollment.client;
-    let run = read(find_run(&fleet.session, client, form.run)).await?;
+    let run = with_page_timeout(find_run(&fleet.session, client, form.run)).await?;
     operator.order_diagnosis(id, &run, ONE_DAY).await?;
 
-    let command = page.operator_command("order diagnose").arg(format!("client:{}", command_name(&all_clients, client)));
-    let name = shown(&client.enrollment.name);
+    let command =
+        page.operator_command("order diagnose").arg(format!("client:{}", name_in_commands(&all_clients, client)));
+    let name = safe_text(&client.enrollment.name);
     let text = format!("Asked {name} for the errors of that backup. They appear under Recent orders when it answers.");
-    Ok(page.done(&format!("/fleet/{id}"), text, command.option("--run", form.run.to_string())))
+    Ok(page.redirect_with_result(&format!("/fleet/{id}"), text, command.option("--run", form.run.to_string())))
 }

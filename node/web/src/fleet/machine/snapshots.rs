@@ -10,7 +10,7 @@ use axum::{
 use control::snapshots::{JobNames, has_named_job};
 use node_admin::client::{
     dispositions,
-    forget::{Choice, Request},
+    forget::{ForgetPlan, ForgetRequest},
 };
 use node_host::human;
 use protocol::{
@@ -19,29 +19,30 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use super::chosen::Chosen;
+use super::chosen::ChosenMachine;
 use crate::{
     command::CommandLine,
     error::PageError,
     fleet::{
-        Fleet, Shared, read,
-        widgets::{Pager, with_query},
+        FleetState, SharedFleet,
+        widgets::{TablePager, with_query},
+        with_page_timeout,
     },
-    page::{Notice, Page, Prose, render},
+    page::{ActionNotice, MessageHtml, PageContext, render},
 };
 
 #[derive(Template)]
 #[template(path = "fleet/snapshots.html")]
 struct SnapshotsPage {
-    page: Page,
-    machine: Chosen,
+    page: PageContext,
+    machine: ChosenMachine,
     /// Whether the table has the forgotten snapshots instead of the kept ones.
     shows_forgotten: bool,
     kept_count: usize,
     forgotten_count: usize,
     shows_jobs: bool,
-    rows: Vec<Row>,
-    pager: Pager,
+    rows: Vec<SnapshotTableRow>,
+    pager: TablePager,
     may_change: bool,
     commands: Vec<(&'static str, CommandLine)>,
 }
@@ -49,21 +50,21 @@ struct SnapshotsPage {
 #[derive(Template)]
 #[template(path = "fleet/forget.html")]
 struct ForgetPage {
-    page: Page,
-    machine: Chosen,
+    page: PageContext,
+    machine: ChosenMachine,
     /// The ids that were ticked. `rows` also has their partial snapshots.
     ticked: Vec<String>,
     shows_jobs: bool,
-    rows: Vec<Row>,
+    rows: Vec<SnapshotTableRow>,
     counted: String,
-    warnings: Vec<Prose>,
+    warnings: Vec<MessageHtml>,
     /// Identifies the snapshots and the warnings that the page shows.
     digest: String,
     command: CommandLine,
     error: Option<PageError>,
 }
 
-struct Row {
+struct SnapshotTableRow {
     id: String,
     full_id: String,
     job: String,
@@ -78,12 +79,12 @@ struct Row {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Listing {
+pub(crate) struct SnapshotsQuery {
     forgotten: bool,
     page: String,
 }
 
-impl Row {
+impl SnapshotTableRow {
     fn new(record: &SnapshotRecord, disposition: Option<Disposition>, names: &JobNames) -> Self {
         let forgotten = disposition.as_ref().and_then(Disposition::forgotten);
         Self {
@@ -100,19 +101,19 @@ impl Row {
     }
 }
 
-fn command(page: &Page, machine: &Chosen, verb: &str, ids: &[impl AsRef<str>]) -> CommandLine {
-    let start = page.operator_command(&format!("snapshot {verb}")).option("--client", &machine.word);
+fn snapshot_command(page: &PageContext, machine: &ChosenMachine, verb: &str, ids: &[impl AsRef<str>]) -> CommandLine {
+    let start = page.operator_command(&format!("snapshot {verb}")).option("--client", &machine.command_arg);
     ids.iter().fold(start, |line, id| line.arg(id.as_ref()))
 }
 
 pub(crate) async fn show(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Query(query): Query<Listing>,
+    Query(query): Query<SnapshotsQuery>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &name_or_id).await?;
-    let review = read(fleet.session.operator.review_snapshots(machine.id, None)).await?;
+    let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
+    let review = with_page_timeout(fleet.session.operator.review_snapshots(machine.id, None)).await?;
     let mut snapshots = review.snapshots.items;
     snapshots.retain(|snapshot| !snapshot.disposition.is_some_and(|disposition| disposition.is_purged()));
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.record.taken_at()));
@@ -122,11 +123,11 @@ pub(crate) async fn show(
     let listed = if query.forgotten { &forgotten } else { &kept };
     let path = format!("{}{}", page.base, machine.path("/snapshots"));
     let href = with_query(&path, &[("forgotten", if query.forgotten { "true" } else { "" })]);
-    let pager = Pager::new(listed.len(), &query.page, &href);
+    let pager = TablePager::new(listed.len(), &query.page, &href);
     let names = JobNames::of_client(&machine.client);
     let rows = listed[pager.range.clone()]
         .iter()
-        .map(|snapshot| Row::new(&snapshot.record, snapshot.disposition, &names))
+        .map(|snapshot| SnapshotTableRow::new(&snapshot.record, snapshot.disposition, &names))
         .collect();
     let buttons = [("Pin", "pin"), ("Unpin", "unpin"), ("Forget", "forget"), ("Undelete", "undelete")];
     render(&SnapshotsPage {
@@ -137,21 +138,21 @@ pub(crate) async fn show(
         rows,
         pager,
         may_change: page.is_admin() || is_owner(&page) || page.can_unlock(),
-        commands: buttons.map(|(label, verb)| (label, command(&page, &machine, verb, &["SNAPSHOT"]))).to_vec(),
+        commands: buttons.map(|(label, verb)| (label, snapshot_command(&page, &machine, verb, &["SNAPSHOT"]))).to_vec(),
         machine,
         page,
     })
 }
 
 /// An owner sees only the own machine, and may change its snapshots like an admin.
-fn is_owner(page: &Page) -> bool {
+fn is_owner(page: &PageContext) -> bool {
     !page.sees_cluster()
 }
 
 /// Handles the buttons `pin`, `unpin`, `undelete` and `forget`. The form has one input `snapshot` for each tick.
 pub(crate) async fn submit(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
     Form(form): Form<Vec<(String, String)>>,
 ) -> Result<Response, PageError> {
@@ -166,9 +167,9 @@ pub(crate) async fn submit(
         "forget" => DispositionAction::Forget,
         _ => return Err(PageError::invalid("the form is incomplete")),
     };
-    let machine = Chosen::find(&fleet, &name_or_id).await?;
+    let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
     if !is_owner(&page) {
-        let example = command(&page, &machine, &verb, &["SNAPSHOT"]);
+        let example = snapshot_command(&page, &machine, &verb, &["SNAPSHOT"]);
         fleet.require_admin_for(&format!("{verb} snapshots"), &example).await?;
     }
     let ticked = values("snapshot");
@@ -176,7 +177,7 @@ pub(crate) async fn submit(
         return Err(PageError::invalid("no snapshot is ticked").hint("Go back, and tick at least one."));
     }
     if action == DispositionAction::Forget {
-        return Box::pin(forget(&fleet, page, machine, ticked, &values("previewed").concat())).await;
+        return Box::pin(preview_or_forget(&fleet, page, machine, ticked, &values("previewed").concat())).await;
     }
 
     let client = &machine.client.enrollment;
@@ -189,20 +190,24 @@ pub(crate) async fn submit(
         _ => dispositions::result_text(client, &ids, action),
     };
     let short_ids: Vec<String> = ids.iter().map(|id| id.short()).collect();
-    Ok(page.done(&machine.path("/snapshots"), text, command(&page, &machine, &verb, &short_ids)))
+    Ok(page.redirect_with_result(
+        &machine.path("/snapshots"),
+        text,
+        snapshot_command(&page, &machine, &verb, &short_ids),
+    ))
 }
 
 /// Forgets the ticked snapshots if `previewed_digest` is that of the current preview, which proves that the user has
 /// seen it. Otherwise it shows that preview.
-async fn forget(
-    fleet: &Fleet,
-    page: Page,
-    machine: Chosen,
+async fn preview_or_forget(
+    fleet: &FleetState,
+    page: PageContext,
+    machine: ChosenMachine,
     ticked: Vec<String>,
     previewed_digest: &str,
 ) -> Result<Response, PageError> {
-    let request = Request { snapshots: &ticked, ..Request::default() };
-    let plan = read(Choice::fetch(&fleet.session, machine.client.clone(), &request)).await?;
+    let request = ForgetRequest { id_prefixes: &ticked, ..ForgetRequest::default() };
+    let plan = with_page_timeout(ForgetPlan::fetch(&fleet.session, machine.client.clone(), &request)).await?;
     if plan.chosen.is_empty() {
         return Err(PageError::invalid("these snapshots are forgotten already"));
     }
@@ -210,20 +215,23 @@ async fn forget(
     let ids: Vec<String> = plan.chosen.iter().map(|snapshot| snapshot.id.short()).collect();
     let digest = blake3::hash(format!("{ids:?}{warnings:?}").as_bytes()).to_hex().to_string();
     let counted = human::counted(ids.len() as u64, "snapshot");
-    let command = command(&page, &machine, "forget", &ids).flag("--yes");
-    let warnings: Vec<Prose> = warnings.iter().map(|warning| Prose::new(warning)).collect();
+    let command = snapshot_command(&page, &machine, "forget", &ids).flag("--yes");
+    let warnings: Vec<MessageHtml> = warnings.iter().map(|warning| MessageHtml::new(warning)).collect();
 
     if previewed_digest == digest {
         plan.apply(&fleet.session, &request).await?;
         let text = format!("Forgot {counted}. Undelete works for seven days.");
         let path = machine.path("/snapshots?forgotten=true");
-        return Ok(page.redirect(&path, Notice { notes: warnings, ..Notice::new(text, command) }));
+        return Ok(
+            page.redirect_with_notice(&path, ActionNotice { notes: warnings, ..ActionNotice::new(text, command) })
+        );
     }
     let error = (!previewed_digest.is_empty())
         .then(|| PageError::invalid("nothing was forgotten, because the snapshots have changed since the preview"));
     let status = if error.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
     let shows_jobs = has_named_job(&plan.chosen);
-    let rows = plan.chosen.iter().rev().map(|snapshot| Row::new(snapshot, None, &plan.names)).collect();
+    let rows =
+        plan.chosen.iter().rev().map(|snapshot| SnapshotTableRow::new(snapshot, None, &plan.job_names)).collect();
     let preview = ForgetPage { page, machine, ticked, shows_jobs, rows, counted, warnings, digest, command, error };
     Ok((status, render(&preview)?).into_response())
 }

@@ -2,7 +2,7 @@
 
 use control::{
     cluster_health::ClusterIssues,
-    health::verdict::{Coverage, Grade, MachineVerdict, leading_job},
+    health::verdict::{FleetCoverage, HealthGrade, MachineVerdict, leading_job},
 };
 use node_admin::client::summary;
 use node_host::human;
@@ -13,47 +13,48 @@ use protocol::{
 };
 
 use crate::fleet::{
-    charts::Strip,
-    widgets::{Badge, Moment, label, shown},
+    charts::ActivityStrip,
+    widgets::{RelativeTime, StatusBadge, safe_text, to_label},
 };
 
 /// A client with its decoded health.
-pub(crate) struct Machine<'a> {
+pub(crate) struct JudgedMachine<'a> {
     pub(crate) client: &'a ClientStatus,
     pub(crate) health: Health,
     pub(crate) verdict: MachineVerdict,
 }
 
 /// The facts about a machine that the fleet's table and the machine's page both show.
-pub(crate) struct Facts {
+pub(crate) struct MachineSummaryView {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
-    pub(crate) badge: Badge,
+    pub(crate) badge: StatusBadge,
     pub(crate) is_silenced: bool,
-    pub(crate) last_good: Moment,
-    pub(crate) next_run: Moment,
+    pub(crate) last_good: RelativeTime,
+    pub(crate) next_run: RelativeTime,
     /// The backup that is running or waiting.
-    pub(crate) current: Option<CurrentBackup>,
+    pub(crate) current: Option<CurrentActivity>,
     /// The age of the newest snapshot in a copy, if the cluster has one.
-    pub(crate) newest_copied: Option<Moment>,
+    pub(crate) newest_copied: Option<RelativeTime>,
     /// The age of the last passed check.
-    pub(crate) last_check: Moment,
+    pub(crate) last_check: RelativeTime,
     /// The share of the data that it read.
     pub(crate) check_share: Option<String>,
     pub(crate) size: String,
-    pub(crate) strip: Option<Strip>,
+    pub(crate) strip: Option<ActivityStrip>,
 }
 
-pub(crate) struct CurrentBackup {
+pub(crate) struct CurrentActivity {
     pub(crate) text: String,
     pub(crate) is_running: bool,
     pub(crate) percent: Option<u64>,
 }
 
-impl<'a> Machine<'a> {
+impl<'a> JudgedMachine<'a> {
     pub(crate) fn new(client: &'a ClientStatus) -> Self {
-        let health = client.health().unwrap_or_else(|| Health { tags: summary::tags(client), ..Health::default() });
+        let health =
+            client.health().unwrap_or_else(|| Health { tags: summary::effective_tags(client), ..Health::default() });
         Self { client, health, verdict: MachineVerdict::of_client(client) }
     }
 
@@ -61,27 +62,31 @@ impl<'a> Machine<'a> {
         self.health.report.as_ref().and_then(|(_, report)| report.paused).is_some_and(|until| until > now)
     }
 
-    fn badge(&self) -> Badge {
+    fn badge(&self) -> StatusBadge {
         let verdict = &self.verdict;
         let word = match verdict.grade {
-            Grade::New => "no backup yet",
-            Grade::Good if verdict.is_manual => "not scheduled",
-            Grade::Good => "protected",
-            Grade::Late | Grade::Critical | Grade::Warning | Grade::Unknown | Grade::Revoked => verdict.word(),
+            HealthGrade::New => "no backup yet",
+            HealthGrade::Good if verdict.is_manual => "not scheduled",
+            HealthGrade::Good => "protected",
+            HealthGrade::Late
+            | HealthGrade::Critical
+            | HealthGrade::Warning
+            | HealthGrade::Unknown
+            | HealthGrade::Revoked => verdict.name(),
         };
-        Badge::new(verdict.tone().name(), &word.replace("no_kit", "no recovery kit"))
+        StatusBadge::new(verdict.tone().name(), &word.replace("no_kit", "no recovery kit"))
     }
 
-    fn next_backup(&self, now: UnixMillis) -> Moment {
+    fn next_backup(&self, now: UnixMillis) -> RelativeTime {
         if self.is_paused(now) && self.client.lease.is_none() {
-            Moment::or(None, now, "paused")
+            RelativeTime::or_placeholder(None, now, "paused")
         } else {
-            Moment::or(None, now, &activity::next_backup(self.client, now))
+            RelativeTime::or_placeholder(None, now, &activity::next_backup(self.client, now))
         }
     }
 
     /// The machine's present activity, such as a backup that runs or waits, or a restore. Returns `None` if it is idle.
-    fn current_backup(&self, now: UnixMillis) -> Option<CurrentBackup> {
+    fn current_activity(&self, now: UnixMillis) -> Option<CurrentActivity> {
         let text = activity::of_client(self.client, now)?;
         let running = self.health.running();
         let restoring = self.health.restoring();
@@ -89,34 +94,46 @@ impl<'a> Machine<'a> {
             Some(backup) => backup.waits.is_none(),
             None => self.client.lease.is_some() || restoring.is_some(),
         };
-        Some(CurrentBackup { text: label(&text), is_running, percent: activity::percent(running, restoring) })
+        Some(CurrentActivity { text: to_label(&text), is_running, percent: activity::percent(running, restoring) })
     }
 
-    pub(crate) fn facts(&self, now: UnixMillis) -> Facts {
+    pub(crate) fn facts(&self, now: UnixMillis) -> MachineSummaryView {
         let verdict = &self.verdict;
         let activity = self.client.activity();
         let last_check = self.client.last_passed_check();
-        Facts {
+        MachineSummaryView {
             id: self.client.enrollment.client.to_string(),
-            name: shown(&self.client.enrollment.name),
-            tags: self.health.tags.iter().map(|tag| shown(tag)).collect(),
+            name: safe_text(&self.client.enrollment.name),
+            tags: self.health.tags.iter().map(|tag| safe_text(tag)).collect(),
             badge: self.badge(),
             is_silenced: verdict.is_silenced,
-            last_good: Moment::or(verdict.last_good.time(), now, verdict.last_good.placeholder("never")),
+            last_good: RelativeTime::or_placeholder(
+                verdict.last_good.time(),
+                now,
+                verdict.last_good.placeholder("never"),
+            ),
             next_run: self.next_backup(now),
-            current: self.current_backup(now),
-            newest_copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
-            last_check: Moment::or(last_check.as_ref().map(|passed| passed.at), now, check::placeholder(self.client)),
+            current: self.current_activity(now),
+            newest_copied: self.health.newest_copied().map(|at| RelativeTime::or_placeholder(at, now, "not yet")),
+            last_check: RelativeTime::or_placeholder(
+                last_check.as_ref().map(|passed| passed.at),
+                now,
+                check::placeholder(self.client),
+            ),
             check_share: last_check.as_ref().and_then(check::share_text),
             size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
-            strip: activity
-                .map(|activity| Strip::new(activity, leading_job(&self.health).map(|job| job.name.to_string()))),
+            strip: activity.map(|activity| {
+                ActivityStrip::new(activity, leading_job(&self.health).map(|job| job.name.to_string()))
+            }),
         }
     }
 }
 
 /// The sentence at the top of the fleet page, and its tone. `cluster_issues` is `None` during their check.
-pub(crate) fn headline(coverage: Option<Coverage>, cluster_issues: Option<&ClusterIssues>) -> (String, &'static str) {
+pub(crate) fn fleet_headline(
+    coverage: Option<FleetCoverage>,
+    cluster_issues: Option<&ClusterIssues>,
+) -> (String, &'static str) {
     let tone = cluster_issues.unwrap_or(&ClusterIssues::default()).tone(coverage).name();
     // The machines alone would give good news that the cluster's state may contradict.
     let is_good_news = coverage.is_some_and(|coverage| coverage.total > 0 && coverage.protected == coverage.total);
@@ -125,14 +142,14 @@ pub(crate) fn headline(coverage: Option<Coverage>, cluster_issues: Option<&Clust
         Some(cluster_issues) if is_good_news && cluster_issues.problems().next().is_some() => {
             ("The cluster has a serious problem".into(), tone)
         }
-        _ => (summarize(coverage), tone),
+        _ => (coverage_sentence(coverage), tone),
     }
 }
 
 /// Says how many machines are protected, followed by a clause for each group that is late, has a problem or is not
 /// scheduled. `coverage` is `None` if the orchestrators are too old to report health.
-fn summarize(coverage: Option<Coverage>) -> String {
-    let Some(Coverage { protected, total, with_issues, critical, late, manual, .. }) = coverage else {
+fn coverage_sentence(coverage: Option<FleetCoverage>) -> String {
+    let Some(FleetCoverage { protected, total, with_issues, critical, late, manual, .. }) = coverage else {
         return "Upgrade the orchestrators to see the health of the machines".into();
     };
     if total == 0 {

@@ -11,27 +11,27 @@ use axum::{
     extract::{Query, State},
     response::{IntoResponse as _, Response},
 };
-use control::health::verdict::{Coverage, Grade, LastGood, MachineVerdict};
+use control::health::verdict::{FleetCoverage, HealthGrade, LastGoodBackup, MachineVerdict};
 use node_host::human;
 use protocol::{replicated::IssueKind, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
 
-use self::missing::Missing;
+use self::missing::SafeguardRow;
 use super::{
-    Shared,
+    SharedFleet,
     cluster::health::{self, ClusterHealth},
     machine::{
         refresh_secs,
-        standing::{Facts, Machine, headline},
+        standing::{JudgedMachine, MachineSummaryView, fleet_headline},
     },
-    read,
     storage::space::StorageCards,
-    widgets::{Issue, Pager, shown, with_query},
+    widgets::{IssueView, TablePager, safe_text, with_query},
+    with_page_timeout,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, Site, render},
+    page::{PageContext, SiteConfig, render},
 };
 
 /// The most tags in the menu. The search finds the others.
@@ -41,7 +41,7 @@ const SHORT_LIST_MAX: usize = 8;
 
 /// A choice of machines that the page offers.
 #[derive(Clone, Copy)]
-struct Category {
+struct MachineCategory {
     /// The value of the parameter `show`.
     show: &'static str,
     label: &'static str,
@@ -49,22 +49,22 @@ struct Category {
 }
 
 /// The first category is the default.
-const CATEGORIES: [Category; 6] = [
-    Category { show: "", label: "All", contains: |verdict| verdict.grade != Grade::Revoked },
-    Category { show: "attention", label: "Needs attention", contains: |verdict| verdict.needs_attention() },
-    Category { show: "late", label: "Late", contains: |verdict| verdict.grade == Grade::Late },
-    Category { show: "protected", label: "Protected", contains: |verdict| verdict.is_protected },
-    Category {
+const CATEGORIES: [MachineCategory; 6] = [
+    MachineCategory { show: "", label: "All", contains: |verdict| verdict.grade != HealthGrade::Revoked },
+    MachineCategory { show: "attention", label: "Needs attention", contains: |verdict| verdict.needs_attention() },
+    MachineCategory { show: "late", label: "Late", contains: |verdict| verdict.grade == HealthGrade::Late },
+    MachineCategory { show: "protected", label: "Protected", contains: |verdict| verdict.is_protected },
+    MachineCategory {
         show: "new",
         label: "No backup yet",
-        contains: |verdict| verdict.grade != Grade::Revoked && verdict.last_good == LastGood::Never,
+        contains: |verdict| verdict.grade != HealthGrade::Revoked && verdict.last_good == LastGoodBackup::Never,
     },
-    Category { show: "revoked", label: "Revoked", contains: |verdict| verdict.grade == Grade::Revoked },
+    MachineCategory { show: "revoked", label: "Revoked", contains: |verdict| verdict.grade == HealthGrade::Revoked },
 ];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Selection {
+pub(super) struct OverviewQuery {
     q: String,
     tag: String,
     show: String,
@@ -74,36 +74,36 @@ pub(super) struct Selection {
 
 #[derive(Template)]
 #[template(path = "fleet/overview.html")]
-struct Overview {
-    page: Page,
-    selection: Selection,
+struct OverviewPage {
+    page: PageContext,
+    selection: OverviewQuery,
     headline: String,
     tone: &'static str,
     totals: String,
-    missing: Vec<Missing>,
+    missing: Vec<SafeguardRow>,
     refresh_secs: usize,
-    issues: Vec<Issue>,
-    notes: Vec<Issue>,
+    issues: Vec<IssueView>,
+    notes: Vec<IssueView>,
     storages: Vec<StorageCards>,
     has_copies: bool,
     is_empty: bool,
     /// Whether the table has all machines, and they are few.
     is_short: bool,
-    filters: Vec<Filter>,
-    tags: Vec<Tag>,
-    rows: Vec<Facts>,
-    pager: Pager,
+    filters: Vec<FilterLink>,
+    tags: Vec<TagMenuEntry>,
+    rows: Vec<MachineSummaryView>,
+    pager: TablePager,
     command: CommandLine,
 }
 
-struct Filter {
+struct FilterLink {
     href: String,
     label: &'static str,
     count: String,
     is_current: bool,
 }
 
-struct Tag {
+struct TagMenuEntry {
     value: String,
     label: String,
     is_current: bool,
@@ -112,42 +112,43 @@ struct Tag {
 /// Shown in place of the table if the cluster does not answer.
 #[derive(Template)]
 #[template(path = "fleet/outage.html")]
-struct Outage {
-    page: Page,
+struct OutagePage {
+    page: PageContext,
     error: PageError,
 }
 
-impl Selection {
+impl OverviewQuery {
     fn href(&self, base: &str, show: &str, sort: &str) -> String {
         with_query(&format!("{base}/fleet"), &[("q", &self.q), ("tag", &self.tag), ("show", show), ("sort", sort)])
     }
 
-    fn category(&self) -> Category {
+    fn category(&self) -> MachineCategory {
         CATEGORIES.into_iter().find(|category| category.show == self.show).unwrap_or(CATEGORIES[0])
     }
 
     /// The links to the categories that have machines, and to the default and the current one.
-    fn filters(&self, base: &str, machines: &[Machine<'_>]) -> Vec<Filter> {
+    fn filters(&self, base: &str, machines: &[JudgedMachine<'_>]) -> Vec<FilterLink> {
         let mut filters = Vec::new();
-        for Category { show, label, contains } in CATEGORIES {
+        for MachineCategory { show, label, contains } in CATEGORIES {
             let count = machines.iter().filter(|machine| contains(&machine.verdict)).count() as u64;
             let is_current = show == self.category().show;
             if count > 0 || is_current || show.is_empty() {
                 let href = self.href(base, show, &self.sort);
-                filters.push(Filter { href, label, count: human::count(count), is_current });
+                filters.push(FilterLink { href, label, count: human::count(count), is_current });
             }
         }
         filters
     }
 
-    fn tag_menu(&self, machines: &[Machine<'_>]) -> Vec<Tag> {
+    fn tag_menu(&self, machines: &[JudgedMachine<'_>]) -> Vec<TagMenuEntry> {
         let tags: BTreeSet<&String> = machines.iter().flat_map(|machine| &machine.health.tags).collect();
-        let entry = |tag: &String| Tag { value: tag.clone(), label: shown(tag), is_current: *tag == self.tag };
+        let entry =
+            |tag: &String| TagMenuEntry { value: tag.clone(), label: safe_text(tag), is_current: *tag == self.tag };
         tags.into_iter().take(TAGS_MAX).map(entry).collect()
     }
 
     /// Keeps the machines that have the tag, and each word of the search in their name, their tags or their id.
-    fn search(&self, machines: &mut Vec<Machine<'_>>) {
+    fn retain_matching(&self, machines: &mut Vec<JudgedMachine<'_>>) {
         let query = self.q.to_lowercase();
         machines.retain(|machine| {
             let enrollment = &machine.client.enrollment;
@@ -161,7 +162,7 @@ impl Selection {
     }
 
     /// Sorts by the chosen column, or by health grade if there is none. Ties stay in the order of their names.
-    fn sort(&self, machines: &mut [Machine<'_>]) {
+    fn sort(&self, machines: &mut [JudgedMachine<'_>]) {
         machines.sort_by_cached_key(|machine| machine.client.enrollment.name.to_lowercase());
         match self.sort.as_str() {
             "name" => {}
@@ -175,53 +176,54 @@ impl Selection {
 }
 
 /// The number of all snapshots, and the age of the newest.
-fn totals(clients: &[ClientStatus], now: UnixMillis) -> String {
+fn snapshot_totals(clients: &[ClientStatus], now: UnixMillis) -> String {
     let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
     let mut totals = human::counted(snapshots, "snapshot");
     if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
-        totals += &format!(", the newest from {} ago", human::roughly(now.since(newest)));
+        totals += &format!(", the newest from {} ago", human::rough_duration(now.millis_since(newest)));
     }
     totals
 }
 
-fn notes(cluster: &ClusterHealth) -> Vec<Issue> {
+fn cluster_notes(cluster: &ClusterHealth) -> Vec<IssueView> {
     // "Still missing" already says that a storage has no copy.
     let notes = cluster.cluster_issues.notes();
-    notes.filter(|note| note.kind != IssueKind::NoCopy || cluster.storages.is_empty()).map(Issue::of).collect()
+    notes.filter(|note| note.kind != IssueKind::NoCopy || cluster.storages.is_empty()).map(IssueView::of).collect()
 }
 
-impl Overview {
+impl OverviewPage {
     fn new(
-        page: Page,
-        selection: Selection,
+        page: PageContext,
+        selection: OverviewQuery,
         clients: &[ClientStatus],
         cluster: Option<&ClusterHealth>,
         now: UnixMillis,
     ) -> Self {
-        let mut machines: Vec<Machine<'_>> = clients.iter().map(Machine::new).collect();
+        let mut machines: Vec<JudgedMachine<'_>> = clients.iter().map(JudgedMachine::new).collect();
         let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
-        let coverage = Coverage::count(machines.iter().map(|machine| machine.verdict.clone()));
-        let (headline, tone) = headline(coverage, cluster_issues);
+        let coverage = FleetCoverage::count(machines.iter().map(|machine| machine.verdict.clone()));
+        let (headline, tone) = fleet_headline(coverage, cluster_issues);
         let missing = missing::find(&page, clients, &machines, cluster);
         let tags = selection.tag_menu(&machines);
 
         // The filters count the machines that the search has found, in all categories.
-        selection.search(&mut machines);
+        selection.retain_matching(&mut machines);
         let filters = selection.filters(&page.base, &machines);
         let category = selection.category();
         machines.retain(|machine| (category.contains)(&machine.verdict));
         selection.sort(&mut machines);
 
         let href = selection.href(&page.base, category.show, &selection.sort);
-        let pager = Pager::new(machines.len(), &selection.page, &href);
-        let rows: Vec<Facts> = machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
+        let pager = TablePager::new(machines.len(), &selection.page, &href);
+        let rows: Vec<MachineSummaryView> =
+            machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
         let has_running_backup = rows.iter().filter_map(|row| row.current.as_ref()).any(|backup| backup.is_running);
         let storages = cluster.map(|cluster| cluster.storages.as_slice()).unwrap_or_default();
         Self {
             refresh_secs: refresh_secs(cluster.is_none() || has_running_backup, clients.len()),
-            issues: cluster_issues.map(health::issues).unwrap_or_default(),
-            notes: cluster.map(notes).unwrap_or_default(),
-            totals: totals(clients, now),
+            issues: cluster_issues.map(health::serious_issues).unwrap_or_default(),
+            notes: cluster.map(cluster_notes).unwrap_or_default(),
+            totals: snapshot_totals(clients, now),
             is_empty: clients.is_empty(),
             command: page.operator_command("token create"),
             storages: storages.iter().map(|storage| StorageCards::new(storage, now)).collect(),
@@ -249,25 +251,25 @@ impl Overview {
 }
 
 pub(super) async fn show(
-    State(fleet): Shared,
-    page: Page,
-    Query(selection): Query<Selection>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(selection): Query<OverviewQuery>,
 ) -> Result<Response, PageError> {
-    let (clients, cluster) = tokio::join!(read(fleet.session.operator.clients()), fleet.health());
-    match clients.map(|clients| fleet.sample.with_days(clients)) {
-        Ok(clients) => render(&Overview::new(page, selection, &clients, cluster.as_deref(), fleet.now())),
-        Err(error) if error.is_temporary() => Ok((error.status, render(&Outage { page, error })?).into_response()),
+    let (clients, cluster) = tokio::join!(with_page_timeout(fleet.session.operator.clients()), fleet.health());
+    match clients.map(|clients| fleet.sample_history.add_activity(clients)) {
+        Ok(clients) => render(&OverviewPage::new(page, selection, &clients, cluster.as_deref(), fleet.now())),
+        Err(error) if error.is_temporary() => Ok((error.status, render(&OutagePage { page, error })?).into_response()),
         Err(error) => Err(error),
     }
 }
 
 /// Renders the fleet page from the orchestrators' answer, for the benchmark.
 pub fn fleet_html(clients: &[ClientStatus], search: &str, now: UnixMillis) -> askama::Result<String> {
-    let site = Site { cluster: Some(String::new()), ..Site::default() };
-    let page = Page::new(Arc::new(site), Arc::default(), "/fleet");
-    Overview::new(
+    let site = SiteConfig { cluster: Some(String::new()), ..SiteConfig::default() };
+    let page = PageContext::new(Arc::new(site), Arc::default(), "/fleet");
+    OverviewPage::new(
         page,
-        Selection { q: search.into(), ..Selection::default() },
+        OverviewQuery { q: search.into(), ..OverviewQuery::default() },
         clients,
         Some(&ClusterHealth::default()),
         now,
@@ -327,8 +329,14 @@ mod tests {
         status
     }
 
-    fn overview(clients: &[ClientStatus], cluster: Option<&ClusterHealth>) -> Overview {
-        Overview::new(Page::new(Arc::default(), Arc::default(), "/fleet"), Selection::default(), clients, cluster, NOW)
+    fn overview(clients: &[ClientStatus], cluster: Option<&ClusterHealth>) -> OverviewPage {
+        OverviewPage::new(
+            PageContext::new(Arc::default(), Arc::default(), "/fleet"),
+            OverviewQuery::default(),
+            clients,
+            cluster,
+            NOW,
+        )
     }
 
     #[test]
@@ -351,7 +359,7 @@ mod tests {
             let failing = [client("a", Some(NOW), Some((kind.name(), Severity::Critical)))];
             let page = overview(&failing, Some(&ClusterHealth::default()));
             let word = if kind == IssueKind::NoKit { "no recovery kit" } else { kind.name() };
-            let badge = format!("badge critical\">{}<", crate::fleet::widgets::label(word));
+            let badge = format!("badge critical\">{}<", crate::fleet::widgets::to_label(word));
             assert!(page.tone == "critical" && page.render().unwrap().contains(&badge), "{kind}");
         }
     }

@@ -1,11 +1,11 @@
 //! Chooses the form control for each policy field.
 
-use control::policy::Field;
+use control::policy::PolicyField;
 
-use crate::fleet::widgets::label;
+use crate::fleet::widgets::to_label;
 
 /// One radio button of a field that has only a few values.
-pub(super) struct Choice {
+pub(super) struct RadioChoice {
     pub(super) value: String,
     pub(super) label: String,
     pub(super) is_chosen: bool,
@@ -13,7 +13,7 @@ pub(super) struct Choice {
 
 /// All values that a field can have, or none if it takes free text. A field is a switch if its default is `true` or
 /// `false`.
-fn values(field: &Field) -> &'static [&'static str] {
+fn allowed_values(field: &PolicyField) -> &'static [&'static str] {
     match (field.name, field.default) {
         (_, ["true" | "false"]) => &["true", "false"],
         ("file_errors", _) => &["ignore", "warn", "fail"],
@@ -23,8 +23,8 @@ fn values(field: &Field) -> &'static [&'static str] {
 }
 
 /// The buttons of a field, or none if it takes free text.
-pub(super) fn choices(field: &Field, current: &str) -> Vec<Choice> {
-    let mut offered: Vec<&str> = values(field).to_vec();
+pub(super) fn radio_choices(field: &PolicyField, current: &str) -> Vec<RadioChoice> {
+    let mut offered: Vec<&str> = allowed_values(field).to_vec();
     if offered.is_empty() {
         return Vec::new();
     }
@@ -40,13 +40,13 @@ pub(super) fn choices(field: &Field, current: &str) -> Vec<Choice> {
             "false" => "off",
             other => other,
         };
-        Choice { value: value.into(), label: label(word), is_chosen: value == current }
+        RadioChoice { value: value.into(), label: to_label(word), is_chosen: value == current }
     };
     offered.into_iter().map(choice).collect()
 }
 
 /// Common values of a field that takes free text.
-pub(super) fn suggestions(field: &Field) -> &'static [&'static str] {
+pub(super) fn suggestions(field: &PolicyField) -> &'static [&'static str] {
     match field.name {
         "schedule" => &["daily", "02:00", "every 4h", "mon..fri 12:30", "manual"],
         "verify" => &["every 7d", "every 30d", "manual"],
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn every_offered_value_is_valid() {
         for field in control::policy::FIELDS {
-            for value in values(field).iter().chain(suggestions(field)) {
+            for value in allowed_values(field).iter().chain(suggestions(field)) {
                 assert_eq!(field.check(&field.normalize(value)), Ok(()), "{}={value}", field.name);
             }
         }
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn an_unknown_stored_value_stays_chosen() {
-        let offered = choices(Field::named("on_metered").unwrap(), "ask");
+        let offered = radio_choices(PolicyField::named("on_metered").unwrap(), "ask");
         let offered: Vec<_> = offered.iter().map(|it| (it.label.as_str(), it.is_chosen)).collect();
         assert_eq!(offered, [("Inherit", false), ("On", false), ("Off", false), ("Ask", true)]);
     }

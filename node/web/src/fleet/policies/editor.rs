@@ -9,15 +9,17 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use control::policy::{self, FIELDS, Field, JobKey, Layers, Origin, Policies, Resolved, Scope};
+use control::policy::{
+    self, FIELDS, FieldScope, JobKey, Policies, PolicyField, PolicyLayers, ResolvedSettings, SettingOrigin,
+};
 use node_admin::policy::{
-    amendment::Amendment,
-    explain::{ClientPolicies, absolute},
+    amendment::PendingAmendment,
+    explain::{ClientPolicies, normalize_client_path},
 };
 use node_host::human;
 use node_session::{
     error::CliError,
-    lookup::{domain::domains, selectors::Names},
+    lookup::{domain::domains, selectors::SelectorNames},
 };
 use protocol::{
     failure::{Code, Failure},
@@ -26,22 +28,23 @@ use protocol::{
 };
 
 use super::{
-    controls::{Choice, choices, suggestions},
-    form::{Edit, Inputs, Submitted, merge, message, setting},
-    preview::{Preview, saved},
+    controls::{RadioChoice, radio_choices, suggestions},
+    form::{Inputs, PolicyFormEdit, SubmittedForm, change_message, merge_with_stored, own_setting},
+    preview::{PolicyPreviewPage, redirect_after_save},
 };
 use crate::{
     command::CommandLine,
     error::PageError,
     fleet::{
-        Fleet, Shared, read,
-        widgets::{label, shown, with_query},
+        FleetState, SharedFleet,
+        widgets::{safe_text, to_label, with_query},
+        with_page_timeout,
     },
-    page::{Page, Prose, render},
+    page::{MessageHtml, PageContext, render},
 };
 
-/// The anchor and the title of each group of fields, and the field in `FIELDS` with which it starts.
-const GROUPS: [(&str, &str, &str); 10] = [
+/// The anchor and the title of each group of fields, and the field in `RETENTION_FIELDS` with which it starts.
+const FIELD_GROUPS: [(&str, &str, &str); 10] = [
     ("files", "Files", "sources"),
     ("schedule", "Schedule", "schedule"),
     ("runs", "Resources", "bandwidth"),
@@ -53,10 +56,10 @@ const GROUPS: [(&str, &str, &str); 10] = [
     ("users", "Local users", "local_users"),
     ("versions", "Versions and tags", "least_version"),
 ];
-const CONFLICT: &str = "someone else changed this policy at the same moment; nothing was saved, so try again";
+const CONFLICT_MESSAGE: &str = "someone else changed this policy at the same moment; nothing was saved, so try again";
 
 /// The policy that is being edited.
-struct Subject {
+struct EditedPolicy {
     selector: Selector,
     /// The selector as commands write it.
     who: String,
@@ -64,15 +67,15 @@ struct Subject {
     path: Option<String>,
     stored: Layer,
     /// The part of `stored` that belongs to the job.
-    section: Layer,
+    job_section: Layer,
     /// The layers that give the effective values.
-    layers: ClientPolicies,
+    applying_policies: ClientPolicies,
 }
 
 #[derive(Template)]
 #[template(path = "fleet/editor.html")]
-struct Editor {
-    page: Page,
+struct PolicyEditorPage {
+    page: PageContext,
     who: String,
     title: String,
     /// The name of the job, unless it is `main`.
@@ -84,7 +87,7 @@ struct Editor {
     is_admin: bool,
     is_machine: bool,
     error: Option<PageError>,
-    groups: Vec<Group>,
+    groups: Vec<FieldGroup>,
     /// The address and the name of each path with its own settings.
     paths: Vec<(String, String)>,
     /// The address and the name of each job of this policy, or of one that applies together with it.
@@ -93,13 +96,13 @@ struct Editor {
     command: CommandLine,
 }
 
-struct Group {
+struct FieldGroup {
     anchor: &'static str,
     title: &'static str,
-    rows: Vec<Row>,
+    rows: Vec<FieldRow>,
 }
 
-impl Group {
+impl FieldGroup {
     fn is_edited(&self) -> bool {
         self.rows.iter().any(|row| row.is_edited)
     }
@@ -107,44 +110,44 @@ impl Group {
     /// The fields that the policy sets, for the heading of the folded group.
     fn summary(&self) -> String {
         let own = self.rows.iter().filter(|row| row.inputs != Inputs::default()).map(|row| {
-            if row.is_list { row.label.clone() } else { format!("{}: {}", row.label, shown(&row.inputs.value)) }
+            if row.is_list { row.label.clone() } else { format!("{}: {}", row.label, safe_text(&row.inputs.value)) }
         });
         own.collect::<Vec<_>>().join(" · ")
     }
 }
 
-struct Row {
+struct FieldRow {
     name: &'static str,
     label: String,
-    about: Prose,
+    about: MessageHtml,
     is_list: bool,
     inputs: Inputs,
     /// The digest of the stored setting.
     was: String,
     is_edited: bool,
-    choices: Vec<Choice>,
+    choices: Vec<RadioChoice>,
     suggestions: &'static [&'static str],
-    effective: Vec<Effective>,
+    effective: Vec<EffectiveValues>,
     /// The layer that has fixed the field, if this policy's setting is ignored.
     fixed_by: Option<String>,
 }
 
 /// The values that come from one layer.
-struct Effective {
+struct EffectiveValues {
     values: Vec<String>,
     origin: String,
     is_own: bool,
 }
 
-impl Subject {
+impl EditedPolicy {
     /// Loads the policy that the inputs `who`, `job` and `path` select. The default is the cluster's policy.
-    async fn load(fleet: &Fleet, form: &Submitted) -> Result<Self, CliError> {
-        let names = Names::new(&fleet.session);
+    async fn load(fleet: &FleetState, form: &SubmittedForm) -> Result<Self, CliError> {
+        let names = SelectorNames::new(&fleet.session);
         let selector = names.parse(form.get("who").map_or("cluster", |who| who.trim())).await?;
         let path = form.get("path").filter(|path| !path.is_empty()).map(|path| policy::normalize_path(path));
         if let Some(path) = &path {
             // This only refuses a path that is relative or has `..`.
-            absolute(path)?;
+            normalize_client_path(path)?;
         }
         let job = form.get("job").map(|job| job.trim()).filter(|job| !job.is_empty());
         let job: JobName = job
@@ -157,20 +160,28 @@ impl Subject {
         }
 
         let (number, policies) = fleet.session.operator.policies().await?;
-        let layers = Self::layers(fleet, &names, &selector, &policies).await?;
-        let who = names.show(&selector).await;
+        let layers = Self::applying_layers(fleet, &names, &selector, &policies).await?;
+        let who = names.format(&selector).await;
         let layers = ClientPolicies::new(&names, who.clone(), number, layers).await;
         let stored = policies.get(&selector).cloned().unwrap_or_default();
-        Ok(Self { section: policy::job_section(&stored, &job), stored, selector, who, job, path, layers })
+        Ok(Self {
+            job_section: policy::job_section(&stored, &job),
+            stored,
+            selector,
+            who,
+            job,
+            path,
+            applying_policies: layers,
+        })
     }
 
     /// All layers of a machine. For other selectors, the layers that all their machines share.
-    async fn layers(
-        fleet: &Fleet,
-        names: &Names<'_>,
+    async fn applying_layers(
+        fleet: &FleetState,
+        names: &SelectorNames<'_>,
         selector: &Selector,
         policies: &Policies,
-    ) -> Result<Layers, CliError> {
+    ) -> Result<PolicyLayers, CliError> {
         let mut selectors = vec![Selector::Cluster];
         match selector {
             Selector::Cluster => {}
@@ -183,40 +194,41 @@ impl Subject {
             }
             Selector::Client(id) => {
                 let client = names.clients().await?.iter().find(|client| client.enrollment.client == *id);
-                return Ok(client.map(|client| Layers::as_read_by(policies, client)).unwrap_or_default());
+                return Ok(client.map(|client| PolicyLayers::as_read_by(policies, client)).unwrap_or_default());
             }
         }
         let layers = selectors
             .into_iter()
             .filter_map(|applying| policies.get(&applying).cloned().map(|layer| (applying, layer)));
-        Ok(Layers { layers: layers.collect(), ..Layers::default() })
+        Ok(PolicyLayers { layers: layers.collect(), ..PolicyLayers::default() })
     }
 
     /// Whether the field can be set for the selector, job and path that are being edited.
-    fn allows(&self, field: &Field) -> bool {
+    fn allows_field(&self, field: &PolicyField) -> bool {
         match field.scope {
-            Scope::Path => true,
-            Scope::Job => self.path.is_none(),
-            Scope::Machine | Scope::Client if !self.job.is_main() => false,
-            Scope::Machine => self.path.is_none(),
-            Scope::Client => self.path.is_none() && matches!(self.selector, Selector::Client(_)),
+            FieldScope::Path => true,
+            FieldScope::Job => self.path.is_none(),
+            FieldScope::Machine | FieldScope::Client if !self.job.is_main() => false,
+            FieldScope::Machine => self.path.is_none(),
+            FieldScope::Client => self.path.is_none() && matches!(self.selector, Selector::Client(_)),
         }
     }
 
     /// Builds a field's row: its inputs as submitted, or else as stored, and its effective values grouped by the layer
     /// that sets them.
-    fn row(&self, field: &'static Field, resolved: &Resolved, form: &Submitted) -> Row {
-        let own_origin = Origin::Policy(self.selector.clone(), self.path.clone());
-        let effective_from = |origin: &Origin, item: Option<&str>, fixed: bool| {
-            let is_of_section = self.job.is_main() || self.layers.is_set_for(&self.job, field.name, origin, item);
-            let name = self.layers.origin_in(&self.job, field.name, origin, item);
-            Effective {
-                values: Vec::from_iter(item.map(|text| shown(&policy::shown_value(text)))),
-                origin: shown(&name) + if fixed { ", fixed" } else { "" },
+    fn field_row(&self, field: &'static PolicyField, resolved: &ResolvedSettings, form: &SubmittedForm) -> FieldRow {
+        let own_origin = SettingOrigin::Policy(self.selector.clone(), self.path.clone());
+        let effective_from = |origin: &SettingOrigin, item: Option<&str>, fixed: bool| {
+            let is_of_section =
+                self.job.is_main() || self.applying_policies.is_set_for(&self.job, field.name, origin, item);
+            let name = self.applying_policies.origin_name_in_job(&self.job, field.name, origin, item);
+            EffectiveValues {
+                values: Vec::from_iter(item.map(|text| safe_text(&policy::shown_value(text)))),
+                origin: safe_text(&name) + if fixed { ", fixed" } else { "" },
                 is_own: *origin == own_origin && is_of_section,
             }
         };
-        let mut effective: Vec<Effective> = Vec::new();
+        let mut effective: Vec<EffectiveValues> = Vec::new();
         for item in resolved.items(field.name) {
             let next = effective_from(&item.origin, Some(&item.text), item.fixed);
             match effective.last_mut() {
@@ -225,43 +237,53 @@ impl Subject {
             }
         }
         if effective.is_empty() {
-            effective.push(effective_from(resolved.emptied_by(field.name), None, false));
+            effective.push(effective_from(resolved.last_set_by(field.name), None, false));
         }
 
-        let setting = setting(&self.section, self.path.as_deref(), field);
+        let setting = own_setting(&self.job_section, self.path.as_deref(), field);
         let ignored = setting.and(
-            resolved.unheeded.iter().find(|unheeded| unheeded.field == field.name && unheeded.origin == own_origin),
+            resolved.unapplied.iter().find(|unheeded| unheeded.field == field.name && unheeded.origin == own_origin),
         );
         let stored = || Inputs::of(setting);
         let inputs = Inputs::submitted(form, field).unwrap_or_else(stored);
-        Row {
+        FieldRow {
             name: field.name,
-            label: label(field.name),
-            about: Prose::new(field.about()),
+            label: to_label(field.name),
+            about: MessageHtml::new(field.about()),
             is_list: field.is_list,
             was: stored().digest(),
             is_edited: inputs != stored(),
-            choices: choices(field, &inputs.value),
+            choices: radio_choices(field, &inputs.value),
             suggestions: suggestions(field),
             inputs,
             effective,
-            fixed_by: ignored.and_then(|unheeded| unheeded.fixed_by.as_ref()).map(|by| shown(&self.layers.origin(by))),
+            fixed_by: ignored
+                .and_then(|unheeded| unheeded.fixed_by.as_ref())
+                .map(|by| safe_text(&self.applying_policies.origin_name(by))),
         }
     }
 
     /// Builds the editor page with each field that can be set here. Inputs in `form` take the place of stored values.
-    fn editor(&self, page: Page, is_admin: bool, form: &Submitted, error: Option<PageError>) -> Editor {
+    fn editor_page(
+        &self,
+        page: PageContext,
+        is_admin: bool,
+        form: &SubmittedForm,
+        error: Option<PageError>,
+    ) -> PolicyEditorPage {
         let path = self.path.clone().unwrap_or_default();
-        let resolved = self.layers.layers.of_job(&self.job).resolve_at(protocol::path::Path::new(&path));
-        let mut groups: Vec<Group> = Vec::new();
+        let resolved = self.applying_policies.layers.of_job(&self.job).resolve_at(protocol::path::Path::new(&path));
+        let mut groups: Vec<FieldGroup> = Vec::new();
         for field in FIELDS {
-            if let Some((anchor, title, _)) = GROUPS.into_iter().find(|(.., first_field)| *first_field == field.name) {
-                groups.push(Group { anchor, title, rows: Vec::new() });
+            if let Some((anchor, title, _)) =
+                FIELD_GROUPS.into_iter().find(|(.., first_field)| *first_field == field.name)
+            {
+                groups.push(FieldGroup { anchor, title, rows: Vec::new() });
             }
             if let Some(group) = groups.last_mut()
-                && self.allows(field)
+                && self.allows_field(field)
             {
-                group.rows.push(self.row(field, &resolved, form));
+                group.rows.push(self.field_row(field, &resolved, form));
             }
         }
         groups.retain(|group| !group.rows.is_empty());
@@ -270,20 +292,25 @@ impl Subject {
             with_query(&format!("{}/policies/edit", page.base), &[("who", &self.who), ("job", job), ("path", path)])
         };
         let job = if self.job.is_main() { String::new() } else { self.job.to_string() };
-        let layers = &self.layers.layers.layers;
+        let layers = &self.applying_policies.layers.layers;
         let jobs: BTreeSet<JobName> = layers.iter().flat_map(|(_, layer)| JobKey::jobs_in(layer)).collect();
-        Editor {
+        PolicyEditorPage {
             who: self.who.clone(),
-            title: shown(&self.who),
+            title: safe_text(&self.who),
             href: href(&job, &path),
             is_admin,
             is_machine: matches!(self.selector, Selector::Client(_)),
             error,
             groups,
-            paths: self.stored.paths.keys().map(|path| (href("", path), shown(&policy::shown_value(path)))).collect(),
+            paths: self
+                .stored
+                .paths
+                .keys()
+                .map(|path| (href("", path), safe_text(&policy::shown_value(path))))
+                .collect(),
             jobs: jobs.into_iter().map(|job| (href(job.as_str(), ""), job)).collect(),
             whole_href: href("", ""),
-            has_job: !job.is_empty() && !self.section.is_empty(),
+            has_job: !job.is_empty() && !self.job_section.is_empty(),
             job,
             command: page.operator_command("policy edit").arg(&self.who),
             path: policy::shown_value(&path),
@@ -293,58 +320,60 @@ impl Subject {
 }
 
 pub(crate) async fn show(
-    State(fleet): Shared,
-    page: Page,
-    Query(mut query): Query<Submitted>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(mut query): Query<SubmittedForm>,
 ) -> Result<Response, PageError> {
     // A link must not fill in values that the user did not type.
     query.retain(|name, _| ["who", "job", "path"].contains(&name.as_str()));
-    let subject = read(Subject::load(&fleet, &query)).await?;
+    let subject = with_page_timeout(EditedPolicy::load(&fleet, &query)).await?;
     let is_admin = fleet.is_admin().await?;
-    render(&subject.editor(page, is_admin, &query, None))
+    render(&subject.editor_page(page, is_admin, &query, None))
 }
 
 /// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed. With the input
 /// `clear`, the change removes a job from the policy.
 pub(crate) async fn submit(
-    State(fleet): Shared,
-    page: Page,
-    Form(mut form): Form<Submitted>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(mut form): Form<SubmittedForm>,
 ) -> Result<Response, PageError> {
-    let subject = read(Subject::load(&fleet, &form)).await?;
+    let subject = with_page_timeout(EditedPolicy::load(&fleet, &form)).await?;
     let is_admin = fleet.is_admin().await?;
-    let conflicts = merge(&mut form, &subject.section, subject.path.as_deref());
+    let conflicts = merge_with_stored(&mut form, &subject.job_section, subject.path.as_deref());
     if !conflicts.is_empty() {
         let error =
             PageError::invalid(format!("someone else changed a field that you edited: {}", conflicts.join(", ")))
                 .hint("Nothing was saved, and the form still has your values. Preview them again to replace theirs.");
-        let editor = subject.editor(page, is_admin, &form, Some(error));
+        let editor = subject.editor_page(page, is_admin, &form, Some(error));
         return Ok((StatusCode::CONFLICT, render(&editor)?).into_response());
     }
     let saves = match form.get("action").map(String::as_str) {
-        Some("edit") => return render(&subject.editor(page, is_admin, &form, None)),
+        Some("edit") => return render(&subject.editor_page(page, is_admin, &form, None)),
         action => action == Some("save"),
     };
     if saves {
         fleet.require_admin("change policies", "policy set").await?;
     }
-    match Box::pin(change(&fleet, &page, &subject, &form, saves, is_admin)).await {
+    match Box::pin(preview_or_save(&fleet, &page, &subject, &form, saves, is_admin)).await {
         Ok(response) => Ok(response),
-        Err(error) => Ok((error.status, render(&subject.editor(page, is_admin, &form, Some(error)))?).into_response()),
+        Err(error) => {
+            Ok((error.status, render(&subject.editor_page(page, is_admin, &form, Some(error)))?).into_response())
+        }
     }
 }
 
 /// Saves the edited policy if `saves`, and otherwise renders its preview. Fails if nothing changes, or if someone else
 /// has changed the policy since `subject` was loaded.
-async fn change(
-    fleet: &Fleet,
-    page: &Page,
-    subject: &Subject,
-    form: &Submitted,
+async fn preview_or_save(
+    fleet: &FleetState,
+    page: &PageContext,
+    subject: &EditedPolicy,
+    form: &SubmittedForm,
     saves: bool,
     is_admin: bool,
 ) -> Result<Response, PageError> {
-    let edit = Edit::new(&subject.section, subject.path.as_deref(), form).map_err(PageError::invalid)?;
+    let edit = PolicyFormEdit::new(&subject.job_section, subject.path.as_deref(), form).map_err(PageError::invalid)?;
     let clears = form.contains_key("clear") && !subject.job.is_main();
     let mut layer = subject.stored.clone();
     policy::set_job_section(&mut layer, &subject.job, if clears { Layer::default() } else { edit.layer.clone() });
@@ -353,7 +382,7 @@ async fn change(
             "the form has the same settings as the stored policy, so there is nothing to save",
         ));
     }
-    let message = message(form)?;
+    let message = change_message(form)?;
     let mut base_command = page.operator_command("policy set").arg(&subject.who);
     if !subject.job.is_main() {
         base_command = base_command.option("--job", subject.job.as_str());
@@ -366,13 +395,13 @@ async fn change(
     }
     let command = if clears { base_command.flag("--clear") } else { edit.command(&base_command) };
 
-    let amendment = read(Amendment::new(&fleet.session, &message, !saves)).await?;
+    let amendment = with_page_timeout(PendingAmendment::new(&fleet.session, &message, !saves)).await?;
     let replace = |before: &Policies| -> Result<Policies, Failure> {
         let mut after = before.clone();
         match after.insert(subject.selector.clone(), layer.clone()).unwrap_or_default() {
             // `insert` returns the policy as it is stored now. Anything but the old or the new one is a conflict.
             current if current == subject.stored || current == layer => Ok(after),
-            _ => Err(Failure::new(Code::Invalid, CONFLICT)),
+            _ => Err(Failure::new(Code::Invalid, CONFLICT_MESSAGE)),
         }
     };
     let outcome = amendment.apply(&replace).await?;
@@ -380,10 +409,10 @@ async fn change(
         let affected = outcome.consequences.preview.affected.as_ref();
         let count = affected.map(|affected| human::counted(affected.len() as u64, "machine"));
         let reach = count.map(|count| format!(", which affects {count}")).unwrap_or_default();
-        let text = format!("Saved policy revision {}{reach}.", outcome.number);
-        return Ok(saved(page, "/policies", text, &outcome, command));
+        let text = format!("Saved policy revision {}{reach}.", outcome.revision);
+        return Ok(redirect_after_save(page, "/policies", text, &outcome, command));
     }
-    render(&Preview::new(page.clone(), &subject.who, form, outcome, command, is_admin))
+    render(&PolicyPreviewPage::new(page.clone(), &subject.who, form, outcome, command, is_admin))
 }
 
 #[cfg(test)]
@@ -392,7 +421,7 @@ mod tests {
 
     #[test]
     fn the_groups_cover_all_fields_in_order() {
-        let starts = GROUPS.map(|(_, _, first)| FIELDS.iter().position(|field| field.name == first).unwrap());
+        let starts = FIELD_GROUPS.map(|(_, _, first)| FIELDS.iter().position(|field| field.name == first).unwrap());
         assert!(starts[0] == 0 && starts.is_sorted());
     }
 }

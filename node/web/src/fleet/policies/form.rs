@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use control::policy::{Change, Field, shown_value};
+use control::policy::{FieldChange, PolicyField, shown_value};
 use node_session::options::value_parsers;
 use protocol::record::{Layer, Setting, Value};
 
@@ -12,10 +12,10 @@ use crate::{command::CommandLine, error::PageError};
 
 /// The submitted form. A field `f` has the inputs `set.f`, `remove.f`, `replace.f` and `fixed.f`. Its hidden input
 /// `was.f` has the digest of the setting from which the edit started.
-pub(super) type Submitted = BTreeMap<String, String>;
+pub(super) type SubmittedForm = BTreeMap<String, String>;
 
 /// The description of a change, which the preview asks for.
-pub(super) fn message(form: &Submitted) -> Result<String, PageError> {
+pub(super) fn change_message(form: &SubmittedForm) -> Result<String, PageError> {
     let message = value_parsers::reason(form.get("message").map_or("", String::as_str));
     message.map_err(|why| PageError::invalid(format!("The description is not valid: {why}")))
 }
@@ -42,7 +42,7 @@ impl Inputs {
     }
 
     /// Returns `None` if the form does not have the field.
-    pub(super) fn submitted(form: &Submitted, field: &Field) -> Option<Self> {
+    pub(super) fn submitted(form: &SubmittedForm, field: &PolicyField) -> Option<Self> {
         let get = |input: &str| form.get(&format!("{input}.{}", field.name)).map(|text| text.replace("\r\n", "\n"));
         Some(Self {
             value: get("set")?,
@@ -57,7 +57,7 @@ impl Inputs {
     }
 
     /// The `FIELD=VALUE` arguments that give an unset field this setting.
-    fn words(&self, field: &Field) -> Vec<String> {
+    fn set_arguments(&self, field: &PolicyField) -> Vec<String> {
         let words = |sign: &str, text: &str| -> Vec<String> {
             text.lines()
                 .filter(|item| !item.trim().is_empty())
@@ -75,32 +75,33 @@ impl Inputs {
 
 /// The arguments of one `policy set` command.
 #[derive(Default)]
-struct Invocation {
+struct SetInvocation {
     unset: Vec<&'static str>,
-    words: Vec<String>,
+    arguments: Vec<String>,
     fixed: bool,
 }
 
-impl Invocation {
+impl SetInvocation {
     /// Returns a copy of `layer` as this command would leave it.
     fn apply(&self, layer: &Layer, path: Option<&str>) -> Result<Layer, String> {
-        let unset = self.unset.iter().map(|field| Ok(Change::unset(field)));
-        let changes: Result<Vec<_>, String> = unset.chain(self.words.iter().map(|word| Change::parse(word))).collect();
+        let unset = self.unset.iter().map(|field| Ok(FieldChange::unset(field)));
+        let changes: Result<Vec<_>, String> =
+            unset.chain(self.arguments.iter().map(|word| FieldChange::parse(word))).collect();
         let mut layer = layer.clone();
-        Change::apply_all(&changes?, &mut layer, path, self.fixed.then_some(true));
+        FieldChange::apply_all(&changes?, &mut layer, path, self.fixed.then_some(true));
         Ok(layer)
     }
 }
 
 /// A policy's own setting of `field`, for one path or else for the whole machine. Returns `None` if it has none.
-pub(super) fn setting<'a>(layer: &'a Layer, path: Option<&str>, field: &Field) -> Option<&'a Setting> {
+pub(super) fn own_setting<'a>(layer: &'a Layer, path: Option<&str>, field: &PolicyField) -> Option<&'a Setting> {
     path.map_or(Some(&layer.settings), |path| layer.paths.get(path))?.get(field.name)
 }
 
 /// Removes the fields that the user did not edit, so that a colleague's changes to them stay.
 ///
 /// Returns the edited fields that a colleague has changed to something else, each with its present setting.
-pub(super) fn merge(form: &mut Submitted, stored: &Layer, path: Option<&str>) -> Vec<String> {
+pub(super) fn merge_with_stored(form: &mut SubmittedForm, stored: &Layer, path: Option<&str>) -> Vec<String> {
     let mut conflicts = Vec::new();
     for field in control::policy::FIELDS {
         let (Some(typed), Some(initial_digest)) =
@@ -108,12 +109,12 @@ pub(super) fn merge(form: &mut Submitted, stored: &Layer, path: Option<&str>) ->
         else {
             continue;
         };
-        let present = Inputs::of(setting(stored, path, field));
+        let present = Inputs::of(own_setting(stored, path, field));
         let is_unedited = typed.digest() == *initial_digest;
         if is_unedited {
             form.retain(|input, _| input.split_once('.').is_none_or(|(_, name)| name != field.name));
         } else if present.digest() != *initial_digest && present != typed {
-            let words = present.words(field).join(" ");
+            let words = present.set_arguments(field).join(" ");
             conflicts.push(if words.is_empty() {
                 format!("`{}` is now inherited", field.name)
             } else {
@@ -125,33 +126,34 @@ pub(super) fn merge(form: &mut Submitted, stored: &Layer, path: Option<&str>) ->
 }
 
 /// A policy as the form changes it.
-pub(super) struct Edit {
+pub(super) struct PolicyFormEdit {
     pub(super) layer: Layer,
     /// `--fixed` applies to a whole command, so fixed settings need one of their own.
-    invocations: [Invocation; 2],
+    invocations: [SetInvocation; 2],
 }
 
-impl Edit {
+impl PolicyFormEdit {
     /// Applies the inputs that differ from the stored policy. All other settings stay as they are.
-    pub(super) fn new(stored: &Layer, path: Option<&str>, form: &Submitted) -> Result<Self, String> {
-        let mut invocations = [false, true].map(|fixed| Invocation { fixed, ..Invocation::default() });
+    pub(super) fn new(stored: &Layer, path: Option<&str>, form: &SubmittedForm) -> Result<Self, String> {
+        let mut invocations = [false, true].map(|fixed| SetInvocation { fixed, ..SetInvocation::default() });
         for field in control::policy::FIELDS {
-            let old = Inputs::of(setting(stored, path, field));
+            let old = Inputs::of(own_setting(stored, path, field));
             let Some(new) = Inputs::submitted(form, field).filter(|new| *new != old) else { continue };
-            let full_invocation = Invocation { unset: vec![field.name], words: new.words(field), fixed: new.fixed };
+            let full_invocation =
+                SetInvocation { unset: vec![field.name], arguments: new.set_arguments(field), fixed: new.fixed };
             let wanted_layer = full_invocation.apply(stored, path)?;
             if wanted_layer == *stored {
                 continue;
             }
             // The command is shorter if the new arguments alone have the same effect.
-            let old_words = old.words(field);
-            let words = full_invocation.words.iter().filter(|word| !old_words.contains(word)).cloned().collect();
-            let short_invocation = Invocation { unset: Vec::new(), words, fixed: new.fixed };
+            let old_words = old.set_arguments(field);
+            let words = full_invocation.arguments.iter().filter(|word| !old_words.contains(word)).cloned().collect();
+            let short_invocation = SetInvocation { unset: Vec::new(), arguments: words, fixed: new.fixed };
             let chosen =
                 if short_invocation.apply(stored, path)? == wanted_layer { short_invocation } else { full_invocation };
             let invocation = &mut invocations[usize::from(new.fixed)];
             invocation.unset.extend(chosen.unset);
-            invocation.words.extend(chosen.words);
+            invocation.arguments.extend(chosen.arguments);
         }
         let layer = invocations.iter().try_fold(stored.clone(), |layer, invocation| invocation.apply(&layer, path))?;
         Ok(Self { layer, invocations })
@@ -159,10 +161,12 @@ impl Edit {
 
     /// Completes `base_command`, which is `policy set` with the selector and the common options.
     pub(super) fn command(&self, base_command: &CommandLine) -> CommandLine {
-        let needed =
-            self.invocations.iter().filter(|invocation| !invocation.unset.is_empty() || !invocation.words.is_empty());
+        let needed = self
+            .invocations
+            .iter()
+            .filter(|invocation| !invocation.unset.is_empty() || !invocation.arguments.is_empty());
         let commands = needed.map(|invocation| {
-            let command = invocation.words.iter().fold(base_command.clone(), |command, word| command.arg(word));
+            let command = invocation.arguments.iter().fold(base_command.clone(), |command, word| command.arg(word));
             let command = invocation.unset.iter().fold(command, |command, field| command.option("--unset", field));
             if invocation.fixed { command.flag("--fixed") } else { command }
         });
@@ -178,7 +182,7 @@ mod tests {
 
     fn edit(stored: &str, form: &[(&str, &str)]) -> (Vec<String>, String) {
         let form = form.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-        let edit = Edit::new(&policy_text::read(stored).unwrap(), None, &form).unwrap();
+        let edit = PolicyFormEdit::new(&policy_text::read(stored).unwrap(), None, &form).unwrap();
         (policy_text::lines(&edit.layer), edit.command(&CommandLine::new("policy set").arg("cluster")).text())
     }
 

@@ -18,24 +18,25 @@ use axum::{
     extract::{Query, State},
     response::Response,
 };
-use control::policy::{Layers, Policies};
+use control::policy::{Policies, PolicyLayers};
 use node_admin::policy::{
-    amendment::{Difference, differences},
-    history::{revision, revisions},
+    amendment::{PolicyDifference, compare_policies},
+    history::{fetch_revision, list_revisions},
 };
 use node_host::human;
-use node_session::{error::CliError, lookup::selectors::Names, render::policy_text};
+use node_session::{error::CliError, lookup::selectors::SelectorNames, render::policy_text};
 use protocol::{record::Selector, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
 
 use super::{
-    Shared, read,
-    widgets::{Moment, Paged, Pager, shown, with_query},
+    SharedFleet,
+    widgets::{PagerQuery, RelativeTime, TablePager, safe_text, with_query},
+    with_page_timeout,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{PageContext, render},
 };
 
 /// The most settings of one policy in the list. The editor shows all.
@@ -44,9 +45,9 @@ const SETTINGS_MAX: usize = 12;
 #[derive(Template)]
 #[template(path = "fleet/policies.html")]
 struct PoliciesPage {
-    page: Page,
+    page: PageContext,
     policies: Vec<PolicyRow>,
-    pager: Pager,
+    pager: TablePager,
     command: CommandLine,
 }
 
@@ -58,34 +59,38 @@ struct PolicyRow {
 }
 
 /// Counts the machines that each policy applies to.
-fn reach(policies: &Policies, clients: &[ClientStatus]) -> BTreeMap<Selector, u64> {
+fn count_machines_per_policy(policies: &Policies, clients: &[ClientStatus]) -> BTreeMap<Selector, u64> {
     let mut counts = BTreeMap::new();
-    for client in clients.iter().filter(|client| !client.is_ended()) {
-        for (selector, _) in Layers::of(policies, &client.enrollment).layers {
+    for client in clients.iter().filter(|client| !client.is_permanently_revoked()) {
+        for (selector, _) in PolicyLayers::of(policies, &client.enrollment).layers {
             *counts.entry(selector).or_default() += 1;
         }
     }
     counts
 }
 
-pub(super) async fn list(State(fleet): Shared, page: Page, Query(paged): Query<Paged>) -> Result<Response, PageError> {
-    let names = Names::new(&fleet.session);
-    let (_, mut stored) = read(fleet.session.operator.policies()).await?;
+pub(super) async fn list(
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(paged): Query<PagerQuery>,
+) -> Result<Response, PageError> {
+    let names = SelectorNames::new(&fleet.session);
+    let (_, mut stored) = with_page_timeout(fleet.session.operator.policies()).await?;
     // The cluster's policy is the place to start, so it is listed even if it is empty.
     stored.entry(Selector::Cluster).or_default();
-    let counts = reach(&stored, read(names.clients()).await?);
-    let pager = Pager::new(stored.len(), &paged.page, &format!("{}/policies", page.base));
+    let counts = count_machines_per_policy(&stored, with_page_timeout(names.clients()).await?);
+    let pager = TablePager::new(stored.len(), &paged.page, &format!("{}/policies", page.base));
     let mut policies = Vec::new();
     for (selector, layer) in stored.into_iter().skip(pager.range.start).take(pager.range.len()) {
-        let who = names.show(&selector).await;
-        let mut settings: Vec<String> = policy_text::lines(&layer).iter().map(|line| shown(line)).collect();
+        let who = names.format(&selector).await;
+        let mut settings: Vec<String> = policy_text::lines(&layer).iter().map(|line| safe_text(line)).collect();
         if settings.len() > SETTINGS_MAX {
             let more = settings.split_off(SETTINGS_MAX - 1).len();
             settings.push(format!("and {more} more"));
         }
         policies.push(PolicyRow {
             href: with_query(&format!("{}/policies/edit", page.base), &[("who", &who)]),
-            who: shown(&who),
+            who: safe_text(&who),
             machines: human::counted(counts.get(&selector).copied().unwrap_or(0), "machine"),
             settings,
         });
@@ -96,16 +101,16 @@ pub(super) async fn list(State(fleet): Shared, page: Page, Query(paged): Query<P
 /// The settings that a change removes and adds.
 #[derive(Template)]
 #[template(path = "fleet/diff.html")]
-pub(super) struct Diff {
-    changes: Vec<Difference>,
+pub(super) struct PolicyDiffView {
+    changes: Vec<PolicyDifference>,
 }
 
-impl Diff {
-    pub(super) fn new(mut changes: Vec<Difference>) -> Self {
-        for Difference { who, removed, added } in &mut changes {
-            *who = shown(who);
+impl PolicyDiffView {
+    pub(super) fn new(mut changes: Vec<PolicyDifference>) -> Self {
+        for PolicyDifference { who, removed, added } in &mut changes {
+            *who = safe_text(who);
             for text in removed.iter_mut().chain(added) {
-                *text = shown(text);
+                *text = safe_text(text);
             }
         }
         Self { changes }
@@ -114,20 +119,20 @@ impl Diff {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct HistoryQuery {
+pub(super) struct PolicyHistoryQuery {
     revision: String,
     page: String,
 }
 
 #[derive(Template)]
 #[template(path = "fleet/history.html")]
-struct HistoryPage {
-    page: Page,
+struct PolicyHistoryPage {
+    page: PageContext,
     revisions: Vec<RevisionRow>,
-    pager: Pager,
+    pager: TablePager,
     selected: u64,
     /// The changes of the selected revision, or the reason why they are unknown.
-    diff: Result<Diff, PageError>,
+    diff: Result<PolicyDiffView, PageError>,
     command: CommandLine,
     rollback: CommandLine,
 }
@@ -135,41 +140,41 @@ struct HistoryPage {
 struct RevisionRow {
     number: u64,
     href: String,
-    at: Moment,
+    at: RelativeTime,
     by: String,
     message: String,
     is_selected: bool,
 }
 
 /// The differences between the policy revision `number` and the one before it.
-async fn changes_of(fleet: &super::Fleet, number: u64) -> Result<Diff, CliError> {
-    let (before, _) = revision(&fleet.session, number.saturating_sub(1)).await?;
-    let (after, _) = revision(&fleet.session, number).await?;
-    Ok(Diff::new(differences(&Names::new(&fleet.session), &before, &after).await))
+async fn changes_of(fleet: &super::FleetState, number: u64) -> Result<PolicyDiffView, CliError> {
+    let (before, _) = fetch_revision(&fleet.session, number.saturating_sub(1)).await?;
+    let (after, _) = fetch_revision(&fleet.session, number).await?;
+    Ok(PolicyDiffView::new(compare_policies(&SelectorNames::new(&fleet.session), &before, &after).await))
 }
 
 pub(super) async fn history(
-    State(fleet): Shared,
-    page: Page,
-    Query(query): Query<HistoryQuery>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(query): Query<PolicyHistoryQuery>,
 ) -> Result<Response, PageError> {
-    let mut newest_first = read(revisions(&fleet.session)).await?;
+    let mut newest_first = with_page_timeout(list_revisions(&fleet.session)).await?;
     newest_first.reverse();
     let href = format!("{}/policies/history", page.base);
-    let pager = Pager::new(newest_first.len(), &query.page, &href);
+    let pager = TablePager::new(newest_first.len(), &query.page, &href);
     let listed = &newest_first[pager.range.clone()];
     let selected: u64 = query.revision.parse().unwrap_or(listed.first().map_or(0, |newest| newest.number));
-    let diff = read(changes_of(&fleet, selected)).await;
+    let diff = with_page_timeout(changes_of(&fleet, selected)).await;
     let revisions = listed.iter().map(|revision| RevisionRow {
         number: revision.number,
         href: with_query(&href, &[("revision", &revision.number.to_string()), ("page", &query.page)]),
-        at: Moment::new(UnixMillis(revision.at_ms), fleet.now()),
-        by: shown(&revision.by),
-        message: shown(&revision.message),
+        at: RelativeTime::new(UnixMillis(revision.at_ms), fleet.now()),
+        by: safe_text(&revision.by),
+        message: safe_text(&revision.message),
         is_selected: revision.number == selected,
     });
     let [previous, number] = [selected.saturating_sub(1), selected].map(|number| number.to_string());
-    render(&HistoryPage {
+    render(&PolicyHistoryPage {
         revisions: revisions.collect(),
         pager,
         selected,

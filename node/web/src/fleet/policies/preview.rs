@@ -4,9 +4,9 @@ use askama::Template;
 use axum::response::Response;
 use control::snapshots::RetentionState;
 use node_admin::policy::{
-    amendment::{Difference, Outcome},
-    consequences::Consequences,
-    effects::{self, Paragraph},
+    amendment::{AmendOutcome, PolicyDifference},
+    consequences::PolicyConsequences,
+    effects::{self, EffectParagraph},
     expiring,
 };
 use node_host::human;
@@ -16,11 +16,11 @@ use protocol::{
     wire::SnapshotReview,
 };
 
-use super::{Diff, form::Submitted};
+use super::{PolicyDiffView, form::SubmittedForm};
 use crate::{
     command::CommandLine,
-    fleet::widgets::{Issue, shown, tone},
-    page::{Notice, Page, Prose},
+    fleet::widgets::{IssueView, safe_text, severity_tone},
+    page::{ActionNotice, MessageHtml, PageContext},
 };
 
 /// The most machines that are named, and the most snapshots that are listed for each. The rest are counted.
@@ -29,8 +29,8 @@ const SNAPSHOTS_MAX: usize = 100;
 
 #[derive(Template)]
 #[template(path = "fleet/preview.html")]
-pub(crate) struct Preview {
-    page: Page,
+pub(crate) struct PolicyPreviewPage {
+    page: PageContext,
     title: String,
     /// The machine whose tags change, unless the change comes from the editor.
     tagged: Option<ClientId>,
@@ -38,11 +38,11 @@ pub(crate) struct Preview {
     form_path: String,
     /// The form's inputs, which the buttons submit again.
     inputs: Vec<(String, String)>,
-    diff: Diff,
-    effects: Effects,
+    diff: PolicyDiffView,
+    effects: PolicyEffectsView,
     reach: String,
     machines: Vec<String>,
-    retention: Retention,
+    retention: RetentionPreview,
     command: CommandLine,
     is_admin: bool,
 }
@@ -50,77 +50,85 @@ pub(crate) struct Preview {
 /// The effects and warnings of a change, which are shown both before and after it is saved.
 #[derive(Template)]
 #[template(path = "fleet/effects.html")]
-pub(crate) struct Effects {
+pub(crate) struct PolicyEffectsView {
     /// Each effect with its class in the stylesheet and its advice.
-    effects: Vec<(Paragraph, &'static str, Option<Prose>)>,
-    warnings: Vec<Issue>,
+    effects: Vec<(EffectParagraph, &'static str, Option<MessageHtml>)>,
+    warnings: Vec<IssueView>,
 }
 
-impl Effects {
-    fn new(consequences: &Consequences) -> Self {
+impl PolicyEffectsView {
+    fn new(consequences: &PolicyConsequences) -> Self {
         let effects = effects::paragraphs(&consequences.effects()).into_iter().map(|paragraph| {
-            let advice = paragraph.advice.as_deref().map(Prose::new);
-            let tone = tone(paragraph.severity);
+            let advice = paragraph.advice.as_deref().map(MessageHtml::new);
+            let tone = severity_tone(paragraph.severity);
             (paragraph, tone, advice)
         });
-        let warnings = consequences.preview.warnings.iter().map(|text| Issue::new(Severity::Warning, text, ""));
+        let warnings = consequences.preview.warnings.iter().map(|text| IssueView::new(Severity::Warning, text, ""));
         Self { effects: effects.collect(), warnings: warnings.collect() }
     }
 }
 
 /// Ends a change that was saved: redirects to `path`, and shows its consequences there.
-pub(crate) fn saved(page: &Page, path: &str, text: String, outcome: &Outcome, command: CommandLine) -> Response {
-    let mut effects = Effects::new(&outcome.consequences);
+pub(crate) fn redirect_after_save(
+    page: &PageContext,
+    path: &str,
+    text: String,
+    outcome: &AmendOutcome,
+    command: CommandLine,
+) -> Response {
+    let mut effects = PolicyEffectsView::new(&outcome.consequences);
     if let Some(expiring) = &outcome.consequences.expiring
-        && (expiring.at_most() > 0 || expiring.unchecked > 0)
+        && (expiring.expiring_at_most() > 0 || expiring.clients_unchecked > 0)
     {
-        effects.warnings.push(Issue::new(Severity::Warning, &expiring.text(false), ""));
+        effects.warnings.push(IssueView::new(Severity::Warning, &expiring.text(false), ""));
     }
-    page.redirect(path, Notice { effects: Some(effects), ..Notice::new(text, command) })
+    page.redirect_with_notice(path, ActionNotice { effects: Some(effects), ..ActionNotice::new(text, command) })
 }
 
 #[derive(Default)]
-struct Retention {
+struct RetentionPreview {
     summary: String,
     expiring: u64,
     /// The number of machines with new rules that were not evaluated.
     unchecked: u64,
-    machines: Vec<Expiring>,
+    machines: Vec<MachineExpiry>,
 }
 
 /// The snapshots that one machine would lose.
-pub(crate) struct Expiring {
+pub(crate) struct MachineExpiry {
     name: String,
     pub(crate) summary: String,
     /// The id and the time of each.
     pub(crate) snapshots: Vec<(String, String)>,
 }
 
-impl Retention {
-    fn new(totals: Option<&expiring::Expiring>) -> Self {
+impl RetentionPreview {
+    fn new(totals: Option<&expiring::ExpiryForecast>) -> Self {
         let Some(totals) = totals else {
             let summary = "The machines could not be listed, so the effect on their snapshots is unknown.".into();
             return Self { summary, ..Self::default() };
         };
-        let machines = totals.reviews.iter().map(|(name, review)| Expiring::new(name, review)).collect();
-        let checked = human::counted(totals.checked, "machine");
-        let summary = match totals.at_most() {
-            _ if totals.checked + totals.unchecked == 0 => "This change does not alter any machine's retention.".into(),
+        let machines = totals.reviews.iter().map(|(name, review)| MachineExpiry::new(name, review)).collect();
+        let checked = human::counted(totals.clients_checked, "machine");
+        let summary = match totals.expiring_at_most() {
+            _ if totals.clients_checked + totals.clients_unchecked == 0 => {
+                "This change does not alter any machine's retention.".into()
+            }
             0 => format!("Checked {checked} with new rules. No snapshot would be forgotten now."),
-            _ => format!("Checked {checked} with new rules. {} would be forgotten.", totals.counted()),
+            _ => format!("Checked {checked} with new rules. {} would be forgotten.", totals.count_text()),
         };
-        Self { summary, expiring: totals.at_most(), unchecked: totals.unchecked, machines }
+        Self { summary, expiring: totals.expiring_at_most(), unchecked: totals.clients_unchecked, machines }
     }
 }
 
-impl Expiring {
+impl MachineExpiry {
     pub(crate) fn new(name: &str, review: &SnapshotReview) -> Self {
         let reviewed = || review.snapshots.items.iter();
         let expiring: Vec<_> =
             reviewed().filter(|snapshot| RetentionState::of(snapshot) == RetentionState::Expire).collect();
         let kept = reviewed().filter(|snapshot| RetentionState::of(snapshot) == RetentionState::Keep).count() as u64;
         let summary = match &review.hold {
-            Some(hold) => shown(&format!("nothing expires at present: {hold}")),
+            Some(hold) => safe_text(&format!("nothing expires at present: {hold}")),
             None => format!("forgets {}, keeps {}", human::count(expiring.len() as u64), human::count(kept)),
         };
         let listed = expiring.iter().rev().take(SNAPSHOTS_MAX);
@@ -129,22 +137,22 @@ impl Expiring {
         if expiring.len() > SNAPSHOTS_MAX {
             snapshots.push((String::new(), format!("and {} older ones", expiring.len() - SNAPSHOTS_MAX)));
         }
-        Self { name: shown(name), summary, snapshots }
+        Self { name: safe_text(name), summary, snapshots }
     }
 }
 
-impl Preview {
+impl PolicyPreviewPage {
     pub(crate) fn new(
-        page: Page,
+        page: PageContext,
         who: &str,
-        form: &Submitted,
-        outcome: Outcome,
+        form: &SubmittedForm,
+        outcome: AmendOutcome,
         command: CommandLine,
         is_admin: bool,
     ) -> Self {
-        let retention = Retention::new(outcome.consequences.expiring.as_ref());
+        let retention = RetentionPreview::new(outcome.consequences.expiring.as_ref());
         let affected = &outcome.consequences.preview.affected;
-        let mut machines: Vec<String> = affected.iter().flatten().map(|machine| shown(&machine.name)).collect();
+        let mut machines: Vec<String> = affected.iter().flatten().map(|machine| safe_text(&machine.name)).collect();
         let reach = match affected {
             Some(affected) => format!("Affects {}", human::counted(affected.len() as u64, "machine")),
             None => "The affected machines are unknown".into(),
@@ -154,9 +162,9 @@ impl Preview {
             machines.push(format!("and {} more", human::count(more)));
         }
         let inputs = form.clone().into_iter().filter(|(name, _)| name != "action" && name != "message").collect();
-        let effects = Effects::new(&outcome.consequences);
-        let title = shown(who);
-        let diff = Diff::new(outcome.changes);
+        let effects = PolicyEffectsView::new(&outcome.consequences);
+        let title = safe_text(who);
+        let diff = PolicyDiffView::new(outcome.changes);
         let form_path = "/policies/edit".into();
         Self {
             page,
@@ -176,19 +184,19 @@ impl Preview {
 
     /// Shows `change` instead of the policy's own syntax, and makes the buttons submit to `form_path`, which lacks the
     /// site's prefix.
-    pub(crate) fn of_simple_form(self, form_path: String, change: Difference) -> Self {
-        Self { form_path, diff: Diff::new(vec![change]), ..self }
+    pub(crate) fn of_simple_form(self, form_path: String, change: PolicyDifference) -> Self {
+        Self { form_path, diff: PolicyDiffView::new(vec![change]), ..self }
     }
 
     /// The preview of a change to a machine's tags. Its button submits `inputs` to the machine's page.
     pub(crate) fn of_tag(
-        page: Page,
+        page: PageContext,
         machine: &Enrollment,
         inputs: Vec<(String, String)>,
-        outcome: Outcome,
+        outcome: AmendOutcome,
         command: CommandLine,
     ) -> Self {
-        let preview = Self::new(page, &machine.name, &Submitted::default(), outcome, command, true);
+        let preview = Self::new(page, &machine.name, &SubmittedForm::default(), outcome, command, true);
         Self { tagged: Some(machine.client), inputs, ..preview }
     }
 }

@@ -3,9 +3,9 @@
 use control::policy::Values;
 use node_host::human;
 
-use crate::fleet::widgets::label;
+use crate::fleet::widgets::to_label;
 
-const FOREVER: &str = "Every snapshot, forever";
+const KEEPS_FOREVER: &str = "Every snapshot, forever";
 
 /// Says which snapshots the rules keep, such as "The last 5 snapshots and one a day for 14 days".
 pub(super) fn retention_words(values: &Values) -> String {
@@ -15,7 +15,7 @@ pub(super) fn retention_words(values: &Values) -> String {
     }
     match values.keep_last {
         0 => {}
-        u32::MAX => return FOREVER.into(),
+        u32::MAX => return KEEPS_FOREVER.into(),
         1 => parts.push("the last snapshot".into()),
         count => parts.push(format!("the last {count} snapshots")),
     }
@@ -33,8 +33,8 @@ pub(super) fn retention_words(values: &Values) -> String {
         }
     }
 
-    let Some(last) = parts.pop() else { return FOREVER.into() };
-    label(&if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) })
+    let Some(last) = parts.pop() else { return KEEPS_FOREVER.into() };
+    to_label(&if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) })
 }
 
 /// A duration in the largest unit that needs no rounding.
@@ -55,8 +55,8 @@ mod tests {
         let within = |hours: u64| Some(Duration::from_secs(hours * 3600));
         let none = Values::default;
         for (values, words) in [
-            (none(), FOREVER),
-            (Values { keep_last: u32::MAX, keep_daily: 3, ..none() }, FOREVER),
+            (none(), KEEPS_FOREVER),
+            (Values { keep_last: u32::MAX, keep_daily: 3, ..none() }, KEEPS_FOREVER),
             (Values { keep_last: 1, ..none() }, "The last snapshot"),
             (Values { keep_within: within(36), ..none() }, "Every snapshot for 36 hours"),
             (Values { keep_last: 5, keep_hourly: 1, ..none() }, "The last 5 snapshots and one an hour for 1 hour"),

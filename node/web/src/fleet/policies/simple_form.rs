@@ -7,8 +7,8 @@ use axum::{
     extract::{Path, Query, State},
     response::{IntoResponse as _, Response},
 };
-use control::policy::{self, Change, Layers, Origin, Policies, Resolved};
-use node_admin::policy::amendment::{Amendment, Difference};
+use control::policy::{self, FieldChange, Policies, PolicyLayers, ResolvedSettings, SettingOrigin};
+use node_admin::policy::amendment::{PendingAmendment, PolicyDifference};
 use node_session::options::value_parsers;
 use protocol::{
     failure::Failure,
@@ -17,58 +17,63 @@ use protocol::{
 };
 
 use super::{
-    form::{Submitted, message},
-    preview::{Preview, saved},
-    simple_settings::{Choice, Settings, exclusions, in_words},
+    form::{SubmittedForm, change_message},
+    preview::{PolicyPreviewPage, redirect_after_save},
+    simple_settings::{MenuChoice, SimpleSettings, exclusions, settings_in_words},
 };
 use crate::{
     error::PageError,
-    fleet::{Fleet, Shared, machine::chosen::Chosen, read},
-    page::{Page, render},
+    fleet::{FleetState, SharedFleet, machine::chosen::ChosenMachine, with_page_timeout},
+    page::{PageContext, render},
 };
 
 #[derive(Template)]
 #[template(path = "fleet/settings.html")]
-struct SettingsPage {
-    page: Page,
-    machine: Chosen,
+struct JobSettingsPage {
+    page: PageContext,
+    machine: ChosenMachine,
     /// The name of the job, which the user types if the job is new.
     job: String,
     is_new: bool,
     /// Whether only the machine's own policy defines the job.
     is_removable: bool,
-    typed: Settings,
+    typed: SimpleSettings,
     /// The settings from which the edit started.
-    was: Settings,
-    plans: Vec<Choice>,
+    was: SimpleSettings,
+    plans: Vec<MenuChoice>,
     built_in_exclusions: Vec<String>,
     /// The name of each job of the machine, and whether the form shows it.
     tabs: Vec<(JobName, bool)>,
     error: Option<PageError>,
 }
 
-fn resolve(policies: &Policies, machine: &Chosen, job: &JobName) -> Resolved {
-    Layers::as_read_by(policies, &machine.client).of_job(job).resolve()
+fn resolve_job(policies: &Policies, machine: &ChosenMachine, job: &JobName) -> ResolvedSettings {
+    PolicyLayers::as_read_by(policies, &machine.client).of_job(job).resolve()
 }
 
 /// The machine's jobs. `main` is among them also while it has no folder.
-fn job_names(policies: &Policies, machine: &Chosen) -> Vec<JobName> {
-    let named = Layers::as_read_by(policies, &machine.client).named_jobs();
+fn job_names(policies: &Policies, machine: &ChosenMachine) -> Vec<JobName> {
+    let named = PolicyLayers::as_read_by(policies, &machine.client).named_jobs();
     [JobName::main()].into_iter().chain(named.into_iter().map(|job| job.name)).collect()
 }
 
 /// Whether the form of `main` is about that job alone. Otherwise it is about the machine.
-fn has_named_jobs(policies: &Policies, machine: &Chosen) -> bool {
+fn has_named_jobs(policies: &Policies, machine: &ChosenMachine) -> bool {
     job_names(policies, machine).len() > 1
 }
 
 /// The policies after a change of a job in the machine's own policy. `None` removes the job from it.
-fn amended(before: &Policies, machine: &Chosen, job: &JobName, changes: Option<&[Change]>) -> Policies {
+fn with_job_changed(
+    before: &Policies,
+    machine: &ChosenMachine,
+    job: &JobName,
+    changes: Option<&[FieldChange]>,
+) -> Policies {
     let mut after = before.clone();
     let layer = after.entry(Selector::Client(machine.id)).or_default();
     let mut section = policy::job_section(layer, job);
     match changes {
-        Some(changes) => Change::apply_all(changes, &mut section, None, None),
+        Some(changes) => FieldChange::apply_all(changes, &mut section, None, None),
         None => section = Layer::default(),
     }
     if job.is_main() && has_named_jobs(before, machine) {
@@ -79,35 +84,41 @@ fn amended(before: &Policies, machine: &Chosen, job: &JobName, changes: Option<&
 }
 
 /// A name that no policy has settings for, which therefore shows what a new job inherits.
-fn unused_name() -> Result<JobName, PageError> {
+fn unused_job_name() -> Result<JobName, PageError> {
     "0--new".parse().map_err(PageError::invalid)
 }
 
-impl SettingsPage {
+impl JobSettingsPage {
     /// The form for the job that the inputs `job` and `new` name, with its present settings.
-    fn new(page: Page, machine: Chosen, policies: &Policies, form: &Submitted) -> Result<Self, PageError> {
+    fn new(
+        page: PageContext,
+        machine: ChosenMachine,
+        policies: &Policies,
+        form: &SubmittedForm,
+    ) -> Result<Self, PageError> {
         let is_new = form.contains_key("new");
         let typed_name = form.get("job").map_or("", |name| name.trim());
         let names = job_names(policies, &machine);
         let job = match typed_name {
-            _ if is_new => unused_name()?,
+            _ if is_new => unused_job_name()?,
             "" => JobName::main(),
             name => names.iter().find(|job| job.as_str() == name).cloned().ok_or_else(|| {
                 PageError::not_found("this machine has no such job").hint("Its page lists the jobs that it has.")
             })?,
         };
 
-        let present = resolve(policies, &machine, &job);
-        let was = Settings::of(&present);
+        let present = resolve_job(policies, &machine, &job);
+        let was = SimpleSettings::of(&present);
         let is_named = !is_new && !job.is_main();
         // A job that outlasts its removal from the machine's own policy is defined by another policy too.
-        let is_removable = is_named && !job_names(&amended(policies, &machine, &job, None), &machine).contains(&job);
+        let is_removable =
+            is_named && !job_names(&with_job_changed(policies, &machine, &job, None), &machine).contains(&job);
         Ok(Self {
             job: if is_new { typed_name.to_owned() } else { job.to_string() },
             is_new,
             is_removable,
             typed: was.clone(),
-            plans: was.plans(&present),
+            plans: was.retention_plans(&present),
             was,
             built_in_exclusions: exclusions(&present, true),
             tabs: names.iter().map(|name| (name.clone(), *name == job)).collect(),
@@ -133,84 +144,89 @@ impl SettingsPage {
 }
 
 pub(crate) async fn show(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Query(mut query): Query<Submitted>,
+    Query(mut query): Query<SubmittedForm>,
 ) -> Result<Response, PageError> {
     // A link must not fill in a name that the user did not type.
     if query.contains_key("new") {
         query.remove("job");
     }
-    let machine = Chosen::find(&fleet, &name_or_id).await?;
-    let (_, policies) = read(fleet.session.operator.policies()).await?;
-    render(&SettingsPage::new(page, machine, &policies, &query)?)
+    let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
+    let (_, policies) = with_page_timeout(fleet.session.operator.policies()).await?;
+    render(&JobSettingsPage::new(page, machine, &policies, &query)?)
 }
 
 /// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed. With the input
 /// `clear`, the change removes the job.
 pub(crate) async fn submit(
-    State(fleet): Shared,
-    page: Page,
+    State(fleet): SharedFleet,
+    page: PageContext,
     Path(name_or_id): Path<String>,
-    Form(form): Form<Submitted>,
+    Form(form): Form<SubmittedForm>,
 ) -> Result<Response, PageError> {
     let action = form.get("action").map_or("", String::as_str);
     if action == "save" {
         fleet.require_admin("change policies", "policy set").await?;
     }
-    let machine = Chosen::find(&fleet, &name_or_id).await?;
-    let inputs = Settings::submitted(&form, "").zip(Settings::submitted(&form, "was."));
+    let machine = ChosenMachine::find(&fleet, &name_or_id).await?;
+    let inputs = SimpleSettings::submitted(&form, "").zip(SimpleSettings::submitted(&form, "was."));
     let (typed, was) = inputs.ok_or_else(|| PageError::invalid("the form is incomplete"))?;
-    let (_, policies) = read(fleet.session.operator.policies()).await?;
-    let edited = SettingsPage { typed, was, ..SettingsPage::new(page, machine, &policies, &form)? };
+    let (_, policies) = with_page_timeout(fleet.session.operator.policies()).await?;
+    let edited = JobSettingsPage { typed, was, ..JobSettingsPage::new(page, machine, &policies, &form)? };
     if action == "edit" {
         return render(&edited);
     }
-    match Box::pin(change(&fleet, &edited, &policies, &form, action == "save")).await {
+    match Box::pin(preview_or_save(&fleet, &edited, &policies, &form, action == "save")).await {
         Ok(response) => Ok(response),
-        Err(error) => Ok((error.status, render(&SettingsPage { error: Some(error), ..edited })?).into_response()),
+        Err(error) => Ok((error.status, render(&JobSettingsPage { error: Some(error), ..edited })?).into_response()),
     }
 }
 
 /// The edits in the form, both as arguments of `policy set` and as parsed changes. Fails if there are none, or if
 /// another policy has fixed an edited field.
-fn edits(edited: &SettingsPage, job: &JobName, policies: &Policies) -> Result<(Vec<String>, Vec<Change>), PageError> {
-    let SettingsPage { machine, typed, was, .. } = edited;
-    let present = resolve(policies, machine, job);
-    let arguments = typed.arguments(was, &present, job).map_err(PageError::invalid)?;
+fn collect_edits(
+    edited: &JobSettingsPage,
+    job: &JobName,
+    policies: &Policies,
+) -> Result<(Vec<String>, Vec<FieldChange>), PageError> {
+    let JobSettingsPage { machine, typed, was, .. } = edited;
+    let present = resolve_job(policies, machine, job);
+    let arguments = typed.set_arguments(was, &present, job).map_err(PageError::invalid)?;
     if arguments.is_empty() {
         return Err(PageError::invalid("the form has the present settings, so there is nothing to save"));
     }
-    let changes: Result<Vec<Change>, String> = arguments.iter().map(|argument| Change::parse(argument)).collect();
+    let changes: Result<Vec<FieldChange>, String> =
+        arguments.iter().map(|argument| FieldChange::parse(argument)).collect();
     let changes = changes.map_err(PageError::invalid)?;
-    let after = resolve(&amended(policies, machine, job, Some(&changes)), machine, job);
+    let after = resolve_job(&with_job_changed(policies, machine, job, Some(&changes)), machine, job);
     refuse_fixed(&present, &after, &Selector::Client(machine.id), &arguments)?;
     Ok((arguments, changes))
 }
 
 /// Saves the form's change to the machine's policy if `saves`, and otherwise renders its preview.
-async fn change(
-    fleet: &Fleet,
-    edited: &SettingsPage,
+async fn preview_or_save(
+    fleet: &FleetState,
+    edited: &JobSettingsPage,
     policies: &Policies,
-    form: &Submitted,
+    form: &SubmittedForm,
     saves: bool,
 ) -> Result<Response, PageError> {
-    let SettingsPage { page, machine, .. } = edited;
+    let JobSettingsPage { page, machine, .. } = edited;
     let job = edited.job_name()?;
     let clears = form.contains_key("clear");
     if clears && !edited.is_removable {
         return Err(PageError::invalid(format!("the job {job} cannot be removed here"))
             .hint("The full editor names the policy that defines it."));
     }
-    let (arguments, changes) = if clears { Default::default() } else { edits(edited, &job, policies)? };
+    let (arguments, changes) = if clears { Default::default() } else { collect_edits(edited, &job, policies)? };
     let apply = |before: &Policies| -> Result<Policies, Failure> {
-        Ok(amended(before, machine, &job, (!clears).then_some(&changes[..])))
+        Ok(with_job_changed(before, machine, &job, (!clears).then_some(&changes[..])))
     };
 
-    let message = message(form)?;
-    let who = format!("client:{}", machine.word);
+    let message = change_message(form)?;
+    let who = format!("client:{}", machine.command_arg);
     let mut command =
         arguments.iter().fold(page.operator_command("policy set").arg(&who), |line, argument| line.arg(argument));
     if !job.is_main() || has_named_jobs(policies, machine) {
@@ -222,34 +238,38 @@ async fn change(
     if !message.is_empty() {
         command = command.option("--message", &message);
     }
-    let amendment = read(Amendment::new(&fleet.session, &message, !saves)).await?;
+    let amendment = with_page_timeout(PendingAmendment::new(&fleet.session, &message, !saves)).await?;
     let outcome = amendment.apply(&apply).await?;
     if saves {
         let text = format!("Saved the settings of {}.", machine.name);
-        return Ok(saved(page, &machine.path(""), text, &outcome, command));
+        return Ok(redirect_after_save(page, &machine.path(""), text, &outcome, command));
     }
-    let before = if edited.is_new { Vec::new() } else { in_words(&resolve(policies, machine, &job)) };
-    let after = if clears { Vec::new() } else { in_words(&resolve(&apply(policies)?, machine, &job)) };
+    let before = if edited.is_new { Vec::new() } else { settings_in_words(&resolve_job(policies, machine, &job)) };
+    let after = if clears { Vec::new() } else { settings_in_words(&resolve_job(&apply(policies)?, machine, &job)) };
     let only_in = |lines: &[String], other: &[String]| -> Vec<String> {
         lines.iter().filter(|line| !other.contains(line)).cloned().collect()
     };
-    let change =
-        Difference { who: format!("Job {job}"), removed: only_in(&before, &after), added: only_in(&after, &before) };
-    let preview = Preview::new(page.clone(), &machine.client.enrollment.name, form, outcome, command, page.is_admin());
+    let change = PolicyDifference {
+        who: format!("Job {job}"),
+        removed: only_in(&before, &after),
+        added: only_in(&after, &before),
+    };
+    let preview =
+        PolicyPreviewPage::new(page.clone(), &machine.client.enrollment.name, form, outcome, command, page.is_admin());
     render(&preview.of_simple_form(machine.path("/settings"), change))
 }
 
 /// Refuses an edit that the machine would ignore, because the form does not show which settings are fixed.
 fn refuse_fixed(
-    before: &Resolved,
-    after: &Resolved,
+    before: &ResolvedSettings,
+    after: &ResolvedSettings,
     selector: &Selector,
     arguments: &[String],
 ) -> Result<(), PageError> {
-    let own_origin = Origin::Policy(selector.clone(), None);
-    let ignores = |resolved: &Resolved, field: &str| {
+    let own_origin = SettingOrigin::Policy(selector.clone(), None);
+    let ignores = |resolved: &ResolvedSettings, field: &str| {
         resolved
-            .unheeded
+            .unapplied
             .iter()
             .any(|setting| setting.field == field && setting.origin == own_origin && setting.fixed_by.is_some())
     };

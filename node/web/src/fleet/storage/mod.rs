@@ -14,7 +14,7 @@ use axum::{
     extract::{Query, State},
     response::Response,
 };
-use node_admin::storage::prune::named;
+use node_admin::storage::prune::fetch_pruning;
 use node_host::human;
 use node_session::storage::pruning::activity;
 use protocol::{
@@ -24,18 +24,18 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use self::space::{CopyRow, Gauge};
+use self::space::{CopyRow, SpaceGauge};
 use super::{
-    Shared,
+    SharedFleet,
     charts::SpaceChart,
     cluster::health::ClusterHealth,
-    read,
-    widgets::{Badge, Issue, Moment, Pager, shown, with_query},
+    widgets::{IssueView, RelativeTime, StatusBadge, TablePager, safe_text, with_query},
+    with_page_timeout,
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, Prose, render},
+    page::{MessageHtml, PageContext, render},
 };
 
 // The labels of the figures that the page always shows.
@@ -46,7 +46,7 @@ const FREEABLE: &str = "A prune would free";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Selection {
+pub(super) struct StorageQuery {
     /// The repository id. Default: the first storage.
     storage: String,
     page: String,
@@ -55,35 +55,35 @@ pub(super) struct Selection {
 #[derive(Template)]
 #[template(path = "fleet/storage.html")]
 struct StoragePage {
-    page: Page,
+    page: PageContext,
     name: String,
     repository: String,
     /// The id and the name of each other storage.
     others: Vec<(String, String)>,
     refresh_secs: u8,
-    issues: Vec<Issue>,
-    gauge: Option<Gauge>,
+    issues: Vec<IssueView>,
+    gauge: Option<SpaceGauge>,
     commands: Vec<(&'static str, CommandLine)>,
     /// `None` if the orchestrators are too old to make copies.
     copies: Option<Vec<CopyRow>>,
     /// The label, the value and the caption of each figure.
     figures: Vec<(&'static str, String, String)>,
-    measured: Moment,
+    measured: RelativeTime,
     chart: Option<SpaceChart>,
-    clients: Vec<ClientRow>,
-    pager: Pager,
+    clients: Vec<ClientUsageRow>,
+    pager: TablePager,
     has_retention: bool,
     is_scheduled: bool,
-    domains: Vec<DomainRow>,
+    domains: Vec<DomainPruningRow>,
 }
 
 #[derive(Template)]
 #[template(path = "fleet/no_storage.html")]
-struct NoStorage {
-    page: Page,
+struct NoStoragePage {
+    page: PageContext,
 }
 
-struct ClientRow {
+struct ClientUsageRow {
     id: String,
     name: String,
     own: String,
@@ -94,41 +94,41 @@ struct ClientRow {
     total_width: String,
 }
 
-struct DomainRow {
+struct DomainPruningRow {
     name: String,
-    badge: Badge,
-    notes: Vec<Prose>,
+    badge: StatusBadge,
+    notes: Vec<MessageHtml>,
 }
 
-fn total(client: &NamedUsage) -> u64 {
+fn total_bytes(client: &NamedUsage) -> u64 {
     client.usage.own.saturating_add(client.usage.shared)
 }
 
-impl ClientRow {
+impl ClientUsageRow {
     fn new(client: &NamedUsage, largest: u64) -> Self {
         let width = |bytes: u64| format!("{:.1}", bytes as f64 * 100.0 / largest.max(1) as f64);
         Self {
             id: client.client.to_string(),
-            name: shown(&client.name),
+            name: safe_text(&client.name),
             own: human::bytes(client.usage.own),
             shared: human::bytes(client.usage.shared),
             quota: client.quota.map(human::bytes),
             own_width: width(client.usage.own),
-            total_width: width(total(client)),
+            total_width: width(total_bytes(client)),
         }
     }
 }
 
-impl DomainRow {
+impl DomainPruningRow {
     fn new(domain: &DomainPruning) -> Self {
         let badge = match &domain.last {
-            _ if domain.is_pruning => Badge::new("info", "running"),
-            Some(last) if last.problem.is_some() => Badge::new("warning", "stopped"),
-            Some(_) => Badge::new("good", "finished"),
-            None => Badge::new("neutral", "never pruned"),
+            _ if domain.is_pruning => StatusBadge::new("info", "running"),
+            Some(last) if last.problem.is_some() => StatusBadge::new("warning", "stopped"),
+            Some(_) => StatusBadge::new("good", "finished"),
+            None => StatusBadge::new("neutral", "never pruned"),
         };
-        let notes = pruning_notes(domain).iter().map(|note| Prose::new(note)).collect();
-        Self { name: shown(&domain.name), badge, notes }
+        let notes = pruning_notes(domain).iter().map(|note| MessageHtml::new(note)).collect();
+        Self { name: safe_text(&domain.name), badge, notes }
     }
 }
 
@@ -168,7 +168,7 @@ fn is_before_first_backup(measured: &[&Usage], current_bytes: Option<u64>) -> bo
 }
 
 /// Sums the last measurements of all domains. `current_bytes` is today's estimate of the stored bytes.
-fn figures(measured: Vec<&Usage>, current_bytes: Option<u64>) -> Vec<(&'static str, String, String)> {
+fn usage_figures(measured: Vec<&Usage>, current_bytes: Option<u64>) -> Vec<(&'static str, String, String)> {
     if is_before_first_backup(&measured, current_bytes) {
         return unmeasured_figures(current_bytes, "Not measured since the first backup");
     }
@@ -215,11 +215,11 @@ fn stored_figure(bytes: u64) -> (&'static str, String, String) {
     (STORED, human::bytes(bytes), "Compressed and encrypted".into())
 }
 
-fn measure_command(page: &Page, storage: &StoragePruning) -> CommandLine {
+fn measure_command(page: &PageContext, storage: &StoragePruning) -> CommandLine {
     page.operator_command("storage usage").arg(&storage.name)
 }
 
-fn commands(page: &Page, storage: &StoragePruning) -> Vec<(&'static str, CommandLine)> {
+fn equivalent_commands(page: &PageContext, storage: &StoragePruning) -> Vec<(&'static str, CommandLine)> {
     vec![
         ("Measure", measure_command(page, storage)),
         ("Preview how to free space", page.operator_command("storage free").arg(&storage.name)),
@@ -228,25 +228,29 @@ fn commands(page: &Page, storage: &StoragePruning) -> Vec<(&'static str, Command
 }
 
 /// The cluster's problems and warnings that are about one storage or its copies.
-fn issues_about(storage_name: &str, cluster: &ClusterHealth) -> Vec<Issue> {
+fn issues_about(storage_name: &str, cluster: &ClusterHealth) -> Vec<IssueView> {
     // A finding about a copy names it as `STORAGE/COPY`.
     let copy_prefix = format!("{storage_name}/");
     let issues = cluster.cluster_issues.problems().chain(cluster.cluster_issues.warnings());
-    issues.filter(|issue| issue.about == storage_name || issue.about.starts_with(&copy_prefix)).map(Issue::of).collect()
+    issues
+        .filter(|issue| issue.about == storage_name || issue.about.starts_with(&copy_prefix))
+        .map(IssueView::of)
+        .collect()
 }
 
 pub(super) async fn show(
-    State(fleet): Shared,
-    page: Page,
-    Query(selection): Query<Selection>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(selection): Query<StorageQuery>,
 ) -> Result<Response, PageError> {
     let operator = &fleet.session.operator;
-    let status = read(operator.pruning()).await?;
+    let status = with_page_timeout(operator.pruning_status()).await?;
     let wanted = status.storages.iter().find(|storage| storage.repository.to_string() == selection.storage);
-    let Some(storage) = wanted.or(status.storages.first()) else { return render(&NoStorage { page }) };
-    let history = fleet.sample.with_usage(read(operator.usage_history(storage.repository)).await?);
-    let mut clients = read(operator.usage(storage.repository)).await?;
-    let all_copies = read(operator.call(GetCopies {})).await.unwrap_or_default();
+    let Some(storage) = wanted.or(status.storages.first()) else { return render(&NoStoragePage { page }) };
+    let history =
+        fleet.sample_history.prepend_usage(with_page_timeout(operator.usage_history(storage.repository)).await?);
+    let mut clients = with_page_timeout(operator.usage(storage.repository)).await?;
+    let all_copies = with_page_timeout(operator.call(GetCopies {})).await.unwrap_or_default();
     let copies = all_copies.iter().find(|copies| copies.repository == storage.repository);
     let cluster = fleet.health().await;
 
@@ -256,53 +260,53 @@ pub(super) async fn show(
         issues = issues_about(&storage.name, cluster);
         health = cluster.storages.iter().find(|health| health.repository == storage.repository);
     }
-    issues.extend(fleet.copy_jobs.late_outcome(fleet.now()));
+    issues.extend(fleet.copy_tasks.late_outcome(fleet.now()));
     let is_measuring = storage.domains.iter().any(|domain| domain.is_measuring);
     let is_copying = copies.is_some_and(|copies| copies.copies.iter().any(|copy| copy.state.progress.is_some()));
     let is_busy = cluster.is_none() || is_measuring || is_copying;
 
-    clients.sort_by_key(|client| Reverse(total(client)));
+    clients.sort_by_key(|client| Reverse(total_bytes(client)));
     let repository = storage.repository.to_string();
-    let largest = clients.first().map_or(0, total);
+    let largest = clients.first().map_or(0, total_bytes);
     let href = with_query(&format!("{}/storage", page.base), &[("storage", &repository)]);
-    let pager = Pager::new(clients.len(), &selection.page, &href);
+    let pager = TablePager::new(clients.len(), &selection.page, &href);
 
     let others = status.storages.iter().filter(|other| other.repository != storage.repository);
     let usages: Vec<&Usage> = storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).collect();
     let measured: Option<UnixMillis> = usages.iter().map(|usage| usage.at).min();
     render(&StoragePage {
-        name: shown(&storage.name),
+        name: safe_text(&storage.name),
         repository,
-        others: others.map(|other| (other.repository.to_string(), shown(&other.name))).collect(),
+        others: others.map(|other| (other.repository.to_string(), safe_text(&other.name))).collect(),
         refresh_secs: if is_busy { 2 } else { 15 },
         issues,
-        gauge: health.map(|health| Gauge::new(health, fleet.now())),
-        commands: commands(&page, storage),
+        gauge: health.map(|health| SpaceGauge::new(health, fleet.now())),
+        commands: equivalent_commands(&page, storage),
         copies: copies.map(|copies| CopyRow::all(copies, fleet.now())),
-        figures: figures(usages, history.last().map(|sample| sample.stored)),
-        measured: Moment::or(measured, fleet.now(), "never"),
+        figures: usage_figures(usages, history.last().map(|sample| sample.stored)),
+        measured: RelativeTime::or_placeholder(measured, fleet.now(), "never"),
         chart: SpaceChart::new(&history),
-        clients: clients[pager.range.clone()].iter().map(|client| ClientRow::new(client, largest)).collect(),
+        clients: clients[pager.range.clone()].iter().map(|client| ClientUsageRow::new(client, largest)).collect(),
         pager,
         has_retention: status.has_retention,
         is_scheduled: storage.schedule.is_some(),
-        domains: storage.domains.iter().map(DomainRow::new).collect(),
+        domains: storage.domains.iter().map(DomainPruningRow::new).collect(),
         page,
     })
 }
 
 pub(super) async fn measure(
-    State(fleet): Shared,
-    page: Page,
-    Form(form): Form<Selection>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(form): Form<StorageQuery>,
 ) -> Result<Response, PageError> {
     fleet.require_admin("start a measurement", "storage usage").await?;
-    let storage = read(named(&fleet.session, Some(form.storage.as_str()))).await?;
+    let storage = with_page_timeout(fetch_pruning(&fleet.session, Some(form.storage.as_str()))).await?;
     let action = PruneAction::Measure(storage.schedule.unwrap_or_default());
     fleet.session.operator.order_prune(storage.repository, action).await?;
     let path = with_query("/storage", &[("storage", &storage.repository.to_string())]);
     let text = "Started a measurement. The figures below update when it ends.";
-    Ok(page.done(&path, text, measure_command(&page, &storage)))
+    Ok(page.redirect_with_result(&path, text, measure_command(&page, &storage)))
 }
 
 #[cfg(test)]
@@ -311,7 +315,7 @@ mod tests {
 
     #[test]
     fn a_measurement_from_before_the_first_backup_is_not_shown_after_it() {
-        let needed = |usage: &Usage, current| figures(vec![usage], Some(current)).swap_remove(1);
+        let needed = |usage: &Usage, current| usage_figures(vec![usage], Some(current)).swap_remove(1);
         let empty = Usage::default();
         assert_eq!(needed(&empty, 0).1, "0 B");
         assert_eq!(needed(&empty, 500), ("Needed", "–".into(), "Not measured since the first backup".into()));

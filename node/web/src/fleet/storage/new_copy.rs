@@ -18,8 +18,8 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 #[cfg(target_os = "linux")]
-use node_admin::storage::copy::{Disk, DiskArgs};
-use node_admin::storage::copy::{NewCopy, Target};
+use node_admin::storage::copy::{CopyDisk, DiskArgs};
+use node_admin::storage::copy::{CopyTarget, NewCopy};
 use node_host::human;
 use node_session::{
     error::CliError,
@@ -27,9 +27,9 @@ use node_session::{
     remote::RemoteAddress,
     storage::{
         args::BucketArgs,
-        location::{self, Keys},
+        location::{self, StorageKeys},
     },
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{record::StorageCredential, replicated::Severity, time::UnixMillis};
 use serde::Deserialize;
@@ -39,40 +39,41 @@ use crate::{
     command::CommandLine,
     error::PageError,
     fleet::{
-        Fleet, Shared, read,
-        widgets::{Issue, shown, with_query},
+        FleetState, SharedFleet,
+        widgets::{IssueView, safe_text, with_query},
+        with_page_timeout,
     },
-    page::{Notice, Page, Prose, render},
+    page::{ActionNotice, MessageHtml, PageContext, render},
 };
 
 /// The time that the browser waits for the result. The storage page shows a later one.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The time for which it shows a success. A failure stays until the next attempt.
-const RESULT_SECS: u64 = 3600;
+const SUCCESS_SHOWN_SECS: u64 = 3600;
 const SHEETS_OUTDATED: &str = "Printed recovery sheets and kits do not show this copy, so print them again.";
 
 /// The sentences about a copy that was added, or the reason why it was not.
-type Outcome = Result<Vec<String>, PageError>;
+type AddCopyOutcome = Result<Vec<String>, PageError>;
 
 /// The copies that are being added.
 #[derive(Default)]
-pub(crate) struct CopyJobs {
+pub(crate) struct CopyTasks {
     /// The last outcome for which no browser was waiting any more, with its time.
-    late: Mutex<Option<(UnixMillis, Outcome)>>,
+    unclaimed_outcome: Mutex<Option<(UnixMillis, AddCopyOutcome)>>,
 }
 
-impl CopyJobs {
+impl CopyTasks {
     /// The result of adding a copy, if it came after the browser had stopped waiting. A success is shown for
     /// `SUCCESS_SHOWN_SECS`, and a failure until the next attempt.
-    pub(crate) fn late_outcome(&self, now: UnixMillis) -> Option<Issue> {
-        let late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn late_outcome(&self, now: UnixMillis) -> Option<IssueView> {
+        let late = self.unclaimed_outcome.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, outcome) =
-            late.as_ref().filter(|(at, outcome)| outcome.is_err() || now < at.plus_secs(RESULT_SECS))?;
+            late.as_ref().filter(|(at, outcome)| outcome.is_err() || now < at.plus_secs(SUCCESS_SHOWN_SECS))?;
         Some(match outcome {
-            Ok(sentences) => Issue::new(Severity::Info, &sentences.join(" "), ""),
+            Ok(sentences) => IssueView::new(Severity::Info, &sentences.join(" "), ""),
             Err(error) => {
                 let text = format!("Adding a copy failed at {}. {}", human::time(*at), error.message);
-                Issue::new(Severity::Warning, &text, &error.hint)
+                IssueView::new(Severity::Warning, &text, &error.hint)
             }
         })
     }
@@ -81,7 +82,7 @@ impl CopyJobs {
 /// The fields of the form, as they were typed.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct CopyForm {
+pub(crate) struct NewCopyForm {
     /// `command` shows the command instead of adding the copy.
     action: String,
     /// The repository id. Default: the first storage.
@@ -101,9 +102,9 @@ pub(crate) struct CopyForm {
 
 #[derive(Template)]
 #[template(path = "fleet/new_copy.html")]
-struct CopyPage {
-    page: Page,
-    form: CopyForm,
+struct NewCopyPage {
+    page: PageContext,
+    form: NewCopyForm,
     storage_name: String,
     /// The value of `--storage`, if there are several.
     storage_option: Option<String>,
@@ -112,7 +113,7 @@ struct CopyPage {
     error: Option<PageError>,
 }
 
-impl CopyForm {
+impl NewCopyForm {
     fn is_bucket(&self) -> bool {
         self.kind == "bucket"
     }
@@ -125,24 +126,24 @@ impl CopyForm {
         value_parsers::label(self.name.trim()).map_err(|why| PageError::invalid(format!("Name: {why}")))
     }
 
-    fn bucket(&self, name: &str) -> Result<Target, CliError> {
+    fn bucket_target(&self, name: &str) -> Result<CopyTarget, CliError> {
         let options = BucketArgs { allow_http: self.allow_http.is_some(), ..BucketArgs::default() };
         let mut copy = location::read_storage(self.endpoint.trim(), &options, name)?;
         if !self.ca.trim().is_empty() {
-            copy.ca_certificates = node_s3::client::certificates(self.ca.trim().as_bytes())
+            copy.ca_certificates = node_s3::client::parse_certificates(self.ca.trim().as_bytes())
                 .map_err(|why| CliError::invalid(format!("the CA certificate cannot be used: {why}")))?;
         }
         let credential = StorageCredential::new(self.access_key.trim(), self.secret_key.trim());
         if credential.access_key.is_empty() || credential.secret_key.is_empty() {
             return Err(CliError::invalid("give the bucket's access key id and its secret key"));
         }
-        Ok(Target::Bucket(Box::new((copy, options, Keys::Cluster(credential)))))
+        Ok(CopyTarget::Bucket(Box::new((copy, options, StorageKeys::Cluster(credential)))))
     }
 
     #[cfg(target_os = "linux")]
-    fn disk(&self, home: &std::path::Path) -> Result<Target, CliError> {
+    fn disk(&self, home: &std::path::Path) -> Result<CopyTarget, CliError> {
         let options = DiskArgs { any_dir: self.any_dir.is_some(), ..DiskArgs::default() };
-        Disk::check(self.dir.trim().as_ref(), options, home).map(Target::Disk)
+        CopyDisk::check(self.dir.trim().as_ref(), options, home).map(CopyTarget::Disk)
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -151,15 +152,15 @@ impl CopyForm {
     }
 }
 
-impl CopyPage {
-    async fn load(fleet: &Fleet, page: Page, mut form: CopyForm) -> Result<Self, PageError> {
-        let storages = read(fleet.session.operator.pruning()).await?.storages;
+impl NewCopyPage {
+    async fn load(fleet: &FleetState, page: PageContext, mut form: NewCopyForm) -> Result<Self, PageError> {
+        let storages = with_page_timeout(fleet.session.operator.pruning_status()).await?.storages;
         let storage =
             storages.iter().find(|storage| form.storage.is_empty() || storage.repository.to_string() == form.storage);
         let storage = storage.ok_or_else(|| PageError::not_found("there is no such storage"))?;
         form.storage = storage.repository.to_string();
         let storage_option = (storages.len() > 1).then(|| storage.name.clone());
-        Ok(Self { page, form, storage_name: shown(&storage.name), storage_option, command: None, error: None })
+        Ok(Self { page, form, storage_name: safe_text(&storage.name), storage_option, command: None, error: None })
     }
 
     /// The `storage copy add` command for the form. It names files in place of the keys and the certificate.
@@ -193,11 +194,12 @@ impl CopyPage {
     }
 
     /// Starts to add the copy, and redirects to the storage page when that is done or `WAIT_MAX` has passed.
-    async fn add(&self, fleet: &Arc<Fleet>) -> Result<Response, PageError> {
+    async fn add(&self, fleet: &Arc<FleetState>) -> Result<Response, PageError> {
         let command = self.command_line()?;
         let name = self.form.name()?;
-        let target = if self.form.is_bucket() { self.form.bucket(&name)? } else { self.form.disk(&fleet.home)? };
-        let mut receiver = start(fleet.clone(), NewCopy::of_storage(&name, &self.form.storage), target);
+        let target =
+            if self.form.is_bucket() { self.form.bucket_target(&name)? } else { self.form.disk(&fleet.home)? };
+        let mut receiver = spawn_add(fleet.clone(), NewCopy::of_storage(&name, &self.form.storage), target);
         let sentences = match tokio::time::timeout(WAIT_MAX, &mut receiver).await {
             Ok(Ok(outcome)) => outcome?,
             Ok(Err(_)) => return Err(CliError::internal("the task that adds the copy has ended").into()),
@@ -207,33 +209,36 @@ impl CopyPage {
             ],
         };
         let (first, others) = sentences.split_first().map_or(("", &[][..]), |(first, others)| (first, others));
-        let notes = others.iter().map(|note| Prose::of_line(note)).collect();
+        let notes = others.iter().map(|note| MessageHtml::of_line(note)).collect();
         let path = with_query("/storage", &[("storage", &self.form.storage)]);
-        Ok(self.page.redirect(&path, Notice { notes, ..Notice::new(shown(first), command) }))
+        Ok(self
+            .page
+            .redirect_with_notice(&path, ActionNotice { notes, ..ActionNotice::new(safe_text(first), command) }))
     }
 }
 
 /// Leaves an outcome for the storage page if the task is dropped, as it is when a service locks.
-struct Interruption(Option<Arc<Fleet>>);
+struct InterruptionGuard(Option<Arc<FleetState>>);
 
-impl Drop for Interruption {
+impl Drop for InterruptionGuard {
     fn drop(&mut self) {
         let Some(fleet) = &self.0 else { return };
         let error = CliError::cancelled("the page was locked before the bucket had passed its test")
             .hint("If the copy is not listed below, unlock the page and add it again.");
-        *fleet.copy_jobs.late.lock().unwrap_or_else(PoisonError::into_inner) = Some((fleet.now(), Err(error.into())));
+        *fleet.copy_tasks.unclaimed_outcome.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((fleet.now(), Err(error.into())));
     }
 }
 
 /// Adds the copy in the background. If the receiver is gone by the end, the storage page gets the outcome.
-fn start(fleet: Arc<Fleet>, copy: NewCopy, target: Target) -> oneshot::Receiver<Outcome> {
+fn spawn_add(fleet: Arc<FleetState>, copy: NewCopy, target: CopyTarget) -> oneshot::Receiver<AddCopyOutcome> {
     let (sender, receiver) = oneshot::channel();
-    *fleet.copy_jobs.late.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    *fleet.copy_tasks.unclaimed_outcome.lock().unwrap_or_else(PoisonError::into_inner) = None;
     fleet.tasks.clone().spawn(async move {
-        let mut interruption = Interruption(Some(fleet.clone()));
-        let added = Box::pin(copy.add(&fleet.session, &fleet.home, target, Output::new(false))).await;
+        let mut interruption = InterruptionGuard(Some(fleet.clone()));
+        let added = Box::pin(copy.add(&fleet.session, &fleet.home, target, CommandOutput::new(false))).await;
         interruption.0 = None;
-        fleet.forget_health();
+        fleet.invalidate_health();
         let outcome = added.map_err(PageError::from).map(|added| {
             let risks = added.risks.iter().map(|risk| format!("Note: {risk}"));
             added.summary.lines().map(str::to_owned).chain(risks).chain([SHEETS_OUTDATED.to_owned()]).collect()
@@ -242,38 +247,39 @@ fn start(fleet: Arc<Fleet>, copy: NewCopy, target: Target) -> oneshot::Receiver<
             if let Err(error) = &outcome {
                 tracing::warn!("adding a copy has failed: {} {}", error.message, error.hint);
             }
-            *fleet.copy_jobs.late.lock().unwrap_or_else(PoisonError::into_inner) = Some((fleet.now(), outcome));
+            *fleet.copy_tasks.unclaimed_outcome.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((fleet.now(), outcome));
         }
     });
     receiver
 }
 
 pub(crate) async fn show(
-    State(fleet): Shared,
-    page: Page,
-    Query(query): Query<CopyForm>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Query(query): Query<NewCopyForm>,
 ) -> Result<Response, PageError> {
-    page.unlock_for_household()?;
+    page.require_household_unlock()?;
     let kind = if cfg!(target_os = "linux") { "disk" } else { "bucket" };
     // A link must not fill in values that the user did not type.
-    let form = CopyForm { storage: query.storage, kind: kind.into(), ..CopyForm::default() };
-    render(&CopyPage::load(&fleet, page, form).await?)
+    let form = NewCopyForm { storage: query.storage, kind: kind.into(), ..NewCopyForm::default() };
+    render(&NewCopyPage::load(&fleet, page, form).await?)
 }
 
 pub(crate) async fn submit(
-    State(fleet): Shared,
-    page: Page,
-    Form(form): Form<CopyForm>,
+    State(fleet): SharedFleet,
+    page: PageContext,
+    Form(form): Form<NewCopyForm>,
 ) -> Result<Response, PageError> {
     // The service has no access to the server's disks.
     let only_shows_command = form.action == "command" || form.is_remote() || (page.is_service() && !form.is_bucket());
     if !only_shows_command {
         fleet.require_admin("add copies", "storage copy add").await?;
     }
-    let filled_page = CopyPage::load(&fleet, page, form).await?;
+    let filled_page = NewCopyPage::load(&fleet, page, form).await?;
     let error = if only_shows_command {
         match filled_page.command_line() {
-            Ok(command) => return render(&CopyPage { command: Some(command), ..filled_page }),
+            Ok(command) => return render(&NewCopyPage { command: Some(command), ..filled_page }),
             Err(error) => error,
         }
     } else {
@@ -282,5 +288,5 @@ pub(crate) async fn submit(
             Err(error) => error,
         }
     };
-    Ok((error.status, render(&CopyPage { error: Some(error), ..filled_page })?).into_response())
+    Ok((error.status, render(&NewCopyPage { error: Some(error), ..filled_page })?).into_response())
 }

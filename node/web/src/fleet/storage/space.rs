@@ -9,12 +9,12 @@ use protocol::{
     wire::{LocationStatus, StorageCopies, StorageHealth},
 };
 
-use crate::fleet::widgets::{Badge, Moment, shown, tone};
+use crate::fleet::widgets::{RelativeTime, StatusBadge, safe_text, severity_tone};
 
 /// The used share of a storage, with the forecast.
 #[derive(Template)]
 #[template(path = "fleet/gauge.html")]
-pub(crate) struct Gauge {
+pub(crate) struct SpaceGauge {
     tone: &'static str,
     figure: String,
     percent: Option<u64>,
@@ -23,12 +23,12 @@ pub(crate) struct Gauge {
     locks: Vec<String>,
 }
 
-impl Gauge {
+impl SpaceGauge {
     pub(crate) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
         let locked = storage.locks().into_iter();
         Self {
-            locks: locked.map(|(name, status)| locks::sentence(&shown(&name), &status, now, human::time)).collect(),
-            tone: space::severity(storage).map_or("info", tone),
+            locks: locked.map(|(name, status)| locks::sentence(&safe_text(&name), &status, now, human::time)).collect(),
+            tone: space::severity(storage).map_or("info", severity_tone),
             figure: match storage.space {
                 _ if storage.is_full => "Full".into(),
                 Some(space) => format!("{} free", human::bytes(space.free)),
@@ -44,7 +44,7 @@ fn space_summary(storage: &StorageHealth) -> String {
     let Some(disk) = storage.space else { return "Its capacity is unknown.".into() };
     let mut summary = format!("{}% of {} used", disk.percent_used(), human::bytes(disk.capacity));
     if disk.free > 0
-        && let Some(forecast) = space::forecast(&disk)
+        && let Some(forecast) = space::forecast_phrase(&disk)
     {
         summary += &format!("; {forecast}");
     }
@@ -55,18 +55,21 @@ fn space_summary(storage: &StorageHealth) -> String {
 pub(crate) struct StorageCards {
     pub(crate) name: String,
     pub(crate) repository: String,
-    pub(crate) gauge: Gauge,
+    pub(crate) gauge: SpaceGauge,
     /// The name and the age of each copy.
-    pub(crate) copies: Vec<(String, Moment)>,
+    pub(crate) copies: Vec<(String, RelativeTime)>,
 }
 
 impl StorageCards {
     pub(crate) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
-        let copies = storage.copies.iter().map(|(name, at)| (shown(name), Moment::or(*at, now, "Incomplete")));
+        let copies = storage
+            .copies
+            .iter()
+            .map(|(name, at)| (safe_text(name), RelativeTime::or_placeholder(*at, now, "Incomplete")));
         Self {
-            name: shown(&storage.name),
+            name: safe_text(&storage.name),
             repository: storage.repository.to_string(),
-            gauge: Gauge::new(storage, now),
+            gauge: SpaceGauge::new(storage, now),
             copies: copies.collect(),
         }
     }
@@ -76,10 +79,10 @@ impl StorageCards {
 pub(crate) struct CopyRow {
     pub(crate) name: String,
     pub(crate) url: String,
-    pub(crate) badge: Badge,
-    pub(crate) age: Moment,
+    pub(crate) badge: StatusBadge,
+    pub(crate) age: RelativeTime,
     pub(crate) size: String,
-    pub(crate) checked: Moment,
+    pub(crate) checked: RelativeTime,
     /// The present work, or the reason why the last round failed.
     pub(crate) remark: String,
     pub(crate) percent: Option<u64>,
@@ -95,16 +98,16 @@ impl CopyRow {
         let progress = state.progress.filter(|progress| progress.bytes_total > 0);
         let remark = match (&progress, &state.error) {
             (Some(progress), _) => progress_text(progress),
-            (None, Some(error)) => shown(&format!("Since {}: {}", human::time(error.since), error.message)),
+            (None, Some(error)) => safe_text(&format!("Since {}: {}", human::time(error.since), error.message)),
             (None, None) => String::new(),
         };
         Self {
-            name: shown(&copy.name),
-            url: shown(&copy.settings.remote().unwrap_or_else(|| copy.url.clone())),
+            name: safe_text(&copy.name),
+            url: safe_text(&copy.settings.remote().unwrap_or_else(|| copy.url.clone())),
             badge: copy_badge(copy, now),
-            age: Moment::or(copies::complete_as_of(state), now, "–"),
+            age: RelativeTime::or_placeholder(copies::complete_as_of(state), now, "–"),
             size: state.round.map_or_else(|| "–".into(), |round| human::bytes(round.stored)),
-            checked: Moment::or(state.sweep.as_ref().map(|sweep| sweep.at), now, "not yet"),
+            checked: RelativeTime::or_placeholder(state.sweep.as_ref().map(|sweep| sweep.at), now, "not yet"),
             remark,
             percent: progress.map(|progress| progress.bytes.saturating_mul(100) / progress.bytes_total),
         }
@@ -112,27 +115,27 @@ impl CopyRow {
 }
 
 /// The most urgent fact about a copy.
-fn copy_badge(copy: &LocationStatus, now: UnixMillis) -> Badge {
+fn copy_badge(copy: &LocationStatus, now: UnixMillis) -> StatusBadge {
     let state = &copy.state;
     if state.sweep.as_ref().is_some_and(|sweep| sweep.problem.is_some()) {
-        Badge::new("warning", "check failed")
+        StatusBadge::new("warning", "check failed")
     } else if copies::is_late(copy, now) {
-        Badge::new("warning", "late")
+        StatusBadge::new("warning", "late")
     } else if copy.settings.has_write_cache() {
-        Badge::new("warning", "write cache")
+        StatusBadge::new("warning", "write cache")
     } else if let Some(progress) = &state.progress {
-        Badge::new("info", progress.phase.name())
+        StatusBadge::new("info", progress.phase.name())
     } else if copies::is_incomplete(state) {
-        Badge::new("warning", "incomplete")
+        StatusBadge::new("warning", "incomplete")
     } else if state.error.is_some() && copy.settings.is_disk() {
-        Badge::new("neutral", "offline")
+        StatusBadge::new("neutral", "offline")
     } else if state.error.is_some() {
-        Badge::new("warning", "retrying")
+        StatusBadge::new("warning", "retrying")
     } else {
         match state.round {
-            Some(round) if round.stored == 0 => Badge::new("neutral", "empty"),
-            Some(_) => Badge::new("good", "complete"),
-            None => Badge::new("info", "starting"),
+            Some(round) if round.stored == 0 => StatusBadge::new("neutral", "empty"),
+            Some(_) => StatusBadge::new("good", "complete"),
+            None => StatusBadge::new("info", "starting"),
         }
     }
 }
@@ -140,7 +143,7 @@ fn copy_badge(copy: &LocationStatus, now: UnixMillis) -> Badge {
 fn progress_text(progress: &CopyProgress) -> String {
     let mut text = format!("{} of {}", human::bytes(progress.bytes), human::bytes(progress.bytes_total));
     if let Some(seconds) = progress.remaining_secs() {
-        text += &format!(", about {} left", human::roughly(seconds.saturating_mul(1000)));
+        text += &format!(", about {} left", human::rough_duration(seconds.saturating_mul(1000)));
     }
     text
 }

@@ -9,7 +9,7 @@
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-use actors_net::{Endpoint, Pace, identity::Identity};
+use actors_net::{KeepAlivePace, QuicEndpoint, identity::NodeIdentity};
 use anyhow::{Context, bail, ensure};
 use env::{
     Notifier,
@@ -136,17 +136,18 @@ pub(in crate::scenario) fn propose(director: &mut Director<'_>, command: Command
 
 /// Sends a forgery to the other orchestrators in turn, until the leader takes it.
 async fn send(me: Player<Script>, forgery: Forgery) -> anyhow::Result<Outcome> {
-    let identity = Identity::load_or_create(&*me.env.disk, &*me.env.rng)?;
+    let identity = NodeIdentity::load_or_create(&*me.env.disk, &*me.env.rng)?;
     let command = match forgery {
         Forgery::Statement(it) => Command::MarkSnapshots { statement: it.sign(&identity.signer()), person: None },
         Forgery::Command(command) => *command,
     };
-    let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let endpoint = QuicEndpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let mut other = 0;
     let mut decision = loop {
         let address = founding::candidate(other).address;
         let call = wire::Propose { commands: vec![command.clone()] };
-        let sent = async { endpoint.dial(&address, None, Pace::Busy, TIMEOUT).await?.call(call, TIMEOUT).await };
+        let sent =
+            async { endpoint.dial(&address, None, KeepAlivePace::Busy, TIMEOUT).await?.call(call, TIMEOUT).await };
         match sent.await {
             Ok(decision) => break decision,
             Err(failure) => me.note(format_args!("a forgery is not taken: {failure}")),
@@ -247,7 +248,7 @@ fn delete_packs(director: &mut Director<'_>, member: Member) -> anyhow::Result<(
     })?;
     let trash = director.take_away(|key, len| matches!(key.prefix, ObjectPrefix::Pack(_)) && len >= FILE_BYTES)?;
     // The integrity check runs soon after each start, and then weekly.
-    probe::shrink(|limit| {
+    probe::shrink_limits(|limit| {
         Some(if limit == Limit::IntegrityPauseSecs { INTEGRITY_PAUSE_SECS } else { probe::limit(limit, usize::MAX) })
     });
     director.skip_days(7)?;

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
-use actors_client::{Client, Reader as _, RetryPolicy};
-use actors_net::Pace;
+use actors_client::{Client, RetryPolicy, SnapshotReader as _};
+use actors_net::KeepAlivePace;
 use anyhow::{Context, ensure};
 use env::{Env, Files as _, files::Name};
 use protocol::{
@@ -222,14 +222,14 @@ async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64)
         me.pause().await;
     }
     client.close().await?;
-    Ok(Made { id: outcome.snapshot, facts: outcome.facts })
+    Ok(Made { id: outcome.snapshot_id, facts: outcome.commit_facts })
 }
 
 /// Closes each lease that the director names. Returns only with an error.
 pub(super) async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallible> {
     loop {
         let lease = me.wait_for_value(|script| script.close).await;
-        let client = Client::open(&me.env, Pace::Busy)?;
+        let client = Client::open(&me.env, KeepAlivePace::Busy)?;
         me.retry(|| client.link().call(wire::Close { lease })).await?;
         client.close().await?;
         me.script().close = None;
@@ -237,7 +237,7 @@ pub(super) async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallib
 }
 
 pub(super) fn open_without_cache(me: &Player<Script>) -> anyhow::Result<Client> {
-    Ok(Client::open(&Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() }, Pace::Busy)?)
+    Ok(Client::open(&Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() }, KeepAlivePace::Busy)?)
 }
 
 async fn restore(me: Player<Script>, id: SnapshotId) -> anyhow::Result<()> {

@@ -81,7 +81,9 @@ fn fence_covers_a_run_of_several_segments(director: &mut Director<'_>, member: M
 }
 
 fn limit_segment_rows(rows: usize) {
-    probe::shrink(|it| Some(if it == Limit::PublishedSegmentRows { rows } else { probe::limit(it, usize::MAX) }));
+    probe::shrink_limits(|it| {
+        Some(if it == Limit::PublishedSegmentRows { rows } else { probe::limit(it, usize::MAX) })
+    });
 }
 
 /// Everything is forgotten and deleted, and then the client backs up the same files.
@@ -195,7 +197,8 @@ fn only_partial_snapshots_stay(director: &mut Director<'_>, member: Member) -> a
     let parts: Vec<SnapshotId> = records.filter(|it| !it.commit.complete).map(|it| it.id).collect();
     let commits = director.objects(|key, _| key.prefix == ObjectPrefix::Snapshot(member.id));
     let commits = commits.iter().filter_map(|target| director.stage.world.store().object(target));
-    if commits.filter_map(|it| CommitBody::with_key_certificate(&it, &member.id).ok()).any(|it| !it.0.held.is_empty()) {
+    if commits.filter_map(|it| CommitBody::verify_self_certified(&it, &member.id).ok()).any(|it| !it.0.held.is_empty())
+    {
         sometimes("prune-races: a partial snapshot holds a part of a file");
     }
     director.forget_except(member, &parts)?;

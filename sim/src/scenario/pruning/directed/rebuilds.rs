@@ -6,7 +6,7 @@
 
 use anyhow::ensure;
 use protocol::{
-    format::ledger::HEADS,
+    format::ledger::HEADS_PREFIX,
     ids::SnapshotId,
     replicated::{DispositionAction, PruneOptions},
 };
@@ -43,7 +43,7 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-const LEDGER_BACKUPS: Hold = Hold { node: None, method: Method::Put, part: HEADS };
+const LEDGER_BACKUPS: Hold = Hold { node: None, method: Method::Put, part: HEADS_PREFIX };
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut director = Director::found(world, &SCENARIO, None)?;

@@ -145,7 +145,7 @@ fn keys_rotate_after_a_machine_is_lost(director: &mut Director<'_>) -> anyhow::R
     director.admin("domain rotate", move |it| async move {
         // It has the secrets of before.
         it.me.info.copies.forget_token();
-        Ok(it.me.decide(|| it.operator.rotate(&domain)).await.map(drop)?)
+        Ok(it.me.decide(|| it.operator.rotate_domain(&domain)).await.map(drop)?)
     })?;
     director.prune()
 }

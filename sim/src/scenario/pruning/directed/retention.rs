@@ -219,7 +219,7 @@ impl History {
             let target = director.objects(|key, _| key.name == record.commit.object).pop();
             let bytes = target.and_then(|target| director.stage.world.store().object(&target));
             let bytes = bytes.context("a commit is stored")?;
-            let (commit, _) = CommitBody::with_key_certificate(&bytes, &self.member.id)?;
+            let (commit, _) = CommitBody::verify_self_certified(&bytes, &self.member.id)?;
             by_ledger_time.push((record.at.0, record.id));
             by_signed_time.push((commit.at.0, record.id));
         }

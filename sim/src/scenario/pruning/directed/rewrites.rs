@@ -9,13 +9,13 @@ use std::{
     time::Duration,
 };
 
-use actors_client::{JobLimits, Reader as _, RestoreRequest, RetryPolicy};
+use actors_client::{ResourceLimits, RestoreRequest, RetryPolicy, SnapshotReader as _};
 use anyhow::{Context, ensure};
 use protocol::{
     ids::{LeaseId, SnapshotId},
     replicated::PruneAction,
 };
-use repo::{CancellationToken, Progress};
+use repo::{CancellationToken, RunProgress};
 
 use super::{
     director::{Director, Episode, Job, Script},
@@ -278,7 +278,7 @@ async fn rewrite(me: &Player<Script>, secret: u64) -> anyhow::Result<Pairs> {
         }
     };
     let plan = rewritten.plan;
-    ensure!(plan.pairs().len() == plan.affected.len(), "a rewrite has left work: {:?}", plan.affected);
+    ensure!(plan.listed_pairs().len() == plan.affected.len(), "a rewrite has left work: {:?}", plan.affected);
     client.close().await?;
     Ok(plan.unpurged_pairs().iter().map(|(original, replacement)| (original.id, replacement.id)).collect())
 }
@@ -298,12 +298,12 @@ async fn restore_versions(
             snapshot: snapshot.clone(),
             path: None,
             target: target.clone().into(),
-            options: repo::RestoreOptions { overwrite: repo::Overwrite::Always, ..Default::default() },
-            limits: JobLimits::default(),
+            options: repo::RestoreOptions { overwrite: repo::OverwritePolicy::Always, ..Default::default() },
+            limits: ResourceLimits::default(),
         };
         let original = loop {
             let outcome =
-                client.restore(request.clone(), Arc::new(Progress::default()), CancellationToken::new()).await;
+                client.restore(request.clone(), Arc::new(RunProgress::default()), CancellationToken::new()).await;
             let shown = client.show(&snapshot).await;
             match outcome.and_then(|outcome| Ok((outcome.problems, shown?))) {
                 Ok((problems, shown)) => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_client::Profile;
+use actors_client::ClientProfile;
 use protocol::{
     format::{
         keys::{IndexKeys, KeeperKey},
@@ -36,11 +36,11 @@ impl Keys {
     fn add(&mut self, file: &[u8]) {
         let disk = testkit::MemoryDisk::default();
         disk.set("client", file);
-        let Ok((profile, enrollment, welcome)) = Profile::enrolled(&disk) else { return };
-        self.index.entry(enrollment.domain).or_insert_with(|| welcome.index.clone()).add(&welcome.index);
-        for keys in profile.all() {
+        let Ok((profile, enrollment, welcome)) = ClientProfile::load_enrolled(&disk) else { return };
+        self.index.entry(enrollment.domain).or_insert_with(|| welcome.index.clone()).add_missing(&welcome.index);
+        for keys in profile.all_keys() {
             let known = self.keepers.entry(keys.client()).or_default();
-            for own in &keys.author().own {
+            for own in &keys.author().own_secrets {
                 let keeper = *NodeKeys::new(&own.secret).keeper();
                 if !known.contains(&keeper) {
                     known.push(keeper);

@@ -25,7 +25,7 @@ use protocol::{
         chunk,
         commit::CommitBody,
         node,
-        pack::{self, End},
+        pack::{self, DecodedPackEnd},
     },
     ids::{ChunkId, ClientId, DomainId, SnapshotId},
     names::{ObjectKey, ObjectPrefix},
@@ -116,7 +116,10 @@ impl Needs {
     /// Notes the chunks of a pack. A dishonest member's pack may have no table, or other bytes than its table names.
     fn add_pack(&mut self, domain: DomainId, target: String, bytes: &Bytes) {
         let Some(index) = self.keys.index.get(&domain) else { return };
-        let Ok((rows, _)) = pack::open_end(index, bytes, bytes.len() as u64).and_then(End::table) else { return };
+        let Ok((rows, _)) = pack::decrypt_end(index, bytes, bytes.len() as u64).and_then(DecodedPackEnd::into_table)
+        else {
+            return;
+        };
         let mut chunks = Vec::new();
         for row in rows {
             let id = (domain, row.id);
@@ -145,7 +148,7 @@ impl Needs {
 
     /// Returns all nodes and chunks that a commit needs.
     fn walk(&mut self, client: ClientId, bytes: &[u8]) -> anyhow::Result<BTreeSet<Chunk>> {
-        let (commit, _) = CommitBody::with_key_certificate(bytes, &client)?;
+        let (commit, _) = CommitBody::verify_self_certified(bytes, &client)?;
         self.followed.extend(commit.previous);
         let keepers = self.keys.keepers.get(&client).context("no machine has its keys")?;
         let domain = commit.domain;
@@ -155,7 +158,7 @@ impl Needs {
             if needs.insert((domain, id)) {
                 self.nodes.insert((domain, id));
                 let sealed = self.contents.get(&(domain, id)).with_context(|| format!("node {id} was never stored"))?;
-                let below = keepers.iter().find_map(|keeper| node::needs(keeper, sealed).ok());
+                let below = keepers.iter().find_map(|keeper| node::decrypt_needs(keeper, sealed).ok());
                 let below = below.with_context(|| format!("no keeper key opens node {id}"))?;
                 needs.extend(below.chunks.into_iter().map(|chunk| (domain, chunk)));
                 unread.extend(below.nodes);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use protocol::{
     format::{
         manifest::ExcludedFiles,
-        tree::{Directory, Entry, Names, What},
+        tree::{Directory, Entry, EntryContent, Names},
     },
     limits,
     path::PathBuf,
@@ -19,60 +19,60 @@ use protocol::{
 };
 
 use self::{
-    amount::Amount,
-    rules::{NewRules, Scope},
+    amount::ExcludedSize,
+    rules::{ChangedRules, DirectoryRules},
 };
 use crate::{
-    backup::{BackupJob, rules::Rules, scan::coverage_digest},
-    context::Context,
-    error::{Kind, RepoError},
-    index::Segments,
+    backup::{BackupRun, rules::BackupRules, scan::coverage_digest},
+    context::RepoContext,
+    error::{RepoError, RepoErrorKind},
+    index::IndexSegments,
     paths,
-    view::{View, snapshot::Snapshot},
+    view::{SnapshotView, snapshot::Snapshot},
 };
 
 /// The last complete snapshot of a backup's series, as far as exclusions concern it.
 #[derive(Default)]
-pub struct Predecessor {
+pub struct LastCompleteSnapshot {
     excluded_files: ExcludedFiles,
     /// The snapshot and the revision of the policy, if the exclusions have changed since.
-    changed: Option<(Box<Snapshot>, u64)>,
+    exclusions_changed_since: Option<(Box<Snapshot>, u64)>,
 }
 
-impl Predecessor {
-    pub fn new(snapshot: Option<Box<Snapshot>>, rules: &Rules) -> Self {
+impl LastCompleteSnapshot {
+    pub fn new(snapshot: Option<Box<Snapshot>>, rules: &BackupRules) -> Self {
         let Some(snapshot) = snapshot else { return Self::default() };
         let excluded_files = snapshot.manifest.excluded_files();
         let changed = match rules.policy_revision {
-            Some(revision) if !rules.are_those_of(&snapshot.manifest) => Some((snapshot, revision)),
+            Some(revision) if !rules.match_manifest(&snapshot.manifest) => Some((snapshot, revision)),
             _ => None,
         };
-        Self { excluded_files, changed }
+        Self { excluded_files, exclusions_changed_since: changed }
     }
 
     /// The newly excluded part, and the files that the series has lost in this way so far.
-    pub async fn excluded(
+    pub async fn measure_newly_excluded(
         &self,
-        context: &Context,
-        run: &BackupJob,
+        context: &RepoContext,
+        run: &BackupRun,
     ) -> Result<(Option<Excluded>, ExcludedFiles), RepoError> {
-        let (snapshot, revision) = match &self.changed {
+        let (snapshot, revision) = match &self.exclusions_changed_since {
             // Exclusions do not apply to a stream.
             Some(changed) if run.stream.is_none() => changed,
             _ => return Ok((None, self.excluded_files)),
         };
-        let view = Arc::new(View::new(context.clone(), Segments::of_view(&run.lease.view)));
-        let rules = NewRules::new(context, run, snapshot).await?;
-        let mut walk = Walk {
+        let view = Arc::new(SnapshotView::new(context.clone(), IndexSegments::of_view(&run.lease.view)));
+        let rules = ChangedRules::new(context, run, snapshot).await?;
+        let mut walk = NewlyExcludedWalk {
             view,
             rules,
-            amount: Amount::default(),
-            mounts: mounts(context, snapshot),
+            excluded_size: ExcludedSize::default(),
+            remaining_mounts: mount_points_with_digests(context, snapshot),
             excluded_mounts: Vec::new(),
         };
         walk.run(snapshot).await?;
 
-        let Walk { view, amount: excluded_size, excluded_mounts: mounts, .. } = walk;
+        let NewlyExcludedWalk { view, excluded_size, excluded_mounts: mounts, .. } = walk;
         let (data, nodes, files) = excluded_size.finish(&view).await?;
         let excluded = Excluded { base: snapshot.commit.sequence, revision: *revision, data, nodes, mounts };
         let is_empty = data.chunks == 0 && nodes.bytes == 0 && excluded.mounts.is_empty();
@@ -85,9 +85,9 @@ impl Predecessor {
 }
 
 /// The mount points that a snapshot's coverage names, each with its digest.
-fn mounts(context: &Context, snapshot: &Snapshot) -> Vec<(PathBuf, u64)> {
+fn mount_points_with_digests(context: &RepoContext, snapshot: &Snapshot) -> Vec<(PathBuf, u64)> {
     let mounted_digests = snapshot.commit.coverage().mounted;
-    let volumes = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::os(path)));
+    let volumes = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
     let with_digests = volumes.map(|path| {
         let digest = coverage_digest(&context.keys, &path);
         (path, digest)
@@ -96,24 +96,24 @@ fn mounts(context: &Context, snapshot: &Snapshot) -> Vec<(PathBuf, u64)> {
 }
 
 /// A directory whose remaining nodes and entries are still to be visited. The next of each is the last.
-struct Frame {
-    scope: Scope,
+struct ExclusionWalkFrame {
+    scope: DirectoryRules,
     branches: Directory,
     subdirectories: Vec<(Entry, bool)>,
 }
 
-struct Walk {
-    view: Arc<View>,
-    rules: NewRules,
-    amount: Amount,
+struct NewlyExcludedWalk {
+    view: Arc<SnapshotView>,
+    rules: ChangedRules,
+    excluded_size: ExcludedSize,
     /// The mount points that are not known to be excluded yet.
-    mounts: Vec<(PathBuf, u64)>,
+    remaining_mounts: Vec<(PathBuf, u64)>,
     excluded_mounts: Vec<u64>,
 }
 
-impl Walk {
+impl NewlyExcludedWalk {
     async fn run(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
-        let root = self.enter(&Scope::default(), "/".into(), &snapshot.manifest.root, false).await?;
+        let root = self.enter_directory(&DirectoryRules::default(), "/".into(), &snapshot.manifest.root, false).await?;
         let mut stack = vec![root];
         loop {
             let depth = stack.len();
@@ -121,38 +121,39 @@ impl Walk {
             if let Some((entry, is_excluded)) = frame.subdirectories.pop() {
                 let path = paths::join(&frame.scope.path, &entry.name);
                 if depth < limits::TREE_DEPTH_MAX {
-                    let child_frame = self.enter(&frame.scope, path, &entry, is_excluded).await?;
+                    let child_frame = self.enter_directory(&frame.scope, path, &entry, is_excluded).await?;
                     stack.push(child_frame);
                 }
             } else if frame.branches.is_empty() {
                 stack.pop();
             } else {
-                self.visit_node(frame).await?;
+                self.count_next_node(frame).await?;
             }
         }
     }
 
-    async fn enter(
+    async fn enter_directory(
         &mut self,
-        parent_scope: &Scope,
+        parent_scope: &DirectoryRules,
         path: PathBuf,
         entry: &Entry,
         is_excluded: bool,
-    ) -> Result<Frame, RepoError> {
-        let mut branches = if let What::Directory { content } = &entry.what { content.clone() } else { Vec::new() };
+    ) -> Result<ExclusionWalkFrame, RepoError> {
+        let mut branches =
+            if let EntryContent::Directory { content } = &entry.what { content.clone() } else { Vec::new() };
         branches.reverse();
-        let scope = self.rules.enter(&self.view, parent_scope, path, entry, is_excluded).await?;
+        let scope = self.rules.rules_for_directory(&self.view, parent_scope, path, entry, is_excluded).await?;
         if scope.excludes_contents {
-            let mounts_here = self.mounts.extract_if(.., |(mount, _)| *mount == scope.path);
+            let mounts_here = self.remaining_mounts.extract_if(.., |(mount, _)| *mount == scope.path);
             self.excluded_mounts.extend(mounts_here.map(|(_, digest)| digest));
         }
-        Ok(Frame { scope, branches, subdirectories: Vec::new() })
+        Ok(ExclusionWalkFrame { scope, branches, subdirectories: Vec::new() })
     }
 
     /// Counts the excluded entries of a directory's next node.
-    async fn visit_node(&mut self, frame: &mut Frame) -> Result<(), RepoError> {
+    async fn count_next_node(&mut self, frame: &mut ExclusionWalkFrame) -> Result<(), RepoError> {
         let Some(branch) = frame.branches.pop() else { return Ok(()) };
-        let Some(names) = unless_damaged(self.view.trees.names(&branch).await)? else { return Ok(()) };
+        let Some(names) = unless_damaged(self.view.trees.node_names(&branch).await)? else { return Ok(()) };
         let entries = match names {
             Names::Entries(entries) => entries,
             Names::Branches(child_branches) => {
@@ -166,8 +167,8 @@ impl Walk {
             (entry, is_excluded)
         });
         let mut marked_entries: Vec<(Entry, bool)> = marked_entries.collect();
-        self.amount.add_node(&self.view, &branch.node, &marked_entries).await?;
-        marked_entries.retain(|(entry, _)| matches!(entry.what, What::Directory { .. }));
+        self.excluded_size.add_node(&self.view, &branch.node, &marked_entries).await?;
+        marked_entries.retain(|(entry, _)| matches!(entry.what, EntryContent::Directory { .. }));
         marked_entries.reverse();
         frame.subdirectories = marked_entries;
         Ok(())
@@ -177,7 +178,7 @@ impl Walk {
 /// Turns damaged or missing data into `None`. It then counts as not excluded, which can only keep more snapshots.
 fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
     match result {
-        Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(None),
+        Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => Ok(None),
         result => result.map(Some),
     }
 }

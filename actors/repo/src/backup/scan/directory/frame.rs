@@ -13,102 +13,102 @@ use protocol::{
     path::{OsStr, OsStrExt as _},
 };
 
-use super::{moved_directories::Watch, omissions::Omitted};
+use super::{moved_directories::MoveWatch, omissions::OmittedNames};
 use crate::{
     backup::{
-        parents::cursor::Parents,
+        parents::cursor::ParentCursor,
         scan::{
-            file::open_file::Open,
-            sqlite::{journal_files::is_journal_name, kept_databases::Databases},
+            file::open_file::OpenSourceFile,
+            sqlite::{journal_files::is_journal_name, kept_databases::DirectoryDatabases},
         },
-        sources::plan::Plan,
+        sources::plan::SourceTree,
     },
     data_dirs::DataDir,
     paths,
 };
 
 /// A directory being walked, and what of it is still to be visited.
-pub struct Frame {
+pub struct ScanFrame {
     /// `None` for an ancestor of a source, because sources are opened by their full path.
     pub directory: Option<Arc<dyn Directory>>,
     /// Whether an ignore file excludes it or an ancestor, so that it is walked only to reach a source.
-    pub is_left_out: bool,
-    pub waiting: Waiting,
-    pub parents: Parents,
+    pub is_ignored: bool,
+    pub pending_names: PendingNames,
+    pub parent_cursor: ParentCursor,
     /// The parents' entries that are still there, and that were not read again.
-    pub retained: u64,
+    pub retained_entries: u64,
     /// Whether the oldest parent snapshot has it.
-    pub is_in_oldest: bool,
+    pub is_in_oldest_parent: bool,
     /// Whether no parent snapshot has it, so that all its files will be read.
     pub is_new: bool,
     /// Its device, if its entries may be prefetched.
     pub prefetch_device: Option<u64>,
     /// Names that were listed but then not found.
-    pub unfound: Vec<Blob>,
-    pub omitted: Omitted,
+    pub unfound_names: Vec<Blob>,
+    pub omitted_names: OmittedNames,
     /// The number of its entries that are not backed up because they are cloud-only.
-    pub cloud_only: u64,
+    pub cloud_only_count: u64,
     /// The reason, if it or a directory above it cannot be listed, so that its entries come from the parents.
-    pub kept: Option<Unread>,
-    pub databases: Databases,
+    pub keep_reason: Option<KeptDirectoryReason>,
+    pub databases: DirectoryDatabases,
     /// Present if it has the keys of one of Nuthatch's roles.
     pub data_dir: Option<DataDir>,
     /// The last name that was taken from the parents rather than from a listing.
-    pub passed: Blob,
+    pub last_parent_name: Blob,
     /// `None` unless the walk visits its whole listing.
-    pub watch: Option<Watch>,
+    pub move_watch: Option<MoveWatch>,
     /// The journals that were pinned with their databases and have not had their turn. `None` if one did not exist.
-    pub journals: BTreeMap<Blob, Option<Open>>,
+    pub pinned_journals: BTreeMap<Blob, Option<OpenSourceFile>>,
 }
 
 /// The reason why a directory has its previous contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unread {
+pub enum KeptDirectoryReason {
     /// Its contents would have to be downloaded.
     CloudOnly,
     /// Listing it has failed.
     Unreadable,
 }
 
-impl Frame {
-    pub fn new(directory: Option<Arc<dyn Directory>>, waiting: Waiting, parents: Parents) -> Self {
+impl ScanFrame {
+    pub fn new(directory: Option<Arc<dyn Directory>>, waiting: PendingNames, parents: ParentCursor) -> Self {
         Self {
             directory,
-            is_left_out: false,
-            waiting,
-            parents,
-            retained: 0,
-            is_in_oldest: true,
+            is_ignored: false,
+            pending_names: waiting,
+            parent_cursor: parents,
+            retained_entries: 0,
+            is_in_oldest_parent: true,
             is_new: false,
             prefetch_device: None,
-            unfound: Vec::new(),
-            omitted: Omitted::default(),
-            cloud_only: 0,
-            kept: None,
-            databases: Databases::default(),
+            unfound_names: Vec::new(),
+            omitted_names: OmittedNames::default(),
+            cloud_only_count: 0,
+            keep_reason: None,
+            databases: DirectoryDatabases::default(),
             data_dir: None,
-            passed: Blob::default(),
-            watch: None,
-            journals: BTreeMap::new(),
+            last_parent_name: Blob::default(),
+            move_watch: None,
+            pinned_journals: BTreeMap::new(),
         }
     }
 
     /// The number of the oldest parent's entries that are gone or were read again, as far as its nodes have been read.
-    pub fn displaced(&self) -> u64 {
-        self.parents.entries_read().saturating_sub(self.retained)
+    pub fn displaced_entries(&self) -> u64 {
+        self.parent_cursor.oldest_entries_read().saturating_sub(self.retained_entries)
     }
 
     /// The oldest parent snapshot's entry among those that the last lookup has found.
-    pub fn previous<'a>(&self, parent_entries: &'a [Entry]) -> Option<&'a Entry> {
-        if self.is_in_oldest { self.parents.previous(parent_entries) } else { None }
+    pub fn entry_of_oldest_parent<'a>(&self, parent_entries: &'a [Entry]) -> Option<&'a Entry> {
+        if self.is_in_oldest_parent { self.parent_cursor.entry_of_oldest(parent_entries) } else { None }
     }
 }
 
 /// Names to be visited, in order.
-pub struct Waiting {
+pub struct PendingNames {
     names: Arc<Names>,
     /// The index of the next name.
-    next: usize,
+    next_index: usize,
     named_sources: BTreeMap<Blob, NamedSource>,
     /// The names that may be journals, sorted without regard to case. It is built when it is first needed.
     journal_names: OnceLock<Vec<Blob>>,
@@ -116,18 +116,18 @@ pub struct Waiting {
 
 /// An entry that is a source or leads to one.
 pub struct NamedSource {
-    pub plan: Plan,
+    pub source_tree: SourceTree,
     /// Whether the directory listing has it too, so that it would be visited anyway.
     pub is_listed: bool,
 }
 
-impl Waiting {
+impl PendingNames {
     /// Merges a sorted directory listing with the names that are sources or lead to one.
-    pub fn listed(mut names: Names, source_subtrees: BTreeMap<Blob, Plan>) -> Self {
+    pub fn from_listing(mut names: Names, source_subtrees: BTreeMap<Blob, SourceTree>) -> Self {
         let os_name = |name: &Blob| OsStr::from_bytes(&name.0).to_owned();
         let named_source = source_subtrees.into_iter().map(|(name, subtree)| {
-            let is_listed = names.has(&os_name(&name));
-            (name, NamedSource { plan: subtree, is_listed })
+            let is_listed = names.contains(&os_name(&name));
+            (name, NamedSource { source_tree: subtree, is_listed })
         });
         let named_source: BTreeMap<Blob, NamedSource> = named_source.collect();
         let mut unlisted = named_source
@@ -139,37 +139,37 @@ impl Waiting {
             names.sort();
         }
         names.shrink();
-        Self { names: Arc::new(names), next: 0, named_sources: named_source, journal_names: OnceLock::new() }
+        Self { names: Arc::new(names), next_index: 0, named_sources: named_source, journal_names: OnceLock::new() }
     }
 
     /// Visits only the names that are sources or lead to one.
-    pub fn named(source_subtrees: BTreeMap<Blob, Plan>) -> Self {
-        Self::listed(Names::default(), source_subtrees)
+    pub fn only_sources(source_subtrees: BTreeMap<Blob, SourceTree>) -> Self {
+        Self::from_listing(Names::default(), source_subtrees)
     }
 
     /// The next name.
     pub fn peek(&self) -> Option<Blob> {
-        self.names.get(self.next).map(paths::blob)
+        self.names.get(self.next_index).map(paths::to_blob)
     }
 
     /// All names, including those that have been visited.
-    pub fn names(&self) -> &Names {
+    pub fn all_names(&self) -> &Names {
         &self.names
     }
 
     /// All names, and the index of the next one.
-    pub fn share(&self) -> (Arc<Names>, usize) {
-        (self.names.clone(), self.next)
+    pub fn shared_names_and_index(&self) -> (Arc<Names>, usize) {
+        (self.names.clone(), self.next_index)
     }
 
     /// The names that are still to be visited and that are sources or lead to one.
-    pub fn planned(&self) -> impl Iterator<Item = &Blob> {
+    pub fn source_names(&self) -> impl Iterator<Item = &Blob> {
         self.named_sources.keys()
     }
 
     /// Whether the walk has already come to this name, or to a later one.
     pub fn is_past(&self, name: &OsStr) -> bool {
-        let last = self.next.checked_sub(1).and_then(|last| self.names.get(last));
+        let last = self.next_index.checked_sub(1).and_then(|last| self.names.get(last));
         last.is_some_and(|last| name.as_bytes() <= last.as_bytes())
     }
 
@@ -181,21 +181,21 @@ impl Waiting {
     }
 
     /// Advances past `name`, which must be the next one, and returns its part of the source tree, if any.
-    pub fn pass(&mut self, name: &Blob) -> Option<NamedSource> {
-        self.next += 1;
+    pub fn advance_past(&mut self, name: &Blob) -> Option<NamedSource> {
+        self.next_index += 1;
         self.named_sources.remove(name)
     }
 
     /// Adds a name that the listing may lack. It must sort after the name that was passed last.
-    pub fn add(&mut self, name: &Blob) {
+    pub fn insert_if_missing(&mut self, name: &Blob) {
         let name = OsStr::from_bytes(&name.0);
-        if !self.names.has(name) && Arc::make_mut(&mut self.names).push(name) {
+        if !self.names.contains(name) && Arc::make_mut(&mut self.names).push(name) {
             Arc::make_mut(&mut self.names).sort();
         }
     }
 
     /// Whether the listing has the name that consists of `stem` and `suffix`. This allocates nothing.
-    pub fn lists(&self, stem: &[u8], suffix: &[u8]) -> bool {
+    pub fn has_name_with_suffix(&self, stem: &[u8], suffix: &[u8]) -> bool {
         let mut range = 0..self.names.len();
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);
@@ -210,10 +210,10 @@ impl Waiting {
     }
 
     /// The listed journal whose name consists of `stem` and `suffix`, except for the case of ASCII letters.
-    pub fn spelling_of(&self, stem: &[u8], suffix: &[u8]) -> Option<&Blob> {
+    pub fn find_journal_ignoring_case(&self, stem: &[u8], suffix: &[u8]) -> Option<&Blob> {
         let journals = self.journal_names.get_or_init(|| {
             let listed = self.names.iter().filter(|name| is_journal_name(name.as_bytes()));
-            let mut journals: Vec<Blob> = listed.map(paths::blob).collect();
+            let mut journals: Vec<Blob> = listed.map(paths::to_blob).collect();
             journals.sort_by_cached_key(|name| name.0.to_ascii_lowercase());
             journals
         });
@@ -225,6 +225,6 @@ impl Waiting {
 
     /// Whether a name that is still to be visited is a source.
     pub fn is_source(&self, name: &Blob) -> bool {
-        self.named_sources.get(name).is_some_and(|named| named.plan.is_source)
+        self.named_sources.get(name).is_some_and(|named| named.source_tree.is_source)
     }
 }

@@ -7,7 +7,7 @@
 
 use env::files::{Directory, Kind, Name, Names};
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{OsStr, OsStrExt as _},
     system::System,
 };
@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 use crate::backup::scan::output::report::WalkReport;
 
 /// `FS_ENCRYPT_FL`.
-const ENCRYPTED: u32 = 0x800;
+const FS_ENCRYPT_FLAG: u32 = 0x800;
 /// `ENOKEY`.
-const NO_KEY: i32 = 126;
+const ENOKEY: i32 = 126;
 /// An encoded name has at least one cipher block in base64.
 const ENCODED_LEN_MIN: usize = 22;
 /// Deeper levels are not examined, because each level takes a stack frame.
@@ -33,11 +33,13 @@ pub fn is_fscrypt_locked(
     parent_entries: &[Entry],
 ) -> bool {
     let is_first_name_still_listed = |parent_entry: &Entry| match &parent_entry.what {
-        What::Directory { content } => content.first().is_some_and(|node| names.has(OsStr::from_bytes(&node.first.0))),
+        EntryContent::Directory { content } => {
+            content.first().is_some_and(|node| names.contains(OsStr::from_bytes(&node.first.0)))
+        }
         _ => false,
     };
     let may_be_locked = system == System::Linux
-        && flags & ENCRYPTED != 0
+        && flags & FS_ENCRYPT_FLAG != 0
         && names.iter().all(looks_encoded)
         && !parent_entries.iter().any(is_first_name_still_listed);
     if !may_be_locked {
@@ -48,7 +50,7 @@ pub fn is_fscrypt_locked(
     let mut is_locked = false;
     visit_files(directory, 0, &mut |parent_dir, name| {
         let open_error = parent_dir.file(name).err();
-        is_locked = open_error.as_ref().is_some_and(|error| error.raw_os_error() == Some(NO_KEY));
+        is_locked = open_error.as_ref().is_some_and(|error| error.raw_os_error() == Some(ENOKEY));
         open_error.is_some() && !is_locked
     });
     is_locked

@@ -15,26 +15,26 @@ use env::{
 };
 use protocol::{
     codec::blob::Blob,
-    format::tree::{self, Branch, Entry, What},
+    format::tree::{self, Branch, Entry, EntryContent},
     limits,
     path::{Path, PathBuf},
     system::System,
     time::UnixMillis,
 };
 
-use self::frame::{Frame, Waiting};
+use self::frame::{PendingNames, ScanFrame};
 use super::{
-    Need, Step, describe, file::unchanged_files::has_same_version, is_directory, output::report::WalkReport,
-    prefetch::latency::Latency,
+    ParentNodeRequest, WalkStep, describe_io_error, file::unchanged_files::has_same_version, is_directory,
+    output::report::WalkReport, prefetch::latency::LatencyScore,
 };
 use crate::{
-    backup::parents::{cursor::Parents, read_ahead::Window},
+    backup::parents::{cursor::ParentCursor, read_ahead::DecodedNodes},
     data_dirs::DataDir,
     paths,
 };
 
 /// The problem reported for an entry that exists but is not found when opened, such as a failed automount.
-pub const UNREACHABLE: &str = "it cannot be opened; check that its disk or file server is online";
+pub const CANNOT_BE_OPENED: &str = "it cannot be opened; check that its disk or file server is online";
 
 /// The open directories, from the root down to the current one. It is empty once the walk has finished.
 pub struct DirectoryStack {
@@ -42,9 +42,9 @@ pub struct DirectoryStack {
     system: System,
     /// The path of the current directory.
     path: PathBuf,
-    frames: Vec<Frame>,
+    frames: Vec<ScanFrame>,
     /// Directories of the parent snapshot that were decoded before the walk needed them.
-    decoded_nodes: Window,
+    decoded_nodes: DecodedNodes,
     /// The time of the entries that stand in for unreadable ones.
     oldest_parent_time: Option<UnixMillis>,
     /// The device that was last asked whether its inode numbers are stable, and the answer.
@@ -58,7 +58,7 @@ impl DirectoryStack {
             files,
             path: PathBuf::from("/"),
             frames: Vec::new(),
-            decoded_nodes: Window::default(),
+            decoded_nodes: DecodedNodes::default(),
             oldest_parent_time,
             inode_stability: None,
         }
@@ -90,23 +90,23 @@ impl DirectoryStack {
         self.frames.is_empty()
     }
 
-    pub fn frames(&self) -> &[Frame] {
+    pub fn frames(&self) -> &[ScanFrame] {
         &self.frames
     }
 
-    pub fn frames_mut(&mut self) -> &mut [Frame] {
+    pub fn frames_mut(&mut self) -> &mut [ScanFrame] {
         &mut self.frames
     }
 
-    pub fn current(&self) -> Option<&Frame> {
+    pub fn current(&self) -> Option<&ScanFrame> {
         self.frames.last()
     }
 
-    pub fn current_mut(&mut self) -> Option<&mut Frame> {
+    pub fn current_mut(&mut self) -> Option<&mut ScanFrame> {
         self.frames.last_mut()
     }
 
-    pub fn current_with_path_mut(&mut self) -> Option<(&mut Frame, &Path)> {
+    pub fn current_with_path_mut(&mut self) -> Option<(&mut ScanFrame, &Path)> {
         Some((self.frames.last_mut()?, &self.path))
     }
 
@@ -120,18 +120,19 @@ impl DirectoryStack {
 
     /// Whether the current directory cannot be listed, so that its entries come from the parent snapshots.
     pub fn is_in_kept_directory(&self) -> bool {
-        self.current().is_some_and(|frame| frame.kept.is_some())
+        self.current().is_some_and(|frame| frame.keep_reason.is_some())
     }
 
     /// Adds a frame. `parent_versions` has the directory's contents in the parent snapshots.
     pub fn push(
         &mut self,
         directory: Option<Arc<dyn Directory>>,
-        pending_names: Waiting,
+        pending_names: PendingNames,
         parent_versions: Vec<tree::Directory>,
     ) {
         let is_new = parent_versions.iter().all(|version| version.is_empty());
-        self.frames.push(Frame { is_new, ..Frame::new(directory, pending_names, Parents::new(parent_versions)) });
+        self.frames
+            .push(ScanFrame { is_new, ..ScanFrame::new(directory, pending_names, ParentCursor::new(parent_versions)) });
     }
 
     /// Makes a subdirectory the current one. `parent_entries` has its entries in the parent snapshots.
@@ -139,19 +140,20 @@ impl DirectoryStack {
         &mut self,
         path: PathBuf,
         directory: Option<Arc<dyn Directory>>,
-        pending_names: Waiting,
+        pending_names: PendingNames,
         parent_entries: Vec<Entry>,
     ) {
-        let is_in_oldest = self.current().and_then(|frame| frame.previous(&parent_entries)).is_some_and(is_directory);
+        let is_in_oldest =
+            self.current().and_then(|frame| frame.entry_of_oldest_parent(&parent_entries)).is_some_and(is_directory);
         self.path = path;
         self.push(directory, pending_names, directory_contents(parent_entries));
         if let Some(frame) = self.current_mut() {
-            frame.is_in_oldest = is_in_oldest;
+            frame.is_in_oldest_parent = is_in_oldest;
         }
     }
 
     /// Closes the current directory, and returns to the one above.
-    pub fn pop(&mut self) -> Option<Frame> {
+    pub fn pop(&mut self) -> Option<ScanFrame> {
         self.path.pop();
         self.frames.pop()
     }
@@ -169,14 +171,14 @@ impl DirectoryStack {
     /// Records that the snapshot cannot say which names of the current directory it lacks.
     pub fn mark_omissions_unknown(&mut self) {
         if let Some(frame) = self.current_mut() {
-            frame.omitted.set_unknown();
+            frame.omitted_names.set_unknown();
         }
     }
 
     /// Examines the directory that the walk has just listed and entered. Returns whether it has the keys of a role.
     pub fn recognize_data_dir(&mut self) -> bool {
         let Some(frame) = self.current_mut() else { return false };
-        let names = frame.waiting.names();
+        let names = frame.pending_names.all_names();
         frame.data_dir = frame.directory.as_deref().and_then(|directory| DataDir::recognize(directory, Some(names)));
         frame.data_dir.is_some()
     }
@@ -185,19 +187,21 @@ impl DirectoryStack {
     /// down.
     pub fn replace_parents(&mut self, parent_versions: Vec<Vec<tree::Directory>>) {
         for (frame, versions) in self.frames.iter_mut().zip(parent_versions) {
-            frame.parents = Parents::new(versions);
+            frame.parent_cursor = ParentCursor::new(versions);
         }
-        self.decoded_nodes = Window::default();
+        self.decoded_nodes = DecodedNodes::default();
     }
 
-    pub fn set_decoded_nodes(&mut self, decoded_nodes: Window) {
+    pub fn set_decoded_nodes(&mut self, decoded_nodes: DecodedNodes) {
         self.decoded_nodes = decoded_nodes;
     }
 
     /// Supplies a node to the parents of the current directory if it was read ahead, and otherwise asks for it.
-    pub fn request_parent_node(&mut self, branch: Branch) -> Option<Step> {
-        let Some(names) = self.decoded_nodes.take(&branch) else { return Some(Step::Need(Need::Names(branch))) };
-        self.current_mut()?.parents.supply(Some(names));
+    pub fn request_parent_node(&mut self, branch: Branch) -> Option<WalkStep> {
+        let Some(names) = self.decoded_nodes.skip_to_and_take(&branch) else {
+            return Some(WalkStep::NeedsParentNode(ParentNodeRequest::DirectoryNode(branch)));
+        };
+        self.current_mut()?.parent_cursor.supply_node(Some(names));
         None
     }
 
@@ -209,12 +213,12 @@ impl DirectoryStack {
     pub fn previous_version(&self, parent_entries: &[Entry]) -> Option<Entry> {
         // A version that stands in is stored with its date, so one without a date is of no use.
         self.oldest_parent_time?;
-        self.current()?.previous(parent_entries).cloned()
+        self.current()?.entry_of_oldest_parent(parent_entries).cloned()
     }
 
     /// The present metadata of an entry of the current directory.
     pub fn stat(&self, name: &Blob) -> io::Result<Metadata> {
-        self.current_dir()?.stat(paths::name(name)?)
+        self.current_dir()?.stat(paths::to_entry_name(name)?)
     }
 
     /// The present metadata of an entry of the current directory, by its full path.
@@ -233,9 +237,9 @@ impl DirectoryStack {
     /// Describes the error of an entry, unless that entry was deleted or is cloud-only.
     pub fn reason_if_unreadable(&self, path: &Path, error: &io::Error) -> Option<String> {
         match error.kind() {
-            io::ErrorKind::NotFound => self.stat_path(path).is_ok().then(|| UNREACHABLE.into()),
+            io::ErrorKind::NotFound => self.stat_path(path).is_ok().then(|| CANNOT_BE_OPENED.into()),
             _ if is_cloud_only(error) => None,
-            _ => Some(describe(error)),
+            _ => Some(describe_io_error(error)),
         }
     }
 
@@ -250,7 +254,8 @@ impl DirectoryStack {
             let Ok(mut listing) = current_dir.names() else { break };
             listing.sort();
             unfound_names.retain(|name| {
-                paths::name(name).is_ok_and(|name| listing.has(name.as_os()) && current_dir.stat(name).is_err())
+                paths::to_entry_name(name)
+                    .is_ok_and(|name| listing.contains(name.as_os()) && current_dir.stat(name).is_err())
             });
         }
         unfound_names
@@ -288,30 +293,32 @@ impl DirectoryStack {
     /// Whether a program on Windows has a file of the current directory open. It is always false on other systems.
     pub fn is_open_on_windows(&self, name: &Blob) -> bool {
         self.system == System::Windows
-            && self.current_dir().is_ok_and(|directory| paths::name(name).is_ok_and(|name| directory.is_in_use(name)))
+            && self
+                .current_dir()
+                .is_ok_and(|directory| paths::to_entry_name(name).is_ok_and(|name| directory.is_in_use(name)))
     }
 }
 
 /// The contents of those of the entries that are directories.
 pub fn directory_contents(entries: Vec<Entry>) -> Vec<tree::Directory> {
     let content_of = |entry: Entry| match entry.what {
-        What::Directory { content } => Some(content),
+        EntryContent::Directory { content } => Some(content),
         _ => None,
     };
     entries.into_iter().filter_map(content_of).collect()
 }
 
 /// An open directory with its attributes.
-pub struct OpenDirectory {
+pub struct OpenedSourceDirectory {
     pub directory: Arc<dyn Directory>,
     pub metadata: Metadata,
     pub flags: u32,
     pub xattrs: io::Result<Vec<Xattr>>,
 }
 
-impl OpenDirectory {
-    pub fn new(parent: &dyn Directory, name: Name<'_>, latency: &Latency) -> io::Result<Self> {
-        let directory = latency.time(|| parent.directory(name))?;
+impl OpenedSourceDirectory {
+    pub fn new(parent: &dyn Directory, name: Name<'_>, latency: &LatencyScore) -> io::Result<Self> {
+        let directory = latency.time_call(|| parent.directory(name))?;
         let metadata = directory.metadata()?;
         Ok(Self { metadata, flags: directory.flags(), xattrs: directory.xattrs(), directory })
     }

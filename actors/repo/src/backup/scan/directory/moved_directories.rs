@@ -26,9 +26,10 @@ use protocol::{
 use super::DirectoryStack;
 use crate::{
     backup::{
-        parents::cursor::{Before, Next},
+        parents::cursor::{NextParentName, ParentLookup},
         scan::{
-            exclusions::WalkRules, has_contents, is_directory, output::report::WalkReport, prefetch::PrefetchControl,
+            exclusions::WalkRules, is_directory, is_nonempty_directory, output::report::WalkReport,
+            prefetch::PrefetchControl,
         },
     },
     paths,
@@ -44,21 +45,21 @@ const VANISHED_MAX: usize = 1000;
 const NAMED_MAX: usize = 10;
 /// A directory that was created this shortly before the walk is probably a temporary one that gets its final name.
 const TEMPORARY_SECS: i64 = 60;
-const MOVED: &str = "it got this name during the backup, too late to be included; run the backup again";
+const MOVED_TOO_LATE: &str = "it got this name during the backup, too late to be included; run the backup again";
 
 /// The directories that the whole walk has entered, missed, or found under a new name.
-pub struct Moves {
+pub struct DirectoryMoves {
     clock: Arc<dyn Clock>,
-    began: FileTime,
+    walk_started_at: FileTime,
     /// The identities of the directories that were entered. It is searched only when one seems to have moved.
-    visited: Vec<u64>,
-    vanished: Vec<Vanished>,
+    visited_identities: Vec<u64>,
+    vanished: Vec<VanishedDirectory>,
     /// For each directory that was picked up and whose old name is unknown, the directory that contains it.
     picked_up_in: Vec<PathBuf>,
 }
 
 /// A directory that the walk expected and did not find.
-struct Vanished {
+struct VanishedDirectory {
     path: PathBuf,
     /// Its identity, if a parent snapshot has it.
     identity: Option<u64>,
@@ -67,29 +68,35 @@ struct Vanished {
 }
 
 /// The state of one open directory.
-pub struct Watch {
+pub struct MoveWatch {
     device: u64,
     /// Whether its entries changed between the start of the walk and its listing.
-    is_modified: bool,
+    changed_before_listing: bool,
     /// Whether a directory may have been moved into it since its last listing.
-    is_stale: bool,
+    is_listing_stale: bool,
     relistings: u32,
 }
 
-impl Moves {
+impl DirectoryMoves {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let began = file_time(clock.now());
-        Self { clock, began, visited: Vec::new(), vanished: Vec::new(), picked_up_in: Vec::new() }
+        Self {
+            clock,
+            walk_started_at: began,
+            visited_identities: Vec::new(),
+            vanished: Vec::new(),
+            picked_up_in: Vec::new(),
+        }
     }
 
-    fn add_vanished(&mut self, vanished: Vanished) {
+    fn add_vanished(&mut self, vanished: VanishedDirectory) {
         if self.vanished.len() < VANISHED_MAX {
             self.vanished.push(vanished);
         }
     }
 
     /// Whether a directory without an identity was probably renamed: its parent has gained as many as it has lost.
-    fn seems_renamed(&self, vanished: &Vanished) -> bool {
+    fn seems_renamed(&self, vanished: &VanishedDirectory) -> bool {
         let parent = vanished.path.parent();
         let gained_count = self.picked_up_in.iter().filter(|path| Some(path.as_path()) == parent).count();
         let lost_siblings =
@@ -99,16 +106,22 @@ impl Moves {
 
     /// Starts to watch the directory that the walk has just listed and entered.
     pub fn watch_current_directory(&mut self, metadata: &Metadata, stack: &mut DirectoryStack) {
-        if self.visited.len() < VISITED_MAX {
-            self.visited.extend(identity(metadata.device, metadata.inode));
+        if self.visited_identities.len() < VISITED_MAX {
+            self.visited_identities.extend(directory_identity(metadata.device, metadata.inode));
         }
         // A time in the future comes from a wrong clock.
-        let is_modified = metadata.mtime >= self.began && metadata.mtime <= file_time(self.clock.now().plus_secs(1));
+        let is_modified =
+            metadata.mtime >= self.walk_started_at && metadata.mtime <= file_time(self.clock.now().plus_secs(1));
         if is_modified {
             mark_listings_stale(stack);
         }
         if let Some(frame) = stack.current_mut() {
-            frame.watch = Some(Watch { device: metadata.device, is_modified, is_stale: false, relistings: 0 });
+            frame.move_watch = Some(MoveWatch {
+                device: metadata.device,
+                changed_before_listing: is_modified,
+                is_listing_stale: false,
+                relistings: 0,
+            });
         }
     }
 
@@ -125,15 +138,15 @@ impl Moves {
     ) {
         mark_listings_stale(stack);
         let Some(frame) = stack.current() else { return };
-        let Some(watch) = &frame.watch else { return };
+        let Some(watch) = &frame.move_watch else { return };
         let stored_directory = parent_entries.iter().find(|entry| is_directory(entry));
-        let was_directory =
-            stored_directory.is_some() || frame.waiting.names().has_directory(OsStr::from_bytes(&name.0));
+        let was_directory = stored_directory.is_some()
+            || frame.pending_names.all_names().contains_directory(OsStr::from_bytes(&name.0));
         if !was_directory {
             return;
         }
-        let identity = stored_directory.and_then(|entry| identity(watch.device, entry.attributes.inode));
-        self.add_vanished(Vanished { path: stack.path_of(name), identity, was_listed: true });
+        let identity = stored_directory.and_then(|entry| directory_identity(watch.device, entry.attributes.inode));
+        self.add_vanished(VanishedDirectory { path: stack.path_of(name), identity, was_listed: true });
         // It may have moved into a directory that was listed ahead.
         prefetch.stop();
         if watch.relistings < RELISTINGS_MAX {
@@ -149,26 +162,30 @@ impl Moves {
         prefetch: &mut PrefetchControl,
     ) -> Option<Branch> {
         let (frame, current_path) = stack.current_with_path_mut()?;
-        let device = frame.watch.as_ref().filter(|watch| watch.is_modified)?.device;
-        let next_listed_name = frame.waiting.peek();
+        let device = frame.move_watch.as_ref().filter(|watch| watch.changed_before_listing)?.device;
+        let next_listed_name = frame.pending_names.peek();
         loop {
-            let name = match frame.parents.next_after(&frame.passed) {
-                Next::Name(name) if next_listed_name.as_ref().is_none_or(|listed| name < *listed) => name,
-                Next::Name(_) | Next::End => return None,
-                Next::Needs(branch) => return Some(branch),
+            let name = match frame.parent_cursor.next_name_after(&frame.last_parent_name) {
+                NextParentName::Name(name) if next_listed_name.as_ref().is_none_or(|listed| name < *listed) => name,
+                NextParentName::Name(_) | NextParentName::End => return None,
+                NextParentName::NeedsNode(branch) => return Some(branch),
             };
-            let parent_entries = match frame.parents.lookup(&name) {
-                Before::Found(entries) => entries,
-                Before::Needs(branch) => return Some(branch),
+            let parent_entries = match frame.parent_cursor.lookup(&name) {
+                ParentLookup::Found(entries) => entries,
+                ParentLookup::NeedsNode(branch) => return Some(branch),
             };
             // A new lease starts the parents anew, so they repeat the names that were visited.
-            let is_listed = frame.waiting.names().has(OsStr::from_bytes(&name.0));
-            if !is_listed && let Some(removed) = parent_entries.iter().find(|entry| has_contents(entry)) {
-                let identity = identity(device, removed.attributes.inode);
-                self.add_vanished(Vanished { path: paths::join(current_path, &name), identity, was_listed: false });
+            let is_listed = frame.pending_names.all_names().contains(OsStr::from_bytes(&name.0));
+            if !is_listed && let Some(removed) = parent_entries.iter().find(|entry| is_nonempty_directory(entry)) {
+                let identity = directory_identity(device, removed.attributes.inode);
+                self.add_vanished(VanishedDirectory {
+                    path: paths::join(current_path, &name),
+                    identity,
+                    was_listed: false,
+                });
                 prefetch.stop();
             }
-            frame.passed = name;
+            frame.last_parent_name = name;
         }
     }
 
@@ -180,12 +197,12 @@ impl Moves {
         report: &mut WalkReport,
     ) -> bool {
         let is_listing_stale =
-            stack.current().and_then(|frame| frame.watch.as_ref()).is_some_and(|watch| watch.is_stale);
+            stack.current().and_then(|frame| frame.move_watch.as_ref()).is_some_and(|watch| watch.is_listing_stale);
         if !is_listing_stale {
             return false;
         }
         self.list_again(stack, rules, report);
-        stack.current().is_some_and(|frame| frame.waiting.peek().is_some())
+        stack.current().is_some_and(|frame| frame.pending_names.peek().is_some())
     }
 
     /// Warns of the vanished directories that the finished walk has not met under another name.
@@ -194,22 +211,23 @@ impl Moves {
             return;
         }
 
-        self.visited.sort_unstable();
+        self.visited_identities.sort_unstable();
         // Those that an earlier backup has seen are less likely to be temporary, so they are named first.
         self.vanished.sort_by_key(|vanished| vanished.identity.is_none());
         let missing = self.vanished.iter().filter(|vanished| match vanished.identity {
-            Some(identity) => self.visited.binary_search(&identity).is_err(),
+            Some(identity) => self.visited_identities.binary_search(&identity).is_err(),
             None => !self.seems_renamed(vanished),
         });
-        let (listed, unlisted): (Vec<&Vanished>, Vec<&Vanished>) = missing.partition(|vanished| vanished.was_listed);
+        let (listed, unlisted): (Vec<&VanishedDirectory>, Vec<&VanishedDirectory>) =
+            missing.partition(|vanished| vanished.was_listed);
 
-        if let Some(names) = name_some(&listed) {
+        if let Some(names) = join_first_paths(&listed) {
             report.warn(format!(
                 "These directories were gone when the backup came to them: {names}. If one was moved during the \
                  backup, the snapshot may lack its files; run the backup again."
             ));
         }
-        if let Some(names) = name_some(&unlisted) {
+        if let Some(names) = join_first_paths(&unlisted) {
             report.warn(format!(
                 "These directories were deleted or moved at some time since the previous backup: {names}. This needs \
                  no action, unless one was moved while this backup ran; its files may then be missing until the next."
@@ -222,96 +240,97 @@ impl Moves {
     fn list_again(&mut self, stack: &mut DirectoryStack, rules: &WalkRules, report: &mut WalkReport) {
         let moved_in = self.find_moved_in(stack, rules);
         let Some((frame, current_path)) = stack.current_with_path_mut() else { return };
-        let Some(watch) = &mut frame.watch else { return };
+        let Some(watch) = &mut frame.move_watch else { return };
         let may_pick_up = watch.relistings < RELISTINGS_MAX;
         watch.relistings += 1;
 
         // A tree is sorted, so only a name that is still ahead of the walk can be added to it.
-        let can_visit = |moved: &Moved| may_pick_up && !frame.waiting.is_past(OsStr::from_bytes(&moved.name.0));
+        let can_visit =
+            |moved: &MovedDirectory| may_pick_up && !frame.pending_names.is_past(OsStr::from_bytes(&moved.name.0));
         let (picked_up, too_late): (Vec<_>, Vec<_>) = moved_in.into_iter().partition(can_visit);
         for moved in &picked_up {
-            if !moved.has_vanished && self.picked_up_in.len() < VANISHED_MAX {
+            if !moved.matches_vanished && self.picked_up_in.len() < VANISHED_MAX {
                 self.picked_up_in.push(current_path.into());
             }
         }
         if !picked_up.is_empty() {
             let names: Names = picked_up.iter().map(|moved| OsStr::from_bytes(&moved.name.0)).collect();
-            frame.waiting.add_directories(&names);
+            frame.pending_names.add_directories(&names);
         }
 
         // While names are left to visit, another listing will follow.
-        watch.is_stale = frame.waiting.peek().is_some();
-        if watch.is_stale {
+        watch.is_listing_stale = frame.pending_names.peek().is_some();
+        if watch.is_listing_stale {
             return;
         }
 
         for moved in &too_late {
-            frame.omitted.visit(&moved.name);
+            frame.omitted_names.begin_visit(&moved.name);
         }
         for moved in too_late {
             let path = paths::join(current_path, &moved.name);
-            let is_old = moved.created.secs.saturating_add(TEMPORARY_SECS) < self.began.secs;
-            let is_certainly_moved = moved.has_birth_time || moved.has_vanished;
+            let is_old = moved.created_at.secs.saturating_add(TEMPORARY_SECS) < self.walk_started_at.secs;
+            let is_certainly_moved = moved.has_birth_time || moved.matches_vanished;
             if is_old && is_certainly_moved {
-                report.add_problem(&path, MOVED);
+                report.add_problem(&path, MOVED_TOO_LATE);
             } else {
-                report.warn(format!("{} is not in the snapshot: {MOVED}.", path.display()));
+                report.warn(format!("{} is not in the snapshot: {MOVED_TOO_LATE}.", path.display()));
             }
         }
     }
 
     /// The unvisited directories that are older than the walk, and that the current directory did not list before.
-    fn find_moved_in(&self, stack: &DirectoryStack, rules: &WalkRules) -> Vec<Moved> {
+    fn find_moved_in(&self, stack: &DirectoryStack, rules: &WalkRules) -> Vec<MovedDirectory> {
         let Some(frame) = stack.current() else { return Vec::new() };
         let Some(current_dir) = frame.directory.as_deref() else { return Vec::new() };
-        let Some(watch) = &frame.watch else { return Vec::new() };
+        let Some(watch) = &frame.move_watch else { return Vec::new() };
         // The vanished directories are named even if this listing fails.
         let mut listing = current_dir.names().unwrap_or_default();
         listing.sort();
-        let new_names = listing.iter().filter(|name| !frame.waiting.names().has(name));
+        let new_names = listing.iter().filter(|name| !frame.pending_names.all_names().contains(name));
         let included_names = new_names
             .filter(|name| rules.exclusion_by_pattern(current_dir, &stack.current_path().join(name)).is_none());
         included_names.filter_map(|name| self.recognize_moved(current_dir, watch.device, name)).collect()
     }
 
     /// Describes a new name if it seems to be a moved directory: one that is older than the walk, and not visited yet.
-    fn recognize_moved(&self, parent_dir: &dyn Directory, device: u64, name: &OsStr) -> Option<Moved> {
+    fn recognize_moved(&self, parent_dir: &dyn Directory, device: u64, name: &OsStr) -> Option<MovedDirectory> {
         let metadata = parent_dir.stat_cached(Name::new(name).ok()?).ok()?;
         // A rename changes neither time, and cannot cross file systems.
         let created_at = metadata.birth.unwrap_or(metadata.mtime);
-        let identity = identity(device, metadata.inode);
+        let identity = directory_identity(device, metadata.inode);
         let is_moved = metadata.kind == Kind::Directory
             && metadata.device == device
-            && created_at < self.began
-            && identity.is_none_or(|identity| !self.visited.contains(&identity));
-        is_moved.then(|| Moved {
-            name: paths::blob(name),
-            created: created_at,
+            && created_at < self.walk_started_at
+            && identity.is_none_or(|identity| !self.visited_identities.contains(&identity));
+        is_moved.then(|| MovedDirectory {
+            name: paths::to_blob(name),
+            created_at,
             has_birth_time: metadata.birth.is_some(),
-            has_vanished: identity.is_some() && self.vanished.iter().any(|vanished| vanished.identity == identity),
+            matches_vanished: identity.is_some() && self.vanished.iter().any(|vanished| vanished.identity == identity),
         })
     }
 }
 
 /// Marks every watched open directory for another listing, because a directory may have been moved into any of them.
 fn mark_listings_stale(stack: &mut DirectoryStack) {
-    for watch in stack.frames_mut().iter_mut().filter_map(|frame| frame.watch.as_mut()) {
-        watch.is_stale = true;
+    for watch in stack.frames_mut().iter_mut().filter_map(|frame| frame.move_watch.as_mut()) {
+        watch.is_listing_stale = true;
     }
 }
 
 /// A directory that was moved into the current one.
-struct Moved {
+struct MovedDirectory {
     name: Blob,
-    created: FileTime,
+    created_at: FileTime,
     /// Without one, its creation time is the modification time, which is old in a new copy by `tar` or `rsync` too.
     has_birth_time: bool,
     /// Whether it is known to be one of the vanished directories.
-    has_vanished: bool,
+    matches_vanished: bool,
 }
 
 /// The first paths of `directories`, or `None` if there are none.
-fn name_some(directories: &[&Vanished]) -> Option<String> {
+fn join_first_paths(directories: &[&VanishedDirectory]) -> Option<String> {
     let first_paths: Vec<String> =
         directories.iter().take(NAMED_MAX).map(|vanished| vanished.path.display().to_string()).collect();
     let others = if directories.len() > NAMED_MAX { " and others" } else { "" };
@@ -319,7 +338,7 @@ fn name_some(directories: &[&Vanished]) -> Option<String> {
 }
 
 /// A number that identifies a directory across a rename. Some file systems have no inode numbers.
-fn identity(device: u64, inode: u64) -> Option<u64> {
+fn directory_identity(device: u64, inode: u64) -> Option<u64> {
     /// Spreads device numbers, which are small, over all bits.
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
     (!matches!(inode, 0 | u64::MAX)).then(|| inode ^ device.wrapping_mul(MULTIPLIER))

@@ -6,23 +6,23 @@ use protocol::{codec::blob::Blob, format::manifest::Omissions};
 
 /// The omitted names of the directory being walked.
 #[derive(Default)]
-pub struct Omitted {
+pub struct OmittedNames {
     /// The name being visited, until it has an entry.
-    pending: Option<Blob>,
+    visited_name: Option<Blob>,
     digests: Vec<[u8; 8]>,
     is_unknown: bool,
 }
 
-impl Omitted {
+impl OmittedNames {
     /// Starts the visit of the next name.
-    pub fn visit(&mut self, name: &Blob) {
-        self.settle();
-        self.pending = Some(name.clone());
+    pub fn begin_visit(&mut self, name: &Blob) {
+        self.end_visit();
+        self.visited_name = Some(name.clone());
     }
 
     /// Records that the name being visited has an entry.
-    pub fn stored(&mut self) {
-        self.pending = None;
+    pub fn mark_stored(&mut self) {
+        self.visited_name = None;
     }
 
     /// Records that the walk does not visit every name of the directory.
@@ -32,7 +32,7 @@ impl Omitted {
 
     /// The record for the directory's entry, or `None` if nothing was omitted.
     pub fn finish(mut self) -> Option<Omissions> {
-        self.settle();
+        self.end_visit();
         if self.is_unknown {
             Some(Omissions::Unknown)
         } else {
@@ -41,8 +41,8 @@ impl Omitted {
     }
 
     /// Records the name that was visited last as omitted, unless it got an entry. Too many make the omissions unknown.
-    fn settle(&mut self) {
-        match self.pending.take() {
+    fn end_visit(&mut self) {
+        match self.visited_name.take() {
             Some(name) if self.digests.len() < Omissions::NAMES_MAX => self.digests.push(Omissions::digest(&name.0)),
             Some(_) => self.is_unknown = true,
             None => {}
@@ -57,11 +57,11 @@ mod tests {
     #[test]
     fn names_without_an_entry_are_recorded_up_to_a_limit() {
         let visited = |omitted_count: usize| {
-            let mut omitted = Omitted::default();
-            omitted.visit(&Blob(b"stored".to_vec()));
-            omitted.stored();
+            let mut omitted = OmittedNames::default();
+            omitted.begin_visit(&Blob(b"stored".to_vec()));
+            omitted.mark_stored();
             for number in 0..omitted_count {
-                omitted.visit(&Blob(number.to_string().into_bytes()));
+                omitted.begin_visit(&Blob(number.to_string().into_bytes()));
             }
             omitted.finish()
         };

@@ -8,26 +8,26 @@ use std::collections::BTreeSet;
 
 use env::files::{Directory, Kind, Name};
 use protocol::{
-    format::manifest::Stats,
+    format::manifest::BackupStats,
     path::{Path, PathBuf},
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::progress::Progress;
+use crate::progress::RunProgress;
 
 /// Deeper levels are not counted, because each level takes a stack frame.
 const DEPTH_MAX: usize = 64;
 
 /// The part of the previous backup that this one has not accounted for yet.
-pub struct Correction {
+pub struct UnexplainedLoss {
     files: u64,
     bytes: u64,
     pub(super) mounts: BTreeSet<PathBuf>,
 }
 
-impl Correction {
+impl UnexplainedLoss {
     /// A quarter of the previous backup may be gone, which is well short of the half that causes a hold.
-    pub(super) fn new(previous_stats: &Stats, mount_points: BTreeSet<PathBuf>) -> Self {
+    pub(super) fn new(previous_stats: &BackupStats, mount_points: BTreeSet<PathBuf>) -> Self {
         let three_quarters = |total: u64| total - total / 4;
         Self {
             files: three_quarters(previous_stats.files),
@@ -37,7 +37,7 @@ impl Correction {
     }
 
     /// Whether a backup that has stored this much accounts for the rest.
-    pub(super) fn is_explained(&self, files: u64, bytes: u64) -> bool {
+    pub(super) fn is_explained_by(&self, files: u64, bytes: u64) -> bool {
         files >= self.files && bytes >= self.bytes && self.mounts.is_empty()
     }
 
@@ -48,13 +48,13 @@ impl Correction {
         parent_dir: &dyn Directory,
         path: &Path,
         depth: usize,
-        progress: &Progress,
+        progress: &RunProgress,
         end_part: &CancellationToken,
     ) -> Option<()> {
         if self.files == 0 && self.bytes == 0 {
             return None;
         }
-        progress.access(Some(path));
+        progress.record_access(Some(path));
         let name = Name::last_of(path).ok()?;
         let metadata = parent_dir.stat(name).ok()?;
         if metadata.kind == Kind::File {

@@ -15,67 +15,67 @@ use protocol::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::{correction::Correction, volumes::Volumes};
+use self::{correction::UnexplainedLoss, volumes::VolumeTable};
 use super::{exclusions::WalkRules, output::report::WalkReport};
-use crate::{backup::rules::Rules, keys::Keys, paths, view::snapshot::Snapshot};
+use crate::{backup::rules::BackupRules, keys::RepoKeys, paths, view::snapshot::Snapshot};
 
 /// Containers and services mount and unmount file systems below these directories all the time.
-const TRANSIENT: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];
+const TRANSIENT_MOUNT_DIRS: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];
 /// Directories with these names hold file system snapshots, which a wildcard may match while they are rotated.
-const SNAPSHOTS: [&str; 3] = [".snapshots", ".zfs", "snapshots"];
+const SNAPSHOT_DIR_NAMES: [&str; 3] = [".snapshots", ".zfs", "snapshots"];
 /// The name that stands for the sources that were added to a series. No mount point has it, because it is relative.
 const ADDED_SOURCES: &str = "added";
 
 /// The disks that the parent snapshots lead a backup to expect.
 #[derive(Default)]
-pub struct Disks {
+pub struct ExpectedDisks {
     /// The mount points of the previous backup that this one has not come to yet.
-    expected: BTreeSet<PathBuf>,
+    unseen_mounts: BTreeSet<PathBuf>,
     /// The digests of the paths that were missing, unreadable or newly empty in the previous backup.
-    emptied_before: BTreeSet<u64>,
+    missing_before: BTreeSet<u64>,
     /// Whether a parent snapshot could not be read, so that nothing shows what this backup lacks.
     pub has_unread_parent: bool,
     /// The targets of sources that are symbolic links. Such a link may lead to another subvolume each time.
-    pub linked: Vec<PathBuf>,
+    pub link_targets: Vec<PathBuf>,
     /// Present if the previous backup may have data that the default exclusions now cover.
-    correction: Option<Correction>,
+    unexplained_loss: Option<UnexplainedLoss>,
 }
 
-impl Disks {
+impl ExpectedDisks {
     /// Expects the mount points of an earlier backup of the series, if that was complete and had the same exclusions.
-    pub fn expect_from(&mut self, parent: &Snapshot, keys: &Keys, rules: &Rules) {
-        self.emptied_before.extend(parent.commit.coverage().emptied);
+    pub fn expect_from(&mut self, parent: &Snapshot, keys: &RepoKeys, rules: &BackupRules) {
+        self.missing_before.extend(parent.commit.coverage().emptied);
         if !parent.commit.complete {
             return;
         }
         let mounted_digests = parent.commit.coverage().mounted;
-        let volume_paths = parent.manifest.volumes.iter().map(|path| PathBuf::from(paths::os(path)));
+        let volume_paths = parent.manifest.volumes.iter().map(|path| PathBuf::from(paths::to_os_string(path)));
         let mount_points: BTreeSet<PathBuf> =
             volume_paths.filter(|path| mounted_digests.contains(&digest(keys, path))).collect();
         // A series without this mark may predate the present default exclusions.
         if !mounted_digests.contains(&Coverage::CORRECTED_DEFAULTS) {
-            self.correction = Some(Correction::new(&parent.manifest.stats, mount_points.clone()));
+            self.unexplained_loss = Some(UnexplainedLoss::new(&parent.manifest.stats, mount_points.clone()));
         }
-        if rules.are_those_of(&parent.manifest) {
-            self.expected = mount_points;
+        if rules.match_manifest(&parent.manifest) {
+            self.unseen_mounts = mount_points;
         }
     }
 
     /// Stops expecting the mount points at and below a path.
     fn stop_expecting(&mut self, path: &Path) {
-        self.expected.retain(|mount_point| !mount_point.starts_with(path));
+        self.unseen_mounts.retain(|mount_point| !mount_point.starts_with(path));
     }
 }
 
 /// Builds the coverage of one backup: the disks that it has read, and the sources that it lacks.
 pub struct CoverageTracker {
-    keys: Arc<Keys>,
-    disks: Disks,
+    keys: Arc<RepoKeys>,
+    disks: ExpectedDisks,
     coverage: Coverage,
 }
 
 impl CoverageTracker {
-    pub fn new(keys: Arc<Keys>, disks: Disks) -> Self {
+    pub fn new(keys: Arc<RepoKeys>, disks: ExpectedDisks) -> Self {
         Self { keys, disks, coverage: Coverage::default() }
     }
 
@@ -89,7 +89,7 @@ impl CoverageTracker {
 
     /// Whether the previous backup had a mount point here.
     pub fn expects_mount_at(&self, path: &Path) -> bool {
-        self.disks.expected.contains(path)
+        self.disks.unseen_mounts.contains(path)
     }
 
     /// Records a directory in `parent_dir` if it is a mount point. This must come before its volume gets a number.
@@ -98,25 +98,25 @@ impl CoverageTracker {
         parent_dir: &dyn Directory,
         path: &Path,
         metadata: &Metadata,
-        volumes: &Volumes,
+        volumes: &VolumeTable,
         rules: &WalkRules,
     ) {
-        let is_tracked =
-            self.expects_mount_at(path) || volumes.is_new(metadata.device) && !self.is_transient_mount(path, rules);
+        let is_tracked = self.expects_mount_at(path)
+            || volumes.is_new_device(metadata.device) && !self.is_transient_mount(path, rules);
         let is_mount_point = || parent_dir.metadata().is_ok_and(|parent| parent.device != metadata.device);
         if is_tracked && is_mount_point() {
-            self.disks.expected.remove(path);
-            if let Some(correction) = &mut self.disks.correction {
+            self.disks.unseen_mounts.remove(path);
+            if let Some(correction) = &mut self.disks.unexplained_loss {
                 correction.mounts.remove(path);
             }
-            push(&mut self.coverage.mounted, digest(&self.keys, path));
+            push_unless_full(&mut self.coverage.mounted, digest(&self.keys, path));
         }
     }
 
     /// Carries over the mount points at and below a directory that keeps its previous contents.
     pub fn keep_mounts_below(&mut self, path: &Path) {
-        for mount_point in self.disks.expected.extract_if(.., |mount_point| mount_point.starts_with(path)) {
-            push(&mut self.coverage.mounted, digest(&self.keys, &mount_point));
+        for mount_point in self.disks.unseen_mounts.extract_if(.., |mount_point| mount_point.starts_with(path)) {
+            push_unless_full(&mut self.coverage.mounted, digest(&self.keys, &mount_point));
         }
     }
 
@@ -126,13 +126,13 @@ impl CoverageTracker {
         self.disks.stop_expecting(path);
         let path_digest = digest(&self.keys, path);
         if !self.coverage.emptied.contains(&path_digest) {
-            push(&mut self.coverage.emptied, path_digest);
+            push_unless_full(&mut self.coverage.emptied, path_digest);
         }
     }
 
     /// Whether the previous backup lacked a source. Its tree then cannot show that the source once had files.
     pub fn was_missing_before(&self, source: &Path) -> bool {
-        self.disks.emptied_before.contains(&digest(&self.keys, source))
+        self.disks.missing_before.contains(&digest(&self.keys, source))
     }
 
     /// Reports and records sources that the snapshot will lack.
@@ -152,7 +152,7 @@ impl CoverageTracker {
         end_part: &CancellationToken,
     ) {
         self.disks.stop_expecting(path);
-        let Some(correction) = &mut self.disks.correction else { return };
+        let Some(correction) = &mut self.disks.unexplained_loss else { return };
         correction.mounts.retain(|mount_point| !mount_point.starts_with(path));
         if !report.is_dry_run() {
             correction.subtract_files(parent_dir, path, 0, report.progress(), end_part);
@@ -160,7 +160,7 @@ impl CoverageTracker {
     }
 
     /// Completes the coverage, and reports the expected mount points that the finished walk has not found.
-    pub fn finish(&mut self, rules: &Rules, report: &mut WalkReport) {
+    pub fn finish(&mut self, rules: &BackupRules, report: &mut WalkReport) {
         for source in &rules.missing_sources {
             self.record_missing(source);
         }
@@ -174,12 +174,12 @@ impl CoverageTracker {
         // The mark tells retention that the default exclusions explain whatever the series has lost in size.
         let progress = report.progress();
         let is_explained =
-            |correction: &Correction| correction.is_explained(progress.files.get(), progress.bytes.get());
-        if !self.disks.has_unread_parent && self.disks.correction.as_ref().is_none_or(is_explained) {
+            |correction: &UnexplainedLoss| correction.is_explained_by(progress.files.get(), progress.bytes.get());
+        if !self.disks.has_unread_parent && self.disks.unexplained_loss.as_ref().is_none_or(is_explained) {
             self.coverage.mounted.truncate(limits::COVERAGE_MAX - 1);
             self.coverage.mounted.push(Coverage::CORRECTED_DEFAULTS);
         }
-        for path in std::mem::take(&mut self.disks.expected) {
+        for path in std::mem::take(&mut self.disks.unseen_mounts) {
             report.add_problem(&path, "the last backup had a disk here that is now missing; check that it is mounted");
         }
     }
@@ -190,23 +190,24 @@ impl CoverageTracker {
         let names_below_source = || path.iter().skip(source_depth);
         let is_below_source = names_below_source().next().is_some();
 
-        let is_in_transient = is_below_source && TRANSIENT.iter().any(|directory| path.starts_with(directory));
+        let is_in_transient =
+            is_below_source && TRANSIENT_MOUNT_DIRS.iter().any(|directory| path.starts_with(directory));
         let is_hidden = names_below_source().any(|name| name.as_encoded_bytes().starts_with(b"."));
         let mut ancestor_names = path.parent().into_iter().flat_map(|parent| parent.iter());
-        let is_in_snapshots = ancestor_names.any(|name| SNAPSHOTS.iter().any(|directory| name == *directory));
-        let leads_to_link_target = self.disks.linked.iter().any(|target| target.starts_with(path));
+        let is_in_snapshots = ancestor_names.any(|name| SNAPSHOT_DIR_NAMES.iter().any(|directory| name == *directory));
+        let leads_to_link_target = self.disks.link_targets.iter().any(|target| target.starts_with(path));
         is_in_transient || is_hidden || is_in_snapshots || leads_to_link_target
     }
 }
 
-fn push(digests: &mut Vec<u64>, digest: u64) {
+fn push_unless_full(digests: &mut Vec<u64>, digest: u64) {
     if digests.len() < limits::COVERAGE_MAX {
         digests.push(digest);
     }
 }
 
 /// A digest that only the client can compute, and that stays the same when its keys are rotated.
-pub fn digest(keys: &Keys, path: &Path) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = keys.series(&["coverage".into(), path.into()]).0;
+pub fn digest(keys: &RepoKeys, path: &Path) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = keys.series_id(&["coverage".into(), path.into()]).0;
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }

@@ -17,9 +17,9 @@ const NAMED_MAX: usize = 10;
 #[derive(Default)]
 pub struct ExcludedSources {
     /// The outermost excluded path that the walk is in, with the reason.
-    outermost: Option<(PathBuf, String)>,
+    excluded_ancestor: Option<(PathBuf, String)>,
     /// The number of sources and the first of them, by reason.
-    found: BTreeMap<String, (usize, Vec<String>)>,
+    by_reason: BTreeMap<String, (usize, Vec<String>)>,
 }
 
 impl WalkRules {
@@ -38,17 +38,17 @@ impl WalkRules {
         }
         // The exclusion of a directory covers the sources below it.
         let excluded_ancestor =
-            self.excluded_sources.outermost.take().filter(|(ancestor, _)| path.starts_with(ancestor));
+            self.excluded_sources.excluded_ancestor.take().filter(|(ancestor, _)| path.starts_with(ancestor));
         let outermost_exclusion = excluded_ancestor
             .or_else(|| Some((path.into(), self.exclusion_of_named_path(parent_dir, path, metadata, stack)?)));
         if is_source && let Some((_, reason)) = &outermost_exclusion {
-            let (count, first_paths) = self.excluded_sources.found.entry(reason.clone()).or_default();
+            let (count, first_paths) = self.excluded_sources.by_reason.entry(reason.clone()).or_default();
             *count += 1;
             if *count <= NAMED_MAX {
                 first_paths.push(path.display().to_string());
             }
         }
-        self.excluded_sources.outermost = outermost_exclusion;
+        self.excluded_sources.excluded_ancestor = outermost_exclusion;
     }
 
     /// The reason why a path would be excluded if it had not been named: a pattern, its size, or a marker file.
@@ -65,7 +65,7 @@ impl WalkRules {
         } else {
             let root = Path::new("/");
             let reason_from_root = |path: &Path| {
-                Some(self.exclusion_in_sources(parent_dir, path, &[self.matcher.source(root, &[])])?.reason)
+                Some(self.exclusion_in_sources(parent_dir, path, &[self.matcher.prepare_source(root, &[])])?.reason)
             };
             // A pattern such as `/*` is meant for the contents of a source, and not for the way to it.
             let excludes_any_name = |reason: &String| reason_from_root(&root.join(ANY_NAME)).as_ref() == Some(reason);
@@ -78,14 +78,15 @@ impl WalkRules {
             return Some(TOO_LARGE.into());
         }
 
-        let mut markers = self.matcher.markers(stack.current_path()).filter(|name| path.file_name() != Some(name));
+        let mut markers =
+            self.matcher.marker_file_names(stack.current_path()).filter(|name| path.file_name() != Some(name));
         let marker = markers.find(|name| Name::new(*name).and_then(|name| parent_dir.stat_cached(name)).is_ok())?;
         Some(format!("it is in a directory that contains {}", marker.to_string_lossy()))
     }
 
     /// Gives one warning for each exclusion that matches a source, at the end of the walk.
     pub fn warn_of_excluded_sources(&self) {
-        for (reason, (count, first_paths)) in &self.excluded_sources.found {
+        for (reason, (count, first_paths)) in &self.excluded_sources.by_reason {
             let more = if *count > NAMED_MAX { format!(" and {} more", count - NAMED_MAX) } else { String::new() };
             self.progress.warn(format!(
                 "A path that you name is backed up even though {reason}: {}{more}. To exclude it, leave it out of the \

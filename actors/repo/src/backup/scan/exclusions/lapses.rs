@@ -9,7 +9,7 @@ use env::files::{Kind, Metadata};
 use protocol::{
     format::{
         manifest::Omissions,
-        tree::{Entry, What},
+        tree::{Entry, EntryContent},
     },
     path::{Path, PathBuf},
 };
@@ -17,9 +17,9 @@ use protocol::{
 use super::{TOO_LARGE, WalkRules};
 use crate::{
     backup::{
-        rules::{decide_within, matcher::Matcher},
-        scan::{disks::volumes::Volumes, has_contents, output::report::WalkReport},
-        sources::plan::Plan,
+        rules::{deciding_pattern_within, matcher::ExclusionMatcher},
+        scan::{disks::volumes::VolumeTable, is_nonempty_directory, output::report::WalkReport},
+        sources::plan::SourceTree,
     },
     paths, spelling,
 };
@@ -31,19 +31,23 @@ const MOVED_BYTES_MIN: u64 = 1 << 20;
 /// Packages and services own these directories, and replace files elsewhere by links into them.
 const SYSTEM_DIRECTORIES: [&str; 6] = ["/lib", "/nix/store", "/run", "/snap", "/usr/lib", "/usr/share"];
 /// Removable disks are mounted here.
-const MEDIA: &str = "/run/media";
+const REMOVABLE_MEDIA_DIR: &str = "/run/media";
 
 /// Finds the paths that the parent snapshots have, and that this backup no longer reaches.
-pub struct Lapses {
+pub struct LapseDetector {
     sources: Vec<PathBuf>,
     /// The number of newly excluded paths, and the first of them.
     excluded_count: usize,
-    excluded: Vec<String>,
+    first_excluded_paths: Vec<String>,
 }
 
-impl Lapses {
-    pub fn new(source_tree: &Plan) -> Self {
-        Self { sources: source_tree.clone().sources("/".into()), excluded_count: 0, excluded: Vec::new() }
+impl LapseDetector {
+    pub fn new(source_tree: &SourceTree) -> Self {
+        Self {
+            sources: source_tree.clone().into_source_paths("/".into()),
+            excluded_count: 0,
+            first_excluded_paths: Vec::new(),
+        }
     }
 
     /// Records an excluded entry, if the parent snapshots have it.
@@ -52,14 +56,14 @@ impl Lapses {
         path: &Path,
         parent_entries: &[Entry],
         reason: &str,
-        matcher: &Matcher,
+        matcher: &ExclusionMatcher,
         report: &mut WalkReport,
     ) {
         if parent_entries.is_empty() {
             return;
         }
         let was_within_limit =
-            |entry: &Entry| matches!(entry.what, What::File { len, .. } if !matcher.is_too_large(path, len));
+            |entry: &Entry| matches!(entry.what, EntryContent::File { len, .. } if !matcher.is_too_large(path, len));
         // Nobody has decided to exclude a file that merely grew, so that is a problem and not a warning.
         if reason == TOO_LARGE && parent_entries.iter().any(was_within_limit) {
             return report_lapse(path, "it has outgrown the policy's largest_file, and is no longer backed up", report);
@@ -71,28 +75,28 @@ impl Lapses {
     pub fn note_excluded_contents(&mut self, path: &Path, parent_entries: &[Entry]) {
         let was_fully_listed =
             |entry: &Entry| !matches!(entry.more.read("omissions", Omissions::TAG), Ok(Some(Omissions::Unknown)));
-        if parent_entries.iter().any(|entry| has_contents(entry) && was_fully_listed(entry)) {
+        if parent_entries.iter().any(|entry| is_nonempty_directory(entry) && was_fully_listed(entry)) {
             self.add_newly_excluded(path);
         }
     }
 
     fn add_newly_excluded(&mut self, path: &Path) {
         self.excluded_count += 1;
-        if self.excluded.len() < NAMED_MAX {
-            self.excluded.push(path.display().to_string());
+        if self.first_excluded_paths.len() < NAMED_MAX {
+            self.first_excluded_paths.push(path.display().to_string());
         }
     }
 
     /// Warns of the newly excluded paths, at the end of the walk.
     pub fn warn_of_newly_excluded(&self, report: &WalkReport) {
-        if self.excluded.is_empty() {
+        if self.first_excluded_paths.is_empty() {
             return;
         }
-        let unnamed = self.excluded_count - self.excluded.len();
+        let unnamed = self.excluded_count - self.first_excluded_paths.len();
         let more = if unnamed > 0 { format!(" and {unnamed} more") } else { String::new() };
         report.warn(format!(
             "These paths were backed up before, and are now excluded: {}{more}. `--dry-run` gives the reasons.",
-            self.excluded.join(", ")
+            self.first_excluded_paths.join(", ")
         ));
     }
 
@@ -102,13 +106,14 @@ impl Lapses {
         &mut self,
         path: &Path,
         parent_entries: &[Entry],
-        volumes: &Volumes,
+        volumes: &VolumeTable,
         rules: &WalkRules,
         report: &mut WalkReport,
     ) -> bool {
-        let source_volume = || volumes.known(rules.innermost_source()?.device);
-        let was_on_source_volume =
-            parent_entries.iter().any(|entry| has_contents(entry) && Some(entry.attributes.volume) == source_volume());
+        let source_volume = || volumes.number_of(rules.innermost_source()?.device);
+        let was_on_source_volume = parent_entries
+            .iter()
+            .any(|entry| is_nonempty_directory(entry) && Some(entry.attributes.volume) == source_volume());
         // A reported mount point is stored as unsettled, so that every later backup reports it too.
         let was_reported = parent_entries.iter().any(|entry| entry.unsettled);
         let is_lapsed = !rules.is_in_skeleton(path) && (was_on_source_volume || was_reported);
@@ -136,15 +141,18 @@ impl Lapses {
     ) -> bool {
         let is_reported_link = |entry: &Entry| entry.unsettled && entry.attributes.ctime == link_metadata.ctime;
         let nonempty_file_len =
-            |entry: &Entry| if let What::File { len: len @ 1.., .. } = entry.what { Some(len) } else { None };
-        let had_data =
-            |entry: &&Entry| has_contents(entry) || nonempty_file_len(entry).is_some() || is_reported_link(entry);
+            |entry: &Entry| if let EntryContent::File { len: len @ 1.., .. } = entry.what { Some(len) } else { None };
+        let had_data = |entry: &&Entry| {
+            is_nonempty_directory(entry) || nonempty_file_len(entry).is_some() || is_reported_link(entry)
+        };
         let Some(replaced_entry) = parent_entries.iter().find(had_data) else { return false };
 
         // With a name appended, the link is one of the parents that get resolved.
         let mut target = paths::resolve_parents(&*rules.files, &path.join("_"));
         target.pop();
-        if SYSTEM_DIRECTORIES.iter().any(|directory| target.starts_with(directory)) && !target.starts_with(MEDIA) {
+        if SYSTEM_DIRECTORIES.iter().any(|directory| target.starts_with(directory))
+            && !target.starts_with(REMOVABLE_MEDIA_DIR)
+        {
             return false;
         }
 
@@ -175,7 +183,8 @@ impl Lapses {
         let rules = walk_rules.matcher.rules();
         let is_dir = metadata.is_some_and(|metadata| metadata.kind == Kind::Directory);
         let is_excluded_from = |source: &Path| {
-            decide_within(&walk_rules.matcher, source, path, is_dir).is_some_and(|pattern| !pattern.is_negated)
+            deciding_pattern_within(&walk_rules.matcher, source, path, is_dir)
+                .is_some_and(|pattern| !pattern.is_negated)
         };
         let is_on_other_device_than = |source: &Path| match (metadata, walk_rules.files.stat(source)) {
             (Some(metadata), Ok(source_metadata)) => metadata.device != source_metadata.device,

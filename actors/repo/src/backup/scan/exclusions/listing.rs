@@ -15,7 +15,7 @@ use crate::backup::{
         review,
         rule_files::{self, IgnoreFile},
     },
-    scan::{describe, directory::DirectoryStack, output::report::WalkReport, prefetch::latency::Latency},
+    scan::{describe_io_error, directory::DirectoryStack, output::report::WalkReport, prefetch::latency::LatencyScore},
 };
 
 /// The total length of the ignore files that apply at one path. Compiled patterns take ten times as much memory.
@@ -31,7 +31,7 @@ impl WalkRules {
         metadata: &Metadata,
         prefetched_names: Option<Names>,
         stack: &DirectoryStack,
-        latency: &Latency,
+        latency: &LatencyScore,
         report: &mut WalkReport,
     ) -> io::Result<(Names, bool)> {
         // A prefetched directory is on the file system of its parent, which has been checked.
@@ -49,7 +49,7 @@ impl WalkRules {
 
         let mut names = match prefetched_names {
             Some(names) => names,
-            None => latency.sorted_names(directory, usize::MAX)?,
+            None => latency.timed_sorted_names(directory, usize::MAX)?,
         };
 
         let marker = self.find_marker_file(path, directory, metadata, &names);
@@ -64,7 +64,7 @@ impl WalkRules {
             names = [marker].into_iter().collect();
         }
 
-        for name in IgnoreFile::names(&self.matcher, path).iter().filter(|name| names.has(name)) {
+        for name in IgnoreFile::names_in_effect(&self.matcher, path).iter().filter(|name| names.contains(name)) {
             if let Some(ignore_file) = self.read_ignore_file(path, name, directory, metadata, report) {
                 self.ignore_files.push((stack.depth() + 1, Arc::new(ignore_file)));
             }
@@ -82,11 +82,14 @@ impl WalkRules {
     ) -> Option<OsString> {
         let warn_of_invalid = |name: &OsStr, error: &io::Error| {
             let marker = path.join(name);
-            let reason = describe(error);
+            let reason = describe_io_error(error);
             self.progress.warn(format!("{} is ignored, so its directory is backed up: {reason}.", marker.display()));
         };
         let listing = (directory, metadata, names);
-        let marker = self.matcher.rules_at(path).find_map(|rules| rule_files::marker(rules, listing, &warn_of_invalid));
+        let marker = self
+            .matcher
+            .rules_at(path)
+            .find_map(|rules| rule_files::find_trusted_marker(rules, listing, &warn_of_invalid));
         marker.map(ToOwned::to_owned)
     }
 
@@ -116,13 +119,13 @@ impl WalkRules {
                     report.add_problem(&file_path, reason);
                 }
                 let is_directly_in_source = self.is_innermost_source(directory_path);
-                for warning in review::of_ignore_file(&self.matcher, &ignore_file, is_directly_in_source) {
+                for warning in review::ignore_file_warnings(&self.matcher, &ignore_file, is_directly_in_source) {
                     self.progress.warn(warning);
                 }
                 Some(ignore_file)
             }
             Err(error) => {
-                report.add_problem(&file_path, format!("its patterns are not used: {}", describe(&error)));
+                report.add_problem(&file_path, format!("its patterns are not used: {}", describe_io_error(&error)));
                 None
             }
         }

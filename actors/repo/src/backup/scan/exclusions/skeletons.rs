@@ -9,16 +9,16 @@ use env::files::{Directory, Kind, Metadata, Name, Names};
 use protocol::path::{OsStr, Path, PathBuf};
 
 use super::WalkRules;
-use crate::backup::{rules::built_in::Skeleton, scan::output::report::WalkReport};
+use crate::backup::{rules::built_in::SkeletonShape, scan::output::report::WalkReport};
 
 /// The excluded directory that the walk has entered last.
 pub struct OpenSkeleton {
     root: PathBuf,
-    shape: Skeleton,
+    shape: SkeletonShape,
     /// The reason why its contents are excluded.
     reason: String,
     /// The number of sources around it. A source inside it adds one, and is backed up in full.
-    sources: usize,
+    enclosing_source_count: usize,
 }
 
 impl WalkRules {
@@ -31,14 +31,18 @@ impl WalkRules {
         pattern: &str,
         reason: &str,
     ) -> bool {
-        let shapes = self.matcher.rules_at(path).flat_map(|rules| &rules.built_in.skeletons);
+        let shapes = self.matcher.rules_at(path).flat_map(|rules| &rules.defaults.skeletons);
         let Some(shape) = shapes.filter(|shape| shape.pattern == pattern).last().cloned() else { return false };
         let stat_result = Name::last_of(path).and_then(|name| parent_dir.stat_cached(name));
         if !stat_result.is_ok_and(|metadata| matches!(metadata.kind, Kind::Directory | Kind::Symlink)) {
             return false;
         }
-        self.skeleton =
-            Some(OpenSkeleton { root: path.into(), shape, reason: reason.into(), sources: self.open_sources.len() });
+        self.skeleton = Some(OpenSkeleton {
+            root: path.into(),
+            shape,
+            reason: reason.into(),
+            enclosing_source_count: self.open_sources.len(),
+        });
         true
     }
 
@@ -50,7 +54,8 @@ impl WalkRules {
     /// The skeleton that contains a path, and the path relative to its root.
     fn skeleton_at<'a>(&self, path: &'a Path) -> Option<(&OpenSkeleton, &'a Path)> {
         // A source inside the skeleton is backed up in full.
-        let skeleton = self.skeleton.as_ref().filter(|skeleton| skeleton.sources == self.open_sources.len())?;
+        let skeleton =
+            self.skeleton.as_ref().filter(|skeleton| skeleton.enclosing_source_count == self.open_sources.len())?;
         Some((skeleton, path.strip_prefix(&skeleton.root).ok()?))
     }
 
@@ -69,7 +74,7 @@ impl WalkRules {
         report: &mut WalkReport,
     ) -> Option<io::Result<Names>> {
         let (skeleton, relative_path) = self.skeleton_at(path)?;
-        let is_stored_in_full = skeleton.shape.whole.iter().any(|name| relative_path.starts_with(name));
+        let is_stored_in_full = skeleton.shape.stored_in_full.iter().any(|name| relative_path.starts_with(name));
         // An excluded file system has no snapshot, so reading its files would violate `fs_snapshot=required`.
         if is_stored_in_full && !self.is_on_other_file_system(metadata) {
             return None;
@@ -93,7 +98,7 @@ impl WalkRules {
             !is_last_level && stat_entry().is_ok_and(|metadata| metadata.kind == Kind::Directory)
         };
         let subdirectories: Names = names.iter().filter(is_stored_subdirectory).collect();
-        let excluded_names: Names = names.iter().filter(|name| !subdirectories.has(name)).collect();
+        let excluded_names: Names = names.iter().filter(|name| !subdirectories.contains(name)).collect();
         // The whole skeleton counts as one exclusion.
         let is_root = relative_path.iter().next().is_none();
         if is_root {

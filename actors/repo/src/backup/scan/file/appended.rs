@@ -8,19 +8,19 @@ use std::io;
 
 use env::files::SourceFile;
 
-/// The number of bytes that one call of [`Verification::step`] reads.
+/// The number of bytes that one call of [`SecondReading::step`] reads.
 const STEP_BYTES: usize = 1 << 20;
 /// The total length of holes above which a file is not verified, because holes are hashed as zeros.
 const HOLES_BYTES_MAX: u64 = 4 << 30;
 
 /// The hash of the first reading of a file.
 #[derive(Default)]
-pub struct Digest {
+pub struct FirstReadingHash {
     hasher: blake3::Hasher,
-    holes: u64,
+    hole_bytes: u64,
 }
 
-impl Digest {
+impl FirstReadingHash {
     /// Adds the next bytes.
     pub fn add(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
@@ -28,46 +28,42 @@ impl Digest {
 
     /// Adds a hole. Returns false if the file has too many holes to be verified.
     pub fn add_hole(&mut self, len: u64) -> bool {
-        self.holes = self.holes.saturating_add(len);
-        self.holes <= HOLES_BYTES_MAX && io::copy(&mut io::Read::take(io::repeat(0), len), &mut self.hasher).is_ok()
+        self.hole_bytes = self.hole_bytes.saturating_add(len);
+        self.hole_bytes <= HOLES_BYTES_MAX
+            && io::copy(&mut io::Read::take(io::repeat(0), len), &mut self.hasher).is_ok()
     }
 
     /// Starts the second reading.
-    pub fn verify(&self, file: &mut dyn SourceFile) -> Verification {
+    pub fn start_second_reading(&self, file: &mut dyn SourceFile) -> SecondReading {
         file.seek(0);
         let first_hash = self.hasher.finalize();
         let remaining_bytes = self.hasher.count();
-        Verification {
-            expected: first_hash,
-            left: remaining_bytes,
-            hasher: blake3::Hasher::new(),
-            buffer: vec![0; STEP_BYTES],
-        }
+        SecondReading { first_hash, remaining_bytes, hasher: blake3::Hasher::new(), buffer: vec![0; STEP_BYTES] }
     }
 }
 
 /// The second reading of a file.
-pub struct Verification {
-    expected: blake3::Hash,
-    left: u64,
+pub struct SecondReading {
+    first_hash: blake3::Hash,
+    remaining_bytes: u64,
     hasher: blake3::Hasher,
     buffer: Vec<u8>,
 }
 
-impl Verification {
+impl SecondReading {
     /// Reads the next part of the file. Returns `None` while more remains, and then whether both readings agree. A read
     /// error or an early end counts as a difference.
     pub fn step(&mut self, file: &mut dyn SourceFile) -> Option<bool> {
-        if self.left == 0 {
-            return Some(self.hasher.finalize() == self.expected);
+        if self.remaining_bytes == 0 {
+            return Some(self.hasher.finalize() == self.first_hash);
         }
-        let read_len = usize::try_from(self.left).unwrap_or(STEP_BYTES).min(STEP_BYTES);
+        let read_len = usize::try_from(self.remaining_bytes).unwrap_or(STEP_BYTES).min(STEP_BYTES);
         match file.read(&mut self.buffer[..read_len]) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(0) | Err(_) => return Some(false),
             Ok(len) => {
                 self.hasher.update(&self.buffer[..len]);
-                self.left -= len as u64;
+                self.remaining_bytes -= len as u64;
             }
         }
         None

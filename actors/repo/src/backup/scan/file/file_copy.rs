@@ -7,7 +7,7 @@ use std::{io, ops::Range};
 
 use env::files::{Metadata, SourceFile, Xattr};
 
-use crate::backup::scan::xattrs_len;
+use crate::backup::scan::xattrs_memory_bytes;
 
 /// The number of bytes that are compared at a time.
 const COMPARED_BYTES: usize = 256 << 10;
@@ -38,7 +38,7 @@ impl FileCopy {
 
     /// The estimated memory of its content and extended attributes.
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.len() + self.xattrs.as_deref().map_or(0, xattrs_len)
+        self.bytes.len() + self.xattrs.as_deref().map_or(0, xattrs_memory_bytes)
     }
 }
 
@@ -75,21 +75,21 @@ impl SourceFile for FileCopy {
 }
 
 /// Reads the first `len` bytes of a file, or all of a shorter one, and rewinds it.
-pub fn read_start(file: &mut dyn SourceFile, len: u64) -> io::Result<Vec<u8>> {
+pub fn read_start_and_rewind(file: &mut dyn SourceFile, len: u64) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     file.seek(0);
-    let filled = fill(file, &mut bytes);
+    let filled = read_until_full(file, &mut bytes);
     file.seek(0);
     bytes.truncate(filled?);
     Ok(bytes)
 }
 
 /// Whether a file still starts with these bytes.
-pub fn starts_with(file: &mut dyn SourceFile, bytes: &[u8]) -> io::Result<bool> {
+pub fn file_starts_with(file: &mut dyn SourceFile, bytes: &[u8]) -> io::Result<bool> {
     let mut buffer = vec![0; bytes.len().min(COMPARED_BYTES)];
     file.seek(0);
     for expected in bytes.chunks(COMPARED_BYTES) {
-        let filled = fill(file, &mut buffer[..expected.len()])?;
+        let filled = read_until_full(file, &mut buffer[..expected.len()])?;
         if buffer[..filled] != *expected {
             return Ok(false);
         }
@@ -98,7 +98,7 @@ pub fn starts_with(file: &mut dyn SourceFile, bytes: &[u8]) -> io::Result<bool> 
 }
 
 /// Reads until the buffer is full or the file ends, and returns the number of bytes read.
-fn fill(file: &mut dyn SourceFile, buffer: &mut [u8]) -> io::Result<usize> {
+fn read_until_full(file: &mut dyn SourceFile, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match file.read(&mut buffer[filled..]) {

@@ -19,42 +19,50 @@ use env::{Clock, Files, files::Metadata};
 use protocol::time::UnixMillis;
 
 /// A file that changed less than this before it was read may change again within the tick.
-pub const TICK_MS: u64 = 2000;
+pub const TIMESTAMP_TICK_MS: u64 = 2000;
 /// The delay after which holes are reported reliably. ZFS needs 5 s by default.
-const HOLES_MS: u64 = 60_000;
+const HOLES_RELIABLE_MS: u64 = 60_000;
 /// The delay after which all dirty pages are assumed to be written back.
-const WRITTEN_MS: u64 = 3600 * 1000;
+const WRITE_BACK_MS: u64 = 3600 * 1000;
 /// The minimum interval between samples of the mappings.
 const RESAMPLE_MS: u64 = 10_000;
 
 /// Caches the latest sample of memory mappings.
 #[derive(Default)]
-pub struct Settling {
+pub struct MappedFileCache {
     last_sample: Option<MapsSample>,
 }
 
 /// The inodes that were mapped for writing at one time.
 struct MapsSample {
-    at: UnixMillis,
+    sampled_at: UnixMillis,
     /// `None` if they could not be determined.
-    mapped: Option<BTreeSet<u64>>,
+    mapped_inodes: Option<BTreeSet<u64>>,
 }
 
-impl Settling {
+impl MappedFileCache {
     /// Samples the mappings if a newly opened file cannot be judged without a new sample, and returns whether it did.
     /// That takes long on a busy machine, so the caller must then get the time and the metadata again.
-    pub fn sample(&mut self, files: &dyn Files, clock: &dyn Clock, metadata: &Metadata, stat_time: UnixMillis) -> bool {
+    pub fn sample_if_needed(
+        &mut self,
+        files: &dyn Files,
+        clock: &dyn Clock,
+        metadata: &Metadata,
+        stat_time: UnixMillis,
+    ) -> bool {
         let is_stale = |sample: &MapsSample| {
-            let age = stat_time.0.checked_sub(sample.at.0);
+            let age = stat_time.0.checked_sub(sample.sampled_at.0);
             // A sample from the future means that the clock was set back.
-            age.is_none_or(|age| age >= RESAMPLE_MS && !has_rested(metadata, TICK_MS, sample.at))
+            age.is_none_or(|age| {
+                age >= RESAMPLE_MS && !is_unchanged_for(metadata, TIMESTAMP_TICK_MS, sample.sampled_at)
+            })
         };
         let needs_sample =
             settled_by_age(files, metadata, stat_time).is_none() && self.last_sample.as_ref().is_none_or(is_stale);
         if needs_sample {
             // Take the time first, so that a mapping created during the scan counts as later.
             let sampled_at = clock.now();
-            self.last_sample = Some(MapsSample { at: sampled_at, mapped: files.mapped() });
+            self.last_sample = Some(MapsSample { sampled_at, mapped_inodes: files.mapped() });
         }
         needs_sample
     }
@@ -63,9 +71,9 @@ impl Settling {
     /// `metadata`. This makes no system call.
     pub fn is_settled(&self, files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> bool {
         let shows_no_mapping = |sample: &MapsSample| {
-            sample.at <= stat_time
-                && has_rested(metadata, TICK_MS, sample.at)
-                && sample.mapped.as_ref().is_some_and(|mapped| !mapped.contains(&metadata.inode))
+            sample.sampled_at <= stat_time
+                && is_unchanged_for(metadata, TIMESTAMP_TICK_MS, sample.sampled_at)
+                && sample.mapped_inodes.as_ref().is_some_and(|mapped| !mapped.contains(&metadata.inode))
         };
         settled_by_age(files, metadata, stat_time)
             .unwrap_or_else(|| self.last_sample.as_ref().is_some_and(shows_no_mapping))
@@ -76,15 +84,15 @@ impl Settling {
 fn settled_by_age(files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> Option<bool> {
     // A snapshot has the content of its own time, however much later it is read.
     let content_time = files.snapshot_time().map_or(stat_time, |snapshot_time| snapshot_time.min(stat_time));
-    let delay_ms = if metadata.allocated < metadata.len { HOLES_MS } else { TICK_MS };
-    if !has_rested(metadata, delay_ms, content_time) {
+    let delay_ms = if metadata.allocated < metadata.len { HOLES_RELIABLE_MS } else { TIMESTAMP_TICK_MS };
+    if !is_unchanged_for(metadata, delay_ms, content_time) {
         return Some(false);
     }
-    has_rested(metadata, WRITTEN_MS, content_time).then_some(true)
+    is_unchanged_for(metadata, WRITE_BACK_MS, content_time).then_some(true)
 }
 
 /// Whether a file last changed at least `delay_ms` before `until`.
-pub fn has_rested(metadata: &Metadata, delay_ms: u64, until: UnixMillis) -> bool {
+pub fn is_unchanged_for(metadata: &Metadata, delay_ms: u64, until: UnixMillis) -> bool {
     let changed_ms = i128::from(metadata.ctime.secs) * 1000 + i128::from(metadata.ctime.nanos / 1_000_000);
     changed_ms + i128::from(delay_ms) <= i128::from(until.0)
 }

@@ -14,55 +14,55 @@ pub(super) mod unchanged_files;
 use env::files::Metadata;
 use protocol::format::{
     content::Piece,
-    list::Cursor,
-    tree::{Entry, What},
+    list::ListCursor,
+    tree::{Entry, EntryContent},
 };
 
 use self::{
-    open_file::Open,
-    unchanged_files::{Reuse, Taking},
+    open_file::OpenSourceFile,
+    unchanged_files::{ReuseCheck, ReuseReason},
 };
 use super::output::batch_builder::BatchBuilder;
 
 /// The file that the walk must finish before it visits the next name, if there is one.
 #[derive(Default)]
 pub struct CurrentFile {
-    reading: Option<Open>,
-    reuse_check: Option<Taking>,
+    reading: Option<OpenSourceFile>,
+    reuse_check: Option<ReuseCheck>,
     /// The entry that stands in for the file, if reading it fails.
     previous_version: Option<Entry>,
 }
 
 impl CurrentFile {
     /// Has the next steps read this file from its start.
-    pub fn start_reading(&mut self, mut open_file: Open, batch: &BatchBuilder) {
+    pub fn start_reading(&mut self, mut open_file: OpenSourceFile, batch: &BatchBuilder) {
         open_file.start_in(batch);
         self.reading = Some(open_file);
     }
 
     /// Has the next step continue with a file that [`Self::take_open_file`] returned.
-    pub fn continue_reading(&mut self, open_file: Open) {
+    pub fn continue_reading(&mut self, open_file: OpenSourceFile) {
         self.reading = Some(open_file);
     }
 
-    pub fn take_open_file(&mut self) -> Option<Open> {
+    pub fn take_open_file(&mut self) -> Option<OpenSourceFile> {
         self.reading.take()
     }
 
     /// Starts to reuse a file's entry from a parent snapshot; the next steps check that its chunks are still stored.
-    pub fn start_reuse_check(&mut self, entry: Entry, reason: Reuse) {
-        if let What::File { content, .. } = &entry.what {
-            let cursor = Cursor::new(content.clone());
-            self.reuse_check = Some(Taking { entry, cursor, reuse: reason });
+    pub fn start_reuse_check(&mut self, entry: Entry, reason: ReuseReason) {
+        if let EntryContent::File { content, .. } = &entry.what {
+            let cursor = ListCursor::new(content.clone());
+            self.reuse_check = Some(ReuseCheck { entry, pieces: cursor, reason });
         }
     }
 
     /// Has the next step continue with a check that [`Self::take_reuse_check`] returned.
-    pub fn continue_reuse_check(&mut self, check: Taking) {
+    pub fn continue_reuse_check(&mut self, check: ReuseCheck) {
         self.reuse_check = Some(check);
     }
 
-    pub fn take_reuse_check(&mut self) -> Option<Taking> {
+    pub fn take_reuse_check(&mut self) -> Option<ReuseCheck> {
         self.reuse_check.take()
     }
 
@@ -81,19 +81,19 @@ impl CurrentFile {
     /// Forgets what the parent snapshots have of the file being read, so that it is looked up again.
     pub fn forget_parent_versions(&mut self) {
         if let Some(open_file) = &mut self.reading {
-            open_file.former = None;
+            open_file.previous_chunks = None;
             self.previous_version = None;
         }
     }
 
     /// Supplies a parent's piece list, which is `None` if it is unreadable. Returns the reuse check if that fails it.
-    pub fn supply_pieces(&mut self, pieces: Option<Vec<Piece>>) -> Option<Taking> {
+    pub fn supply_pieces(&mut self, pieces: Option<Vec<Piece>>) -> Option<ReuseCheck> {
         match (&mut self.reuse_check, pieces) {
-            (Some(check), Some(pieces)) => check.cursor.enter(pieces),
+            (Some(check), Some(pieces)) => check.pieces.enter(pieces),
             (Some(_), None) => return self.reuse_check.take(),
             (None, pieces) => {
-                if let Some(Open { former: Some(previous_chunks), .. }) = &mut self.reading {
-                    previous_chunks.supply(pieces);
+                if let Some(OpenSourceFile { previous_chunks: Some(previous_chunks), .. }) = &mut self.reading {
+                    previous_chunks.supply_pieces(pieces);
                 }
             }
         }

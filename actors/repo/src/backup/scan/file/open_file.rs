@@ -7,62 +7,62 @@ use probe::Point;
 use protocol::{codec::blob::Blob, format::content::Content, path::PathBuf};
 
 use super::{
-    appended::{Digest, Verification},
+    appended::{FirstReadingHash, SecondReading},
     previous_chunks::PreviousChunks,
 };
 use crate::{
     backup::{
-        pipeline::batch::Item,
+        pipeline::batch::WalkItem,
         scan::{
             output::batch_builder::{BatchBuilder, BatchPosition},
-            sqlite::Role,
+            sqlite::SqliteRole,
         },
     },
-    chunker::Cutter,
-    progress::Progress,
+    chunker::ChunkCutter,
+    progress::RunProgress,
 };
 
 /// The number of immediate retries for a file that changed while it was read.
-pub const RETRIES: u32 = 2;
+pub const CHANGED_FILE_RETRIES: u32 = 2;
 /// Shorter holes are read as zeros, which compress well and avoid fragmenting the file into many pieces.
 pub const HOLE_BYTES_MIN: u64 = 64 << 10;
 
 /// A file being read.
-pub struct Open {
+pub struct OpenSourceFile {
     pub path: PathBuf,
     pub name: Blob,
     pub file: Box<dyn SourceFile>,
-    pub role: Role,
+    pub sqlite_role: SqliteRole,
     /// The reason to report if it is a torn database, unless that is the usual one.
     pub torn_reason: Option<&'static str>,
     /// Whether the input can be read only once, as a stream or an import.
     pub is_stream: bool,
     /// Whether the input is a reflink copy of the file.
-    pub is_clone: bool,
+    pub is_reflink_copy: bool,
     /// Its metadata when it was opened.
     pub metadata: Metadata,
     /// Whether any later change will show in its timestamps.
-    pub settled: bool,
-    pub read: u64,
+    pub is_settled: bool,
+    pub bytes_read: u64,
     /// Its chunks in the parents. `None` until they are looked up.
-    pub former: Option<PreviousChunks>,
+    pub previous_chunks: Option<PreviousChunks>,
     pub retries_left: u32,
     /// The offset at which the next hole may begin.
-    data_end: u64,
+    next_hole_offset: u64,
     /// The buffer offset of the first byte that is not yet in a chunk.
-    uncut: usize,
+    uncut_offset: usize,
     /// The number of bytes from there that are known to contain no boundary.
-    scanned: usize,
+    scanned_len: usize,
     /// The hash of the bytes read so far, if this is the last attempt and the file is expected to change.
-    digest: Option<Box<Digest>>,
+    first_hash: Option<Box<FirstReadingHash>>,
     /// The second reading, once the file has been read and may have changed.
-    verification: Option<Box<Verification>>,
-    start: BatchPosition,
+    second_reading: Option<Box<SecondReading>>,
+    start_position: BatchPosition,
 }
 
 /// The change to a file while it was read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum ChangeDuringRead {
     None,
     /// It may have changed, but what was read is usable: a log was appended to, or a database's journal covers it.
     Harmless,
@@ -78,86 +78,86 @@ pub enum ReadProgress {
     EndOfFile,
 }
 
-impl Open {
+impl OpenSourceFile {
     pub fn new(path: PathBuf, name: Blob, file: Box<dyn SourceFile>, metadata: Metadata, is_settled: bool) -> Self {
         let has_holes = metadata.len >= HOLE_BYTES_MIN && metadata.allocated < metadata.len;
         Self {
             path,
             name,
             file,
-            role: Role::Ordinary,
+            sqlite_role: SqliteRole::Ordinary,
             torn_reason: None,
             is_stream: false,
-            is_clone: false,
-            data_end: if has_holes { 0 } else { u64::MAX },
+            is_reflink_copy: false,
+            next_hole_offset: if has_holes { 0 } else { u64::MAX },
             metadata,
-            settled: is_settled,
-            read: 0,
-            uncut: 0,
-            scanned: 0,
-            former: None,
-            retries_left: RETRIES,
-            digest: None,
-            verification: None,
-            start: BatchPosition::default(),
+            is_settled,
+            bytes_read: 0,
+            uncut_offset: 0,
+            scanned_len: 0,
+            previous_chunks: None,
+            retries_left: CHANGED_FILE_RETRIES,
+            first_hash: None,
+            second_reading: None,
+            start_position: BatchPosition::default(),
         }
     }
 
     /// A stream that is read as the content of a file.
-    pub fn stream(path: PathBuf, name: Blob, stream: Box<dyn SourceFile>) -> io::Result<Self> {
+    pub fn from_stream(path: PathBuf, name: Blob, stream: Box<dyn SourceFile>) -> io::Result<Self> {
         let metadata = Metadata { len: u64::MAX, allocated: u64::MAX, ..stream.metadata()? };
         let open_file = Self::new(path, name, stream, metadata, false);
         Ok(Self { is_stream: true, ..open_file })
     }
 
     /// A file of an import. Like a stream it is read once, but its length is known.
-    pub fn imported(file: Box<dyn SourceFile>, metadata: Metadata) -> Self {
+    pub fn from_import(file: Box<dyn SourceFile>, metadata: Metadata) -> Self {
         let open_file = Self::new(PathBuf::new(), Blob::default(), file, metadata, true);
-        Self { is_stream: true, former: Some(PreviousChunks::default()), ..open_file }
+        Self { is_stream: true, previous_chunks: Some(PreviousChunks::default()), ..open_file }
     }
 
     /// Records that the file begins at the present end of a batch.
     pub(super) fn start_in(&mut self, batch: &BatchBuilder) {
-        self.start = batch.position();
-        self.uncut = batch.data().len();
+        self.start_position = batch.position();
+        self.uncut_offset = batch.data().len();
     }
 
     /// Hashes the bytes while they are read, so that a second reading can confirm them.
     pub fn hash_while_reading(&mut self) {
-        self.digest = Some(Box::default());
+        self.first_hash = Some(Box::default());
     }
 
     /// Starts to compare the file with the hash of its first reading. Returns false if there is no hash.
     pub fn start_second_reading(&mut self) -> bool {
-        let Some(first_hash) = self.digest.take() else { return false };
-        self.verification = Some(Box::new(first_hash.verify(&mut *self.file)));
+        let Some(first_hash) = self.first_hash.take() else { return false };
+        self.second_reading = Some(Box::new(first_hash.start_second_reading(&mut *self.file)));
         true
     }
 
     pub fn is_in_second_reading(&self) -> bool {
-        self.verification.is_some()
+        self.second_reading.is_some()
     }
 
     /// Compares the next part of the file with its first reading. Returns `None` while more remains.
-    pub fn continue_second_reading(&mut self) -> Option<Change> {
-        let readings_agree = self.verification.as_mut()?.step(&mut *self.file)?;
-        Some(match self.role {
-            _ if !readings_agree => Change::Modified,
+    pub fn continue_second_reading(&mut self) -> Option<ChangeDuringRead> {
+        let readings_agree = self.second_reading.as_mut()?.step(&mut *self.file)?;
+        Some(match self.sqlite_role {
+            _ if !readings_agree => ChangeDuringRead::Modified,
             // A database is read twice although its timestamps show no change. Any other file has grown.
-            Role::Database { .. } => Change::None,
-            _ => Change::Harmless,
+            SqliteRole::Database { .. } => ChangeDuringRead::None,
+            _ => ChangeDuringRead::Harmless,
         })
     }
 
     /// Reads the next bytes into the batch, after skipping a hole.
-    pub fn read_into(&mut self, batch: &mut BatchBuilder, progress: &Progress) -> io::Result<ReadProgress> {
-        if self.read >= self.data_end {
+    pub fn read_into(&mut self, batch: &mut BatchBuilder, progress: &RunProgress) -> io::Result<ReadProgress> {
+        if self.bytes_read >= self.next_hole_offset {
             self.skip_hole(batch, progress)?;
         }
 
-        let remaining_bytes = self.metadata.len - self.read;
+        let remaining_bytes = self.metadata.len - self.bytes_read;
         if remaining_bytes == 0 {
-            if is_said_to_be_empty(self) {
+            if falsely_reports_empty(self) {
                 return Err(io::Error::other("it reports a size of 0 but is not empty"));
             }
             return Ok(ReadProgress::EndOfFile);
@@ -166,22 +166,22 @@ impl Open {
         batch.ensure_buffer();
         let free_bytes = batch.free_bytes();
         // Do not split a file that would fit into the next batch.
-        let can_start_in_next_batch = self.read == 0 && !batch.data().is_empty();
-        let first_chunk_may_not_fit = free_bytes as u64 <= remaining_bytes.min(batch.cutter().max() as u64);
+        let can_start_in_next_batch = self.bytes_read == 0 && !batch.data().is_empty();
+        let first_chunk_may_not_fit = free_bytes as u64 <= remaining_bytes.min(batch.cutter().max_len() as u64);
         if free_bytes == 0 || can_start_in_next_batch && first_chunk_may_not_fit {
             return Ok(ReadProgress::BatchFull);
         }
 
-        let bytes_before_hole = remaining_bytes.min(self.data_end - self.read);
+        let bytes_before_hole = remaining_bytes.min(self.next_hole_offset - self.bytes_read);
         let simulated_limit = if probe::buggify(Point::ReadsLittle) { 1000 } else { usize::MAX };
         let read_len = usize::try_from(bytes_before_hole).unwrap_or(usize::MAX).min(free_bytes).min(simulated_limit);
         match batch.read_from(&mut *self.file, read_len) {
             Ok([]) => Ok(ReadProgress::EndOfFile),
             Ok(bytes) => {
-                if let Some(hash) = &mut self.digest {
+                if let Some(hash) = &mut self.first_hash {
                     hash.add(bytes);
                 }
-                self.read += bytes.len() as u64;
+                self.bytes_read += bytes.len() as u64;
                 progress.bytes.add(bytes.len() as u64);
                 Ok(ReadProgress::Unfinished)
             }
@@ -191,26 +191,26 @@ impl Open {
     }
 
     /// Skips the hole at the read position if it is at least `HOLE_BYTES_MIN` long.
-    fn skip_hole(&mut self, batch: &mut BatchBuilder, progress: &Progress) -> io::Result<()> {
+    fn skip_hole(&mut self, batch: &mut BatchBuilder, progress: &RunProgress) -> io::Result<()> {
         let file_len = self.metadata.len;
-        let (hole_end, data_end) = match self.file.data_after(self.read)? {
-            Some(data) => (data.start.clamp(self.read, file_len), data.end),
+        let (hole_end, data_end) = match self.file.data_after(self.bytes_read)? {
+            Some(data) => (data.start.clamp(self.bytes_read, file_len), data.end),
             // The rest is a hole, but of a file that may have become shorter.
-            None => (self.file.metadata()?.len.clamp(self.read, file_len), u64::MAX),
+            None => (self.file.metadata()?.len.clamp(self.bytes_read, file_len), u64::MAX),
         };
-        let hole_len = hole_end - self.read;
+        let hole_len = hole_end - self.bytes_read;
         // At least a byte is read before this is asked again.
-        self.data_end = data_end.max(hole_end + 1);
+        self.next_hole_offset = data_end.max(hole_end + 1);
         if hole_len < HOLE_BYTES_MIN {
             return Ok(());
         }
         self.cut_chunks(batch, true);
-        batch.add_item(Item::Hole(hole_len), 0);
+        batch.add_item(WalkItem::Hole(hole_len), 0);
         // A file with too many holes cannot be verified, so its hash is dropped.
-        self.digest.take_if(|hash| !hash.add_hole(hole_len));
+        self.first_hash.take_if(|hash| !hash.add_hole(hole_len));
         progress.bytes.add(hole_len);
         self.file.seek(hole_end);
-        self.read = hole_end;
+        self.bytes_read = hole_end;
         Ok(())
     }
 
@@ -218,48 +218,50 @@ impl Open {
     /// which the next batch must begin.
     pub fn cut_at_batch_end(&mut self, batch: &mut BatchBuilder) -> usize {
         self.cut_chunks(batch, false);
-        let carried_len = batch.data().len() - self.uncut;
-        self.uncut = 0;
+        let carried_len = batch.data().len() - self.uncut_offset;
+        self.uncut_offset = 0;
         carried_len
     }
 
     /// Cuts the last chunks of the file. Returns its content instead if that is short enough for its directory entry.
     pub fn cut_at_file_end(&mut self, batch: &mut BatchBuilder) -> Content {
-        let inline_content = batch.take_inline_content(self.start, self.uncut).unwrap_or_default();
+        let inline_content = batch.take_inline_content(self.start_position, self.uncut_offset).unwrap_or_default();
         self.cut_chunks(batch, true);
         inline_content
     }
 
     /// Discards what was read of the file.
     pub fn discard_from(&self, batch: &mut BatchBuilder) {
-        batch.discard_file(self.start, self.uncut);
+        batch.discard_file(self.start_position, self.uncut_offset);
     }
 
     /// Splits the file's buffered bytes into chunks. The incomplete rest stays uncut, unless the data ends here.
     fn cut_chunks(&mut self, batch: &mut BatchBuilder, is_end_of_data: bool) {
-        while self.uncut < batch.data().len() {
-            let uncut_data = &batch.data()[self.uncut..];
-            let Some(chunk_len) = self.next_chunk(batch.cutter(), uncut_data, is_end_of_data) else { return };
-            batch.add_chunk(self.uncut..self.uncut + chunk_len, self.metadata.len);
-            self.uncut += chunk_len;
+        while self.uncut_offset < batch.data().len() {
+            let uncut_data = &batch.data()[self.uncut_offset..];
+            let Some(chunk_len) = self.next_chunk_len(batch.cutter(), uncut_data, is_end_of_data) else { return };
+            batch.add_chunk(self.uncut_offset..self.uncut_offset + chunk_len, self.metadata.len);
+            self.uncut_offset += chunk_len;
         }
     }
 
     /// The length of the chunk at the start of `data`, or `None` if more is needed.
-    fn next_chunk(&mut self, cutter: &Cutter, data: &[u8], is_end_of_data: bool) -> Option<usize> {
+    fn next_chunk_len(&mut self, cutter: &ChunkCutter, data: &[u8], is_end_of_data: bool) -> Option<usize> {
         // Checking the length that the chunk had in the parent snapshot is cheaper than scanning for a boundary.
-        let predicted_len = self.former.as_ref().and_then(|previous_chunks| previous_chunks.lengths.predict());
+        let predicted_len =
+            self.previous_chunks.as_ref().and_then(|previous_chunks| previous_chunks.lengths.predict_next());
         let confirmed_len = predicted_len.filter(|len| cutter.is_boundary(data, *len));
         // The next batch has the rest of the predicted chunk. Less than the longest chunk is carried over, as always.
-        if predicted_len.is_some_and(|len| len > data.len()) && data.len() < cutter.max() && !is_end_of_data {
+        if predicted_len.is_some_and(|len| len > data.len()) && data.len() < cutter.max_len() && !is_end_of_data {
             return None;
         }
-        let Some(chunk_len) = confirmed_len.or_else(|| cutter.cut(data, self.scanned, is_end_of_data)) else {
-            self.scanned = data.len();
+        let Some(chunk_len) = confirmed_len.or_else(|| cutter.first_chunk_len(data, self.scanned_len, is_end_of_data))
+        else {
+            self.scanned_len = data.len();
             return None;
         };
-        self.scanned = 0;
-        if let Some(previous_chunks) = &mut self.former {
+        self.scanned_len = 0;
+        if let Some(previous_chunks) = &mut self.previous_chunks {
             previous_chunks.lengths.advance(chunk_len);
         }
         Some(chunk_len)
@@ -267,8 +269,8 @@ impl Open {
 }
 
 /// Whether a file reports a length of 0 but has content, as files that are generated on read do.
-fn is_said_to_be_empty(open_file: &mut Open) -> bool {
-    open_file.read == 0
+fn falsely_reports_empty(open_file: &mut OpenSourceFile) -> bool {
+    open_file.bytes_read == 0
         && !open_file.is_stream
         && matches!(open_file.file.read(&mut [0]), Ok(1..))
         && open_file.file.metadata().is_ok_and(|metadata| metadata.len == 0)

@@ -6,9 +6,9 @@ use std::{io, sync::Arc};
 use env::{Clock, Files, files::Metadata};
 use protocol::{codec::blob::Blob, limits, path::Path, time::UnixMillis};
 
-use super::{mapped_files::Settling, open_file::Open};
+use super::{mapped_files::MappedFileCache, open_file::OpenSourceFile};
 use crate::{
-    backup::scan::{directory::DirectoryStack, exclusions::WalkRules, prefetch::latency::Latency},
+    backup::scan::{directory::DirectoryStack, exclusions::WalkRules, prefetch::latency::LatencyScore},
     paths,
 };
 
@@ -19,14 +19,14 @@ const BUSY_SECS: i64 = 5;
 pub struct FileOpener {
     files: Arc<dyn Files>,
     clock: Arc<dyn Clock>,
-    latency: Arc<Latency>,
-    mappings: Settling,
+    latency: Arc<LatencyScore>,
+    mappings: MappedFileCache,
     is_dry_run: bool,
 }
 
 impl FileOpener {
-    pub fn new(files: Arc<dyn Files>, clock: Arc<dyn Clock>, latency: Arc<Latency>, is_dry_run: bool) -> Self {
-        Self { files, clock, latency, mappings: Settling::default(), is_dry_run }
+    pub fn new(files: Arc<dyn Files>, clock: Arc<dyn Clock>, latency: Arc<LatencyScore>, is_dry_run: bool) -> Self {
+        Self { files, clock, latency, mappings: MappedFileCache::default(), is_dry_run }
     }
 
     pub fn now(&self) -> UnixMillis {
@@ -45,18 +45,24 @@ impl FileOpener {
     }
 
     /// Opens a file of the current directory, or the device that it names. Nothing slow follows the last `stat`.
-    pub fn open(&mut self, path: &Path, name: &Blob, stack: &DirectoryStack, rules: &WalkRules) -> io::Result<Open> {
+    pub fn open(
+        &mut self,
+        path: &Path,
+        name: &Blob,
+        stack: &DirectoryStack,
+        rules: &WalkRules,
+    ) -> io::Result<OpenSourceFile> {
         let mut stat_time = self.clock.now();
         let is_device = rules.is_device_source(path);
         let file = if is_device {
             self.files.block_device(path)?
         } else {
-            self.latency.time(|| stack.current_dir()?.file(paths::name(name)?))?
+            self.latency.time_call(|| stack.current_dir()?.file(paths::to_entry_name(name)?))?
         };
         let mut metadata = file.metadata()?;
         // The times of a device node do not follow its content.
         let may_settle = !is_device && !self.is_dry_run;
-        if may_settle && self.mappings.sample(&*self.files, &*self.clock, &metadata, stat_time) {
+        if may_settle && self.mappings.sample_if_needed(&*self.files, &*self.clock, &metadata, stat_time) {
             // Sampling the memory mappings takes long on a busy machine, so the metadata may be out of date.
             stat_time = self.clock.now();
             metadata = file.metadata()?;
@@ -65,16 +71,16 @@ impl FileOpener {
             return Err(io::Error::other("it exceeds the maximum file size"));
         }
         let is_settled = may_settle && self.is_settled(&metadata, stat_time);
-        Ok(Open::new(path.into(), name.clone(), file, metadata, is_settled))
+        Ok(OpenSourceFile::new(path.into(), name.clone(), file, metadata, is_settled))
     }
 
     /// Opens a reflink copy of a file, if file system snapshots were asked for and its file system can make one.
-    pub fn open_reflink_copy(&self, path: &Path, name: &Blob, stack: &DirectoryStack) -> Option<Open> {
+    pub fn open_reflink_copy(&self, path: &Path, name: &Blob, stack: &DirectoryStack) -> Option<OpenSourceFile> {
         self.files.snapshot_time()?;
-        let file = stack.current_dir().and_then(|directory| directory.clone_file(paths::name(name)?)).ok()?;
+        let file = stack.current_dir().and_then(|directory| directory.clone_file(paths::to_entry_name(name)?)).ok()?;
         let metadata = file.metadata().ok().filter(|metadata| metadata.len <= limits::FILE_BYTES_MAX)?;
-        let mut copy = Open::new(path.into(), name.clone(), file, metadata, false);
-        copy.is_clone = true;
+        let mut copy = OpenSourceFile::new(path.into(), name.clone(), file, metadata, false);
+        copy.is_reflink_copy = true;
         copy.retries_left = 0;
         Some(copy)
     }

@@ -3,23 +3,23 @@
 
 use protocol::format::{
     content::{Piece, PieceList},
-    list::Cursor,
-    tree::{Entry, What},
+    list::ListCursor,
+    tree::{Entry, EntryContent},
 };
 
 use super::previous_lengths::PreviousLengths;
 use crate::backup::parents::known_chunks::KnownChunks;
 
 /// The look-ahead in the parents' chunk lists, in average chunks. Deletions shift later chunks to earlier offsets.
-const AHEAD: u64 = 256;
+const LOOK_AHEAD_CHUNKS: u64 = 256;
 
 /// The chunks that a file had.
 #[derive(Default)]
 pub struct PreviousChunks {
     /// For each parent, a cursor and the offset that it has reached.
-    lists: Vec<(Cursor<Piece>, u64)>,
+    cursors: Vec<(ListCursor<Piece>, u64)>,
     /// The index of the cursor that awaits a piece list.
-    waiting: usize,
+    waiting_cursor: usize,
     /// The lengths of the chunks in the first parent.
     pub lengths: PreviousLengths,
 }
@@ -28,26 +28,26 @@ impl PreviousChunks {
     /// Starts from the file's entries in the parents.
     pub fn new(parent_entries: Vec<Entry>) -> Self {
         let cursor_of = |entry: Entry| match entry.what {
-            What::File { content: cursor_of, .. } => Some((Cursor::new(cursor_of), 0)),
+            EntryContent::File { content: cursor_of, .. } => Some((ListCursor::new(cursor_of), 0)),
             _ => None,
         };
-        Self { lists: parent_entries.into_iter().filter_map(cursor_of).collect(), ..Self::default() }
+        Self { cursors: parent_entries.into_iter().filter_map(cursor_of).collect(), ..Self::default() }
     }
 
     /// Adds the chunks up to `read_offset` plus the look-ahead to `known_chunks`. Returns a list if that must be
     /// supplied first.
-    pub fn learn(
+    pub fn add_to_known_chunks(
         &mut self,
         read_offset: u64,
         average_chunk_len: usize,
         known_chunks: &KnownChunks,
     ) -> Option<PieceList> {
-        let look_ahead_end = read_offset.saturating_add(AHEAD * average_chunk_len as u64);
-        for (parent_index, (cursor, offset)) in self.lists.iter_mut().enumerate() {
+        let look_ahead_end = read_offset.saturating_add(LOOK_AHEAD_CHUNKS * average_chunk_len as u64);
+        for (parent_index, (cursor, offset)) in self.cursors.iter_mut().enumerate() {
             while *offset < look_ahead_end {
                 match cursor.next() {
                     Some(Piece::List(list)) => {
-                        self.waiting = parent_index;
+                        self.waiting_cursor = parent_index;
                         return Some(list);
                     }
                     Some(piece) => {
@@ -57,7 +57,7 @@ impl PreviousChunks {
                             self.lengths.push(reference.len as usize);
                         }
                         if known_chunks.get(&reference.key).is_none() {
-                            known_chunks.note_secret(reference.under);
+                            known_chunks.note_parent_secret(reference.under);
                             known_chunks.insert(reference, true);
                         }
                     }
@@ -69,8 +69,8 @@ impl PreviousChunks {
     }
 
     /// Supplies the requested list. If it is unreadable (`None`), the rest of that parent's chunks are skipped.
-    pub fn supply(&mut self, pieces: Option<Vec<Piece>>) {
-        if let Some((cursor, offset)) = self.lists.get_mut(self.waiting) {
+    pub fn supply_pieces(&mut self, pieces: Option<Vec<Piece>>) {
+        if let Some((cursor, offset)) = self.cursors.get_mut(self.waiting_cursor) {
             match pieces {
                 Some(pieces) => cursor.enter(pieces),
                 None => *offset = u64::MAX,

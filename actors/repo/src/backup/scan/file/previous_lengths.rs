@@ -16,7 +16,7 @@ const LENGTHS_MAX: usize = 2048;
 pub struct PreviousLengths {
     lengths: VecDeque<usize>,
     /// The index of the chunk that is expected next.
-    next: usize,
+    next_index: usize,
 }
 
 impl PreviousLengths {
@@ -24,21 +24,21 @@ impl PreviousLengths {
     pub fn push(&mut self, len: usize) {
         if self.lengths.len() == LENGTHS_MAX {
             self.lengths.pop_front();
-            self.next = self.next.saturating_sub(1);
+            self.next_index = self.next_index.saturating_sub(1);
         }
         self.lengths.push_back(len);
     }
 
     /// The likely length of the next chunk.
-    pub fn predict(&self) -> Option<usize> {
-        self.lengths.get(self.next).copied().filter(|len| *len >= PREDICTED_BYTES_MIN)
+    pub fn predict_next(&self) -> Option<usize> {
+        self.lengths.get(self.next_index).copied().filter(|len| *len >= PREDICTED_BYTES_MIN)
     }
 
     /// Moves past a chunk that was cut. Lengths rarely repeat, so a known one finds the position again after an edit.
     pub fn advance(&mut self, len: usize) {
-        let mut candidates = (self.next..self.lengths.len()).chain(0..self.next);
+        let mut candidates = (self.next_index..self.lengths.len()).chain(0..self.next_index);
         let matching_index = candidates.find(|index| self.lengths[*index] == len);
-        self.next = (matching_index.unwrap_or(self.next) + 1).min(self.lengths.len());
+        self.next_index = (matching_index.unwrap_or(self.next_index) + 1).min(self.lengths.len());
     }
 }
 
@@ -59,22 +59,22 @@ mod tests {
     #[test]
     fn prediction_follows_edits_insertions_and_deletions() {
         let mut previous = previous(10);
-        assert_eq!(previous.predict(), Some(BASE));
+        assert_eq!(previous.predict_next(), Some(BASE));
 
         // The first chunk has a new length, and two chunks were inserted after it.
         previous.advance(1);
-        assert_eq!(previous.predict(), Some(BASE + 1));
+        assert_eq!(previous.predict_next(), Some(BASE + 1));
         previous.advance(2);
         previous.advance(3);
         previous.advance(BASE + 1);
-        assert_eq!(previous.predict(), Some(BASE + 2));
+        assert_eq!(previous.predict_next(), Some(BASE + 2));
 
         // Five chunks were deleted.
         previous.advance(BASE + 7);
-        assert_eq!(previous.predict(), Some(BASE + 8));
+        assert_eq!(previous.predict_next(), Some(BASE + 8));
         previous.advance(BASE + 9);
         previous.advance(4);
-        assert_eq!(previous.predict(), None);
+        assert_eq!(previous.predict_next(), None);
     }
 
     #[test]
@@ -83,6 +83,6 @@ mod tests {
         previous.advance(BASE + 5);
         previous.push(1);
         assert_eq!(previous.lengths.len(), LENGTHS_MAX);
-        assert_eq!(previous.predict(), Some(BASE + 6));
+        assert_eq!(previous.predict_next(), Some(BASE + 6));
     }
 }

@@ -7,19 +7,19 @@
 use env::files::Metadata;
 use protocol::format::{
     content::Piece,
-    list::Cursor,
-    tree::{Entry, What},
+    list::ListCursor,
+    tree::{Entry, EntryContent},
 };
 
 /// A parent snapshot's file whose pieces are being checked before its entry is reused.
-pub struct Taking {
+pub struct ReuseCheck {
     pub entry: Entry,
-    pub cursor: Cursor<Piece>,
-    pub reuse: Reuse,
+    pub pieces: ListCursor<Piece>,
+    pub reason: ReuseReason,
 }
 
 /// The reason why a file's entry is reused.
-pub enum Reuse {
+pub enum ReuseReason {
     /// The file has not changed, and can be read if the entry is unusable.
     Unchanged,
     /// Its content is only in the cloud.
@@ -31,9 +31,9 @@ pub enum Reuse {
 /// Whether a file's size and times match the entry. The device number is ignored, because on many file systems it
 /// changes with every boot. An entry from before 0.4.0 has no USN and may be stale, so it matches no file that has one.
 pub fn has_same_version(entry: &Entry, metadata: &Metadata) -> bool {
-    let What::File { len, .. } = entry.what else { return false };
+    let EntryContent::File { len, .. } = entry.what else { return false };
     !entry.unsettled
-        && entry.is_known()
+        && entry.is_fully_understood()
         && len == metadata.len
         && entry.attributes.mtime == metadata.mtime
         && entry.attributes.ctime == metadata.ctime

@@ -12,22 +12,22 @@ use protocol::{
 };
 
 use crate::{
-    backup::pipeline::batch::{Batch, Item},
-    buffers::Buffers,
-    chunker::Cutter,
-    keys::Keys,
-    problems::Problems,
+    backup::pipeline::batch::{PlaintextBatch, WalkItem},
+    buffers::BufferPool,
+    chunker::ChunkCutter,
+    keys::RepoKeys,
+    problems::FileProblems,
 };
 
 /// The estimated memory of an item, excluding its variable-length data.
-const ITEM_LEN: usize = 256;
+const ITEM_BYTES: usize = 256;
 
 /// The batch that the walk is filling.
 pub struct BatchBuilder {
-    keys: Arc<Keys>,
-    cutter: Cutter,
-    buffers: Arc<Buffers>,
-    batch: Batch,
+    keys: Arc<RepoKeys>,
+    cutter: ChunkCutter,
+    buffers: Arc<BufferPool>,
+    batch: PlaintextBatch,
     /// The length of the file data at the start of the batch's buffer.
     data_len: usize,
 }
@@ -43,11 +43,11 @@ pub struct BatchPosition {
 }
 
 impl BatchBuilder {
-    pub fn new(keys: Arc<Keys>, cutter: Cutter, buffers: Arc<Buffers>) -> Self {
+    pub fn new(keys: Arc<RepoKeys>, cutter: ChunkCutter, buffers: Arc<BufferPool>) -> Self {
         Self { keys, cutter, buffers, batch: empty_batch(0), data_len: 0 }
     }
 
-    pub fn cutter(&self) -> &Cutter {
+    pub fn cutter(&self) -> &ChunkCutter {
         &self.cutter
     }
 
@@ -59,7 +59,7 @@ impl BatchBuilder {
     /// The length of a batch's buffer. The longest chunk fits into an empty one, and a file that is stored in its
     /// directory entry fits into any batch that is not yet full.
     pub fn buffer_len(&self) -> usize {
-        probe::limit(Limit::BatchBytes, limits::BATCH_BYTES).max(self.cutter.max()) + limits::INLINE_BYTES_MAX
+        probe::limit(Limit::BatchBytes, limits::BATCH_BYTES).max(self.cutter.max_len()) + limits::INLINE_BYTES_MAX
     }
 
     pub fn is_full(&self) -> bool {
@@ -98,27 +98,27 @@ impl BatchBuilder {
     }
 
     /// Adds an item. `variable_len` estimates the memory of its variable-length data.
-    pub fn add_item(&mut self, item: Item, variable_len: usize) {
+    pub fn add_item(&mut self, item: WalkItem, variable_len: usize) {
         self.batch.items.push(item);
-        self.batch.items_len += ITEM_LEN + variable_len;
+        self.batch.items_bytes += ITEM_BYTES + variable_len;
     }
 
     /// Makes a range of the data the next chunk of a file. The file's length decides which secret encrypts it.
     pub fn add_chunk(&mut self, range: Range<usize>, file_len: u64) {
         if self.keys.encrypts_privately(file_len) {
-            self.batch.private.insert(self.batch.chunks.len());
+            self.batch.private_chunks.insert(self.batch.chunk_ranges.len());
         }
-        self.batch.chunks.push(range);
-        self.add_item(Item::Chunk, 0);
+        self.batch.chunk_ranges.push(range);
+        self.add_item(WalkItem::Chunk, 0);
     }
 
     pub fn position(&self) -> BatchPosition {
         BatchPosition {
             batch_number: self.batch.number,
             data_len: self.data_len,
-            chunk_count: self.batch.chunks.len(),
+            chunk_count: self.batch.chunk_ranges.len(),
             item_count: self.batch.items.len(),
-            items_len: self.batch.items_len,
+            items_len: self.batch.items_bytes,
         }
     }
 
@@ -126,14 +126,14 @@ impl BatchBuilder {
     pub fn discard_file(&mut self, file_start: BatchPosition, uncut_offset: usize) {
         if file_start.batch_number == self.batch.number {
             self.data_len = file_start.data_len;
-            self.batch.chunks.truncate(file_start.chunk_count);
-            self.batch.private.split_off(&file_start.chunk_count);
+            self.batch.chunk_ranges.truncate(file_start.chunk_count);
+            self.batch.private_chunks.split_off(&file_start.chunk_count);
             self.batch.items.truncate(file_start.item_count);
-            self.batch.items_len = file_start.items_len;
+            self.batch.items_bytes = file_start.items_len;
         } else {
             // Part of the file was already sent in an earlier batch, so the assembly must drop that.
             self.data_len = uncut_offset;
-            self.add_item(Item::Abort, 0);
+            self.add_item(WalkItem::DiscardFile, 0);
         }
     }
 
@@ -151,7 +151,7 @@ impl BatchBuilder {
     }
 
     /// Returns the batch, and starts the next one with the last `carried_len` bytes of its data.
-    pub fn finish_batch(&mut self, carried_len: usize) -> Batch {
+    pub fn finish_batch(&mut self, carried_len: usize) -> PlaintextBatch {
         let next_batch = empty_batch(self.batch.number + 1);
         let finished_batch = std::mem::replace(&mut self.batch, next_batch);
         let carried_range = self.data_len - carried_len..self.data_len;
@@ -164,15 +164,15 @@ impl BatchBuilder {
     }
 }
 
-fn empty_batch(number: u64) -> Batch {
-    Batch {
+fn empty_batch(number: u64) -> PlaintextBatch {
+    PlaintextBatch {
         number,
-        last: false,
+        is_last: false,
         data: Vec::new(),
-        chunks: Vec::new(),
-        private: BTreeSet::new(),
+        chunk_ranges: Vec::new(),
+        private_chunks: BTreeSet::new(),
         items: Vec::new(),
-        items_len: 0,
-        problems: Problems::default(),
+        items_bytes: 0,
+        problems: FileProblems::default(),
     }
 }

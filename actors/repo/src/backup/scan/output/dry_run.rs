@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use env::files::{Directory, Kind, Name, Names};
 use protocol::{
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{OsStr, Path, PathBuf},
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{backup::scan::is_directory, paths, problems::Problems};
+use crate::{backup::scan::is_directory, paths, problems::FileProblems};
 
 /// The size of an excluded directory leaves out deeper levels, because each level takes a stack frame.
 const MEASURED_DEPTH_MAX: usize = 64;
@@ -24,7 +24,7 @@ pub struct DryRunEntry {
     /// The size of a file, or of the files in an excluded directory. Excluded file systems are not measured.
     pub bytes: Option<u64>,
     /// The reason why it is excluded, as a clause. `None` if it would be stored.
-    pub excluded: Option<String>,
+    pub exclusion_reason: Option<String>,
 }
 
 /// Receives the findings of a dry run in the order of the walk, on any thread.
@@ -46,18 +46,18 @@ pub struct DryRunOutcome {
     /// The length of the excluded files, as far as they were measured.
     pub bytes_excluded: u64,
     /// The paths that could not be backed up.
-    pub problems: Problems,
+    pub problems: FileProblems,
 }
 
 /// Passes the paths of a dry run to its listener, and sums them.
-pub struct Dry {
+pub struct DryRunListing {
     listener: DryRunListener,
     outcome: DryRunOutcome,
     /// Ends the measuring of a large directory.
     cancel: CancellationToken,
 }
 
-impl Dry {
+impl DryRunListing {
     pub fn new(listener: DryRunListener, cancel: CancellationToken) -> Self {
         Self { listener, outcome: DryRunOutcome::default(), cancel }
     }
@@ -69,8 +69,8 @@ impl Dry {
     /// Lists an entry that a backup would store.
     pub fn list_stored(&mut self, directory_path: &Path, entry: &Entry, is_hard_link: bool) {
         let (counter, bytes) = match entry.what {
-            What::File { len, .. } => (&mut self.outcome.files, Some(len)),
-            What::Directory { .. } => (&mut self.outcome.directories, None),
+            EntryContent::File { len, .. } => (&mut self.outcome.files, Some(len)),
+            EntryContent::Directory { .. } => (&mut self.outcome.directories, None),
             _ => (&mut self.outcome.others, None),
         };
         *counter += 1;
@@ -79,7 +79,7 @@ impl Dry {
             self.outcome.bytes = self.outcome.bytes.saturating_add(bytes.unwrap_or(0));
         }
         let path = paths::join(directory_path, &entry.name);
-        (self.listener)(&DryRunEntry { path, is_directory: is_directory(entry), bytes, excluded: None });
+        (self.listener)(&DryRunEntry { path, is_directory: is_directory(entry), bytes, exclusion_reason: None });
     }
 
     /// Lists an excluded entry of `parent_dir`, with the size of all files in it.
@@ -88,7 +88,12 @@ impl Dry {
         let Ok(parent_metadata) = parent_dir.metadata() else { return };
         let is_directory = parent_dir.stat_cached(name).is_ok_and(|metadata| metadata.kind == Kind::Directory);
         let bytes = self.total_file_bytes(parent_dir, name, parent_metadata.device, 0);
-        self.list_exclusion(DryRunEntry { path: path.into(), is_directory, bytes, excluded: Some(reason.into()) });
+        self.list_exclusion(DryRunEntry {
+            path: path.into(),
+            is_directory,
+            bytes,
+            exclusion_reason: Some(reason.into()),
+        });
     }
 
     /// Lists a directory that is stored without its contents. `contents` are those of them that can be measured.
@@ -99,7 +104,7 @@ impl Dry {
             Some(names.iter().filter_map(size_of).fold(0, u64::saturating_add))
         });
         let excluded = Some(format!("its contents are excluded, because {reason}"));
-        self.list_exclusion(DryRunEntry { path: path.into(), is_directory: true, bytes, excluded });
+        self.list_exclusion(DryRunEntry { path: path.into(), is_directory: true, bytes, exclusion_reason: excluded });
     }
 
     fn list_exclusion(&mut self, entry: DryRunEntry) {

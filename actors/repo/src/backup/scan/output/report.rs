@@ -7,30 +7,30 @@ use std::{io, sync::Arc};
 use env::files::Xattr;
 use protocol::path::Path;
 
-use super::dry_run::{Dry, DryRunOutcome};
+use super::dry_run::{DryRunListing, DryRunOutcome};
 use crate::{
     backup::{
-        pipeline::batch::{Batch, Item, Skipped},
-        scan::describe,
+        pipeline::batch::{PlaintextBatch, SkippedCounts, WalkItem},
+        scan::describe_io_error,
     },
-    problems::Problems,
-    progress::Progress,
+    problems::FileProblems,
+    progress::RunProgress,
 };
 
 /// The reports since the last batch.
 pub struct WalkReport {
-    progress: Arc<Progress>,
-    problems: Problems,
-    skipped: Skipped,
-    dry_run: Option<Dry>,
+    progress: Arc<RunProgress>,
+    problems: FileProblems,
+    skipped: SkippedCounts,
+    dry_run: Option<DryRunListing>,
 }
 
 impl WalkReport {
-    pub fn new(progress: Arc<Progress>, dry_run: Option<Dry>) -> Self {
-        Self { progress, problems: Problems::default(), skipped: Skipped::default(), dry_run }
+    pub fn new(progress: Arc<RunProgress>, dry_run: Option<DryRunListing>) -> Self {
+        Self { progress, problems: FileProblems::default(), skipped: SkippedCounts::default(), dry_run }
     }
 
-    pub fn progress(&self) -> &Progress {
+    pub fn progress(&self) -> &RunProgress {
         &self.progress
     }
 
@@ -47,7 +47,10 @@ impl WalkReport {
     /// Returns the extended attributes. A read error is reported, but the entry is still backed up.
     pub fn xattrs_or_problem(&mut self, path: &Path, read_result: io::Result<Vec<Xattr>>) -> Vec<Xattr> {
         read_result.unwrap_or_else(|error| {
-            self.add_problem(path, format!("its extended attributes were not backed up: {}", describe(&error)));
+            self.add_problem(
+                path,
+                format!("its extended attributes were not backed up: {}", describe_io_error(&error)),
+            );
             Vec::new()
         })
     }
@@ -71,7 +74,7 @@ impl WalkReport {
 
     /// Counts a problem about a path that an earlier backup has read, and that was not deleted.
     pub fn count_lapse(&mut self) {
-        self.skipped.shortfall.lapsed += 1;
+        self.skipped.shortfall.lapsed_paths += 1;
     }
 
     pub fn count_kept_unreadable_file(&mut self) {
@@ -84,10 +87,10 @@ impl WalkReport {
     }
 
     /// Moves the problems and counts into a finished batch.
-    pub fn move_into(&mut self, batch: &mut Batch) {
+    pub fn move_into(&mut self, batch: &mut PlaintextBatch) {
         batch.problems = std::mem::take(&mut self.problems);
-        if self.skipped != Skipped::default() {
-            batch.items.push(Item::Skipped(std::mem::take(&mut self.skipped)));
+        if self.skipped != SkippedCounts::default() {
+            batch.items.push(WalkItem::Skipped(std::mem::take(&mut self.skipped)));
         }
     }
 
@@ -96,11 +99,11 @@ impl WalkReport {
     }
 
     /// The listing to which a dry run adds each path. `None` in a real backup.
-    pub fn dry_run(&mut self) -> Option<&mut Dry> {
+    pub fn dry_run(&mut self) -> Option<&mut DryRunListing> {
         self.dry_run.as_mut()
     }
 
     pub fn into_dry_run_outcome(self) -> DryRunOutcome {
-        self.dry_run.map(Dry::into_outcome).unwrap_or_default()
+        self.dry_run.map(DryRunListing::into_outcome).unwrap_or_default()
     }
 }

@@ -15,25 +15,25 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::latency::Latency;
+use super::latency::LatencyScore;
 use crate::{
     backup::{
         rules::{
-            matcher::{Matcher, Source},
-            protected::Identities,
+            matcher::{ExclusionMatcher, WalkedSource},
+            protected::ProtectedIdentities,
             rule_files::IgnoreFile,
             tool_data,
         },
         scan::{
-            directory::OpenDirectory,
+            directory::OpenedSourceDirectory,
             file::{
-                file_copy::{FileCopy, read_start},
+                file_copy::{FileCopy, read_start_and_rewind},
                 is_same_version,
-                mapped_files::{TICK_MS, has_rested},
+                mapped_files::{TIMESTAMP_TICK_MS, is_unchanged_for},
                 open_file::HOLE_BYTES_MIN,
             },
             sqlite::journal_files::is_journal_name,
-            xattrs_len,
+            xattrs_memory_bytes,
         },
     },
     data_dirs, paths,
@@ -49,8 +49,8 @@ pub const ENTRY_WEIGHT: usize = 4 << 10;
 const DESCRIPTOR_WEIGHT: usize = 7 * ENTRY_WEIGHT;
 
 /// The state of the walk that a directory shares with its prefetched subdirectories.
-pub struct Scope {
-    pub sources: Vec<Source>,
+pub struct PrefetchScope {
+    pub sources: Vec<WalkedSource>,
     /// The nearest first.
     pub ignore_files: Vec<Arc<IgnoreFile>>,
     pub source_device: u64,
@@ -60,37 +60,37 @@ pub struct Scope {
 }
 
 /// A directory whose entries may be prefetched.
-pub struct Listing {
-    pub scope: Arc<Scope>,
+pub struct PrefetchListing {
+    pub scope: Arc<PrefetchScope>,
     pub directory: Arc<dyn Directory>,
     pub path: PathBuf,
     pub names: Arc<Names>,
     /// The names that are sources or lead to one.
-    pub planned: BTreeSet<Blob>,
+    pub source_names: BTreeSet<Blob>,
 }
 
 /// The results for one entry. The walk makes the calls for whatever is missing.
 #[derive(Default)]
-pub struct Prefetched {
+pub struct PrefetchedEntry {
     pub metadata: Option<Metadata>,
-    pub detail: Detail,
+    pub detail: PrefetchedDetail,
 }
 
 /// The results that depend on the type of an entry.
 #[derive(Default)]
-pub enum Detail {
+pub enum PrefetchedDetail {
     #[default]
     None,
     Directory(Box<ListedDirectory>),
-    File(Box<SmallFile>),
-    Link {
+    File(Box<PrefetchedFile>),
+    Symlink {
         target: Blob,
         xattrs: Vec<Xattr>,
     },
 }
 
 pub struct ListedDirectory {
-    pub opened: OpenDirectory,
+    pub opened: OpenedSourceDirectory,
     pub names: Names,
     /// The monotonic time of the listing.
     pub listed_at: Duration,
@@ -99,79 +99,82 @@ pub struct ListedDirectory {
 }
 
 /// A file that did not change while it was read.
-pub struct SmallFile {
+pub struct PrefetchedFile {
     pub copy: FileCopy,
     pub metadata: Metadata,
     /// The time before the call that gave `metadata`.
-    pub began: UnixMillis,
+    pub stat_time: UnixMillis,
 }
 
-impl Prefetched {
+impl PrefetchedEntry {
     /// Its share of the window, in bytes. This is at least its memory.
     pub fn weight(&self) -> usize {
         let detail = match &self.detail {
-            Detail::None => 0,
-            Detail::Directory(listed_dir) => {
+            PrefetchedDetail::None => 0,
+            PrefetchedDetail::Directory(listed_dir) => {
                 let names: usize = listed_dir.names.iter().map(|name| name.len() + size_of::<u64>()).sum();
                 // The walk and the window each have the names.
-                DESCRIPTOR_WEIGHT + 2 * names + listed_dir.opened.xattrs.as_deref().map_or(0, xattrs_len)
+                DESCRIPTOR_WEIGHT + 2 * names + listed_dir.opened.xattrs.as_deref().map_or(0, xattrs_memory_bytes)
             }
-            Detail::File(file) => file.copy.memory_bytes(),
-            Detail::Link { target, xattrs } => target.0.len() + xattrs_len(xattrs),
+            PrefetchedDetail::File(file) => file.copy.memory_bytes(),
+            PrefetchedDetail::Symlink { target, xattrs } => target.0.len() + xattrs_memory_bytes(xattrs),
         };
         ENTRY_WEIGHT + detail
     }
 }
 
-pub struct Fetcher {
+pub struct EntryFetcher {
     pub clock: Arc<dyn Clock>,
-    pub latency: Arc<Latency>,
-    pub matcher: Arc<Matcher>,
-    pub protected: Arc<Identities>,
+    pub latency: Arc<LatencyScore>,
+    pub matcher: Arc<ExclusionMatcher>,
+    pub protected_dirs: Arc<ProtectedIdentities>,
 }
 
-impl Fetcher {
+impl EntryFetcher {
     /// Fetches an entry. Also returns its listing if it is a directory whose entries may be fetched.
-    pub fn fetch(&self, parent: &Listing, index: usize) -> Option<(Prefetched, Option<Listing>)> {
+    pub fn fetch(&self, parent: &PrefetchListing, index: usize) -> Option<(PrefetchedEntry, Option<PrefetchListing>)> {
         let name = Name::new(parent.names.get(index)?).ok()?;
         let path = parent.path.join(name.as_os());
         if !self.may_stat(parent, name, &path) {
             return None;
         }
         let stat_time = self.clock.now();
-        let metadata = self.latency.time(|| parent.directory.stat(name)).ok()?;
+        let metadata = self.latency.time_call(|| parent.directory.stat(name)).ok()?;
 
         let detail = match metadata.kind {
-            _ if self.protected.of_entry(&*parent.directory, &path, &metadata).is_some() => None,
-            Kind::Directory => self.list(parent, name, &path, &metadata),
-            Kind::File if parent.scope.reads_files => self.read(parent, name, &path, &metadata, stat_time),
+            _ if self.protected_dirs.protection_of_entry(&*parent.directory, &path, &metadata).is_some() => None,
+            Kind::Directory => self.list_subdirectory(parent, name, &path, &metadata),
+            Kind::File if parent.scope.reads_files => self.read_small_file(parent, name, &path, &metadata, stat_time),
             Kind::Symlink => read_link(&*parent.directory, name),
             _ => None,
         };
         let listing = match &detail {
-            Some(Detail::Directory(listed_dir)) if listed_dir.is_queued => Some(Listing {
+            Some(PrefetchedDetail::Directory(listed_dir)) if listed_dir.is_queued => Some(PrefetchListing {
                 scope: parent.scope.clone(),
                 directory: listed_dir.opened.directory.clone(),
                 path,
                 names: Arc::new(listed_dir.names.clone()),
-                planned: BTreeSet::new(),
+                source_names: BTreeSet::new(),
             }),
             _ => None,
         };
-        Some((Prefetched { metadata: Some(metadata), detail: detail.unwrap_or_default() }, listing))
+        Some((PrefetchedEntry { metadata: Some(metadata), detail: detail.unwrap_or_default() }, listing))
     }
 
     /// Whether an entry may be prefetched. Long paths, sources and the directories that lead to them, excluded names
     /// and excluded mount points are left to the walk.
-    fn may_stat(&self, parent: &Listing, name: Name<'_>, path: &Path) -> bool {
-        if path.as_os_str().len() > PATH_BYTES_MAX || parent.planned.contains(&paths::blob(name.as_os())) {
+    fn may_stat(&self, parent: &PrefetchListing, name: Name<'_>, path: &Path) -> bool {
+        if path.as_os_str().len() > PATH_BYTES_MAX || parent.source_names.contains(&paths::to_blob(name.as_os())) {
             return false;
         }
         let scope = &parent.scope;
         let cached_dir = || parent.directory.stat_cached(name).ok().filter(|cached| cached.kind == Kind::Directory);
         let is_dir = || cached_dir().is_some();
-        let ignore_pattern = scope.ignore_files.iter().find_map(|file| file.decide(path, &is_dir));
-        if self.matcher.decide(path, &is_dir, &scope.sources, ignore_pattern).is_some_and(|pattern| !pattern.is_negated)
+        let ignore_pattern = scope.ignore_files.iter().find_map(|file| file.deciding_pattern(path, &is_dir));
+        if self
+            .matcher
+            .deciding_pattern(path, &is_dir, &scope.sources, ignore_pattern)
+            .is_some_and(|pattern| !pattern.is_negated)
         {
             return false;
         }
@@ -183,60 +186,67 @@ impl Fetcher {
 
     /// Opens and lists a subdirectory. Returns `None`, which leaves it to the walk, if it is a mount point or another
     /// tool's data, or if a call fails.
-    fn list(&self, parent: &Listing, name: Name<'_>, path: &Path, metadata: &Metadata) -> Option<Detail> {
+    fn list_subdirectory(
+        &self,
+        parent: &PrefetchListing,
+        name: Name<'_>,
+        path: &Path,
+        metadata: &Metadata,
+    ) -> Option<PrefetchedDetail> {
         let parent_dir = &*parent.directory;
         let source = &parent.scope.sources.last()?.path;
         if metadata.device != parent.scope.device
-            || tool_data::exclusion(&self.matcher, source, parent_dir, path, metadata).is_some()
+            || tool_data::exclusion_reason(&self.matcher, source, parent_dir, path, metadata).is_some()
         {
             return None;
         }
-        let opened = OpenDirectory::new(parent_dir, name, &self.latency).ok()?;
+        let opened = OpenedSourceDirectory::new(parent_dir, name, &self.latency).ok()?;
         // Opening may have triggered an automount.
         if opened.metadata.device != metadata.device {
             return None;
         }
-        let names = self.latency.sorted_names(&*opened.directory, NAMES_MAX).ok()?;
+        let names = self.latency.timed_sorted_names(&*opened.directory, NAMES_MAX).ok()?;
         let listed_at = self.clock.monotonic();
 
-        let has_marker = self.matcher.markers(path).any(|marker| names.has(marker));
-        let has_ignore_file = IgnoreFile::names(&self.matcher, path).iter().any(|file| names.has(file));
-        let is_queued = !has_marker && !has_ignore_file && !data_dirs::is_suggested_by(&names);
-        Some(Detail::Directory(Box::new(ListedDirectory { opened, names, listed_at, is_queued })))
+        let has_marker = self.matcher.marker_file_names(path).any(|marker| names.contains(marker));
+        let has_ignore_file = IgnoreFile::names_in_effect(&self.matcher, path).iter().any(|file| names.contains(file));
+        let is_queued = !has_marker && !has_ignore_file && !data_dirs::may_be_data_dir(&names);
+        Some(PrefetchedDetail::Directory(Box::new(ListedDirectory { opened, names, listed_at, is_queued })))
     }
 
     /// Reads a file that is too short to have a hole in the snapshot.
-    fn read(
+    fn read_small_file(
         &self,
-        parent: &Listing,
+        parent: &PrefetchListing,
         name: Name<'_>,
         path: &Path,
         metadata: &Metadata,
         stat_time: UnixMillis,
-    ) -> Option<Detail> {
+    ) -> Option<PrefetchedDetail> {
         let is_eligible = metadata.len < HOLE_BYTES_MIN
             && metadata.links == 1
             && !metadata.is_cloud_only
-            && has_rested(metadata, TICK_MS, stat_time)
+            && is_unchanged_for(metadata, TIMESTAMP_TICK_MS, stat_time)
             && !is_journal_name(name.as_os().as_encoded_bytes())
             && !self.matcher.is_too_large(path, metadata.len);
         if !is_eligible {
             return None;
         }
-        let mut file = self.latency.time(|| parent.directory.file(name)).ok()?;
+        let mut file = self.latency.time_call(|| parent.directory.file(name)).ok()?;
         // A file that is generated on read has content in spite of a length of 0.
-        let bytes = read_start(&mut *file, metadata.len.max(1)).ok()?;
+        let bytes = read_start_and_rewind(&mut *file, metadata.len.max(1)).ok()?;
         let is_complete = bytes.len() as u64 == metadata.len;
         let copy = FileCopy::new(bytes, &*file, metadata);
 
         let metadata_after = file.metadata().ok()?;
         let is_intact = is_complete && is_same_version(metadata, &metadata_after);
-        is_intact.then(|| Detail::File(Box::new(SmallFile { copy, metadata: metadata_after, began: stat_time })))
+        is_intact
+            .then(|| PrefetchedDetail::File(Box::new(PrefetchedFile { copy, metadata: metadata_after, stat_time })))
     }
 }
 
-fn read_link(parent: &dyn Directory, name: Name<'_>) -> Option<Detail> {
-    let target = paths::blob(&parent.read_link(name).ok()?);
+fn read_link(parent: &dyn Directory, name: Name<'_>) -> Option<PrefetchedDetail> {
+    let target = paths::to_blob(&parent.read_link(name).ok()?);
     let xattrs = parent.open_handle(name).ok()?.xattrs().ok()?;
-    Some(Detail::Link { target, xattrs })
+    Some(PrefetchedDetail::Symlink { target, xattrs })
 }

@@ -23,7 +23,7 @@ const SLOW_CALL: Duration = Duration::from_micros(100);
 const NAMES_PER_CALL: usize = 32;
 /// An upper estimate of the cost of prefetching one entry. A slow call adds its duration to the score in this unit,
 /// and a fast call subtracts 1.
-const HANDOVER: Duration = Duration::from_micros(20);
+const HANDOVER_COST: Duration = Duration::from_micros(20);
 /// The most that one call adds, so that a thread that was preempted does not start the prefetcher.
 const POINTS_MAX: u32 = 50;
 /// The score at which prefetching starts. It stops at 0.
@@ -32,18 +32,18 @@ const START_SCORE: u32 = 8 * POINTS_MAX;
 const SCORE_MAX: u32 = 4096;
 
 /// The score of the recent calls of the walk and its prefetcher.
-pub struct Latency {
+pub struct LatencyScore {
     clock: Arc<dyn Clock>,
     score: AtomicU32,
 }
 
-impl Latency {
+impl LatencyScore {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, score: AtomicU32::new(0) }
     }
 
     /// Makes one file system call, and records its duration.
-    pub fn time<T>(&self, call: impl FnOnce() -> T) -> T {
+    pub fn time_call<T>(&self, call: impl FnOnce() -> T) -> T {
         let started_at = self.clock.monotonic();
         let result = call();
         self.record(started_at, SLOW_CALL);
@@ -51,7 +51,7 @@ impl Latency {
     }
 
     /// Lists a directory of at most `count_max` names, and records the duration.
-    pub fn sorted_names(&self, directory: &dyn Directory, count_max: usize) -> io::Result<Names> {
+    pub fn timed_sorted_names(&self, directory: &dyn Directory, count_max: usize) -> io::Result<Names> {
         let started_at = self.clock.monotonic();
         let mut names = directory.names_up_to(count_max)?;
         let calls = u32::try_from(1 + names.len() / NAMES_PER_CALL).unwrap_or(u32::MAX);
@@ -76,7 +76,7 @@ impl Latency {
         let elapsed = self.clock.monotonic().saturating_sub(started_at);
         let score = self.score.load(Relaxed);
         let score = if elapsed >= slow_threshold {
-            score + POINTS_MAX.min(elapsed.div_duration_f32(HANDOVER) as u32)
+            score + POINTS_MAX.min(elapsed.div_duration_f32(HANDOVER_COST) as u32)
         } else {
             score.saturating_sub(1)
         };

@@ -15,9 +15,12 @@ use env::{Blocking, Clock};
 use protocol::{path::Path, system::System};
 
 use self::{
-    fetch::{Detail, Fetcher, ListedDirectory, Listing, PATH_BYTES_MAX, Prefetched, Scope},
-    latency::Latency,
-    workers::Prefetcher,
+    fetch::{
+        EntryFetcher, ListedDirectory, PATH_BYTES_MAX, PrefetchListing, PrefetchScope, PrefetchedDetail,
+        PrefetchedEntry,
+    },
+    latency::LatencyScore,
+    workers::PrefetchWorkers,
 };
 use super::{directory::DirectoryStack, exclusions::WalkRules, file::is_same_version};
 
@@ -28,19 +31,24 @@ const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
 pub struct PrefetchControl {
     blocking: Arc<dyn Blocking>,
     clock: Arc<dyn Clock>,
-    latency: Arc<Latency>,
+    latency: Arc<LatencyScore>,
     is_dry_run: bool,
     /// Present while the file system is slow.
-    prefetcher: Option<Prefetcher>,
+    prefetcher: Option<PrefetchWorkers>,
 }
 
 impl PrefetchControl {
-    pub fn new(blocking: Arc<dyn Blocking>, clock: Arc<dyn Clock>, latency: Arc<Latency>, is_dry_run: bool) -> Self {
+    pub fn new(
+        blocking: Arc<dyn Blocking>,
+        clock: Arc<dyn Clock>,
+        latency: Arc<LatencyScore>,
+        is_dry_run: bool,
+    ) -> Self {
         Self { blocking, clock, latency, is_dry_run, prefetcher: None }
     }
 
     /// The score that the walk's own calls must feed.
-    pub fn latency(&self) -> &Latency {
+    pub fn latency(&self) -> &LatencyScore {
         &self.latency
     }
 
@@ -54,13 +62,13 @@ impl PrefetchControl {
         if self.latency.is_low() {
             self.stop();
         } else if self.prefetcher.is_none() && self.latency.is_high() {
-            let fetcher = Fetcher {
+            let fetcher = EntryFetcher {
                 clock: self.clock.clone(),
                 latency: self.latency.clone(),
                 matcher: rules.matcher().clone(),
-                protected: rules.protected_dirs().clone(),
+                protected_dirs: rules.protected_dirs().clone(),
             };
-            self.prefetcher = Some(Prefetcher::new(self.blocking.clone(), fetcher));
+            self.prefetcher = Some(PrefetchWorkers::new(self.blocking.clone(), fetcher));
             for (depth, path) in (1..=stack.depth()).rev().zip(stack.current_path().ancestors()) {
                 self.queue_open_directory(depth, path, stack, rules);
             }
@@ -95,7 +103,7 @@ impl PrefetchControl {
     /// Queues the remaining names of the open directory at a stack depth, if they may be prefetched.
     fn queue_open_directory(&self, depth: usize, path: &Path, stack: &DirectoryStack, rules: &WalkRules) -> Option<()> {
         let frame = stack.frames().get(depth - 1)?;
-        let scope = Scope {
+        let scope = PrefetchScope {
             device: frame.prefetch_device?,
             source_device: rules.source_device_at_depth(depth)?,
             sources: rules.sources_at_depth(depth).to_vec(),
@@ -103,27 +111,27 @@ impl PrefetchControl {
             // Windows must be asked right after the reading whether a file is in use.
             reads_files: frame.is_new && !self.is_dry_run && stack.system() != System::Windows,
         };
-        let (names, next_index) = frame.waiting.share();
-        let listing = Listing {
+        let (names, next_index) = frame.pending_names.shared_names_and_index();
+        let listing = PrefetchListing {
             scope: Arc::new(scope),
             directory: frame.directory.clone()?,
             path: path.into(),
             names,
-            planned: frame.waiting.planned().cloned().collect(),
+            source_names: frame.pending_names.source_names().cloned().collect(),
         };
         self.prefetcher.as_ref()?.queue(listing, next_index);
         Some(())
     }
 
     /// The results for the entry that the walk visits next. They are empty if it was not prefetched.
-    pub fn take_results(&self, path: &Path, stack: &DirectoryStack) -> Prefetched {
-        let Some(prefetcher) = &self.prefetcher else { return Prefetched::default() };
+    pub fn take_results(&self, path: &Path, stack: &DirectoryStack) -> PrefetchedEntry {
+        let Some(prefetcher) = &self.prefetcher else { return PrefetchedEntry::default() };
         let prefetched = prefetcher.take(path);
-        if let Detail::Directory(listing) = &prefetched.detail
+        if let PrefetchedDetail::Directory(listing) = &prefetched.detail
             && !self.is_listing_current(path, listing, stack)
         {
             prefetcher.discard_below(path);
-            return Prefetched::default();
+            return PrefetchedEntry::default();
         }
         prefetched
     }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use protocol::path::Path;
 
-use super::fetch::{ENTRY_WEIGHT, Listing, Prefetched};
+use super::fetch::{ENTRY_WEIGHT, PrefetchListing, PrefetchedEntry};
 
 /// An entry is fetched once the entries before it weigh less than this: 1,024 files, or 128 open directories.
 const AHEAD_WEIGHT: usize = 1024 * ENTRY_WEIGHT;
@@ -16,9 +16,9 @@ const WEIGHT_MAX: usize = 3 * AHEAD_WEIGHT;
 
 /// A path with NUL for each slash, so that keys sort in the order of the walk.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key(Vec<u8>);
+pub struct WalkOrderKey(Vec<u8>);
 
-impl Key {
+impl WalkOrderKey {
     pub fn of(path: &Path) -> Self {
         let bytes = path.as_os_str().as_encoded_bytes();
         Self(bytes.iter().map(|byte| if *byte == b'/' { 0 } else { *byte }).collect())
@@ -32,15 +32,15 @@ impl Key {
 
 /// A position in a listing.
 #[derive(Clone)]
-pub struct Cursor {
-    pub listing: Arc<Listing>,
+pub struct ListingPosition {
+    pub listing: Arc<PrefetchListing>,
     pub index: usize,
 }
 
-impl Cursor {
+impl ListingPosition {
     /// `None` at the end of the listing.
-    fn key(&self) -> Option<Key> {
-        Some(Key::of(&self.listing.path.join(self.listing.names.get(self.index)?)))
+    fn key(&self) -> Option<WalkOrderKey> {
+        Some(WalkOrderKey::of(&self.listing.path.join(self.listing.names.get(self.index)?)))
     }
 
     fn successor(&self) -> Self {
@@ -49,29 +49,29 @@ impl Cursor {
 }
 
 /// An entry that a worker has claimed.
-pub struct Task {
-    key: Key,
-    pub cursor: Cursor,
+pub struct PrefetchTask {
+    key: WalkOrderKey,
+    pub cursor: ListingPosition,
 }
 
-struct Slot {
-    cursor: Cursor,
+struct PrefetchSlot {
+    cursor: ListingPosition,
     weight: usize,
     /// `None` while a worker fetches it.
-    result: Option<Prefetched>,
+    result: Option<PrefetchedEntry>,
 }
 
 #[derive(Default)]
-pub struct Window {
+pub struct PrefetchWindow {
     /// The first unclaimed entry of each listing.
-    unclaimed: BTreeMap<Key, Cursor>,
-    slots: BTreeMap<Key, Slot>,
+    unclaimed: BTreeMap<WalkOrderKey, ListingPosition>,
+    slots: BTreeMap<WalkOrderKey, PrefetchSlot>,
     weight: usize,
 }
 
-impl Window {
+impl PrefetchWindow {
     /// Queues the entries from a cursor to the end of its listing.
-    pub fn queue(&mut self, cursor: Cursor) {
+    pub fn queue(&mut self, cursor: ListingPosition) {
         if let Some(key) = cursor.key() {
             self.unclaimed.insert(key, cursor);
         }
@@ -85,19 +85,19 @@ impl Window {
     }
 
     /// Claims the earliest entry, unless it is too far ahead.
-    pub fn claim(&mut self) -> Option<Task> {
+    pub fn claim(&mut self) -> Option<PrefetchTask> {
         if !self.has_task() {
             return None;
         }
         let (key, cursor) = self.unclaimed.pop_first()?;
         self.queue(cursor.successor());
-        self.slots.insert(key.clone(), Slot { cursor: cursor.clone(), weight: ENTRY_WEIGHT, result: None });
+        self.slots.insert(key.clone(), PrefetchSlot { cursor: cursor.clone(), weight: ENTRY_WEIGHT, result: None });
         self.weight += ENTRY_WEIGHT;
-        Some(Task { key, cursor })
+        Some(PrefetchTask { key, cursor })
     }
 
     /// Stores the result of a task, unless its slot was dropped in the meantime.
-    pub fn finish(&mut self, task: &Task, result: Prefetched, listing: Option<Listing>) {
+    pub fn store_result(&mut self, task: &PrefetchTask, result: PrefetchedEntry, listing: Option<PrefetchListing>) {
         let Some(slot) = self.slots.get_mut(&task.key) else { return };
         if slot.result.is_some() || !Arc::ptr_eq(&slot.cursor.listing, &task.cursor.listing) {
             return;
@@ -107,7 +107,7 @@ impl Window {
         self.weight += slot.weight - ENTRY_WEIGHT;
 
         if let Some(listing) = listing {
-            self.queue(Cursor { listing: Arc::new(listing), index: 0 });
+            self.queue(ListingPosition { listing: Arc::new(listing), index: 0 });
         }
         self.evict();
     }
@@ -127,7 +127,7 @@ impl Window {
     }
 
     /// Drops everything inside a directory.
-    pub fn discard_below(&mut self, directory: &Key) {
+    pub fn discard_below(&mut self, directory: &WalkOrderKey) {
         self.unclaimed.extract_if(directory.descendants(), |_, _| true).for_each(drop);
         for (_, slot) in self.slots.extract_if(directory.descendants(), |_, _| true) {
             self.weight -= slot.weight;
@@ -135,7 +135,7 @@ impl Window {
     }
 
     /// Drops the entries before the one that the walk has reached. If that is unclaimed, it is left to the walk.
-    pub fn advance_to(&mut self, key: &Key) {
+    pub fn advance_to(&mut self, key: &WalkOrderKey) {
         while let Some(passed) = self.slots.first_entry().filter(|first| first.key() < key) {
             self.weight -= passed.remove().weight;
         }
@@ -146,16 +146,16 @@ impl Window {
     }
 
     /// Whether a worker is fetching this entry.
-    pub fn is_running(&self, key: &Key) -> bool {
+    pub fn is_being_fetched(&self, key: &WalkOrderKey) -> bool {
         self.slots.get(key).is_some_and(|slot| slot.result.is_none())
     }
 
     /// Whether the walk may be waiting for this task.
-    pub fn is_first(&self, task: &Task) -> bool {
+    pub fn is_first(&self, task: &PrefetchTask) -> bool {
         self.slots.first_key_value().is_some_and(|(key, _)| *key == task.key)
     }
 
-    pub fn take(&mut self, key: &Key) -> Option<Prefetched> {
+    pub fn take(&mut self, key: &WalkOrderKey) -> Option<PrefetchedEntry> {
         let slot = self.slots.remove(key)?;
         self.weight -= slot.weight;
         slot.result

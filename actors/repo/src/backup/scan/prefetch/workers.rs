@@ -12,51 +12,56 @@ use env::Blocking;
 use protocol::path::Path;
 
 use super::{
-    fetch::{Fetcher, Listing, Prefetched},
-    window::{Cursor, Key, Window},
+    fetch::{EntryFetcher, PrefetchListing, PrefetchedEntry},
+    window::{ListingPosition, PrefetchWindow, WalkOrderKey},
 };
 
 /// The most concurrent calls. In small directories a file takes two calls, so 1 ms allows 16,000 files a second.
 const WORKERS_MAX: usize = 32;
 
 /// The walk's handle to the workers. When it is dropped, each stops after its current entry.
-pub struct Prefetcher(Arc<Shared>);
+pub struct PrefetchWorkers(Arc<PrefetchShared>);
 
-struct Shared {
+struct PrefetchShared {
     blocking: Arc<dyn Blocking>,
-    fetcher: Fetcher,
-    state: Mutex<State>,
-    first_finished: Condvar,
+    fetcher: EntryFetcher,
+    state: Mutex<PrefetchState>,
+    first_task_finished: Condvar,
 }
 
 #[derive(Default)]
-struct State {
-    window: Window,
-    workers: usize,
+struct PrefetchState {
+    window: PrefetchWindow,
+    worker_count: usize,
 }
 
-impl Prefetcher {
-    pub fn new(blocking: Arc<dyn Blocking>, fetcher: Fetcher) -> Self {
-        Self(Arc::new(Shared { blocking, fetcher, state: Mutex::default(), first_finished: Condvar::new() }))
+impl PrefetchWorkers {
+    pub fn new(blocking: Arc<dyn Blocking>, fetcher: EntryFetcher) -> Self {
+        Self(Arc::new(PrefetchShared {
+            blocking,
+            fetcher,
+            state: Mutex::default(),
+            first_task_finished: Condvar::new(),
+        }))
     }
 
     /// Queues the entries of a directory from `index` on. The next [`Self::take`] starts to fetch them.
-    pub fn queue(&self, listing: Listing, index: usize) {
-        self.0.lock().window.queue(Cursor { listing: Arc::new(listing), index });
+    pub fn queue(&self, listing: PrefetchListing, index: usize) {
+        self.0.lock().window.queue(ListingPosition { listing: Arc::new(listing), index });
     }
 
     /// Drops the results and tasks inside a directory.
     pub fn discard_below(&self, directory: &Path) {
-        self.0.lock().window.discard_below(&Key::of(directory));
+        self.0.lock().window.discard_below(&WalkOrderKey::of(directory));
     }
 
     /// Returns the results for an entry. Entries must be taken in the order of the walk.
-    pub fn take(&self, path: &Path) -> Prefetched {
-        let key = Key::of(path);
+    pub fn take(&self, path: &Path) -> PrefetchedEntry {
+        let key = WalkOrderKey::of(path);
         let mut state = self.0.lock();
         state.window.advance_to(&key);
-        while state.window.is_running(&key) {
-            state = self.0.first_finished.wait(state).unwrap_or_else(PoisonError::into_inner);
+        while state.window.is_being_fetched(&key) {
+            state = self.0.first_task_finished.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         let result = state.window.take(&key);
         self.0.unlock_and_add_worker(state);
@@ -64,29 +69,29 @@ impl Prefetcher {
     }
 }
 
-impl Drop for Prefetcher {
+impl Drop for PrefetchWorkers {
     fn drop(&mut self) {
-        self.0.lock().window = Window::default();
+        self.0.lock().window = PrefetchWindow::default();
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl PrefetchShared {
+    fn lock(&self) -> MutexGuard<'_, PrefetchState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a worker if there is a task for it. That worker starts the next.
-    fn unlock_and_add_worker(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if state.workers == WORKERS_MAX || !state.window.has_task() {
+    fn unlock_and_add_worker(self: &Arc<Self>, mut state: MutexGuard<'_, PrefetchState>) {
+        if state.worker_count == WORKERS_MAX || !state.window.has_task() {
             return;
         }
-        state.workers += 1;
+        state.worker_count += 1;
         drop(state);
         let shared = self.clone();
-        self.blocking.start_prefetch(Box::new(move || shared.work()));
+        self.blocking.start_prefetch(Box::new(move || shared.run_worker()));
     }
 
-    fn work(self: &Arc<Self>) {
+    fn run_worker(self: &Arc<Self>) {
         let mut state = self.lock();
         while let Some(task) = state.window.claim() {
             self.unlock_and_add_worker(state);
@@ -96,10 +101,10 @@ impl Shared {
 
             state = self.lock();
             if state.window.is_first(&task) {
-                self.first_finished.notify_one();
+                self.first_task_finished.notify_one();
             }
-            state.window.finish(&task, result, listing);
+            state.window.store_result(&task, result, listing);
         }
-        state.workers -= 1;
+        state.worker_count -= 1;
     }
 }

@@ -6,54 +6,54 @@
 //!
 //! Invariant: whatever is not known to be current is counted, in the manifest and in the entry of a directory.
 
-use env::files::{Metadata, cloud_only};
+use env::files::{Metadata, cloud_only_error};
 use protocol::{
     codec::blob::Blob,
     format::{
         manifest::Omissions,
-        tree::{Attributes, Entry, What},
+        tree::{Entry, EntryAttributes, EntryContent},
     },
     path::{Path, PathBuf},
 };
 
-use super::Scanner;
+use super::SourceScanner;
 use crate::backup::{
-    scan::{directory::frame::Unread, file::unchanged_files::Reuse, is_directory},
-    sources::plan::Plan,
+    scan::{directory::frame::KeptDirectoryReason, file::unchanged_files::ReuseReason, is_directory},
+    sources::plan::SourceTree,
 };
 
-impl Scanner {
+impl SourceScanner {
     /// Keeps the previous version of a cloud-only file, or leaves the file out.
-    pub(super) fn cloud_only_file(&mut self, path: &Path, metadata: &Metadata, parent_entries: Vec<Entry>) {
+    pub(super) fn visit_cloud_only_file(&mut self, path: &Path, metadata: &Metadata, parent_entries: Vec<Entry>) {
         let is_unchanged = |entry: &Entry| {
-            matches!(entry.what, What::File { len, .. } if len == metadata.len)
+            matches!(entry.what, EntryContent::File { len, .. } if len == metadata.len)
                 && entry.attributes.mtime == metadata.mtime
-                && entry.is_known()
+                && entry.is_fully_understood()
         };
         let Some(mut entry) = parent_entries.into_iter().find(is_unchanged) else {
             return self.leave_out_cloud_only(path);
         };
         // With its previous change time, the file is read again once it has been downloaded.
-        entry.attributes = Attributes { ctime: entry.attributes.ctime, ..self.attributes(metadata) };
+        entry.attributes = EntryAttributes { ctime: entry.attributes.ctime, ..self.stored_attributes(metadata) };
         entry.set_kept_from(None);
-        self.current_file.start_reuse_check(entry, Reuse::CloudOnly);
+        self.current_file.start_reuse_check(entry, ReuseReason::CloudOnly);
     }
 
     /// Keeps the previous contents of a cloud-only directory, or leaves the directory out.
-    pub(super) fn cloud_only_directory(&mut self, path: PathBuf, name: Blob, mut parent_entries: Vec<Entry>) {
+    pub(super) fn visit_cloud_only_directory(&mut self, path: PathBuf, name: Blob, mut parent_entries: Vec<Entry>) {
         let current_mtime = self.stack.stat(&name).ok().map(|metadata| metadata.mtime);
         parent_entries.retain(|entry| is_directory(entry) && current_mtime == Some(entry.attributes.mtime));
         if parent_entries.is_empty() {
             return self.leave_out_cloud_only(&path);
         }
-        self.enter_cloud_only(path, parent_entries);
+        self.enter_cloud_only_directory(path, parent_entries);
     }
 
     /// Counts a cloud-only file that has kept its previous version. An unsettled version may be torn or out of date, so
     /// it is reported too, unless the report of a kept directory covers it.
-    pub(super) fn count_kept_file(&mut self, entry: &Entry) {
+    pub(super) fn count_kept_cloud_file(&mut self, entry: &Entry) {
         self.report.count_kept_cloud_file();
-        if entry.unsettled && self.stack.current().is_some_and(|frame| frame.kept.is_none()) {
+        if entry.unsettled && self.stack.current().is_some_and(|frame| frame.keep_reason.is_none()) {
             self.report.count_excluded(1);
             self.count_cloud_only(1);
         }
@@ -65,14 +65,14 @@ impl Scanner {
         if self.stack.is_in_kept_directory() {
             self.report.count_excluded(1);
         } else {
-            self.leave_out(path, &cloud_only().to_string());
+            self.leave_out_unstorable(path, &cloud_only_error().to_string());
         }
     }
 
     /// Enters and counts a cloud-only directory that is known only from the parent snapshots.
-    pub(super) fn enter_cloud_only(&mut self, path: PathBuf, parent_entries: Vec<Entry>) {
-        let cloud_only_count = parent_entries.iter().map(count_when_kept).max().unwrap_or(1);
-        self.enter_kept(path, parent_entries, Plan::default(), Unread::CloudOnly);
+    pub(super) fn enter_cloud_only_directory(&mut self, path: PathBuf, parent_entries: Vec<Entry>) {
+        let cloud_only_count = parent_entries.iter().map(cloud_only_count_if_kept).max().unwrap_or(1);
+        self.enter_kept_directory(path, parent_entries, SourceTree::default(), KeptDirectoryReason::CloudOnly);
         self.report.count_excluded(cloud_only_count);
         self.count_cloud_only(cloud_only_count);
     }
@@ -81,17 +81,17 @@ impl Scanner {
     fn count_cloud_only(&mut self, count: u64) {
         self.report.count_cloud_only(count);
         if let Some(frame) = self.stack.current_mut() {
-            frame.cloud_only += count;
+            frame.cloud_only_count += count;
         }
     }
 }
 
 /// The count of a directory that keeps the contents of `parent_entry`: the items that it lacked then, and one for
 /// itself.
-fn count_when_kept(parent_entry: &Entry) -> u64 {
+fn cloud_only_count_if_kept(parent_entry: &Entry) -> u64 {
     // A directory that was not listed was kept then too, and has counted itself. One with too many omitted names looks
     // the same, which makes its large count one too low.
     let was_kept =
         matches!(parent_entry.more.read::<Omissions>("omissions", Omissions::TAG), Ok(Some(Omissions::Unknown)));
-    if was_kept { parent_entry.cloud_only().max(1) } else { parent_entry.cloud_only().saturating_add(1) }
+    if was_kept { parent_entry.cloud_only_count().max(1) } else { parent_entry.cloud_only_count().saturating_add(1) }
 }

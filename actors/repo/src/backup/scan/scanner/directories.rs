@@ -7,60 +7,64 @@ use protocol::{
     codec::blob::Blob,
     format::{
         manifest::Omissions,
-        tree::{Attributes, Entry, What},
+        tree::{Entry, EntryAttributes, EntryContent},
     },
     path::{Path, PathBuf},
     system::System,
 };
 
-use super::Scanner;
+use super::SourceScanner;
 use crate::{
     backup::{
-        pipeline::batch::Item,
+        pipeline::batch::WalkItem,
         scan::{
-            describe,
+            describe_io_error,
             directory::{
-                OpenDirectory, UNREACHABLE,
-                frame::{Frame, Waiting},
+                CANNOT_BE_OPENED, OpenedSourceDirectory,
+                frame::{PendingNames, ScanFrame},
                 locked::{count_locked_files, is_fscrypt_locked},
             },
             exclusions::OTHER_FILE_SYSTEM,
             is_directory,
-            prefetch::fetch::Detail,
-            xattrs_len,
+            prefetch::fetch::PrefetchedDetail,
+            xattrs_memory_bytes,
         },
-        sources::plan::Plan,
+        sources::plan::SourceTree,
     },
     paths,
 };
 
-const LOCKED: &str = "it is encrypted and locked";
+const ENCRYPTED_AND_LOCKED: &str = "it is encrypted and locked";
 
-impl Scanner {
+impl SourceScanner {
     /// Opens, lists and enters a subdirectory.
-    pub(super) fn directory(
+    pub(super) fn visit_directory(
         &mut self,
         current_dir: &dyn Directory,
         path: PathBuf,
         name: Blob,
-        source_tree: Plan,
+        source_tree: SourceTree,
         parent_entries: Vec<Entry>,
-        prefetched: Detail,
+        prefetched: PrefetchedDetail,
     ) {
         if !self.stack.check_nesting_limits(&path, &mut self.report) {
             return;
         }
 
         let (open_result, prefetched_names, is_queued) = match prefetched {
-            Detail::Directory(listing) => (Ok(listing.opened), Some(listing.names), listing.is_queued),
+            PrefetchedDetail::Directory(listing) => (Ok(listing.opened), Some(listing.names), listing.is_queued),
             _ => {
                 let latency = self.prefetch.latency();
-                (paths::name(&name).and_then(|name| OpenDirectory::new(current_dir, name, latency)), None, false)
+                (
+                    paths::to_entry_name(&name).and_then(|name| OpenedSourceDirectory::new(current_dir, name, latency)),
+                    None,
+                    false,
+                )
             }
         };
-        let OpenDirectory { directory, metadata, flags, xattrs } = match open_result {
+        let OpenedSourceDirectory { directory, metadata, flags, xattrs } = match open_result {
             Ok(opened) => opened,
-            Err(error) => return self.unopened(path, name, source_tree, parent_entries, &error),
+            Err(error) => return self.handle_unopenable_directory(path, name, source_tree, parent_entries, &error),
         };
 
         let is_source = self.rules.innermost_source().is_some_and(|source| source.depth == self.stack.depth() + 1);
@@ -70,23 +74,23 @@ impl Scanner {
         }
 
         let system = self.stack.system();
-        let listing_result = match self.list(&path, &*directory, &metadata, prefetched_names) {
+        let listing_result = match self.list_included_names(&path, &*directory, &metadata, prefetched_names) {
             Err(error) if error.kind() == io::ErrorKind::NotFound || is_cloud_only(&error) => {
-                return self.unopened(path, name, source_tree, parent_entries, &error);
+                return self.handle_unopenable_directory(path, name, source_tree, parent_entries, &error);
             }
-            Err(error) => Err(describe(&error)),
+            Err(error) => Err(describe_io_error(&error)),
             Ok((names, true)) if is_fscrypt_locked(system, &*directory, flags, &names, &parent_entries) => {
-                Err(LOCKED.into())
+                Err(ENCRYPTED_AND_LOCKED.into())
             }
             Ok(listing) => Ok(listing),
         };
         let is_listed = listing_result.is_ok();
         let (names, has_all_names) = match listing_result {
             Ok(listing) => listing,
-            Err(reason) if self.keep_directory(&path, &source_tree, &parent_entries, &reason) => return,
+            Err(reason) if self.try_keep_previous_directory(&path, &source_tree, &parent_entries, &reason) => return,
             Err(reason) => {
-                if reason == LOCKED {
-                    count_locked_files(&*directory, &mut self.report, &self.wind_up);
+                if reason == ENCRYPTED_AND_LOCKED {
+                    count_locked_files(&*directory, &mut self.report, &self.end_part);
                 }
                 self.report
                     .add_problem(&path, format!("cannot list the directory, so nothing in it is backed up: {reason}"));
@@ -100,7 +104,7 @@ impl Scanner {
             self.coverage.record_if_mount_point(current_dir, &path, &metadata, &self.volumes, &self.rules);
         }
 
-        let attributes = self.attributes_at(&path, &metadata);
+        let attributes = self.stored_attributes_at(&path, &metadata);
         let is_emptied = names.is_empty() && self.is_unexpectedly_empty(&path, &attributes, &parent_entries, is_source);
         if is_emptied {
             self.coverage.record_missing(&path);
@@ -122,7 +126,13 @@ impl Scanner {
         let flags = if system == System::Windows && self.stack.depth() == 1 { 0 } else { flags };
         let entry =
             Entry { name, attributes, unsettled: is_emptied, xattrs, ..Entry::default() }.with_flags(system, flags);
-        self.enter(path, Some(directory), entry, Waiting::listed(names, source_tree.names), parent_entries);
+        self.enter_directory(
+            path,
+            Some(directory),
+            entry,
+            PendingNames::from_listing(names, source_tree.children),
+            parent_entries,
+        );
         if !has_all_names || is_emptied {
             self.stack.mark_omissions_unknown();
         }
@@ -136,7 +146,7 @@ impl Scanner {
     }
 
     /// The sorted names to visit in the directory that the walk is about to enter, and whether no rule hides others.
-    pub(super) fn list(
+    pub(super) fn list_included_names(
         &mut self,
         path: &Path,
         directory: &dyn Directory,
@@ -159,7 +169,7 @@ impl Scanner {
     fn is_unexpectedly_empty(
         &self,
         path: &Path,
-        attributes: &Attributes,
+        attributes: &EntryAttributes,
         parent_entries: &[Entry],
         is_source: bool,
     ) -> bool {
@@ -168,49 +178,63 @@ impl Scanner {
         // Report an emptied directory in every backup, because one report from an unattended machine is easily missed.
         let is_untouched_since_report = |entry: &Entry| entry.unsettled && entry.attributes.ctime == attributes.ctime;
         had_names_before
-            && (is_source || self.volumes.is_gone(path) || parent_entries.iter().any(is_untouched_since_report))
+            && (is_source
+                || self.volumes.has_lost_volume_at(path)
+                || parent_entries.iter().any(is_untouched_since_report))
     }
 
     /// Handles a directory that cannot be opened. Sources at or below it are reported, because a failed automount
     /// appears to exist until it is opened.
-    fn unopened(
+    fn handle_unopenable_directory(
         &mut self,
         path: PathBuf,
         name: Blob,
-        source_tree: Plan,
+        source_tree: SourceTree,
         parent_entries: Vec<Entry>,
         error: &io::Error,
     ) {
-        let sources = source_tree.clone().sources(path.clone());
+        let sources = source_tree.clone().into_source_paths(path.clone());
         if is_cloud_only(error) && sources.is_empty() {
-            return self.cloud_only_directory(path, name, parent_entries);
+            return self.visit_cloud_only_directory(path, name, parent_entries);
         }
         if is_cloud_only(error) {
             return self.coverage.report_missing_sources(sources, &error.to_string(), &mut self.report);
         }
 
         match self.stack.reason_if_unreadable(&path, error) {
-            Some(reason) if self.keep_directory(&path, &source_tree, &parent_entries, &reason) => return,
+            Some(reason) if self.try_keep_previous_directory(&path, &source_tree, &parent_entries, &reason) => return,
             None if sources.is_empty() => self.note_vanished(&name, &parent_entries),
             _ => {}
         }
         if error.kind() == io::ErrorKind::NotFound && !sources.is_empty() {
-            return self.coverage.report_missing_sources(sources, UNREACHABLE, &mut self.report);
+            return self.coverage.report_missing_sources(sources, CANNOT_BE_OPENED, &mut self.report);
         }
         for source in &sources {
             self.coverage.record_missing(source);
         }
-        self.unvisited(&path, error);
+        self.handle_open_error(&path, error);
     }
 
     /// Keeps and reports the previous contents of an unreadable directory. Returns false if it had none.
-    fn keep_directory(&mut self, path: &Path, source_tree: &Plan, parent_entries: &[Entry], reason: &str) -> bool {
+    fn try_keep_previous_directory(
+        &mut self,
+        path: &Path,
+        source_tree: &SourceTree,
+        parent_entries: &[Entry],
+        reason: &str,
+    ) -> bool {
         let previous_directory = self.stack.previous_version(parent_entries).filter(is_directory);
-        self.keep_previous(path, previous_directory, source_tree, reason)
+        self.try_keep_previous_version(path, previous_directory, source_tree, reason)
     }
 
     /// Stores an excluded mount point as an empty directory, without opening it.
-    pub(super) fn mount_point(&mut self, path: PathBuf, name: Blob, metadata: &Metadata, parent_entries: &[Entry]) {
+    pub(super) fn store_excluded_mount_point(
+        &mut self,
+        path: PathBuf,
+        name: Blob,
+        metadata: &Metadata,
+        parent_entries: &[Entry],
+    ) {
         if !self.stack.check_nesting_limits(&path, &mut self.report) {
             return;
         }
@@ -220,39 +244,39 @@ impl Scanner {
         if let Some(dry_run) = self.report.dry_run() {
             dry_run.list_excluded_contents(&path, None, OTHER_FILE_SYSTEM);
         }
-        let attributes = self.attributes_at(&path, metadata);
+        let attributes = self.stored_attributes_at(&path, metadata);
         let entry = Entry { name, attributes, unsettled: hides_data, ..Entry::default() };
-        self.enter(path, None, entry, Waiting::named(Default::default()), Vec::new());
+        self.enter_directory(path, None, entry, PendingNames::only_sources(Default::default()), Vec::new());
         self.stack.mark_omissions_unknown();
     }
 
     /// Adds a directory's entry to the batch, and makes it the current directory of the walk.
-    pub(super) fn enter(
+    pub(super) fn enter_directory(
         &mut self,
         path: PathBuf,
         directory: Option<Arc<dyn Directory>>,
         entry: Entry,
-        pending_names: Waiting,
+        pending_names: PendingNames,
         parent_entries: Vec<Entry>,
     ) {
-        let variable_len = xattrs_len(&entry.xattrs);
-        self.item(Item::Enter(entry), variable_len);
+        let variable_len = xattrs_memory_bytes(&entry.xattrs);
+        self.store_entry(WalkItem::EnterDirectory(entry), variable_len);
         self.stack.descend(path, directory, pending_names, parent_entries);
     }
 
     /// Closes the current directory, and adds its counts and omitted names to the batch. After the root, this gives the
     /// reports that need the whole walk.
-    pub(super) fn leave(&mut self) {
-        self.report_unfound();
-        if let Some(count @ 1..) = self.stack.current().map(Frame::displaced) {
-            self.batch.add_item(Item::Displaced(count), 0);
+    pub(super) fn leave_directory(&mut self) {
+        self.report_unfound_names();
+        if let Some(count @ 1..) = self.stack.current().map(ScanFrame::displaced_entries) {
+            self.batch.add_item(WalkItem::DisplacedCount(count), 0);
         }
-        if let Some(count @ 1..) = self.stack.current().map(|frame| frame.cloud_only) {
-            self.batch.add_item(Item::CloudOnly(count), 0);
+        if let Some(count @ 1..) = self.stack.current().map(|frame| frame.cloud_only_count) {
+            self.batch.add_item(WalkItem::CloudOnlyCount(count), 0);
         }
-        if let Some(omissions) = self.stack.pop().and_then(|frame| frame.omitted.finish()) {
+        if let Some(omissions) = self.stack.pop().and_then(|frame| frame.omitted_names.finish()) {
             let variable_len = if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
-            self.batch.add_item(Item::Omitted(omissions), variable_len);
+            self.batch.add_item(WalkItem::OmittedNames(omissions), variable_len);
         }
         self.rules.leave_closed_directories(&self.stack);
 
@@ -264,7 +288,7 @@ impl Scanner {
             self.lapses.warn_of_newly_excluded(&self.report);
             self.prefetch.stop();
         } else {
-            self.batch.add_item(Item::Leave, 0);
+            self.batch.add_item(WalkItem::LeaveDirectory, 0);
             self.report.progress().directories.add(1);
         }
     }
@@ -272,5 +296,5 @@ impl Scanner {
 
 /// Whether the entry is a directory that was non-empty, or was already flagged as emptied.
 fn had_names(entry: &Entry) -> bool {
-    matches!(&entry.what, What::Directory { content } if entry.unsettled || !content.is_empty())
+    matches!(&entry.what, EntryContent::Directory { content } if entry.unsettled || !content.is_empty())
 }

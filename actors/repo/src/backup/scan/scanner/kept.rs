@@ -7,55 +7,60 @@ use std::ops::ControlFlow;
 
 use protocol::{format::tree::Entry, path::PathBuf, system::System};
 
-use super::Scanner;
+use super::SourceScanner;
 use crate::{
     backup::{
-        parents::cursor::{Before, Next},
-        pipeline::batch::Item,
+        parents::cursor::{NextParentName, ParentLookup},
+        pipeline::batch::WalkItem,
         scan::{
-            Step,
-            directory::frame::{Unread, Waiting},
-            file::unchanged_files::Reuse,
-            is_directory, is_file, xattrs_len,
+            WalkStep,
+            directory::frame::{KeptDirectoryReason, PendingNames},
+            file::unchanged_files::ReuseReason,
+            is_directory, is_file, xattrs_memory_bytes,
         },
-        sources::plan::Plan,
+        sources::plan::SourceTree,
     },
     paths,
 };
 
-const NEWER: &str = "it is left out, because it would not match the older version of its database";
+const JOURNAL_NEWER_THAN_DATABASE: &str =
+    "it is left out, because it would not match the older version of its database";
 
-impl Scanner {
+impl SourceScanner {
     /// Takes the next entry from the parent snapshots, if the current directory cannot be listed. Continues if it can,
     /// or if the next name leads to a source. Otherwise breaks, with `Some` if the step ends here.
-    pub(super) fn keep_next(&mut self) -> ControlFlow<Option<Step>> {
+    pub(super) fn keep_next_parent_entry(&mut self) -> ControlFlow<Option<WalkStep>> {
         let Some((frame, current_path)) = self.stack.current_with_path_mut() else { return ControlFlow::Continue(()) };
-        let Some(keep_reason) = frame.kept else { return ControlFlow::Continue(()) };
-        let next_source_name = frame.waiting.peek();
-        let name = match frame.parents.next_after(&frame.passed) {
-            Next::Name(name) if next_source_name.as_ref().is_none_or(|source_name| name < *source_name) => name,
-            Next::Needs(branch) => return ControlFlow::Break(self.stack.request_parent_node(branch)),
-            Next::Name(_) | Next::End => return ControlFlow::Continue(()),
+        let Some(keep_reason) = frame.keep_reason else { return ControlFlow::Continue(()) };
+        let next_source_name = frame.pending_names.peek();
+        let name = match frame.parent_cursor.next_name_after(&frame.last_parent_name) {
+            NextParentName::Name(name) if next_source_name.as_ref().is_none_or(|source_name| name < *source_name) => {
+                name
+            }
+            NextParentName::NeedsNode(branch) => return ControlFlow::Break(self.stack.request_parent_node(branch)),
+            NextParentName::Name(_) | NextParentName::End => return ControlFlow::Continue(()),
         };
-        let parent_entries = match frame.parents.lookup(&name) {
-            Before::Found(entries) => entries,
-            Before::Needs(branch) => return ControlFlow::Break(self.stack.request_parent_node(branch)),
+        let parent_entries = match frame.parent_cursor.lookup(&name) {
+            ParentLookup::Found(entries) => entries,
+            ParentLookup::NeedsNode(branch) => return ControlFlow::Break(self.stack.request_parent_node(branch)),
         };
         let path = paths::join(current_path, &name);
-        frame.passed = name;
+        frame.last_parent_name = name;
 
         let kept_entry = match keep_reason {
-            Unread::CloudOnly => parent_entries.first().cloned(),
-            Unread::Unreadable => self.stack.previous_version(&parent_entries),
+            KeptDirectoryReason::CloudOnly => parent_entries.first().cloned(),
+            KeptDirectoryReason::Unreadable => self.stack.previous_version(&parent_entries),
         };
         match kept_entry {
             Some(entry) if self.rules.excludes_kept_entry(&path, &entry) => self.report.count_excluded(1),
             Some(entry) if is_directory(&entry) && !self.stack.check_nesting_limits(&path, &mut self.report) => {}
-            Some(entry) if keep_reason == Unread::Unreadable => self.keep_entry(path, entry, Plan::default(), None),
-            Some(entry) if is_directory(&entry) => self.enter_cloud_only(path, parent_entries),
+            Some(entry) if keep_reason == KeptDirectoryReason::Unreadable => {
+                self.keep_unreadable_entry(path, entry, SourceTree::default(), None)
+            }
+            Some(entry) if is_directory(&entry) => self.enter_cloud_only_directory(path, parent_entries),
             // A later release has written the entry, so this one cannot store it again.
-            Some(entry) if !entry.is_known() => self.leave_out_cloud_only(&path),
-            Some(entry) => self.take_kept(entry, Reuse::CloudOnly),
+            Some(entry) if !entry.is_fully_understood() => self.leave_out_cloud_only(&path),
+            Some(entry) => self.store_kept_entry(entry, ReuseReason::CloudOnly),
             None => {}
         }
         ControlFlow::Break(None)
@@ -63,27 +68,27 @@ impl Scanner {
 
     /// Takes the journal of a kept SQLite database from the same earlier backup, if its name comes next. It then
     /// breaks, with `Some` if the step ends here.
-    pub(super) fn keep_next_journal(&mut self) -> ControlFlow<Option<Step>> {
+    pub(super) fn keep_next_journal(&mut self) -> ControlFlow<Option<WalkStep>> {
         let Some(frame) = self.stack.current_mut() else { return ControlFlow::Continue(()) };
         let Some(name) = frame.databases.next_kept_journal().cloned() else { return ControlFlow::Continue(()) };
-        let next_listed_name = frame.waiting.peek();
+        let next_listed_name = frame.pending_names.peek();
         if next_listed_name.as_ref().is_some_and(|listed_name| *listed_name < name) {
             return ControlFlow::Continue(());
         }
-        let parent_entries = match frame.parents.lookup(&name) {
-            Before::Found(entries) => entries,
-            Before::Needs(branch) => return ControlFlow::Break(self.stack.request_parent_node(branch)),
+        let parent_entries = match frame.parent_cursor.lookup(&name) {
+            ParentLookup::Found(entries) => entries,
+            ParentLookup::NeedsNode(branch) => return ControlFlow::Break(self.stack.request_parent_node(branch)),
         };
 
         frame.databases.remove_kept_journal(&name);
         let is_listed = next_listed_name.is_some_and(|listed_name| listed_name == name);
         let mut is_source = false;
         if is_listed {
-            is_source = frame.waiting.pass(&name).is_some();
-            frame.omitted.visit(&name);
+            is_source = frame.pending_names.advance_past(&name).is_some();
+            frame.omitted_names.begin_visit(&name);
         }
-        if frame.kept.is_some() {
-            frame.passed = name.clone();
+        if frame.keep_reason.is_some() {
+            frame.last_parent_name = name.clone();
         }
 
         let path = self.stack.path_of(&name);
@@ -93,36 +98,40 @@ impl Scanner {
                 .is_ok_and(|directory| self.rules.exclusion_by_pattern(&*directory, &path).is_some())
         };
         match self.stack.previous_version(&parent_entries).filter(is_file) {
-            Some(entry) if is_source || !is_excluded() => self.keep_entry(path, entry, Plan::default(), None),
-            None if is_listed && (is_source || !is_excluded()) => self.report.add_problem(&path, NEWER),
+            Some(entry) if is_source || !is_excluded() => {
+                self.keep_unreadable_entry(path, entry, SourceTree::default(), None)
+            }
+            None if is_listed && (is_source || !is_excluded()) => {
+                self.report.add_problem(&path, JOURNAL_NEWER_THAN_DATABASE)
+            }
             _ => self.report.count_excluded(u64::from(is_listed)),
         }
         ControlFlow::Break(None)
     }
 
     /// Stores a parent snapshot's entry that is not a directory.
-    pub(super) fn take_kept(&mut self, entry: Entry, reason: Reuse) {
+    pub(super) fn store_kept_entry(&mut self, entry: Entry, reason: ReuseReason) {
         if is_file(&entry) {
             return self.current_file.start_reuse_check(entry, reason);
         }
-        let variable_len = xattrs_len(&entry.xattrs);
-        self.item(Item::Whole { entry, linked: false }, variable_len);
+        let variable_len = xattrs_memory_bytes(&entry.xattrs);
+        self.store_entry(WalkItem::CompleteEntry { entry, linked: false }, variable_len);
     }
 
     /// Enters a directory that is known only from the parent snapshots. It gets the attributes of the newest of them.
-    pub(super) fn enter_kept(
+    pub(super) fn enter_kept_directory(
         &mut self,
         path: PathBuf,
         parent_entries: Vec<Entry>,
-        source_tree: Plan,
-        keep_reason: Unread,
+        source_tree: SourceTree,
+        keep_reason: KeptDirectoryReason,
     ) {
         let Some(newest_entry) = parent_entries.first() else { return };
         let entry = copy_without_contents(newest_entry, self.stack.system());
-        self.enter(path, None, entry, Waiting::named(source_tree.names), parent_entries);
+        self.enter_directory(path, None, entry, PendingNames::only_sources(source_tree.children), parent_entries);
         if let Some(frame) = self.stack.current_mut() {
-            frame.kept = Some(keep_reason);
-            frame.omitted.set_unknown();
+            frame.keep_reason = Some(keep_reason);
+            frame.omitted_names.set_unknown();
         }
     }
 }

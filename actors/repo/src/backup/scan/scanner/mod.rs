@@ -19,134 +19,135 @@ use env::{
 };
 use protocol::{
     codec::blob::Blob,
-    format::tree::{self, Attributes},
+    format::tree::{self, EntryAttributes},
     path::{Path, PathBuf},
     time::UnixMillis,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ParentChunks, Step, Supply, broken_stream,
-    directory::{DirectoryStack, frame::Frame, moved_directories::Moves},
-    disks::{CoverageTracker, Disks, volumes::Volumes},
-    exclusions::{WalkRules, lapses::Lapses},
-    file::{CurrentFile, hard_links::Links, open_file::Open, opener::FileOpener},
-    imported::Importing,
+    ParentChunks, ParentNode, WalkStep, broken_stream_error,
+    directory::{DirectoryStack, frame::ScanFrame, moved_directories::DirectoryMoves},
+    disks::{CoverageTracker, ExpectedDisks, volumes::VolumeTable},
+    exclusions::{WalkRules, lapses::LapseDetector},
+    file::{CurrentFile, hard_links::HardLinkTable, open_file::OpenSourceFile, opener::FileOpener},
+    imported::ImportPass,
     output::{
         batch_builder::BatchBuilder,
-        dry_run::{Dry, DryRunOutcome},
+        dry_run::{DryRunListing, DryRunOutcome},
         report::WalkReport,
     },
-    prefetch::{PrefetchControl, latency::Latency},
+    prefetch::{PrefetchControl, latency::LatencyScore},
     sqlite::SqliteReader,
 };
 use crate::{
     backup::{
-        import::Import,
-        parents::read_ahead::Window,
-        pipeline::batch::{Batch, Item},
-        rules::{matcher::Matcher, protected::Identities},
-        sources::plan::Plan,
+        import::SharedImport,
+        parents::read_ahead::DecodedNodes,
+        pipeline::batch::{PlaintextBatch, WalkItem},
+        rules::{matcher::ExclusionMatcher, protected::ProtectedIdentities},
+        sources::plan::SourceTree,
     },
-    buffers::Buffers,
-    chunker::Cutter,
+    buffers::BufferPool,
+    chunker::ChunkCutter,
     error::RepoError,
-    keys::Keys,
-    progress::Progress,
+    keys::RepoKeys,
+    progress::RunProgress,
 };
 
 pub struct ScannerArguments {
     pub blocking: Arc<dyn Blocking>,
     pub files: Arc<dyn Files>,
     pub clock: Arc<dyn Clock>,
-    pub keys: Arc<Keys>,
-    pub cutter: Cutter,
-    pub buffers: Arc<Buffers>,
-    pub progress: Arc<Progress>,
-    pub plan: Plan,
+    pub keys: Arc<RepoKeys>,
+    pub cutter: ChunkCutter,
+    pub buffers: Arc<BufferPool>,
+    pub progress: Arc<RunProgress>,
+    pub source_tree: SourceTree,
     /// The exclusion rules.
-    pub matcher: Matcher,
+    pub matcher: ExclusionMatcher,
     /// The directories that are always excluded.
-    pub protected: Identities,
+    pub protected_dirs: ProtectedIdentities,
     /// The root directories of the parent snapshots, the newest first.
-    pub parents: Vec<tree::Directory>,
+    pub parent_roots: Vec<tree::Directory>,
     /// The time of the files in the oldest.
-    pub previous_at: Option<UnixMillis>,
+    pub oldest_parent_time: Option<UnixMillis>,
     /// The file systems of the newest.
-    pub volumes: Volumes,
+    pub volumes: VolumeTable,
     /// The disks that the walk expects.
-    pub disks: Disks,
+    pub disks: ExpectedDisks,
     pub parent_chunks: ParentChunks,
     /// Suspends the walk, so that the part can be committed.
-    pub wind_up: CancellationToken,
+    pub end_part: CancellationToken,
 }
 
 /// The walk.
-pub struct Scanner {
+pub struct SourceScanner {
     stack: DirectoryStack,
     rules: WalkRules,
     prefetch: PrefetchControl,
     opener: FileOpener,
     current_file: CurrentFile,
-    links: Links,
+    hard_links: HardLinkTable,
     parent_chunks: ParentChunks,
-    moves: Moves,
-    lapses: Lapses,
-    volumes: Volumes,
+    moves: DirectoryMoves,
+    lapses: LapseDetector,
+    volumes: VolumeTable,
     coverage: CoverageTracker,
     batch: BatchBuilder,
     report: WalkReport,
     /// Present if the entries come from an import instead of the file system.
-    importing: Option<Importing>,
-    wind_up: CancellationToken,
+    import_pass: Option<ImportPass>,
+    end_part: CancellationToken,
 }
 
-impl Scanner {
+impl SourceScanner {
     pub fn new(arguments: ScannerArguments) -> Self {
-        Self::with(arguments, None)
+        Self::with_dry_run(arguments, None)
     }
 
     /// Creates the scanner and opens the root directory. With a `dry_run`, it opens files but does not read them.
-    pub fn with(arguments: ScannerArguments, dry_run: Option<Dry>) -> Self {
+    pub fn with_dry_run(arguments: ScannerArguments, dry_run: Option<DryRunListing>) -> Self {
         let ScannerArguments { files, clock, keys, progress, .. } = arguments;
         let is_dry_run = dry_run.is_some();
-        let latency = Arc::new(Latency::new(clock.clone()));
+        let latency = Arc::new(LatencyScore::new(clock.clone()));
         let mut scanner = Self {
-            stack: DirectoryStack::new(files.clone(), arguments.previous_at),
-            rules: WalkRules::new(files.clone(), progress.clone(), arguments.matcher, arguments.protected),
+            stack: DirectoryStack::new(files.clone(), arguments.oldest_parent_time),
+            rules: WalkRules::new(files.clone(), progress.clone(), arguments.matcher, arguments.protected_dirs),
             prefetch: PrefetchControl::new(arguments.blocking, clock.clone(), latency.clone(), is_dry_run),
             opener: FileOpener::new(files, clock.clone(), latency, is_dry_run),
             current_file: CurrentFile::default(),
-            links: Links::default(),
+            hard_links: HardLinkTable::default(),
             parent_chunks: arguments.parent_chunks,
-            moves: Moves::new(clock),
-            lapses: Lapses::new(&arguments.plan),
+            moves: DirectoryMoves::new(clock),
+            lapses: LapseDetector::new(&arguments.source_tree),
             volumes: arguments.volumes,
             coverage: CoverageTracker::new(keys.clone(), arguments.disks),
             batch: BatchBuilder::new(keys, arguments.cutter, arguments.buffers),
             report: WalkReport::new(progress, dry_run),
-            importing: None,
-            wind_up: arguments.wind_up,
+            import_pass: None,
+            end_part: arguments.end_part,
         };
 
-        scanner.start(arguments.plan, arguments.parents);
-        scanner.report.progress().access(None);
+        scanner.open_root(arguments.source_tree, arguments.parent_roots);
+        scanner.report.progress().record_access(None);
         scanner
     }
 
     /// Starts the walk by reading `stream` as a file in the root directory.
-    pub fn read_first(&mut self, name: Blob, stream: Box<dyn SourceFile>) -> Result<(), RepoError> {
-        let open_file = Open::stream(self.stack.path_of(&name), name, stream).map_err(|error| broken_stream(&error))?;
+    pub fn start_with_stream(&mut self, name: Blob, stream: Box<dyn SourceFile>) -> Result<(), RepoError> {
+        let open_file = OpenSourceFile::from_stream(self.stack.path_of(&name), name, stream)
+            .map_err(|error| broken_stream_error(&error))?;
         self.current_file.start_reading(open_file, &self.batch);
         Ok(())
     }
 
     /// Makes the scanner read an import, whose entries were made from these sources.
-    pub(in crate::backup) fn import(&mut self, import: Arc<Import>, sources: Vec<PathBuf>) {
+    pub(in crate::backup) fn start_with_import(&mut self, import: Arc<SharedImport>, sources: Vec<PathBuf>) {
         // All entries are on volume 0.
-        self.volumes = Volumes::default();
-        self.volumes.number(0, Path::new("/"));
-        self.importing = Some(Importing::new(import, sources));
+        self.volumes = VolumeTable::default();
+        self.volumes.assign_number(0, Path::new("/"));
+        self.import_pass = Some(ImportPass::new(import, sources));
     }
 
     /// The most file data that one batch can have.
@@ -154,7 +155,7 @@ impl Scanner {
         self.batch.buffer_len()
     }
 
-    pub fn next_batch(&self) -> u64 {
+    pub fn next_batch_number(&self) -> u64 {
         self.batch.number()
     }
 
@@ -168,28 +169,28 @@ impl Scanner {
     }
 
     /// Runs until a batch is full, a parent node is needed, or the walk finishes or is suspended.
-    pub fn step(&mut self) -> Step {
-        let step = self.advance();
-        self.report.progress().access(None);
+    pub fn step(&mut self) -> WalkStep {
+        let step = self.run_until_step_ends();
+        self.report.progress().record_access(None);
         step
     }
 
     /// Runs the walk until a step ends. The reuse of a file is finished before the part ends, whereas the reading of
     /// one can be interrupted.
-    fn advance(&mut self) -> Step {
+    fn run_until_step_ends(&mut self) -> WalkStep {
         loop {
             let finished_step = if let Some(check) = self.current_file.take_reuse_check() {
-                self.take_over(check)
-            } else if self.wind_up.is_cancelled() && !self.has_finished() {
-                Some(Step::Batch(self.pause()))
+                self.check_and_reuse_entry(check)
+            } else if self.end_part.is_cancelled() && !self.has_finished() {
+                Some(WalkStep::Batch(self.suspend_walk()))
             } else if let Some(open_file) = self.current_file.take_open_file() {
-                self.read(open_file)
+                self.read_more(open_file)
             } else if self.has_finished() || self.batch.is_full() {
-                Some(Step::Batch(self.end_batch(0)))
-            } else if let Some(pass) = self.importing.take() {
-                self.import_next(pass)
+                Some(WalkStep::Batch(self.end_batch(0)))
+            } else if let Some(pass) = self.import_pass.take() {
+                self.import_next_entry(pass)
             } else {
-                self.walk()
+                self.visit_next_name()
             };
             if let Some(step) = finished_step {
                 return step;
@@ -198,27 +199,29 @@ impl Scanner {
     }
 
     /// Takes the next entry of an import. Returns `Some` if the step ends here.
-    fn import_next(&mut self, pass: Importing) -> Option<Step> {
+    fn import_next_entry(&mut self, pass: ImportPass) -> Option<WalkStep> {
         match pass.advance(&mut self.stack, &mut self.current_file, &mut self.batch, &mut self.report) {
             Ok((next_pass, node_request)) => {
-                self.importing = Some(next_pass);
+                self.import_pass = Some(next_pass);
                 node_request
             }
-            Err(error) => Some(Step::Failed(error)),
+            Err(error) => Some(WalkStep::Failed(error)),
         }
     }
 
     /// Suspends the walk until the next lease, even in the middle of a file, and returns the part's last batch.
-    fn pause(&mut self) -> Batch {
+    fn suspend_walk(&mut self) -> PlaintextBatch {
         // Prefetched results could be very old when the walk resumes.
         self.prefetch.stop();
         let mut batch = match self.current_file.take_open_file() {
-            Some(open_file) => self.break_off(open_file),
+            Some(open_file) => self.end_batch_within_file(open_file),
             None => self.end_batch(0),
         };
-        batch.last = true;
-        let displaced_counts = self.stack.frames().iter().map(Frame::displaced).collect();
-        batch.items.push(Item::Pause { volumes: self.volumes.paths(false), displaced: displaced_counts });
+        batch.is_last = true;
+        let displaced_counts = self.stack.frames().iter().map(ScanFrame::displaced_entries).collect();
+        batch
+            .items
+            .push(WalkItem::EndOfPart { volumes: self.volumes.manifest_paths(false), displaced: displaced_counts });
         batch
     }
 
@@ -234,37 +237,37 @@ impl Scanner {
         // The suspects refer to the new lease's parents, so look the open file up again in those.
         self.current_file.forget_parent_versions();
         self.parent_chunks = parent_chunks;
-        self.wind_up = end_part;
+        self.end_part = end_part;
     }
 
     /// Supplies the parent snapshot's nodes that the walk is expected to need next.
-    pub fn supply_ahead(&mut self, decoded_nodes: Window) {
+    pub fn supply_decoded_nodes(&mut self, decoded_nodes: DecodedNodes) {
         self.stack.set_decoded_nodes(decoded_nodes);
     }
 
     /// Supplies the parent snapshot's node that the last step requested.
-    pub fn supply(&mut self, node: Supply) {
+    pub fn supply_parent_node(&mut self, node: ParentNode) {
         match node {
-            Supply::Names(names) => {
+            ParentNode::DirectoryNode(names) => {
                 if let Some(frame) = self.stack.current_mut() {
-                    frame.parents.supply(names);
+                    frame.parent_cursor.supply_node(names);
                 }
             }
-            Supply::Pieces(pieces) => {
+            ParentNode::PieceList(pieces) => {
                 // An entry whose piece list is unreadable cannot be reused.
                 if let Some(failed_check) = self.current_file.supply_pieces(pieces) {
-                    self.read_instead(failed_check, Vec::new());
+                    self.handle_failed_reuse(failed_check, Vec::new());
                 }
             }
         }
     }
 
     /// Closes the batch, and adds the reports to it. The last `carried_len` bytes of its data go to the next.
-    fn end_batch(&mut self, carried_len: usize) -> Batch {
+    fn end_batch(&mut self, carried_len: usize) -> PlaintextBatch {
         let mut batch = self.batch.finish_batch(carried_len);
-        batch.last = self.has_finished();
-        if batch.last {
-            batch.items.push(Item::End(self.volumes.paths(true), self.coverage.to_coverage()));
+        batch.is_last = self.has_finished();
+        if batch.is_last {
+            batch.items.push(WalkItem::EndOfWalk(self.volumes.manifest_paths(true), self.coverage.to_coverage()));
         }
         self.report.move_into(&mut batch);
         batch
@@ -272,25 +275,29 @@ impl Scanner {
 
     /// Adds the item that stores the name being visited. `variable_len` estimates the memory of its variable-length
     /// data.
-    fn item(&mut self, item: Item, variable_len: usize) {
-        if let Item::Enter(entry) | Item::Read { entry, .. } | Item::Whole { entry, .. } | Item::Link(entry) = &item {
+    fn store_entry(&mut self, item: WalkItem, variable_len: usize) {
+        if let WalkItem::EnterDirectory(entry)
+        | WalkItem::ReadFile { entry, .. }
+        | WalkItem::CompleteEntry { entry, .. }
+        | WalkItem::HardLink(entry) = &item
+        {
             if let Some(dry_run) = self.report.dry_run() {
-                dry_run.list_stored(self.stack.current_path(), entry, matches!(item, Item::Link(_)));
+                dry_run.list_stored(self.stack.current_path(), entry, matches!(item, WalkItem::HardLink(_)));
             }
             if let Some(frame) = self.stack.current_mut() {
-                frame.omitted.stored();
+                frame.omitted_names.mark_stored();
             }
         }
         self.batch.add_item(item, variable_len);
     }
 
     /// The attributes to store for the current directory or one of its entries.
-    fn attributes(&mut self, metadata: &Metadata) -> Attributes {
+    fn stored_attributes(&mut self, metadata: &Metadata) -> EntryAttributes {
         self.volumes.stored_attributes(metadata, self.stack.current_path(), self.stack.system())
     }
 
     /// The attributes to store for a subdirectory. If it is on a new volume, its path identifies that volume.
-    fn attributes_at(&mut self, path: &Path, metadata: &Metadata) -> Attributes {
+    fn stored_attributes_at(&mut self, path: &Path, metadata: &Metadata) -> EntryAttributes {
         self.volumes.stored_attributes(metadata, path, self.stack.system())
     }
 

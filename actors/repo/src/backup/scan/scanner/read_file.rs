@@ -5,29 +5,29 @@ use std::io;
 use env::files::Metadata;
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{Path, PathBuf},
 };
 
-use super::Scanner;
+use super::SourceScanner;
 use crate::backup::{
-    parents::cursor::Before,
-    pipeline::batch::{Batch, Item},
+    parents::cursor::ParentLookup,
+    pipeline::batch::{PlaintextBatch, WalkItem},
     scan::{
-        Need, Step, broken_stream, describe,
+        ParentNodeRequest, WalkStep, broken_stream_error, describe_io_error,
         file::{
-            open_file::{Change, Open, RETRIES, ReadProgress},
+            open_file::{CHANGED_FILE_RETRIES, ChangeDuringRead, OpenSourceFile, ReadProgress},
             previous_chunks::PreviousChunks,
             usn_differs,
         },
         is_file,
-        prefetch::fetch::SmallFile,
+        prefetch::fetch::PrefetchedFile,
         sqlite::{
-            COPY_BYTES_MAX, Role, Verdict,
-            journal_files::{Header, journal_change},
+            DATABASE_COPY_BYTES_MAX, DatabaseConsistency, SqliteRole,
+            journal_files::{JournalHeader, journal_change},
             report_torn_file,
         },
-        xattrs_len,
+        xattrs_memory_bytes,
     },
 };
 
@@ -37,35 +37,35 @@ const RETRY_BYTES_MAX: u64 = 64 << 20;
 /// changed chunks.
 const BUSY_BYTES_MAX: u64 = 8 << 20;
 
-impl Scanner {
+impl SourceScanner {
     /// Opens a file; the next steps read it.
     pub(super) fn start_reading(&mut self, path: PathBuf, name: Blob, parent_entries: Vec<Entry>) {
         // The walk has counted the name as retained from the parent snapshot, which a file that is read again is not.
         if !parent_entries.is_empty()
             && let Some(frame) = self.stack.current_mut()
         {
-            frame.retained = frame.retained.saturating_sub(1);
+            frame.retained_entries = frame.retained_entries.saturating_sub(1);
         }
         self.current_file.set_previous_version(self.stack.previous_version(&parent_entries).filter(is_file));
-        self.try_reading(path, name, PreviousChunks::new(parent_entries), RETRIES);
+        self.open_for_reading(path, name, PreviousChunks::new(parent_entries), CHANGED_FILE_RETRIES);
     }
 
     /// Has the next steps read a new file from its prefetched copy. A database, or a file that could change without its
     /// timestamps showing it, is opened again.
-    pub(super) fn read_prefetched(&mut self, path: PathBuf, name: Blob, prefetched: SmallFile) {
-        let is_settled = self.opener.is_settled(&prefetched.metadata, prefetched.began);
-        let mut open_file = Open::new(path, name, Box::new(prefetched.copy), prefetched.metadata, is_settled);
+    pub(super) fn read_prefetched(&mut self, path: PathBuf, name: Blob, prefetched: PrefetchedFile) {
+        let is_settled = self.opener.is_settled(&prefetched.metadata, prefetched.stat_time);
+        let mut open_file = OpenSourceFile::new(path, name, Box::new(prefetched.copy), prefetched.metadata, is_settled);
         if !is_settled || self.sqlite().is_live_database(&mut open_file) {
             return self.start_reading(open_file.path, open_file.name, Vec::new());
         }
-        self.begin(open_file, PreviousChunks::default());
+        self.read_from_start(open_file, PreviousChunks::default());
     }
 
     /// Opens a file and chooses how to read it: as a pinned journal, as a live database, from a reflink copy, or
     /// directly. `previous_chunks` has its chunks in the parent snapshots.
-    fn try_reading(&mut self, path: PathBuf, name: Blob, previous_chunks: PreviousChunks, retries_left: u32) {
+    fn open_for_reading(&mut self, path: PathBuf, name: Blob, previous_chunks: PreviousChunks, retries_left: u32) {
         if let Some(journal) = self.stack.take_pinned_journal(&name) {
-            return self.begin(journal, previous_chunks);
+            return self.read_from_start(journal, previous_chunks);
         }
         let mut open_file = match self.opener.open(&path, &name, &self.stack, &self.rules) {
             Ok(open_file) => open_file,
@@ -75,64 +75,70 @@ impl Scanner {
                     && retries_left > 0
                     && self.stack.stat_path(&path).is_ok() =>
             {
-                return self.try_reading(path, name, previous_chunks, retries_left - 1);
+                return self.open_for_reading(path, name, previous_chunks, retries_left - 1);
             }
-            Err(error) => return self.unvisited(&path, &error),
+            Err(error) => return self.handle_open_error(&path, &error),
         };
 
         if self.report.is_dry_run() {
-            return self.pretend_read(name, &open_file.metadata);
+            return self.store_without_reading(name, &open_file.metadata);
         }
         if self.sqlite().is_live_database(&mut open_file) {
             // An idle database will hardly change, so it is not worth the memory for a copy.
-            let is_idle = open_file.settled && !self.stack.lists_journal_of(&name);
-            return self.try_database(&path, &name, previous_chunks, !is_idle);
+            let is_idle = open_file.is_settled && !self.stack.lists_journal_of(&name);
+            return self.open_database_for_reading(&path, &name, previous_chunks, !is_idle);
         }
 
         let is_busy = self.opener.is_busy(&open_file.metadata);
         let is_long = open_file.metadata.len > BUSY_BYTES_MAX;
         if is_long
-            && (is_busy || !open_file.settled)
+            && (is_busy || !open_file.is_settled)
             && let Some(reflink_copy) = self.opener.open_reflink_copy(&path, &name, &self.stack)
         {
-            return self.begin(reflink_copy, previous_chunks);
+            return self.read_from_start(reflink_copy, previous_chunks);
         }
         open_file.retries_left = if is_busy && is_long { 0 } else { retries_left };
         if open_file.retries_left == 0 {
             // If the file grows during this last attempt, a second reading can show that it was only appended to.
             open_file.hash_while_reading();
         }
-        self.begin(open_file, previous_chunks);
+        self.read_from_start(open_file, previous_chunks);
     }
 
     /// Opens a SQLite database together with its journals; the next steps read it.
-    fn try_database(&mut self, path: &Path, name: &Blob, previous_chunks: PreviousChunks, wants_copy: bool) {
+    fn open_database_for_reading(
+        &mut self,
+        path: &Path,
+        name: &Blob,
+        previous_chunks: PreviousChunks,
+        wants_copy: bool,
+    ) {
         match self.sqlite().open_database(path, name, wants_copy) {
-            Ok(database) => self.begin(database, previous_chunks),
-            Err(error) => self.unvisited(path, &error),
+            Ok(database) => self.read_from_start(database, previous_chunks),
+            Err(error) => self.handle_open_error(path, &error),
         }
     }
 
     /// Has the next steps read this file from its start.
-    fn begin(&mut self, mut open_file: Open, previous_chunks: PreviousChunks) {
-        open_file.former = Some(previous_chunks);
+    fn read_from_start(&mut self, mut open_file: OpenSourceFile, previous_chunks: PreviousChunks) {
+        open_file.previous_chunks = Some(previous_chunks);
         self.current_file.start_reading(open_file, &self.batch);
     }
 
     /// Counts a file that a dry run could open as if it had been read.
-    fn pretend_read(&mut self, name: Blob, metadata: &Metadata) {
-        let entry_kind = What::File { len: metadata.len, content: Vec::new() };
-        let entry = Entry::new(name, self.attributes(metadata), entry_kind);
-        let expects_links = self.links.remember(&entry, 1);
-        self.item(Item::Whole { entry, linked: expects_links }, 0);
+    fn store_without_reading(&mut self, name: Blob, metadata: &Metadata) {
+        let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };
+        let entry = Entry::new(name, self.stored_attributes(metadata), entry_kind);
+        let expects_links = self.hard_links.try_track(&entry, 1);
+        self.store_entry(WalkItem::CompleteEntry { entry, linked: expects_links }, 0);
         self.report.progress().files.add(1);
         self.report.progress().bytes.add(metadata.len);
     }
 
     /// Reads more of a file. Returns `Some` if the step ends here.
-    pub(super) fn read(&mut self, mut open_file: Open) -> Option<Step> {
+    pub(super) fn read_more(&mut self, mut open_file: OpenSourceFile) -> Option<WalkStep> {
         // A stream may be silent for any length of time, so waiting for it does not count as a hanging access.
-        self.report.progress().access((!open_file.is_stream).then_some(&open_file.path));
+        self.report.progress().record_access((!open_file.is_stream).then_some(&open_file.path));
         if open_file.is_in_second_reading() {
             match open_file.continue_second_reading() {
                 Some(change) => self.store_file(open_file, change),
@@ -141,27 +147,27 @@ impl Scanner {
             return None;
         }
 
-        if let Some(node_request) = self.remember(&mut open_file) {
+        if let Some(node_request) = self.load_previous_chunks(&mut open_file) {
             self.current_file.continue_reading(open_file);
-            return Some(Step::Need(node_request));
+            return Some(WalkStep::NeedsParentNode(node_request));
         }
         match open_file.read_into(&mut self.batch, self.report.progress()) {
             Ok(ReadProgress::Unfinished) => self.current_file.continue_reading(open_file),
-            Ok(ReadProgress::BatchFull) => return Some(Step::Batch(self.break_off(open_file))),
-            Ok(ReadProgress::EndOfFile) => self.end_file(open_file),
+            Ok(ReadProgress::BatchFull) => return Some(WalkStep::Batch(self.end_batch_within_file(open_file))),
+            Ok(ReadProgress::EndOfFile) => self.finish_file(open_file),
             // A stream cannot be read again, and a truncated one must not become a snapshot.
-            Err(error) if open_file.is_stream => return Some(Step::Failed(broken_stream(&error))),
+            Err(error) if open_file.is_stream => return Some(WalkStep::Failed(broken_stream_error(&error))),
             Err(error) => {
                 open_file.discard_from(&mut self.batch);
                 let previous_version = self.current_file.take_previous_version();
-                self.keep_or_report(&open_file.path, previous_version, &describe(&error));
+                self.report_unreadable(&open_file.path, previous_version, &describe_io_error(&error));
             }
         }
         None
     }
 
     /// Closes the batch in the middle of a file, carrying the incomplete chunk over to the next.
-    pub(super) fn break_off(&mut self, mut open_file: Open) -> Batch {
+    pub(super) fn end_batch_within_file(&mut self, mut open_file: OpenSourceFile) -> PlaintextBatch {
         let carried_len = open_file.cut_at_batch_end(&mut self.batch);
         self.current_file.continue_reading(open_file);
         self.end_batch(carried_len)
@@ -169,29 +175,30 @@ impl Scanner {
 
     /// Adds the file's chunks in the parent snapshots to the known chunks, so that unchanged ones are not encrypted
     /// again. Returns a request if a parent node is needed first.
-    fn remember(&mut self, open_file: &mut Open) -> Option<Need> {
-        if open_file.former.is_none() {
-            let parent_entries = match self.stack.current_mut().map(|frame| frame.parents.lookup(&open_file.name)) {
-                Some(Before::Needs(branch)) => return Some(Need::Names(branch)),
-                Some(Before::Found(entries)) => entries,
+    fn load_previous_chunks(&mut self, open_file: &mut OpenSourceFile) -> Option<ParentNodeRequest> {
+        if open_file.previous_chunks.is_none() {
+            let parent_entries = match self.stack.current_mut().map(|frame| frame.parent_cursor.lookup(&open_file.name))
+            {
+                Some(ParentLookup::NeedsNode(branch)) => return Some(ParentNodeRequest::DirectoryNode(branch)),
+                Some(ParentLookup::Found(entries)) => entries,
                 None => Vec::new(),
             };
             self.current_file.set_previous_version(self.stack.previous_version(&parent_entries).filter(is_file));
-            open_file.former = Some(PreviousChunks::new(parent_entries));
+            open_file.previous_chunks = Some(PreviousChunks::new(parent_entries));
         }
-        let previous_chunks = open_file.former.as_mut()?;
+        let previous_chunks = open_file.previous_chunks.as_mut()?;
         previous_chunks
-            .learn(open_file.read, self.batch.cutter().average(), &self.parent_chunks.known)
-            .map(Need::Pieces)
+            .add_to_known_chunks(open_file.bytes_read, self.batch.cutter().average_len(), &self.parent_chunks.known)
+            .map(ParentNodeRequest::PieceList)
     }
 
     /// Stores a file that was read to its end, unless a change during the reading calls for a retry or a verification.
-    fn end_file(&mut self, mut open_file: Open) {
-        match open_file.role {
-            Role::Ordinary => self.end_ordinary_file(open_file),
-            Role::Database { wal_header } => self.end_database(open_file, wal_header),
-            Role::CopiedDatabase(change) => self.store_file(open_file, change),
-            Role::Journal { header, .. } => {
+    fn finish_file(&mut self, mut open_file: OpenSourceFile) {
+        match open_file.sqlite_role {
+            SqliteRole::Ordinary => self.finish_ordinary_file(open_file),
+            SqliteRole::Database { wal_header } => self.finish_database(open_file, wal_header),
+            SqliteRole::CopiedDatabase(change) => self.store_file(open_file, change),
+            SqliteRole::Journal { header, .. } => {
                 let change = journal_change(&mut open_file, header);
                 self.store_file(open_file, change);
             }
@@ -200,89 +207,91 @@ impl Scanner {
 
     /// Stores a file that did not change while it was read. A changed one is read again from a reflink copy or by a
     /// retry, or verified if it has grown. If none of these applies, it is normally stored and reported as torn.
-    fn end_ordinary_file(&mut self, open_file: Open) {
+    fn finish_ordinary_file(&mut self, open_file: OpenSourceFile) {
         let metadata_before = &open_file.metadata;
         let metadata_after = open_file.file.metadata().ok();
         let is_unchanged = |after: &Metadata| {
-            (after.len, after.mtime, after.ctime) == (open_file.read, metadata_before.mtime, metadata_before.ctime)
+            (after.len, after.mtime, after.ctime)
+                == (open_file.bytes_read, metadata_before.mtime, metadata_before.ctime)
                 && !usn_differs(metadata_before, after)
         };
         if open_file.is_stream || metadata_after.as_ref().is_some_and(is_unchanged) {
-            return self.store_file(open_file, Change::None);
+            return self.store_file(open_file, ChangeDuringRead::None);
         }
 
         // Its previous chunks are known from this attempt, so another attempt starts without them.
-        if !open_file.is_clone
+        if !open_file.is_reflink_copy
             && let Some(reflink_copy) = self.opener.open_reflink_copy(&open_file.path, &open_file.name, &self.stack)
         {
             open_file.discard_from(&mut self.batch);
-            return self.begin(reflink_copy, PreviousChunks::default());
+            return self.read_from_start(reflink_copy, PreviousChunks::default());
         }
-        let has_grown = open_file.read == metadata_before.len
-            && metadata_after.as_ref().is_some_and(|after| after.len > open_file.read);
-        let is_short = open_file.read <= RETRY_BYTES_MAX;
+        let has_grown = open_file.bytes_read == metadata_before.len
+            && metadata_after.as_ref().is_some_and(|after| after.len > open_file.bytes_read);
+        let is_short = open_file.bytes_read <= RETRY_BYTES_MAX;
         if open_file.retries_left > 0 && (is_short || has_grown) {
             open_file.discard_from(&mut self.batch);
             let retries_left = if is_short { open_file.retries_left - 1 } else { 0 };
-            return self.try_reading(open_file.path, open_file.name, PreviousChunks::default(), retries_left);
+            return self.open_for_reading(open_file.path, open_file.name, PreviousChunks::default(), retries_left);
         }
 
         if has_grown {
-            self.read_again(open_file);
+            self.verify_by_second_reading(open_file);
         } else if !self.keep_if_cut_short(&open_file, metadata_after.as_ref()) {
-            self.store_file(open_file, Change::Modified);
+            self.store_file(open_file, ChangeDuringRead::Modified);
         }
     }
 
     /// Stores a database that was read from the disk to its end, or tries again with a copy in memory.
-    fn end_database(&mut self, mut database: Open, wal_header_before: Option<Header>) {
-        let bytes_read = database.read;
+    fn finish_database(&mut self, mut database: OpenSourceFile, wal_header_before: Option<JournalHeader>) {
+        let bytes_read = database.bytes_read;
         let consistency = self.sqlite().check_against_journals(&mut database, bytes_read, wal_header_before);
-        if matches!(consistency, Verdict::Inconsistent) && database.metadata.len <= COPY_BYTES_MAX {
+        if matches!(consistency, DatabaseConsistency::Inconsistent) && database.metadata.len <= DATABASE_COPY_BYTES_MAX
+        {
             database.discard_from(&mut self.batch);
             // Its previous chunks are known from this attempt.
-            return self.try_database(&database.path, &database.name, PreviousChunks::default(), true);
+            return self.open_database_for_reading(&database.path, &database.name, PreviousChunks::default(), true);
         }
         self.sqlite().warn_of_excluded_journals(&database.path, &database.name);
         match consistency {
-            Verdict::Unchanged => self.store_file(database, Change::None),
-            Verdict::CoveredByWal => self.store_file(database, Change::Harmless),
-            Verdict::ProbablyUnchanged => self.read_again(database),
-            Verdict::Inconsistent => self.store_file(database, Change::Modified),
+            DatabaseConsistency::Unchanged => self.store_file(database, ChangeDuringRead::None),
+            DatabaseConsistency::CoveredByWal => self.store_file(database, ChangeDuringRead::Harmless),
+            DatabaseConsistency::ProbablyUnchanged => self.verify_by_second_reading(database),
+            DatabaseConsistency::Inconsistent => self.store_file(database, ChangeDuringRead::Modified),
         }
     }
 
     /// Has the next steps compare the file with the hash of its first reading. Without a hash it counts as modified.
-    fn read_again(&mut self, mut open_file: Open) {
+    fn verify_by_second_reading(&mut self, mut open_file: OpenSourceFile) {
         if open_file.start_second_reading() {
             self.current_file.continue_reading(open_file);
         } else {
-            self.store_file(open_file, Change::Modified);
+            self.store_file(open_file, ChangeDuringRead::Modified);
         }
     }
 
     /// Cuts the last chunks of a file, and adds its entry to the batch. Any `change` marks the entry as unsettled, so
     /// that the next backup reads the file again.
-    fn store_file(&mut self, mut open_file: Open, change: Change) {
+    fn store_file(&mut self, mut open_file: OpenSourceFile, change: ChangeDuringRead) {
         let inline_content = open_file.cut_at_file_end(&mut self.batch);
         let inline_len: usize = inline_content.iter().map(|piece| piece.len() as usize).sum();
-        if self.importing.is_some() {
+        if self.import_pass.is_some() {
             // An imported file gets its names and attributes in the second pass.
-            self.batch.add_item(Item::ImportedContent(inline_content), inline_len);
+            self.batch.add_item(WalkItem::ImportedContent(inline_content), inline_len);
             return self.report.progress().files.add(1);
         }
 
         let xattrs_result = open_file.file.xattrs();
-        if change == Change::Modified {
+        if change == ChangeDuringRead::Modified {
             report_torn_file(&open_file, &mut self.stack, self.rules.matcher(), &mut self.report);
         }
         // If the extended attributes are missing, the next backup must not reuse this entry either.
-        let is_unsettled = change != Change::None || !open_file.settled || xattrs_result.is_err();
+        let is_unsettled = change != ChangeDuringRead::None || !open_file.is_settled || xattrs_result.is_err();
         let xattrs = self.report.xattrs_or_problem(&open_file.path, xattrs_result);
 
-        let attributes = self.attributes(&open_file.metadata);
-        let variable_len = xattrs_len(&xattrs) + inline_len;
-        let entry_kind = What::File { len: open_file.read, content: inline_content };
+        let attributes = self.stored_attributes(&open_file.metadata);
+        let variable_len = xattrs_memory_bytes(&xattrs) + inline_len;
+        let entry_kind = EntryContent::File { len: open_file.bytes_read, content: inline_content };
         let mut entry = Entry { unsettled: is_unsettled, xattrs, ..Entry::new(open_file.name, attributes, entry_kind) }
             .with_flags(self.stack.system(), open_file.file.flags())
             .with_windows(|windows_metadata| windows_metadata.has_streams = open_file.file.has_streams());
@@ -291,12 +300,12 @@ impl Scanner {
         entry.unsettled = entry.unsettled || self.stack.is_open_on_windows(&entry.name);
         let entry = entry.with_usn(open_file.metadata.usn);
 
-        let estimated_pieces = open_file.read / self.batch.cutter().average() as u64 + 1;
-        let expects_links = self.links.remember(&entry, estimated_pieces);
+        let estimated_pieces = open_file.bytes_read / self.batch.cutter().average_len() as u64 + 1;
+        let expects_links = self.hard_links.try_track(&entry, estimated_pieces);
         if expects_links {
-            self.links.note_read(&entry.attributes);
+            self.hard_links.note_read(&entry.attributes);
         }
-        self.item(Item::Read { entry, linked: expects_links }, variable_len);
+        self.store_entry(WalkItem::ReadFile { entry, linked: expects_links }, variable_len);
         self.report.progress().files.add(1);
     }
 }

@@ -7,42 +7,42 @@ use protocol::{
     format::{
         content::Piece,
         list::Item as _,
-        tree::{Attributes, Entry, What},
+        tree::{Entry, EntryAttributes, EntryContent},
     },
     path::{Path, PathBuf},
 };
 
-use super::Scanner;
+use super::SourceScanner;
 use crate::backup::{
-    pipeline::batch::Item,
+    pipeline::batch::WalkItem,
     scan::{
-        Need, Step,
-        file::unchanged_files::{Reuse, Taking},
-        prefetch::fetch::Detail,
-        xattrs_len,
+        ParentNodeRequest, WalkStep,
+        file::unchanged_files::{ReuseCheck, ReuseReason},
+        prefetch::fetch::PrefetchedDetail,
+        xattrs_memory_bytes,
     },
 };
 
-impl Scanner {
+impl SourceScanner {
     /// Backs up a regular file in the cheapest way that applies: as cloud-only, as a hard link to a file of this
     /// backup, by reusing a parent's unchanged entry, or by reading it.
-    pub(super) fn file(
+    pub(super) fn visit_file(
         &mut self,
         path: PathBuf,
         name: Blob,
         metadata: Metadata,
         mut parent_entries: Vec<Entry>,
-        prefetched: Detail,
+        prefetched: PrefetchedDetail,
     ) {
         if metadata.is_cloud_only {
-            return self.cloud_only_file(&path, &metadata, parent_entries);
+            return self.visit_cloud_only_file(&path, &metadata, parent_entries);
         }
         self.sqlite().check_journals_in_fs_snapshot(&path, &name, &metadata);
 
-        let attributes = self.attributes(&metadata);
+        let attributes = self.stored_attributes(&metadata);
         if attributes.links > 1 && self.claim_hard_link(&path, &name, &metadata, &attributes) {
-            let entry_kind = What::File { len: metadata.len, content: Vec::new() };
-            self.item(Item::Link(Entry::new(name, attributes, entry_kind)), 0);
+            let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };
+            self.store_entry(WalkItem::HardLink(Entry::new(name, attributes, entry_kind)), 0);
             self.report.progress().files.add(1);
             return;
         }
@@ -59,22 +59,24 @@ impl Scanner {
             entry.set_kept_from(None);
             // Only hard links need the current number. With the previous one, the directory need not be stored again.
             let inode = if attributes.links > 1 { attributes.inode } else { entry.attributes.inode };
-            entry.attributes = Attributes { inode, ..attributes };
-            return self.current_file.start_reuse_check(entry, Reuse::Unchanged);
+            entry.attributes = EntryAttributes { inode, ..attributes };
+            return self.current_file.start_reuse_check(entry, ReuseReason::Unchanged);
         }
 
         match prefetched {
-            Detail::File(small_file) if parent_entries.is_empty() => self.read_prefetched(path, name, *small_file),
+            PrefetchedDetail::File(small_file) if parent_entries.is_empty() => {
+                self.read_prefetched(path, name, *small_file)
+            }
             _ => self.start_reading(path, name, parent_entries),
         }
     }
 
     /// Counts a name of a file with several links. Returns whether it can share the content that this backup has stored
     /// under an earlier name.
-    fn claim_hard_link(&mut self, path: &Path, name: &Blob, metadata: &Metadata, attributes: &Attributes) -> bool {
+    fn claim_hard_link(&mut self, path: &Path, name: &Blob, metadata: &Metadata, attributes: &EntryAttributes) -> bool {
         // The table forgets a file after its last name, so this must be asked first.
-        let was_read = self.links.was_read(attributes);
-        self.links.take(attributes, metadata.len)
+        let was_read = self.hard_links.was_read(attributes);
+        self.hard_links.claim_name(attributes, metadata.len)
             && (was_read || !self.rules.matcher().is_always_read(path))
             && !self.stack.must_store_pinned_journal(name)
             && self.sqlite().pin_journals_for_reuse(path, name, metadata)
@@ -82,38 +84,38 @@ impl Scanner {
 
     /// Checks that no chunk of a parent's file may have been lost, and then stores its entry again. Returns `Some` if
     /// the step ends here.
-    pub(super) fn take_over(&mut self, mut check: Taking) -> Option<Step> {
+    pub(super) fn check_and_reuse_entry(&mut self, mut check: ReuseCheck) -> Option<WalkStep> {
         // Read its piece lists, because damage to them would otherwise go unnoticed until a restore.
-        while let Some(piece) = check.cursor.next() {
-            if piece.reference().is_some_and(|(chunk, _)| self.parent_chunks.suspects.has(&chunk.id)) {
+        while let Some(piece) = check.pieces.next() {
+            if piece.reference().is_some_and(|(chunk, _)| self.parent_chunks.suspects.contains(&chunk.id)) {
                 // The chunk may be lost, so read the file to store it again.
                 let parent_entries = vec![check.entry.clone()];
-                self.read_instead(check, parent_entries);
+                self.handle_failed_reuse(check, parent_entries);
                 return None;
             }
             if let Piece::List(list) = piece {
                 self.current_file.continue_reuse_check(check);
-                return Some(Step::Need(Need::Pieces(list)));
+                return Some(WalkStep::NeedsParentNode(ParentNodeRequest::PieceList(list)));
             }
         }
 
         let entry = check.entry;
-        match &check.reuse {
-            Reuse::Unchanged => {}
-            Reuse::CloudOnly => self.count_kept_file(&entry),
-            Reuse::Unreadable(reason) => self.count_unreadable_file(&entry, reason.as_deref()),
+        match &check.reason {
+            ReuseReason::Unchanged => {}
+            ReuseReason::CloudOnly => self.count_kept_cloud_file(&entry),
+            ReuseReason::Unreadable(reason) => self.count_unreadable_file(&entry, reason.as_deref()),
         }
         let mut expects_links = false;
-        let mut variable_len = xattrs_len(&entry.xattrs);
-        if let What::File { len, content } = &entry.what {
+        let mut variable_len = xattrs_memory_bytes(&entry.xattrs);
+        if let EntryContent::File { len, content } = &entry.what {
             self.report.progress().bytes.add(*len);
             variable_len += content.len() * size_of::<Piece>();
             // Another name of a kept file may be readable, and must not inherit its date.
-            let is_unreadable = matches!(check.reuse, Reuse::Unreadable(_));
-            expects_links = !is_unreadable && self.links.remember(&entry, content.len() as u64);
+            let is_unreadable = matches!(check.reason, ReuseReason::Unreadable(_));
+            expects_links = !is_unreadable && self.hard_links.try_track(&entry, content.len() as u64);
         }
 
-        self.item(Item::Whole { entry, linked: expects_links }, variable_len);
+        self.store_entry(WalkItem::CompleteEntry { entry, linked: expects_links }, variable_len);
         self.report.progress().files.add(1);
         self.report.progress().files_unchanged.add(1);
         None
@@ -121,12 +123,12 @@ impl Scanner {
 
     /// Handles a file whose entry in the parent snapshot turns out to be unusable: reads it if that is possible, and
     /// otherwise reports that the snapshot lacks it.
-    pub(super) fn read_instead(&mut self, failed_check: Taking, parent_entries: Vec<Entry>) {
+    pub(super) fn handle_failed_reuse(&mut self, failed_check: ReuseCheck, parent_entries: Vec<Entry>) {
         let path = self.stack.path_of(&failed_check.entry.name);
-        match failed_check.reuse {
-            Reuse::Unchanged => self.start_reading(path, failed_check.entry.name, parent_entries),
-            Reuse::CloudOnly => self.leave_out_cloud_only(&path),
-            Reuse::Unreadable(reason) => self.report_lost_file(&path, reason.as_deref()),
+        match failed_check.reason {
+            ReuseReason::Unchanged => self.start_reading(path, failed_check.entry.name, parent_entries),
+            ReuseReason::CloudOnly => self.leave_out_cloud_only(&path),
+            ReuseReason::Unreadable(reason) => self.report_lost_file(&path, reason.as_deref()),
         }
     }
 }

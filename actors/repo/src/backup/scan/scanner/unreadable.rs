@@ -9,58 +9,58 @@ use std::io;
 use env::files::{Metadata, is_cloud_only};
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     limits,
     path::{Path, PathBuf},
 };
 
-use super::{Scanner, kept::copy_without_contents};
+use super::{SourceScanner, kept::copy_without_contents};
 use crate::backup::{
     scan::{
-        describe,
-        directory::frame::{Unread, Waiting},
-        file::{open_file::Open, unchanged_files::Reuse},
-        has_contents, is_directory, is_file,
+        describe_io_error,
+        directory::frame::{KeptDirectoryReason, PendingNames},
+        file::{open_file::OpenSourceFile, unchanged_files::ReuseReason},
+        is_directory, is_file, is_nonempty_directory,
     },
-    sources::plan::Plan,
+    sources::plan::SourceTree,
 };
 
 /// The limit, for each directory, on names that are rechecked because they were listed but not found.
 const UNFOUND_MAX: usize = 1000;
 /// The problem reported for such a name.
-const UNFOUND: &str = "its directory lists it, and nothing is found by that name: is the disk damaged, or \
+const LISTED_BUT_NOT_FOUND: &str = "its directory lists it, and nothing is found by that name: is the disk damaged, or \
     mounted with another character set than it was written with?";
 /// A directory is no longer listed again for each missing name once this many have proved to be deleted.
 const DELETED_MAX: usize = 2;
 const PRIVATE_MOUNT: &str = "it is a mount that admits only its owner; exclude it, or stay on one file system";
 
-impl Scanner {
+impl SourceScanner {
     /// Handles a listed name that is no source and leads to none, and whose `stat` has failed.
-    pub(super) fn unstatted(&mut self, path: &Path, name: Blob, parent_entries: &[Entry], error: &io::Error) {
+    pub(super) fn handle_stat_error(&mut self, path: &Path, name: Blob, parent_entries: &[Entry], error: &io::Error) {
         match error.kind() {
-            io::ErrorKind::NotFound => self.unfound(path, name, parent_entries),
+            io::ErrorKind::NotFound => self.handle_listed_but_not_found(path, name, parent_entries),
             // An inaccessible mount of snapshots has nothing that needs a backup.
             io::ErrorKind::CrossesDevices => self.report.count_excluded(1),
             io::ErrorKind::PermissionDenied if self.stack.is_mount_point(path) => {
-                self.keep_or_report(path, self.stack.previous_version(parent_entries), PRIVATE_MOUNT);
+                self.report_unreadable(path, self.stack.previous_version(parent_entries), PRIVATE_MOUNT);
             }
-            _ => self.keep_or_report(path, self.stack.previous_version(parent_entries), &describe(error)),
+            _ => self.report_unreadable(path, self.stack.previous_version(parent_entries), &describe_io_error(error)),
         }
     }
 
     /// Handles a listed name that was not found. It was deleted, unless a damaged directory goes on listing it.
-    fn unfound(&mut self, path: &Path, name: Blob, parent_entries: &[Entry]) {
-        let may_list_again = self.stack.current().is_some_and(|frame| frame.unfound.len() < DELETED_MAX);
+    fn handle_listed_but_not_found(&mut self, path: &Path, name: Blob, parent_entries: &[Entry]) {
+        let may_list_again = self.stack.current().is_some_and(|frame| frame.unfound_names.len() < DELETED_MAX);
         if let Some(previous_version) = self.stack.previous_version(parent_entries)
             && may_list_again
             && !self.stack.still_listed(vec![name.clone()]).is_empty()
         {
-            return self.keep_or_report(path, Some(previous_version), UNFOUND);
+            return self.report_unreadable(path, Some(previous_version), LISTED_BUT_NOT_FOUND);
         }
         self.note_vanished(&name, parent_entries);
         match self.stack.current_mut() {
             // These are checked against a new listing when the directory is left.
-            Some(frame) if frame.unfound.len() < UNFOUND_MAX => frame.unfound.push(name),
+            Some(frame) if frame.unfound_names.len() < UNFOUND_MAX => frame.unfound_names.push(name),
             _ => self.report.count_vanished(1),
         }
     }
@@ -78,27 +78,27 @@ impl Scanner {
     }
 
     /// Reports names that are still listed but cannot be looked up, and counts the rest as vanished.
-    pub(super) fn report_unfound(&mut self) {
+    pub(super) fn report_unfound_names(&mut self) {
         let unfound_names =
-            self.stack.current_mut().map(|frame| std::mem::take(&mut frame.unfound)).unwrap_or_default();
+            self.stack.current_mut().map(|frame| std::mem::take(&mut frame.unfound_names)).unwrap_or_default();
         let unfound_count = unfound_names.len();
         let still_listed = self.stack.still_listed(unfound_names);
         self.report.count_vanished((unfound_count - still_listed.len()) as u64);
         for name in still_listed {
-            self.report.add_problem(&self.stack.path_of(&name), UNFOUND);
+            self.report.add_problem(&self.stack.path_of(&name), LISTED_BUT_NOT_FOUND);
         }
     }
 
     /// Handles a source, or a directory that leads to one, whose `stat` has failed.
-    pub(super) fn unstatted_source(
+    pub(super) fn handle_source_stat_error(
         &mut self,
         path: PathBuf,
-        source_tree: Plan,
+        source_tree: SourceTree,
         parent_entries: &[Entry],
         error: &io::Error,
     ) {
         let is_absent = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
-        let reason = if is_absent { "it does not exist".into() } else { describe(error) };
+        let reason = if is_absent { "it does not exist".into() } else { describe_io_error(error) };
         // A locked directory hides the names of its entries.
         let may_exist = !is_absent || self.stack.is_in_kept_directory();
         let can_stand_in = |entry: &Entry| may_exist && (source_tree.is_source || is_directory(entry));
@@ -108,25 +108,31 @@ impl Scanner {
         if only_leads_to_sources && let Some(previous_directory) = &previous_version {
             // Each of those sources meets the error in its turn.
             let entry = copy_without_contents(previous_directory, self.stack.system());
-            return self.enter(path, None, entry, Waiting::named(source_tree.names), vec![previous_directory.clone()]);
+            return self.enter_directory(
+                path,
+                None,
+                entry,
+                PendingNames::only_sources(source_tree.children),
+                vec![previous_directory.clone()],
+            );
         }
         if source_tree.is_source {
             // The exclusions of the source apply to the entries that are kept.
             self.rules.enter_source(&path, 0, false, &self.stack);
         }
-        if !self.keep_previous(&path, previous_version, &source_tree, &reason) {
-            self.coverage.report_missing_sources(source_tree.sources(path), &reason, &mut self.report);
+        if !self.try_keep_previous_version(&path, previous_version, &source_tree, &reason) {
+            self.coverage.report_missing_sources(source_tree.into_source_paths(path), &reason, &mut self.report);
         }
         self.rules.leave_closed_directories(&self.stack);
     }
 
     /// Handles the failure to open an entry that existed a moment ago: keeps its previous version if it is unreadable,
     /// and otherwise counts it as cloud-only or deleted.
-    pub(super) fn unvisited(&mut self, path: &Path, error: &io::Error) {
+    pub(super) fn handle_open_error(&mut self, path: &Path, error: &io::Error) {
         let previous_version = self.current_file.take_previous_version();
         let unreadable_reason = self.stack.reason_if_unreadable(path, error);
         if let Some(reason) = &unreadable_reason
-            && self.keep_previous(path, previous_version, &Plan::default(), reason)
+            && self.try_keep_previous_version(path, previous_version, &SourceTree::default(), reason)
         {
             return;
         }
@@ -143,75 +149,82 @@ impl Scanner {
     /// Keeps the previous version of a file whose data ended early although its size and times stayed the same, as when
     /// a FUSE file system loses its server. Returns false if there is no version that is known to be better: a file
     /// system that always overstates sizes has only unsettled ones, and its files must still be updated.
-    pub(super) fn keep_if_cut_short(&mut self, open_file: &Open, metadata_after: Option<&Metadata>) -> bool {
+    pub(super) fn keep_if_cut_short(&mut self, open_file: &OpenSourceFile, metadata_after: Option<&Metadata>) -> bool {
         let before = &open_file.metadata;
         let is_unchanged =
             |after: &Metadata| (after.len, after.mtime, after.ctime) == (before.len, before.mtime, before.ctime);
-        if open_file.read >= before.len || !metadata_after.is_some_and(is_unchanged) {
+        if open_file.bytes_read >= before.len || !metadata_after.is_some_and(is_unchanged) {
             return false;
         }
-        let is_complete =
-            |entry: &mut Entry| !entry.unsettled || matches!(entry.what, What::File { len, .. } if len == before.len);
+        let is_complete = |entry: &mut Entry| {
+            !entry.unsettled || matches!(entry.what, EntryContent::File { len, .. } if len == before.len)
+        };
         let Some(previous_version) = self.current_file.take_previous_version_if(is_complete) else { return false };
 
         open_file.discard_from(&mut self.batch);
-        let reason = format!("only {} of its {} bytes could be read", open_file.read, before.len);
-        self.keep_or_report(&open_file.path, Some(previous_version), &reason);
+        let reason = format!("only {} of its {} bytes could be read", open_file.bytes_read, before.len);
+        self.report_unreadable(&open_file.path, Some(previous_version), &reason);
         true
     }
 
     /// Reports an unreadable entry, and keeps its previous version if there is one.
-    pub(super) fn keep_or_report(&mut self, path: &Path, previous_version: Option<Entry>, reason: &str) {
-        if !self.keep_previous(path, previous_version, &Plan::default(), reason) {
+    pub(super) fn report_unreadable(&mut self, path: &Path, previous_version: Option<Entry>, reason: &str) {
+        if !self.try_keep_previous_version(path, previous_version, &SourceTree::default(), reason) {
             self.report.add_problem(path, reason);
         }
     }
 
     /// Keeps and reports the previous version of an unreadable entry. Returns false, and does neither, if none can
     /// stay.
-    pub(super) fn keep_previous(
+    pub(super) fn try_keep_previous_version(
         &mut self,
         path: &Path,
         previous_version: Option<Entry>,
-        source_tree: &Plan,
+        source_tree: &SourceTree,
         reason: &str,
     ) -> bool {
         if previous_version.is_none() && self.coverage.has_unread_parent() {
             // The parent may have had it, so retention must hold the earlier snapshots.
             self.coverage.record_missing(path);
         }
-        let is_worth_keeping = |entry: &Entry| has_contents(entry) || !is_directory(entry);
+        let is_worth_keeping = |entry: &Entry| is_nonempty_directory(entry) || !is_directory(entry);
         let Some(entry) = previous_version.filter(is_worth_keeping) else { return false };
         self.report.count_lapse();
         let may_keep = if is_directory(&entry) {
             self.stack.depth() < limits::TREE_DEPTH_MAX
         } else {
             // An old journal must not end up beside a newer version of its SQLite database.
-            entry.is_known() && !self.stack.is_journal_of_newer_database(&entry.name)
+            entry.is_fully_understood() && !self.stack.is_journal_of_newer_database(&entry.name)
         };
         if may_keep {
-            self.keep_entry(path.into(), entry, source_tree.clone(), Some(reason.into()));
+            self.keep_unreadable_entry(path.into(), entry, source_tree.clone(), Some(reason.into()));
         }
         may_keep
     }
 
     /// Stores a parent's entry with the date of the last backup that read it. `reason` is reported, and is `None` if
     /// another problem covers the entry.
-    pub(super) fn keep_entry(&mut self, path: PathBuf, mut entry: Entry, source_tree: Plan, reason: Option<String>) {
+    pub(super) fn keep_unreadable_entry(
+        &mut self,
+        path: PathBuf,
+        mut entry: Entry,
+        source_tree: SourceTree,
+        reason: Option<String>,
+    ) {
         entry.set_kept_from(entry.kept_from().or(self.stack.oldest_parent_time()));
-        self.volumes.keep(entry.attributes.volume);
+        self.volumes.keep_number(entry.attributes.volume);
         // A file is reported later, once its chunks have been checked.
         if let Some(reason) = &reason
             && !is_file(&entry)
         {
-            self.report_kept(&path, &entry, reason);
+            self.report_kept_version(&path, &entry, reason);
             self.coverage.keep_mounts_below(&path);
         }
 
         if is_directory(&entry) {
-            self.enter_kept(path, vec![entry], source_tree, Unread::Unreadable);
-        } else if entry.is_known() {
-            self.take_kept(entry, Reuse::Unreadable(reason));
+            self.enter_kept_directory(path, vec![entry], source_tree, KeptDirectoryReason::Unreadable);
+        } else if entry.is_fully_understood() {
+            self.store_kept_entry(entry, ReuseReason::Unreadable(reason));
         } else {
             self.report.add_problem(&path, "it cannot be read, and a later release has written its previous version");
         }
@@ -223,7 +236,7 @@ impl Scanner {
         self.report.count_kept_unreadable_file();
         match reason {
             Some(reason) => {
-                self.report_kept(&self.stack.path_of(&entry.name), entry, reason);
+                self.report_kept_version(&self.stack.path_of(&entry.name), entry, reason);
                 self.stack.keep_journals_of(entry);
             }
             None => self.report.count_unnamed_file(),
@@ -238,7 +251,7 @@ impl Scanner {
         self.report.add_problem(path, format!("{reason}; its previous version is damaged, so the snapshot lacks it"));
     }
 
-    fn report_kept(&mut self, path: &Path, entry: &Entry, reason: &str) {
+    fn report_kept_version(&mut self, path: &Path, entry: &Entry, reason: &str) {
         let time = entry.kept_from().unwrap_or_default().utc();
         self.report.add_problem(path, format!("{reason}; the snapshot keeps its version of {time}"));
     }

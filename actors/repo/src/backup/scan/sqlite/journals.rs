@@ -13,14 +13,14 @@ use env::files::{Directory, Kind, SourceFile, is_cloud_only};
 use protocol::{codec::blob::Blob, path::Path};
 
 use super::{
-    Role, SqliteReader,
-    journal_files::{HEADER_BYTES, Header, is_same_generation, with_suffix},
+    SqliteReader, SqliteRole,
+    journal_files::{JOURNAL_HEADER_BYTES, JournalHeader, is_same_generation, with_suffix},
 };
 use crate::{
     backup::scan::file::{
-        file_copy::{FileCopy, read_start},
-        mapped_files::has_rested,
-        open_file::Open,
+        file_copy::{FileCopy, read_start_and_rewind},
+        mapped_files::is_unchanged_for,
+        open_file::OpenSourceFile,
     },
     paths,
     sqlite_names::{JOURNALS, WAL},
@@ -36,9 +36,9 @@ const IDLE_MS: u64 = 3600 * 1000;
 
 /// The state of a database's journals when they were pinned.
 #[derive(Default)]
-pub(super) struct Pinned {
+pub(super) struct PinnedJournalState {
     /// The header of the WAL, if one was pinned.
-    pub wal_header: Option<Header>,
+    pub wal_header: Option<JournalHeader>,
     /// Whether a journal was reset while it was copied, or could not be pinned although the walk may yet read it.
     pub is_torn: bool,
     /// Whether a journal has content and was not pinned, because it is left out or unreadable.
@@ -49,11 +49,11 @@ pub(super) struct Pinned {
 
 impl SqliteReader<'_> {
     /// The current header of a database's WAL, if it has a valid one that the backup selects.
-    pub(super) fn read_wal_header(&self, database_name: &Blob) -> Option<Header> {
+    pub(super) fn read_wal_header(&self, database_name: &Blob) -> Option<JournalHeader> {
         let wal_name = with_suffix(database_name, WAL);
         let current_dir = self.stack.current_dir().ok()?;
         let mut wal = self.open_included_journal(&*current_dir, &wal_name).ok()??;
-        Header::read(&mut *wal).ok().filter(Header::is_of_wal)
+        JournalHeader::read(&mut *wal).ok().filter(JournalHeader::is_wal)
     }
 
     /// Pins the journals of a database in the current directory, in place of those of an earlier attempt. If the
@@ -63,8 +63,8 @@ impl SqliteReader<'_> {
         database_path: &Path,
         database_name: &Blob,
         is_database_reused: bool,
-    ) -> Pinned {
-        let mut state = Pinned::default();
+    ) -> PinnedJournalState {
+        let mut state = PinnedJournalState::default();
         for name in JOURNALS.map(|suffix| self.stack.journal_name(database_name, suffix)) {
             if name < *database_name {
                 // The walk has passed it.
@@ -82,7 +82,10 @@ impl SqliteReader<'_> {
                 }
                 // The error may pass, and the walk would then store a later state. A name that is too long has no file.
                 Err(_) => {
-                    let is_listed = self.stack.current().is_some_and(|frame| frame.waiting.lists(&name.0, b""));
+                    let is_listed = self
+                        .stack
+                        .current()
+                        .is_some_and(|frame| frame.pending_names.has_name_with_suffix(&name.0, b""));
                     state.is_torn |= is_listed || self.stack.cached_file_len(&name).is_some();
                 }
             }
@@ -98,36 +101,41 @@ impl SqliteReader<'_> {
         database_path: &Path,
         name: &Blob,
         is_database_reused: bool,
-        state: &mut Pinned,
-    ) -> io::Result<Option<Open>> {
+        state: &mut PinnedJournalState,
+    ) -> io::Result<Option<OpenSourceFile>> {
         let stat_time = self.opener.now();
         let Some(mut file) = self.open_included_journal(&*self.stack.current_dir()?, name)? else { return Ok(None) };
-        let pinned_journals = || self.stack.frames().iter().flat_map(|frame| frame.journals.values().flatten());
+        let pinned_journals = || self.stack.frames().iter().flat_map(|frame| frame.pinned_journals.values().flatten());
         if pinned_journals().count() >= PINNED_MAX {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         let mut metadata = file.metadata()?;
         let is_settled = self.opener.is_settled(&metadata, stat_time);
 
-        let copies = pinned_journals().filter(|other| matches!(other.role, Role::Journal { is_copy: true, .. }));
+        let copies =
+            pinned_journals().filter(|other| matches!(other.sqlite_role, SqliteRole::Journal { is_copy: true, .. }));
         let copied_bytes: u64 = copies.map(|copy| copy.metadata.len).sum();
-        let is_idle = is_database_reused && has_rested(&metadata, IDLE_MS, stat_time);
+        let is_idle = is_database_reused && is_unchanged_for(&metadata, IDLE_MS, stat_time);
         let is_copy = !is_idle && metadata.len <= COPIES_BYTES_MAX.saturating_sub(copied_bytes);
-        let read_len = if is_copy { metadata.len } else { metadata.len.min(HEADER_BYTES as u64) };
-        let bytes = read_start(&mut *file, read_len)?;
-        let header = Header::of(&bytes);
+        let read_len = if is_copy { metadata.len } else { metadata.len.min(JOURNAL_HEADER_BYTES as u64) };
+        let bytes = read_start_and_rewind(&mut *file, read_len)?;
+        let header = JournalHeader::from_bytes(&bytes);
         if is_copy {
             state.is_torn |= !is_same_generation(&mut *file, &metadata, header, bytes.len() as u64);
             file = Box::new(FileCopy::new(bytes, &*file, &metadata));
             metadata = file.metadata()?;
         }
-        if header.is_of_wal() {
+        if header.is_wal() {
             state.wal_header = Some(header);
         }
 
-        let mut journal = Open::new(self.stack.path_of(name), name.clone(), file, metadata, is_settled);
-        journal.role =
-            Role::Journal { database: Some(database_path.into()), header, is_copy, may_reuse: is_database_reused };
+        let mut journal = OpenSourceFile::new(self.stack.path_of(name), name.clone(), file, metadata, is_settled);
+        journal.sqlite_role = SqliteRole::Journal {
+            database: Some(database_path.into()),
+            header,
+            is_copy,
+            may_reuse: is_database_reused,
+        };
         Ok(Some(journal))
     }
 
@@ -140,17 +148,17 @@ impl SqliteReader<'_> {
         if self.is_journal_excluded(current_dir, name) {
             return Ok(None);
         }
-        let metadata = current_dir.stat(paths::name(name)?)?;
+        let metadata = current_dir.stat(paths::to_entry_name(name)?)?;
         if metadata.kind != Kind::File || self.is_journal_too_large(name, metadata.len) {
             return Ok(None);
         }
-        current_dir.file(paths::name(name)?).map(Some)
+        current_dir.file(paths::to_entry_name(name)?).map(Some)
     }
 
     /// Whether a name of the current directory is outside the sources, or excluded by a pattern.
     fn is_journal_excluded(&self, current_dir: &dyn Directory, name: &Blob) -> bool {
         let Some(frame) = self.stack.current() else { return true };
-        if frame.waiting.is_source(name) {
+        if frame.pending_names.is_source(name) {
             return false;
         }
         let is_outside_sources = frame.directory.is_none();
@@ -161,7 +169,7 @@ impl SqliteReader<'_> {
     }
 
     fn is_journal_too_large(&self, name: &Blob, len: u64) -> bool {
-        let is_source = self.stack.current().is_some_and(|frame| frame.waiting.is_source(name));
+        let is_source = self.stack.current().is_some_and(|frame| frame.pending_names.is_source(name));
         !is_source && self.rules.matcher().is_too_large(&self.stack.path_of(name), len)
     }
 
@@ -169,7 +177,7 @@ impl SqliteReader<'_> {
     pub fn warn_of_excluded_journals(&self, database_path: &Path, database_name: &Blob) {
         let Some((frame, current_dir)) = self.stack.current().zip(self.stack.current_dir().ok()) else { return };
         for name in JOURNALS.map(|suffix| self.stack.journal_name(database_name, suffix)) {
-            let is_pinned = frame.journals.contains_key(&name);
+            let is_pinned = frame.pinned_journals.contains_key(&name);
             let is_too_large =
                 || self.stack.cached_file_len(&name).is_some_and(|len| self.is_journal_too_large(&name, len));
             let is_left_out = !is_pinned && (self.is_journal_excluded(&*current_dir, &name) || is_too_large());

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use env::files::{Kind, Metadata};
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Entry, What},
+    format::tree::{Entry, EntryContent},
     path::{OsStr, OsStrExt as _},
 };
 
@@ -17,14 +17,14 @@ use crate::{backup::scan::directory::DirectoryStack, sqlite_names};
 
 /// The possible databases of one directory.
 #[derive(Default)]
-pub struct Databases {
+pub struct DirectoryDatabases {
     /// The names that the journals of kept databases would have, and that have not had their turn.
     kept_journals: BTreeSet<Blob>,
     /// Those with a journal that have not changed since the previous backup.
-    unchanged: BTreeSet<Blob>,
+    unchanged_names: BTreeSet<Blob>,
 }
 
-impl Databases {
+impl DirectoryDatabases {
     /// The first journal of a kept database that the walk has not come to yet.
     pub fn next_kept_journal(&self) -> Option<&Blob> {
         self.kept_journals.first()
@@ -43,9 +43,9 @@ impl DirectoryStack {
             && parent_entries.len() == 1
             && self.lists_journal_of(name)
             && let Some(frame) = self.current_mut()
-            && frame.previous(parent_entries).is_some()
+            && frame.entry_of_oldest_parent(parent_entries).is_some()
         {
-            frame.databases.unchanged.insert(name.clone());
+            frame.databases.unchanged_names.insert(name.clone());
         }
     }
 
@@ -56,18 +56,19 @@ impl DirectoryStack {
         let has_database = self
             .stat(&database_name)
             .is_ok_and(|metadata| metadata.kind == Kind::File && may_have_journal(metadata.len, suffix));
-        has_database && self.current().is_some_and(|frame| !frame.databases.unchanged.contains(&database_name))
+        has_database && self.current().is_some_and(|frame| !frame.databases.unchanged_names.contains(&database_name))
     }
 
     /// Notes the names that the journals of a kept database may have, so that the walk takes them from the same earlier
     /// backup.
     pub fn keep_journals_of(&mut self, database: &Entry) {
-        let What::File { len, .. } = database.what else { return };
+        let EntryContent::File { len, .. } = database.what else { return };
         let suffixes = sqlite_names::ALL.into_iter().filter(|suffix| may_have_journal(len, suffix));
         let journal_names: Vec<Blob> = suffixes.map(|suffix| self.journal_name(&database.name, suffix)).collect();
         let Some(frame) = self.current_mut() else { return };
-        let is_file_ahead =
-            |name: &Blob| *name > database.name && !frame.waiting.names().has_directory(OsStr::from_bytes(&name.0));
+        let is_file_ahead = |name: &Blob| {
+            *name > database.name && !frame.pending_names.all_names().contains_directory(OsStr::from_bytes(&name.0))
+        };
         frame.databases.kept_journals.extend(journal_names.into_iter().filter(is_file_ahead));
     }
 }

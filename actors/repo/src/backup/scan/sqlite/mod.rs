@@ -21,53 +21,53 @@ use std::{io, ops::Range};
 use env::files::Metadata;
 use protocol::{
     codec::blob::Blob,
-    format::manifest::Problem,
+    format::manifest::PathProblem,
     path::{Path, PathBuf},
     system::System,
 };
 
-use self::journal_files::Header;
+use self::journal_files::JournalHeader;
 use super::{
     directory::DirectoryStack,
     exclusions::WalkRules,
     file::{
-        file_copy::{FileCopy, read_start, starts_with},
+        file_copy::{FileCopy, file_starts_with, read_start_and_rewind},
         is_same_version,
-        open_file::{Change, Open},
+        open_file::{ChangeDuringRead, OpenSourceFile},
         opener::FileOpener,
     },
     output::report::WalkReport,
 };
-use crate::{backup::rules::matcher::Matcher, problems::Problems};
+use crate::{backup::rules::matcher::ExclusionMatcher, problems::FileProblems};
 
-const MAGIC: &[u8] = b"SQLite format 3\0";
+const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
 /// The smallest page size. The length of a database is a multiple of it, even if the database is encrypted.
 const PAGE_BYTES_MIN: u64 = 512;
 /// A longer database is not copied into memory, and gets only one attempt.
-pub const COPY_BYTES_MAX: u64 = 64 << 20;
+pub const DATABASE_COPY_BYTES_MAX: u64 = 64 << 20;
 /// The number of copies that are tried. One takes milliseconds and uploads nothing.
 const COPY_ATTEMPTS: u32 = 10;
 /// The bytes that SQLite locks for writing before it changes the file, and until it has committed.
 const SHARED_LOCK_BYTES: Range<u64> = 0x4000_0002..0x4000_0200;
-/// The reason of a torn database. It starts as [`Problem::is_torn`] requires.
+/// The reason of a torn database. It starts as [`PathProblem::is_torn`] requires.
 const TORN_DATABASE: &str = "it changed while it was being read; the stored database may not match its journal";
 
 /// The part that a file has in a database.
-pub enum Role {
+pub enum SqliteRole {
     /// It has none.
     Ordinary,
     /// A database that is read from the disk.
     Database {
         /// The header of its WAL before the database was opened.
-        wal_header: Option<Header>,
+        wal_header: Option<JournalHeader>,
     },
     /// A database in memory, which has been checked against its journals.
-    CopiedDatabase(Change),
+    CopiedDatabase(ChangeDuringRead),
     /// A pinned journal.
     Journal {
         /// The path to report if the journal is reset before it has been read. `None` once that was reported.
-        database: Option<PathBuf>,
-        header: Header,
+        path_to_report: Option<PathBuf>,
+        header: JournalHeader,
         is_copy: bool,
         /// Whether its database was reused, so that the parent's entry may stand in for it.
         may_reuse: bool,
@@ -75,7 +75,7 @@ pub enum Role {
 }
 
 /// Whether the content of a database matches the journals that were just pinned.
-pub enum Verdict {
+pub enum DatabaseConsistency {
     /// The database has not changed.
     Unchanged,
     /// Its timestamps show no change, but they could hide one.
@@ -123,7 +123,7 @@ impl<'a> SqliteReader<'a> {
     }
 
     /// Whether a newly opened file is a database that can change. An encrypted one is recognised only by its journal.
-    pub fn is_live_database(&self, open_file: &mut Open) -> bool {
+    pub fn is_live_database(&self, open_file: &mut OpenSourceFile) -> bool {
         let has_whole_pages = open_file.metadata.len.is_multiple_of(PAGE_BYTES_MIN);
         if !has_whole_pages || self.rules.is_device_source(&open_file.path) || !self.reads_live_files() {
             return false;
@@ -132,7 +132,8 @@ impl<'a> SqliteReader<'a> {
             return true;
         }
         open_file.metadata.len > 0
-            && read_start(&mut *open_file.file, MAGIC.len() as u64).is_ok_and(|start| start == MAGIC)
+            && read_start_and_rewind(&mut *open_file.file, SQLITE_MAGIC.len() as u64)
+                .is_ok_and(|start| start == SQLITE_MAGIC)
     }
 
     /// Pins the journals, if any, of a file whose stored content is about to be reused. Returns false if the file has
@@ -156,33 +157,37 @@ impl<'a> SqliteReader<'a> {
 
     /// Opens a database. If it is copied into memory, that is repeated until the copy matches its journals or the
     /// attempts run out.
-    pub fn open_database(&mut self, path: &Path, name: &Blob, wants_copy: bool) -> io::Result<Open> {
+    pub fn open_database(&mut self, path: &Path, name: &Blob, wants_copy: bool) -> io::Result<OpenSourceFile> {
         let mut attempts_left = COPY_ATTEMPTS;
         loop {
             // The header comes first, because a checkpoint may also change the length of the database.
             let wal_header = self.read_wal_header(name);
             let mut database = self.opener.open(path, name, self.stack, self.rules)?;
-            if !wants_copy || database.metadata.len > COPY_BYTES_MAX {
-                database.role = Role::Database { wal_header };
+            if !wants_copy || database.metadata.len > DATABASE_COPY_BYTES_MAX {
+                database.sqlite_role = SqliteRole::Database { wal_header };
                 if !self.timestamps_show_writes(&database) {
                     database.hash_while_reading();
                 }
                 return Ok(database);
             }
 
-            let bytes = read_start(&mut *database.file, database.metadata.len)?;
+            let bytes = read_start_and_rewind(&mut *database.file, database.metadata.len)?;
             let change = match self.check_against_journals(&mut database, bytes.len() as u64, wal_header) {
-                Verdict::Unchanged => Change::None,
-                Verdict::CoveredByWal => Change::Harmless,
-                Verdict::ProbablyUnchanged if starts_with(&mut *database.file, &bytes)? => Change::None,
-                Verdict::ProbablyUnchanged | Verdict::Inconsistent => Change::Modified,
+                DatabaseConsistency::Unchanged => ChangeDuringRead::None,
+                DatabaseConsistency::CoveredByWal => ChangeDuringRead::Harmless,
+                DatabaseConsistency::ProbablyUnchanged if file_starts_with(&mut *database.file, &bytes)? => {
+                    ChangeDuringRead::None
+                }
+                DatabaseConsistency::ProbablyUnchanged | DatabaseConsistency::Inconsistent => {
+                    ChangeDuringRead::Modified
+                }
             };
             attempts_left -= 1;
-            if change != Change::Modified || attempts_left == 0 {
+            if change != ChangeDuringRead::Modified || attempts_left == 0 {
                 self.warn_of_excluded_journals(path, name);
                 database.file = Box::new(FileCopy::new(bytes, &*database.file, &database.metadata));
                 database.metadata = database.file.metadata()?;
-                database.role = Role::CopiedDatabase(change);
+                database.sqlite_role = SqliteRole::CopiedDatabase(change);
                 return Ok(database);
             }
         }
@@ -191,59 +196,64 @@ impl<'a> SqliteReader<'a> {
     /// Pins the journals of a database that was just read, and judges whether what was read matches them.
     pub fn check_against_journals(
         &mut self,
-        database: &mut Open,
+        database: &mut OpenSourceFile,
         bytes_read: u64,
-        wal_header_before: Option<Header>,
-    ) -> Verdict {
+        wal_header_before: Option<JournalHeader>,
+    ) -> DatabaseConsistency {
         let journal_state = self.pin_journals(&database.path, &database.name, false);
-        database.torn_reason = journal_state.is_left_out.then_some(Problems::MISSING_JOURNAL);
+        database.torn_reason = journal_state.is_left_out.then_some(FileProblems::MISSING_JOURNAL);
         // This comes before the last `stat`, which shows the writes that end a transaction.
         if database.file.is_write_locked(SHARED_LOCK_BYTES) && !self.stack.has_journal_on_disk(&database.name) {
-            database.torn_reason = Some(Problems::OPEN_TRANSACTION);
-            return Verdict::Inconsistent;
+            database.torn_reason = Some(FileProblems::OPEN_TRANSACTION);
+            return DatabaseConsistency::Inconsistent;
         }
-        let Ok(current_metadata) = self.stack.stat(&database.name) else { return Verdict::Inconsistent };
+        let Ok(current_metadata) = self.stack.stat(&database.name) else { return DatabaseConsistency::Inconsistent };
         // The journals do not belong to a file that has lost its name.
         if current_metadata.inode != database.metadata.inode || journal_state.is_torn {
-            return Verdict::Inconsistent;
+            return DatabaseConsistency::Inconsistent;
         }
 
         let looks_unchanged =
             bytes_read == current_metadata.len && is_same_version(&current_metadata, &database.metadata);
         let is_same_wal = wal_header_before.is_some() && wal_header_before == journal_state.wal_header;
         if looks_unchanged && self.timestamps_show_writes(database) {
-            Verdict::Unchanged
+            DatabaseConsistency::Unchanged
         } else if is_same_wal {
-            Verdict::CoveredByWal
-        } else if looks_unchanged && (database.settled || !journal_state.is_incomplete) {
-            Verdict::ProbablyUnchanged
+            DatabaseConsistency::CoveredByWal
+        } else if looks_unchanged && (database.is_settled || !journal_state.is_incomplete) {
+            DatabaseConsistency::ProbablyUnchanged
         } else {
             // Without its journal, a database that is in use may be in the middle of a transaction or a checkpoint.
-            Verdict::Inconsistent
+            DatabaseConsistency::Inconsistent
         }
     }
 
     /// Whether a write to an open file shows in its timestamps at once. Windows may wait until the writer closes it.
-    fn timestamps_show_writes(&self, open_file: &Open) -> bool {
-        open_file.settled && self.stack.system() != System::Windows
+    fn timestamps_show_writes(&self, open_file: &OpenSourceFile) -> bool {
+        open_file.is_settled && self.stack.system() != System::Windows
     }
 }
 
 /// Reports a file that is stored although it changed, unless the policy allows that. A database and its journals are
 /// reported once, under the path of the database.
-pub fn report_torn_file(open_file: &Open, stack: &mut DirectoryStack, matcher: &Matcher, report: &mut WalkReport) {
-    let (path, reason) = match &open_file.role {
-        Role::Ordinary if stack.is_wal_index(&open_file.name) => return,
-        Role::Ordinary => (&open_file.path, Problem::TORN),
-        Role::Database { .. } | Role::CopiedDatabase(_) => {
+pub fn report_torn_file(
+    open_file: &OpenSourceFile,
+    stack: &mut DirectoryStack,
+    matcher: &ExclusionMatcher,
+    report: &mut WalkReport,
+) {
+    let (path, reason) = match &open_file.sqlite_role {
+        SqliteRole::Ordinary if stack.is_wal_index(&open_file.name) => return,
+        SqliteRole::Ordinary => (&open_file.path, PathProblem::TORN),
+        SqliteRole::Database { .. } | SqliteRole::CopiedDatabase(_) => {
             (&open_file.path, open_file.torn_reason.unwrap_or(TORN_DATABASE))
         }
-        Role::Journal { database: Some(database_path), .. } => (database_path, TORN_DATABASE),
-        Role::Journal { database: None, .. } => return,
+        SqliteRole::Journal { path_to_report: Some(database_path), .. } => (database_path, TORN_DATABASE),
+        SqliteRole::Journal { path_to_report: None, .. } => return,
     };
     // The journals that are still to be stored must not report the same database again.
-    for journal in stack.current_mut().into_iter().flat_map(|frame| frame.journals.values_mut().flatten()) {
-        if let Role::Journal { database: path_to_report, .. } = &mut journal.role {
+    for journal in stack.current_mut().into_iter().flat_map(|frame| frame.pinned_journals.values_mut().flatten()) {
+        if let SqliteRole::Journal { path_to_report, .. } = &mut journal.sqlite_role {
             path_to_report.take_if(|database_path| database_path == path);
         }
     }

@@ -8,17 +8,17 @@ mod thick;
 
 use std::{io, path::PathBuf, time::Duration};
 
-use ::env::fs_snapshot::Volume;
+use ::env::fs_snapshot::VolumeState;
 use serde::Deserialize;
 
-use self::overflows::Overflows;
+use self::overflows::OverflowRecord;
 use super::{
-    Candidate, Job, block_layers, failed,
+    FsSnapshotRun, SnapshotCandidate, block_layers, failed_volume,
     programs::{self, command},
-    workspace::Workspace,
+    workspace::SnapshotWorkspace,
 };
 
-const COLUMNS: &str = "vg_name,lv_name,lv_attr,lv_size,lv_dm_path,lv_kernel_major,lv_kernel_minor,lv_tags,origin,\
+const LVS_COLUMNS: &str = "vg_name,lv_name,lv_attr,lv_size,lv_dm_path,lv_kernel_major,lv_kernel_minor,lv_tags,origin,\
                        pool_lv,data_percent,metadata_percent,vg_extent_size,vg_free_count";
 /// A fuller thin pool gets no snapshot, because a full pool stops the writes to all its volumes.
 const POOL_PERCENT_MAX: f64 = 90.0;
@@ -65,7 +65,7 @@ impl LogicalVolume {
 }
 
 /// Lists the logical volumes of one group, or of all.
-fn list(group: Option<&str>) -> io::Result<Vec<LogicalVolume>> {
+fn list_volumes(group: Option<&str>) -> io::Result<Vec<LogicalVolume>> {
     #[derive(Deserialize)]
     struct Output {
         report: Vec<Report>,
@@ -74,7 +74,7 @@ fn list(group: Option<&str>) -> io::Result<Vec<LogicalVolume>> {
     struct Report {
         lv: Vec<LogicalVolume>,
     }
-    let arguments = ["--reportformat", "json", "--units", "b", "--nosuffix", "--options", COLUMNS, "--"];
+    let arguments = ["--reportformat", "json", "--units", "b", "--nosuffix", "--options", LVS_COLUMNS, "--"];
     let output = programs::run(command("lvs").args(arguments).args(group))?;
     let output: Output = serde_json::from_slice(&output)
         .map_err(|error| io::Error::other(format!("the output of lvs is not understood: {error}")))?;
@@ -82,22 +82,22 @@ fn list(group: Option<&str>) -> io::Result<Vec<LogicalVolume>> {
 }
 
 /// The current state of one logical volume.
-fn current(group: &str, name: &str) -> io::Result<LogicalVolume> {
-    let listed = list(Some(group))?.into_iter().find(|volume| volume.lv_name == name);
+fn read_volume(group: &str, name: &str) -> io::Result<LogicalVolume> {
+    let listed = list_volumes(Some(group))?.into_iter().find(|volume| volume.lv_name == name);
     listed.ok_or_else(|| io::Error::other(format!("lvs does not list {group}/{name}")))
 }
 
 /// The machine's logical volumes, listed on first use.
 #[derive(Default)]
-pub struct Inventory(Option<io::Result<Vec<LogicalVolume>>>);
+pub struct LvmInventory(Option<io::Result<Vec<LogicalVolume>>>);
 
-impl Inventory {
+impl LvmInventory {
     /// The logical volume with this `MAJOR:MINOR`, or `None` if there is none or `lvs` is not installed. Another
     /// failure of `lvs` is an error only for a device that sysfs shows to be a logical volume.
     pub fn find(&mut self, device: &str) -> Result<Option<LogicalVolume>, String> {
         let has_number =
             |volume: &&LogicalVolume| format!("{}:{}", volume.lv_kernel_major, volume.lv_kernel_minor) == device;
-        match self.0.get_or_insert_with(|| list(None)) {
+        match self.0.get_or_insert_with(|| list_volumes(None)) {
             Ok(volumes) => Ok(volumes.iter().find(has_number).cloned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(_) if !block_layers::is_logical_volume(device) => Ok(None),
@@ -107,16 +107,16 @@ impl Inventory {
 }
 
 /// Takes and mounts the snapshots of the candidates that are on LVM, and returns them.
-pub(super) fn take(run: &mut Job<'_>, candidates: &[Candidate<'_>]) -> Vec<Snapshot> {
-    let overflows = Overflows::of(run.disk);
+pub(super) fn take(run: &mut FsSnapshotRun<'_>, candidates: &[SnapshotCandidate<'_>]) -> Vec<LvmSnapshot> {
+    let overflows = OverflowRecord::of(run.disk);
     // A volume that gets no snapshot must not take a share of the free space.
     let mut origins = Vec::new();
     for candidate in candidates {
         let Some(origin) = &candidate.logical_volume else { continue };
         let may_do_harm = !origin.is_thin() && !run.scope.is_required;
-        let harm = if may_do_harm { thick::harm(candidate.mount) } else { None };
+        let harm = if may_do_harm { thick::reason_to_decline(candidate.mount) } else { None };
         match harm {
-            Some(reason) => candidate.mark(&Volume::Declined(reason), &mut run.volumes),
+            Some(reason) => candidate.mark_all_mounts(&VolumeState::Declined(reason), &mut run.volumes),
             None => origins.push((candidate, origin)),
         }
     }
@@ -124,46 +124,53 @@ pub(super) fn take(run: &mut Job<'_>, candidates: &[Candidate<'_>]) -> Vec<Snaps
     let mut snapshots = Vec::new();
     for (number, (candidate, origin)) in origins.iter().enumerate() {
         let sharers = origins.iter().filter(|(_, other)| other.vg_name == origin.vg_name && !other.is_thin()).count();
-        let demands = thick::Demands {
-            sharers: sharers as u64,
-            own_bytes: thick::own_bytes(run.disk, candidate.mount),
-            overflowed_bytes: overflows.bytes(&origin.full_name()),
+        let demands = thick::SizeDemands {
+            snapshot_count: sharers as u64,
+            own_write_bytes: thick::own_write_bytes(run.disk, candidate.mount),
+            overflowed_bytes: overflows.largest_bytes(&origin.full_name()),
             is_required: run.scope.is_required,
         };
         let name = format!("{}-{number}", run.workspace.snapshot_name());
-        let mounted = options(origin, &demands)
-            .and_then(|options| snapshot(run, origin, &name, &candidate.mount.file_system, &options).map_err(failed));
+        let mounted = lvcreate_options(origin, &demands).and_then(|options| {
+            create_and_mount(run, origin, &name, &candidate.mount.file_system, &options).map_err(failed_volume)
+        });
         match mounted {
             Ok((volume, point)) => {
                 match candidate.mount.keep_busy() {
                     Ok(descriptor) => {
                         run.descriptors.push(descriptor);
-                        candidate.redirect("lvm", &point, run);
+                        candidate.redirect_to_snapshot("lvm", &point, run);
                     }
-                    Err(error) => candidate.fail(&error, &mut run.volumes),
+                    Err(error) => candidate.mark_failed(&error, &mut run.volumes),
                 }
                 let yielding_to = (!run.scope.is_required).then(|| candidate.mount.point.clone());
-                snapshots.push(Snapshot { volume, yielding_to, overflows: overflows.clone() });
+                snapshots.push(LvmSnapshot {
+                    volume,
+                    optional_origin_point: yielding_to,
+                    overflows: overflows.clone(),
+                });
             }
-            Err(state) => candidate.mark(&state, &mut run.volumes),
+            Err(state) => candidate.mark_all_mounts(&state, &mut run.volumes),
         }
     }
     snapshots
 }
 
 /// The options of `lvcreate` for the kind of snapshot, or the reason why there is no space for it.
-fn options(origin: &LogicalVolume, demands: &thick::Demands) -> Result<Vec<String>, Volume> {
+fn lvcreate_options(origin: &LogicalVolume, demands: &thick::SizeDemands) -> Result<Vec<String>, VolumeState> {
     if !origin.is_thin() {
-        return Ok(vec!["--extents".into(), thick::extents(origin, demands)?.to_string()]);
+        return Ok(vec!["--extents".into(), thick::choose_extents(origin, demands)?.to_string()]);
     }
-    current(&origin.vg_name, &origin.pool_lv).and_then(|pool| check_pool(&pool, POOL_PERCENT_MAX)).map_err(failed)?;
+    read_volume(&origin.vg_name, &origin.pool_lv)
+        .and_then(|pool| check_pool(&pool, POOL_PERCENT_MAX))
+        .map_err(failed_volume)?;
     // The skip flag stays set, so that a reboot does not activate a second device with the origin's UUID.
     Ok(["--activate", "y", "--setactivationskip", "y", "--ignoreactivationskip"].map(String::from).into())
 }
 
 /// Takes and mounts one snapshot. The device stays writable, because even a read-only mount may replay the journal.
-fn snapshot(
-    run: &mut Job<'_>,
+fn create_and_mount(
+    run: &mut FsSnapshotRun<'_>,
     origin: &LogicalVolume,
     name: &str,
     file_system: &str,
@@ -173,7 +180,7 @@ fn snapshot(
     create.args(["--snapshot", "--name", name, "--addtag", &run.workspace.snapshot_name()]).args(options);
     run.journal.record(|locations| locations.volume_groups.insert(origin.vg_name.clone()))?;
     run.workspace.run(create.arg(origin.full_name()))?;
-    let snapshot = current(&origin.vg_name, name)?;
+    let snapshot = read_volume(&origin.vg_name, name)?;
     let options = if file_system == "xfs" { "ro,nouuid" } else { "ro" };
     let point = run.workspace.mount(name, file_system, options, &snapshot.lv_dm_path).inspect_err(|_| {
         // Nothing would watch the unused snapshot grow. If this fails, the removal at the end tries again.
@@ -192,14 +199,14 @@ fn check_pool(pool: &LogicalVolume, limit: f64) -> io::Result<()> {
 }
 
 /// A snapshot that a backup reads.
-pub struct Snapshot {
+pub struct LvmSnapshot {
     volume: LogicalVolume,
     /// The origin's mount point, if the snapshot is optional and so must not keep that file system from growing.
-    yielding_to: Option<PathBuf>,
-    overflows: Overflows,
+    optional_origin_point: Option<PathBuf>,
+    overflows: OverflowRecord,
 }
 
-impl Snapshot {
+impl LvmSnapshot {
     /// Fails if the snapshot is invalid or must be given up. An invalid one never recovers, so this covers all earlier
     /// reads.
     pub fn check(&self) -> Result<(), String> {
@@ -209,7 +216,7 @@ impl Snapshot {
     /// Fails if the thin pool is fuller than `POOL_PERCENT_ABORT`, or its state cannot be read.
     fn check_thin(&self) -> Result<(), String> {
         let LogicalVolume { vg_name, pool_lv, .. } = &self.volume;
-        let pool = programs::retry(CHECK_TIMEOUT, || current(vg_name, pool_lv)).map_err(|error| {
+        let pool = programs::retry(CHECK_TIMEOUT, || read_volume(vg_name, pool_lv)).map_err(|error| {
             format!("cannot confirm that the thin pool {vg_name}/{pool_lv} has free space: {error}")
         })?;
         check_pool(&pool, POOL_PERCENT_ABORT)
@@ -221,7 +228,7 @@ impl Snapshot {
     fn check_thick(&self) -> Result<(), String> {
         let LogicalVolume { vg_name, lv_name, origin, .. } = &self.volume;
         let origin = format!("{vg_name}/{origin}");
-        let state = programs::retry(CHECK_TIMEOUT, || current(vg_name, lv_name))
+        let state = programs::retry(CHECK_TIMEOUT, || read_volume(vg_name, lv_name))
             .map_err(|error| format!("cannot confirm that the LVM snapshot of {origin} is intact: {error}"))?;
         if !state.is_valid() {
             self.overflows.record(&origin, state.lv_size.parse().unwrap_or_default());
@@ -230,7 +237,7 @@ impl Snapshot {
                  back up when less is written"
             ));
         }
-        if self.yielding_to.as_deref().is_some_and(thick::has_filled_up) {
+        if self.optional_origin_point.as_deref().is_some_and(thick::has_filled_up) {
             return Err(format!(
                 "{origin} is nearly full, so its LVM snapshot was given up to let lvextend enlarge it"
             ));
@@ -240,11 +247,12 @@ impl Snapshot {
 }
 
 /// Removes the volumes of a group that have both the workspace's name and its tag.
-pub fn remove(workspace: &Workspace, group: &str) -> io::Result<()> {
+pub fn remove(workspace: &SnapshotWorkspace, group: &str) -> io::Result<()> {
     let name = workspace.snapshot_name();
     let is_ours =
         |volume: &&LogicalVolume| volume.lv_name.starts_with(&name) && volume.lv_tags.split(',').any(|tag| tag == name);
-    let own_snapshots: Vec<String> = list(Some(group))?.iter().filter(is_ours).map(LogicalVolume::full_name).collect();
+    let own_snapshots: Vec<String> =
+        list_volumes(Some(group))?.iter().filter(is_ours).map(LogicalVolume::full_name).collect();
     if !own_snapshots.is_empty() {
         workspace.run(command("lvremove").arg("--yes").args(own_snapshots))?;
     }

@@ -17,17 +17,17 @@ use tokio::{
 /// The head start of each address over the next (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The pings that an address must leave unanswered to count as silent. A congested link loses some of them.
-const ATTEMPTS: u32 = 4;
+const PING_ATTEMPTS: u32 = 4;
 
 /// An address that has answered.
-pub struct Pong {
+pub struct PingReply {
     pub address: SocketAddr,
     pub latency: Duration,
 }
 
 /// The result of several pings to one address.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reaction {
+pub enum PingOutcome {
     Answers,
     /// Connections fail at once, so that no request waits for them.
     Refuses,
@@ -35,35 +35,35 @@ pub enum Reaction {
 }
 
 /// Pings the addresses of one server name.
-pub struct Pinger {
+pub struct AddressPinger {
     /// The first bytes of a connection: a TLS hello, or an HTTP request.
     greeting: Vec<u8>,
     clock: Arc<dyn Clock>,
 }
 
-impl Pinger {
+impl AddressPinger {
     pub fn new(host: &str, tls: bool, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let greeting = if tls { tls_hello(host)? } else { format!("HEAD / HTTP/1.1\r\nhost: {host}\r\n\r\n").into() };
         Ok(Self { greeting, clock })
     }
 
     /// The first address that answers within `time_limit`. Earlier ones are preferred.
-    pub async fn race(&self, addresses: &[SocketAddr], time_limit: Duration) -> Option<Pong> {
-        timeout(time_limit, self.first_pong(addresses, HEAD_START)).await.ok()?
+    pub async fn first_to_answer(&self, addresses: &[SocketAddr], time_limit: Duration) -> Option<PingReply> {
+        timeout(time_limit, self.first_reply(addresses, HEAD_START)).await.ok()?
     }
 
     /// Pings an address several times within `time_limit`.
-    pub async fn test(&self, address: SocketAddr, time_limit: Duration) -> Reaction {
-        let attempts = [address; ATTEMPTS as usize];
-        match timeout(time_limit, self.first_pong(&attempts, time_limit / ATTEMPTS)).await {
-            Ok(Some(_)) => Reaction::Answers,
-            Ok(None) => Reaction::Refuses,
-            Err(_) => Reaction::Silent,
+    pub async fn ping_repeatedly(&self, address: SocketAddr, time_limit: Duration) -> PingOutcome {
+        let attempts = [address; PING_ATTEMPTS as usize];
+        match timeout(time_limit, self.first_reply(&attempts, time_limit / PING_ATTEMPTS)).await {
+            Ok(Some(_)) => PingOutcome::Answers,
+            Ok(None) => PingOutcome::Refuses,
+            Err(_) => PingOutcome::Silent,
         }
     }
 
     /// Starts a ping to each address, `spacing` apart, and returns the first answer. Returns `None` if all pings fail.
-    async fn first_pong(&self, addresses: &[SocketAddr], spacing: Duration) -> Option<Pong> {
+    async fn first_reply(&self, addresses: &[SocketAddr], spacing: Duration) -> Option<PingReply> {
         let mut pings = FuturesUnordered::new();
         for (position, address) in (0..).zip(addresses) {
             pings.push(self.ping(*address, spacing * position));
@@ -76,13 +76,13 @@ impl Pinger {
         None
     }
 
-    async fn ping(&self, address: SocketAddr, delay: Duration) -> io::Result<Pong> {
+    async fn ping(&self, address: SocketAddr, delay: Duration) -> io::Result<PingReply> {
         self.clock.sleep(delay).await;
         let began = self.clock.monotonic();
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(&self.greeting).await?;
         stream.read_u8().await?;
-        Ok(Pong { address, latency: self.clock.monotonic().saturating_sub(began) })
+        Ok(PingReply { address, latency: self.clock.monotonic().saturating_sub(began) })
     }
 }
 

@@ -18,9 +18,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::client::{
-    Bucket,
+    BucketAddress,
     tickets::{ticket_signer::TicketSigner, ticketed_store::S3TicketedStore},
-    transport::{body::body_of, connection::StorageConnection},
+    transport::{body::read_body, connection::StorageConnection},
 };
 
 /// The behaviour of a server.
@@ -103,10 +103,10 @@ impl Node {
         self.hang_if_silent().await;
         request.into_body().collect().await.unwrap();
         if self.state() == State::Slow {
-            SystemClock::new().sleep(if is_ping { GRACE + TICK } else { 4 * GRACE }).await;
+            SystemClock::new().sleep(if is_ping { PING_GRACE + PROGRESS_INTERVAL } else { 4 * PING_GRACE }).await;
         }
         if self.state() == State::Busy && !is_ping {
-            SystemClock::new().sleep(2 * SUSPICION + GRACE).await;
+            SystemClock::new().sleep(2 * IDLE_BEFORE_CHECK + PING_GRACE).await;
         }
         let (status, body) = match self.state() {
             State::CutOff => (503, ""),
@@ -169,7 +169,8 @@ impl Site {
         }
 
         let endpoint = format!("{}://localhost:{}", if tls { "https" } else { "http" }, addresses[0].port());
-        let mut storage = Bucket { endpoint, name: "bucket".into(), ..Bucket::default() }.storage("main");
+        let mut storage =
+            BucketAddress { endpoint, name: "bucket".into(), ..BucketAddress::default() }.into_storage("main");
         if tls {
             storage.ca_certificates.push(certificate);
         }
@@ -193,12 +194,12 @@ impl Site {
     }
 
     async fn get(&self) -> Result<Bytes, StoreError> {
-        self.store.read(&self.signer.get("a", self.clock.now()).unwrap(), None, 100).await
+        self.store.read(&self.signer.sign_get("a", self.clock.now()).unwrap(), None, 100).await
     }
 
     async fn put(&self) -> Result<(), StoreError> {
-        let ticket = self.signer.put("a", 4, &Sha256::of(b"data"), self.clock.now()).unwrap();
-        self.store.send("a", &ticket, "data".into(), None).await
+        let ticket = self.signer.sign_put("a", 4, &Sha256::of(b"data"), self.clock.now()).unwrap();
+        self.store.upload_unchecked("a", &ticket, "data".into(), None).await
     }
 
     /// Checks that reads and writes work, and returns the one server that gets them all.
@@ -271,7 +272,7 @@ async fn download_is_abandoned_when_its_server_dies_halfway() {
     let site = Site::new(false, [State::Dying, State::Healthy, State::Healthy]).await;
     let connection = &site.store.0;
     let response = connection.send("a", Method::GET, "/bucket/a", &[], None, 4).await.unwrap();
-    assert_abandoned(&body_of(connection, "a", response, 4).await.unwrap_err());
+    assert_abandoned(&read_body(connection, "a", response, 4).await.unwrap_err());
     assert_ne!(site.server_in_use().await, 0);
 }
 
@@ -300,7 +301,7 @@ async fn slow_down_is_left_to_the_callers_pause_and_changes_no_address() {
         assert!(matches!(&error, StoreError::Unclear { reason, .. } if reason.contains("SlowDown")), "{error}");
     }
     assert_eq!(site.requests(), [2, 0, 0]);
-    assert_eq!(site.store.0.route().address, None);
+    assert_eq!(site.store.0.route().pinned_address, None);
 }
 
 #[tokio::test]
@@ -331,7 +332,7 @@ async fn read_fails_with_the_servers_answer_when_every_address_does() {
 async fn caller_that_gives_up_on_a_hanging_server_gets_another_address() {
     let site = Site::new(false, [State::Hanging, State::Healthy, State::Healthy]).await;
     let mut attempts = 0;
-    while timeout(CANCELLED_WAIT_MIN + SUSPICION, Box::pin(site.get())).await.is_err() {
+    while timeout(CANCELLED_WAIT_MIN + IDLE_BEFORE_CHECK, Box::pin(site.get())).await.is_err() {
         attempts += 1;
         assert!(attempts < 5, "every attempt goes to the hanging server");
     }
@@ -362,7 +363,7 @@ async fn slow_link_keeps_its_requests_and_its_address() {
     assert_eq!(read.unwrap(), "data");
     written.unwrap();
     assert_eq!(site.requests(), [2, 0, 0]);
-    assert_eq!(site.store.0.route().address, None);
+    assert_eq!(site.store.0.route().pinned_address, None);
 }
 
 #[tokio::test]

@@ -1,9 +1,9 @@
 //! The machines of the demo fleet, and the changes to their files before each backup.
 
-use self::Change::{Delete, Fill, Write};
+use self::DemoFileChange::{Delete, Fill, Write};
 
 /// One machine of the fleet.
-pub struct Machine {
+pub struct DemoMachine {
     /// The client's name.
     pub name: &'static str,
     /// The tag that selects its schedule.
@@ -11,11 +11,11 @@ pub struct Machine {
     /// The invented days that its charts show; see [`node_web::SampleHistory`].
     pub month: &'static str,
     /// The changes to its files. Each list is followed by one backup.
-    pub history: &'static [&'static [Change]],
+    pub history: &'static [&'static [DemoFileChange]],
 }
 
 /// A change to one file, whose path is relative to the machine's source directory.
-pub enum Change {
+pub enum DemoFileChange {
     /// Writes the file.
     Write(&'static str, &'static [u8]),
     /// Writes a file with this many bytes that do not compress. Files of the same name are alike, so machines
@@ -26,17 +26,17 @@ pub enum Change {
 }
 
 /// The machine whose snapshots the Restore pages show.
-pub const OWN: &str = "ada-laptop";
+pub const BROWSED_MACHINE: &str = "ada-laptop";
 /// The machine that runs no agent, and so misses its deadline.
-pub const LATE: &str = "grace-laptop";
+pub const LATE_MACHINE: &str = "grace-laptop";
 
 const NOON: &[u8] = include_bytes!("noon.png");
 const DUSK: &[u8] = include_bytes!("dusk.png");
 
 /// The fleet.
-pub const MACHINES: [Machine; 5] = [
-    Machine {
-        name: OWN,
+pub const MACHINES: [DemoMachine; 5] = [
+    DemoMachine {
+        name: BROWSED_MACHINE,
         month: "x..xxxxx..xx.xx..xxxxx..xxxxx",
         tag: "laptop",
         history: &[
@@ -69,8 +69,8 @@ pub const MACHINES: [Machine; 5] = [
             ],
         ],
     },
-    Machine {
-        name: LATE,
+    DemoMachine {
+        name: LATE_MACHINE,
         month: "x..xxxxx..xxxxx..xxx.xx......",
         tag: "laptop",
         history: &[&[
@@ -78,7 +78,7 @@ pub const MACHINES: [Machine; 5] = [
             Fill("Downloads/handbook.bin", 1_800_000),
         ]],
     },
-    Machine {
+    DemoMachine {
         name: "web-01",
         month: "xxxxxxxxxxxxxxxxxxxxxxxxxxxxx",
         tag: "server",
@@ -87,13 +87,13 @@ pub const MACHINES: [Machine; 5] = [
             &[Write("etc/nginx.conf", b"worker_processes 4;\n")],
         ],
     },
-    Machine {
+    DemoMachine {
         name: "web-02",
         month: "xxxxxxxxxxxx",
         tag: "server",
         history: &[&[Write("etc/nginx.conf", b"worker_processes 4;\n"), Fill("srv/www/assets.bin", 2_400_000)]],
     },
-    Machine {
+    DemoMachine {
         name: "db-01",
         month: "xxxxxxxxxxxxxxxx!xxxxxxxxxxxx",
         tag: "server",

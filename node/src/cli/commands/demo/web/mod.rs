@@ -13,17 +13,17 @@ use std::{
 };
 
 use node_session::{
-    create::tokens::NewToken,
+    create::tokens::TokenSettings,
     error::CliError,
-    terminal::{output::Output, signals::StopSignals},
+    terminal::{output::CommandOutput, signals::StopSignals},
 };
-use node_web::{Options, SampleHistory, Server, serve};
+use node_web::{SampleHistory, WebServer, WebServerOptions, serve};
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
-use self::machines::{Change, LATE, MACHINES, Machine, OWN};
+use self::machines::{BROWSED_MACHINE, DemoFileChange, DemoMachine, LATE_MACHINE, MACHINES};
 use super::{
-    play::{DOMAIN, TOKEN_LASTS, set_up},
-    stage::Stage,
+    play::{DOMAIN, TOKEN_LIFETIME, set_up_cluster},
+    stage::DemoCluster,
 };
 
 /// The age of the late machine's only snapshot.
@@ -33,14 +33,24 @@ const TAGS: [(&str, [&str; 2]); 2] =
     [("laptop", ["schedule=every 4h", "overdue=5d"]), ("server", ["schedule=02:00", "overdue=30h"])];
 
 /// Starts the fleet, and serves its page until a signal arrives.
-pub async fn run(stage: &mut Stage, port: u16, signals: &mut StopSignals, output: Output) -> Result<(), CliError> {
-    let started = signals.guard(Box::pin(start_fleet(stage, output))).await;
+pub async fn run(
+    stage: &mut DemoCluster,
+    port: u16,
+    signals: &mut StopSignals,
+    output: CommandOutput,
+) -> Result<(), CliError> {
+    let started = signals.run_until_signal(Box::pin(start_fleet(stage, output))).await;
     started.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")))?;
     let sample = SampleHistory(MACHINES.iter().map(|machine| (machine.name, machine.month)).collect());
-    let options = Options { home: Some(stage.path("home")), data_dir: Some(data_dir(stage, OWN)), port, sample };
-    let server = Server::start(options).await?;
+    let options = WebServerOptions {
+        home: Some(stage.path("home")),
+        data_dir: Some(data_dir(stage, BROWSED_MACHINE)),
+        port,
+        sample,
+    };
+    let server = WebServer::start(options).await?;
     output.status(&format!(
-        "\nThe fleet is running. {LATE} is switched off and late, and the Restore page shows {OWN}.\n\
+        "\nThe fleet is running. {LATE_MACHINE} is switched off and late, and the Restore page shows {BROWSED_MACHINE}.\n\
          In the charts, the days before today are sample data.\n\
          The machines' files are in {}. Stopping the demo removes everything.",
         stage.path("files").display()
@@ -49,16 +59,16 @@ pub async fn run(stage: &mut Stage, port: u16, signals: &mut StopSignals, output
 }
 
 /// Sets up one machine at a time. All at once, they could starve the orchestrators on a busy computer.
-async fn start_fleet(stage: &mut Stage, output: Output) -> Result<(), CliError> {
+async fn start_fleet(stage: &mut DemoCluster, output: CommandOutput) -> Result<(), CliError> {
     output.status("[1/3] starting three orchestrators and a storage");
-    let tokens = set_up(stage, async |session| {
+    let tokens = set_up_cluster(stage, async |session| {
         let mut tokens = Vec::new();
         for (tag, _) in TAGS {
             let uses = MACHINES.iter().filter(|machine| machine.tag == tag).count() as u32;
             let name = format!("{tag}s");
             let tags = [tag.to_owned()];
-            let new = NewToken { domain: DOMAIN, uses, lasts: TOKEN_LASTS, tags: &tags, name: &name };
-            tokens.push((tag, new.make(session).await?.0.to_text()));
+            let new = TokenSettings { domain: DOMAIN, uses, lifetime: TOKEN_LIFETIME, tags: &tags, name: &name };
+            tokens.push((tag, new.create(session).await?.0.to_text()));
         }
         Ok(tokens)
     })
@@ -75,97 +85,97 @@ async fn start_fleet(stage: &mut Stage, output: Output) -> Result<(), CliError> 
     output.status("[3/3] making the first backups and starting the agents");
     for machine in &MACHINES {
         back_up(stage, machine).await?;
-        if machine.name != LATE {
+        if machine.name != LATE_MACHINE {
             let data_dir = data_dir(stage, machine.name);
             stage.start_agent(machine.name, &data_dir).await?;
         }
     }
     // The storage page shows the last measurement.
-    nuthatch(&["storage", "usage"], ("--home", stage.path("home").as_path()), b"").await.map(drop)
+    run_nuthatch(&["storage", "usage"], ("--home", stage.path("home").as_path()), b"").await.map(drop)
 }
 
-fn data_dir(stage: &Stage, machine: &str) -> PathBuf {
+fn data_dir(stage: &DemoCluster, machine: &str) -> PathBuf {
     stage.path("clients").join(machine)
 }
 
-fn source(stage: &Stage, machine: &str) -> PathBuf {
+fn source_dir(stage: &DemoCluster, machine: &str) -> PathBuf {
     stage.path("files").join(machine)
 }
 
 /// Enrolls a machine and confirms its recovery kit.
-async fn enroll(stage: &Stage, machine: &Machine, token: &str) -> Result<(), CliError> {
+async fn enroll(stage: &DemoCluster, machine: &DemoMachine, token: &str) -> Result<(), CliError> {
     let directory = data_dir(stage, machine.name);
     let location = ("--data-dir", directory.as_path());
-    nuthatch(&["enroll", "--no-start", "--name", machine.name], location, token.as_bytes()).await?;
-    let kit = nuthatch(&["key", "export"], location, b"").await?;
-    nuthatch(&["key", "check"], location, &kit).await.map(drop)
+    run_nuthatch(&["enroll", "--no-start", "--name", machine.name], location, token.as_bytes()).await?;
+    let kit = run_nuthatch(&["key", "export"], location, b"").await?;
+    run_nuthatch(&["key", "check"], location, &kit).await.map(drop)
 }
 
 /// Changes the policies one at a time, because concurrent changes conflict.
-async fn set_policies(stage: &Stage) -> Result<(), CliError> {
+async fn set_policies(stage: &DemoCluster) -> Result<(), CliError> {
     let home = stage.path("home");
     let set = async |layer: &str, message: &str, settings: &[&str]| {
         let arguments = [&["policy", "set", layer, "--message", message][..], settings].concat();
-        nuthatch(&arguments, ("--home", home.as_path()), b"").await.map(drop)
+        run_nuthatch(&arguments, ("--home", home.as_path()), b"").await.map(drop)
     };
     let all_files = format!("sources={}", stage.path("files").display());
     set("cluster", "Defaults for all machines", &["--preset", "retention", &all_files, "on_battery=run"]).await?;
     for (tag, settings) in TAGS {
         set(&format!("tag:{tag}"), &format!("Schedule for {tag}s"), &settings).await?;
     }
-    for Machine { name, .. } in &MACHINES {
-        let sources = format!("sources={}", source(stage, name).display());
+    for DemoMachine { name, .. } in &MACHINES {
+        let sources = format!("sources={}", source_dir(stage, name).display());
         set(&format!("client:{name}"), &format!("Sources of {name}"), &[sources.as_str()]).await?;
     }
     Ok(())
 }
 
 /// Makes all backups of a machine.
-async fn back_up(stage: &Stage, machine: &Machine) -> Result<(), CliError> {
-    let source = source(stage, machine.name);
+async fn back_up(stage: &DemoCluster, machine: &DemoMachine) -> Result<(), CliError> {
+    let source = source_dir(stage, machine.name);
     let directory = data_dir(stage, machine.name);
     for changes in machine.history {
         for change in *changes {
-            apply(&source, change).map_err(|error| CliError::file("write to", &source, &error))?;
+            apply_change(&source, change).map_err(|error| CliError::file("write to", &source, &error))?;
         }
         let location = ("--data-dir", directory.as_path());
-        if machine.name == LATE {
+        if machine.name == LATE_MACHINE {
             // Only an import can have an earlier date.
-            let archive = archive(&source).map_err(|error| CliError::file("read", &source, &error))?;
-            nuthatch(&["import", "tar", "-", "--time", LATE_BY], location, &archive).await?;
+            let archive = tar_archive(&source).map_err(|error| CliError::file("read", &source, &error))?;
+            run_nuthatch(&["import", "tar", "-", "--time", LATE_BY], location, &archive).await?;
         } else {
-            nuthatch(&["backup"], location, b"").await?;
+            run_nuthatch(&["backup"], location, b"").await?;
         }
     }
     Ok(())
 }
 
-fn archive(source: &Path) -> io::Result<Vec<u8>> {
+fn tar_archive(source: &Path) -> io::Result<Vec<u8>> {
     let mut builder = tar::Builder::new(Vec::new());
     builder.append_dir_all("home", source)?;
     builder.into_inner()
 }
 
 #[allow(clippy::disallowed_methods, reason = "the demo changes its sample files as their owners would")]
-fn apply(source: &Path, change: &Change) -> io::Result<()> {
+fn apply_change(source: &Path, change: &DemoFileChange) -> io::Result<()> {
     let write = |name: &str, content: &[u8]| {
         let path = source.join(name);
         fs::create_dir_all(path.parent().unwrap_or(source))?;
         fs::write(path, content)
     };
     match *change {
-        Change::Write(name, content) => write(name, content),
-        Change::Fill(name, len) => {
+        DemoFileChange::Write(name, content) => write(name, content),
+        DemoFileChange::Fill(name, len) => {
             let mut content = vec![0; len];
             blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut content);
             write(name, &content)
         }
-        Change::Delete(name) => fs::remove_file(source.join(name)),
+        DemoFileChange::Delete(name) => fs::remove_file(source.join(name)),
     }
 }
 
 /// Runs a command of this program with `input` on its standard input, and returns its standard output.
-async fn nuthatch(arguments: &[&str], (flag, directory): (&str, &Path), input: &[u8]) -> Result<Vec<u8>, CliError> {
+async fn run_nuthatch(arguments: &[&str], (flag, directory): (&str, &Path), input: &[u8]) -> Result<Vec<u8>, CliError> {
     let failed = |reason: &dyn std::fmt::Display| {
         CliError::internal(format!("the demo's command `nuthatch {}` failed: {reason}", arguments.join(" ")))
     };

@@ -10,23 +10,23 @@ mod series;
 
 use std::{io, path::PathBuf, time::Duration};
 
-use actors_client::{Client, Reader as _};
+use actors_client::{Client, SnapshotReader as _};
 use async_trait::async_trait;
-use env::{Env, disk::Guard};
-use node_host::{human, text::safe};
+use env::{Env, disk::DiskLockGuard};
+use node_host::{human, text::escape_controls};
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     options::args::DataArgs,
-    render::run_result::finish,
-    terminal::output::{Output, say},
+    render::run_result::report_file_errors,
+    terminal::output::{CommandOutput, print_stderr},
 };
 use protocol::{limits, replicated::cluster_version, time::UnixMillis};
-use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome};
+use repo::{BackupOutcome, CancellationToken, EntrySource, ImportOrigin};
 
-use self::plan::{Item, State};
-pub use self::{plan::EarlierImport, report::Report};
-use super::store::{Import, store, until_stopped};
+use self::plan::{ImportState, PlannedImport};
+pub use self::{plan::EarlierImport, report::HistoryImportReport};
+use super::store::{OpenedImport, store_import, until_stopped};
 
 /// The import stops after this many failures in a row, because the cause is then probably not in the snapshots.
 const FAILURES_IN_A_ROW_MAX: u32 = 3;
@@ -35,12 +35,12 @@ const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The snapshots of another backup program, or of an older format. Nothing is ever written to it.
 #[async_trait(?Send)]
-pub trait History {
+pub trait ImportableHistory {
     /// The name of the subcommand, such as `restic`. Imported snapshots record it, so it must never change.
     fn program(&self) -> &'static str;
 
     /// A sentence that says what an import does not carry over, if anything.
-    fn losses(&self) -> Option<&'static str> {
+    fn export_limitations(&self) -> Option<&'static str> {
         None
     }
 
@@ -48,7 +48,7 @@ pub trait History {
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError>;
 
     /// Whether an earlier import of a snapshot has all of its entries.
-    async fn is_whole(&self, _: &Env, _: &OldSnapshot, _: &EarlierImport) -> Result<bool, CliError> {
+    async fn is_import_complete(&self, _: &Env, _: &OldSnapshot, _: &EarlierImport) -> Result<bool, CliError> {
         Ok(true)
     }
 
@@ -56,7 +56,7 @@ pub trait History {
     async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError>;
 }
 
-/// A snapshot in a [`History`].
+/// A snapshot in a [`ImportableHistory`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OldSnapshot {
     /// Its full id, which is the same in every run.
@@ -122,47 +122,64 @@ impl HistoryArgs {
     }
 }
 
-/// Imports a history, and prints a [`Report`].
-pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> Result<Exit, CliError> {
+/// Imports a history, and prints a [`HistoryImportReport`].
+pub async fn run(
+    history: &dyn ImportableHistory,
+    args: &HistoryArgs,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let mut session = args.data.open().await?;
     let env = session.env().clone();
     let cancel = CancellationToken::new();
-    let groups = series::Groups::default();
-    let mut driver = Driver { history, args, env, client: &mut session.client, output, cancel: cancel.clone(), groups };
+    let groups = series::SeriesGroups::default();
+    let mut driver = HistoryImporter {
+        history,
+        args,
+        env,
+        client: &mut session.client,
+        output,
+        cancel: cancel.clone(),
+        series_groups: groups,
+    };
     let done = until_stopped(output, &cancel, Box::pin(driver.import_all())).await;
     let (items, stop) = session.close(done).await?;
     Ok(report::print(history, &items, stop.as_ref(), args.dry_run, output))
 }
 
 /// Warns of snapshots that are too damaged to be listed, and keeps the command from exiting with 0.
-pub fn warn_of_lost(exit: Result<Exit, CliError>, lost: &[String], output: Output) -> Result<Exit, CliError> {
+pub fn warn_of_lost(
+    exit: Result<CommandExit, CliError>,
+    lost: &[String],
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     for why in lost {
         output.note(&format!("Warning: a snapshot cannot be imported: {why}."));
     }
-    exit.map(|exit| if exit == Exit::Success && !lost.is_empty() { Exit::FileErrors } else { exit })
+    exit.map(|exit| if exit == CommandExit::Success && !lost.is_empty() { CommandExit::FileErrors } else { exit })
 }
 
-struct Driver<'a> {
-    history: &'a dyn History,
+struct HistoryImporter<'a> {
+    history: &'a dyn ImportableHistory,
     args: &'a HistoryArgs,
     env: Env,
     client: &'a mut Client,
-    output: Output,
+    output: CommandOutput,
     cancel: CancellationToken,
-    groups: series::Groups,
+    series_groups: series::SeriesGroups,
 }
 
-impl Driver<'_> {
+impl HistoryImporter<'_> {
     /// Imports the pending snapshots, oldest first. Returns each selected snapshot with its result, and the reason if
     /// the import stopped early.
-    async fn import_all(&mut self) -> Result<(Vec<Item>, Option<CliError>), CliError> {
+    async fn import_all(&mut self) -> Result<(Vec<PlannedImport>, Option<CliError>), CliError> {
         let cancel = self.cancel.clone();
         let _lock = if self.args.dry_run { None } else { Some(self.lock()?) };
         let mut items = cancel.run_until_cancelled(Box::pin(self.plan())).await.ok_or_else(interrupted)??;
         if self.args.dry_run {
             return Ok((items, None));
         }
-        let pending: Vec<&mut Item> = items.iter_mut().filter(|item| matches!(item.state, State::Pending)).collect();
+        let pending: Vec<&mut PlannedImport> =
+            items.iter_mut().filter(|item| matches!(item.state, ImportState::Pending)).collect();
         let count = pending.len();
         let mut failures_in_a_row = 0;
         let mut stop = None;
@@ -173,19 +190,24 @@ impl Driver<'_> {
                 break;
             }
             let OldSnapshot { name, taken_at, .. } = &item.snapshot;
-            self.output.status(&format!("[{}/{count}] {} of {}", index + 1, safe(name), human::time(*taken_at)));
+            self.output.status(&format!(
+                "[{}/{count}] {} of {}",
+                index + 1,
+                escape_controls(name),
+                human::time(*taken_at)
+            ));
             match Box::pin(self.import(&mut item.snapshot)).await {
                 Ok(outcome) => {
-                    self.output.status(&format!("imported as {}", outcome.snapshot.short()));
-                    finish(&outcome.problems, "could not be imported completely", self.output);
-                    item.state = State::Imported(Box::new(outcome));
+                    self.output.status(&format!("imported as {}", outcome.snapshot_id.short()));
+                    report_file_errors(&outcome.problems, "could not be imported completely", self.output);
+                    item.state = ImportState::Imported(Box::new(outcome));
                     failures_in_a_row = 0;
                 }
                 Err(_) if cancel.is_cancelled() => stop = Some(interrupted()),
                 // Only these can be due to one snapshot. Any other error would recur with the next.
                 Err(error) if matches!(error.code, ErrorCode::Invalid | ErrorCode::Corrupt | ErrorCode::NotFound) => {
                     self.output.status(&format!("failed: {error}"));
-                    item.state = State::Failed(error);
+                    item.state = ImportState::Failed(error);
                     failures_in_a_row += 1;
                     let has_more = index + 1 < count;
                     if failures_in_a_row == FAILURES_IN_A_ROW_MAX && has_more && !self.args.keep_going {
@@ -203,7 +225,7 @@ impl Driver<'_> {
     }
 
     /// Takes the import lock. Two imports at once would both find the same snapshots missing, and store each twice.
-    fn lock(&self) -> Result<Box<dyn Guard>, CliError> {
+    fn lock(&self) -> Result<Box<dyn DiskLockGuard>, CliError> {
         self.env.disk.lock(actors_client::state::IMPORT_LOCK.name).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => CliError::busy("another import is running on this machine")
                 .hint("Run the same command again when it has ended."),
@@ -211,28 +233,29 @@ impl Driver<'_> {
         })
     }
 
-    async fn plan(&mut self) -> Result<Vec<Item>, CliError> {
+    async fn plan(&mut self) -> Result<Vec<PlannedImport>, CliError> {
         self.client.link().require_cluster_version(&*self.env.clock, cluster_version::HISTORY, "an import").await?;
         let listed = self.history.list(&self.env).await?;
-        self.groups = series::Groups::of(&listed);
-        let selected = plan::select(listed, self.args)?;
+        self.series_groups = series::SeriesGroups::of(&listed);
+        let selected = plan::select_snapshots(listed, self.args)?;
         let earlier = plan::earlier_imports(self.client).await?;
-        let mut items = plan::compare(self.history.program(), selected, earlier, !self.args.snapshots.is_empty());
+        let mut items =
+            plan::match_earlier_imports(self.history.program(), selected, earlier, !self.args.snapshots.is_empty());
         for item in &mut items {
-            self.recheck(item).await;
+            self.recheck_earlier_import(item).await;
         }
         Ok(items)
     }
 
     /// Plans to import a snapshot again if its earlier import is incomplete.
-    async fn recheck(&self, item: &mut Item) {
-        let State::Present(earlier) = &item.state else { return };
+    async fn recheck_earlier_import(&self, item: &mut PlannedImport) {
+        let ImportState::AlreadyImported(earlier) = &item.state else { return };
         // It lacks files on purpose, and another import would bring them back.
         if earlier.is_rewritten {
             return;
         }
-        let import = format!("the import {} of {}", earlier.id.short(), safe(&item.snapshot.name));
-        match self.history.is_whole(&self.env, &item.snapshot, earlier).await {
+        let import = format!("the import {} of {}", earlier.id.short(), escape_controls(&item.snapshot.name));
+        match self.history.is_import_complete(&self.env, &item.snapshot, earlier).await {
             Ok(true) => {}
             Ok(false) => {
                 self.output.note(&format!(
@@ -240,27 +263,27 @@ impl Driver<'_> {
                      with {}.",
                     command!("nuthatch snapshot forget")
                 ));
-                item.state = State::Pending;
+                item.state = ImportState::Pending;
             }
             Err(error) => {
                 let error = CliError::invalid(format!("{import} may lack files: {error}"));
                 self.output.note(&format!("Warning: {error}."));
-                item.state = State::Failed(error);
+                item.state = ImportState::Failed(error);
             }
         }
     }
 
-    async fn import(&mut self, snapshot: &mut OldSnapshot) -> Result<Outcome, CliError> {
+    async fn import(&mut self, snapshot: &mut OldSnapshot) -> Result<BackupOutcome, CliError> {
         let opened = self.cancel.run_until_cancelled(self.history.open(&self.env, snapshot)).await;
         let entries = opened.ok_or_else(interrupted)??;
         let program = self.history.program();
         let OldSnapshot { taken_at, host, sources, mut tags, pins, description, bytes, .. } = snapshot.clone();
         tags.extend(pins.iter().map(|pin| format!("pin:{pin}")));
-        let (series, series_paths) = self.groups.series_of(program, snapshot);
+        let (series, series_paths) = self.series_groups.series_of(program, snapshot);
         let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series, is_pinned: !pins.is_empty() };
         let import =
-            Import { origin, entries, host, sources, series_paths: Some(series_paths), tags, description, bytes };
-        store(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await
+            OpenedImport { origin, entries, host, sources, series_paths: Some(series_paths), tags, description, bytes };
+        store_import(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await
     }
 
     /// Returns once the client may make another snapshot without using up what its backups need.
@@ -280,7 +303,7 @@ impl Driver<'_> {
         if self.args.no_wait {
             return Err(CliError::retry(message).hint("Run the same command again then."));
         }
-        say(&format!("waiting: {message} (Ctrl-C to stop)"));
+        print_stderr(&format!("waiting: {message} (Ctrl-C to stop)"));
         // The wall clock decides, because a sleep does not count the time that the machine is suspended.
         while clock.now() < resume_at {
             clock.sleep(LIMIT_CHECK_INTERVAL).await;

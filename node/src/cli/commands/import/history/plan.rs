@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_client::{Client, Reader as _};
-use node_host::text::safe;
+use actors_client::{Client, SnapshotReader as _};
+use node_host::text::escape_controls;
 use node_session::error::CliError;
-use protocol::{format::manifest::Stats, ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMillis};
-use repo::{ImportOrigin, Kind, Outcome};
+use protocol::{format::manifest::BackupStats, ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMillis};
+use repo::{BackupOutcome, ImportOrigin, RepoErrorKind};
 
 use super::{HistoryArgs, OldSnapshot};
 
@@ -16,19 +16,19 @@ pub const BACKUPS_RESERVED: usize = 100;
 const PREFIX_LEN_MIN: usize = 4;
 
 /// A snapshot of the history, and what became of it.
-pub struct Item {
+pub struct PlannedImport {
     pub snapshot: OldSnapshot,
-    pub state: State,
+    pub state: ImportState,
 }
 
 /// The state of a snapshot of the history.
-pub enum State {
+pub enum ImportState {
     /// It has yet to be imported.
     Pending,
     /// This run imported it.
-    Imported(Box<Outcome>),
+    Imported(Box<BackupOutcome>),
     /// An earlier run imported it as this snapshot.
-    Present(EarlierImport),
+    AlreadyImported(EarlierImport),
     /// An earlier run imported it as this snapshot, which was forgotten since.
     Forgotten(SnapshotId),
     /// This run could not import it.
@@ -39,7 +39,7 @@ pub enum State {
 #[derive(Clone, Copy)]
 pub struct EarlierImport {
     pub id: SnapshotId,
-    pub stats: Stats,
+    pub stats: BackupStats,
     /// Whether its export was compared with a listing, which releases before 0.3.0 did not do.
     pub was_compared: bool,
     /// Whether a rewrite has removed files from it.
@@ -56,7 +56,7 @@ pub struct EarlierImports {
 
 /// Finds the client's imports, and reads their origins from their manifests.
 pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliError> {
-    let is_import = |record: &SnapshotRecord| record.imported().is_some() && record.commit.complete;
+    let is_import = |record: &SnapshotRecord| record.original_time().is_some() && record.commit.complete;
     let mut records = client.snapshots().await?;
     records.retain(is_import);
     let mut earlier = EarlierImports::default();
@@ -65,7 +65,7 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
             Ok(snapshot) => {
                 let program = &snapshot.manifest.program;
                 let stats = snapshot.manifest.stats;
-                let Some(origin) = ImportOrigin::name_in(program) else { continue };
+                let Some(origin) = ImportOrigin::name_in_program(program) else { continue };
                 let was_compared = !["nuthatch/0.1.", "nuthatch/0.2."].iter().any(|old| program.starts_with(old));
                 let is_rewritten = snapshot.manifest.original().is_some();
                 // The records are oldest first, so a repeated import replaces the one that it has mended, and a
@@ -74,27 +74,30 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
                 earlier.by_origin.insert(origin.to_owned(), import);
             }
             // It cannot be restored either, so its original is imported again.
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {}
             Err(error) => return Err(error.into()),
         }
     }
     for (record, _) in client.forgotten().await?.iter().filter(|(record, _)| is_import(record)) {
         // Unlike `taken_at`, this is the time in the other program's list even if that lies in the future.
-        earlier.forgotten.entry(record.imported().unwrap_or(record.at)).or_default().push(record.id);
+        earlier.forgotten.entry(record.original_time().unwrap_or(record.at)).or_default().push(record.id);
     }
     Ok(earlier)
 }
 
 /// Applies `--host` and `--snapshot`, and sorts oldest first.
-pub fn select(mut listed: Vec<OldSnapshot>, args: &HistoryArgs) -> Result<Vec<OldSnapshot>, CliError> {
+pub fn select_snapshots(mut listed: Vec<OldSnapshot>, args: &HistoryArgs) -> Result<Vec<OldSnapshot>, CliError> {
     let hosts: BTreeSet<String> = listed.iter().map(|snapshot| snapshot.host.clone()).collect();
-    let host_list = hosts.iter().map(|host| safe(host)).collect::<Vec<_>>().join(", ");
+    let host_list = hosts.iter().map(|host| escape_controls(host)).collect::<Vec<_>>().join(", ");
     if listed.is_empty() {
         return Err(CliError::not_found("the repository has no snapshots to import"));
     }
     if let Some(unknown) = args.hosts.iter().find(|host| !hosts.contains(*host)) {
-        return Err(CliError::not_found(format!("the repository has no snapshots of the host {}", safe(unknown)))
-            .hint(format!("Its hosts are: {host_list}.")));
+        return Err(CliError::not_found(format!(
+            "the repository has no snapshots of the host {}",
+            escape_controls(unknown)
+        ))
+        .hint(format!("Its hosts are: {host_list}.")));
     }
     let has_chosen = !args.hosts.is_empty() || !args.snapshots.is_empty() || args.all_hosts;
     if hosts.len() > 1 && !has_chosen && !args.dry_run {
@@ -104,40 +107,46 @@ pub fn select(mut listed: Vec<OldSnapshot>, args: &HistoryArgs) -> Result<Vec<Ol
         ));
     }
     listed.retain(|snapshot| args.hosts.is_empty() || args.hosts.contains(&snapshot.host));
-    let named = args.snapshots.iter().map(|name| find(&listed, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    let named =
+        args.snapshots.iter().map(|name| find_snapshot_id(&listed, name)).collect::<Result<BTreeSet<_>, _>>()?;
     listed.retain(|snapshot| named.is_empty() || named.contains(&snapshot.id));
     listed.sort_by(|a, b| (a.taken_at, &a.id).cmp(&(b.taken_at, &b.id)));
     Ok(listed)
 }
 
 /// Returns the id of the one snapshot that has this name, or else this prefix of an id.
-fn find(listed: &[OldSnapshot], name: &str) -> Result<String, CliError> {
+fn find_snapshot_id(listed: &[OldSnapshot], name: &str) -> Result<String, CliError> {
     let mut matching: Vec<_> = listed.iter().filter(|snapshot| snapshot.name == name).collect();
     if matching.is_empty() && name.len() >= PREFIX_LEN_MIN {
         matching.extend(listed.iter().filter(|snapshot| snapshot.id.starts_with(name)));
     }
     match matching[..] {
         [snapshot] => Ok(snapshot.id.clone()),
-        [] => Err(CliError::not_found(format!("there is no snapshot {} to import", safe(name)))
+        [] => Err(CliError::not_found(format!("there is no snapshot {} to import", escape_controls(name)))
             .hint("Use --dry-run without --snapshot to list them.")),
-        _ => Err(CliError::usage(format!("{} matches several snapshots: give more of the id", safe(name)))),
+        _ => Err(CliError::usage(format!("{} matches several snapshots: give more of the id", escape_controls(name)))),
     }
 }
 
 /// Finds the state of each snapshot. Existing imports are matched by origin, and forgotten ones by their original time.
 /// Forgotten imports are repeated only if the user named them.
-pub fn compare(program: &str, selected: Vec<OldSnapshot>, mut earlier: EarlierImports, are_named: bool) -> Vec<Item> {
+pub fn match_earlier_imports(
+    program: &str,
+    selected: Vec<OldSnapshot>,
+    mut earlier: EarlierImports,
+    are_named: bool,
+) -> Vec<PlannedImport> {
     let item = |snapshot: OldSnapshot| {
         let state = match earlier.by_origin.get(&snapshot.origin(program)) {
-            Some(import) => State::Present(*import),
-            None if are_named => State::Pending,
+            Some(import) => ImportState::AlreadyImported(*import),
+            None if are_named => ImportState::Pending,
             None => earlier
                 .forgotten
                 .get_mut(&snapshot.taken_at)
                 .and_then(Vec::pop)
-                .map_or(State::Pending, State::Forgotten),
+                .map_or(ImportState::Pending, ImportState::Forgotten),
         };
-        Item { snapshot, state }
+        PlannedImport { snapshot, state }
     };
     selected.into_iter().map(item).collect()
 }
@@ -170,7 +179,7 @@ mod tests {
         }
         let args = Line::parse_from([&["import"], words].concat()).args;
         let listed = vec![snapshot("aaaa1", "web", 3), snapshot("aaaa2", "db", 2), snapshot("bbbb1", "web", 1)];
-        Ok(select(listed, &args).map_err(|error| error.message)?.into_iter().map(|it| it.id).collect())
+        Ok(select_snapshots(listed, &args).map_err(|error| error.message)?.into_iter().map(|it| it.id).collect())
     }
 
     #[test]
@@ -191,19 +200,30 @@ mod tests {
             let mut earlier = EarlierImports::default();
             let import = EarlierImport {
                 id: SnapshotId([1; 32]),
-                stats: Stats::default(),
+                stats: BackupStats::default(),
                 was_compared: true,
                 is_rewritten: false,
             };
             earlier.by_origin.insert("restic snapshot b".into(), import);
             earlier.forgotten.insert(UnixMillis(5), vec![SnapshotId([2; 32])]);
-            compare("restic", ["a", "b", "c"].map(|id| snapshot(id, "web", 5)).to_vec(), earlier, are_named)
-                .into_iter()
-                .map(|item| item.state)
-                .collect::<Vec<_>>()
+            match_earlier_imports(
+                "restic",
+                ["a", "b", "c"].map(|id| snapshot(id, "web", 5)).to_vec(),
+                earlier,
+                are_named,
+            )
+            .into_iter()
+            .map(|item| item.state)
+            .collect::<Vec<_>>()
         };
-        assert!(matches!(states(false)[..], [State::Forgotten(_), State::Present(_), State::Pending]));
-        assert!(matches!(states(true)[..], [State::Pending, State::Present(_), State::Pending]));
+        assert!(matches!(
+            states(false)[..],
+            [ImportState::Forgotten(_), ImportState::AlreadyImported(_), ImportState::Pending]
+        ));
+        assert!(matches!(
+            states(true)[..],
+            [ImportState::Pending, ImportState::AlreadyImported(_), ImportState::Pending]
+        ));
     }
 
     #[test]

@@ -2,39 +2,39 @@
 
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
-    render::run_result::JobFailure,
-    terminal::output::Output,
+    error::{CliError, CommandExit, ErrorCode},
+    render::run_result::RunFailureJson,
+    terminal::output::CommandOutput,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    History,
-    plan::{Item, State},
+    ImportableHistory,
+    plan::{ImportState, PlannedImport},
 };
 
 /// The JSON output of an import of a history.
 #[derive(Serialize, JsonSchema)]
-pub struct Report {
+pub struct HistoryImportReport {
     program: &'static str,
     dry_run: bool,
-    snapshots: Vec<Row>,
+    snapshots: Vec<ImportedSnapshotJson>,
     imported: u64,
     skipped: u64,
     pending: u64,
     failed: u64,
     bytes_stored: u64,
     #[serde(flatten)]
-    failure: Option<JobFailure>,
+    failure: Option<RunFailureJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Row {
+struct ImportedSnapshotJson {
     original: String,
     name: String,
     taken_ms: u64,
@@ -47,14 +47,14 @@ struct Row {
     error: Option<String>,
 }
 
-impl Row {
-    fn new(Item { snapshot: old, state }: &Item) -> Self {
+impl ImportedSnapshotJson {
+    fn new(PlannedImport { snapshot: old, state }: &PlannedImport) -> Self {
         let (name, snapshot) = match state {
-            State::Pending => ("pending", None),
-            State::Imported(outcome) => ("imported", Some(outcome.snapshot)),
-            State::Present(import) => ("present", Some(import.id)),
-            State::Forgotten(id) => ("forgotten", Some(*id)),
-            State::Failed(_) => ("failed", None),
+            ImportState::Pending => ("pending", None),
+            ImportState::Imported(outcome) => ("imported", Some(outcome.snapshot_id)),
+            ImportState::AlreadyImported(import) => ("present", Some(import.id)),
+            ImportState::Forgotten(id) => ("forgotten", Some(*id)),
+            ImportState::Failed(_) => ("failed", None),
         };
         Self {
             original: old.id.clone(),
@@ -65,15 +65,15 @@ impl Row {
             tags: old.tags.clone(),
             state: name,
             snapshot: snapshot.map(|id| id.to_string()),
-            problems: if let State::Imported(outcome) = state { outcome.problems.count } else { 0 },
-            error: if let State::Failed(error) = state { Some(error.to_string()) } else { None },
+            problems: if let ImportState::Imported(outcome) = state { outcome.problems.count } else { 0 },
+            error: if let ImportState::Failed(error) = state { Some(error.to_string()) } else { None },
         }
     }
 }
 
 /// The number of snapshots in each state, and the bytes that their import has stored.
 #[derive(Default)]
-struct Counts {
+struct ImportCounts {
     imported: u64,
     present: u64,
     forgotten: u64,
@@ -82,16 +82,16 @@ struct Counts {
     bytes_stored: u64,
 }
 
-impl Counts {
-    fn of(items: &[Item]) -> Self {
+impl ImportCounts {
+    fn of(items: &[PlannedImport]) -> Self {
         let mut counts = Self::default();
         for item in items {
             match &item.state {
-                State::Pending => counts.pending += 1,
-                State::Present(_) => counts.present += 1,
-                State::Forgotten(_) => counts.forgotten += 1,
-                State::Failed(_) => counts.failed += 1,
-                State::Imported(outcome) => {
+                ImportState::Pending => counts.pending += 1,
+                ImportState::AlreadyImported(_) => counts.present += 1,
+                ImportState::Forgotten(_) => counts.forgotten += 1,
+                ImportState::Failed(_) => counts.failed += 1,
+                ImportState::Imported(outcome) => {
                     counts.imported += 1;
                     counts.bytes_stored += outcome.stats.bytes_stored;
                 }
@@ -125,18 +125,18 @@ impl Counts {
 
 /// Prints the result and returns the exit code. `stop` is the reason if the import stopped early.
 pub(super) fn print(
-    history: &dyn History,
-    items: &[Item],
+    history: &dyn ImportableHistory,
+    items: &[PlannedImport],
     stop: Option<&CliError>,
     dry_run: bool,
-    output: Output,
-) -> Exit {
-    let counts = Counts::of(items);
-    let snapshots: Vec<Row> = items.iter().map(Row::new).collect();
+    output: CommandOutput,
+) -> CommandExit {
+    let counts = ImportCounts::of(items);
+    let snapshots: Vec<ImportedSnapshotJson> = items.iter().map(ImportedSnapshotJson::new).collect();
     let has_problems = snapshots.iter().any(|row| row.problems > 0);
     let failure = failure(stop, counts.failed);
     let has_failed = failure.is_some();
-    let report = Report {
+    let report = HistoryImportReport {
         program: history.program(),
         dry_run,
         snapshots,
@@ -158,28 +158,34 @@ pub(super) fn print(
         }
     }
     if has_failed {
-        Exit::Failed
+        CommandExit::Failed
     } else if has_problems {
-        Exit::FileErrors
+        CommandExit::FileErrors
     } else {
-        Exit::Success
+        CommandExit::Success
     }
 }
 
-fn failure(stop: Option<&CliError>, failed: u64) -> Option<JobFailure> {
+fn failure(stop: Option<&CliError>, failed: u64) -> Option<RunFailureJson> {
     if let Some(error) = stop {
-        return Some(JobFailure::new(error.code, error.to_string()));
+        return Some(RunFailureJson::new(error.code, error.to_string()));
     }
     let message = format!("{} could not be imported", human::counted(failed, "snapshot"));
-    (failed > 0).then(|| JobFailure::new(ErrorCode::Invalid, message))
+    (failed > 0).then(|| RunFailureJson::new(ErrorCode::Invalid, message))
 }
 
-fn print_notes(history: &dyn History, items: &[Item], counts: &Counts, dry_run: bool, output: Output) {
+fn print_notes(
+    history: &dyn ImportableHistory,
+    items: &[PlannedImport],
+    counts: &ImportCounts,
+    dry_run: bool,
+    output: CommandOutput,
+) {
     if counts.forgotten > 0 {
         output.note("A snapshot whose import was forgotten is imported again only if you name it with --snapshot.");
     }
     let imports_any = counts.imported > 0 || (dry_run && counts.pending > 0);
-    if imports_any && let Some(losses) = history.losses() {
+    if imports_any && let Some(losses) = history.export_limitations() {
         output.note(losses);
     }
     if items.windows(2).any(|pair| pair[0].snapshot.host != pair[1].snapshot.host) {
@@ -196,19 +202,19 @@ fn print_notes(history: &dyn History, items: &[Item], counts: &Counts, dry_run: 
     }
 }
 
-fn table(items: &[Item], dry_run: bool) -> String {
-    let row = |Item { snapshot, state }: &Item| {
+fn table(items: &[PlannedImport], dry_run: bool) -> String {
+    let row = |PlannedImport { snapshot, state }: &PlannedImport| {
         let result = match state {
-            State::Pending if dry_run => "would be imported".into(),
-            State::Pending => "not imported yet".into(),
-            State::Imported(outcome) => format!("imported as {}", outcome.snapshot.short()),
-            State::Present(import) => format!("already imported as {}", import.id.short()),
-            State::Forgotten(id) => format!("forgotten as {}", id.short()),
-            State::Failed(_) => "failed".into(),
+            ImportState::Pending if dry_run => "would be imported".into(),
+            ImportState::Pending => "not imported yet".into(),
+            ImportState::Imported(outcome) => format!("imported as {}", outcome.snapshot_id.short()),
+            ImportState::AlreadyImported(import) => format!("already imported as {}", import.id.short()),
+            ImportState::Forgotten(id) => format!("forgotten as {}", id.short()),
+            ImportState::Failed(_) => "failed".into(),
         };
         let paths: Vec<String> = snapshot.sources.iter().map(safe_path).collect();
-        let name = safe(&snapshot.name).into_owned();
-        let host = safe(&snapshot.host).into_owned();
+        let name = escape_controls(&snapshot.name).into_owned();
+        let host = escape_controls(&snapshot.host).into_owned();
         vec![name, human::time(snapshot.taken_at), host, result, paths.join(" ")]
     };
     let mut rows = vec![["ORIGINAL", "TIME", "HOST", "RESULT", "PATHS"].map(String::from).to_vec()];

@@ -1,28 +1,28 @@
-//! Names the series of each imported snapshot. `control::series::imports` sorts the snapshots.
+//! Names the series of each imported snapshot. `control::regular_series::imports` sorts the snapshots.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use control::series::imports::{self, Group, Original};
+use control::series::imports::{self, ForeignSnapshot, ImportGroup};
 
 use super::OldSnapshot;
 
 /// The group of each snapshot, by its id.
 #[derive(Default)]
-pub struct Groups(BTreeMap<String, Group>);
+pub struct SeriesGroups(BTreeMap<String, ImportGroup>);
 
-impl Groups {
+impl SeriesGroups {
     /// Sorts a whole history, so that a snapshot's series does not depend on which others one run imports.
     pub fn of(listed: &[OldSnapshot]) -> Self {
         let mut listed: Vec<&OldSnapshot> = listed.iter().collect();
         listed.sort_by_key(|&snapshot| (snapshot.taken_at, &snapshot.id));
-        let original = |snapshot: &&OldSnapshot| Original {
+        let original = |snapshot: &&OldSnapshot| ForeignSnapshot {
             at: snapshot.taken_at,
             host: snapshot.host.clone(),
             name: snapshot.series.clone(),
             paths: snapshot.sources.iter().map(|path| path.to_string_lossy().into()).collect(),
             tags: snapshot.tags.clone(),
         };
-        let groups = imports::group(&listed.iter().map(original).collect::<Vec<_>>());
+        let groups = imports::group_snapshots(&listed.iter().map(original).collect::<Vec<_>>());
         Self(listed.iter().map(|snapshot| snapshot.id.clone()).zip(groups).collect())
     }
 

@@ -4,23 +4,23 @@
 
 use node_session::error::CliError;
 use protocol::path::PathBuf;
-use repo::Kind;
+use repo::RepoErrorKind;
 
-use super::{Done, Files, Job, RestoredSnapshot};
-use crate::cli::commands::recover::{cautions, job::StoredJob};
+use super::{FinishedStep, RecoveryRestore, RecoveryStep, RestoredSnapshot};
+use crate::cli::commands::recover::{cautions, job::StoredRecovery};
 
-impl Files<'_> {
+impl RecoveryRestore<'_> {
     /// Restores what a step has lost to damaged directories, except for the paths in `restored_first`.
-    pub(super) async fn fill(
+    pub(super) async fn fill_from_older(
         &mut self,
-        damaged: &Job,
+        damaged: &RecoveryStep,
         restored_first: &[PathBuf],
-        stored_recovery: &mut StoredJob,
+        stored_recovery: &mut StoredRecovery,
     ) -> Result<Vec<RestoredSnapshot>, CliError> {
-        let fillers = match Box::pin(self.plan.fillers(self.client, &damaged.layer)).await {
+        let fillers = match Box::pin(self.plan.layers_to_fill(self.client, &damaged.layer)).await {
             Ok(fillers) => fillers,
             // The step has already reported the damage.
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Vec::new(),
+            Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => Vec::new(),
             Err(error) => return Err(CliError::from(error).hint("Run the same command again to continue.")),
         };
         if fillers.is_empty() {
@@ -35,12 +35,12 @@ impl Files<'_> {
             // Each drive of the layer has a step of its own.
             let routes = self.destination.routes(&layer.region);
             let Some(route) = routes.into_iter().find(|route| *route == damaged.route) else { continue };
-            let step = Job { layer, route };
+            let step = RecoveryStep { layer, route };
             let mut request = self.request(&step, Vec::new(), restored_first);
-            request.options.overwrite = self.filling;
-            let Done { outcome, seconds, .. } = self.restore(request).await?;
+            request.options.overwrite = self.overwrite_for_older;
+            let FinishedStep { outcome, seconds, .. } = self.restore(request).await?;
             if !outcome.is_empty() {
-                self.reporter.show_worded(cautions::filled(&damaged.layer.record, &step.layer));
+                self.reporter.show_worded(cautions::filled_from_older(&damaged.layer.record, &step.layer));
             }
             restored.push(self.summarize(&step, &outcome, seconds));
         }

@@ -7,33 +7,36 @@ mod supersede;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::{Client, JobLimits, Reader as _, RestoreRequest};
+use actors_client::{Client, ResourceLimits, RestoreRequest, SnapshotReader as _};
 use env::{Env, run_blocking};
 use node_host::{
     human,
-    text::{safe, safe_path},
+    text::{escape_controls, safe_path},
 };
 use node_session::{
-    error::{CliError, Exit},
-    render::run_result::{note_never_saved, stopped},
-    restore::{summary, summary::RestoreStats, target},
-    selection::Reporter,
+    error::{CliError, CommandExit},
+    render::run_result::{note_never_saved, stopped_error},
+    restore::{summary, summary::RestoreStatsJson, target},
+    selection::CautionReporter,
     terminal::{
-        output::Output,
-        progress::{Shown, follow},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_cancellable},
     },
 };
 use protocol::path::{Path, PathBuf};
-use repo::{CancellationToken, Kind, Listing, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
+use repo::{
+    CancellationToken, OverwritePolicy, RepoErrorKind, RestoreListener, RestoreOptions, RestoreOutcome,
+    RestoreSelection, RunProgress,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
     cautions,
-    destination::{Destination, Route},
-    job::StoredJob,
-    plan::{Layer, Plan},
-    resume::Resume,
+    destination::{RecoveryDestination, RestoreRoute},
+    job::StoredRecovery,
+    plan::{RecoveryLayer, RecoveryPlan},
+    resume::RecoveryProgress,
 };
 
 /// The restore of one snapshot, in JSON output.
@@ -41,54 +44,54 @@ use super::{
 pub struct RestoredSnapshot {
     snapshot: String,
     #[serde(flatten)]
-    outcome: RestoreStats,
+    outcome: RestoreStatsJson,
 }
 
 /// One step of the restore: a layer, on one of its routes.
-struct Job {
-    layer: Layer,
-    route: Route,
+struct RecoveryStep {
+    layer: RecoveryLayer,
+    route: RestoreRoute,
 }
 
 /// The result of a step.
-struct Done {
+struct FinishedStep {
     outcome: RestoreOutcome,
     seconds: f64,
     warnings: BTreeSet<String>,
 }
 
 /// A restore of several snapshots into one destination.
-pub struct Files<'a> {
+pub struct RecoveryRestore<'a> {
     env: &'a Env,
     client: &'a mut Client,
-    plan: &'a Plan,
-    destination: &'a Destination,
+    plan: &'a RecoveryPlan,
+    destination: &'a RecoveryDestination,
     options: RestoreOptions,
-    output: Output,
-    reporter: &'a Reporter,
+    output: CommandOutput,
+    reporter: &'a CautionReporter,
     /// The newest first, so that a directory on the way to several of them is created with the newest attributes.
-    jobs: Vec<Arc<Job>>,
+    steps: Vec<Arc<RecoveryStep>>,
     /// Whether something was left out because its drive does not exist.
     has_missing_drive: bool,
-    resume: Resume,
+    resume: RecoveryProgress,
     /// The policy for the files of older snapshots, which never replace an existing file.
-    filling: Overwrite,
+    overwrite_for_older: OverwritePolicy,
     /// Whether each file that the policy keeps has changed since an earlier run.
     keeps_only_edits: bool,
     /// Whether files may be left that an earlier run has taken from older snapshots because of damage.
     has_older_files: bool,
 }
 
-impl<'a> Files<'a> {
-    /// Checks the destination. With [`Overwrite::Refuse`], it fails if a file to be restored exists there, unless
+impl<'a> RecoveryRestore<'a> {
+    /// Checks the destination. With [`OverwritePolicy::Refuse`], it fails if a file to be restored exists there, unless
     /// an unfinished run has written it.
     pub async fn prepare(
         env: &'a Env,
         client: &'a mut Client,
-        plan: &'a Plan,
-        destination: &'a Destination,
+        plan: &'a RecoveryPlan,
+        destination: &'a RecoveryDestination,
         options: RestoreOptions,
-        (output, reporter): (Output, &'a Reporter),
+        (output, reporter): (CommandOutput, &'a CautionReporter),
     ) -> Result<Self, CliError> {
         let mut files = Self {
             env,
@@ -98,16 +101,16 @@ impl<'a> Files<'a> {
             options,
             output,
             reporter,
-            jobs: Vec::new(),
+            steps: Vec::new(),
             has_missing_drive: false,
-            resume: Resume::load(env, destination.text()).await,
-            filling: Overwrite::Never,
+            resume: RecoveryProgress::load(env, destination.text()).await,
+            overwrite_for_older: OverwritePolicy::Never,
             keeps_only_edits: false,
             has_older_files: false,
         };
         for layer in &plan.layers {
             for route in destination.routes(&layer.region) {
-                files.add_job(Job { layer: layer.clone(), route }).await;
+                files.add_step(RecoveryStep { layer: layer.clone(), route }).await;
             }
         }
         files.begin_or_continue().await?;
@@ -122,19 +125,19 @@ impl<'a> Files<'a> {
         let now = self.env.clock.now();
         // The clock of a rescue system may go back with a reboot. Release 0.4.0 recorded no time.
         let began = self.resume.began.map(|began| began.min(now)).or(self.resume.was_free.then_some(now));
-        if requested == Overwrite::Refuse && !self.resume.was_free {
+        if requested == OverwritePolicy::Refuse && !self.resume.was_free {
             self.refuse_collisions().await?;
             self.resume.was_free = true;
         }
 
         if let Some(began) = began {
-            let keeping = if self.resume.was_free { Overwrite::Refuse } else { Overwrite::Never };
-            self.filling = keeping.continued(began);
+            let keeping = if self.resume.was_free { OverwritePolicy::Refuse } else { OverwritePolicy::Never };
+            self.overwrite_for_older = keeping.continued(began);
             self.options.overwrite =
-                if requested == Overwrite::Never { self.filling } else { requested.continued(began) };
-            self.keeps_only_edits = matches!(requested, Overwrite::Refuse | Overwrite::IfChanged);
-        } else if requested == Overwrite::Refuse {
-            self.options.overwrite = Overwrite::Never;
+                if requested == OverwritePolicy::Never { self.overwrite_for_older } else { requested.continued(began) };
+            self.keeps_only_edits = matches!(requested, OverwritePolicy::Refuse | OverwritePolicy::IfChanged);
+        } else if requested == OverwritePolicy::Refuse {
+            self.options.overwrite = OverwritePolicy::Never;
         }
         self.resume.began.get_or_insert(now);
         self.has_older_files = self.resume.has_older_files;
@@ -148,7 +151,7 @@ impl<'a> Files<'a> {
     }
 
     /// Adds a step, unless its drive cannot be opened. That gives a warning, and leaves the recovery incomplete.
-    async fn add_job(&mut self, step: Job) {
+    async fn add_step(&mut self, step: RecoveryStep) {
         if let Some(drive) = step.route.start.clone() {
             let warning = cautions::missing_drive(&step.layer.record, &drive);
             let files = self.env.files.clone();
@@ -157,13 +160,13 @@ impl<'a> Files<'a> {
                 return self.reporter.show_worded(warning);
             }
         }
-        self.jobs.push(Arc::new(step));
+        self.steps.push(Arc::new(step));
     }
 
     /// The request that restores a step's `paths`, or its whole region if there are none. `paths` are relative to the
     /// route's start, whereas `except` has absolute paths of the snapshot.
-    fn request(&self, step: &Job, paths: Vec<PathBuf>, except: &[PathBuf]) -> RestoreRequest {
-        let selection = Selection {
+    fn request(&self, step: &RecoveryStep, paths: Vec<PathBuf>, except: &[PathBuf]) -> RestoreRequest {
+        let selection = RestoreSelection {
             paths,
             except: except.iter().filter_map(|path| step.route.below_start(path)).collect(),
             region: Some(step.layer.region.clone()),
@@ -174,12 +177,12 @@ impl<'a> Files<'a> {
             path: step.route.start.clone(),
             target: step.route.target.clone(),
             options: RestoreOptions { selection, ..self.options.clone() },
-            limits: JobLimits::default(),
+            limits: ResourceLimits::default(),
         }
     }
 
     async fn refuse_collisions(&mut self) -> Result<(), CliError> {
-        for step in &self.jobs {
+        for step in &self.steps {
             if !target::is_occupied(self.env, &step.route.target).await {
                 continue;
             }
@@ -198,39 +201,42 @@ impl<'a> Files<'a> {
     /// Makes all steps restore owners by numeric id if one of them restores the account list, which a dry run
     /// determines.
     async fn agree_on_owners(&mut self) -> Result<(), CliError> {
-        let accounts = Path::new(repo::ACCOUNTS);
-        let Some(step) = self.jobs.iter().find(|step| step.layer.region.contains(accounts)) else { return Ok(()) };
+        let accounts = Path::new(repo::PASSWD_PATH);
+        let Some(step) = self.steps.iter().find(|step| step.layer.region.contains(accounts)) else { return Ok(()) };
         let mut request = self.request(step, step.route.below_start(accounts).into_iter().collect(), &[]);
-        request.options.dry_run = Some(Listing::new(|_, _| {}));
+        request.options.dry_run = Some(RestoreListener::new(|_, _| {}));
         let dry_run = self.client.restore(request, Arc::default(), CancellationToken::new());
         match Box::pin(dry_run).await {
             Ok(outcome) => {
-                self.options.numeric_owners |= outcome.has_accounts;
-                summary::left(&RestoreOutcome { ids_kept: outcome.ids_kept, ..Default::default() }, self.output);
+                self.options.numeric_owners |= outcome.has_restored_passwd;
+                summary::print_notes(&RestoreOutcome { ids_kept: outcome.ids_kept, ..Default::default() }, self.output);
             }
             // The restore reports any damage.
-            Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => {}
+            Err(error) if matches!(error.kind, RepoErrorKind::NotFound | RepoErrorKind::Corrupt) => {}
             Err(error) => return Err(error.into()),
         }
         Ok(())
     }
 
     /// Restores the urgent paths. Returns those that were restored completely.
-    pub async fn first(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
+    pub async fn restore_first(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
         let mut restored_first: Vec<PathBuf> = Vec::new();
         for path in paths {
             if restored_first.iter().any(|done| path.starts_with(done)) {
                 continue;
             }
             let path_and_journals = self.with_journals(path).await?;
-            if self.resume.is_ready(path) && self.exists(path).await {
-                self.output.note(&format!("{} was restored by an earlier run.", safe_path(&self.destination.of(path))));
+            if self.resume.is_ready(path) && self.destination_has(path).await {
+                self.output.note(&format!(
+                    "{} was restored by an earlier run.",
+                    safe_path(&self.destination.restored_path(path))
+                ));
                 restored_first.extend(path_and_journals);
                 continue;
             }
             let mut is_found = false;
             let mut problems = 0;
-            for step in self.jobs.clone() {
+            for step in self.steps.clone() {
                 if let Some(outcome) = self.restore_paths(&step, &path_and_journals, &restored_first).await? {
                     is_found |= !outcome.is_empty() || outcome.directories > 0;
                     problems += outcome.problems.count;
@@ -244,7 +250,10 @@ impl<'a> Files<'a> {
                     self.resume.set_ready(path);
                     self.resume.save(self.env).await;
                 }
-                self.output.note(&format!("{} is restored and ready to use.", safe_path(&self.destination.of(path))));
+                self.output.note(&format!(
+                    "{} is restored and ready to use.",
+                    safe_path(&self.destination.restored_path(path))
+                ));
                 restored_first.extend(path_and_journals);
             } else {
                 tracing::warn!("{} is in none of the newest snapshots", safe_path(path));
@@ -256,10 +265,10 @@ impl<'a> Files<'a> {
     /// A path, and the journals that the last state has beside it. A database is not ready without them.
     async fn with_journals(&mut self, path: &Path) -> Result<Vec<PathBuf>, CliError> {
         let mut path_and_journals = vec![path.to_path_buf()];
-        for journal in repo::journals(path) {
-            let step = self.jobs.iter().find(|step| step.layer.region.contains(&journal)).cloned();
+        for journal in repo::journal_paths_of(path) {
+            let step = self.steps.iter().find(|step| step.layer.region.contains(&journal)).cloned();
             if let Some(step) = step
-                && self.has(&step, &journal).await?
+                && self.snapshot_has(&step, &journal).await?
             {
                 path_and_journals.push(journal);
             }
@@ -268,34 +277,34 @@ impl<'a> Files<'a> {
     }
 
     /// Whether a step's snapshot has a path. If damage hides the answer, a path that overlaps the step's region counts.
-    async fn has(&mut self, step: &Job, path: &Path) -> Result<bool, CliError> {
+    async fn snapshot_has(&mut self, step: &RecoveryStep, path: &Path) -> Result<bool, CliError> {
         match self.client.ls(&step.layer.record, path.into(), false, &mut |_, _| false).await {
             Ok(()) => Ok(true),
-            Err(error) if error.kind == Kind::NotFound => Ok(false),
+            Err(error) if error.kind == RepoErrorKind::NotFound => Ok(false),
             // The restore reports the damage.
-            Err(error) if error.kind == Kind::Corrupt => Ok(step.layer.region.overlaps(path)),
+            Err(error) if error.kind == RepoErrorKind::Corrupt => Ok(step.layer.region.overlaps(path)),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Whether the destination has a path of the old machine.
-    async fn exists(&self, path: &Path) -> bool {
+    async fn destination_has(&self, path: &Path) -> bool {
         let files = self.env.files.clone();
-        let restored = self.destination.of(path);
+        let restored = self.destination.restored_path(path);
         run_blocking(&*self.env.blocking, move || files.stat(&restored).is_ok()).await
     }
 
     /// Restores a step's part of some paths. Returns `None` if its snapshot has none of them.
     async fn restore_paths(
         &mut self,
-        step: &Job,
+        step: &RecoveryStep,
         paths: &[PathBuf],
         restored_first: &[PathBuf],
     ) -> Result<Option<RestoreOutcome>, CliError> {
         let mut selected = Vec::new();
         for path in paths {
             if let Some(below) = step.route.below_start(path)
-                && self.has(step, path).await?
+                && self.snapshot_has(step, path).await?
             {
                 selected.push(below);
             }
@@ -306,25 +315,25 @@ impl<'a> Files<'a> {
         let done = self.restore(self.request(step, selected, restored_first)).await?;
         // The remaining restore skips this path, so only this one can warn of its files.
         let torn_files = done.outcome.torn_files.clone();
-        let older = done.outcome.older.clone();
-        summary::left(&RestoreOutcome { torn_files, older, ..Default::default() }, self.output);
+        let older = done.outcome.older_entries.clone();
+        summary::print_notes(&RestoreOutcome { torn_files, older_entries: older, ..Default::default() }, self.output);
         Ok(Some(done.outcome))
     }
 
     /// Restores everything except the paths in `restored_first`, which someone may be editing already.
-    pub async fn all(
+    pub async fn restore_rest(
         &mut self,
         restored_first: &[PathBuf],
-        stored_recovery: &mut StoredJob,
-    ) -> Result<(Vec<RestoredSnapshot>, Exit), CliError> {
+        stored_recovery: &mut StoredRecovery,
+    ) -> Result<(Vec<RestoredSnapshot>, CommandExit), CliError> {
         let mut restored = Vec::new();
         let mut is_complete = !self.has_missing_drive && self.plan.unreadable.is_empty();
         let mut damaged = Vec::new();
         let mut total = RestoreOutcome::default();
         // A pattern needs to match in one snapshot only.
         let mut common_warnings: Option<BTreeSet<String>> = None;
-        for step in self.jobs.clone() {
-            let Done { outcome, seconds, warnings } =
+        for step in self.steps.clone() {
+            let FinishedStep { outcome, seconds, warnings } =
                 self.restore(self.request(&step, Vec::new(), restored_first)).await?;
             restored.push(self.summarize(&step, &outcome, seconds));
             is_complete &= outcome.problems.count == 0;
@@ -339,11 +348,11 @@ impl<'a> Files<'a> {
                 .hint("This machine has taken over the client. Run this again with other patterns."));
         }
         for step in damaged {
-            restored.extend(Box::pin(self.fill(&step, restored_first, stored_recovery)).await?);
+            restored.extend(Box::pin(self.fill_from_older(&step, restored_first, stored_recovery)).await?);
         }
 
         for warning in common_warnings.unwrap_or_default() {
-            self.output.note(&format!("Warning: {}", safe(&warning)));
+            self.output.note(&format!("Warning: {}", escape_controls(&warning)));
         }
         // An older file that is left would be mistaken for an edit.
         if total.kept > 0 && self.keeps_only_edits && !self.has_older_files {
@@ -353,11 +362,11 @@ impl<'a> Files<'a> {
             self.reporter.show_worded(cautions::older_files());
             is_complete = false;
         }
-        Ok((restored, if is_complete { Exit::Success } else { Exit::FileErrors }))
+        Ok((restored, if is_complete { CommandExit::Success } else { CommandExit::FileErrors }))
     }
 
     /// Prints the result of a step, and returns it for scripts.
-    fn summarize(&self, step: &Job, outcome: &RestoreOutcome, seconds: f64) -> RestoredSnapshot {
+    fn summarize(&self, step: &RecoveryStep, outcome: &RestoreOutcome, seconds: f64) -> RestoredSnapshot {
         let record = &step.layer.record;
         self.output.note(&format!(
             "Snapshot {} from {}: {}",
@@ -365,40 +374,40 @@ impl<'a> Files<'a> {
             human::time(record.taken_at()),
             summary::text(outcome)
         ));
-        summary::left(outcome, self.output);
-        note_never_saved(outcome.never_saved, self.output);
+        summary::print_notes(outcome, self.output);
+        note_never_saved(outcome.backup_problems, self.output);
         summary::finish(outcome, self.output);
         RestoredSnapshot { snapshot: record.id.to_string(), outcome: summary::json(outcome, seconds) }
     }
 
     /// Runs one restore with progress. Damage and an unusable drive become file errors, so that the other steps still
     /// run.
-    async fn restore(&mut self, request: RestoreRequest) -> Result<Done, CliError> {
+    async fn restore(&mut self, request: RestoreRequest) -> Result<FinishedStep, CliError> {
         let clock = &self.env.clock;
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(RunProgress::default());
         let cancel = CancellationToken::new();
         let started = clock.monotonic();
-        let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
+        let shown = ProgressLabel { verb: "restoring", transfer_verb: "fetched", bytes_total: None };
         let drive = request.path.clone();
         let target = request.target.clone();
         let restoring = Box::pin(self.client.restore(request, progress.clone(), cancel.clone()));
-        let done = follow(self.output, clock.clone(), shown, &progress, &cancel, restoring).await?;
+        let done = run_cancellable(self.output, clock.clone(), shown, &progress, &cancel, restoring).await?;
         let outcome = match (done, drive) {
             // A drive that is read-only must not keep the others from being restored.
-            (Err(error), Some(drive)) if error.kind == Kind::Invalid => {
+            (Err(error), Some(drive)) if error.kind == RepoErrorKind::Invalid => {
                 let mut outcome = RestoreOutcome::default();
                 outcome.problems.add(&drive, error.full_message());
                 outcome
             }
             // A snapshot whose first directories are damaged must not stop the other steps either.
-            (Err(error), _) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
+            (Err(error), _) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
                 let mut outcome = RestoreOutcome { has_damage: true, ..RestoreOutcome::default() };
                 outcome.problems.add(&target, error.full_message());
                 outcome
             }
-            (done, _) => done.map_err(stopped("restore", "Run the same command again to continue."))?,
+            (done, _) => done.map_err(stopped_error("restore", "Run the same command again to continue."))?,
         };
         let seconds = (clock.monotonic() - started).as_secs_f64();
-        Ok(Done { outcome, seconds, warnings: progress.warnings().into_iter().collect() })
+        Ok(FinishedStep { outcome, seconds, warnings: progress.warnings().into_iter().collect() })
     }
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use control::snapshots::is_same_job;
 use protocol::{path::Path, replicated::SnapshotRecord};
 
-use super::{LISTED_MAX, Layer, Plan};
+use super::{LISTED_MAX, RecoveryLayer, RecoveryPlan};
 use crate::cli::commands::recover::cautions;
 
-impl Plan {
+impl RecoveryPlan {
     /// Names the exclusions of each layer, with the newest older snapshot that was made without them.
-    pub(super) fn note_exclusions(&mut self, left_out: &[Layer]) {
+    pub(super) fn note_exclusions(&mut self, left_out: &[RecoveryLayer]) {
         let mut noted = BTreeSet::new();
         let mut notes = Vec::new();
         for layer in &self.layers {
@@ -26,7 +26,11 @@ impl Plan {
     }
 
     /// The older snapshots that may have files which `layer` excludes, each with the rules that it is the last to lack.
-    fn new_exclusions_of(&self, layer: &Layer, left_out: &[Layer]) -> Vec<(&SnapshotRecord, Vec<&str>)> {
+    fn new_exclusions_of(
+        &self,
+        layer: &RecoveryLayer,
+        left_out: &[RecoveryLayer],
+    ) -> Vec<(&SnapshotRecord, Vec<&str>)> {
         // The records are newest first, so those after the layer are older.
         let all = self.records.iter().zip(&self.snapshots);
         let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
@@ -44,7 +48,7 @@ impl Plan {
         let mut less_excluding = Vec::new();
         for (record, older) in from_layer {
             let shares_paths = repo::sources(older).any(|source| layer.region.overlaps(&source));
-            if !shares_paths || self.choice.leaves_out(record).is_some() {
+            if !shares_paths || self.job_choice.reason_to_leave_out(record).is_some() {
                 continue;
             }
 
@@ -60,7 +64,7 @@ impl Plan {
                     pending.push((directory, rule));
                 }
             }
-            let has_supplied = self.current.contains(&record.id) && !is_same_job(record, &layer.record);
+            let has_supplied = self.current_snapshots.contains(&record.id) && !is_same_job(record, &layer.record);
             if !rules.is_empty() && !has_supplied {
                 less_excluding.push((record, rules));
             }
@@ -69,7 +73,7 @@ impl Plan {
     }
 
     /// Whether another snapshot supplies a path, or has it for a job that is left out and has its own note.
-    fn is_in_other_layer(&self, layer: &Layer, left_out: &[Layer], path: &Path) -> bool {
+    fn is_in_other_layer(&self, layer: &RecoveryLayer, left_out: &[RecoveryLayer], path: &Path) -> bool {
         let job = layer.record.commit.series.job();
         let mut others = self.layers.iter().chain(left_out).filter(|other| other.record.id != layer.record.id);
         others.any(|other| {

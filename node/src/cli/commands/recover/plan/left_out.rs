@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use actors_client::{Client, snapshots::job_of};
 use control::{
-    policy::Layers,
+    policy::PolicyLayers,
     snapshots::{JobNames, is_of_job, newest_of_each_job},
 };
 use node_session::error::CliError;
@@ -17,12 +17,12 @@ use protocol::{
     replicated::SnapshotRecord,
 };
 
-use super::{Layer, Plan};
+use super::{RecoveryLayer, RecoveryPlan};
 use crate::cli::commands::recover::cautions;
 
 /// The reason why a job is restored only on request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reason {
+pub enum LeftOutReason {
     /// It has `wait_for` with this path.
     WaitsFor(PathBuf),
     /// The policy no longer has it.
@@ -33,42 +33,42 @@ pub enum Reason {
 #[derive(Default)]
 pub struct JobChoice {
     /// The `wait_for` of each named job. None if the policy cannot be read, which must not hold back any file.
-    policy: Option<BTreeMap<JobId, Option<PathBuf>>>,
+    wait_paths: Option<BTreeMap<JobId, Option<PathBuf>>>,
     requested: Vec<JobName>,
 }
 
 impl JobChoice {
-    pub fn new(policy: Option<&Layers>, requested: &[JobName]) -> Self {
-        let waits = |layers: &Layers| {
+    pub fn new(policy: Option<&PolicyLayers>, requested: &[JobName]) -> Self {
+        let waits = |layers: &PolicyLayers| {
             layers.named_jobs().into_iter().filter_map(|job| Some((job.name.id()?, job.values.wait_for))).collect()
         };
-        Self { policy: policy.map(waits), requested: requested.to_vec() }
+        Self { wait_paths: policy.map(waits), requested: requested.to_vec() }
     }
 
     /// The reason to leave out a snapshot, if there is one. The job `main` is always restored.
-    pub fn leaves_out(&self, snapshot: &SnapshotRecord) -> Option<Reason> {
+    pub fn reason_to_leave_out(&self, snapshot: &SnapshotRecord) -> Option<LeftOutReason> {
         let id = snapshot.commit.series.job()?;
         if self.requested.iter().any(|job| is_of_job(snapshot, job)) {
             return None;
         }
-        match self.policy.as_ref()?.get(&id) {
-            Some(wait_for) => wait_for.clone().map(Reason::WaitsFor),
-            None => Some(Reason::Removed),
+        match self.wait_paths.as_ref()?.get(&id) {
+            Some(wait_for) => wait_for.clone().map(LeftOutReason::WaitsFor),
+            None => Some(LeftOutReason::Removed),
         }
     }
 }
 
-impl Plan {
+impl RecoveryPlan {
     /// Removes the layers of the jobs that are restored only on request, and returns them.
     pub(super) async fn leave_out_jobs(
         &mut self,
         client: &mut Client,
         newest: &SnapshotRecord,
-    ) -> Result<Vec<Layer>, CliError> {
+    ) -> Result<Vec<RecoveryLayer>, CliError> {
         let names: JobNames = self.snapshots.iter().filter_map(job_of).collect();
         let mut left_out = Vec::new();
         for layer in &self.layers {
-            let Some(reason) = self.choice.leaves_out(&layer.record) else { continue };
+            let Some(reason) = self.job_choice.reason_to_leave_out(&layer.record) else { continue };
             let job = names.label(&layer.record);
             self.notes.push(cautions::left_out(layer, &job, &reason));
             self.jobs_left_out.insert(job);
@@ -93,13 +93,13 @@ impl Plan {
     async fn assign_without(
         &mut self,
         client: &mut Client,
-        left_out: &[Layer],
+        left_out: &[RecoveryLayer],
         newest: &SnapshotRecord,
-    ) -> Result<Vec<Layer>, CliError> {
+    ) -> Result<Vec<RecoveryLayer>, CliError> {
         let all = self.records.iter().cloned().zip(self.snapshots.iter().cloned());
         let (records, snapshots): (Vec<_>, Vec<_>) =
-            all.filter(|(record, _)| self.choice.leaves_out(record).is_none()).unzip();
-        let mut layers = self.assign(client, &records, &snapshots, newest).await?;
+            all.filter(|(record, _)| self.job_choice.reason_to_leave_out(record).is_none()).unzip();
+        let mut layers = self.assign_paths(client, &records, &snapshots, newest).await?;
 
         let newest_of_jobs = newest_of_each_job(records.iter().rev());
         for layer in layers.iter_mut().filter(|layer| !newest_of_jobs.contains(&&layer.record)) {

@@ -9,35 +9,35 @@ mod left_out;
 use std::{collections::BTreeSet, sync::Arc};
 
 use actors_client::{
-    Client, Reader as _, RecoveryJob,
+    Client, SnapshotReader as _, UnfinishedRecovery,
     policy::is_device_name,
     snapshots::{current_snapshots, job_of},
 };
 use control::{advice::Cure, snapshots::latest_candidates};
 use node_host::{human, text::safe_path};
-use node_session::{command, error::CliError, selection::Wording};
+use node_session::{command, error::CliError, selection::CautionWording};
 use protocol::{
     ids::SnapshotId,
     job::JobName,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{Kind, LastState, Region, RepoError, Snapshot, View};
+use repo::{LastState, PathRegion, RepoError, RepoErrorKind, Snapshot, SnapshotView};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::left_out::JobChoice;
-pub use self::left_out::Reason;
-use super::cautions::{self, named};
+pub use self::left_out::LeftOutReason;
+use super::cautions::{self, snapshot_label};
 
 /// The most paths of one snapshot, and the most unused snapshots, that a message lists.
 const LISTED_MAX: usize = 8;
 
 /// A snapshot, with the paths that are restored from it.
 #[derive(Clone)]
-pub struct Layer {
+pub struct RecoveryLayer {
     pub record: SnapshotRecord,
-    pub region: Arc<Region>,
+    pub region: Arc<PathRegion>,
     /// The snapshot's job, if its manifest names it.
     job: Option<JobName>,
 }
@@ -51,11 +51,11 @@ pub struct PlannedSnapshot {
     paths: Vec<String>,
 }
 
-impl Layer {
+impl RecoveryLayer {
     /// The paths, with the snapshot's id and date, and its job unless that is `main`.
     pub fn text(&self) -> String {
         let job = self.job.as_ref().filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
-        format!("{} from {}{}", listed(self.region.roots()), named(&self.record), job.unwrap_or_default())
+        format!("{} from {}{}", paths_text(self.region.roots()), snapshot_label(&self.record), job.unwrap_or_default())
     }
 
     /// The name of the snapshot's job.
@@ -75,32 +75,32 @@ impl Layer {
 
 /// The snapshots that make up the last state.
 #[derive(Default)]
-pub struct Plan {
+pub struct RecoveryPlan {
     /// The newest first.
-    pub layers: Vec<Layer>,
+    pub layers: Vec<RecoveryLayer>,
     /// The complete snapshots that the choice was made from.
     pub candidates: Vec<SnapshotId>,
     /// Notes on snapshots that have files which are not restored.
-    pub notes: Vec<Wording>,
+    pub notes: Vec<CautionWording>,
     /// Warnings about snapshots that may belong to the last state and cannot be read.
-    pub unreadable: Vec<Wording>,
+    pub unreadable: Vec<CautionWording>,
     /// The jobs that have files which are not restored. Each has a note.
     pub jobs_left_out: BTreeSet<String>,
-    choice: JobChoice,
+    job_choice: JobChoice,
     /// The snapshots that supply what another job has excluded.
-    current: BTreeSet<SnapshotId>,
+    current_snapshots: BTreeSet<SnapshotId>,
     /// The candidates whose manifests can be read, the newest first.
     records: Vec<SnapshotRecord>,
     /// Their contents.
     snapshots: Vec<Snapshot>,
 }
 
-impl Plan {
+impl RecoveryPlan {
     /// Reads as much of the client's snapshots as it takes to assign each path to one. An `unfinished` recovery limits
     /// them to those with which it began. `requested` are the jobs to restore although they would be left out.
     pub async fn of(
         client: &mut Client,
-        unfinished: Option<&RecoveryJob>,
+        unfinished: Option<&UnfinishedRecovery>,
         requested: &[JobName],
     ) -> Result<Self, CliError> {
         let mut plan = Self::default();
@@ -109,13 +109,13 @@ impl Plan {
             plan.limit_to(unfinished, &mut newest_first)?;
         }
         plan.candidates = newest_first.iter().map(|record| record.id).collect();
-        let manifests = read_all(client, &newest_first).await;
+        let manifests = read_manifests(client, &newest_first).await;
         // That has also fetched the policy.
-        plan.choice = JobChoice::new(client.policy().as_ref(), requested);
+        plan.job_choice = JobChoice::new(client.policy().as_ref(), requested);
         let (records, snapshots) = plan.keep_readable(&newest_first, manifests)?;
-        plan.current = current_snapshots(&snapshots, client.policy().as_ref());
+        plan.current_snapshots = current_snapshots(&snapshots, client.policy().as_ref());
 
-        let layers = Box::pin(plan.assign(client, &records, &snapshots, &newest_first[0])).await?;
+        let layers = Box::pin(plan.assign_paths(client, &records, &snapshots, &newest_first[0])).await?;
         if layers.is_empty() {
             let reason = plan.unreadable.first().map_or("", |warning| warning.text.as_str());
             return Err(CliError::not_found(format!("no snapshot can be read, so nothing was restored. {reason}")));
@@ -129,17 +129,17 @@ impl Plan {
     }
 
     /// Assigns each path to one of these snapshots.
-    async fn assign(
+    async fn assign_paths(
         &mut self,
         client: &mut Client,
         records: &[SnapshotRecord],
         snapshots: &[Snapshot],
         newest: &SnapshotRecord,
-    ) -> Result<Vec<Layer>, CliError> {
-        let state = LastState::new(snapshots).completing_from(self.current.clone());
-        let (layers, failures) = Box::pin(search(client, state, records)).await;
+    ) -> Result<Vec<RecoveryLayer>, CliError> {
+        let state = LastState::new(snapshots).completing_from(self.current_snapshots.clone());
+        let (layers, failures) = Box::pin(search_layers(client, state, records)).await;
         for (index, error) in failures {
-            self.skip(&records[index], newest, error)?;
+            self.skip_unreadable(&records[index], newest, error)?;
         }
         Ok(with_records(layers, records, snapshots))
     }
@@ -150,14 +150,18 @@ impl Plan {
     }
 
     /// The readable snapshots that are older than a layer, except for those of jobs that are left out.
-    pub fn older_than(&self, layer: &Layer) -> impl Iterator<Item = &SnapshotRecord> {
+    pub fn older_than(&self, layer: &RecoveryLayer) -> impl Iterator<Item = &SnapshotRecord> {
         let id = layer.record.id;
         let older = self.records.iter().skip_while(move |record| record.id != id).skip(1);
-        older.filter(|record| self.choice.leaves_out(record).is_none())
+        older.filter(|record| self.job_choice.reason_to_leave_out(record).is_none())
     }
 
     /// The older snapshots that have what a layer has lost to damaged directories.
-    pub async fn fillers(&self, client: &mut Client, damaged: &Layer) -> Result<Vec<Layer>, RepoError> {
+    pub async fn layers_to_fill(
+        &self,
+        client: &mut Client,
+        damaged: &RecoveryLayer,
+    ) -> Result<Vec<RecoveryLayer>, RepoError> {
         let Some(index) = self.records.iter().position(|record| record.id == damaged.record.id) else {
             return Ok(Vec::new());
         };
@@ -176,8 +180,8 @@ impl Plan {
             snapshots.push(snapshot.clone());
         }
 
-        let state = LastState::filling(&snapshots, &lost);
-        let (layers, mut failures) = Box::pin(search(client, state, &older)).await;
+        let state = LastState::for_lost_paths(&snapshots, &lost);
+        let (layers, mut failures) = Box::pin(search_layers(client, state, &older)).await;
         // After an outage, a still older version would take the place of the right one.
         if let Some((failed, error)) = failures.pop()
             && is_outage(&older[failed], &self.records[0], &error)
@@ -199,7 +203,7 @@ impl Plan {
     }
 
     /// Drops the snapshots that were made after a recovery began.
-    fn limit_to(&mut self, recovery: &RecoveryJob, records: &mut Vec<SnapshotRecord>) -> Result<(), CliError> {
+    fn limit_to(&mut self, recovery: &UnfinishedRecovery, records: &mut Vec<SnapshotRecord>) -> Result<(), CliError> {
         let candidates: BTreeSet<&SnapshotId> = recovery.candidates.iter().collect();
         let count = records.len();
         records.retain(|record| candidates.contains(&record.id));
@@ -237,7 +241,7 @@ impl Plan {
             match snapshot {
                 Ok(snapshot) => readable.push((record.clone(), snapshot)),
                 Err(error) if is_newest || is_outage(record, &newest_first[0], &error) => {
-                    self.skip(record, &newest_first[0], error)?
+                    self.skip_unreadable(record, &newest_first[0], error)?
                 }
                 Err(_) => {}
             }
@@ -247,14 +251,20 @@ impl Plan {
 
     /// Records a warning about an unreadable snapshot. Fails instead during an outage, because a second attempt is
     /// likely to read it. `newest` identifies the current storage.
-    fn skip(&mut self, record: &SnapshotRecord, newest: &SnapshotRecord, error: RepoError) -> Result<(), CliError> {
+    fn skip_unreadable(
+        &mut self,
+        record: &SnapshotRecord,
+        newest: &SnapshotRecord,
+        error: RepoError,
+    ) -> Result<(), CliError> {
         if is_outage(record, newest, &error) {
             let hint = "This machine has taken over the client, but no file was restored. Run this again to continue.";
             return Err(CliError::from(error).hint(hint));
         }
         let warning = cautions::unreadable(record, &error);
         // A job that is left out anyway must not keep the recovery from finishing.
-        let list = if self.choice.leaves_out(record).is_some() { &mut self.notes } else { &mut self.unreadable };
+        let list =
+            if self.job_choice.reason_to_leave_out(record).is_some() { &mut self.notes } else { &mut self.unreadable };
         if !list.contains(&warning) {
             list.push(warning);
         }
@@ -264,7 +274,7 @@ impl Plan {
     /// Adds a note for each series that supplies no path, up to `LISTED_MAX`. The newest snapshot of a named job gets
     /// its note beyond that limit too. If it is a stream whose name a newer snapshot has taken, its job counts as left
     /// out.
-    fn note_unused(&mut self, left_out: &[Layer]) {
+    fn note_unused(&mut self, left_out: &[RecoveryLayer]) {
         let mut seen_series: BTreeSet<_> =
             self.layers.iter().chain(left_out).map(|layer| layer.record.commit.series).collect();
         let mut seen_jobs = BTreeSet::new();
@@ -277,11 +287,12 @@ impl Plan {
             }
 
             // The paths of a job that is left out have their own note, and must not look restored.
-            let sources = Region::of(repo::sources(snapshot));
+            let sources = PathRegion::of(repo::sources(snapshot));
             let restored = left_out.iter().fold(sources.clone(), |rest, layer| rest.minus(&layer.region));
             let shown = if restored.is_empty() { sources } else { restored };
-            let paths = listed(shown.roots());
-            let is_wanted_stream = is_newest_of_job && is_stream(snapshot) && self.choice.leaves_out(record).is_none();
+            let paths = paths_text(shown.roots());
+            let is_wanted_stream =
+                is_newest_of_job && is_stream(snapshot) && self.job_choice.reason_to_leave_out(record).is_none();
             if is_wanted_stream && let Some(job) = &job {
                 self.notes.push(cautions::same_stream(record, job, &paths));
                 self.jobs_left_out.insert(job.to_string());
@@ -299,7 +310,7 @@ fn is_stream(snapshot: &Snapshot) -> bool {
 }
 
 /// Reads the manifest of each snapshot.
-async fn read_all(client: &mut Client, all: &[SnapshotRecord]) -> Vec<Result<Snapshot, RepoError>> {
+async fn read_manifests(client: &mut Client, all: &[SnapshotRecord]) -> Vec<Result<Snapshot, RepoError>> {
     let mut shown = Vec::new();
     for alike in all.chunk_by(|one, next| one.repository == next.repository) {
         // A reader takes the oldest first.
@@ -312,21 +323,21 @@ async fn read_all(client: &mut Client, all: &[SnapshotRecord]) -> Vec<Result<Sna
 
 /// Reads the snapshots that `state` asks for. Returns the layers, and the errors with their indexes in `records`. An
 /// outage ends the search, and is then the last error.
-async fn search(
+async fn search_layers(
     client: &mut Client,
     mut state: LastState<'_>,
     records: &[SnapshotRecord],
-) -> (Vec<repo::Layer>, Vec<(usize, RepoError)>) {
+) -> (Vec<repo::SnapshotLayer>, Vec<(usize, RepoError)>) {
     let mut failures = Vec::new();
-    let mut open: Option<(&SnapshotRecord, View)> = None;
+    let mut open: Option<(&SnapshotRecord, SnapshotView)> = None;
     while let Some(index) = state.next_needed() {
         let record = &records[index];
         let added = async {
             let (opened_for, view) = match open.take() {
-                Some((newer, view)) if client.reads_alike(newer, record) => (newer, view),
+                Some((newer, view)) if client.can_share_context(newer, record) => (newer, view),
                 _ => (record, view_of(client, record).await?),
             };
-            let added = state.add(index, &view).await;
+            let added = state.add_snapshot(index, &view).await;
             open = Some((opened_for, view));
             added
         };
@@ -339,18 +350,22 @@ async fn search(
         }
     }
     failures.splice(..0, state.take_damage());
-    (state.layers(), failures)
+    (state.into_layers(), failures)
 }
 
-async fn view_of(client: &mut Client, record: &SnapshotRecord) -> Result<View, RepoError> {
-    Ok(View::new(client.reading(record).await?, client.segments(record).await?))
+async fn view_of(client: &mut Client, record: &SnapshotRecord) -> Result<SnapshotView, RepoError> {
+    Ok(SnapshotView::new(client.context_to_read(record).await?, client.segments(record).await?))
 }
 
-fn with_records(layers: Vec<repo::Layer>, records: &[SnapshotRecord], snapshots: &[Snapshot]) -> Vec<Layer> {
-    let with_record = |layer: repo::Layer| Layer {
-        record: records[layer.index].clone(),
+fn with_records(
+    layers: Vec<repo::SnapshotLayer>,
+    records: &[SnapshotRecord],
+    snapshots: &[Snapshot],
+) -> Vec<RecoveryLayer> {
+    let with_record = |layer: repo::SnapshotLayer| RecoveryLayer {
+        record: records[layer.snapshot_position].clone(),
         region: Arc::new(layer.region),
-        job: job_of(&snapshots[layer.index]),
+        job: job_of(&snapshots[layer.snapshot_position]),
     };
     layers.into_iter().map(with_record).collect()
 }
@@ -372,10 +387,10 @@ pub async fn complete_snapshots(client: &Client) -> Result<Vec<SnapshotRecord>, 
 
 /// Whether an error is a passing fault of the current storage. An earlier storage may be gone for good.
 fn is_outage(record: &SnapshotRecord, newest: &SnapshotRecord, error: &RepoError) -> bool {
-    error.kind == Kind::Retry && record.repository == newest.repository
+    error.kind == RepoErrorKind::Retry && record.repository == newest.repository
 }
 
-pub fn listed<'a>(mut paths: impl Iterator<Item = &'a Path>) -> String {
+pub fn paths_text<'a>(mut paths: impl Iterator<Item = &'a Path>) -> String {
     let first: Vec<String> = paths.by_ref().take(LISTED_MAX).map(safe_path).collect();
     match paths.count() {
         0 => first.join(", "),

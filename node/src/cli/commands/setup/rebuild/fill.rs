@@ -9,9 +9,9 @@ use bytes::Bytes;
 use env::{Clock, ObjectStore, store::StoreError};
 use futures_util::{StreamExt as _, stream};
 use node_host::human;
-use node_session::{error::CliError, terminal::output::Output};
+use node_session::{error::CliError, terminal::output::CommandOutput};
 use protocol::{
-    format::ledger::HEADS,
+    format::ledger::HEADS_PREFIX,
     ids::Sha256,
     limits,
     names::{MARKER, ObjectKey},
@@ -21,29 +21,29 @@ use protocol::{
 const OBJECTS_AT_ONCE: usize = 4;
 /// The attempts at a request without a clear answer, and the delay between them.
 const ATTEMPTS_MAX: u32 = 4;
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// The position of an object's kind in the order of copying.
-fn rank(path: &str) -> u8 {
+fn copy_phase(path: &str) -> u8 {
     match path {
         MARKER => 3,
-        _ if path.starts_with(HEADS) => 2,
+        _ if path.starts_with(HEADS_PREFIX) => 2,
         _ if path.starts_with("client/") => 1,
         _ => 0,
     }
 }
 
 /// A transfer between two locations.
-pub struct Fill<'a> {
+pub struct PrimaryFill<'a> {
     pub from: &'a dyn ObjectStore,
     pub to: &'a dyn ObjectStore,
     pub clock: &'a dyn Clock,
 }
 
-impl Fill<'_> {
+impl PrimaryFill<'_> {
     /// Copies the objects, which are the source's listing. Describes those that are damaged or unreadable.
-    pub async fn run(&self, objects: &[(String, u64)], output: Output) -> Result<Vec<String>, CliError> {
+    pub async fn run(&self, objects: &[(String, u64)], output: CommandOutput) -> Result<Vec<String>, CliError> {
         let present: BTreeMap<String, u64> = with_retries(self.clock, || self.to.list("")).await?.into_iter().collect();
         let is_whole = |path: &str, len: u64| present.get(path).is_some_and(|stored_len| *stored_len >= len);
         let missing: Vec<_> = objects.iter().filter(|(path, len)| !is_whole(path, *len)).collect();
@@ -52,11 +52,11 @@ impl Fill<'_> {
         let mut unreadable = Vec::new();
         let mut sent = 0;
         let mut printed_at = self.clock.monotonic();
-        for phase in 0..=rank(MARKER) {
-            let batch = missing.iter().filter(|(path, _)| rank(path) == phase);
+        for phase in 0..=copy_phase(MARKER) {
+            let batch = missing.iter().filter(|(path, _)| copy_phase(path) == phase);
             let copies = batch.map(|(path, len)| {
                 let is_stored_cut = present.contains_key(path);
-                async move { (*len, self.copy(path, *len, is_stored_cut).await) }
+                async move { (*len, self.copy_object(path, *len, is_stored_cut).await) }
             });
             let mut copies = stream::iter(copies).buffer_unordered(OBJECTS_AT_ONCE);
             while let Some((len, copied)) = copies.next().await {
@@ -73,13 +73,13 @@ impl Fill<'_> {
 
     /// Copies one object. Returns a description if it is damaged or unreadable, because one bad sector must not prevent
     /// the rebuild. Fails if the copy as a whole can no longer be read.
-    async fn copy(&self, path: &str, len: u64, is_stored_cut: bool) -> Result<Option<String>, CliError> {
+    async fn copy_object(&self, path: &str, len: u64, is_stored_cut: bool) -> Result<Option<String>, CliError> {
         let read = read_object(self.clock, path, len, || self.from.get(path, limits::OBJECT_BYTES_MAX));
         let (body, is_damaged) = match read.await {
             Ok(read) => read,
             Err(error @ (StoreError::Refused { .. } | StoreError::Archived { .. })) => return Err(error.into()),
             // An unplugged disk fails for every object.
-            Err(error) if !self.from.list(HEADS).await.is_ok_and(|heads| !heads.is_empty()) => {
+            Err(error) if !self.from.list(HEADS_PREFIX).await.is_ok_and(|heads| !heads.is_empty()) => {
                 return Err(CliError::retry(format!("the copy can no longer be read: {error}")));
             }
             Err(error) => return Ok(Some(error.to_string())),
@@ -127,7 +127,7 @@ where
 {
     for _ in 1..ATTEMPTS_MAX {
         match request().await {
-            Err(StoreError::Unclear { .. }) => clock.sleep(PAUSE).await,
+            Err(StoreError::Unclear { .. }) => clock.sleep(RETRY_DELAY).await,
             done => return done,
         }
     }

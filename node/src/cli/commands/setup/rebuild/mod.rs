@@ -9,33 +9,33 @@ pub mod source;
 
 use std::path::{Path, PathBuf};
 
-use actors_operator::Candidate;
+use actors_operator::AdoptionCandidate;
 use env::Env;
 use node_admin::{
     cluster::rebuild,
-    storage::copy::{NewServer, reattach},
+    storage::copy::{AdoptingServer, reattach},
 };
 use node_host::{host_name, human};
-use node_s3::client::Address;
+use node_s3::client::StorageAddress;
 use node_session::{
     command,
-    error::{CliError, Exit},
-    home::Home,
+    error::{CliError, CommandExit},
+    home::OperatorHome,
     lookup::choose,
     remote::RemoteAddress,
     session::{OperatorSession, operator_env},
     storage::{location, probe, storages},
     systemd::STORAGE_CONFIG,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{replicated::CopyRequest, wire};
 
-use self::{fill::Fill, plan::Plan, source::Source};
+use self::{fill::PrimaryFill, plan::ServerRebuildPlan, source::RebuildSource};
 use super::{
-    Args, Ready, answers, cluster, conclude,
+    ReadyCluster, SetupArgs, answers, cluster, conclude,
     household::open_home,
-    start_and,
-    state::{Stage, State},
+    start_server_and,
+    state::{SetupStage, SetupState},
     storage, web,
 };
 
@@ -62,8 +62,8 @@ pub struct RebuildArgs {
 const FOR_FIRST_SERVER: [&str; 5] = ["name", "sources", "machines", "irreversible", "recovery_key"];
 
 /// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
-pub fn is_wanted(args: &Args, earlier: Option<&State>) -> Result<bool, CliError> {
-    let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < Stage::Done);
+pub fn is_wanted(args: &SetupArgs, earlier: Option<&SetupState>) -> Result<bool, CliError> {
+    let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < SetupStage::Done);
     let RebuildArgs { root_key, from, without, yes } = &args.rebuild;
     // An earlier run has saved the root key.
     let has_key = root_key.is_some() || earlier.is_some_and(|state| state.rebuild.is_some());
@@ -74,25 +74,30 @@ pub fn is_wanted(args: &Args, earlier: Option<&State>) -> Result<bool, CliError>
 }
 
 /// Rebuilds the cluster. `found_source` is the location that the questions for a new cluster have come across.
-pub async fn run(args: &Args, home: &Path, found_source: Option<Source>, output: Output) -> Result<Exit, CliError> {
+pub async fn run(
+    args: &SetupArgs,
+    home: &Path,
+    found_source: Option<RebuildSource>,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     // There is no plan if an earlier run has rebuilt the cluster, and only the last steps remain.
     let (mut state, plan) = match earlier_rebuild(home)? {
-        Some(state) if state.stage > Stage::Begun => {
+        Some(state) if state.stage > SetupStage::Begun => {
             check_same_cluster(args, home, output).await?;
             if !names_same_locations(args, &state)? {
-                return Err(already_server(home, &state));
+                return Err(already_server_error(home, &state));
             }
-            (answers::unchanged(args, state)?, None)
+            (answers::require_same_address(args, state)?, None)
         }
         earlier => {
             let confirmed_source = earlier.as_ref().and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
             let (plan, state) = Box::pin(make_plan(args, home, found_source, earlier, output)).await?;
             let is_confirmed = args.rebuild.yes || confirmed_source.as_ref() == Some(&plan.source.address);
-            rebuild::findings(&plan.remains, output);
+            rebuild::print_findings(&plan.remains, output);
             note_shared_disks(&plan, &state, output);
-            let preview = rebuild::Plan::of(&plan.remains, plan.key.trust.keyset_floor);
-            if !choose::confirmed(output, is_confirmed, &plan.would(&state), preview) {
-                return Ok(Exit::Success);
+            let preview = rebuild::RebuildPlanJson::of(&plan.remains, plan.root_key.trust.keyset_floor);
+            if !choose::confirm_or_preview(output, is_confirmed, &plan.preview_lines(&state), preview) {
+                return Ok(CommandExit::Success);
             }
             (state, Some(plan))
         }
@@ -100,11 +105,11 @@ pub async fn run(args: &Args, home: &Path, found_source: Option<Source>, output:
     state.is_household |= args.web.is_household();
     let page = web::ask(args, &state, home, plan.as_ref().map(|plan| &plan.passphrase), output).await?;
     if let Some(plan) = &plan {
-        begin(home, &mut state, plan)?;
+        save_for_resuming(home, &mut state, plan)?;
     }
 
-    let steps = async |state: &mut State| {
-        let mut exit = Exit::Success;
+    let steps = async |state: &mut SetupState| {
+        let mut exit = CommandExit::Success;
         if let Some(plan) = plan {
             let real = operator_env(home).await?;
             let done = Box::pin(carry_out(args, (real.env(), home), state, plan, output)).await;
@@ -112,36 +117,36 @@ pub async fn run(args: &Args, home: &Path, found_source: Option<Source>, output:
             exit = done?;
         }
         OperatorSession::with(&args.home, async |session| {
-            if exit == Exit::FileErrors {
-                request_reading(session, state).await?;
+            if exit == CommandExit::FileErrors {
+                request_full_read(session, state).await?;
             }
-            if state.stage < Stage::Done && !Box::pin(serve_disks(session, home, state, output)).await? {
-                exit = Exit::Failed;
+            if state.stage < SetupStage::Done && !Box::pin(reattach_disks(session, home, state, output)).await? {
+                exit = CommandExit::Failed;
             }
-            state.stage = Stage::Done;
+            state.stage = SetupStage::Done;
             state.save(home)?;
-            Ok((cluster::outcome(session, state).await?, exit))
+            Ok((cluster::describe_cluster(session, state).await?, exit))
         })
         .await
     };
-    let (running, (outcome, exit)) = Box::pin(start_and(args, home, &mut state, steps, output)).await?;
-    let ready = Ready { outcome, page, unshown: None, is_rebuilt: true };
+    let (running, (outcome, exit)) = Box::pin(start_server_and(args, home, &mut state, steps, output)).await?;
+    let ready = ReadyCluster { outcome, page, unshown_key: None, is_rebuilt: true };
     let concluded = Box::pin(conclude(args, home, &mut state, running, ready, output)).await?;
-    Ok(if concluded == Exit::Success { exit } else { concluded })
+    Ok(if concluded == CommandExit::Success { exit } else { concluded })
 }
 
 /// The state of an earlier rebuild. A server that `setup` has made for a new cluster is refused.
-fn earlier_rebuild(home: &Path) -> Result<Option<State>, CliError> {
-    match State::load(home)? {
+fn earlier_rebuild(home: &Path) -> Result<Option<SetupState>, CliError> {
+    match SetupState::load(home)? {
         Some(state) if state.rebuild.is_some() => Ok(Some(state)),
         Some(state) if answers::has_cluster(home)? || answers::is_adopted(&state.data_dir)? => {
-            Err(already_server(home, &state))
+            Err(already_server_error(home, &state))
         }
         _ => Ok(None),
     }
 }
 
-fn already_server(home: &Path, state: &State) -> CliError {
+fn already_server_error(home: &Path, state: &SetupState) -> CliError {
     let mut files = home.display().to_string();
     if state.is_service {
         files += &format!(", {} and {STORAGE_CONFIG}", super::systemd::DATA_DIRECTORIES);
@@ -151,7 +156,7 @@ fn already_server(home: &Path, state: &State) -> CliError {
 }
 
 /// Whether the flags only repeat those of the rebuild that has made this server.
-fn names_same_locations(args: &Args, state: &State) -> Result<bool, CliError> {
+fn names_same_locations(args: &SetupArgs, state: &SetupState) -> Result<bool, CliError> {
     let source = state.rebuild.as_ref().map(|rebuild| rebuild.source.clone()).unwrap_or_default();
     let primary = match &state.directory {
         Some(directory) => directory.display().to_string(),
@@ -168,73 +173,73 @@ fn names_same_locations(args: &Args, state: &State) -> Result<bool, CliError> {
 }
 
 /// Whether a flag's value means the recorded location. It may leave out the subdirectory or the prefix.
-fn names_location(args: &Args, given: &str, recorded: &str) -> Result<bool, CliError> {
-    if RemoteAddress::is_meant(given) {
-        let readings = RemoteAddress::parse(given)?.readings();
+fn names_location(args: &SetupArgs, given: &str, recorded: &str) -> Result<bool, CliError> {
+    if RemoteAddress::has_remote_scheme(given) {
+        let readings = RemoteAddress::parse(given)?.interpretations();
         return Ok(readings.iter().any(|reading| reading.to_string() == recorded));
     }
     let given = match location::parse(given)? {
-        Address::Directory(path) => path.canonicalize().unwrap_or(path),
-        Address::Bucket(_) => location::read_storage(given, &args.options, storage::STORAGE)?.url().into(),
+        StorageAddress::Directory(path) => path.canonicalize().unwrap_or(path),
+        StorageAddress::Bucket(_) => location::read_storage(given, &args.options, storage::STORAGE_NAME)?.url().into(),
     };
     Ok(Path::new(recorded).starts_with(given))
 }
 
 /// Refuses the root key of another cluster than the one that has been rebuilt here.
-async fn check_same_cluster(args: &Args, home: &Path, output: Output) -> Result<(), CliError> {
+async fn check_same_cluster(args: &SetupArgs, home: &Path, output: CommandOutput) -> Result<(), CliError> {
     let home = open_home(home)?;
     if args.rebuild.root_key.is_none() {
         return Ok(());
     }
     let given = plan::encrypted_key(args, &home, output).await?.trust(Vec::new())?;
     // For another root key, `check_vacant` supplies the error that the directory already has a cluster.
-    if given.root == home.admin()?.1.trust()?.root { Ok(()) } else { Ok(home.check_vacant()?) }
+    if given.root == home.admin_key_and_cluster()?.1.trust()?.root { Ok(()) } else { Ok(home.check_vacant()?) }
 }
 
 /// Makes the plan without creating the operator's directory, whose mere existence changes what `status` does.
 async fn make_plan(
-    args: &Args,
+    args: &SetupArgs,
     home: &Path,
-    found_source: Option<Source>,
-    earlier: Option<State>,
-    output: Output,
-) -> Result<(Plan, State), CliError> {
+    found_source: Option<RebuildSource>,
+    earlier: Option<SetupState>,
+    output: CommandOutput,
+) -> Result<(ServerRebuildPlan, SetupState), CliError> {
     let scratch = tempfile::tempdir().map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error))?;
     let real = operator_env(if home.is_dir() { home } else { scratch.path() }).await?;
-    let planned = Box::pin(Plan::make(args, (real.env(), home), found_source, earlier, output)).await;
+    let planned = Box::pin(ServerRebuildPlan::make(args, (real.env(), home), found_source, earlier, output)).await;
     real.close().await;
     planned
 }
 
 /// Points out a new primary that shares its disk with the system or the copy, while the choice can still be changed.
-fn note_shared_disks(plan: &Plan, state: &State, output: Output) {
-    let has_new_primary = plan.objects.is_some();
+fn note_shared_disks(plan: &ServerRebuildPlan, state: &SetupState, output: CommandOutput) {
+    let has_new_primary = plan.objects_to_copy.is_some();
     if !has_new_primary {
         return;
     }
     let Some(primary) = state.directory.as_deref() else { return };
     storage::note_system_disk(primary, output);
-    let copy_device = plan.source.directory.as_deref().and_then(storage::device);
-    if copy_device.is_some() && copy_device == storage::device(primary) {
+    let copy_device = plan.source.directory.as_deref().and_then(storage::device_of);
+    if copy_device.is_some() && copy_device == storage::device_of(primary) {
         output.note("Note: The new storage is on the copy's disk, so one failure can take both.");
     }
 }
 
 /// Saves what a later run needs to continue, so that nobody types the root key twice.
-fn begin(home: &Path, state: &mut State, plan: &Plan) -> Result<(), CliError> {
-    if plan.objects.is_some() {
+fn save_for_resuming(home: &Path, state: &mut SetupState, plan: &ServerRebuildPlan) -> Result<(), CliError> {
+    if plan.objects_to_copy.is_some() {
         storage::create_directory(state)?;
     }
     let operator = open_home(home)?;
-    operator.protect(home)?;
+    operator.make_private(home)?;
     let is_from_elsewhere = !operator.has_root_key();
     state.save(home)?;
-    operator.put_root_key(&plan.key.encrypted)?;
+    operator.put_root_key(&plan.root_key.encrypted)?;
     if state.is_household {
         operator.mark_household()?;
     }
     // The sheet that was just used names the server's address and the primary.
-    let is_sheet_current = plan.old_addresses().contains(&state.socket(state.port)) && plan.bucket.is_none();
+    let is_sheet_current = plan.old_addresses().contains(&state.host_port(state.port)) && plan.new_bucket.is_none();
     if is_from_elsewhere && is_sheet_current {
         operator.record_copy_of_root_key()?;
     }
@@ -243,29 +248,29 @@ fn begin(home: &Path, state: &mut State, plan: &Plan) -> Result<(), CliError> {
 
 /// Fills the primary if it is new, and rebuilds the cluster on this server's orchestrator.
 async fn carry_out(
-    args: &Args,
+    args: &SetupArgs,
     (env, home): (&Env, &Path),
-    state: &mut State,
-    mut plan: Plan,
-    output: Output,
-) -> Result<Exit, CliError> {
-    let _guard = Home::of(env).lock()?;
-    let mut exit = if plan.remains.damaged.is_empty() { Exit::Success } else { Exit::FileErrors };
-    let primary = match (plan.bucket.take(), &state.directory) {
+    state: &mut SetupState,
+    mut plan: ServerRebuildPlan,
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let _guard = OperatorHome::of(env).lock()?;
+    let mut exit = if plan.remains.damaged_commits.is_empty() { CommandExit::Success } else { CommandExit::FileErrors };
+    let primary = match (plan.new_bucket.take(), &state.directory) {
         (Some((mut bucket, keys)), _) => {
             let credential = keys.prepare(&mut bucket, &args.options, output).await?;
             Some((bucket, credential))
         }
-        (None, Some(directory)) => Some(cluster::built_in(state, directory).await?),
+        (None, Some(directory)) => Some(cluster::built_in_storage(state, directory).await?),
         (None, None) => None,
     };
     if let Some((mut primary, credential)) = primary {
         let findings = probe::adapt(env, &mut primary, &credential).await?;
-        for danger in probe::dangers(&findings) {
+        for danger in probe::risk_warnings(&findings) {
             output.note(&format!("Note: {danger}"));
         }
         plan.remains.relocate(env, &primary, &credential)?;
-        if let Some(objects) = &plan.objects
+        if let Some(objects) = &plan.objects_to_copy
             && !answers::is_adopted(&state.data_dir)?
         {
             output.status(&format!(
@@ -273,7 +278,7 @@ async fn carry_out(
                 command!("nuthatch setup")
             ));
             let to = env.storages.store(&primary, &credential)?;
-            let fill = Fill { from: &*plan.source.store, to: &*to, clock: &*env.clock };
+            let fill = PrimaryFill { from: &*plan.source.store, to: &*to, clock: &*env.clock };
             let unreadable = fill.run(objects, output).await?;
             if let Some(first) = unreadable.first() {
                 output.note(&format!(
@@ -282,7 +287,7 @@ async fn carry_out(
                     human::counted(unreadable.len() as u64, "object"),
                     verify = command!("nuthatch verify")
                 ));
-                exit = Exit::FileErrors;
+                exit = CommandExit::FileErrors;
             }
             // Filling may take a day.
             plan.check_lost(env).await?;
@@ -290,19 +295,19 @@ async fn carry_out(
     }
 
     output.status("Rebuilding the cluster.");
-    let address = state.socket(state.port);
+    let address = state.host_port(state.port);
     let is_moved = !plan.old_addresses().contains(&address);
-    let Plan { key, mut remains, .. } = plan;
+    let ServerRebuildPlan { root_key: key, mut remains, .. } = plan;
     if let [only] = &remains.keyset.1.orchestrators[..] {
         remains.public_address = only.public_address();
     }
     let candidates =
-        [Candidate { name: host_name(), address: address.clone(), code: cluster::adoption_code(state).await? }];
+        [AdoptionCandidate { name: host_name(), address: address.clone(), code: cluster::adoption_code(state).await? }];
     Box::pin(rebuild::carry_out(env, home, &remains, &candidates, (&key.root, Some(&key)), &key.trust)).await?;
-    state.stage = Stage::StorageAdded;
+    state.stage = SetupStage::StorageAdded;
     state.save(home)?;
 
-    rebuild::next_steps(&remains, key.trust.keyset_floor, output);
+    rebuild::print_next_steps(&remains, key.trust.keyset_floor, output);
     output.note(&format!(
         "Note: The keys that were on the lost server are still valid. If it may be in other hands, remove them: \
          {admin_list} and {person_list} show them.",
@@ -317,7 +322,7 @@ async fn carry_out(
 
 /// Has the leader read the whole primary, so that the cluster learns of the damage that the rebuild has met. That may
 /// take a day, so nothing waits for it.
-async fn request_reading(session: &OperatorSession, state: &State) -> Result<(), CliError> {
+async fn request_full_read(session: &OperatorSession, state: &SetupState) -> Result<(), CliError> {
     let storage = cluster::own_storage(state, storages(session).await?)?;
     let request = CopyRequest { prune: false, read: true };
     let call = wire::RunCopy { repository: storage.repository, slot: storage.primary().slot, request };
@@ -326,8 +331,13 @@ async fn request_reading(session: &OperatorSession, state: &State) -> Result<(),
 }
 
 /// Reattaches the cluster's disk copies to the new server. Returns whether every mounted disk works.
-async fn serve_disks(session: &OperatorSession, home: &Path, state: &State, output: Output) -> Result<bool, CliError> {
-    let server = NewServer { home, address: &state.address, is_service: state.is_service };
+async fn reattach_disks(
+    session: &OperatorSession,
+    home: &Path,
+    state: &SetupState,
+    output: CommandOutput,
+) -> Result<bool, CliError> {
+    let server = AdoptingServer { home, address: &state.address, is_service: state.is_service };
     let given = state.rebuild.as_ref().and_then(|rebuild| Path::new(&rebuild.source).parent());
     reattach(session, &server, given, output).await
 }

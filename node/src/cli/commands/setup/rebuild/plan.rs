@@ -8,67 +8,67 @@ use std::{
     sync::Arc,
 };
 
-use actors_net::Trust;
-use actors_operator::{Remains, Without};
+use actors_net::TrustAnchors;
+use actors_operator::{RebuildExclusions, RecoveredCluster};
 use control::network::addresses;
 use env::Env;
 use node_admin::cluster::rebuild;
 use node_host::{host_name, human, os, passphrase::Passphrase};
-use node_s3::client::{Address, S3Storages};
+use node_s3::client::{S3Storages, StorageAddress};
 use node_session::{
     command,
     error::{CliError, ErrorCode},
-    home::{EncryptedKeyFile, Home, key_text},
-    keys::root::RootCopy,
+    home::{EncryptedKeyFile, OperatorHome, key_text},
+    keys::root::RootKeyCopy,
     storage::{
-        location::{self, Keys},
+        location::{self, StorageKeys},
         recovery::is_built_in,
     },
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
 use protocol::{failure::Code, record::Storage};
 
-use super::source::{Source, recognise};
+use super::source::{RebuildSource, find_cluster_directory};
 use crate::cli::commands::setup::{
-    Args, answers,
-    prompt::{Rejected, until_valid},
-    state::{Rebuild, State},
+    SetupArgs, answers,
+    prompt::{PromptError, until_valid},
+    state::{RebuildChoices, SetupState},
     storage::{self, STORAGE_PORT, SUBDIRECTORY},
     web,
 };
 
-const TYPED: &str = "type it";
+const TYPE_KEY_ANSWER: &str = "type it";
 
 /// A rebuild that is ready to be confirmed.
-pub struct Plan {
-    pub source: Source,
-    pub key: RootCopy,
+pub struct ServerRebuildPlan {
+    pub source: RebuildSource,
+    pub root_key: RootKeyCopy,
     /// The passphrase of that key, which a page with an admin key needs again.
     pub passphrase: Passphrase,
-    pub remains: Remains,
+    pub remains: RecoveredCluster,
     /// The source's objects with their lengths, if they go to a new primary.
-    pub objects: Option<Vec<(String, u64)>>,
+    pub objects_to_copy: Option<Vec<(String, u64)>>,
     /// The new primary, if that is a bucket.
-    pub bucket: Option<(Storage, Keys)>,
+    pub new_bucket: Option<(Storage, StorageKeys)>,
 }
 
-impl Plan {
+impl ServerRebuildPlan {
     /// Returns the plan and the server's state. `earlier` is that of an interrupted rebuild.
     pub async fn make(
-        args: &Args,
+        args: &SetupArgs,
         (env, home): (&Env, &Path),
-        found_source: Option<Source>,
-        earlier: Option<State>,
-        output: Output,
-    ) -> Result<(Self, State), CliError> {
+        found_source: Option<RebuildSource>,
+        earlier: Option<SetupState>,
+        output: CommandOutput,
+    ) -> Result<(Self, SetupState), CliError> {
         let source = match found_source {
             Some(source) => source,
             None => Box::pin(open_source(args, earlier.as_ref(), output)).await?,
         };
-        let (key, passphrase) = unlock(args, &Home::of(env), output).await?;
+        let (key, passphrase) = unlock_root_key(args, &OperatorHome::of(env), output).await?;
         output.status(&format!("Reading the cluster in {}.", source.address));
-        let remains = Box::pin(read(args, env, &source, &key)).await?;
-        let mut plan = Self { source, key, passphrase, remains, objects: None, bucket: None };
+        let remains = Box::pin(read_lost_cluster(args, env, &source, &key)).await?;
+        let mut plan = Self { source, root_key: key, passphrase, remains, objects_to_copy: None, new_bucket: None };
 
         let repository = plan.remains.lost_storage()?.repository.to_string();
         if earlier.as_ref().is_some_and(|earlier| earlier.repository != repository) {
@@ -87,19 +87,19 @@ impl Plan {
             rebuild::refuse_stale(&plan.remains, "--from")?;
         }
         let state = match earlier {
-            Some(earlier) => plan.resume(args, answers::unchanged(args, earlier)?)?,
-            None => Box::pin(plan.begin(args, home, repository, output)).await?,
+            Some(earlier) => plan.resume(args, answers::require_same_address(args, earlier)?)?,
+            None => Box::pin(plan.initial_state(args, home, repository, output)).await?,
         };
         if state.rebuild.as_ref().is_some_and(|rebuild| rebuild.has_new_primary) {
-            plan.objects = Some(plan.source.store.list("").await?);
+            plan.objects_to_copy = Some(plan.source.store.list("").await?);
         }
         Ok((plan, state))
     }
 
     /// Fails while an orchestrator of the old cluster answers.
     pub async fn check_lost(&self, env: &Env) -> Result<(), CliError> {
-        let trust = Trust { addresses: self.remains.addresses(), ..self.key.trust.clone() };
-        rebuild::check_lost(env, env.rng.array(), &trust).await.map_err(|error| {
+        let trust = TrustAnchors { addresses: self.remains.lost_addresses(), ..self.root_key.trust.clone() };
+        rebuild::require_cluster_lost(env, env.rng.array(), &trust).await.map_err(|error| {
             error.hint(
                 "Two servers would split the backups between them. If this one is to replace it, stop it for good, and \
                  run this command again.",
@@ -109,46 +109,58 @@ impl Plan {
 
     /// The `HOST:PORT` at which machines look for the lost orchestrators.
     pub fn old_addresses(&self) -> Vec<String> {
-        let lists = self.remains.addresses();
-        let all = lists.iter().flat_map(|list| addresses::each(list));
+        let lists = self.remains.lost_addresses();
+        let all = lists.iter().flat_map(|list| addresses::split_list(list));
         all.filter(|address| !addresses::is_public(address)).map(str::to_owned).collect()
     }
 
     /// The state of a server that takes the old address and ports, if it can.
-    async fn begin(&mut self, args: &Args, home: &Path, repository: String, output: Output) -> Result<State, CliError> {
+    async fn initial_state(
+        &mut self,
+        args: &SetupArgs,
+        home: &Path,
+        repository: String,
+        output: CommandOutput,
+    ) -> Result<SetupState, CliError> {
         let old_addresses = self.old_addresses();
         let own_address = old_addresses.iter().find(|address| is_this_machine(address));
-        let address = match own_address.and_then(|address| split(address)) {
+        let address = match own_address.and_then(|address| split_host_port(address)) {
             Some((host, _)) if args.address.is_none() => host.to_owned(),
-            _ => answers::address(args, answers::local_address(), output).await?,
+            _ => answers::choose_address(args, answers::local_address(), output).await?,
         };
-        let port = own_address.or(old_addresses.first()).and_then(|address| split(address)).map(|(_, port)| port);
+        let port =
+            own_address.or(old_addresses.first()).and_then(|address| split_host_port(address)).map(|(_, port)| port);
         let mut state = answers::new_state(args, home, address, port).await?;
         state.repository = repository;
         state.choices.name.clone_from(&self.remains.keyset.1.name);
 
         let has_new_primary = Box::pin(self.choose_primary(args, &mut state, output)).await?;
-        let page_may_order = web::former_role(self.remains.people());
-        state.rebuild = Some(Rebuild { source: self.source.address.clone(), has_new_primary, page_may_order });
+        let page_may_order = web::former_page_may_order(self.remains.people());
+        state.rebuild = Some(RebuildChoices { source: self.source.address.clone(), has_new_primary, page_may_order });
         Ok(state)
     }
 
     /// Records the primary in `state`, and returns whether it is a new one. The source is used again if it is the old
     /// primary, it can be served as it is, and the flags name no other storage.
-    async fn choose_primary(&mut self, args: &Args, state: &mut State, output: Output) -> Result<bool, CliError> {
+    async fn choose_primary(
+        &mut self,
+        args: &SetupArgs,
+        state: &mut SetupState,
+        output: CommandOutput,
+    ) -> Result<bool, CliError> {
         let old_primary = self.remains.lost_storage()?.primary();
-        let port = match split(&old_primary.storage.endpoint) {
+        let port = match split_host_port(&old_primary.storage.endpoint) {
             Some((_, old_port)) if is_built_in(&old_primary.storage) => old_port,
             _ => STORAGE_PORT,
         };
         // A disk that the cluster no longer lists is still a copy.
         let is_former_copy = self.source.copy_mount_point().is_some() && !old_primary.settings.is_removable;
-        let is_source_primary = self.remains.promoted.is_none() && !is_former_copy;
+        let is_source_primary = self.remains.promoted_storage.is_none() && !is_former_copy;
 
         let given = new_primary_address(args);
         if given.is_none() && is_source_primary {
             if self.source.is_bucket {
-                state.bucket = Some(storage::location(&self.source.storage));
+                state.bucket = Some(storage::bucket_location(&self.source.storage));
                 return Ok(false);
             }
             if let Some(directory) = &self.source.directory {
@@ -157,7 +169,8 @@ impl Plan {
             }
         }
 
-        let is_bucket = given.as_deref().is_some_and(|given| matches!(location::parse(given), Ok(Address::Bucket(_))));
+        let is_bucket =
+            given.as_deref().is_some_and(|given| matches!(location::parse(given), Ok(StorageAddress::Bucket(_))));
         if is_bucket {
             Box::pin(self.plan_bucket(args, state)).await?;
         } else {
@@ -169,10 +182,10 @@ impl Plan {
     /// Plans a new primary on the given disk, or asks for one.
     async fn plan_new_directory(
         &self,
-        args: &Args,
-        state: &mut State,
+        args: &SetupArgs,
+        state: &mut SetupState,
         port: u16,
-        output: Output,
+        output: CommandOutput,
     ) -> Result<(), CliError> {
         let mut given = new_primary_address(args);
         let source = &self.source.address;
@@ -185,10 +198,10 @@ impl Plan {
         until_valid(is_typed, async || {
             if is_typed {
                 let question = "That is a copy, and stays one. In which directory should the new server store backups?";
-                given = Some(input::ask(question, None).map_err(Rejected::Fatal)?);
+                given = Some(input::ask(question, None).map_err(PromptError::Fatal)?);
             }
             let disk = location::expand_home(given.clone().unwrap_or_default().into());
-            if let Some(cluster_dir) = recognise(&disk).filter(|cluster_dir| cluster_dir.ends_with(SUBDIRECTORY)) {
+            if let Some(cluster_dir) = find_cluster_directory(&disk).filter(|cluster_dir| cluster_dir.ends_with(SUBDIRECTORY)) {
                 let error = format!("{} holds a cluster already. Nothing was changed", cluster_dir.display());
                 let hint = "If that is the old storage, it is newer than any copy: give it with --dir, and leave --from \
                     out. Otherwise choose an empty disk.";
@@ -202,7 +215,7 @@ impl Plan {
         Ok(())
     }
 
-    async fn plan_bucket(&mut self, args: &Args, state: &mut State) -> Result<(), CliError> {
+    async fn plan_bucket(&mut self, args: &SetupArgs, state: &mut SetupState) -> Result<(), CliError> {
         if self.source.is_bucket {
             return Err(CliError::usage("the S3 options cannot describe both the copy and a new bucket").hint(
                 format!(
@@ -212,20 +225,20 @@ impl Plan {
             ));
         }
         let (bucket, keys) = new_bucket(args, args.storage.as_deref().unwrap_or_default())?;
-        if let Keys::Cluster(credential) = &keys
-            && Source::in_bucket(args, bucket.clone(), credential.clone()).await?.is_some()
+        if let StorageKeys::Cluster(credential) = &keys
+            && RebuildSource::in_bucket(args, bucket.clone(), credential.clone()).await?.is_some()
         {
             return Err(CliError::invalid(format!("{} holds a cluster already. Nothing was changed", bucket.url()))
                 .hint("Choose an empty bucket or prefix. To rebuild from that bucket, leave --from out."));
         }
-        state.bucket = Some(storage::location(&bucket));
-        self.bucket = Some((bucket, keys));
+        state.bucket = Some(storage::bucket_location(&bucket));
+        self.new_bucket = Some((bucket, keys));
         Ok(())
     }
 
     /// Continues with the primary of an interrupted run, and fails if the flags name another. The source may change
     /// until the orchestrator is adopted.
-    fn resume(&mut self, args: &Args, mut state: State) -> Result<State, CliError> {
+    fn resume(&mut self, args: &SetupArgs, mut state: SetupState) -> Result<SetupState, CliError> {
         if let Some(directory) = state.directory.as_ref().filter(|directory| !directory.is_dir()) {
             return Err(CliError::not_found(format!("this rebuild stores in {}, which is gone", directory.display()))
                 .hint("Mount that disk, and run this command again."));
@@ -244,37 +257,37 @@ impl Plan {
         let is_same = match (&state.directory, &state.bucket) {
             (_, Some(bucket)) if has_new_primary => {
                 let (storage, keys) = new_bucket(args, args.storage.as_deref().unwrap_or(bucket))?;
-                let is_same = storage::location(&storage) == *bucket && args.dir.is_none();
-                self.bucket = Some((storage, keys));
+                let is_same = storage::bucket_location(&storage) == *bucket && args.dir.is_none();
+                self.new_bucket = Some((storage, keys));
                 is_same
             }
-            (_, Some(bucket)) => storage::location(&self.source.storage) == *bucket,
+            (_, Some(bucket)) => storage::bucket_location(&self.source.storage) == *bucket,
             (Some(directory), _) if has_new_primary => match new_primary_address(args) {
                 Some(given) => storage::subdirectory(&location::expand_home(given.into()))? == *directory,
                 None => true,
             },
             (directory, _) => *directory == self.source.directory,
         };
-        if is_same { Ok(state) } else { Err(storage::other_storage()) }
+        if is_same { Ok(state) } else { Err(storage::other_storage_error()) }
     }
 
     /// The lines of the preview.
-    pub fn would(&self, state: &State) -> Vec<String> {
-        let mut would = rebuild::would(&self.remains, &[&host_name()]);
+    pub fn preview_lines(&self, state: &SetupState) -> Vec<String> {
+        let mut would = rebuild::describe_steps(&self.remains, &[&host_name()]);
         let source = &self.source.address;
         let primary = state.directory.as_ref().map(|path| path.display().to_string()).or(state.bucket.clone());
         let primary = primary.unwrap_or_default();
-        match &self.objects {
+        match &self.objects_to_copy {
             Some(objects) => {
                 let bytes = human::bytes(objects.iter().map(|(_, len)| len).sum());
                 would.push(format!("copy {bytes} from {source} to {primary}, and store new backups there"));
             }
             None => would.push(format!("store new backups in {primary} again")),
         }
-        if self.objects.is_none() && self.source.is_bucket {
-            would.extend(rebuild::would_move(&self.remains));
+        if self.objects_to_copy.is_none() && self.source.is_bucket {
+            would.extend(rebuild::describe_storage_changes(&self.remains));
         }
-        let address = state.socket(state.port);
+        let address = state.host_port(state.port);
         would.push(if self.old_addresses().contains(&address) {
             format!("serve at the old address {address}, where the remaining machines continue by themselves")
         } else {
@@ -285,20 +298,24 @@ impl Plan {
 }
 
 /// The address of the new primary. Without `--from` there is none, because the storage argument then names the source.
-fn new_primary_address(args: &Args) -> Option<String> {
+fn new_primary_address(args: &SetupArgs) -> Option<String> {
     if args.rebuild.from.is_some() { args.storage_address() } else { None }
 }
 
-async fn open_source(args: &Args, earlier: Option<&State>, output: Output) -> Result<Source, CliError> {
+async fn open_source(
+    args: &SetupArgs,
+    earlier: Option<&SetupState>,
+    output: CommandOutput,
+) -> Result<RebuildSource, CliError> {
     let address = source_address(args, earlier, output)?;
-    Source::open(args, &address, output).await.map_err(|error| match earlier {
+    RebuildSource::open(args, &address, output).await.map_err(|error| match earlier {
         Some(earlier) => advise_mount(error, &address, earlier),
         None => error,
     })
 }
 
 /// Adds the way to continue, if `address` is the directory from which an interrupted run has begun, and is gone.
-fn advise_mount(error: CliError, address: &str, earlier: &State) -> CliError {
+fn advise_mount(error: CliError, address: &str, earlier: &SetupState) -> CliError {
     let Some(rebuild) = earlier.rebuild.as_ref().filter(|rebuild| rebuild.source == address) else { return error };
     let source = Path::new(address);
     if !source.is_absolute() || source.exists() {
@@ -310,7 +327,7 @@ fn advise_mount(error: CliError, address: &str, earlier: &State) -> CliError {
 }
 
 /// The location to read: that of the flags, of an interrupted run, or of an answer.
-fn source_address(args: &Args, earlier: Option<&State>, output: Output) -> Result<String, CliError> {
+fn source_address(args: &SetupArgs, earlier: Option<&SetupState>, output: CommandOutput) -> Result<String, CliError> {
     let remembered = earlier.and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
     match args.rebuild.from.clone().or(remembered).or_else(|| args.storage_address()) {
         Some(address) => Ok(address),
@@ -323,7 +340,11 @@ fn source_address(args: &Args, earlier: Option<&State>, output: Output) -> Resul
 }
 
 /// The root key: that of the flag, of the operator's directory, or of an answer.
-pub async fn encrypted_key(args: &Args, home: &Home, output: Output) -> Result<EncryptedKeyFile, CliError> {
+pub async fn encrypted_key(
+    args: &SetupArgs,
+    home: &OperatorHome,
+    output: CommandOutput,
+) -> Result<EncryptedKeyFile, CliError> {
     if let Some(file) = &args.rebuild.root_key {
         return key_text::read(file);
     }
@@ -336,31 +357,40 @@ pub async fn encrypted_key(args: &Args, home: &Home, output: Output) -> Result<E
     }
     until_valid(true, async || {
         let question = "Which file has the recovery sheet or root.json? Press Enter to type the key from paper.";
-        let answer = input::ask(question, Some(TYPED)).map_err(Rejected::Fatal)?;
-        let file = if answer == TYPED { PathBuf::from("-") } else { location::expand_home(answer.into()) };
+        let answer = input::ask(question, Some(TYPE_KEY_ANSWER)).map_err(PromptError::Fatal)?;
+        let file = if answer == TYPE_KEY_ANSWER { PathBuf::from("-") } else { location::expand_home(answer.into()) };
         Ok(key_text::read(&file)?)
     })
     .await
 }
 
 /// Decrypts the root key. A mistyped passphrase is asked again, because the key may have been typed too.
-async fn unlock(args: &Args, home: &Home, output: Output) -> Result<(RootCopy, Passphrase), CliError> {
+async fn unlock_root_key(
+    args: &SetupArgs,
+    home: &OperatorHome,
+    output: CommandOutput,
+) -> Result<(RootKeyCopy, Passphrase), CliError> {
     let encrypted = encrypted_key(args, home, output).await?;
     until_valid(args.is_guided(output), async || {
-        let passphrase = args.root.passphrase().map_err(Rejected::Fatal)?;
-        let opened = RootCopy::of(home, encrypted.clone(), &passphrase, &[]);
+        let passphrase = args.root.passphrase().map_err(PromptError::Fatal)?;
+        let opened = RootKeyCopy::of(home, encrypted.clone(), &passphrase, &[]);
         opened.map(|key| (key, passphrase)).map_err(|error| {
-            if error.code == ErrorCode::Denied { Rejected::Answer(error) } else { Rejected::Fatal(error) }
+            if error.code == ErrorCode::Denied { PromptError::WrongAnswer(error) } else { PromptError::Fatal(error) }
         })
     })
     .await
 }
 
-async fn read(args: &Args, env: &Env, source: &Source, key: &RootCopy) -> Result<Remains, CliError> {
+async fn read_lost_cluster(
+    args: &SetupArgs,
+    env: &Env,
+    source: &RebuildSource,
+    key: &RootKeyCopy,
+) -> Result<RecoveredCluster, CliError> {
     let storages = S3Storages::new(env.clock.clone(), env.blocking.clone()).with_directories();
     let env = Env { storages: Arc::new(storages), ..env.clone() };
-    let without = Without { storages: args.rebuild.without.clone(), backups: Vec::new() };
-    let read = Remains::read(&env, &source.storage, &source.credential, &key.root, &without, &key.trust).await;
+    let without = RebuildExclusions { storages: args.rebuild.without.clone(), backups: Vec::new() };
+    let read = RecoveredCluster::read(&env, &source.storage, &source.credential, &key.root, &without, &key.trust).await;
     read.map_err(|failure| match failure.code {
         Code::NotFound => CliError::from(failure).hint(format!(
             "Nothing was changed. Check that this sheet belongs to {}. If the root key was rotated after the last \
@@ -371,12 +401,12 @@ async fn read(args: &Args, env: &Env, source: &Source, key: &RootCopy) -> Result
     })
 }
 
-fn new_bucket(args: &Args, address: &str) -> Result<(Storage, Keys), CliError> {
-    let mut bucket = location::read_storage(address, &args.options, storage::STORAGE)?;
+fn new_bucket(args: &SetupArgs, address: &str) -> Result<(Storage, StorageKeys), CliError> {
+    let mut bucket = location::read_storage(address, &args.options, storage::STORAGE_NAME)?;
     if bucket.prefix.is_empty() {
         bucket.prefix = SUBDIRECTORY.into();
     }
-    Ok((bucket, Keys::read(&args.options, &args.provision)?))
+    Ok((bucket, StorageKeys::read(&args.options, &args.provision)?))
 }
 
 /// Fails if the disk of `directory` has less than `bytes` free. If the free space is unknown, the check passes.
@@ -395,7 +425,7 @@ fn check_space(directory: &Path, bytes: u64) -> Result<(), CliError> {
 }
 
 /// The host and the port of an address or an endpoint.
-fn split(address: &str) -> Option<(&str, u16)> {
+fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
@@ -414,9 +444,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let source = directory.path().join("usb").display().to_string();
         let hint = |address: &str, has_new_primary| {
-            let rebuild = Rebuild { source: source.clone(), has_new_primary, page_may_order: None };
-            let earlier =
-                State { data_dir: directory.path().join("server"), rebuild: Some(rebuild), ..State::default() };
+            let rebuild = RebuildChoices { source: source.clone(), has_new_primary, page_may_order: None };
+            let earlier = SetupState {
+                data_dir: directory.path().join("server"),
+                rebuild: Some(rebuild),
+                ..SetupState::default()
+            };
             advise_mount(CliError::not_found("cannot read it"), address, &earlier).hint
         };
 

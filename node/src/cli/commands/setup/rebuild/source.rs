@@ -8,8 +8,8 @@ use std::{
 use env::{ObjectStore, Storages as _, store::StoreError};
 use node_admin::storage::copy::SUBDIRECTORY as COPY_SUBDIRECTORY;
 use node_s3::{
-    client::{Address, S3Storages, directory_storage},
-    server::Access,
+    client::{S3Storages, StorageAddress, directory_storage},
+    server::AccessFiles,
 };
 use node_session::{
     error::{CliError, ErrorCode},
@@ -19,20 +19,20 @@ use node_session::{
         location, read_credential,
         recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
     },
-    terminal::{input, output::Output},
+    terminal::{input, output::CommandOutput},
 };
 use protocol::{
-    format::ledger::HEADS,
+    format::ledger::HEADS_PREFIX,
     record::{Storage, StorageCredential},
 };
 
 use crate::cli::commands::setup::{
-    Args,
-    storage::{self, STORAGE, SUBDIRECTORY},
+    SetupArgs,
+    storage::{self, STORAGE_NAME, SUBDIRECTORY},
 };
 
 /// A location that holds a cluster.
-pub struct Source {
+pub struct RebuildSource {
     /// Its directory or URL, for messages and for a later run.
     pub address: String,
     pub storage: Storage,
@@ -51,20 +51,20 @@ fn repository_path() -> PathBuf {
 }
 
 /// The directory on this disk in which `setup` or `storage copy add` has left a cluster.
-pub fn recognise(disk: &Path) -> Option<PathBuf> {
+pub fn find_cluster_directory(disk: &Path) -> Option<PathBuf> {
     let candidates = [disk.join(SUBDIRECTORY), disk.join(COPY_SUBDIRECTORY), disk.into()];
-    candidates.into_iter().find(|directory| directory.join(repository_path()).join(HEADS).is_dir())
+    candidates.into_iter().find(|directory| directory.join(repository_path()).join(HEADS_PREFIX).is_dir())
 }
 
-impl Source {
+impl RebuildSource {
     /// Opens a directory, a remote or an S3 address, and fails unless it holds a cluster.
-    pub async fn open(args: &Args, address: &str, output: Output) -> Result<Self, CliError> {
-        let found = if RemoteAddress::is_meant(address) {
+    pub async fn open(args: &SetupArgs, address: &str, output: CommandOutput) -> Result<Self, CliError> {
+        let found = if RemoteAddress::has_remote_scheme(address) {
             Box::pin(Self::on_remote(&RemoteAddress::parse(address)?)).await?
         } else {
             match location::parse(address)? {
-                Address::Directory(path) => Self::in_directory(&path).await?,
-                Address::Bucket(_) => Box::pin(Self::find_in_bucket(args, address, output)).await?,
+                StorageAddress::Directory(path) => Self::in_directory(&path).await?,
+                StorageAddress::Bucket(_) => Box::pin(Self::find_in_bucket(args, address, output)).await?,
             }
         };
         found.ok_or_else(|| {
@@ -77,7 +77,7 @@ impl Source {
     /// The cluster on a remote. Its mount is read-only and temporary, so it cannot become the primary.
     async fn on_remote(address: &RemoteAddress) -> Result<Option<Self>, CliError> {
         let remote = OpenRemote::open(address).await?;
-        let Some(directory) = recognise(&remote.directory) else { return Ok(None) };
+        let Some(directory) = find_cluster_directory(&remote.directory) else { return Ok(None) };
         let found = Self::in_directory(&directory).await?;
         Ok(found.map(|found| Self {
             address: remote.address.to_string(),
@@ -89,18 +89,18 @@ impl Source {
 
     /// Opens the cluster in or below a directory. Returns `None` if the repository there has no ledger backup.
     pub async fn in_directory(path: &Path) -> Result<Option<Self>, CliError> {
-        let path = recognise(path).unwrap_or_else(|| path.into());
-        let mut storage = directory_storage(&path, STORAGE).map_err(CliError::not_found)?;
+        let path = find_cluster_directory(path).unwrap_or_else(|| path.into());
+        let mut storage = directory_storage(&path, STORAGE_NAME).map_err(CliError::not_found)?;
         let repository = PathBuf::from(&storage.bucket);
         // `directory` is set only if the repository lies in a built-in storage that still has its credential.
         let directory = repository.ancestors().nth(repository_path().components().count());
         let directory = directory.filter(|directory| {
-            repository.ends_with(repository_path()) && Access::of(directory).credentials_file().exists()
+            repository.ends_with(repository_path()) && AccessFiles::of(directory).credentials_file().exists()
         });
         // The ledger backup recognises a disk by its bucket, its prefix and its credential.
         let mut credential = StorageCredential::new("", "");
         if let Some(directory) = directory {
-            let credentials_file = Some(Access::of(directory).credentials_file());
+            let credentials_file = Some(AccessFiles::of(directory).credentials_file());
             credential = read_credential(&CredentialArgs { credentials_file, ..Default::default() })?;
             storage.bucket = BUILT_IN_BUCKET.into();
             storage.prefix = BUILT_IN_PREFIX.into();
@@ -115,7 +115,7 @@ impl Source {
 
     /// The cluster at exactly this bucket and prefix.
     pub async fn in_bucket(
-        args: &Args,
+        args: &SetupArgs,
         mut storage: Storage,
         credential: StorageCredential,
     ) -> Result<Option<Self>, StoreError> {
@@ -131,8 +131,8 @@ impl Source {
     }
 
     /// An address without a prefix may also mean the prefix that `setup` adds.
-    async fn find_in_bucket(args: &Args, address: &str, output: Output) -> Result<Option<Self>, CliError> {
-        let storage = location::read_storage(address, &args.options, STORAGE)?;
+    async fn find_in_bucket(args: &SetupArgs, address: &str, output: CommandOutput) -> Result<Option<Self>, CliError> {
+        let storage = location::read_storage(address, &args.options, STORAGE_NAME)?;
         let credential = match read_credential(&args.options.credential) {
             Err(missing) if missing.code == ErrorCode::Usage && input::can_ask(output) => storage::ask_credential()?,
             credential => credential?,
@@ -145,7 +145,7 @@ impl Source {
     }
 
     async fn if_it_holds_a_cluster(self) -> Result<Option<Self>, StoreError> {
-        let has_ledger_backup = !self.store.list(HEADS).await?.is_empty();
+        let has_ledger_backup = !self.store.list(HEADS_PREFIX).await?.is_empty();
         Ok(has_ledger_backup.then_some(self))
     }
 

@@ -7,17 +7,17 @@ use control::run_outcome::RunOutcome;
 use env::Clock;
 use node_host::{
     human,
-    text::{listed_path, safe},
+    text::{escape_controls, listed_path},
 };
 use node_session::{
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     render::{
-        run_result::{FileError, JobFailure, finish, stopped},
         json_lines::json_line,
+        run_result::{FileError, RunFailureJson, report_file_errors, stopped_error},
     },
-    terminal::output::{Output, line},
+    terminal::output::{CommandOutput, print_line},
 };
-use repo::{CancellationToken, DryRunEntry, DryRunListener, DryRunOutcome, Progress};
+use repo::{CancellationToken, DryRunEntry, DryRunListener, DryRunOutcome, RunProgress};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -46,7 +46,7 @@ pub struct DryRunReport {
     problems: u64,
     problem_list: Vec<FileError>,
     #[serde(flatten)]
-    failure: Option<JobFailure>,
+    failure: Option<RunFailureJson>,
 }
 
 /// Runs the dry run. It ends with the exit code that the backup would have.
@@ -55,20 +55,20 @@ pub async fn run(
     clock: Arc<dyn Clock>,
     request: BackupRequest,
     is_quiet: bool,
-    output: Output,
-) -> Result<Exit, CliError> {
-    let progress = Arc::new(Progress::default());
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let progress = Arc::new(RunProgress::default());
     let cancel = CancellationToken::new();
     let listener: DryRunListener = Arc::new(move |entry: &DryRunEntry| {
         if !is_quiet {
-            print(entry, output);
+            print_entry(entry, output);
         }
     });
     let is_by_policy = request.sources.is_empty();
     let dry_run = Box::pin(client.dry_run(request, listener, progress.clone(), cancel.clone()));
     // The listing shows the progress.
     let done = super::follow_backup(None, clock, &progress, &cancel, dry_run).await?;
-    let (outcome, run, failures) = done.map_err(stopped("dry run", "Nothing was written."))?;
+    let (outcome, run, failures) = done.map_err(stopped_error("dry run", "Nothing was written."))?;
     let failure = format!("a run would count as failed: {}", failures.join("; "));
     let report = DryRunReport {
         dry_run: true,
@@ -80,25 +80,25 @@ pub async fn run(
         excluded: outcome.excluded,
         bytes_excluded: outcome.bytes_excluded,
         problems: outcome.problems.count,
-        problem_list: FileError::list(&outcome.problems.named),
-        failure: (!failures.is_empty()).then(|| JobFailure::new(ErrorCode::Invalid, failure)),
+        problem_list: FileError::list(&outcome.problems.listed),
+        failure: (!failures.is_empty()).then(|| RunFailureJson::new(ErrorCode::Invalid, failure)),
     };
-    output.result(report, || summary(&outcome));
+    output.result(report, || summary_text(&outcome));
     for warning in progress.warnings() {
-        output.note(&format!("Warning: {}", safe(&warning)));
+        output.note(&format!("Warning: {}", escape_controls(&warning)));
     }
-    finish(&outcome.problems, "could not be backed up", output);
+    report_file_errors(&outcome.problems, "could not be backed up", output);
     if !failures.is_empty() {
         output.note("\nThe run would count as failed:");
         for reason in &failures {
-            output.note(&format!("  {}", safe(reason)));
+            output.note(&format!("  {}", escape_controls(reason)));
         }
     }
     Ok(super::exit_code(&run, is_by_policy))
 }
 
-fn print(entry: &DryRunEntry, output: Output) {
-    let DryRunEntry { path, is_directory, bytes, excluded } = entry;
+fn print_entry(entry: &DryRunEntry, output: CommandOutput) {
+    let DryRunEntry { path, is_directory, bytes, exclusion_reason: excluded } = entry;
     // A failed write is reported when the command ends.
     if output.is_json() {
         json_line(PlannedPath {
@@ -112,13 +112,13 @@ fn print(entry: &DryRunEntry, output: Output) {
     }
     let size = bytes.map(human::bytes).unwrap_or_default();
     let path = listed_path(path, *is_directory);
-    line(&match excluded {
+    print_line(&match excluded {
         None => format!("+ {size:>10}  {path}"),
-        Some(reason) => format!("- {size:>10}  {path}: {}", safe(reason)),
+        Some(reason) => format!("- {size:>10}  {path}: {}", escape_controls(reason)),
     });
 }
 
-fn summary(outcome: &DryRunOutcome) -> String {
+fn summary_text(outcome: &DryRunOutcome) -> String {
     format!(
         "Would back up {}, {} {} and {}: {} before deduplication and compression\n\
          Would exclude {}: {}\nThis was a dry run. Nothing was stored.",

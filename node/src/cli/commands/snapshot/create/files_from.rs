@@ -15,7 +15,7 @@ const LIST_BYTES_MAX: u64 = 16 << 20;
 
 /// The options that read paths from files.
 #[derive(Debug, clap::Args)]
-pub struct ListArgs {
+pub struct FilesFromArgs {
     /// Read further PATHs from a file, one per line, or from standard input with -. Blank lines and lines that start
     /// with # are skipped; wildcards are not expanded. Can be repeated.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["stdin", "stdin_from_command"])]
@@ -25,7 +25,7 @@ pub struct ListArgs {
     files_from_raw: Vec<PathBuf>,
 }
 
-impl ListArgs {
+impl FilesFromArgs {
     /// The paths of all lists. An empty list is an error: without any path, the policy's sources would be backed up.
     pub fn paths(&self) -> Result<Vec<PathBuf>, CliError> {
         let lists = self.files_from.iter().map(|file| (file, false));
@@ -36,7 +36,7 @@ impl ListArgs {
             } else {
                 text_file::read_bytes(file, LIST_BYTES_MAX)
             };
-            let paths = bytes.and_then(|bytes| parse(&bytes, is_raw));
+            let paths = bytes.and_then(|bytes| parse_list(&bytes, is_raw));
             let paths = paths.map_err(|error| CliError::file("read", file, &error))?;
             if paths.is_empty() {
                 return Err(CliError::invalid(format!("the list {} names no paths", safe_path(file)))
@@ -48,7 +48,7 @@ impl ListArgs {
     }
 }
 
-fn parse(bytes: &[u8], is_raw: bool) -> io::Result<Vec<PathBuf>> {
+fn parse_list(bytes: &[u8], is_raw: bool) -> io::Result<Vec<PathBuf>> {
     if is_raw {
         let paths = bytes.split(|byte| *byte == 0).filter(|path| !path.is_empty());
         return Ok(paths.map(|path| to_host(StoredPath::new(OsStr::from_bytes(path)))).collect());
@@ -69,10 +69,10 @@ mod tests {
 
     #[test]
     fn lines_are_literal_paths_and_raw_lists_take_any_byte() {
-        let lines = parse(b"# comment\r\n/a b \r\n\r\n*.txt\r\n", false).unwrap();
+        let lines = parse_list(b"# comment\r\n/a b \r\n\r\n*.txt\r\n", false).unwrap();
         assert_eq!(lines, ["/a b ", "*.txt"].map(PathBuf::from));
-        let raw = parse(b"#a\nb\0\xff\0", true).unwrap();
+        let raw = parse_list(b"#a\nb\0\xff\0", true).unwrap();
         assert_eq!(raw, [OsStr::new("#a\nb"), OsStr::from_bytes(b"\xff")].map(PathBuf::from));
-        assert!(parse(b"/a\0/b\0", false).unwrap_err().to_string().contains("--files-from-raw"));
+        assert!(parse_list(b"/a\0/b\0", false).unwrap_err().to_string().contains("--files-from-raw"));
     }
 }

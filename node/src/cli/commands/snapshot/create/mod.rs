@@ -9,20 +9,20 @@ mod stream;
 use std::{sync::Arc, time::Duration};
 
 use actors_client::{
-    BackupRequest, Contention, JobLimits, RetryPolicy,
-    policy::{Followed, path_rules},
-    runs::Finished,
+    BackupRequest, LockContention, ResourceLimits, RetryPolicy,
+    policy::{SignedPolicy, path_rules},
+    runs::FinishedRun,
 };
 use clap::FromArgMatches as _;
 use control::{
-    policy::{Change, Resolved},
+    policy::{FieldChange, ResolvedSettings},
     run_outcome::RunOutcome,
 };
 use env::Clock;
 use node_host::{host_name, human, text};
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     keys::clones,
     options::{
         args::DataArgs,
@@ -30,14 +30,14 @@ use node_session::{
         value_parsers::{job_name, label},
     },
     render::{
-        run_result::{FileError, JobFailure, stopped},
         policy_text,
+        run_result::{FileError, RunFailureJson, stopped_error},
     },
-    settings::units::{duration, size},
+    settings::units::{parse_duration, parse_size},
     terminal::{
         json_help,
-        output::Output,
-        progress::{Shown, follow},
+        output::CommandOutput,
+        progress::{ProgressLabel, run_cancellable},
     },
 };
 use protocol::{
@@ -45,11 +45,11 @@ use protocol::{
     record::{Layer, Selector},
     replicated::{Cause, Run},
 };
-use repo::{CancellationToken, Outcome, Progress, Rules};
+use repo::{BackupOutcome, BackupRules, CancellationToken, RunProgress};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::sources::{SourceArgs, sources};
+use self::sources::{BackupSourceArgs, backup_input};
 use super::{
     describe::{DetailedStats, contents_text},
     readings::{self, ReadingInfo},
@@ -68,7 +68,7 @@ use super::{
 /// override the policy for this run.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
-pub struct Args {
+pub struct SnapshotCreateArgs {
     /// Run this job of the policy, with its hooks, and keep the snapshot by its retention. It can be combined with a
     /// PATH or a stream. The job waits for a running backup, for as long as --retry-for says.
     #[arg(long, value_name = "NAME", value_parser = job_name)]
@@ -82,11 +82,11 @@ pub struct Args {
     tags: Vec<String>,
     /// Override a policy field for this run, with the syntax of `policy set`.
     #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = Change::parse)]
-    overrides: Vec<Change>,
+    overrides: Vec<FieldChange>,
     /// Read the sources from Btrfs, LVM or ZFS snapshots: off, auto (wherever possible), or required (or else fail).
     /// It overrides the policy's fs_snapshot.
     #[arg(long, value_name = "MODE", value_parser = fs_snapshot, conflicts_with_all = ["stdin", "stdin_from_command"])]
-    fs_snapshot: Option<Change>,
+    fs_snapshot: Option<FieldChange>,
     /// List what would be backed up and what would be excluded, with reasons and sizes. No file content is read,
     /// nothing is stored, and no hook runs.
     #[arg(long, short = 'n', conflicts_with_all = ["stdin", "stdin_from_command", "take_over"])]
@@ -95,19 +95,19 @@ pub struct Args {
     #[arg(long, short = 'q')]
     quiet: bool,
     #[command(flatten)]
-    source: SourceArgs,
+    source: BackupSourceArgs,
     #[command(flatten)]
     retry: RetryArgs,
     #[command(flatten)]
     data: DataArgs,
 }
 
-fn fs_snapshot(mode: &str) -> Result<Change, String> {
-    Change::parse(&format!("fs_snapshot={mode}"))
+fn fs_snapshot(mode: &str) -> Result<FieldChange, String> {
+    FieldChange::parse(&format!("fs_snapshot={mode}"))
 }
 
 fn help() -> String {
-    let help = json_help::with_keys::<Report>(
+    let help = json_help::with_keys::<SnapshotCreateReport>(
         "\
 Examples:
   nuthatch snapshot create
@@ -171,7 +171,7 @@ struct RetryArgs {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct SnapshotCreateReport {
     snapshot: String,
     /// `complete`, `incomplete`, `empty` or `failed`.
     outcome: &'static str,
@@ -192,14 +192,14 @@ struct Report {
     in_escrow: bool,
     overridden: Vec<String>,
     #[serde(flatten)]
-    failure: Option<JobFailure>,
+    failure: Option<RunFailureJson>,
 }
 
-impl Report {
+impl SnapshotCreateReport {
     /// The facts of the snapshot, without those of the machine and the command.
-    fn new(outcome: &Outcome, run: &Run, seconds: f64) -> Self {
+    fn new(outcome: &BackupOutcome, run: &Run, seconds: f64) -> Self {
         Self {
-            snapshot: outcome.snapshot.to_string(),
+            snapshot: outcome.snapshot_id.to_string(),
             outcome: RunOutcome::of(run).name(),
             files: outcome.stats.files,
             bytes_source: outcome.stats.bytes_source,
@@ -207,8 +207,8 @@ impl Report {
             stats: DetailedStats::new(&outcome.stats),
             seconds,
             problems: outcome.problems.count,
-            problem_list: FileError::list(&outcome.problems.named),
-            read: readings::json(&outcome.readings),
+            problem_list: FileError::list(&outcome.problems.listed),
+            read: readings::json(&outcome.read_methods),
             cloud_only: outcome.not_stored.cloud_only,
             files_kept: outcome.shortfall.kept_files,
             files_with_streams: outcome.not_stored.with_streams,
@@ -227,37 +227,38 @@ struct FailedRun {
 }
 
 impl FailedRun {
-    fn of(finished: Finished) -> Option<Self> {
-        let (cause, _) = control::health::words(finished.run.failed?);
+    fn of(finished: FinishedRun) -> Option<Self> {
+        let (cause, _) = control::health::describe_cause(finished.run.failed?);
         Some(Self { cause, details: finished.details })
     }
 
-    fn json(&self) -> JobFailure {
-        JobFailure::new(ErrorCode::Invalid, format!("a snapshot was made, but {}: {}", self.cause, self.details))
+    fn json(&self) -> RunFailureJson {
+        RunFailureJson::new(ErrorCode::Invalid, format!("a snapshot was made, but {}: {}", self.cause, self.details))
     }
 
-    fn print(&self, output: Output) {
+    fn print(&self, output: CommandOutput) {
         output.note(&format!("\nThe snapshot was made, but the run counts as failed because {}:", self.cause));
         for line in self.details.lines() {
-            output.note(&format!("  {}", text::safe(line)));
+            output.note(&format!("  {}", text::escape_controls(line)));
         }
     }
 }
 
 /// Runs `snapshot create` without options, which makes the policy's backup.
-pub async fn by_policy(data: DataArgs, output: Output) -> Result<Exit, CliError> {
-    let command = <Args as clap::Args>::augment_args(clap::Command::new("create"));
-    let defaults = command.try_get_matches_from(["create"]).and_then(|matches| Args::from_arg_matches(&matches));
+pub async fn run_by_policy(data: DataArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let command = <SnapshotCreateArgs as clap::Args>::augment_args(clap::Command::new("create"));
+    let defaults =
+        command.try_get_matches_from(["create"]).and_then(|matches| SnapshotCreateArgs::from_arg_matches(&matches));
     let defaults = defaults.map_err(|error| CliError::usage(error.to_string()))?;
-    Box::pin(run(Args { data, ..defaults }, output)).await
+    Box::pin(run(SnapshotCreateArgs { data, ..defaults }, output)).await
 }
 
 /// Runs `snapshot create`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let overrides = overrides(&args)?;
+pub async fn run(args: SnapshotCreateArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
+    let overrides = override_layer(&args)?;
     let mut session = args.data.open().await?;
     let job = args.job.unwrap_or_default();
-    let source = match sources(args.source, &*session.env().clock, output) {
+    let source = match backup_input(args.source, &*session.env().clock, output) {
         Ok(source) => source,
         Err(error) => {
             if !job.is_main() && !args.dry_run {
@@ -274,7 +275,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         host: host_name(),
         description: args.description,
         tags: args.tags,
-        limits: JobLimits::default(),
+        limits: ResourceLimits::default(),
         retry_policy: retry_policy(&args.retry, &job),
         overrides,
     };
@@ -282,46 +283,46 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let is_by_policy = !has_paths || !job.is_main();
     let overridden = policy_text::lines(&request.overrides);
     let is_stream = request.stream.is_some();
-    let has_rules = request.rules != Rules::default();
+    let has_rules = request.rules != BackupRules::default();
     let overrides = request.overrides.clone();
     let clock = session.env().clock.clone();
-    let progress = Arc::new(Progress::new(!output.is_json() && !args.quiet));
+    let progress = Arc::new(RunProgress::new(!output.is_json() && !args.quiet));
     let cancel = CancellationToken::new();
-    session.client.link().try_for(request.retry_policy.timeout);
+    session.client.link().limit_retry_budget(request.retry_policy.timeout);
     if args.dry_run {
         let done = Box::pin(dry_run::run(&mut session.client, clock, request, args.quiet, output)).await;
         return session.close(done).await;
     }
 
-    clones::warn(&session.client).await;
+    clones::detect_and_warn(&session.client).await;
     let started = clock.monotonic();
     let mut finished = None;
     let backup = Box::pin(async {
         if !is_by_policy {
-            return session.client.backup(request, progress.clone(), cancel.clone()).await;
+            return session.client.back_up_named(request, progress.clone(), cancel.clone()).await;
         }
-        let ran = Box::pin(session.client.run(request, progress.clone(), cancel.clone())).await?;
+        let ran = Box::pin(session.client.back_up_by_policy(request, progress.clone(), cancel.clone())).await?;
         if ran.is_saved
-            && let Err(failure) = session.client.record_runs().await
+            && let Err(failure) = session.client.send_status_report().await
         {
             tracing::warn!(%failure, "the run could not be reported to the orchestrators");
         }
         finished = Some(ran.finished);
-        ran.made
+        ran.result
     });
     let done = follow_backup((!args.quiet).then_some(output), clock.clone(), &progress, &cancel, backup).await;
     let done = done.and_then(|done| {
-        done.map_err(stopped("backup", "Existing snapshots are unchanged. Run the backup again to resume it."))
+        done.map_err(stopped_error("backup", "Existing snapshots are unchanged. Run the backup again to resume it."))
     });
 
     if !args.quiet
-        && let Some(followed) = session.client.followed()
+        && let Some(followed) = session.client.signed_policy()
     {
         note_overridden_fields(&followed, &job, &overrides, output);
         note_policy(&followed, &job, &overrides, has_paths, has_rules, output);
     }
     for warning in progress.warnings() {
-        output.note(&format!("Warning: {}", text::safe(&warning)));
+        output.note(&format!("Warning: {}", text::escape_controls(&warning)));
     }
     let done = done.map(|stored| {
         let run = finished.as_ref().map_or_else(|| run_of_named_sources(&stored, is_stream), |finished| finished.run);
@@ -339,21 +340,21 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         }
     }
 
-    let has_kit = session.client.profile().present().is_kit_kept();
-    let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
+    let has_kit = session.client.profile().current_keys().is_kit_confirmed();
+    let is_in_escrow = session.client.deposited_custody().is_some_and(|custody| custody.escrow.is_some());
     let (outcome, run) = session.close(done).await?;
     if !args.quiet {
-        readings::note(&outcome, output);
+        readings::note_readings(&outcome, output);
     }
     readings::note_torn_files(&outcome, output);
     let seconds = (clock.monotonic() - started).as_secs_f64();
     let failed = finished.and_then(FailedRun::of);
-    let report = Report {
+    let report = SnapshotCreateReport {
         has_kit,
         in_escrow: is_in_escrow,
         overridden,
         failure: failed.as_ref().map(FailedRun::json),
-        ..Report::new(&outcome, &run, seconds)
+        ..SnapshotCreateReport::new(&outcome, &run, seconds)
     };
     if args.quiet {
         output.object(report)
@@ -376,39 +377,39 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 /// The run that a backup of named paths or of a stream amounts to. An empty stream counts as no file.
-fn run_of_named_sources(stored: &Outcome, is_stream: bool) -> Run {
-    let run = stored.run();
+fn run_of_named_sources(stored: &BackupOutcome, is_stream: bool) -> Run {
+    let run = stored.run_counts();
     if is_stream && stored.stats.bytes_source == 0 { Run { files: 0, ..run } } else { run }
 }
 
 /// The exit code of a backup or a dry run.
-fn exit_code(run: &Run, is_by_policy: bool) -> Exit {
+fn exit_code(run: &Run, is_by_policy: bool) -> CommandExit {
     match RunOutcome::of(run) {
         // A person who names an empty directory gets what they asked for, whereas a policy is meant to protect files.
-        RunOutcome::Empty if !is_by_policy && run.problems == 0 => Exit::Success,
+        RunOutcome::Empty if !is_by_policy && run.problems == 0 => CommandExit::Success,
         outcome => outcome.into(),
     }
 }
 
 /// Runs a backup that Ctrl-C cancels, and shows its progress if there is an output for that.
 async fn follow_backup<F: Future>(
-    output: Option<Output>,
+    output: Option<CommandOutput>,
     clock: Arc<dyn Clock>,
-    progress: &Progress,
+    progress: &RunProgress,
     cancel: &CancellationToken,
     backup: F,
 ) -> Result<F::Output, CliError> {
-    let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
+    let shown = ProgressLabel { verb: "backing up", transfer_verb: "uploaded", bytes_total: None };
     // The output for scripts shows no progress.
-    follow(output.unwrap_or(Output::new(true)), clock, shown, progress, cancel, backup).await
+    run_cancellable(output.unwrap_or(CommandOutput::new(true)), clock, shown, progress, cancel, backup).await
 }
 
 /// The policy layer that the --set options form for this run.
-fn overrides(args: &Args) -> Result<Layer, CliError> {
+fn override_layer(args: &SnapshotCreateArgs) -> Result<Layer, CliError> {
     let mut layer = Layer::default();
-    Change::apply_all(&args.overrides, &mut layer, None, None);
-    Change::apply_all(args.fs_snapshot.as_slice(), &mut layer, None, None);
-    control::policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
+    FieldChange::apply_all(&args.overrides, &mut layer, None, None);
+    FieldChange::apply_all(args.fs_snapshot.as_slice(), &mut layer, None, None);
+    control::policy::check_layer(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
     patterns::check_policy(&layer, None).map_err(CliError::usage)?;
     match ["storage", "least_version"].into_iter().find(|field| layer.settings.contains_key(*field)) {
         Some(field) => {
@@ -420,19 +421,19 @@ fn overrides(args: &Args) -> Result<Layer, CliError> {
 
 /// Reports where the command line overrode the policy, and which parts of the policy applied to explicit paths.
 fn note_policy(
-    followed: &Followed,
+    followed: &SignedPolicy,
     job: &JobName,
     overrides: &Layer,
     has_paths: bool,
     has_rules: bool,
-    output: Output,
+    output: CommandOutput,
 ) {
     if !job.is_main() && followed.layers.job(job).is_none_or(|job| job.is_run_by_hand()) {
         return;
     }
     let is_by_policy = !has_paths || !job.is_main();
     let has_options = has_paths || has_rules || !overrides.is_empty();
-    let has_path_rules = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
+    let has_path_rules = !path_rules(&followed.layers, ResolvedSettings::without_default_exclusions).is_empty();
     if is_by_policy && has_options {
         output.note("The options override the policy for this run, so it does not count as a scheduled backup.");
     }
@@ -445,11 +446,11 @@ fn note_policy(
 }
 
 /// Says for each field of --set whether it takes effect, and what the policy has instead.
-fn note_overridden_fields(followed: &Followed, job: &JobName, overrides: &Layer, output: Output) {
+fn note_overridden_fields(followed: &SignedPolicy, job: &JobName, overrides: &Layer, output: CommandOutput) {
     let of_policy = followed.layers.of_job(job).resolve();
-    let of_run = followed.of_run(job, overrides).resolve();
+    let of_run = followed.layers_for_run(job, overrides).resolve();
     for field in overrides.settings.keys() {
-        let mut ignored_overrides = of_run.unheeded.iter().skip(of_policy.unheeded.len());
+        let mut ignored_overrides = of_run.unapplied.iter().skip(of_policy.unapplied.len());
         let note = if ignored_overrides.any(|ignored| ignored.field == *field) {
             format!("An admin has fixed {field}, so --set does not change it.")
         } else {
@@ -457,33 +458,33 @@ fn note_overridden_fields(followed: &Followed, job: &JobName, overrides: &Layer,
             let policy_value = of_policy.texts(field).join(" ");
             format!("For this run {field} is {value:?}; the policy says {policy_value:?}.")
         };
-        output.note(&text::safe(&note));
+        output.note(&text::escape_controls(&note));
     }
 }
 
 fn retry_policy(args: &RetryArgs, job: &JobName) -> RetryPolicy {
     let contention = match (args.wait, args.take_over) {
-        (true, _) => Contention::Wait,
-        (_, true) => Contention::TakeOver,
-        _ if !job.is_main() => Contention::Queue,
-        _ => Contention::Refuse,
+        (true, _) => LockContention::Wait,
+        (_, true) => LockContention::TakeOver,
+        _ if !job.is_main() => LockContention::Queue,
+        _ => LockContention::Refuse,
     };
     RetryPolicy {
-        me: format!("process {}", std::process::id()),
+        lock_holder: format!("process {}", std::process::id()),
         contention,
         timeout: args.retry_for.unwrap_or(RetryPolicy::default().timeout),
         waits_for_contact: args.retry_for.is_some(),
         part_after: args.part_after,
         part_bytes: args.part_size.unwrap_or(u64::MAX),
-        yields_after: None,
+        yields_after_bytes: None,
     }
 }
 
-fn outcome_text(outcome: &Outcome, seconds: f64) -> String {
+fn outcome_text(outcome: &BackupOutcome, seconds: f64) -> String {
     let stats = &outcome.stats;
     format!(
         "Snapshot {}\n{}\nRead {}, new {}, stored {} in {} ({})",
-        outcome.snapshot.short(),
+        outcome.snapshot_id.short(),
         contents_text(stats),
         human::bytes(stats.bytes_read),
         human::bytes(stats.bytes_new),

@@ -1,21 +1,22 @@
 //! Lists the problems of a backup: the files that it lacks, and those that it stored while they changed.
 
-use node_session::{render::run_result, terminal::output::Output};
-use repo::{Problem, Problems};
+use node_session::{render::run_result, terminal::output::CommandOutput};
+use repo::{FileProblems, PathProblem};
 
 /// Prints each kind of problem under its own heading.
-pub(super) fn print(problems: &Problems, output: Output) {
+pub(super) fn print(problems: &FileProblems, output: CommandOutput) {
     for (group, heading) in &groups(problems) {
-        run_result::finish(group, heading, output);
+        run_result::report_file_errors(group, heading, output);
     }
 }
 
-fn groups(problems: &Problems) -> [(Problems, &'static str); 2] {
-    let (torn, missing): (Vec<Problem>, Vec<Problem>) = problems.named.iter().cloned().partition(Problem::is_torn);
-    let torn = Problems { count: torn.len() as u64, named: torn };
-    let others = Problems { count: problems.count.saturating_sub(torn.count), named: missing };
+fn groups(problems: &FileProblems) -> [(FileProblems, &'static str); 2] {
+    let (torn, missing): (Vec<PathProblem>, Vec<PathProblem>) =
+        problems.listed.iter().cloned().partition(PathProblem::is_torn);
+    let torn = FileProblems { count: torn.len() as u64, listed: torn };
+    let others = FileProblems { count: problems.count.saturating_sub(torn.count), listed: missing };
     // The problems beyond the limit of the list may be of either kind.
-    let heading = if others.count > others.named.len() as u64 {
+    let heading = if others.count > others.listed.len() as u64 {
         "may be missing or inconsistent in the snapshot"
     } else {
         "could not be backed up"
@@ -31,15 +32,15 @@ mod tests {
 
     #[test]
     fn torn_file_is_not_counted_among_those_that_could_not_be_backed_up() {
-        let missing = |problems: &Problems| -> u64 {
+        let missing = |problems: &FileProblems| -> u64 {
             let groups = groups(problems).into_iter();
             groups.filter(|(_, heading)| heading.contains("could not")).map(|(group, _)| group.count).sum()
         };
-        let mut problems = Problems::default();
-        problems.add(Path::new("/image"), Problem::TORN);
+        let mut problems = FileProblems::default();
+        problems.add(Path::new("/image"), PathProblem::TORN);
         problems.add(Path::new("/secret"), "permission denied");
         assert_eq!(missing(&problems), 1);
-        assert_eq!(groups(&problems)[1].0.named[0].path, "/image");
+        assert_eq!(groups(&problems)[1].0.listed[0].path, "/image");
         problems.count += 1;
         assert_eq!(missing(&problems), 0);
     }

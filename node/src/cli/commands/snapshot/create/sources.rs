@@ -18,33 +18,33 @@ use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValuePa
 use env::Clock;
 use node_host::{os, text::safe_path};
 use node_session::{
-    advice::Word,
+    advice::ShellWord,
     command,
     error::CliError,
     options::{paths, patterns},
     terminal::{
-        input::read_list,
-        output::{Output, say},
+        input::read_pattern_file,
+        output::{CommandOutput, print_stderr},
     },
 };
 use protocol::path::{StoredPath, StoredPathBuf, from_host};
-use repo::{Rules, Stream};
+use repo::{BackupRules, BackupStream};
 
-use super::{files_from::ListArgs, stream};
+use super::{files_from::FilesFromArgs, stream};
 
 /// A source whose lookup takes longer than this is named on stderr.
 const STALL_AFTER: Duration = Duration::from_secs(10);
 
 /// The options that select what is backed up.
 #[derive(Debug, clap::Args)]
-pub struct SourceArgs {
+pub struct BackupSourceArgs {
     /// The files and directories to back up, or the command for --stdin-from-command. Default: the policy's sources,
     /// with its hooks.
     // The usual parser for paths refuses an empty word, which is a valid argument of a command.
     #[arg(value_name = "PATH", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     paths: Vec<PathBuf>,
     #[command(flatten)]
-    lists: ListArgs,
+    lists: FilesFromArgs,
     /// Read each PATH that is a block device, or a link to one, and store its content as a regular file. An argument
     /// that is a block device, or a link to one in /dev, is read without this option.
     #[arg(long, conflicts_with_all = ["stdin", "stdin_from_command"])]
@@ -53,7 +53,7 @@ pub struct SourceArgs {
     #[arg(long)]
     allow_empty: bool,
     #[command(flatten)]
-    rules: RuleArgs,
+    rules: ExclusionArgs,
     #[command(flatten)]
     stream: StreamArgs,
 }
@@ -61,7 +61,7 @@ pub struct SourceArgs {
 /// The options that exclude files.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Exclusions")]
-struct RuleArgs {
+struct ExclusionArgs {
     /// Exclude files that match this gitignore pattern. Can be repeated; the last matching pattern decides.
     #[arg(long = "exclude", short = 'e', value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     exclude: Vec<String>,
@@ -101,17 +101,17 @@ struct StreamArgs {
 }
 
 /// The input of a backup.
-pub struct Sources {
+pub struct BackupInput {
     /// Absolute paths.
     pub paths: Vec<StoredPathBuf>,
     /// The exclusions.
-    pub rules: Rules,
+    pub rules: BackupRules,
     /// The stream that is backed up instead of files.
-    pub stream: Option<Stream>,
+    pub stream: Option<BackupStream>,
 }
 
 /// Checks and converts the options. The command of --stdin-from-command does not start yet.
-pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<Sources, CliError> {
+pub fn backup_input(args: BackupSourceArgs, clock: &dyn Clock, output: CommandOutput) -> Result<BackupInput, CliError> {
     if args.stream.stdin || args.stream.stdin_from_command {
         return stream_source(args, clock);
     }
@@ -122,7 +122,7 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
     file_sources(args, output)
 }
 
-fn file_sources(args: SourceArgs, output: Output) -> Result<Sources, CliError> {
+fn file_sources(args: BackupSourceArgs, output: CommandOutput) -> Result<BackupInput, CliError> {
     let sources = find_sources(&args)?;
     check_content(&sources, args.allow_empty, output)?;
 
@@ -132,17 +132,17 @@ fn file_sources(args: SourceArgs, output: Output) -> Result<Sources, CliError> {
     if roots.is_empty() {
         roots.push(StoredPath::new("/"));
     }
-    let rules = Rules {
-        devices: sources.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect(),
+    let rules = BackupRules {
+        device_sources: sources.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect(),
         aliases: sources.into_iter().filter_map(|source| Some((source.path, source.link?))).collect(),
         reports_excluded_sources: !paths.is_empty(),
-        ..rules(args.rules, &roots)?
+        ..exclusion_rules(args.rules, &roots)?
     };
-    Ok(Sources { paths, rules, stream: None })
+    Ok(BackupInput { paths, rules, stream: None })
 }
 
 /// Looks up the paths of the command line and of the lists.
-fn find_sources(args: &SourceArgs) -> Result<Vec<Source>, CliError> {
+fn find_sources(args: &BackupSourceArgs) -> Result<Vec<GivenSource>, CliError> {
     if cfg!(not(target_os = "linux")) && args.read_special {
         return Err(CliError::linux_only("--read-special"));
     }
@@ -152,11 +152,11 @@ fn find_sources(args: &SourceArgs) -> Result<Vec<Source>, CliError> {
     }
 
     let arguments: BTreeSet<&Path> = args.paths.iter().map(PathBuf::as_path).collect();
-    naming_stalls(&given, |path| {
+    look_up_reporting_stalls(&given, |path| {
         // A list from `find` may have every disk of the machine, and --allow-empty asks for the device's node.
         let may_name_device = arguments.contains(path) && !args.allow_empty;
         let reads_device = args.read_special || (may_name_device && names_block_device(path));
-        Source::find(path, reads_device)
+        GivenSource::find(path, reads_device)
     })
 }
 
@@ -166,9 +166,9 @@ fn names_block_device(path: &Path) -> bool {
     may_follow && path.metadata().is_ok_and(|metadata| is_block_device(&metadata))
 }
 
-fn stream_source(args: SourceArgs, clock: &dyn Clock) -> Result<Sources, CliError> {
+fn stream_source(args: BackupSourceArgs, clock: &dyn Clock) -> Result<BackupInput, CliError> {
     let StreamArgs { stdin_from_command, stdin_filename, .. } = args.stream;
-    let rules = rules(args.rules, &[])?;
+    let rules = exclusion_rules(args.rules, &[])?;
     let stdin_filename = stdin_filename.unwrap_or_else(|| "stdin".into());
     // The name is checked before anything is run.
     let stdin_filename = stored_name(&stdin_filename);
@@ -190,22 +190,22 @@ fn stream_source(args: SourceArgs, clock: &dyn Clock) -> Result<Sources, CliErro
         }
         _ => stream::stdin(clock, args.allow_empty),
     };
-    Ok(Sources { paths: vec![path], rules, stream: Some(Stream::new(stdin_filename, source)?) })
+    Ok(BackupInput { paths: vec![path], rules, stream: Some(BackupStream::new(stdin_filename, source)?) })
 }
 
 /// A path on the command line.
-struct Source {
+struct GivenSource {
     /// The absolute path under which it is stored.
     path: StoredPathBuf,
     /// The symbolic link through which it was named.
     link: Option<StoredPathBuf>,
     /// A message that says why no content is stored for it, if that is so.
-    no_content: Option<String>,
+    no_content_reason: Option<String>,
     /// Whether it is a block device whose content is read.
     is_device: bool,
 }
 
-impl Source {
+impl GivenSource {
     /// Looks up a path of the command line. A symbolic link is backed up as a link, unless it is written with a
     /// trailing slash.
     fn find(given: &Path, reads_devices: bool) -> Result<Self, CliError> {
@@ -214,7 +214,7 @@ impl Source {
                 CliError::usage("a path to back up is empty").hint("Check whether a shell variable is not set.")
             );
         }
-        let mut path: PathBuf = paths::on_host(given)?.components().collect();
+        let mut path: PathBuf = paths::host_path(given)?.components().collect();
         let mut link = None;
         if given.to_string_lossy().ends_with(is_separator) && path.is_symlink() {
             let target = os::canonical(&path).map_err(|error| CliError::file("find", given, &error))?;
@@ -234,12 +234,12 @@ impl Source {
             Ok(metadata) if !metadata.is_file() && !metadata.is_dir() => Some(format!(
                 "{shown} is a pipe, a socket or a device, and a backup does not read it. To back up its content: \
                  {}",
-                command!("nuthatch snapshot create --stdin < {}", Word::path(&path)).as_written().line()
+                command!("nuthatch snapshot create --stdin < {}", ShellWord::path(&path)).as_written().line()
             )),
             // The backup reports a path that cannot be read.
             _ => None,
         };
-        Ok(Self { path: from_host(&path), link, no_content, is_device })
+        Ok(Self { path: from_host(&path), link, no_content_reason: no_content, is_device })
     }
 }
 
@@ -258,8 +258,8 @@ fn stored_name(name: &OsStr) -> protocol::path::OsString {
 }
 
 /// Warns of sources without content, and fails if there are no others.
-fn check_content(sources: &[Source], allow_empty: bool, output: Output) -> Result<(), CliError> {
-    let messages: Vec<&str> = sources.iter().filter_map(|source| source.no_content.as_deref()).collect();
+fn check_content(sources: &[GivenSource], allow_empty: bool, output: CommandOutput) -> Result<(), CliError> {
+    let messages: Vec<&str> = sources.iter().filter_map(|source| source.no_content_reason.as_deref()).collect();
     let has_content = messages.len() < sources.len();
     if !has_content
         && !allow_empty
@@ -275,7 +275,10 @@ fn check_content(sources: &[Source], allow_empty: bool, output: Output) -> Resul
 }
 
 /// Runs a blocking lookup of each path, and names a path on stderr if its file system does not respond.
-fn naming_stalls<T>(paths: &[PathBuf], lookup: impl Fn(&Path) -> Result<T, CliError>) -> Result<Vec<T>, CliError> {
+fn look_up_reporting_stalls<T>(
+    paths: &[PathBuf],
+    lookup: impl Fn(&Path) -> Result<T, CliError>,
+) -> Result<Vec<T>, CliError> {
     let (running, ended) = sync_channel::<()>(0);
     let current = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
@@ -287,7 +290,7 @@ fn naming_stalls<T>(paths: &[PathBuf], lookup: impl Fn(&Path) -> Result<T, CliEr
                 let current_index = current.load(Ordering::Relaxed);
                 let is_new_stall = current_index == previous_index && reported_index != Some(current_index);
                 if is_new_stall && let Some(path) = paths.get(current_index) {
-                    say(&format!("{} does not respond, and the backup is waiting for it.", safe_path(path)));
+                    print_stderr(&format!("{} does not respond, and the backup is waiting for it.", safe_path(path)));
                     reported_index = Some(current_index);
                 }
                 previous_index = current_index;
@@ -300,23 +303,23 @@ fn naming_stalls<T>(paths: &[PathBuf], lookup: impl Fn(&Path) -> Result<T, CliEr
     })
 }
 
-fn rules(args: RuleArgs, roots: &[&StoredPath]) -> Result<Rules, CliError> {
+fn exclusion_rules(args: ExclusionArgs, roots: &[&StoredPath]) -> Result<BackupRules, CliError> {
     let mut patterns = Vec::new();
     for file in &args.exclude_file {
-        let text = read_list(file)?;
+        let text = read_pattern_file(file)?;
         let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
         patterns.extend(lines.map(str::to_owned));
     }
     patterns.extend(args.exclude);
-    let rules = Rules {
+    let rules = BackupRules {
         patterns: patterns::expand(&patterns, roots)?,
         caseless_patterns: patterns::expand(&args.iexclude, roots)?,
         one_file_system: args.one_file_system,
-        caches: args.exclude_caches,
-        if_present: args.exclude_if_present.iter().map(|name| stored_name(name)).collect(),
+        excludes_caches: args.exclude_caches,
+        marker_files: args.exclude_if_present.iter().map(|name| stored_name(name)).collect(),
         no_ignore_files: args.no_ignore_files,
-        ..Rules::default()
+        ..BackupRules::default()
     };
-    rules.check().map_err(|error| CliError::usage(error.message))?;
+    rules.check_patterns().map_err(|error| CliError::usage(error.message))?;
     Ok(rules)
 }

@@ -20,27 +20,27 @@ use node_host::{os, text};
 const MODE: u32 = 0o600;
 
 /// The source of a stream.
-trait Origin: Send {
+trait StreamOrigin: Send {
     /// Reads the next bytes. Returns 0 only if the stream has ended successfully.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
 }
 
-struct Stdin;
+struct StdinOrigin;
 
-impl Origin for Stdin {
+impl StreamOrigin for StdinOrigin {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         io::stdin().lock().read(buffer)
     }
 }
 
 /// A command that runs until it is dropped.
-struct Running {
+struct RunningCommand {
     name: OsString,
     child: Child,
     output: ChildStdout,
 }
 
-impl Running {
+impl RunningCommand {
     fn start(process: &mut Command) -> io::Result<Self> {
         let name = process.get_program().to_owned();
         let cannot_run = |why: String| io::Error::other(format!("cannot run {}: {why}", text::safe_path(&name)));
@@ -51,21 +51,21 @@ impl Running {
 }
 
 /// A command that starts at the first read.
-struct Deferred {
+struct DeferredCommand {
     process: Command,
-    running: Option<Running>,
+    running: Option<RunningCommand>,
 }
 
-impl Origin for Deferred {
+impl StreamOrigin for DeferredCommand {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &mut self.running {
             Some(running) => running.read(buffer),
-            None => self.running.insert(Running::start(&mut self.process)?).read(buffer),
+            None => self.running.insert(RunningCommand::start(&mut self.process)?).read(buffer),
         }
     }
 }
 
-impl Origin for Running {
+impl StreamOrigin for RunningCommand {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.output.read(buffer)? {
             0 => {}
@@ -79,7 +79,7 @@ impl Origin for Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningCommand {
     fn drop(&mut self) {
         // Both fail only if it has ended already.
         let _ = self.child.kill();
@@ -88,15 +88,15 @@ impl Drop for Running {
 }
 
 /// A stream, read from its start to its end.
-struct Stream {
-    origin: Box<dyn Origin>,
+struct StreamFile {
+    origin: Box<dyn StreamOrigin>,
     metadata: Metadata,
     allow_empty: bool,
 }
 
 /// Standard input.
 pub fn stdin(clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
-    stream(Box::new(Stdin), clock, allow_empty)
+    stream_file(Box::new(StdinOrigin), clock, allow_empty)
 }
 
 /// The standard output of a command, which inherits this process's standard error. The command starts at the first
@@ -104,10 +104,10 @@ pub fn stdin(clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
 pub fn output_of(command: &OsStr, args: &[&OsStr], clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
     let mut process = Command::new(command);
     process.args(args).stdin(Stdio::null()).stdout(Stdio::piped());
-    stream(Box::new(Deferred { process, running: None }), clock, allow_empty)
+    stream_file(Box::new(DeferredCommand { process, running: None }), clock, allow_empty)
 }
 
-fn stream(origin: Box<dyn Origin>, clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
+fn stream_file(origin: Box<dyn StreamOrigin>, clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
     let now = clock.now().0;
     let now = FileTime { secs: (now / 1000).cast_signed(), nanos: (now % 1000) as u32 * 1_000_000 };
     let (uid, gid) = os::user_ids();
@@ -128,10 +128,10 @@ fn stream(origin: Box<dyn Origin>, clock: &dyn Clock, allow_empty: bool) -> Box<
         usn: 0,
         is_cloud_only: false,
     };
-    Box::new(Stream { origin, metadata, allow_empty })
+    Box::new(StreamFile { origin, metadata, allow_empty })
 }
 
-impl SourceFile for Stream {
+impl SourceFile for StreamFile {
     fn metadata(&self) -> io::Result<Metadata> {
         Ok(self.metadata.clone())
     }

@@ -7,21 +7,21 @@ use actors_client::{RetryPolicy, RewritePlan, RewriteState};
 use node_host::human;
 use node_session::{
     command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, CommandExit, ErrorCode},
     options::{
         args::{DataArgs, HomeArgs},
         paths,
     },
     reader::{KitArgs, ReaderSession},
-    selection::Reporter,
+    selection::CautionReporter,
     session::{ClientSession, OperatorSession},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use protocol::path::PathBuf;
 
 use self::{
-    report::{Outcome, Report, Stage},
-    targets::Targets,
+    report::{RewriteResult, RewriteStage, SnapshotRewriteReport},
+    targets::RewriteTargets,
 };
 
 /// The replacements between two lines of progress.
@@ -36,7 +36,7 @@ const PROGRESS_EVERY: u64 = 100;
 /// some snapshots still need a replacement.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("kit_file", |arg| arg.requires("check")))]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = json_help::with_keys::<SnapshotRewriteReport>("\
 Examples:
   nuthatch snapshot rewrite --remove /home/ada/secret.txt
   nuthatch snapshot rewrite --remove /home/ada/secret.txt --forget --yes
@@ -44,7 +44,7 @@ Examples:
 An admin checks a machine's rewrite with its kit, and forgets the originals:
   nuthatch snapshot rewrite --remove /srv/key --check --kit-file kit.txt \\
     --forget --yes"))]
-pub struct Args {
+pub struct SnapshotRewriteArgs {
     /// A file or directory to remove, which must already be deleted or excluded. May be given several times.
     #[arg(long, value_name = "PATH", required_unless_present = "remove_matching", value_parser = paths::parser())]
     remove: Vec<PathBuf>,
@@ -71,92 +71,100 @@ pub struct Args {
 }
 
 /// Runs `snapshot rewrite`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: SnapshotRewriteArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     if args.check && args.yes && !args.forget {
         return Err(CliError::usage("--check changes nothing, so there is nothing to confirm")
             .hint("Leave out --yes, or add --forget to forget the originals."));
     }
-    let targets = Targets::parse(&args.remove, &args.remove_matching)?;
+    let targets = RewriteTargets::parse(&args.remove, &args.remove_matching)?;
     if !(args.forget && args.yes) {
-        return Box::pin(with_reader(&args, &targets, None, output)).await;
+        return Box::pin(run_with_kit_or_keys(&args, &targets, None, output)).await;
     }
     // A missing key must fail the command before it has added anything.
-    OperatorSession::with(&args.home, async |admin| Box::pin(with_reader(&args, &targets, Some(admin), output)).await)
-        .await
+    OperatorSession::with(&args.home, async |admin| {
+        Box::pin(run_with_kit_or_keys(&args, &targets, Some(admin), output)).await
+    })
+    .await
 }
 
 /// Checks the replacements with a recovery kit if one is given, and otherwise works as this machine's client. `admin`
 /// is set only if the originals are to be forgotten.
-async fn with_reader(
-    args: &Args,
-    targets: &Targets,
+async fn run_with_kit_or_keys(
+    args: &SnapshotRewriteArgs,
+    targets: &RewriteTargets,
     admin: Option<&OperatorSession>,
-    output: Output,
-) -> Result<Exit, CliError> {
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     if let Some(source) = Box::pin(args.kit.open(&args.data, output)).await? {
-        let session = ReaderSession::new(source.erased(), Default::default(), Reporter::new(output, String::new()));
+        let session =
+            ReaderSession::new(source.erase_type(), Default::default(), CautionReporter::new(output, String::new()));
         let done = Box::pin(check_with_kit(&session, targets, admin, output)).await;
         return session.close(done).await;
     }
     let mut session = args.data.open().await?;
-    let done = Box::pin(on_machine(&mut session, args, targets, admin, output)).await;
+    let done = Box::pin(run_on_machine(&mut session, args, targets, admin, output)).await;
     session.close(done).await
 }
 
 async fn check_with_kit(
     session: &ReaderSession,
-    targets: &Targets,
+    targets: &RewriteTargets,
     admin: Option<&OperatorSession>,
-    output: Output,
-) -> Result<Exit, CliError> {
-    let plan = RewritePlan::of(&mut **session.catalog.reader().await?, &targets.paths, &targets.patterns).await?;
-    require_sound(&plan)?;
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
+    let plan = RewritePlan::of(&mut **session.catalog.lock_reader().await?, &targets.paths, &targets.patterns).await?;
+    require_valid_plan(&plan)?;
 
-    let mut outcome = Outcome::new(plan, Stage::Checked);
+    let mut outcome = RewriteResult::new(plan, RewriteStage::Checked);
     if let Some(admin) = admin {
-        outcome.forget(admin).await?;
+        outcome.forget_originals(admin).await?;
     }
-    Ok(outcome.show(output))
+    Ok(outcome.print(output))
 }
 
 /// Checks, previews or makes the replacements with this machine's keys. With `admin`, it then forgets the originals.
-async fn on_machine(
+async fn run_on_machine(
     session: &mut ClientSession,
-    args: &Args,
-    targets: &Targets,
+    args: &SnapshotRewriteArgs,
+    targets: &RewriteTargets,
     admin: Option<&OperatorSession>,
-    output: Output,
-) -> Result<Exit, CliError> {
+    output: CommandOutput,
+) -> Result<CommandExit, CliError> {
     let client = &mut session.client;
     if let Some(admin) = admin {
         // The result is not needed: a key that the cluster refuses must fail the command before it adds anything.
         admin.operator.review_snapshots(client.enrollment().client, None).await?;
     }
     let plan = client.plan_rewrite(&targets.paths, &targets.patterns).await?;
-    require_sound(&plan)?;
-    let undeleted = targets::undeleted(&plan, session.env());
+    require_valid_plan(&plan)?;
+    let undeleted = targets::undeleted_paths(&plan, session.env());
 
     let mut outcome = if args.check {
-        Outcome::new(plan, Stage::Checked)
+        RewriteResult::new(plan, RewriteStage::Checked)
     } else if !args.yes {
         let is_admin = args.forget || args.home.path().is_ok_and(|home| home.is_dir());
-        return Ok(Outcome::new(plan, Stage::Preview { is_admin, undeleted }).show(output));
+        return Ok(RewriteResult::new(plan, RewriteStage::Preview { is_admin, undeleted }).print(output));
     } else if !undeleted.is_empty() {
-        return Err(targets::still_exist(&undeleted));
+        return Err(targets::still_exist_error(&undeleted));
     } else {
         Box::pin(rewrite(session, plan, output)).await?
     };
 
     if let Some(admin) = admin {
-        outcome.forget(admin).await?;
+        outcome.forget_originals(admin).await?;
     }
     outcome.data_dir = Some(args.data.path()?);
-    Ok(outcome.show(output))
+    Ok(outcome.print(output))
 }
 
-async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output) -> Result<Outcome, CliError> {
+async fn rewrite(
+    session: &mut ClientSession,
+    plan: RewritePlan,
+    output: CommandOutput,
+) -> Result<RewriteResult, CliError> {
     let pending = plan.in_state(&RewriteState::Pending).len() as u64;
-    let retry_policy = RetryPolicy { me: format!("a rewrite, process {}", std::process::id()), ..Default::default() };
+    let retry_policy =
+        RetryPolicy { lock_holder: format!("a rewrite, process {}", std::process::id()), ..Default::default() };
     let report = move |done: u64| {
         if done > 0 && done < pending && done.is_multiple_of(PROGRESS_EVERY) {
             output.status(&format!("rewritten {} of {}", human::count(done), human::counted(pending, "snapshot")));
@@ -171,17 +179,17 @@ async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output)
             _ => error,
         }
     })?;
-    require_sound(&rewritten.plan)?;
-    let stage = Stage::Rewritten { count: rewritten.committed, is_at_daily_limit: rewritten.is_at_daily_limit };
-    Ok(Outcome::new(rewritten.plan, stage))
+    require_valid_plan(&rewritten.plan)?;
+    let stage = RewriteStage::Rewritten { count: rewritten.committed, is_at_daily_limit: rewritten.is_at_daily_limit };
+    Ok(RewriteResult::new(rewritten.plan, stage))
 }
 
 /// Refuses a path that no snapshot has, and a replacement that is not the original without these paths.
-fn require_sound(plan: &RewritePlan) -> Result<(), CliError> {
+fn require_valid_plan(plan: &RewritePlan) -> Result<(), CliError> {
     if !report::has_unreadable(plan) {
         targets::require_known(plan)?;
     }
-    let Some((original, replacement)) = plan.mismatch() else { return Ok(()) };
+    let Some((original, replacement)) = plan.first_mismatch() else { return Ok(()) };
     let client = plan
         .affected
         .iter()

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use actors_client::{Affected, Refusal, RewritePlan, RewriteState, state};
-use node_admin::erase::{ForgottenOriginals, Originals};
+use actors_client::{AffectedSnapshot, RewritePlan, RewriteRefusal, RewriteState, state};
+use node_admin::erase::{ForgottenOriginals, RewriteOriginals};
 use node_host::{human, text::safe_path};
 use node_session::{
     advice, command,
-    error::{CliError, Exit},
+    error::{CliError, CommandExit},
     session::OperatorSession,
-    terminal::output::Output,
+    terminal::output::CommandOutput,
 };
 use protocol::{limits, path::PathBuf, replicated::SnapshotRecord};
 use schemars::JsonSchema;
@@ -17,15 +17,21 @@ use serde::Serialize;
 
 /// The snapshots and paths that the text lists. The rest are counted.
 const LISTED_MAX: usize = 20;
-const REFUSALS: [Refusal; 6] =
-    [Refusal::Damaged, Refusal::Shared, Refusal::Held, Refusal::Unfinished, Refusal::PinnedPart, Refusal::Elsewhere];
+const REFUSALS: [RewriteRefusal; 6] = [
+    RewriteRefusal::Damaged,
+    RewriteRefusal::Shared,
+    RewriteRefusal::Held,
+    RewriteRefusal::Unfinished,
+    RewriteRefusal::PinnedPart,
+    RewriteRefusal::Elsewhere,
+];
 
 #[derive(Serialize, JsonSchema)]
-pub struct Report {
+pub struct SnapshotRewriteReport {
     acted: bool,
     rewritten: u64,
     forgotten: u64,
-    snapshots: Vec<Item>,
+    snapshots: Vec<SnapshotRewriteItem>,
     unlisted: Vec<UnlistedItem>,
     matched: Vec<String>,
     other_names: Option<Vec<String>>,
@@ -38,7 +44,7 @@ pub struct Report {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Item {
+struct SnapshotRewriteItem {
     id: String,
     taken_ms: u64,
     files: u64,
@@ -55,7 +61,7 @@ struct UnlistedItem {
 }
 
 /// The step that the command has taken with the replacements.
-pub enum Stage {
+pub enum RewriteStage {
     Preview {
         /// Whether the user seems able to forget snapshots.
         is_admin: bool,
@@ -70,9 +76,9 @@ pub enum Stage {
 }
 
 /// Everything that the command has found and done.
-pub struct Outcome {
+pub struct RewriteResult {
     pub plan: RewritePlan,
-    stage: Stage,
+    stage: RewriteStage,
     forgotten: Option<ForgottenOriginals>,
     /// The client's data directory, if it is on this machine.
     pub data_dir: Option<std::path::PathBuf>,
@@ -82,17 +88,17 @@ pub struct Outcome {
 pub fn has_unreadable(plan: &RewritePlan) -> bool {
     plan.affected
         .iter()
-        .any(|affected| affected.state == RewriteState::Refused(Refusal::Damaged) && affected.files == 0)
+        .any(|affected| affected.state == RewriteState::Refused(RewriteRefusal::Damaged) && affected.files == 0)
 }
 
-impl Outcome {
-    pub fn new(plan: RewritePlan, stage: Stage) -> Self {
+impl RewriteResult {
+    pub fn new(plan: RewritePlan, stage: RewriteStage) -> Self {
         Self { plan, stage, forgotten: None, data_dir: None }
     }
 
     /// Forgets the snapshots that have a checked replacement or need none.
-    pub async fn forget(&mut self, admin: &OperatorSession) -> Result<(), CliError> {
-        self.forgotten = Some(match self.originals() {
+    pub async fn forget_originals(&mut self, admin: &OperatorSession) -> Result<(), CliError> {
+        self.forgotten = Some(match self.erasable_originals() {
             Some(originals) => originals.forget(admin).await?,
             None => ForgottenOriginals::default(),
         });
@@ -100,7 +106,7 @@ impl Outcome {
     }
 
     /// The unpurged snapshots that an admin can erase now, if there are any.
-    fn originals(&self) -> Option<Originals> {
+    fn erasable_originals(&self) -> Option<RewriteOriginals> {
         let plan = &self.plan;
         let dispensable = plan.in_state(&RewriteState::Dispensable);
         let pairs = plan.unpurged_pairs();
@@ -116,7 +122,7 @@ impl Outcome {
         let is_own = |original: &SnapshotRecord| (original.client, original.repository) == (client, newest.repository);
         let own_pairs = pairs.into_iter().filter(|(original, _)| is_own(original));
         let unreplaced = dispensable.into_iter().chain(&plan.unlisted_originals).filter(|original| is_own(original));
-        Some(Originals {
+        Some(RewriteOriginals {
             client,
             pairs: own_pairs.map(|(original, replacement)| (original.id, replacement.id)).collect(),
             unreplaced: unreplaced.map(|original| original.id).collect(),
@@ -124,16 +130,16 @@ impl Outcome {
     }
 
     /// Prints the result, and returns the exit code.
-    pub fn show(&self, output: Output) -> Exit {
+    pub fn print(&self, output: CommandOutput) -> CommandExit {
         let warnings = self.warnings();
-        let is_preview = matches!(self.stage, Stage::Preview { .. });
+        let is_preview = matches!(self.stage, RewriteStage::Preview { .. });
         // An erasure would report success although other snapshots still have the files.
         let can_erase = !is_preview && self.is_complete();
-        let erase = match self.originals() {
+        let erase = match self.erasable_originals() {
             Some(originals) if can_erase => Some(originals.erase_command().as_written()),
             _ => None,
         };
-        let acceptance = self.forgotten.as_ref().and_then(|forgotten| forgotten.acceptance.clone());
+        let acceptance = self.forgotten.as_ref().and_then(|forgotten| forgotten.accept_command.clone());
         let acceptance = acceptance.map(|command| command.as_written().line());
         let commands = match (&self.forgotten, &erase) {
             (None, Some(erase)) => vec![erase.clone().words("--yes").line()],
@@ -154,14 +160,14 @@ impl Outcome {
         }
         let advice = lines.join("\n");
 
-        let rewritten = if let Stage::Rewritten { count, .. } = self.stage { count } else { 0 };
-        let report = Report {
-            acted: matches!(self.stage, Stage::Rewritten { .. }) || self.forgotten.is_some(),
+        let rewritten = if let RewriteStage::Rewritten { count, .. } = self.stage { count } else { 0 };
+        let report = SnapshotRewriteReport {
+            acted: matches!(self.stage, RewriteStage::Rewritten { .. }) || self.forgotten.is_some(),
             rewritten,
-            forgotten: self.forgotten.as_ref().map_or(0, |forgotten| forgotten.count),
-            snapshots: self.plan.affected.iter().map(item).collect(),
+            forgotten: self.forgotten.as_ref().map_or(0, |forgotten| forgotten.listed),
+            snapshots: self.plan.affected.iter().map(json_item).collect(),
             unlisted: unlisted_items(&self.plan),
-            matched: path_texts(&self.plan.matched),
+            matched: path_texts(&self.plan.matched_paths),
             other_names: (!self.plan.has_too_many_files_to_search).then(|| path_texts(&self.plan.other_names)),
             other_links: path_texts(&self.plan.other_links),
             warnings,
@@ -170,8 +176,8 @@ impl Outcome {
             remains,
         };
         // The users' paths stay out of the rendering, because a name may look like a command.
-        output.result(report, || format!("{}{}{}", self.table(), self.paths(), advice::render(&advice)));
-        if self.is_complete() || is_preview { Exit::Success } else { Exit::FileErrors }
+        output.result(report, || format!("{}{}{}", self.table(), self.paths_text(), advice::render(&advice)));
+        if self.is_complete() || is_preview { CommandExit::Success } else { CommandExit::FileErrors }
     }
 
     /// The caches have the names of files, and the contents of the smallest.
@@ -198,7 +204,7 @@ impl Outcome {
             return String::new();
         }
         let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STATE"].map(String::from).to_vec()];
-        for Affected { record, files, bytes, state } in affected.iter().take(LISTED_MAX) {
+        for AffectedSnapshot { record, files, bytes, state } in affected.iter().take(LISTED_MAX) {
             let mut state = match state {
                 RewriteState::Pending => "needs a replacement".to_owned(),
                 RewriteState::Replaced(replacement) => format!("replaced by {}", replacement.id.short()),
@@ -206,7 +212,7 @@ impl Outcome {
                     "has nothing else, and needs no replacement".into()
                 }
                 RewriteState::Dispensable => "partial, and needs no replacement".into(),
-                other => name(other).into(),
+                other => state_name(other).into(),
             };
             if record.is_pinned() {
                 state += " (pinned)";
@@ -219,23 +225,23 @@ impl Outcome {
                 state,
             ]);
         }
-        format!("{}\n{}\n", human::columns(&rows, &[2, 3]).trim_end(), more(affected.len()))
+        format!("{}\n{}\n", human::columns(&rows, &[2, 3]).trim_end(), and_more_line(affected.len()))
     }
 
     /// The lines that name the user's files.
-    fn paths(&self) -> String {
+    fn paths_text(&self) -> String {
         let plan = &self.plan;
         let mut text = String::new();
-        if !plan.matched.is_empty() {
+        if !plan.matched_paths.is_empty() {
             text += "The patterns match these paths:\n";
-            text += &path_list(&plan.matched);
+            text += &path_list(&plan.matched_paths);
         }
 
         if plan.has_too_many_files_to_search {
             text += "Too many files are removed to search for their contents under other names.\n";
         } else if !plan.other_names.is_empty() {
             // An original can have only one replacement, so its paths cannot be extended.
-            let next = if plan.pairs().is_empty() {
+            let next = if plan.listed_pairs().is_empty() {
                 "add each with --remove"
             } else {
                 "rewrite again with each as --remove once the originals are forgotten"
@@ -244,12 +250,12 @@ impl Outcome {
             text += &path_list(&plan.other_names);
         }
 
-        if let Stage::Preview { undeleted, .. } = &self.stage {
+        if let RewriteStage::Preview { undeleted, .. } = &self.stage {
             for path in undeleted.iter().take(LISTED_MAX) {
                 let path = safe_path(path);
                 text += &format!("Warning: {path} still exists. First delete it, or exclude it and run each job.\n");
             }
-            text += &more(undeleted.len());
+            text += &and_more_line(undeleted.len());
         }
         text
     }
@@ -265,14 +271,14 @@ impl Outcome {
             let forget = command!("nuthatch snapshot forget --client {}", client).args(&ids).words("--yes");
             let forget = forget.as_written().line();
             let (why, next) = match refusal {
-                Refusal::Damaged => (
+                RewriteRefusal::Damaged => (
                     "because of damage",
                     format!(
                         "{} shows what is missing. If it cannot be repaired, an admin can run: {forget}",
                         command!("nuthatch verify").as_written()
                     ),
                 ),
-                Refusal::Shared => (
+                RewriteRefusal::Shared => (
                     "while shared",
                     format!(
                         "{share_list} shows the shares, and {share_end} ends one.",
@@ -280,7 +286,7 @@ impl Outcome {
                         share_end = command!("nuthatch share end").as_written()
                     ),
                 ),
-                Refusal::Held => (
+                RewriteRefusal::Held => (
                     "while a hold applies, which deleting a large file can cause",
                     format!(
                         "If the later backups are right, an admin can run: {}",
@@ -289,17 +295,17 @@ impl Outcome {
                             .line()
                     ),
                 ),
-                Refusal::Unfinished => {
+                RewriteRefusal::Unfinished => {
                     ("as part of an unfinished backup", format!("Complete that backup, or have an admin run: {forget}"))
                 }
-                Refusal::PinnedPart => (
+                RewriteRefusal::PinnedPart => (
                     "as a pinned part of a backup",
                     format!(
                         "To give up the whole part, an admin can run: {}",
                         command!("nuthatch snapshot unpin --client {}", client).args(&ids).as_written().line()
                     ),
                 ),
-                Refusal::Elsewhere => (
+                RewriteRefusal::Elsewhere => (
                     "in a former storage or under a former identity",
                     format!("To give up the whole contents, an admin can run: {forget}"),
                 ),
@@ -319,11 +325,11 @@ impl Outcome {
         }
         let snapshots = |count: usize| human::counted(count as u64, "snapshot");
         let pending = plan.in_state(&RewriteState::Pending).len();
-        let replaced = plan.pairs().len();
+        let replaced = plan.listed_pairs().len();
 
         let mut sentences = Vec::new();
         match self.stage {
-            Stage::Preview { is_admin, .. } => {
+            RewriteStage::Preview { is_admin, .. } => {
                 let dispensable = plan.in_state(&RewriteState::Dispensable).len();
                 if dispensable > 0 {
                     sentences.push(format!("{} would be forgotten without a replacement.", snapshots(dispensable)));
@@ -336,7 +342,7 @@ impl Outcome {
                     human::bytes(largest)
                 ));
             }
-            Stage::Checked => {
+            RewriteStage::Checked => {
                 let checked = human::counted(replaced as u64, "replacement");
                 sentences.push(format!("Checked {checked}, and found no other difference than these paths."));
                 if pending > 0 {
@@ -344,7 +350,7 @@ impl Outcome {
                         .push(format!("Not yet rewritten: {}. Run the rewrite on the machine.", snapshots(pending)));
                 }
             }
-            Stage::Rewritten { count, is_at_daily_limit } => {
+            RewriteStage::Rewritten { count, is_at_daily_limit } => {
                 sentences.push(format!("Rewrote {}.", snapshots(count as usize)));
                 if is_at_daily_limit {
                     sentences.push(format!(
@@ -357,8 +363,8 @@ impl Outcome {
                 }
             }
         }
-        if let Some(forgotten) = self.forgotten.as_ref().filter(|forgotten| forgotten.count > 0) {
-            let originals = human::counted(forgotten.count, "original");
+        if let Some(forgotten) = self.forgotten.as_ref().filter(|forgotten| forgotten.listed > 0) {
+            let originals = human::counted(forgotten.listed, "original");
             sentences.push(format!("Forgot {originals}, which can be undeleted for seven days."));
             if forgotten.expired > 0 {
                 let expired = human::counted(forgotten.expired, "expired snapshot");
@@ -369,7 +375,7 @@ impl Outcome {
     }
 }
 
-fn more(count: usize) -> String {
+fn and_more_line(count: usize) -> String {
     if count > LISTED_MAX { format!("and {} more\n", count - LISTED_MAX) } else { String::new() }
 }
 
@@ -397,30 +403,30 @@ fn unlisted_items(plan: &RewritePlan) -> Vec<UnlistedItem> {
     items
 }
 
-fn item(affected: &Affected) -> Item {
-    let Affected { record, files, bytes, state } = affected;
+fn json_item(affected: &AffectedSnapshot) -> SnapshotRewriteItem {
+    let AffectedSnapshot { record, files, bytes, state } = affected;
     let replacement = if let RewriteState::Replaced(record) = state { Some(record.id.to_string()) } else { None };
-    Item {
+    SnapshotRewriteItem {
         id: record.id.to_string(),
         taken_ms: record.taken_at().0,
         files: *files,
         bytes: *bytes,
-        state: name(state),
+        state: state_name(state),
         replacement,
     }
 }
 
-fn name(state: &RewriteState) -> &'static str {
+fn state_name(state: &RewriteState) -> &'static str {
     match state {
         RewriteState::Pending => "pending",
         RewriteState::Replaced(_) => "replaced",
         RewriteState::Dispensable => "dispensable",
         RewriteState::Mismatched(_) => "mismatched",
-        RewriteState::Refused(Refusal::Damaged) => "damaged",
-        RewriteState::Refused(Refusal::Shared) => "shared",
-        RewriteState::Refused(Refusal::Held) => "held",
-        RewriteState::Refused(Refusal::Unfinished) => "unfinished",
-        RewriteState::Refused(Refusal::PinnedPart) => "pinned_part",
-        RewriteState::Refused(Refusal::Elsewhere) => "elsewhere",
+        RewriteState::Refused(RewriteRefusal::Damaged) => "damaged",
+        RewriteState::Refused(RewriteRefusal::Shared) => "shared",
+        RewriteState::Refused(RewriteRefusal::Held) => "held",
+        RewriteState::Refused(RewriteRefusal::Unfinished) => "unfinished",
+        RewriteState::Refused(RewriteRefusal::PinnedPart) => "pinned_part",
+        RewriteState::Refused(RewriteRefusal::Elsewhere) => "elsewhere",
     }
 }

@@ -16,12 +16,12 @@ use protocol::path::{Path, PathBuf, to_host};
 const NAMED_MAX: usize = 5;
 
 /// The paths and patterns that a rewrite removes.
-pub struct Targets {
+pub struct RewriteTargets {
     pub paths: Vec<PathBuf>,
     pub patterns: Vec<String>,
 }
 
-impl Targets {
+impl RewriteTargets {
     /// Makes the typed paths absolute, and expands `~/` and `./` in the patterns.
     pub fn parse(typed_paths: &[PathBuf], typed_patterns: &[String]) -> Result<Self, CliError> {
         let mut paths = BTreeSet::new();
@@ -46,7 +46,7 @@ impl Targets {
 /// Refuses a path that no snapshot has, and a pattern that matches in none.
 pub fn require_known(plan: &RewritePlan) -> Result<(), CliError> {
     let find = command!("nuthatch find");
-    if let Some(path) = plan.unknown.first() {
+    if let Some(path) = plan.unknown_paths.first() {
         return Err(CliError::not_found(format!("no listed snapshot has {}", safe_path(path)))
             .hint(format!("Give the path as the snapshots have it. {find} searches them by name.")));
     }
@@ -58,7 +58,7 @@ pub fn require_known(plan: &RewritePlan) -> Result<(), CliError> {
 }
 
 /// The removed paths that the next backup would store again.
-pub fn undeleted(plan: &RewritePlan, env: &Env) -> Vec<PathBuf> {
+pub fn undeleted_paths(plan: &RewritePlan, env: &Env) -> Vec<PathBuf> {
     // In a container, a backup by policy reads the host, and a backup of named paths reads the container.
     let exists = |path: &&PathBuf| {
         let host = env.host.outside_container(std::slice::from_ref(*path));
@@ -68,7 +68,7 @@ pub fn undeleted(plan: &RewritePlan, env: &Env) -> Vec<PathBuf> {
 }
 
 /// The error for paths that the next backup would store again.
-pub fn still_exist(undeleted: &[PathBuf]) -> CliError {
+pub fn still_exist_error(undeleted: &[PathBuf]) -> CliError {
     let names: Vec<String> = undeleted.iter().take(NAMED_MAX).map(safe_path).collect();
     let mut names = names.join(", ");
     if undeleted.len() > NAMED_MAX {
