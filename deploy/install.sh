@@ -80,7 +80,7 @@ if [ -n "$units" ]; then
     install_units "$units"
     echo "Installed its systemd units. The services that you set up will start at boot."
 else
-    echo "No systemd units were installed. For backups after a reboot, see \"Start at boot\" in docs/install.md."
+    echo "No systemd units were installed. For backups after a reboot, see \"Start at boot\" in docs/start/install.md."
 fi
 case :$PATH: in
 *:"$directory":*) ;;

@@ -1,4 +1,4 @@
-"""docs/containers.md on Docker's engine, with the hooks in the agent's unit."""
+"""docs/backup/containers.md on Docker's engine, with the hooks in the agent's unit."""
 
 from typing import NamedTuple
 
@@ -71,10 +71,10 @@ def set_up(guest: Guest) -> None:
     guest.install_package()
     guest.run("mkdir /mnt/backup; systemctl enable --now docker")
     services.set_up(guest, ["/var/lib/docker/volumes"])
-    guest.run(command("containers.md", "hook install").removeprefix("sudo "))
-    guest.run(command("containers.md", "--preset containers").replace("tag:docker", "client:nas"))
+    guest.run(command("backup/containers.md", "hook install").removeprefix("sudo "))
+    guest.run(command("backup/containers.md", "--preset containers").replace("tag:docker", "client:nas"))
     for name in SERVERS:
-        guest.run(command("containers.md", "exclude+=").replace("db-data", f"{name}-data"))
+        guest.run(command("backup/containers.md", "exclude+=").replace("db-data", f"{name}-data"))
 
 
 def start_containers(guest: Guest) -> None:
@@ -105,7 +105,7 @@ def check_backup(guest: Guest) -> None:
 
 def load_dumps(guest: Guest) -> None:
     step("each dump is loaded into a new server")
-    for name, (_, commands) in zip(SERVERS, blocks("containers.md", "Load a dump")):
+    for name, (_, commands) in zip(SERVERS, blocks("backup/containers.md", "Load a dump")):
         guest.run(f"docker rm --force {name} && docker volume rm {name}-data")
         start_server(guest, name, RANDOM_ROOT if name == "wiki" else "")
         guest.run(commands)

@@ -1,4 +1,4 @@
-"""docs/nas.md on Docker's engine: from the image to a restored file, with a late mount, an upgrade and a reboot."""
+"""docs/start/nas.md on Docker's engine: from the image to a restored file, with a late mount, an upgrade and a reboot."""
 
 from guest import PROGRAM, WORK, Guest, on_host, step
 from manual import ROOT, blocks, eventually, require
@@ -22,7 +22,7 @@ def await_page(guest: Guest) -> None:
 
 
 def check_restore(guest: Guest) -> None:
-    follow(guest, blocks("nas.md", "Back up the shares")[-1:])
+    follow(guest, blocks("start/nas.md", "Back up the shares")[-1:])
     guest.run("cd /volume1/photos; cmp cat.jpg restored/cat.jpg; stat -c %u restored/cat.jpg; rm -r restored", "1027")
 
 
@@ -48,14 +48,14 @@ def build_image(guest: Guest) -> None:
 
 def run_server(guest: Guest) -> None:
     step("the server and its page")
-    follow(guest, blocks("nas.md", "Prepare the NAS"))
-    follow(guest, blocks("nas.md", "Run the server"))
+    follow(guest, blocks("start/nas.md", "Prepare the NAS"))
+    follow(guest, blocks("start/nas.md", "Run the server"))
     await_page(guest)
 
 
 def back_up_shares(guest: Guest) -> None:
     step("the shares")
-    follow(guest, blocks("nas.md", "Back up the shares")[:-1])
+    follow(guest, blocks("start/nas.md", "Back up the shares")[:-1])
     check_restore(guest)
 
 
@@ -72,7 +72,7 @@ def unlock_share(guest: Guest) -> None:
 
 def upgrade_and_reboot(guest: Guest) -> None:
     step("an upgrade and a reboot")
-    follow(guest, blocks("nas.md", "Upgrade"))
+    follow(guest, blocks("start/nas.md", "Upgrade"))
     change_photo(guest)
     guest.reboot()
     await_page(guest)

@@ -26,8 +26,8 @@ def set_up(guest: Guest) -> None:
     step("the quick start, and `setup --address`")
     guest.run("mkdir -p /mnt/backup /home/ada && echo first >/home/ada/letter")
     guest.answers = {r"Which folders[^\n]*\]\s*$": "/home/ada", r"other machines, type none[^\n]*\]\s*$": "none"}
-    guest.type(command("quick-start.md", "nuthatch setup --dir"))
-    guest.type(command("quick-start.md", "setup --address"))
+    guest.type(command("start/quick-start.md", "nuthatch setup --dir"))
+    guest.type(command("start/quick-start.md", "setup --address"))
     services.check_backup(guest, "after the opening")
 
 
@@ -39,7 +39,7 @@ def authorize_server(guest: Guest, add: str) -> None:
     key = re.findall(r"ssh-ed25519 \S+", refusal)[0]
     guest.run(f"echo {key} >>/home/u123/.ssh/authorized_keys")
     guest.type(add)
-    guest.run(command("remotes.md", "copy run box"), "up to date")
+    guest.run(command("safety/remotes.md", "copy run box"), "up to date")
 
 
 def add_sftp_copy(guest: Guest) -> None:
@@ -50,14 +50,14 @@ def add_sftp_copy(guest: Guest) -> None:
         useradd --create-home u123; install -d -o u123 /home/u123/.ssh
         echo '127.0.0.1 box.example.org' >>/etc/hosts
         printf 'Port 22\\nPort 23\\n' >/etc/ssh/sshd_config.d/box.conf; systemctl restart ssh""")
-    authorize_server(guest, command("remotes.md", "copy add box"))
+    authorize_server(guest, command("safety/remotes.md", "copy add box"))
 
 
 def add_rclone_copy(guest: Guest) -> None:
     step("a copy through Debian's rclone")
     guest.run("mkdir /srv/cloud")
     guest.write("/root/cloud.conf", "[nextcloud]\ntype = alias\nremote = /srv/cloud\n")
-    guest.type(command("remotes.md", "copy add cloud"))
+    guest.type(command("safety/remotes.md", "copy add cloud"))
     guest.run("nuthatch storage copy run cloud", "up to date")
 
 
@@ -84,7 +84,7 @@ def rebuild_on_disk(guest: Guest) -> None:
     step("a rebuild on the old disk")
     guest.run("nuthatch sheet --page sheet.html")
     lose_server(guest)
-    guest.type(command("lost-server.md", "--root-key sheet.html --dir"))
+    guest.type(command("emergencies/lost-server.md", "--root-key sheet.html --dir"))
     guest.run("systemctl is-enabled nuthatch-orchestrator nuthatch-storage")
     services.check_backup(guest, "after the rebuild")
 
@@ -97,9 +97,9 @@ def rebuild_from_copy(guest: Guest) -> None:
         rm -r /mnt/backup; mkdir /mnt/new
         ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub >>/home/u123/.ssh/authorized_keys
         ssh-keyscan -p 23 box.example.org >.ssh/known_hosts""")
-    guest.type(command("lost-server.md", "--from sftp:").replace("--root-key -", "--root-key sheet.html"))
+    guest.type(command("emergencies/lost-server.md", "--from sftp:").replace("--root-key -", "--root-key sheet.html"))
     services.check_backup(guest, "after the fire")
-    authorize_server(guest, command("remotes.md", "backups --adopt"))
+    authorize_server(guest, command("safety/remotes.md", "backups --adopt"))
     guest.run("nuthatch dump latest:/home/ada/letter --from-copy box", "after the fire")
 
 

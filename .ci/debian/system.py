@@ -1,4 +1,4 @@
-"""docs/whole-system.md for a machine that boots with UEFI. The server runs on the host."""
+"""docs/restore/whole-system.md for a machine that boots with UEFI. The server runs on the host."""
 
 import atexit
 import json
@@ -43,7 +43,7 @@ def start_server(_: Guest) -> None:
         server = subprocess.Popen([PROGRAM, "node", "run", "--config", HOME / "server.toml"], stdout=log, stderr=log)
     atexit.register(server.terminate)
     eventually("the server", lambda: "serving" in (WORK / "server.log").read_text(), pause_secs=1)
-    as_admin(command("whole-system.md", "--preset system"))
+    as_admin(command("restore/whole-system.md", "--preset system"))
     as_admin("nuthatch token create --tag servers --output token")
 
 
@@ -75,7 +75,7 @@ def start_rescue(guest: Guest) -> None:
 
 
 def restore(guest: Guest) -> None:
-    guest.run(blocks("whole-system.md", "Restore onto a blank disk")[0][1])
+    guest.run(blocks("restore/whole-system.md", "Restore onto a blank disk")[0][1])
     guest.shut_down()
 
 

@@ -35,7 +35,7 @@ def replug_storage(guest: Guest) -> None:
 
 def update_copy(guest: Guest, text: str) -> None:
     services.check_backup(guest, text)
-    guest.run(command("off-site.md", "&& umount"), "up to date")
+    guest.run(command("safety/off-site.md", "&& umount"), "up to date")
     guest.pull_out("usb")
     guest.plug_in("usb")
     guest.run("fsck.ext4 -n /dev/disk/by-label/usb", "clean")
@@ -48,7 +48,7 @@ def add_copy(guest: Guest) -> None:
     step("a copy on a second disk")
     new_disk(guest, "usb")
     guest.run("mount /mnt/usb")
-    guest.type(command("off-site.md", "add usb --dir /mnt/usb"))
+    guest.type(command("safety/off-site.md", "add usb --dir /mnt/usb"))
     guest.run("nuthatch storage copy run usb && umount /mnt/usb")
     update_copy(guest, "for the copy")
 

@@ -1,4 +1,4 @@
-"""Builds the cluster of docs/three-machines.md with the page's own commands, and makes each machine fail in turn.
+"""Builds the cluster of docs/fleet/three-machines.md with the page's own commands, and makes each machine fail in turn.
 
 Usage, as root: python3 .ci/drill NUTHATCH GARAGE
 It needs iproute2, nftables, procps and openssl. Everything runs in private namespaces that reach no real network.
@@ -18,7 +18,7 @@ from pathlib import Path
 from machines import CLIENTS, REPOSITORY, SERVERS, Failure, Machine, log, prepare
 from observers import SETTLE_SECS, SOURCE, Client, Loop, Status, Timing
 
-PAGE = REPOSITORY / "docs/three-machines.md"
+PAGE = REPOSITORY / "docs/fleet/three-machines.md"
 PASSPHRASE = "--passphrase-file passphrase"
 WAIT_SECS_MAX = 120
 # The pause that the manual aims for. A busy test machine may miss it, so the drill only reports that.

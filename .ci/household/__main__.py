@@ -1,4 +1,4 @@
-"""Follows docs/getting-started.md as a household does, with the package under systemd and the page in Chromium.
+"""Follows docs/start/getting-started.md as a household does, with the package under systemd and the page in Chromium.
 
 The household knows one password and the text of one sheet. It sets up three machines, downloads a file of the server,
 replaces a laptop, and gets everything back after a fire from the sheet and a USB disk.

@@ -11,7 +11,7 @@
 //!
 //! `just history` measures the rate of backups that a cluster completes, and the costs that grow with its age.
 //!
-//! The results are in `docs/performance.md`.
+//! The results are in `docs/reference/performance.md`.
 
 #![allow(
     clippy::disallowed_methods,

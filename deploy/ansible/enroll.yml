@@ -1,5 +1,5 @@
 ---
-# See docs/unattended.md.
+# See docs/start/unattended.md.
 - name: Back up machines with Nuthatch
   hosts: all
   become: true

@@ -1,4 +1,4 @@
-# A NAS as the home's backup server, or as the storage for a friend's copy. docs/nas.md has the steps.
+# A NAS as the home's backup server, or as the storage for a friend's copy. docs/start/nas.md has the steps.
 #
 # The file .env beside this one sets:
 #   COMPOSE_PROFILES   `server`, `server,client` or `storage`
@@ -6,7 +6,7 @@
 #   STATE              the directory of the keys and settings
 #   BACKUPS            the directory of the backups
 #   SHARES             the directory below which the client may read
-# Where the engine refuses to start a container, docs/nas.md has the values for PROPAGATION and NO_NEW_PRIVILEGES.
+# Where the engine refuses to start a container, docs/start/nas.md has the values for PROPAGATION and NO_NEW_PRIVILEGES.
 #
 # Mounts keep their paths, so that messages and policies name the paths of the NAS.
 

@@ -177,7 +177,7 @@ fn single_point_advice(point: &SinglePointOfFailure) -> String {
     let cure = match point {
         SinglePointOfFailure::Orchestrators { .. } => "Run each orchestrator on a machine of its own.",
         SinglePointOfFailure::Storage { .. } => {
-            "docs/three-machines.md shows how to move to a storage on three machines."
+            "docs/fleet/three-machines.md shows how to move to a storage on three machines."
         }
     };
     format!("Note: Backups still depend on {}. {cure}", text::escape_controls(&point.to_string()))

@@ -1,6 +1,6 @@
 //! End-to-end tests of the program, with real processes, sockets, exit codes and output.
 //!
-//! The directories follow the chapters of the manual. `docs/testing.md` lists them.
+//! The directories follow the chapters of the manual. `docs/development/testing.md` lists them.
 
 #![allow(clippy::disallowed_methods, reason = "a test uses the machine as any program would")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test says by a panic that it failed")]

@@ -3,7 +3,7 @@
 # It must run as root in new mount, network and process namespaces, whose end stops the containers and the cluster.
 set -eux
 program=$1
-manual=$(realpath "$(dirname "$0")/../../../docs/containers.md")
+manual=$(realpath "$(dirname "$0")/../../../docs/backup/containers.md")
 to=/var/backups/containers/podman
 for directory in /run /srv /var/backups /var/lib /var/log; do
     mount -t tmpfs -o mode=755 none $directory

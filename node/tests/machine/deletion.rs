@@ -144,7 +144,7 @@ async fn set_versioning(other: &Other, status: &str) {
 
 /// One of the JSON documents with which the manual sets up a bucket.
 fn documented(index: usize) -> String {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/storage.md")).unwrap();
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/storage/storage.md")).unwrap();
     let (_, section) = manual.split_once("## Delayed deletion").unwrap();
     let block = section.split("```json\n").nth(index + 1).unwrap();
     block.split_once("```").unwrap().0.to_owned()

@@ -2,7 +2,7 @@
 # It must run as root in new mount, network and process namespaces, whose end stops the servers.
 set -eux
 hook=$1
-manual=$(realpath "$(dirname "$0")/../../../docs/databases.md")
+manual=$(realpath "$(dirname "$0")/../../../docs/backup/databases.md")
 to=/var/backups/databases
 for directory in /run /var/backups /var/lib /var/log; do
     mount -t tmpfs -o mode=755 none $directory

@@ -137,7 +137,10 @@ pub fn integrity_check_failed(problem: &str) -> HealthIssue {
     ProblemText::new("An orchestrator's audit has found a wrongful deletion.")
         .error(problem)
         .step(format!("Run {} for each storage now.", Cure::DisablePrunes("NAME")))
-        .otherwise(format!("{} They stay for 14 days: see \"Undoing a prune\" in docs/retention.md.", Rescue::AnyCopy))
+        .otherwise(format!(
+            "{} They stay for 14 days: see \"Undoing a prune\" in docs/safety/retention.md.",
+            Rescue::AnyCopy
+        ))
         .into_issue(IssueKind::Integrity)
 }
 

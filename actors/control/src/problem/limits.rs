@@ -10,7 +10,7 @@ use protocol::{
 use super::ProblemText;
 use crate::{advice::Cure, units::duration_text};
 
-const DIVIDE_FLEET_ADVICE: &str = "divide the fleet between two clusters, as docs/cluster.md describes";
+const DIVIDE_FLEET_ADVICE: &str = "divide the fleet between two clusters, as docs/fleet/cluster.md describes";
 
 /// The issue of a ledger backup that approaches its limit of volumes. The first remedy that applies is the next step.
 /// `unpruned` is a storage that is in use and never pruned.

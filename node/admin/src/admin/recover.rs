@@ -77,7 +77,7 @@ pub(super) async fn run(args: AdminRecoverArgs, output: CommandOutput) -> Result
     })
     .await?;
     let admin = &changed.admin;
-    let how_to_replace = "For a new key, see \"Replace an exposed admin key\" in docs/lost-admin.md.";
+    let how_to_replace = "For a new key, see \"Replace an exposed admin key\" in docs/emergencies/lost-admin.md.";
     if admin.name != args.name {
         let message = format!(
             "{} already has the key of the admin {}, so no admin {} was created",

@@ -59,7 +59,7 @@ fn domain_usage(state: &StoragePruning, client: &Enrollment) -> Usage {
 /// of other machines' running backups do not count.
 fn erasure_obstacle(usage: &Usage, only_others_run: bool) -> Option<&'static str> {
     if usage.unreadable > 0 {
-        Some("A damaged pack cannot be read, and may hold the data. See docs/damage.md.")
+        Some("A damaged pack cannot be read, and may hold the data. See docs/emergencies/damage.md.")
     } else if usage.unused > 0 || usage.freeable > 0 {
         Some("Some unused data could not be deleted yet. Run this command again.")
     } else if usage.pending > 0 && !only_others_run {
@@ -228,7 +228,8 @@ impl<'a> StorageEraser<'a> {
         .await?;
         disk.warn_of_write_cache(self.output);
         if kept_packs? > 0 {
-            let reason = "It keeps pruned packs that its snapshots need because of damage. See docs/damage.md.";
+            let reason =
+                "It keeps pruned packs that its snapshots need because of damage. See docs/emergencies/damage.md.";
             return Ok(Some(UnerasedLocation::new(copy, reason)));
         }
         if is_erased { Ok(None) } else { self.unerased_in_old_versions(copy).await.map(Some) }

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 /// The bucket does not record why an object was deleted, and undoing a prune is one purpose of the command.
 const ERASURE_NOTE: &str = "Note: An undelete also brings back pruned data, including any file that was erased in this \
-    period. To delete that again, see \"After an undelete\" in docs/erasing.md.";
+    period. To delete that again, see \"After an undelete\" in docs/safety/erasing.md.";
 
 /// Restore objects that were deleted or overwritten in a versioned bucket.
 ///

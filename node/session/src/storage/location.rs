@@ -51,7 +51,7 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
             ))
             .hint(format!(
                 "The built-in storage serves it to them. For a new cluster, run {}. For an existing one, see \
-                 docs/built-in-storage.md.",
+                 docs/storage/built-in-storage.md.",
                 command!("nuthatch setup --dir {}", path)
             )));
         }

@@ -16,7 +16,7 @@ const GARBAGE: &str = "These bytes are long enough to hold a checksum, and are v
 
 #[test]
 fn manual_lists_every_declared_name() {
-    let manual = include_str!("../../../../docs/client-state.md");
+    let manual = include_str!("../../../../docs/reference/client-state.md");
     let missing: Vec<StateEntry> =
         state::entries().filter(|entry| !manual.contains(&format!("`{}`", entry.name))).collect();
     assert!(missing.is_empty(), "{missing:?}");

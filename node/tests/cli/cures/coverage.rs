@@ -176,7 +176,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
 
 #[test]
 fn the_manual_names_the_issues_whose_printed_advice_no_process_follows() {
-    let page = include_str!("../../../../docs/testing.md");
+    let page = include_str!("../../../../docs/development/testing.md");
     for kind in IssueKind::ALL {
         let expected = match test_of_issue(&kind) {
             Followed(_) => None,

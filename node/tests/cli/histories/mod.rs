@@ -1,6 +1,6 @@
 //! Plays the history of a household through the real commands, and checks every claim of the program against a model.
 //!
-//! `docs/histories.md` explains how to run, replay and extend these tests.
+//! `docs/development/histories.md` explains how to run, replay and extend these tests.
 
 mod advice;
 mod alarms;

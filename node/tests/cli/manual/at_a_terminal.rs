@@ -18,8 +18,8 @@ use crate::{
     },
 };
 
-pub const QUICK_START: &str = "docs/quick-start.md";
-pub const DRILL: &str = "docs/after-a-fire.md";
+pub const QUICK_START: &str = "docs/start/quick-start.md";
+pub const DRILL: &str = "docs/emergencies/after-a-fire.md";
 
 const DOCUMENTS: &str = "mkdir -p /home/ada/Documents && cd /home/ada/Documents && echo 'Dear Bob' >letter.txt && \
     echo 'Buy a second USB disk' >list.txt";

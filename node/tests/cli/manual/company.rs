@@ -5,7 +5,7 @@ use super::{
     transcripts::{Step, Walk, steps},
 };
 
-pub const PAGE: &str = "docs/company.md";
+pub const PAGE: &str = "docs/fleet/company.md";
 
 /// A cluster with a storage and a domain.
 pub const CLUSTER: &str = "\

@@ -15,7 +15,7 @@ use crate::support::{
     trees::{files_below, put_noise},
 };
 
-pub const PAGE: &str = "docs/erasing.md";
+pub const PAGE: &str = "docs/safety/erasing.md";
 /// The length of the secret. All other objects together are shorter.
 const SECRET_LEN: usize = 300_000;
 

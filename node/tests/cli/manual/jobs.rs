@@ -20,7 +20,7 @@ use crate::support::{
     host::isolated,
 };
 
-pub const PAGE: &str = "docs/jobs.md";
+pub const PAGE: &str = "docs/backup/jobs.md";
 /// The variable that marks the run inside the namespaces.
 const INSIDE: &str = "JOBS_PAGE_IN_NAMESPACES";
 const DUMP: &str = "/var/backups/databases/postgresql.sql";

@@ -62,7 +62,7 @@ fn broken_links(file: &Path, cache: &mut AnchorCache) -> Vec<String> {
 #[test]
 fn every_relative_link_resolves() {
     let files = markdown_files();
-    assert!(files.contains(&root().join("docs/restore.md")), "{files:?}");
+    assert!(files.contains(&root().join("docs/restore/restore.md")), "{files:?}");
     let mut cache = AnchorCache::new();
     let mut broken = Vec::new();
     for file in &files {

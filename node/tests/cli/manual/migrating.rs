@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-pub const PAGE: &str = "docs/migrating.md";
+pub const PAGE: &str = "docs/start/migrating.md";
 /// The id that the page shows for the import of the pinned snapshot.
 const SHOWN_ID: &str = "bb395aee";
 

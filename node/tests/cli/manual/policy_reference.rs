@@ -1,4 +1,4 @@
-//! Generates `docs/policy-fields.md` from the table of policy fields.
+//! Generates `docs/reference/policy-fields.md` from the table of policy fields.
 
 use control::policy::{FIELDS, FieldScope, PolicyField};
 
@@ -9,7 +9,7 @@ const HEAD: &str = "\
 
 <!-- Generated from the field table in actors/control; do not edit. CONTRIBUTING.md says how to regenerate it. -->
 
-[Policies](policies.md) shows how to set these fields, and the [policy reference](policy-reference.md#values) how to write
+[Policies](../backup/policies.md) shows how to set these fields, and the [policy reference](policy-reference.md#values) how to write
 their values. The defaults are those of Linux; `nuthatch policy fields` also prints those of Windows and macOS.
 Older clients [ignore some fields](upgrade-steps.md#what-needs-which-version).
 
@@ -25,7 +25,7 @@ fn code_list(items: &[&str]) -> String {
 fn default_value(field: &PolicyField) -> String {
     if field.name == "exclude" {
         // The patterns are too long for a cell.
-        "[Caches and the trash](policies.md#default-exclusions)".to_owned()
+        "[Caches and the trash](../backup/policies.md#default-exclusions)".to_owned()
     } else if field.default.is_empty() {
         "Empty".to_owned()
     } else {
@@ -53,5 +53,5 @@ fn field_row(field: &PolicyField) -> String {
 #[test]
 fn the_table_of_policy_fields_is_current() {
     let rows: String = FIELDS.iter().map(field_row).collect();
-    assert_current("docs/policy-fields.md", &format!("{HEAD}{rows}"));
+    assert_current("docs/reference/policy-fields.md", &format!("{HEAD}{rows}"));
 }

@@ -6,9 +6,9 @@ use super::{
 };
 use crate::support::fleet::{Node, put};
 
-pub const PAGE: &str = "docs/recipes.md";
+pub const PAGE: &str = "docs/restore/recipes.md";
 /// The subsections of this page continue the recipes with two rebuilds.
-pub const REBUILDS: &str = "docs/rebuild-reference.md";
+pub const REBUILDS: &str = "docs/reference/rebuild-reference.md";
 
 /// The state that the page assumes: two machines with a backup, a saved kit, escrow, and an off-site copy.
 const CLUSTER: &str = "\

@@ -1,4 +1,4 @@
-//! Generates `docs/commands.md` from the clap definitions, and checks that the manual's tables are complete.
+//! Generates `docs/reference/commands.md` from the clap definitions, and checks that the manual's tables are complete.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use node::cli::Cli;
@@ -104,7 +104,7 @@ fn reference() -> String {
         "# Command reference\n\n\
          <!-- Generated from the clap definitions; do not edit. CONTRIBUTING.md says how to regenerate it. -->\n\n\
          This page has the same content as `nuthatch COMMAND --help`. See also [Exit codes and JSON output](exit-codes.md)\n\
-         and the [glossary](concepts.md#glossary).\n{}",
+         and the [glossary](../start/concepts.md#glossary).\n{}",
         section(&command, "nuthatch")
     )
 }
@@ -122,13 +122,13 @@ pub(super) fn assert_current(page: &str, expected: &str) {
 
 #[test]
 fn the_command_reference_is_current() {
-    assert_current("docs/commands.md", &reference());
+    assert_current("docs/reference/commands.md", &reference());
 }
 
 #[test]
 fn the_manual_lists_every_health_issue() {
-    let page = read(&root().join("docs/health-issues.md"));
+    let page = read(&root().join("docs/reference/health-issues.md"));
     for name in protocol::replicated::IssueKind::NAMES {
-        assert!(page.contains(&format!("`{name}`")), "docs/health-issues.md does not describe `{name}`");
+        assert!(page.contains(&format!("`{name}`")), "docs/reference/health-issues.md does not describe `{name}`");
     }
 }

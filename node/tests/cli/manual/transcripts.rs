@@ -26,20 +26,20 @@ use crate::support::{
 
 /// The pages with transcripts. Each continues with the cluster that the previous one leaves.
 const PAGES: [&str; 14] = [
-    "docs/install-reference.md",
-    "docs/backup.md",
-    "docs/restore.md",
-    "docs/policies.md",
-    "docs/storage.md",
-    "docs/retention.md",
-    "docs/monitoring.md",
-    "docs/orders.md",
-    "docs/cluster.md",
-    "docs/keys.md",
-    "docs/lost-machine.md",
-    "docs/stolen-machine.md",
-    "docs/lost-admin.md",
-    "docs/lost-server.md",
+    "docs/reference/install-reference.md",
+    "docs/backup/backup.md",
+    "docs/restore/restore.md",
+    "docs/backup/policies.md",
+    "docs/storage/storage.md",
+    "docs/safety/retention.md",
+    "docs/fleet/monitoring.md",
+    "docs/fleet/orders.md",
+    "docs/fleet/cluster.md",
+    "docs/safety/keys.md",
+    "docs/emergencies/lost-machine.md",
+    "docs/emergencies/stolen-machine.md",
+    "docs/emergencies/lost-admin.md",
+    "docs/emergencies/lost-server.md",
 ];
 /// Commands that ask for the passphrase of the root key.
 const ASK: [&str; 7] = [

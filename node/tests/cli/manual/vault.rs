@@ -14,7 +14,7 @@ use crate::support::{
     trees::restored_path,
 };
 
-pub const PAGE: &str = "docs/unattended.md";
+pub const PAGE: &str = "docs/start/unattended.md";
 const TOKEN: &str = "the-vault-token";
 const FAILURE: &str = "NUTHATCH_PASSPHRASE_COMMAND did not print a passphrase";
 

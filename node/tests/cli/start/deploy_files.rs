@@ -120,7 +120,7 @@ fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
     ] {
         assert!(root.join(path).exists(), "{path}");
     }
-    for page in ["README.md", "THREATS.md", "docs/disaster-recovery.md", "protocol/FORMAT.md"] {
+    for page in ["README.md", "THREATS.md", "docs/emergencies/disaster-recovery.md", "protocol/FORMAT.md"] {
         assert!(root.join("usr/share/doc/nuthatch").join(page).exists(), "{page}");
     }
 }

@@ -57,7 +57,7 @@ pub async fn deleted_snapshot_restores_after_undelete() {
     fleet.operator(&[&undelete[..], &as_cluster, &["--yes"]].concat()).fails(1, "denied", &["bucket's owner"]);
     let preview = fleet.operator(&[&undelete[..], &as_owner].concat()).well();
     assert_eq!(json!([preview["acted"], preview["objects"], preview["bytes"]]), json!([false, objects, bytes]));
-    assert!(preview["notes"].to_string().contains("docs/erasing.md"), "{preview}");
+    assert!(preview["notes"].to_string().contains("docs/safety/erasing.md"), "{preview}");
     assert_eq!(store.list("client").await.unwrap(), []);
 
     let done = run(nuthatch().args(undelete).args(as_owner).args(["--yes", "--home", &fleet.file("home")]));

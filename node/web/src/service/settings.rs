@@ -133,7 +133,7 @@ impl WebServiceSettings {
         let Self { url, behind_proxy, allow_http, .. } = self;
         let listen = self.socket();
         format!(
-            "# Written by `nuthatch web init`. docs/web.md describes the settings.\n\
+            "# Written by `nuthatch web init`. docs/fleet/web.md describes the settings.\n\
              url = \"{url}\"\nlisten = \"{listen}\"\nbehind_proxy = {behind_proxy}\nallow_http = {allow_http}\n"
         )
     }

@@ -211,7 +211,7 @@ pub(super) async fn measure_safely(
     let measured = usage::measure(session, repository, options, output).await?;
     if let Some(why) = measured.domains.iter().find_map(|domain| domain.usage.as_ref()?.blocked.as_ref()) {
         return Err(CliError::invalid(format!("no space can be freed safely, because a prune would stop: {why}"))
-            .hint("Nothing was deleted. See \"If a prune stops\" in docs/retention.md."));
+            .hint("Nothing was deleted. See \"If a prune stops\" in docs/safety/retention.md."));
     }
     Ok(measured)
 }

@@ -241,8 +241,9 @@ pub fn require_same_address(args: &SetupArgs, state: SetupState) -> Result<Setup
     let is_other = args.address.as_ref().is_some_and(|address| address.trim_matches(['[', ']']) != state.address)
         || args.port.is_some_and(|port| port != 0 && port != state.port);
     if is_other {
-        return Err(CliError::invalid(format!("this server was set up at {}", state.host_port(state.port)))
-            .hint("Leave --address and --port out. To move the server, see \"Change addresses\" in docs/cluster.md."));
+        return Err(CliError::invalid(format!("this server was set up at {}", state.host_port(state.port))).hint(
+            "Leave --address and --port out. To move the server, see \"Change addresses\" in docs/fleet/cluster.md.",
+        ));
     }
     Ok(state)
 }

@@ -177,7 +177,8 @@ pub fn configured_orchestrator(
 }
 
 /// The first line of the files that setup writes.
-pub const CONFIG_HEADING: &str = "# Written by `nuthatch setup`. docs/configuration.md describes the settings.\n";
+pub const CONFIG_HEADING: &str =
+    "# Written by `nuthatch setup`. docs/reference/configuration.md describes the settings.\n";
 
 /// The `[storage]` section, or nothing without the built-in storage.
 pub fn storage_section(state: &SetupState) -> String {

@@ -144,7 +144,7 @@ fn result_text(report: &SnapshotEraseReport, locations: &[String]) -> String {
         lines.push(format!("Not yet erased from {names}: {}", escape_controls(&alike[0].reason)));
     }
     lines.push(
-        "The machine's caches keep file names and the smallest files until you delete them. See docs/erasing.md."
+        "The machine's caches keep file names and the smallest files until you delete them. See docs/safety/erasing.md."
             .into(),
     );
     lines.join("\n")

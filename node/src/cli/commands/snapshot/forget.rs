@@ -252,7 +252,7 @@ fn conclusion(args: &SnapshotForgetArgs, count: usize) -> String {
         (true, true) => format!("Forgot {counted}. The next {} frees the space.", command!("nuthatch storage prune")),
     };
     if !args.snapshots.is_empty() {
-        text += "\nForgetting alone does not erase a secret: see docs/erasing.md.";
+        text += "\nForgetting alone does not erase a secret: see docs/safety/erasing.md.";
     }
     text
 }
