@@ -16,7 +16,7 @@ const KINDS: [(&str, &str); 8] = [
     ("/nuthatch", "marker"),
 ];
 
-/// The number of requests for each kind of object and method. A page of a listing has the method `LIST_COMMAND`, and
+/// The number of requests for each kind of object and method. A page of a listing has the method `LIST`, and
 /// the read of one byte with which a backup confirms an upload has `PROBE`.
 #[derive(Debug, Clone, Default)]
 pub struct Requests(BTreeMap<(&'static str, &'static str), u64>);

@@ -30,7 +30,7 @@ const TYPOS_MAX: usize = 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KitWordsError {
     /// A word is not in the list.
-    #[error("word {position} of the recovery kit, {word:?}, is not in the word list{}", perhaps(*.like))]
+    #[error("word {position} of the recovery kit, {word:?}, is not in the word list{}", suggestion_suffix(*.like))]
     Unknown {
         /// Its position, from 1.
         position: usize,

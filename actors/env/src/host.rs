@@ -31,7 +31,7 @@ pub trait Host: Send + Sync {
     /// Sets this process's nice value (0 to 19), as far as it is permitted to.
     fn set_nice(&self, nice: u8);
     /// Keeps a machine on mains power from sleeping for idleness, until the future is dropped. The system may show
-    /// `reason`. A run for which `is_fenced` stays true for minutes lets the machine sleep.
+    /// `reason`. A run for which `is_waiting` stays true for minutes lets the machine sleep.
     async fn keep_awake(&self, _reason: &str, _is_waiting: &(dyn Fn() -> bool + Sync)) -> Infallible {
         std::future::pending().await
     }

@@ -35,7 +35,7 @@ pub enum ScrubVerdict {
     Sound,
     /// The object is damaged, unreadable or missing.
     Bad { suspect: Suspect, reason: String },
-    /// The scrub was inconclusive. If `parse_retry_after` is set, the caller should retry after that delay.
+    /// The scrub was inconclusive. If `retry_after` is set, the caller should retry after that delay.
     Inconclusive { reason: String, retry_after: Option<Duration> },
 }
 
@@ -77,14 +77,14 @@ impl ObjectScrubber {
                 *self.last_archived() = Some((*key, env.clock.monotonic()));
                 bad(false, "it is in an archive storage class".into())
             }
-            Err(ScrubReadFailure::Unclear(reason)) => ScrubVerdict::Inconclusive { reason, again: None },
+            Err(ScrubReadFailure::Unclear(reason)) => ScrubVerdict::Inconclusive { reason, retry_after: None },
             Err(ScrubReadFailure::OnlyThisObject(reason)) => {
                 match self.unreadable.record_failure(key, env.clock.monotonic()).time_left() {
                     None => bad(
                         false,
                         format!("the storage cannot read this object, although it can read others: {reason}"),
                     ),
-                    retry_after => ScrubVerdict::Inconclusive { reason, again: retry_after },
+                    retry_after => ScrubVerdict::Inconclusive { reason, retry_after: retry_after },
                 }
             }
         }

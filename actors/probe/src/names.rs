@@ -1,6 +1,6 @@
 //! A macro for enums that can list and name their variants.
 
-/// Defines a fieldless enum with `ALL`, `name` and `name_error`. Names equal the identifiers, so they are easy to grep.
+/// Defines a fieldless enum with `ALL`, `name` and `of_name`. Names equal the identifiers, so they are easy to grep.
 macro_rules! named {
     ($(#[$about:meta])* $kind:ident { $($(#[doc = $doc:literal])+ $name:ident,)+ }) => {
         $(#[$about])*

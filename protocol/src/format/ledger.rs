@@ -131,7 +131,7 @@ pub fn decrypt_volume(root: &DecryptionKey, bytes: &[u8]) -> Result<Vec<VolumeIt
 /// The plaintext of a volume.
 #[derive(Deserialize)]
 struct VolumePlaintext {
-    #[serde(deserialize_with = "codec::at_most::<KEPT_MAX, _, _>")]
+    #[serde(deserialize_with = "codec::at_most::<VOLUME_ITEMS_MAX, _, _>")]
     kept: Vec<VolumeItem>,
 }
 

@@ -1,4 +1,4 @@
-//! Finds the series of a backup. `control::regular_series` chooses it from the manifests of the client's snapshots.
+//! Finds the series of a backup. `control::series` chooses it from the manifests of the client's snapshots.
 //!
 //! A backup that is like the last one of its series reads none of them, because the machine remembers the choice. The
 //! lease names the client's newest commit, which shows whether anything else has been committed since.

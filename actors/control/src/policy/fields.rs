@@ -182,7 +182,7 @@ macro_rules! fields {
             about: concat!($($about),+),
             is_list: matches!(stringify!($shape).as_bytes(), b"list"),
             default: &$default,
-            scope: Scope::$scope,
+            scope: FieldScope::$scope,
             set: |values, texts| $shape(texts, $parse).map(|value| values.$name = value),
             convert: first!($(spelling::$convert,)? spelling::keyword),
             since: first!($(Some(FirstRelease { version: $version, only_if: first!($(Some($is_new),)? None) }),)? None),

@@ -35,7 +35,7 @@ pub fn none(storage: &str) -> HealthIssue {
         .into_issue(IssueKind::NoCopy)
 }
 
-/// The issue of a copy that has exceeded its age limit. `bits_as_of` is the start of its last round, which is the pass that
+/// The issue of a copy that has exceeded its age limit. `as_of` is the start of its last round, which is the pass that
 /// brings it up to date, and `error` is the error of its last attempt.
 pub fn late(copy: &str, settings: &LocationSettings, as_of: Option<UnixMillis>, error: Option<&str>) -> HealthIssue {
     let state =

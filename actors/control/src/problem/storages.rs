@@ -96,7 +96,7 @@ pub fn not_mounted(unreachable: &HealthIssue, directory: &str) -> HealthIssue {
 }
 
 /// Adds to the issue of an `unreachable` storage the advice to promote a copy, which was last brought up to date at
-/// `bits_as_of`.
+/// `as_of`.
 pub fn with_promotion(unreachable: &HealthIssue, copy: &str, as_of: &str, is_incomplete: bool) -> HealthIssue {
     let omission =
         if is_incomplete { "The copy also lacks data of earlier ones, which that command names." } else { "" };

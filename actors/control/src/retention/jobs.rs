@@ -31,7 +31,7 @@ impl RetentionByJob {
         Self::from_values(values_by_job(layers))
     }
 
-    /// The same with other values for some fields. A key is `EXCLUDE_FIELD` for `main`, or `FIELD@JOB`.
+    /// The same with other values for some fields. A key is `FIELD` for `main`, or `FIELD@JOB`.
     pub(super) fn with_overrides(layers: &PolicyLayers, overrides: &[&(String, String)]) -> Result<Self, String> {
         let mut all = values_by_job(layers);
         for (key, _) in overrides {

@@ -77,7 +77,7 @@ impl RequestHandlers {
     #[env::boxed]
     pub async fn answer(&self, incoming: IncomingCall) -> Answer {
         let context = &self.context;
-        let standing = authorize(context, &incoming).await?;
+        let standing = authorize_caller(context, &incoming).await?;
         if let CallerRole::Orchestrator(node) = standing {
             context.peers.refuse_duplicate_process(node, incoming.process()).await?;
         }
@@ -259,7 +259,7 @@ fn is_replicated(request: &Request) -> bool {
 
 /// Authorizes a call, and returns the caller's role. An unknown caller may be a client whose enrollment is not applied
 /// here yet, which a linearizable read settles.
-async fn authorize(context: &Context, incoming: &IncomingCall) -> Result<CallerRole, Failure> {
+async fn authorize_caller(context: &Context, incoming: &IncomingCall) -> Result<CallerRole, Failure> {
     let standing = context.standing(&incoming.caller);
     if matches!(standing, CallerRole::Client(_) | CallerRole::Unauthenticated) {
         check_clients_are_known(context)?;

@@ -121,7 +121,7 @@ impl WeeklyReportTask {
                     Some(ReportAttempt::Failed { delay, .. }) => Backoff::new(BACKOFF_FIRST, BACKOFF_MAX).after(*delay),
                     _ => BACKOFF_FIRST,
                 };
-                ReportAttempt::Failed { retry: self.context.env.clock.monotonic() + delay, pause: delay }
+                ReportAttempt::Failed { retry_at: self.context.env.clock.monotonic() + delay, delay: delay }
             }
         };
         self.attempts.insert(target.name.clone(), attempt);

@@ -74,7 +74,7 @@ type NeighbouringChunks = Vec<(ChunkLocation, ChunkRef)>;
 type DecryptedChunks = Vec<(ChunkId, Result<Bytes, RepoError>)>;
 
 impl ChunkFetcher {
-    /// Makes up to `requests_max` requests at a time, however many fetches are under way.
+    /// Makes up to `in_flight` requests at a time, however many fetches are under way.
     pub fn new(context: RepoContext, index: Arc<ChunkIndex>, in_flight: usize) -> Self {
         let buffers = Arc::new(BufferPool::new(BUFFERS_KEPT));
         let in_flight = in_flight.clamp(1, limits::TRANSFERS_MAX);

@@ -37,10 +37,10 @@ pub struct AlertSilenceArgs {
     #[arg(value_name = "CLIENT")]
     client: String,
     /// How long the silence lasts, such as 12h, 3d or 2w. The maximum is one year.
-    #[arg(long = "for", value_name = "DURATION", value_parser = length)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_length)]
     lasts: Duration,
     /// A note for the other admins, shown with the client's health.
-    #[arg(long, value_name = "TEXT", value_parser = reason)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_reason)]
     reason: Option<String>,
     #[command(flatten)]
     home: HomeArgs,

@@ -77,7 +77,7 @@ pub async fn run(args: EscrowSetArgs, output: CommandOutput) -> Result<(), CliEr
 struct EscrowKeyChange {
     /// None removes the domain's key.
     new_key: Option<EscrowKey>,
-    /// Makes `derive_new_key` a recovery key.
+    /// Makes `new_key` a recovery key.
     binding_key: Option<BindingKey>,
     old_key: Option<EscrowKey>,
     was_recovery_key: bool,

@@ -117,7 +117,7 @@ pub(super) struct OrderTimingArgs {
     pub(super) expires: Duration,
     /// How long this command waits for results. The order stays in effect afterwards, and a client that has not
     /// answered yet does not cause a failing exit code.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub(super) wait: Duration,
 }
 

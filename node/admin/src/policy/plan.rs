@@ -112,7 +112,7 @@ fn only_namesake_with_policy(
     holders.next().is_none().then_some(holder)
 }
 
-/// Keeps the policy of each machine that got no file, if a file has its name or if `keeps_all_existing` is set. Returns the kept
+/// Keeps the policy of each machine that got no file, if a file has its name or if `keeps_all` is set. Returns the kept
 /// policies that differ from such a file.
 fn keep_policies(
     planned: &mut Policies,

@@ -45,7 +45,7 @@ pub struct PolicySetArgs {
     #[arg(value_name = "WHO")]
     who: String,
     /// The settings to change.
-    #[arg(value_name = "FIELD=VALUE", value_parser = Change::parse)]
+    #[arg(value_name = "FIELD=VALUE", value_parser = FieldChange::parse)]
     #[arg(required_unless_present_any = ["unset", "preset", "clear"])]
     changes: Vec<FieldChange>,
     /// Apply the settings only to this job. The job main has the plain settings, which the others inherit, except for
@@ -66,7 +66,7 @@ pub struct PolicySetArgs {
     preset: Option<String>,
     /// Prevent more specific policies from overriding these settings. --fixed=false allows it again.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-    #[arg(value_parser = switch)]
+    #[arg(value_parser = parse_switch)]
     fixed: Option<bool>,
     #[command(flatten)]
     amend: AmendArgs,

@@ -34,7 +34,7 @@ pub struct PolicyTestArgs {
     #[arg(long, value_name = "NAME", value_parser = job_name)]
     job: Option<JobName>,
     /// The size of the file, to test it against the size limit.
-    #[arg(long, value_parser = size)]
+    #[arg(long, value_parser = parse_size)]
     size: Option<u64>,
     #[command(flatten)]
     home: HomeArgs,

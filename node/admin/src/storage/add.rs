@@ -60,7 +60,7 @@ pub struct StorageAddArgs {
     /// Archived objects must be thawed before a restore, and cannot be pruned, so this turns pruning off. --adopt keeps
     /// this setting, unless you give --allow-archive=no.
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes",
-          value_parser = node_session::settings::units::switch)]
+          value_parser = node_session::settings::units::parse_switch)]
     allow_archive: Option<bool>,
     /// Use the repository that already exists in the bucket, or update a storage's credential, CA or address.
     #[arg(long)]

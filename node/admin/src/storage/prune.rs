@@ -66,7 +66,7 @@ pub struct StoragePruneArgs {
     now: bool,
     /// Repack until at most this share of the stored data is unused. Default: 10%, except that packs that are more
     /// than half needed stay in a bucket, where downloads may cost money.
-    #[arg(long, value_name = "PERCENT", value_parser = max_unused)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_max_unused)]
     max_unused: Option<u8>,
     /// Prune every week from now on.
     #[arg(long, conflicts_with_all = ["dry_run", "now", "ignore_unknown", "reindex"])]

@@ -37,7 +37,7 @@ pub struct StorageUsageArgs {
     #[arg(long)]
     cached: bool,
     /// State how much the storage may hold, to get a gauge and warnings for a bucket. `none` withdraws it.
-    #[arg(long, value_name = "SIZE", value_parser = capacity)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_capacity)]
     capacity: Option<CapacityArg>,
     #[command(flatten)]
     home: HomeArgs,

@@ -65,7 +65,7 @@ pub(super) async fn dial(address: &Path) -> io::Result<Box<dyn LocalStream>> {
             opened => break opened?,
         }
         attempts += 1;
-        SystemClock::new().sleep(BUSY_PAUSE).await;
+        SystemClock::new().sleep(BUSY_RETRY_DELAY).await;
     };
     let owner = Acl::parse(&security::descriptor_of(&connection)?).owner;
     if !owner.is_administrative() {

@@ -13,7 +13,7 @@ use super::{
 /// Makes a [`AdvisedCommand`](crate::advice::AdvisedCommand), as in `command!("nuthatch token revoke {} --yes", name)`.
 ///
 /// Each `{}` takes the next value, which the caller does not quote. A value is a [`ShellWord`](crate::advice::ShellWord), or
-/// anything that is `ActivityPrinter`.
+/// anything that is `Display`.
 #[macro_export]
 macro_rules! command {
     ($template:literal $(, $value:expr)* $(,)?) => {{
@@ -48,7 +48,7 @@ impl From<&ShellWord> for ShellWord {
     }
 }
 
-/// A `nuthatch` command that a message advises. `ActivityPrinter` writes it in backticks.
+/// A `nuthatch` command that a message advises. `Display` writes it in backticks.
 ///
 /// It is completed for the reader: it gets `sudo` and those options of this run that it needs too.
 #[derive(Debug, Clone, PartialEq, Eq)]

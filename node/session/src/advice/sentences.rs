@@ -81,7 +81,7 @@ fn first_word(text: &str) -> Option<&str> {
     quote.is_none().then_some(text)
 }
 
-/// The value of a word that `control::raise_quota_advice::word` has put in quotes.
+/// The value of a word that `control::advice::word` has put in quotes.
 pub(super) fn unquote(word: &str) -> Option<String> {
     let value = word.strip_prefix('\'')?.strip_suffix('\'')?.replace(r"'\''", "'");
     (control::advice::word(&value) == word).then_some(value)

@@ -12,7 +12,7 @@ pub struct SinceArgs {
     /// Undo the deletes since this time: 2026-01-31, "2026-01-31 14:30", or a duration ago such as 3d.
     ///
     /// A time is local unless it ends with Z or an offset.
-    #[arg(long = "since", value_name = "TIME", value_parser = Since::parse)]
+    #[arg(long = "since", value_name = "TIME", value_parser = SinceTime::parse)]
     pub time: SinceTime,
 }
 

@@ -17,10 +17,10 @@ pub struct FilterArgs {
     /// days ago.
     ///
     /// A date means the end of that day. A time is local unless it ends with Z or an offset.
-    #[arg(long = "at", value_name = "TIME", value_parser = Period::parse, help_heading = HEADING)]
+    #[arg(long = "at", value_name = "TIME", value_parser = TypedTime::parse, help_heading = HEADING)]
     taken_until: Option<TypedTime>,
     /// Use only snapshots taken at or after this time. A date means the start of that day.
-    #[arg(long = "since", value_name = "TIME", value_parser = Period::parse, help_heading = HEADING)]
+    #[arg(long = "since", value_name = "TIME", value_parser = TypedTime::parse, help_heading = HEADING)]
     taken_since: Option<TypedTime>,
     /// Use only snapshots of this job. `main` is the job of the machine's plain settings.
     #[arg(long = "job", value_name = "NAME", help_heading = HEADING, value_parser = job_name)]

@@ -242,7 +242,7 @@ async fn show_on_terminal(export: &mut SnapshotExport, path: &StoredPath) -> Res
 /// Returns false if the reader closed the pipe. As with `cat`, that is a failure without a message.
 async fn write_stdout(export: &mut SnapshotExport) -> Result<bool, CliError> {
     let failed = |error| CliError::file("write to", Path::new("standard output"), &error);
-    // `StdoutState` would search the data for line ends.
+    // `Stdout` would search the data for line ends.
     #[cfg(unix)]
     let duplicate = std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned();
     #[cfg(windows)]

@@ -106,7 +106,7 @@ fn coverage_under_policy(files: &dyn Files, layers: &PolicyLayers, home: &Path) 
     by_each_source.max().unwrap_or(HomeCoverage::Outside)
 }
 
-/// The part of a home that a backup of one source stores. Symbolic links in `resolve_home` are already resolved.
+/// The part of a home that a backup of one source stores. Symbolic links in `real_home` are already resolved.
 fn coverage_by_source(files: &dyn Files, rules: &BackupRules, source: &Path, real_home: &Path) -> HomeCoverage {
     let is_within = |path: &Path, directory: &Path| {
         path.starts_with(directory) || (rules.ignores_case && starts_with_ignoring_case(path, directory))

@@ -123,7 +123,11 @@ fn batch_into_task(items: Vec<IndexWorkItem>, trust: Trust) -> Option<IndexTask>
     own.truncate(limits::PUBLISH_OWN_SEGMENTS_MAX);
     lost.truncate(limits::PUBLISH_OWN_SEGMENTS_MAX);
     let scope = first_scope?;
-    Some(if lost.is_empty() { IndexTask::Publish { scope, own } } else { IndexTask::Repair { scope, lost } })
+    Some(if lost.is_empty() {
+        IndexTask::Publish { scope, segments: own }
+    } else {
+        IndexTask::Repair { scope, leases: lost }
+    })
 }
 
 /// The only client that may use a segment, or `None` for all members of the domain.

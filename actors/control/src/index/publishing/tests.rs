@@ -113,7 +113,7 @@ fn too_many_runs_are_merged_though_something_waits() {
     let claim = claim(&mut ledger);
     let publish = |ledger: &mut Ledger, salt: &mut u8| {
         let own = commit(ledger, 0).into_iter().map(|name| (client(0), name)).collect();
-        carry_out(ledger, claim, salt, 1, IndexTask::Publish { scope: None, own });
+        carry_out(ledger, claim, salt, 1, IndexTask::Publish { scope: None, segments: own });
     };
     let mut salt = 0;
     for _ in 0..URGENT_MERGE_RUNS {
@@ -145,7 +145,7 @@ fn lost_segments_are_reindexed_first() {
     let lost = vec![(client(0), segments[0].lease)];
     assert_eq!(
         next_task(reuse(&ledger), Trust::Untrusting, &DeferredIndexWork::default(), Duration::ZERO),
-        Some(IndexTask::Repair { scope, lost })
+        Some(IndexTask::Repair { scope, leases: lost })
     );
 }
 
@@ -162,8 +162,8 @@ fn unreadable_segment_does_not_block_other_work() {
     let waits = IndexWorkItem::Own(own[1].0, name);
     let next =
         |aside: &DeferredIndexWork, secs| next_task(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));
-    let repair = Some(IndexTask::Repair { scope: None, lost: vec![(own[0].0, lease)] });
-    let publish = Some(IndexTask::Publish { scope: None, own: vec![(own[1].0, name)] });
+    let repair = Some(IndexTask::Repair { scope: None, leases: vec![(own[0].0, lease)] });
+    let publish = Some(IndexTask::Publish { scope: None, segments: vec![(own[1].0, name)] });
     let mut aside = DeferredIndexWork::default();
     assert_eq!(next(&aside, 0), repair);
     aside.record_failure(lost, Duration::from_secs(1), Duration::ZERO);

@@ -193,7 +193,7 @@ fn may_be_purged(was: Option<&Disposition>, actions: &[DispositionAction], is_fo
     })
 }
 
-/// Whether these signed actions, expiry and purging can turn the disposition `was` into `now`. `has_later_complete` says that
+/// Whether these signed actions, expiry and purging can turn the disposition `was` into `now`. `is_followed` says that
 /// the series has a later complete snapshot, without which a snapshot cannot expire.
 fn is_change_explained(
     was: Option<&Disposition>,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: dropping a record changes no list of kept snapshots, ends no hold, and hides no commit that the ledger
 //! has lost (I23). A chain's floor covers all of its dropped records, lies below its newest one, and never falls. This
-//! module refuses what the ledger alone shows to be unsafe, and `prune::drop_steps` adds what depends on signed records.
+//! module refuses what the ledger alone shows to be unsafe, and `prune::drops` adds what depends on signed records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

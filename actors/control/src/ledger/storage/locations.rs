@@ -42,22 +42,22 @@ struct DomainPruneProgress {
 
 pub(in crate::ledger) fn correct_dates(state: &mut LocationState, correct: impl Fn(UnixMillis) -> UnixMillis) {
     if let Some(round) = &mut state.round {
-        round.began = correct_dates(round.began);
-        round.ended = correct_dates(round.ended);
+        round.began = correct(round.began);
+        round.ended = correct(round.ended);
     }
     if let Some(error) = &mut state.error {
-        error.since = correct_dates(error.since);
+        error.since = correct(error.since);
     }
     if let Some(sweep) = &mut state.sweep {
-        sweep.at = correct_dates(sweep.at);
+        sweep.at = correct(sweep.at);
     }
     if let Some(repairs) = &mut state.repairs {
-        repairs.at = correct_dates(repairs.at);
+        repairs.at = correct(repairs.at);
     }
     state.scrub.at = state.scrub.at.map(&correct);
     state.scrub.completed = state.scrub.completed.map(&correct);
     if let Some(backups) = state.returned_backups() {
-        state.set_returned_backups(&ReturnedBackups { at: correct_dates(backups.at), ..backups });
+        state.set_returned_backups(&ReturnedBackups { at: correct(backups.at), ..backups });
     }
 }
 

@@ -367,7 +367,7 @@ impl SnapshotReceiver {
 }
 
 impl IncomingSnapshot {
-    /// Returns a page of the base's part hashes from the offset `from`, or `AcceptedRebuild` while they are still being
+    /// Returns a page of the base's part hashes from the offset `from`, or `Accepted` while they are still being
     /// computed.
     fn list_parts(&mut self, from: u64) -> SnapshotReply {
         if let TransferPhase::Hashing(hashing) = &mut self.phase {

@@ -35,7 +35,7 @@ use self::{
     cleanup::BackupHeads,
     copies::CopyTargets,
     status::OngoingFailure,
-    writing::{BackupChain, FailedLedgerBackup, LedgerBackupContent, WriteFailureReason},
+    writing::{FailedLedgerBackup, LedgerBackupContent, WriteFailureReason, WrittenBackupChain},
 };
 use crate::{context::Context, rounds};
 
@@ -96,7 +96,7 @@ struct NewestLedgerBackup {
     fingerprint: LedgerFingerprint,
     /// The monotonic start time.
     began: Duration,
-    chain: BackupChain,
+    chain: WrittenBackupChain,
 }
 
 /// The result of a storage's task.

@@ -59,7 +59,7 @@ pub struct LedgerBackupContent {
 }
 
 /// The chain that this node has written to a storage: a full backup and the incremental ones after it.
-pub struct BackupChain {
+pub struct WrittenBackupChain {
     /// The base for the next increment. `None` once the next backup must be a full one.
     ledger: Option<Ledger>,
     /// The hash of the storage's record. A changed record may point to another bucket.
@@ -136,7 +136,7 @@ fn transfer_timeout(len: usize) -> Duration {
     REQUEST_TIMEOUT + Duration::from_secs((len / BYTES_PER_SEC_MIN) as u64)
 }
 
-impl BackupChain {
+impl WrittenBackupChain {
     /// Whether the next backup must be a full one.
     fn has_ended(&self, now: Duration) -> bool {
         let chain = BackupChain {
@@ -237,8 +237,8 @@ pub async fn write(
     store: &dyn ObjectStore,
     storage: &RepositoryId,
     content: &LedgerBackupContent,
-    before: Option<&BackupChain>,
-) -> Result<BackupChain, FailedLedgerBackup> {
+    before: Option<&WrittenBackupChain>,
+) -> Result<WrittenBackupChain, FailedLedgerBackup> {
     let storage = content.records.winner(&Subject::Storage(*storage)).map(|record| *record.hash());
     let now = env.clock.monotonic();
     let mut checks = before.map_or(VolumeChecks::none(now), |before| before.checks);
@@ -279,7 +279,7 @@ pub async fn write(
     // The secrets in earlier volumes remain part of the backup.
     let mut secrets = base.map(|before| before.secrets.clone()).unwrap_or_default();
     secrets.extend(content.secrets.iter().map(|(id, secret)| (*id, secret.hash(id))));
-    Ok(BackupChain {
+    Ok(WrittenBackupChain {
         ledger: Some(content.ledger.clone()),
         storage_record: storage,
         keyset: content.head.keyset.hash(),
@@ -340,7 +340,7 @@ async fn put_changes(
     env: &Env,
     store: &dyn ObjectStore,
     content: &LedgerBackupContent,
-    before: Option<&BackupChain>,
+    before: Option<&WrittenBackupChain>,
     volumes: &mut Vec<(ObjectName, u64)>,
 ) -> Result<(), WriteFailureReason> {
     let mut volume = Vec::new();
@@ -371,7 +371,7 @@ async fn put_changes(
 /// The items that changed since `before`, each with its approximate size.
 fn changed_items<'a>(
     content: &'a LedgerBackupContent,
-    before: Option<&'a BackupChain>,
+    before: Option<&'a WrittenBackupChain>,
 ) -> impl Iterator<Item = (VolumeItem, usize)> + 'a {
     let records = records_for_rebuild(&content.records)
         .filter(move |record| before.is_none_or(|before| !before.records.contains(record.hash())))

@@ -74,7 +74,7 @@ impl ImportTree {
             ImportKind::Problem(reason) => return Ok(vec![(path, reason)]),
             ImportKind::File { len, .. } => {
                 self.file_count += 1;
-                InodeBody::File { len, content: self.file_count - 1 }
+                InodeBody::File { len, content_index: self.file_count - 1 }
             }
             ImportKind::Directory => InodeBody::Directory { children: BTreeMap::new(), is_implied: false },
             ImportKind::HardLink(target) => InodeBody::UnresolvedLink(target),

@@ -111,8 +111,8 @@ impl ImportWalk {
             }
             InodeBody::File { len, content_index: content } => Ok(ImportStep::File {
                 entry: entry(EntryContent::File { len: *len, content: Vec::new() }),
-                content: *content,
-                is_first: links == 1 || inode == next_number,
+                content_index: *content,
+                is_first_name: links == 1 || inode == next_number,
             }),
             InodeBody::Special(what) => Ok(ImportStep::Special(entry(what.clone()))),
             InodeBody::UnresolvedLink(_) => Err(RepoError::internal("a hard link of an import was not resolved")),

@@ -135,7 +135,7 @@ impl ExclusionMatcher {
         WalkedSource { path: path.into(), overruled_matches: overruled }
     }
 
-    /// The pattern that decides on a path. `sources` contain the path, outermost first; `read_stored_ignore_file` is the pattern
+    /// The pattern that decides on a path. `sources` contain the path, outermost first; `ignore_file` is the pattern
     /// of the nearest ignore file that matches it.
     pub fn deciding_pattern<'a>(
         &'a self,

@@ -115,11 +115,14 @@ fn write_next_entry(
         }
         ImportStep::File { entry, content_index: content, is_first_name: is_first } => {
             let variable_len = xattrs_memory_bytes(&entry.xattrs) + limits::INLINE_BYTES_MAX;
-            batch.add_item(WalkItem::ImportedName { entry, content, is_first }, variable_len);
+            batch.add_item(
+                WalkItem::ImportedName { entry, content_index: content, is_first_name: is_first },
+                variable_len,
+            );
         }
         ImportStep::Special(entry) => {
             let variable_len = xattrs_memory_bytes(&entry.xattrs);
-            batch.add_item(WalkItem::CompleteEntry { entry, linked: false }, variable_len);
+            batch.add_item(WalkItem::CompleteEntry { entry, expects_links: false }, variable_len);
         }
         ImportStep::LeaveDirectory => {
             stack.pop();

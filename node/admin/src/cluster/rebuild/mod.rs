@@ -71,7 +71,7 @@ pub struct ClusterRebuildArgs {
     #[arg(long, value_name = "NAME")]
     without: Vec<String>,
     /// Ignore the ledger backup with this name. Can be repeated.
-    #[arg(long, value_name = "NAME", value_parser = ledger_backup)]
+    #[arg(long, value_name = "NAME", value_parser = parse_ledger_backup)]
     skip_backup: Vec<ObjectName>,
     /// Only test that the cluster could be rebuilt from this location. This needs no new orchestrator, works while the
     /// cluster runs, and writes nothing to the storage.

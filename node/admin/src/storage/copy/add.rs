@@ -133,7 +133,7 @@ pub enum CopyTarget {
 pub struct DiskArgs {
     /// The host name or IP address at which the other machines reach this one. Default: its address on the
     /// orchestrators' network.
-    #[arg(long, value_name = "HOST", value_parser = host)]
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
     pub address: Option<String>,
     /// The TCP port that serves the disk; 0 picks any. Default: the first free one from 9301.
     #[arg(long)]

@@ -58,17 +58,17 @@ struct ValueOrOff(Option<u64>);
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct CopySettingsArgs {
     /// Send at most this much per second, such as 2MB or 10Mbit, or `off`. A new copy has no limit.
-    #[arg(long, value_name = "RATE", value_parser = bandwidth)]
+    #[arg(long, value_name = "RATE", value_parser = parse_bandwidth)]
     bandwidth: Option<ValueOrOff>,
     /// Keep pruned data in the copy for this long. A new copy has 14d.
-    #[arg(long, value_name = "DURATION", value_parser = delay)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_delay)]
     delay: Option<u64>,
     /// Raise an alert when the copy is older than this. A new bucket has 2d, and a new disk 14d.
-    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     max_age: Option<u64>,
     /// Read and verify every object once in this period, or `off`. A new disk has 30d; a new bucket is not read,
     /// because downloads cost money.
-    #[arg(long, value_name = "DURATION", value_parser = period)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
     read_every: Option<ValueOrOff>,
 }
 

@@ -25,7 +25,7 @@ pub struct ObjectVersion {
     /// Whether it is the object's current version.
     pub is_latest: bool,
     /// The time at which it was made, by the storage's clock.
-    #[serde(deserialize_with = "timestamp")]
+    #[serde(deserialize_with = "deserialize_timestamp")]
     pub last_modified: UnixMillis,
     /// Its length in bytes; 0 for a marker.
     #[serde(default)]

@@ -72,7 +72,7 @@ pub async fn gather(
     let mut choices = merge_choices(args, earlier.as_ref(), has_cluster)?;
     // Bad sources are refused before any question is asked.
     first_policy(&choices.sources, None)?;
-    // `is_new_cluster` means that this machine has no cluster yet.
+    // `is_new` means that this machine has no cluster yet.
     let (mut state, is_new) = match earlier {
         // Until the orchestrator is adopted, nothing depends on its address.
         Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => (require_same_address(args, earlier)?, false),

@@ -43,7 +43,7 @@ use crate::{
     page::{MessageHtml, PageContext, render},
 };
 
-/// The anchor and the title of each group of fields, and the field in `RETENTION_FIELDS` with which it starts.
+/// The anchor and the title of each group of fields, and the field in `FIELDS` with which it starts.
 const FIELD_GROUPS: [(&str, &str, &str); 10] = [
     ("files", "Files", "sources"),
     ("schedule", "Schedule", "schedule"),

@@ -115,7 +115,7 @@ impl SourceScanner {
             return self.current_file.start_reuse_check(entry, reason);
         }
         let variable_len = xattrs_memory_bytes(&entry.xattrs);
-        self.store_entry(WalkItem::CompleteEntry { entry, linked: false }, variable_len);
+        self.store_entry(WalkItem::CompleteEntry { entry, expects_links: false }, variable_len);
     }
 
     /// Enters a directory that is known only from the parent snapshots. It gets the attributes of the newest of them.

@@ -219,9 +219,10 @@ impl SourceScanner {
         };
         batch.is_last = true;
         let displaced_counts = self.stack.frames().iter().map(ScanFrame::displaced_entries).collect();
-        batch
-            .items
-            .push(WalkItem::EndOfPart { volumes: self.volumes.manifest_paths(false), displaced: displaced_counts });
+        batch.items.push(WalkItem::EndOfPart {
+            volumes: self.volumes.manifest_paths(false),
+            displaced_counts: displaced_counts,
+        });
         batch
     }
 

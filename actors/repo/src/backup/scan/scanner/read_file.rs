@@ -130,7 +130,7 @@ impl SourceScanner {
         let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };
         let entry = Entry::new(name, self.stored_attributes(metadata), entry_kind);
         let expects_links = self.hard_links.try_track(&entry, 1);
-        self.store_entry(WalkItem::CompleteEntry { entry, linked: expects_links }, 0);
+        self.store_entry(WalkItem::CompleteEntry { entry, expects_links: expects_links }, 0);
         self.report.progress().files.add(1);
         self.report.progress().bytes.add(metadata.len);
     }
@@ -305,7 +305,7 @@ impl SourceScanner {
         if expects_links {
             self.hard_links.note_read(&entry.attributes);
         }
-        self.store_entry(WalkItem::ReadFile { entry, linked: expects_links }, variable_len);
+        self.store_entry(WalkItem::ReadFile { entry, expects_links: expects_links }, variable_len);
         self.report.progress().files.add(1);
     }
 }

@@ -418,7 +418,7 @@ impl SourceScanner {
         let entry =
             Entry { unsettled: is_unsettled, xattrs, ..Entry::new(name, self.stored_attributes(metadata), entry_kind) }
                 .with_windows(|windows_metadata| windows_metadata.link = link_kind);
-        self.store_entry(WalkItem::CompleteEntry { entry, linked: false }, variable_len);
+        self.store_entry(WalkItem::CompleteEntry { entry, expects_links: false }, variable_len);
     }
 
     fn read_xattrs(&mut self, current_dir: &dyn Directory, name: &Blob, path: &Path) -> Vec<Xattr> {

@@ -131,7 +131,7 @@ impl SqliteReader<'_> {
 
         let mut journal = OpenSourceFile::new(self.stack.path_of(name), name.clone(), file, metadata, is_settled);
         journal.sqlite_role = SqliteRole::Journal {
-            database: Some(database_path.into()),
+            path_to_report: Some(database_path.into()),
             header,
             is_copy,
             may_reuse: is_database_reused,

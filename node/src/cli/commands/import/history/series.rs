@@ -1,4 +1,4 @@
-//! Names the series of each imported snapshot. `control::regular_series::imports` sorts the snapshots.
+//! Names the series of each imported snapshot. `control::series::imports` sorts the snapshots.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
