@@ -8,6 +8,7 @@ mod expiry;
 mod fleet;
 mod floor;
 mod floor_holds;
+mod guards;
 mod history;
 mod holds;
 mod imports;
