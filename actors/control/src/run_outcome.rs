@@ -63,3 +63,40 @@ impl FileErrors {
         self == Self::Fail && problems > 0
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_run_with_files_and_without_a_failure_protects() {
+        for (failed, files, problems, name, protects) in [
+            (None, 1, 0, "complete", true),
+            (None, 1, 1, "incomplete", true),
+            (None, 0, 0, "empty", false),
+            (None, 0, 1, "empty", false),
+            (Some(Cause::INTERRUPTED), 1, 0, "interrupted", false),
+            (Some(Cause::AFTER_HOOK), 1, 0, "failed", false),
+            (Some(Cause::OTHER), 0, 0, "failed", false),
+        ] {
+            let outcome = RunOutcome::of(&Run { failed, files, problems, ..Run::default() });
+            assert_eq!((outcome.name(), outcome.protects()), (name, protects));
+        }
+    }
+
+    #[test]
+    fn run_is_mostly_unread_if_it_has_missed_more_files_than_it_has_stored() {
+        for (files, problems, torn, expected) in [(2, 3, 0, true), (2, 2, 0, false), (2, 3, 1, false), (0, 3, 0, false)]
+        {
+            let run = Run { files, problems, ..Run::default() };
+            assert_eq!(is_mostly_unread(&run, torn), expected, "{run:?} with {torn} torn");
+        }
+    }
+
+    #[test]
+    fn one_problem_fails_a_run_only_if_the_policy_says_so() {
+        let policies = [FileErrors::Ignore, FileErrors::Warn, FileErrors::Fail];
+        assert_eq!(policies.map(|policy| policy.fails_run(1)), [false, false, true]);
+        assert!(!FileErrors::Fail.fails_run(0));
+    }
+}

@@ -107,3 +107,35 @@ fn layers_of_job(
         Some(_) => Some(layers.named_jobs().into_iter().find(|named| named.name.id() == job)?.layers),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::record::Selector;
+
+    use super::PolicyLayers;
+    use crate::testing::layer_with_jobs;
+
+    fn layers(changes: &[&str]) -> PolicyLayers {
+        let layers = changes.iter().map(|change| (Selector::Cluster, layer_with_jobs(&[*change]))).collect();
+        PolicyLayers { layers, ..PolicyLayers::default() }
+    }
+
+    #[test]
+    fn only_a_change_that_can_drop_a_file_excludes_more() {
+        for (earlier, later, expected) in [
+            (vec!["exclude+=a"], vec!["exclude+=a", "nice=1"], false),
+            (vec!["exclude+=a", "exclude+=b"], vec!["exclude+=a"], false),
+            (vec!["exclude+=a"], vec!["exclude+=b"], true),
+            (vec!["exclude+=a", "exclude+=!a/b"], vec!["exclude+=a"], true),
+            (vec![], vec!["largest_file=1GB"], true),
+        ] {
+            assert_eq!(layers(&later).may_exclude_more_than(&layers(&earlier)), expected, "{earlier:?} to {later:?}");
+        }
+
+        let earlier = layers(&["exclude+=a"]);
+        let mut fixed = earlier.clone();
+        fixed.layers[0].1.settings.get_mut("exclude").unwrap().fixed = true;
+        assert!(fixed.may_exclude_more_than(&earlier));
+        assert!(!fixed.may_exclude_more_than(&fixed));
+    }
+}

@@ -64,3 +64,35 @@ pub(super) fn is_nearly_all(excluded: &Excluded, size: TreeSize) -> bool {
     let rest = excluded.remainder_of(size);
     size.bytes >= TINY_SIZE.bytes && rest.bytes < size.bytes / 10 && rest.chunks < size.chunks / 10
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SIZE: TreeSize = TreeSize { chunks: 100, bytes: 1_000_000 };
+
+    fn excluding(chunks: u64, bytes: u64) -> Excluded {
+        Excluded { data: TreeSize { chunks, bytes }, ..Excluded::default() }
+    }
+
+    #[test]
+    fn exclusion_is_notable_with_a_mount_or_a_twentieth_by_either_measure() {
+        for (excluded, expected) in [
+            (excluding(4, 49_999), false),
+            (excluding(5, 0), true),
+            (excluding(0, 50_000), true),
+            (Excluded { nodes: TreeSize { chunks: 1, bytes: 0 }, ..excluding(4, 0) }, true),
+            (Excluded { mounts: vec![7], ..excluding(0, 0) }, true),
+        ] {
+            assert_eq!(is_notable(&excluded, SIZE), expected, "{excluded:?}");
+        }
+    }
+
+    #[test]
+    fn exclusion_is_nearly_all_if_it_leaves_less_than_a_tenth_by_both_measures() {
+        assert!(is_nearly_all(&excluding(91, 900_001), SIZE));
+        assert!(!is_nearly_all(&excluding(90, 900_001), SIZE));
+        assert!(!is_nearly_all(&excluding(91, 900_000), SIZE));
+        assert!(!is_nearly_all(&excluding(100, 99_999), TreeSize { bytes: 99_999, ..SIZE }));
+    }
+}

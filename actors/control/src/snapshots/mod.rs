@@ -5,6 +5,8 @@
 
 mod address;
 mod caution;
+#[cfg(test)]
+mod fallback_tests;
 mod fallbacks;
 mod filter;
 mod forget;

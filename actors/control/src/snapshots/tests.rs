@@ -19,7 +19,7 @@ use super::*;
 const CLIENT: ClientId = ClientId([1; 16]);
 
 /// The complete snapshot with this sequence number. Every byte of its id is that number.
-fn snapshot(number: u8) -> SnapshotRecord {
+pub(super) fn snapshot(number: u8) -> SnapshotRecord {
     let lease = LeaseId { incarnation: 1, index: number.into() };
     SnapshotRecord {
         id: id(number),
@@ -46,13 +46,13 @@ fn id(number: u8) -> SnapshotId {
     SnapshotId([number; 32])
 }
 
-fn partial(number: u8) -> SnapshotRecord {
+pub(super) fn partial(number: u8) -> SnapshotRecord {
     let mut record = snapshot(number);
     record.commit.complete = false;
     record
 }
 
-fn in_series(mut record: SnapshotRecord, series: u8) -> SnapshotRecord {
+pub(super) fn in_series(mut record: SnapshotRecord, series: u8) -> SnapshotRecord {
     record.commit.series = SeriesId([series; 16]);
     record
 }
@@ -185,6 +185,24 @@ fn forgetting_a_complete_snapshot_includes_its_partial_ones() {
     assert_eq!(numbers(&named(4)), [5]);
     assert!(!leaves_no_complete_snapshot(&all, &named(5)));
     assert!(leaves_no_complete_snapshot(&all, &[snapshot(2), snapshot(6)]));
+}
+
+#[test]
+fn forgetting_takes_the_parts_of_each_named_snapshot_but_none_from_another_storage() {
+    let elsewhere = SnapshotRecord { repository: RepositoryId([2; 16]), ..partial(4) };
+    let all = [partial(1), snapshot(2), partial(3), elsewhere, snapshot(5), partial(6)]
+        .map(|record| reviewed(record, None, None));
+    let selection = ForgetSelection { named: vec![&all[1].record, &all[4].record], ..Default::default() };
+    assert_eq!(numbers(&selection.apply(&all)), [1, 2, 3, 5]);
+}
+
+#[test]
+fn pinned_snapshot_counts_as_left_and_a_forgotten_one_does_not() {
+    let expired = Disposition::Forgotten(forgotten(ForgottenBy::Policy(1)));
+    for (disposition, is_none_left) in [(Disposition::Pinned, false), (expired, true)] {
+        let all = [reviewed(snapshot(1), Some(disposition), None), reviewed(snapshot(2), None, None)];
+        assert_eq!(leaves_no_complete_snapshot(&all, &[snapshot(2)]), is_none_left, "{disposition:?}");
+    }
 }
 
 #[test]

@@ -252,3 +252,40 @@ fn job_beyond_the_limit_is_named() {
     let terms = HealthJudge::default().health(&machine.records, &machine.ledger, enrollment, UnixMillis(1)).unwrap().1;
     assert_eq!((terms.jobs.len(), terms.surplus_job.as_ref().map(JobName::as_str)), (17, Some("j26")));
 }
+
+#[test]
+fn backup_of_other_paths_does_not_end_a_failure_that_the_policy_has_caused() {
+    for (cause, is_lasting) in [
+        (Cause::REFUSED, false),
+        (Cause::SOURCE_MISSING, true),
+        (Cause::FILE_ERRORS, true),
+        (Cause::BEFORE_HOOK, true),
+        (Cause::AFTER_HOOK, true),
+        (Cause::STALLED, true),
+        (Cause::FS_SNAPSHOT, true),
+    ] {
+        let mut machine = Machine::new(&[]);
+        machine.report(1, run(1, Some(cause)), &[]);
+        machine.back_up(2, series_id(1));
+        let is_failing = machine.health(2).issues.iter().any(|issue| issue.kind == IssueKind::Failing);
+        assert_eq!(is_failing, is_lasting, "{cause:?}");
+    }
+}
+
+#[test]
+fn policy_that_ignores_file_errors_does_not_accept_a_backup_of_next_to_nothing() {
+    for (setting, files, problems, expected) in [
+        ("file_errors=warn", 2, 0, None),
+        ("file_errors=warn", 2, 1, Some(IssueKind::FileErrors)),
+        ("file_errors=ignore", 2, 2, None),
+        ("file_errors=ignore", 2, 3, Some(IssueKind::FileErrors)),
+        ("file_errors=ignore", 0, 0, Some(IssueKind::Empty)),
+    ] {
+        let mut machine = Machine::new(&[setting]);
+        machine.back_up(1, series_id(0));
+        machine.report(1, Some(Run { at: UnixMillis(HOUR), files, problems, ..Run::default() }), &[]);
+        let mut kinds = machine.health(1).issues.into_iter().map(|issue| issue.kind);
+        let found = kinds.find(|kind| matches!(kind, IssueKind::FileErrors | IssueKind::Empty));
+        assert_eq!(found, expected, "{setting}, {files} files, {problems} problems");
+    }
+}

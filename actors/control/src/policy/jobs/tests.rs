@@ -38,6 +38,16 @@ fn job_inherits_all_but_sources_and_hooks() {
 }
 
 #[test]
+fn job_runs_none_of_the_machines_hooks() {
+    let cluster = layer(&["before=stop", "after=start", "after_upload=notify"]);
+    let layers = layers(cluster, layer(&["sources@db=/dumps"]));
+    let db = layers.of_job(&"db".parse().unwrap());
+    for hook in ["before", "after", "after_upload"] {
+        assert_eq!([layers.resolve().items(hook).len(), db.resolve().items(hook).len()], [1, 0], "{hook}");
+    }
+}
+
+#[test]
 fn exclusion_of_main_reaches_no_other_job() {
     let mut own = layer(&["sources@photos=/photos", "exclude+=*.iso"]);
     let mut excluding_jobs = |job: Option<&str>, change: &str, pattern: &str| {
