@@ -125,3 +125,83 @@ impl SnapshotRecord {
         self.more.get(Self::LOSS_CONFIRMED).is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        ids::{SeriesId, Sha256},
+        names::ObjectName,
+    };
+
+    const TOLERANCE_MS: u64 = limits::REPLACEMENT_TIME_TOLERANCE_MS;
+    const TAKEN_AT: u64 = 10 * TOLERANCE_MS;
+
+    fn backup(sequence: u64) -> SnapshotRecord {
+        let lease = LeaseId { incarnation: 1, index: sequence };
+        let commit = CommitFacts {
+            lease,
+            object: ObjectName { lease, hash: Sha256([1; 32]) },
+            sequence,
+            previous: None,
+            series: SeriesId([1; 16]),
+            complete: true,
+            segments: Vec::new(),
+            bytes_stored: 0,
+        };
+        SnapshotRecord {
+            id: SnapshotId([1; 32]),
+            client: ClientId([1; 16]),
+            repository: RepositoryId([1; 16]),
+            at: UnixMillis(TAKEN_AT),
+            epoch: 0,
+            commit,
+            adopted: Vec::new(),
+            more: Extensions::default(),
+        }
+    }
+
+    fn import(taken_at: u64) -> SnapshotRecord {
+        SnapshotRecord { at: UnixMillis(2 * TAKEN_AT), ..backup(2) }.with_imported(Some(UnixMillis(taken_at)))
+    }
+
+    #[test]
+    fn only_a_later_complete_import_of_the_same_series_and_time_may_replace() {
+        for distance in [0, TOLERANCE_MS, TOLERANCE_MS + 1] {
+            for taken_at in [TAKEN_AT - distance, TAKEN_AT + distance] {
+                assert_eq!(import(taken_at).may_replace(&backup(1)), distance <= TOLERANCE_MS, "{taken_at}");
+            }
+        }
+        assert!(!backup(2).may_replace(&backup(1)));
+        assert!(!import(TAKEN_AT).may_replace(&backup(2)));
+
+        let changes: [fn(&mut SnapshotRecord); 4] = [
+            |record| record.client = ClientId([2; 16]),
+            |record| record.repository = RepositoryId([2; 16]),
+            |record| record.commit.series = SeriesId([2; 16]),
+            |record| record.commit.complete = false,
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            let mut original = backup(1);
+            let mut replacement = import(TAKEN_AT);
+            change(&mut original);
+            change(&mut replacement);
+            assert!(!import(TAKEN_AT).may_replace(&original), "change {number} of the original");
+            assert!(!replacement.may_replace(&backup(1)), "change {number} of the replacement");
+        }
+    }
+
+    #[test]
+    fn replacement_looks_attacked_unless_the_loss_of_its_original_is_confirmed() {
+        for is_confirmed in [false, true] {
+            let mut original = backup(1);
+            original.set_findings(&Findings { excluded: None, looks_attacked: true });
+            if is_confirmed {
+                original.more.set(SnapshotRecord::LOSS_CONFIRMED, &());
+            }
+            let mut replacement = import(TAKEN_AT);
+            replacement.inherit_verdicts(&original);
+            assert_eq!(replacement.looks_attacked(), !is_confirmed);
+        }
+    }
+}
