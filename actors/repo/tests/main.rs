@@ -12,6 +12,7 @@ mod encrypted_files;
 mod failures;
 mod full_disk;
 mod gitignore;
+mod guards;
 mod identity;
 mod incremental;
 mod interrupted;

@@ -353,3 +353,88 @@ async fn snapshot_of_another_system_has_no_profile() {
     world.backup(&["/C:/Users"]).await;
     assert!(agent(&world, "S-1-5-21-1", "/C:/Users/Ada").await.is_none());
 }
+
+#[tokio::test]
+async fn filter_says_whether_it_has_withheld_any_entry() {
+    let mut world = machine();
+    world.backup(&["/"]).await;
+    let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
+    let entries = entries(&world, &ann).await;
+    assert!(ann.names(&branch_of(&entries[1].1)).await.unwrap().has_withheld);
+    assert!(!ann.names(&branch_of(&entries[2].1)).await.unwrap().has_withheld);
+}
+
+#[tokio::test]
+async fn mac_user_sees_neither_the_files_of_others_nor_protected_sources() {
+    let mut world = World::new();
+    world.files.set_system(System::MacOs);
+    for file in ["Documents/Library/book", "Documents/Library/of-bob", "Library/Mail/inbox"] {
+        world.files.write(format!("/Users/ann/{file}"), "content");
+    }
+    give(&world, BOB, &["/Users/ann/Documents/Library/of-bob"]);
+    world.backup(&["/Users/ann/Documents/Library", "/Users/ann/Library/Mail"]).await;
+
+    let ann = agent(&world, "user-1000", "/Users/ann").await.unwrap();
+    assert_eq!(paths(&world, &ann).await.last().unwrap(), "/Users/ann/Documents/Library/book");
+    let manifest = repo::Snapshot::of_excerpt(&ann.own.excerpt).unwrap().manifest;
+    assert_eq!(manifest.paths, [Blob(b"/Users/ann/Documents/Library".to_vec())]);
+    assert!(manifest.tags.is_empty(), "the tags are the admin's");
+}
+
+#[tokio::test]
+async fn grant_hides_a_source_in_a_folder_that_anybody_but_root_could_replace() {
+    for (above, uid, mode, is_shown) in [
+        ("/data/srv", 0, 0o755, true),
+        ("/data/srv", ANN, 0o755, false),
+        ("/data/srv", 0, 0o775, false),
+        ("/data/srv", 0, 0o757, false),
+        ("/data", 0, 0o775, false),
+    ] {
+        let mut world = World::new();
+        world.files.write("/data/srv/web/site/page", "x");
+        world.files.write("/a/file", "x");
+        for path in ["/", "/data", "/data/srv"] {
+            world.files.change(path, |metadata| metadata.uid = 0);
+        }
+        world.files.change(above, |metadata| (metadata.uid, metadata.mode) = (uid, mode));
+        world.backup(&["/a", "/data/srv/web/site"]).await;
+        assert_eq!(grantee(&world, &["/data/srv/web"]).await.is_some(), is_shown, "{above}: {uid}, {mode:o}");
+    }
+}
+
+#[tokio::test]
+async fn grant_skips_unusable_folders_and_serves_only_its_account_and_its_whole_list() {
+    let mut world = machine();
+    world.files.deny("/etc/shadow");
+    world.backup(&["/"]).await;
+    let page = grantee(&world, &["/missing", "/srv/hers", "/home/bob"]).await.unwrap();
+    assert_eq!(paths(&world, &page).await, ["/home", "/home/bob", "/home/bob/diary"]);
+    assert_eq!(repo::Snapshot::of_excerpt(&page.own.excerpt).unwrap().manifest.stats.problems, 0);
+
+    let bobs = branch_of(&entries(&world, &page).await[1].1);
+    let other_account = LocalUser { name: "user-1001".into(), ..page.user.clone() };
+    let mut without_last = page.user.clone();
+    without_last.granted_folders.pop();
+    for user in [other_account, without_last] {
+        let refusal = user.read_own_names(&page.view, bobs.clone()).await.unwrap_err();
+        assert_eq!(refusal.kind, RepoErrorKind::Denied, "{user:?}");
+    }
+}
+
+#[tokio::test]
+async fn outage_is_an_error_and_a_foreign_import_is_hidden_with_or_without_a_grant() {
+    let mut world = machine();
+    world.backup(&["/"]).await;
+    let snapshot = repo::load_snapshot(&world.context, world.history[0].commit_facts.object).await.unwrap();
+    let mut foreign = snapshot.clone();
+    foreign.commit = foreign.commit.with_imported(Some(UnixMillis(1)));
+    world.cache.pages.lock().unwrap().clear();
+    *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(RepoErrorKind::Denied, "no"));
+
+    for granted_folders in [Vec::new(), vec!["/srv".into()]] {
+        let ann = LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted_folders };
+        let view = SnapshotView::new(world.context.clone(), world.segments());
+        assert!(ann.own_excerpt(&view, &snapshot).await.is_err(), "{ann:?}");
+        assert!(ann.own_excerpt(&view, &foreign).await.unwrap().is_none(), "{ann:?}");
+    }
+}

@@ -19,12 +19,12 @@ use crate::support::{START_MS, World, files::Seen, noise};
 
 const REMOVED: [&str; 5] = ["/src/inline", "/src/many/f1500", "/src/private", "/src/private/key", "/src/one-name"];
 
-fn rewriter(world: &World, paths: &[&str]) -> SnapshotRewriter {
+pub fn rewriter(world: &World, paths: &[&str]) -> SnapshotRewriter {
     let paths: Vec<PathBuf> = paths.iter().map(Into::into).collect();
     SnapshotRewriter::new(world.context.clone(), world.segments(), &paths, &[]).unwrap()
 }
 
-fn rewriter_matching(world: &World, patterns: &[&str]) -> SnapshotRewriter {
+pub fn rewriter_matching(world: &World, patterns: &[&str]) -> SnapshotRewriter {
     let patterns: Vec<String> = patterns.iter().map(|pattern| (*pattern).into()).collect();
     SnapshotRewriter::new(world.context.clone(), world.segments(), &[], &patterns).unwrap()
 }
@@ -34,17 +34,17 @@ fn take_node_reads(world: &World) -> usize {
     world.cache.gets.swap(0, Ordering::SeqCst)
 }
 
-async fn show(world: &World, index: usize) -> Snapshot {
+pub async fn show(world: &World, index: usize) -> Snapshot {
     repo::load_snapshot(&world.context, world.history[index].commit_facts.object).await.unwrap()
 }
 
-fn commit(world: &mut World, facts: CommitFacts) {
+pub fn commit(world: &mut World, facts: CommitFacts) {
     let snapshot = SnapshotId(facts.object.hash.0);
     world.history.push(BackupOutcome { commit_facts: facts, snapshot_id: snapshot, ..world.history[0].clone() });
 }
 
 /// Commits the replacements of these snapshots as one batch.
-async fn rewrite(world: &mut World, originals: &[usize], paths: &[&str], adapt: fn(&mut Lease)) {
+pub async fn rewrite(world: &mut World, originals: &[usize], paths: &[&str], adapt: fn(&mut Lease)) {
     let mut rewriter = rewriter(world, paths);
     let mut batch = Vec::new();
     for index in originals {
@@ -58,7 +58,7 @@ async fn rewrite(world: &mut World, originals: &[usize], paths: &[&str], adapt: 
     }
 }
 
-async fn restored(world: &World, index: usize) -> BTreeMap<PathBuf, Seen> {
+pub async fn restored(world: &World, index: usize) -> BTreeMap<PathBuf, Seen> {
     let target = format!("/restored{index}");
     let mut job = world.restore_job(None, &target);
     job.snapshot = world.history[index].commit_facts.object;

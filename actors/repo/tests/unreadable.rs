@@ -241,3 +241,81 @@ async fn damaged_previous_version_is_not_kept() {
     let commit = repo::load_snapshot(&world.context, outcome.commit_facts.object).await.unwrap().commit;
     assert_eq!(commit.coverage().emptied.len(), 1, "retention is to hold the earlier snapshots");
 }
+
+#[tokio::test]
+async fn unreadable_sources_are_kept_and_a_deleted_one_is_not() {
+    let mut world = World::new();
+    for name in ["closed/file", "deleted", "denied", "sound"] {
+        world.files.write(format!("/src/{name}"), [1]);
+    }
+    let sources = ["/src/closed", "/src/deleted", "/src/denied", "/src/sound"];
+    back_up_with(&mut world, &sources, BackupRules::default()).await;
+    world.files.write("/src/denied", [2]);
+    world.files.unlink("/src/deleted");
+    for path in ["/src/closed", "/src/denied"] {
+        world.files.deny(path);
+    }
+    let outcome = back_up_with(&mut world, &sources, BackupRules::default()).await;
+    assert_eq!(reported(&outcome), sources[..3]);
+    assert_eq!(generations(&world).await, ["closed/file=1", "denied=1", "sound=1"]);
+}
+
+#[tokio::test]
+async fn entry_without_earlier_contents_is_reported_and_is_no_lapse() {
+    let mut world = World::new();
+    world.files.write("/src/sound", [1]);
+    world.files.dir("/src/was-empty");
+    back_up(&mut world).await;
+    world.files.write("/src/new", [1]);
+    for path in ["/src/new", "/src/was-empty"] {
+        world.files.deny(path);
+    }
+    let outcome = back_up(&mut world).await;
+    assert_eq!(reported(&outcome), ["/src/new", "/src/was-empty"]);
+    assert_eq!((outcome.shortfall.lapsed_paths, outcome.shortfall.kept_files), (0, 0));
+}
+
+#[tokio::test]
+async fn every_listed_name_that_is_not_found_is_kept_unless_it_was_deleted() {
+    let mut world = World::new();
+    let names = [("a-deleted", 1), ("b", u32::MAX), ("c", u32::MAX), ("d", u32::MAX)];
+    for (name, _) in names {
+        world.files.write(format!("/src/{name}"), [1]);
+    }
+    back_up(&mut world).await;
+    for (name, listings) in names {
+        world.files.unlink(format!("/src/{name}"));
+        world.files.haunt(format!("/src/{name}"), listings);
+    }
+    assert_eq!(reported(&back_up(&mut world).await), ["/src/b", "/src/c", "/src/d"]);
+    assert_eq!(generations(&world).await, ["b=1", "c=1", "d=1"]);
+}
+
+#[tokio::test]
+async fn kept_database_keeps_each_journal_that_is_not_excluded() {
+    let mut world = World::new();
+    let names = ["a", "a-journal", "a-wal", "b", "b-wal"];
+    for name in names {
+        world.files.write(format!("/src/{name}"), page(1));
+    }
+    back_up(&mut world).await;
+    for name in names {
+        world.files.write(format!("/src/{name}"), page(2));
+    }
+    for path in ["/src/a", "/src/b"] {
+        world.files.deny(path);
+    }
+    back_up_with(&mut world, SOURCE, BackupRules { patterns: vec!["b-wal".into()], ..BackupRules::default() }).await;
+    assert_eq!(generations(&world).await, ["a=1", "a-journal=1", "a-wal=1", "b=1"]);
+}
+
+#[tokio::test]
+async fn file_that_is_truncated_while_it_is_read_is_stored_anew() {
+    let mut world = World::new();
+    world.files.write("/src/log", page(1));
+    back_up(&mut world).await;
+    world.files.write("/src/log", page(2));
+    world.files.when_read("/src/log", 1, Happening::Shrinks(100));
+    assert_eq!(back_up(&mut world).await.shortfall.kept_files, 0);
+    assert_eq!(generations(&world).await, ["log=2"]);
+}

@@ -16,6 +16,8 @@ mod steps;
 mod superseded;
 mod survey;
 mod target;
+#[cfg(test)]
+mod tests;
 mod toctou_guard;
 mod write;
 

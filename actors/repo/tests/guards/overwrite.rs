@@ -1,0 +1,85 @@
+//! The guards of a restore over existing entries.
+
+use env::files::Kind;
+use repo::OverwritePolicy;
+
+use super::world_with;
+use crate::support::{World, noise};
+
+/// A world whose snapshot has the file `/src/a`, and `/src/b` as its second name.
+async fn with_hard_link() -> World {
+    let mut world = world_with(&["a"]);
+    world.files.hard_link("/src/a".as_ref(), "/src/b".as_ref()).unwrap();
+    world.backup(&["/src"]).await;
+    world
+}
+
+#[tokio::test]
+async fn hard_link_replaces_neither_a_device_nor_a_directory_with_contents() {
+    let obstacles: [fn(&World); 2] =
+        [|world| world.files.special("/out/b", Kind::BlockDevice), |world| world.files.write("/out/b/inside", "x")];
+    for put_obstacle in obstacles {
+        let world = with_hard_link().await;
+        world.files.dir("/out");
+        put_obstacle(&world);
+        let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
+        assert_eq!((outcome.problems.count, outcome.others), (1, 0));
+        assert_ne!(world.files.metadata("/out/b".as_ref()).unwrap().kind, Kind::File);
+    }
+}
+
+#[tokio::test]
+async fn hard_link_to_a_file_that_was_not_restored_is_reported() {
+    let world = with_hard_link().await;
+    world.files.write("/out/a/inside", "x");
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Always).await;
+    assert_eq!(Vec::from_iter(outcome.problems.listed.iter().map(|problem| &*problem.path)), ["/out/a", "/out/b"]);
+}
+
+#[tokio::test]
+async fn shorter_file_with_the_stored_mtime_is_replaced_only_if_nothing_shows_an_edit() {
+    let stored = noise(1, 250_000);
+    let mut edited_late = stored[..240_000].to_vec();
+    edited_late[100_000] ^= 1;
+    let mut world = World::new();
+    world.files.write("/src/file", stored.clone());
+    world.backup(&["/src"]).await;
+    let mtime = world.files.metadata("/src/file".as_ref()).unwrap().mtime;
+
+    for (existing, is_replaced, problems) in [
+        (stored[..240_000].to_vec(), true, 0),
+        (vec![0; 240_000], true, 0),
+        (Vec::new(), true, 0),
+        (edited_late, false, 0),
+        // It is shorter than a chunk, and does not end at a page.
+        (stored[..100].to_vec(), false, 1),
+    ] {
+        world.files.write("/src/file", existing.clone());
+        world.files.change("/src/file", |metadata| metadata.mtime = mtime);
+        let outcome = world.restore_over(Some("/src"), "/src", OverwritePolicy::Never).await;
+        let expected = if is_replaced { &stored } else { &existing };
+        assert!(world.files.read("/src/file") == *expected, "{} bytes", existing.len());
+        assert_eq!(outcome.problems.count, problems, "{} bytes", existing.len());
+    }
+}
+
+#[tokio::test]
+async fn file_that_changes_while_its_unchanged_part_is_copied_is_kept_and_reported() {
+    let stored = noise(1, 150_000);
+    let mut world = World::new();
+    world.files.write("/src/file", stored.clone());
+    world.backup(&["/src"]).await;
+    world.files.write("/src/file", &stored[..140_000]);
+
+    // The comparison opens the file first, and the copy second.
+    let files = world.files.clone();
+    let opens_before = files.opens();
+    world.files.on_call(move |method, path| {
+        if method == "read" && path.ends_with("file") && files.opens() > opens_before + 1 {
+            files.change(path, |metadata| metadata.mtime.secs += 1);
+        }
+    });
+    let outcome = world.restore_over(Some("/src"), "/src", OverwritePolicy::Always).await;
+    assert_eq!((outcome.files, outcome.problems.count), (0, 1), "{outcome:?}");
+    assert_eq!(world.files.read("/src/file").len(), 140_000);
+}
