@@ -1,5 +1,7 @@
 //! The guards of a restore over existing entries.
 
+use std::path::PathBuf;
+
 use env::files::Kind;
 use repo::OverwritePolicy;
 
@@ -12,6 +14,15 @@ async fn with_hard_link() -> World {
     world.files.hard_link("/src/a".as_ref(), "/src/b".as_ref()).unwrap();
     world.backup(&["/src"]).await;
     world
+}
+
+#[tokio::test]
+async fn kept_file_in_place_of_a_hard_link_is_named() {
+    let world = with_hard_link().await;
+    world.files.write("/out/b", "edited");
+    let outcome = world.restore_over(Some("/src"), "/out", OverwritePolicy::Never).await;
+    assert_eq!((outcome.kept, outcome.kept_paths), (1, vec![PathBuf::from("/out/b")]));
+    assert_eq!(world.files.read("/out/b"), b"edited");
 }
 
 #[tokio::test]

@@ -98,6 +98,13 @@ impl RestoreOutcome {
         FileProblems { count, listed: named.cloned().collect() }
     }
 
+    pub(super) fn record_kept(&mut self, path: &Path) {
+        self.kept += 1;
+        if self.kept_paths.len() < protocol::limits::PROBLEMS_NAMED_MAX {
+            self.kept_paths.push(path.into());
+        }
+    }
+
     pub(super) fn record_refusal(&mut self, path: &Path, message: impl Into<String>, reason: io::ErrorKind) {
         self.no_space_problems += u64::from(write_failures::is_out_of_space(reason));
         self.problems.add(path, message);

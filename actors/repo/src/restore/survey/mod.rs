@@ -15,7 +15,6 @@ use std::{io, sync::Arc};
 use env::files::{Attributes, Directory, Kind, LinkKind, Metadata};
 use protocol::{
     format::tree::EntryContent,
-    limits,
     path::{Path, PathBuf},
 };
 
@@ -246,10 +245,7 @@ impl TargetSurvey {
 
     /// Records that the existing entry at `path` stays as it is, and counts `len` bytes as done.
     fn record_kept(&mut self, path: &Path, len: u64) {
-        self.outcome.kept += 1;
-        if self.outcome.kept_paths.len() < limits::PROBLEMS_NAMED_MAX {
-            self.outcome.kept_paths.push(path.into());
-        }
+        self.outcome.record_kept(path);
         self.report_if_dry_run(RestoreAction::Kept, path);
         self.progress.bytes.add(len);
     }

@@ -176,7 +176,7 @@ impl TargetWriter {
             self.collision_guards.entry(parent.to_path_buf()).or_default().require_exact_name(destination)?;
         }
         if existing.as_ref().is_some_and(|existing| self.overwrite.keeps_file(existing, &link.attributes, link.len)) {
-            self.outcome.kept += 1;
+            self.outcome.record_kept(&destination.path);
             return Ok(());
         }
 
