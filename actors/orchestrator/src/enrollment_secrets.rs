@@ -160,3 +160,53 @@ impl EnrollmentSecrets {
 fn decode_secret(bytes: &[u8]) -> DbResult<StoredSecret> {
     codec::decode("enrollment secret", bytes).map_err(|error| redb::Error::Corrupted(error.to_string()))
 }
+
+#[cfg(test)]
+mod tests {
+    use testkit::FakeClock;
+
+    use super::*;
+
+    const EXPIRES: UnixMillis = UnixMillis(1000);
+    const LATER: Option<UnixMillis> = Some(UnixMillis(1001));
+
+    /// A store with the secrets of the tokens 1 to 3.
+    async fn with_secrets() -> (EnrollmentSecrets, Arc<FakeClock>) {
+        let clock = Arc::new(FakeClock::default());
+        let env = Env { clock: clock.clone(), ..testkit::env(Arc::default()) };
+        let secrets = EnrollmentSecrets::open(&env).await.unwrap();
+        for number in 1..=3 {
+            let put = PutEnrollmentSecret { token: TokenId([number; 32]), value: [number; 32], expires: EXPIRES };
+            secrets.put(put).await.unwrap();
+        }
+        (secrets, clock)
+    }
+
+    fn stored_values(secrets: &EnrollmentSecrets) -> Vec<u8> {
+        secrets.all().unwrap().iter().map(|secret| secret.value[0]).collect()
+    }
+
+    #[tokio::test]
+    async fn secret_is_never_replaced_and_is_erased_once_its_token_is_done() {
+        let (secrets, _) = with_secrets().await;
+        let second = TokenId([2; 32]);
+        secrets.put(PutEnrollmentSecret { token: second, value: [9; 32], expires: EXPIRES }).await.unwrap();
+        secrets.erase_unneeded(None, |token| *token != second).await.unwrap();
+        assert_eq!(stored_values(&secrets), [2]);
+    }
+
+    #[tokio::test]
+    async fn secret_is_erased_only_after_an_unbroken_time_past_its_expiry() {
+        let delay_ms = ERASE_AFTER_EXPIRY.as_secs() * 1000;
+        for interruption in [None, Some(EXPIRES)] {
+            let (secrets, clock) = with_secrets().await;
+            for (waited_ms, now, remaining) in
+                [(0, LATER, 3), (delay_ms, interruption, 3), (0, LATER, 3), (delay_ms - 1, LATER, 3), (1, LATER, 0)]
+            {
+                clock.advance_ms(waited_ms);
+                secrets.erase_unneeded(now, |_| false).await.unwrap();
+                assert_eq!(stored_values(&secrets).len(), remaining);
+            }
+        }
+    }
+}

@@ -281,3 +281,53 @@ fn check_adoption(adopt: &wire::Adopt, identity: &NodeIdentity) -> Result<(), Fa
     });
     if is_listed { Ok(()) } else { Err(Failure::invalid("the keyset does not list this node with its current keys")) }
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        crypto::sign::Signer,
+        failure::Code,
+        record::{Keyset, Orchestrator, Version},
+    };
+
+    use super::*;
+
+    #[test]
+    fn adoption_needs_the_signature_of_the_root_and_all_current_keys_of_the_node() {
+        let identity = NodeIdentity::of_client([1; 32], [2; 32]);
+        let other = NodeIdentity::of_client([3; 32], [4; 32]);
+        let entry_of = |node: &NodeIdentity| Orchestrator {
+            name: "node".into(),
+            key: node.key(),
+            sealing: node.card().sealing,
+            voter: node.card().voter,
+            address: String::new(),
+            more: Default::default(),
+        };
+        let own = entry_of(&identity);
+        let root = Signer::from_seed(&[5; 32]);
+        let refusal = |author: &Signer, entry: Orchestrator| {
+            let keyset = Keyset {
+                name: "test".into(),
+                admins: vec![protocol::record::Admin::new("ann", Signer::from_seed(&[6; 32]).public())],
+                orchestrators: vec![entry],
+                founds: true,
+                more: Default::default(),
+            };
+            let cluster = ClusterId::of_root(&root.public());
+            let record = Record::sign(author, cluster, Version::first(1), Payload::Keyset(keyset));
+            let adopt = wire::Adopt { keyset: record.signed().clone(), root: root.public(), proof: Hash::default() };
+            check_adoption(&adopt, &identity).err().map(|failure| failure.code)
+        };
+
+        assert_eq!(refusal(&root, own.clone()), None);
+        assert!(refusal(&other.signer(), own.clone()).is_some());
+        for entry in [
+            Orchestrator { key: other.key(), ..own.clone() },
+            Orchestrator { sealing: other.card().sealing, ..own.clone() },
+            Orchestrator { voter: own.voter ^ 2, ..own.clone() },
+        ] {
+            assert_eq!(refusal(&root, entry), Some(Code::Invalid));
+        }
+    }
+}

@@ -208,3 +208,19 @@ fn retry_or_report(failure: Failure, memory: &mut LocationMemory) -> Result<Stri
     }
     Err(failure)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_request_is_reported_after_the_last_attempt_and_a_lost_claim_never() {
+        let mut memory = LocationMemory::default();
+        assert!(retry_or_report(Failure::invalid("broken"), &mut memory).is_ok());
+        for attempt in 1..=SWEEP_ATTEMPTS_MAX {
+            let is_reported = retry_or_report(Failure::retry("no answer"), &mut memory).is_ok();
+            assert_eq!(is_reported, attempt == SWEEP_ATTEMPTS_MAX);
+        }
+        assert!(retry_or_report(Failure::fenced("taken over"), &mut memory).is_err());
+    }
+}

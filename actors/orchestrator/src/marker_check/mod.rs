@@ -10,7 +10,7 @@
 
 mod expiry;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::{
     ops::Range,

@@ -1,5 +1,5 @@
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
@@ -10,8 +10,8 @@ const OTHER: RepositoryId = RepositoryId([2; 16]);
 
 /// A bucket in memory.
 #[derive(Default)]
-struct Bucket {
-    objects: Mutex<BTreeMap<String, Bytes>>,
+pub struct Bucket {
+    pub objects: Mutex<BTreeMap<String, Bytes>>,
     marker_reads: AtomicUsize,
     /// The marker is gone after this many readings.
     marker_reads_max: Option<usize>,
@@ -21,10 +21,16 @@ struct Bucket {
     claims_to_exist: bool,
     /// Every GET is refused.
     is_archived: bool,
+    /// The DELETE of each of these paths fails with its error.
+    pub failing_deletes: Mutex<BTreeMap<String, StoreError>>,
+    /// The answers to the next requests about locks. A request after the last one never ends.
+    pub lock_answers: Mutex<VecDeque<Result<LockReport, LockError>>>,
+    /// The requests about locks so far.
+    pub lock_tasks: Mutex<Vec<LockTask>>,
 }
 
 impl Bucket {
-    fn set(&self, path: &str, bytes: impl Into<Bytes>) {
+    pub fn set(&self, path: &str, bytes: impl Into<Bytes>) {
         self.objects.lock().unwrap().insert(path.into(), bytes.into());
     }
 
@@ -64,17 +70,30 @@ impl ObjectStore for Bucket {
         self.set(path, body);
         Ok(())
     }
-    async fn list(&self, _: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        Ok(Vec::new())
+    async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        let objects = self.objects.lock().unwrap();
+        let below = objects.iter().filter(|(path, _)| path.starts_with(directory));
+        Ok(below.map(|(path, bytes)| (path.clone(), bytes.len() as u64)).collect())
     }
     async fn delete(&self, path: &str) -> Result<(), StoreError> {
+        if let Some(error) = self.failing_deletes.lock().unwrap().get(path) {
+            return Err(error.clone());
+        }
         self.objects.lock().unwrap().remove(path);
         Ok(())
+    }
+    async fn locks(&self, task: LockTask) -> Result<LockReport, LockError> {
+        self.lock_tasks.lock().unwrap().push(task);
+        let answer = self.lock_answers.lock().unwrap().pop_front();
+        match answer {
+            Some(answer) => answer,
+            None => std::future::pending().await,
+        }
     }
 }
 
 /// Gives the bucket our marker, and guards it.
-fn guarded(bucket: Bucket) -> (Arc<Bucket>, VerifiedStore) {
+pub fn guarded(bucket: Bucket) -> (Arc<Bucket>, VerifiedStore) {
     let bucket = Arc::new(bucket);
     bucket.set(MARKER, marker::encode(&OURS));
     let storage = Storage {
@@ -182,4 +201,17 @@ async fn an_unreadable_marker_changes_nothing() {
         bucket.set(MARKER, "damaged");
         assert_eq!(storage.refresh_marker().await, Ok(expected));
     }
+}
+
+#[tokio::test]
+async fn objects_of_another_repository_are_neither_locked_nor_deleted() {
+    let (bucket, storage) = guarded(Bucket::default());
+    bucket.set(MARKER, marker::encode(&OTHER));
+    bucket.set("theirs", four());
+    for task in [LockTask::Test, LockTask::Renew] {
+        bucket.lock_answers.lock().unwrap().push_back(Ok(LockReport::default()));
+        assert!(storage.locks(task).await.is_err(), "{task:?}");
+    }
+    assert!(storage.delete("theirs").await.is_err() && storage.deletion().await.is_err());
+    assert!(bucket.lock_tasks.lock().unwrap().is_empty() && bucket.find("theirs").is_ok());
 }

@@ -7,11 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use control::locks::{LockFindings, is_renewal_due};
 use env::{
-    ObjectStore as _,
+    Clock, ObjectStore as _,
     locks::{LockError, LockReport, LockTask},
 };
 use futures_util::future::join_all;
-use protocol::{backoff::Backoff, wire::LockStatus};
+use protocol::{backoff::Backoff, time::UnixMillis, wire::LockStatus};
 
 use crate::{context::Context, health, marker_check::VerifiedStore, rounds};
 
@@ -33,9 +33,10 @@ pub async fn run(context: Context) {
     loop {
         let stores = health::locks::stores(&context);
         let is_leader = context.log.is_leader();
+        let cluster_time = || context.now();
         let mut watches = Vec::new();
         for store in &stores {
-            watches.push(Box::pin(LockWatch::new(&context, store).run(is_leader)));
+            watches.push(Box::pin(LockWatch::new(&*context.env.clock, store).run(is_leader, &cluster_time)));
         }
         let work = async {
             join_all(watches).await;
@@ -77,7 +78,7 @@ impl AttemptBackoff {
 
 /// The work for one location.
 struct LockWatch<'a> {
-    context: &'a Context,
+    clock: &'a dyn Clock,
     store: &'a VerifiedStore,
     /// The last sample, and the time at which it gets too old.
     sample: Option<(LockReport, Duration)>,
@@ -90,26 +91,25 @@ struct LockWatch<'a> {
 }
 
 impl<'a> LockWatch<'a> {
-    fn new(context: &'a Context, store: &'a VerifiedStore) -> Self {
+    fn new(clock: &'a dyn Clock, store: &'a VerifiedStore) -> Self {
         let sample_backoff = AttemptBackoff::default();
         let pass_backoff = AttemptBackoff::default();
         Self {
-            context,
+            clock,
             store,
             sample: None,
             sample_backoff,
             pass_backoff,
             pass_obstacle: None,
-            read_at: context.env.clock.monotonic(),
+            read_at: clock.monotonic(),
         }
     }
 
-    async fn run(mut self, is_leader: bool) {
-        let context = self.context;
+    async fn run(mut self, is_leader: bool, cluster_time: &(dyn Fn() -> UnixMillis + Sync)) {
         let mut delay = Duration::ZERO;
         loop {
             let reading = self.read_status().await;
-            let needs_pass = reading.as_ref().is_ok_and(|status| is_renewal_due(status, context.now()));
+            let needs_pass = reading.as_ref().is_ok_and(|status| is_renewal_due(status, cluster_time()));
             let is_up_to_date = reading.is_ok() && !needs_pass;
             if is_up_to_date {
                 self.pass_backoff = AttemptBackoff::default();
@@ -121,10 +121,10 @@ impl<'a> LockWatch<'a> {
                 self.renew().await;
             } else if is_up_to_date {
                 delay = Duration::ZERO;
-                context.env.clock.sleep(MARKER_INTERVAL).await;
+                self.clock.sleep(MARKER_INTERVAL).await;
             } else {
                 delay = RECHECK_BACKOFF.after(delay);
-                context.env.clock.sleep(delay).await;
+                self.clock.sleep(delay).await;
             }
         }
     }
@@ -181,11 +181,124 @@ impl<'a> LockWatch<'a> {
     }
 
     fn now(&self) -> Duration {
-        self.context.env.clock.monotonic()
+        self.clock.monotonic()
     }
 }
 
 /// Describes an error that lasts until somebody changes a setting. An outage has a health issue of its own.
 fn lasting_obstacle(error: &LockError) -> Option<String> {
     (!matches!(error, LockError::Store(_))).then(|| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use env::{
+        locks::LockTask::{ReadMarker, ReadSample, Renew},
+        store::StoreError,
+    };
+    use testkit::FakeClock;
+
+    use super::*;
+    use crate::marker_check::tests::{Bucket, guarded};
+
+    type LockAnswer = Result<LockReport, LockError>;
+
+    const DAY_MS: u64 = 86_400_000;
+
+    /// A report of locks of 30 days. It is now day 0.
+    fn locked(marker_day: u64, earliest_day: u64) -> LockAnswer {
+        let marker_until = Some(UnixMillis(marker_day * DAY_MS));
+        let until = Some(UnixMillis(earliest_day * DAY_MS));
+        Ok(LockReport { period_days: 30, marker_until, until, ..LockReport::default() })
+    }
+
+    fn outage() -> LockAnswer {
+        Err(StoreError::unclear("locks", "no answer").into())
+    }
+
+    /// Runs a watch until it has used up the answers. Returns its requests, and what it has published.
+    async fn watch(is_leader: bool, answers: Vec<LockAnswer>) -> (Vec<LockTask>, LockFindings) {
+        let (bucket, store) = guarded(Bucket::default());
+        let answer_count = answers.len();
+        bucket.lock_answers.lock().unwrap().extend(answers);
+        let clock = FakeClock::default();
+        let cluster_time = || UnixMillis(0);
+        let tasks = || bucket.lock_tasks.lock().unwrap().clone();
+        let until_unanswered = async {
+            while tasks().len() <= answer_count {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = LockWatch::new(&clock, &store).run(is_leader, &cluster_time) => {}
+            () = until_unanswered => {}
+        }
+        let findings = store.lock_findings.read().clone();
+        (tasks(), findings)
+    }
+
+    #[tokio::test]
+    async fn only_the_leader_renews_and_the_earliest_sampled_lock_decides() {
+        for (is_leader, earliest_day, next_task) in [(true, 1, Renew), (false, 1, ReadMarker), (true, 30, ReadMarker)] {
+            let (tasks, findings) = watch(is_leader, vec![locked(30, 30), locked(30, earliest_day)]).await;
+            assert_eq!(tasks, [ReadMarker, ReadSample, next_task]);
+            assert_eq!(findings.status.unwrap().until, Some(UnixMillis(earliest_day * DAY_MS)));
+        }
+    }
+
+    #[tokio::test]
+    async fn pass_is_followed_by_a_new_sample_only_if_it_has_succeeded() {
+        for (pass, next_task, has_obstacle) in [
+            (locked(30, 30), ReadSample, false),
+            (outage(), ReadMarker, false),
+            (Err(LockError::NoDefaultRetention), ReadMarker, true),
+        ] {
+            let (tasks, findings) = watch(true, vec![locked(1, 1), locked(1, 1), pass, locked(1, 1)]).await;
+            assert_eq!(tasks, [ReadMarker, ReadSample, Renew, ReadMarker, next_task]);
+            assert_eq!(findings.obstacle.is_some(), has_obstacle);
+            assert_eq!(findings.status.unwrap().until, Some(UnixMillis(DAY_MS)), "only a reading shows a renewal");
+        }
+    }
+
+    #[tokio::test]
+    async fn sample_is_read_again_after_a_day_or_a_change_of_the_marker() {
+        let shorter_period = locked(30, 30).map(|report| LockReport { period_days: 20, ..report });
+        for (waited_ms, marker, earliest_day) in [
+            (DAY_MS - 1, locked(30, 30), 29),
+            (DAY_MS, locked(30, 30), 2),
+            (0, locked(31, 31), 2),
+            (0, shorter_period, 2),
+        ] {
+            let (bucket, store) = guarded(Bucket::default());
+            let sample = marker.clone().map(|report| LockReport { until: Some(UnixMillis(2 * DAY_MS)), ..report });
+            bucket.lock_answers.lock().unwrap().extend([locked(30, 30), locked(30, 29), marker, sample]);
+            let clock = FakeClock::default();
+            let mut watch = LockWatch::new(&clock, &store);
+            watch.read_status().await.unwrap();
+            clock.advance_ms(waited_ms);
+            assert_eq!(watch.read_status().await.unwrap().until, Some(UnixMillis(earliest_day * DAY_MS)));
+        }
+    }
+
+    #[test]
+    fn outage_keeps_the_last_status_and_is_reported_after_a_day() {
+        let (_, store) = guarded(Bucket::default());
+        let clock = FakeClock::default();
+        let mut watch = LockWatch::new(&clock, &store);
+        let status = LockStatus { period_days: 30, until: Some(UnixMillis(1)) };
+        let outage = || outage().map(|_| status);
+        for (waited_ms, reading, has_obstacle) in [
+            (DAY_MS, Ok(status), false),
+            (0, Err(LockError::NoObjectLock), true),
+            (DAY_MS, outage(), false),
+            (1, outage(), true),
+            (0, Ok(status), false),
+        ] {
+            clock.advance_ms(waited_ms);
+            watch.publish_reading(reading);
+            let findings = store.lock_findings.read().clone();
+            assert_eq!((findings.status, findings.obstacle.is_some()), (Some(status), has_obstacle));
+        }
+    }
 }

@@ -163,3 +163,92 @@ fn paths_to_delete(backups: Vec<StoredLedgerBackup>, keep: usize) -> Vec<String>
     }
     paths
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::marker_check::tests::Bucket;
+
+    const KEPT: u64 = limits::LEDGER_BACKUPS_KEPT as u64;
+    /// The volume with which every backup begins.
+    const FULL: u64 = 1000;
+
+    fn object(number: u64) -> ObjectName {
+        name(1, number, Sha256([1; 32]))
+    }
+
+    fn head(number: u64) -> String {
+        format!("{HEADS_PREFIX}/{}", object(number))
+    }
+
+    fn volume(number: u64) -> String {
+        format!("{VOLUMES_PREFIX}/{}", object(number))
+    }
+
+    /// A storage with the backups from 1 to `count`, whose heads have been read. Each has a volume of its own too.
+    fn with_backups(count: u64) -> (Bucket, BackupHeads) {
+        let bucket = Bucket::default();
+        let mut heads = BackupHeads::default();
+        bucket.set(&volume(FULL), "volume");
+        for number in 1..=count {
+            bucket.set(&head(number), "head");
+            bucket.set(&volume(number), "volume");
+            heads.volumes_by_head.insert(head(number), Some(vec![object(FULL), object(number)]));
+        }
+        (bucket, heads)
+    }
+
+    /// Cleans up once, and returns the deleted paths in the order of their names.
+    async fn clean_up(bucket: &Bucket, heads: &mut BackupHeads, newest: u64) -> Vec<String> {
+        let mut deleted: Vec<String> = bucket.objects.lock().unwrap().keys().cloned().collect();
+        heads.delete_old(&testkit::env(Arc::default()), bucket, &ClusterId([1; 32]), &object(newest)).await;
+        deleted.retain(|path| !bucket.objects.lock().unwrap().contains_key(path));
+        deleted
+    }
+
+    #[tokio::test]
+    async fn only_the_oldest_backups_lose_their_heads_and_their_own_volumes() {
+        let (bucket, mut heads) = with_backups(KEPT + 2);
+        assert!(clean_up(&bucket, &mut heads, KEPT).await.is_empty(), "later names displace no backup");
+
+        let (bucket, mut heads) = with_backups(KEPT + 2);
+        assert_eq!(clean_up(&bucket, &mut heads, KEPT + 2).await, [head(1), head(2), volume(1), volume(2)]);
+
+        let (bucket, mut heads) = with_backups(KEPT + 2);
+        heads.volumes_by_head.remove(&head(KEPT));
+        assert_eq!(clean_up(&bucket, &mut heads, KEPT + 2).await, [head(1), volume(1)], "a damaged head is no backup");
+    }
+
+    #[tokio::test]
+    async fn backup_that_waits_for_the_next_round_keeps_its_volumes() {
+        let waiting = REMOVED_MAX as u64 + 1;
+        let (bucket, mut heads) = with_backups(KEPT + waiting);
+        heads.volumes_by_head.insert(head(waiting), Some(vec![object(FULL), object(1), object(waiting)]));
+        let deleted = clean_up(&bucket, &mut heads, KEPT + waiting).await;
+        assert!(deleted.contains(&head(1)) && !deleted.contains(&volume(1)) && !deleted.contains(&head(waiting)));
+    }
+
+    #[tokio::test]
+    async fn head_outlasts_a_volume_that_cannot_be_deleted() {
+        let refusal = StoreError::Refused { what: volume(2), answer: "locked".into() };
+        for (error, is_retried_at_once) in [(StoreError::unclear(volume(2), "no answer"), true), (refusal, false)] {
+            let (bucket, mut heads) = with_backups(KEPT + 2);
+            bucket.failing_deletes.lock().unwrap().insert(volume(2), error);
+            assert_eq!(clean_up(&bucket, &mut heads, KEPT + 2).await, [head(1), volume(1)]);
+            bucket.failing_deletes.lock().unwrap().clear();
+            assert_eq!(clean_up(&bucket, &mut heads, KEPT + 2).await.contains(&head(2)), is_retried_at_once);
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_judged_while_a_head_may_be_unreadable_only_for_now() {
+        let (bucket, mut heads) = with_backups(1);
+        let listing = vec![(head(1), 4), (head(2), 4)];
+        for attempt in 1..=HEAD_READS_MAX {
+            let backups = heads.read_backups(&bucket, &ClusterId([1; 32]), listing.clone()).await;
+            assert_eq!(backups.map(|backups| backups.len()), (attempt == HEAD_READS_MAX).then_some(1));
+        }
+    }
+}
