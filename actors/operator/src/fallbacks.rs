@@ -52,21 +52,80 @@ impl Operator {
     /// Lists each original with the pin of its replacement, and forgets the replacement. An interruption only ever
     /// leaves more listed or pinned.
     pub(super) async fn relist_originals(&self, client: ClientId, rewrites: &[UncopiedRewrite]) -> Result<(), Failure> {
-        let originals = rewrites.iter().map(|rewrite| rewrite.original.id).collect();
-        let replacements = rewrites.iter().map(|rewrite| rewrite.replacement).collect();
-        // An undelete pins, so either the original or the replacement has a pin too many.
-        let surplus_pin =
-            |uncopied: &UncopiedRewrite| if uncopied.is_pinned { uncopied.replacement } else { uncopied.original.id };
-        let steps: [(DispositionAction, Vec<SnapshotId>); 3] = [
-            (DispositionAction::Undelete, originals),
-            (DispositionAction::Unpin, rewrites.iter().map(surplus_pin).collect()),
-            // The new primary lacks them, so they would stop every prune for as long as they can be undeleted.
-            (DispositionAction::ForgetNow, replacements),
-        ];
+        let steps = relisting_steps(rewrites);
         for (action, snapshots) in steps.iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
             let review = self.review_snapshots(client, None).await?;
             self.change_dispositions((client, &review), *action, snapshots).await?;
         }
         Ok(())
+    }
+}
+
+fn relisting_steps(rewrites: &[UncopiedRewrite]) -> [(DispositionAction, Vec<SnapshotId>); 3] {
+    let originals = rewrites.iter().map(|rewrite| rewrite.original.id).collect();
+    let replacements = rewrites.iter().map(|rewrite| rewrite.replacement).collect();
+    // An undelete pins, so either the original or the replacement has a pin too many.
+    let surplus_pin =
+        |uncopied: &UncopiedRewrite| if uncopied.is_pinned { uncopied.replacement } else { uncopied.original.id };
+    [
+        (DispositionAction::Undelete, originals),
+        (DispositionAction::Unpin, rewrites.iter().map(surplus_pin).collect()),
+        // The new primary lacks them, so they would stop every prune for as long as they can be undeleted.
+        (DispositionAction::ForgetNow, replacements),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        replicated::{CopyRound, ForgottenBy},
+        wire::{Page, ReviewedSnapshot},
+    };
+
+    use super::*;
+    use crate::fixtures::{LEASE, REPOSITORY, day, forgotten, snapshot};
+
+    #[test]
+    fn originals_that_a_copy_has_take_the_place_and_the_pin_of_replacements_that_it_lacks() {
+        let given_up = Some(forgotten(ForgottenBy::Admin, None));
+        let rewrite = |number, of| snapshot(number).with_imported(Some(day(of)));
+        let elsewhere = |record| SnapshotRecord { repository: RepositoryId([9; 16]), ..record };
+        // The last round began on day 10.
+        let history = [
+            (snapshot(1), given_up),
+            (snapshot(2), given_up),
+            (snapshot(3), Some(forgotten(ForgottenBy::Admin, Some(LEASE)))),
+            (snapshot(4), given_up),
+            (snapshot(5), given_up),
+            (elsewhere(snapshot(6)), given_up),
+            (rewrite(9, 4), None),
+            (snapshot(10), given_up),
+            (rewrite(11, 1), None),
+            (rewrite(12, 2), Some(Disposition::Pinned)),
+            (rewrite(13, 3), None),
+            (rewrite(14, 5), given_up),
+            (elsewhere(rewrite(15, 6)), None),
+            (rewrite(16, 10), None),
+        ];
+        let items = history.map(|(record, disposition)| ReviewedSnapshot { record, disposition, keep: None }).into();
+        let review = SnapshotReview {
+            incarnation: 1,
+            statements: 0,
+            rules: Vec::new(),
+            hold: None,
+            shares: 0,
+            separated: Vec::new(),
+            snapshots: Page { items, more: false },
+        };
+        let round = Some(CopyRound { began: day(10), ..CopyRound::default() });
+        let rewrites = UncopiedRewrite::find(&review, REPOSITORY, &LocationState { round, ..LocationState::default() });
+
+        let ids = |numbers: [u8; 2]| numbers.map(|number| snapshot(number).id).to_vec();
+        let expected = [
+            (DispositionAction::Undelete, ids([1, 2])),
+            (DispositionAction::Unpin, ids([1, 12])),
+            (DispositionAction::ForgetNow, ids([11, 12])),
+        ];
+        assert_eq!(relisting_steps(&rewrites), expected);
     }
 }

@@ -11,6 +11,8 @@ mod copies;
 mod copy_checks;
 mod domains;
 mod fallbacks;
+#[cfg(test)]
+mod fixtures;
 mod fleet;
 mod names;
 mod offline;

@@ -19,6 +19,8 @@ mod relocation;
 mod rollback;
 
 mod search;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

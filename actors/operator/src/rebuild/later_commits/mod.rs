@@ -4,7 +4,7 @@
 //! whether the lost log accepted it, or what a gap held; an extra snapshot is better than a lost one.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -33,12 +33,12 @@ const MADE: u64 = 4;
 
 /// A storage that can only be read, and counts who reads at the same time.
 #[derive(Default)]
-struct Shelf {
-    objects: BTreeMap<String, Vec<u8>>,
+pub struct Shelf {
+    pub objects: BTreeMap<String, Vec<u8>>,
     reading: AtomicUsize,
     reading_most: AtomicUsize,
     /// Paths that contain this fail with a server error.
-    unreadable: Option<String>,
+    pub unreadable: Option<String>,
     /// Paths that contain this are denied.
     refused: Option<String>,
 }
