@@ -12,6 +12,8 @@ mod locks;
 mod probe;
 mod provision;
 mod stores;
+#[cfg(test)]
+mod tests;
 mod tickets;
 mod transport;
 mod versioning;

@@ -47,7 +47,7 @@ const FAILURES_MAX: usize = 100;
 /// The pages after which a test stops counting, because a person waits for it.
 const COUNTED_PAGES_MAX: usize = 20;
 /// The time after which a lock from now on is longer than that of the test object. `Date` has whole seconds.
-const TEST_DELAY: Duration = Duration::from_millis(1500);
+pub(super) const TEST_DELAY: Duration = Duration::from_millis(1500);
 const TEST_BODY: &[u8] = b"Nuthatch tests whether it can renew a lock.\n";
 
 /// See `ObjectStore::locks`.

@@ -91,3 +91,32 @@ fn objects_arn(partition: &str, bucket: &str, prefix: &str) -> String {
         prefix => format!("arn:{partition}:s3:::{bucket}/{prefix}/*"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The statements with this effect that name an action.
+    fn statements<'a>(policy: &'a Value, effect: &str, action: &str) -> Vec<&'a Value> {
+        let all = policy["Statement"].as_array().unwrap().iter();
+        let names_action =
+            |statement: &Value| statement["Action"].as_array().unwrap().iter().any(|name| name == action);
+        all.filter(|statement| statement["Effect"] == effect && names_action(statement)).collect()
+    }
+
+    #[test]
+    fn only_a_key_that_renews_locks_may_set_them_and_for_no_longer_than_its_period() {
+        let plain = user_policy("aws", "bucket", "fleet", None);
+        let renewing = user_policy("aws", "bucket", "fleet", Some(21));
+        for action in ["s3:PutObjectRetention", "s3:GetObjectRetention", "s3:ListBucketVersions"] {
+            assert_eq!([&plain, &renewing].map(|policy| statements(policy, "Allow", action).len()), [0, 1], "{action}");
+        }
+        let limit = statements(&renewing, "Deny", "s3:PutObjectRetention")[0];
+        assert_eq!(limit["Condition"]["NumericGreaterThan"]["s3:object-lock-remaining-retention-days"], "22");
+        assert_eq!(limit["Resource"], json!(["arn:aws:s3:::bucket/fleet/*"]));
+
+        for action in ["s3:DeleteObjectVersion", "s3:PutLifecycleConfiguration", "s3:PutBucketVersioning"] {
+            assert_eq!([&plain, &renewing].map(|policy| statements(policy, "Deny", action).len()), [1, 1], "{action}");
+        }
+    }
+}

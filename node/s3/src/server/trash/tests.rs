@@ -1,7 +1,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use protocol::{
-    ids::{LeaseId, Sha256},
+    format::marker,
+    ids::{LeaseId, RepositoryId, Sha256},
     names::ObjectName,
     time::UnixMillis,
 };
@@ -9,7 +10,7 @@ use tempfile::TempDir;
 use testkit::FakeClock;
 
 use super::*;
-use crate::server::directory::StorageDirectory;
+use crate::{client::BucketAddress, server::directory::StorageDirectory};
 
 const DAY_SECS: u64 = 86_400;
 
@@ -259,4 +260,91 @@ fn the_trash_of_a_disk_that_was_swapped_in_is_left_alone() {
         assert_eq!(trash.path.join(CLOCK_FILE).exists(), disk == "first");
         assert_eq!(batches(&trash.path).unwrap().len(), batches_left);
     }
+}
+
+#[test]
+fn a_repository_is_found_only_by_its_own_marker_in_its_own_location() {
+    let storage = Storage::new();
+    let record = |bucket: &str, prefix: &str, number: u8| {
+        let address = BucketAddress { name: bucket.into(), prefix: prefix.into(), ..BucketAddress::default() };
+        protocol::record::Storage { repository: RepositoryId([number; 16]), ..address.into_storage("main") }
+    };
+    for (key, number) in [("nuthatch", 1), ("ours/nuthatch", 2)] {
+        let mut temp_file = storage.directory.create_temp_file().unwrap();
+        temp_file.write(&[marker::encode(&RepositoryId([number; 16])).into()]).unwrap();
+        storage.directory.publish(temp_file, "bucket", &BucketKey::parse(key).unwrap()).unwrap();
+    }
+    storage.put("damaged/nuthatch", "no marker");
+    for (bucket, prefix, number, expected) in [
+        ("bucket", "", 1, true),
+        ("bucket", "ours", 2, true),
+        ("bucket", "ours", 1, false),
+        ("bucket", "absent", 2, false),
+        ("bucket", "damaged", 2, false),
+        ("bucket", "../bucket/ours", 2, false),
+        ("other", "ours", 2, false),
+    ] {
+        let found = has_repository(storage.root.path(), &record(bucket, prefix, number)).unwrap();
+        assert_eq!(found, expected, "{bucket}/{prefix} as {number}");
+    }
+}
+
+#[test]
+fn every_batch_is_measured_restored_and_emptied() {
+    let storage = Storage::new();
+    let root = storage.root.path();
+    let keys = ["domain/1/pack/1", "cluster/nuthatch", "client/1/snapshot/1"];
+    let delete_in_three_batches = || {
+        for key in keys {
+            storage.put_and_delete(key, "1");
+            storage.run_for(BATCH_SECS);
+        }
+    };
+    let all = TrashStats { objects: 3, bytes: 3 };
+    delete_in_three_batches();
+    assert_eq!(measure_backup_data(root, None).unwrap(), all);
+    assert_eq!(empty(root, false).unwrap(), all);
+    assert_eq!(storage.run_for(0), 0);
+
+    delete_in_three_batches();
+    assert_eq!(restore(root, UnixMillis(0), false).unwrap().restored, all);
+    assert!(keys.iter().all(|key| storage.get(key).is_some()));
+}
+
+#[test]
+fn restore_replaces_a_present_object_only_with_its_original() {
+    let key = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256::of(b"original") }.to_string();
+    for (deleted, present) in [("other", "original"), ("original", "original"), ("other", "another")] {
+        let storage = Storage::new();
+        storage.put_and_delete(&key, deleted);
+        storage.put(&key, present);
+        let stats = restore(storage.root.path(), UnixMillis(0), false).unwrap();
+        assert_eq!((stats.restored.objects, stats.already_present), (0, 1), "{deleted}, {present}");
+        assert_eq!(storage.get(&key).as_deref(), Some(present));
+    }
+}
+
+#[test]
+fn a_batch_that_cannot_be_removed_is_an_error_and_keeps_no_later_one_from_expiring() {
+    let storage = Storage::new();
+    storage.run_for(BATCH_SECS);
+    storage.put_and_delete("a", "1");
+    // A file has the name of the first batch.
+    fs::File::create(storage.trash.path.join("0")).unwrap();
+    assert!(empty(storage.root.path(), false).is_err());
+
+    storage.clock.monotonic_ms.fetch_add(15 * DAY_SECS * 1000, Relaxed);
+    assert!(storage.trash.remove_expired().is_err());
+    assert!(!storage.trash.path.join(BATCH_SECS.to_string()).exists());
+}
+
+#[test]
+fn a_disk_that_is_no_longer_removable_counts_no_absence() {
+    let mut storage = Storage::new();
+    mark_removable(storage.root.path()).unwrap();
+    storage.put_and_delete("a", "1");
+    storage.trash.save_clock().unwrap();
+    fs::remove_file(storage.root.path().join(REMOVABLE_FILE)).unwrap();
+    storage.crash();
+    assert_eq!(storage.run_for(14 * DAY_SECS), 1);
 }
