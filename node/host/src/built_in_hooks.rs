@@ -78,3 +78,18 @@ pub(crate) fn advise_installation(name: &str, error: io::Error) -> io::Error {
         _ => error,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_script_of_the_same_length_is_no_stub() {
+        let stub = BuiltInHook::named("dump-databases").unwrap().stub();
+        for (content, expected) in [(stub.replace("exec", "eval"), false), (stub, true)] {
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            io::Write::write_all(&mut file, content.as_bytes()).unwrap();
+            assert_eq!(is_dump_stub("dump-databases", file.path()), expected);
+        }
+    }
+}

@@ -339,4 +339,67 @@ mod tests {
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o1777)).unwrap();
         assert!(run("well", 60_000).await.unwrap_err().contains("users other than root"));
     }
+
+    #[tokio::test]
+    async fn a_link_is_no_way_around_the_permissions_of_either_directory() {
+        let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
+        let directories = ["actions", "programs"].map(|name| dir.path().join(name));
+        for directory in &directories {
+            crate::private_dir(directory).unwrap();
+        }
+        script(&directories[1].join("program"), "true", 0o755);
+        std::os::unix::fs::symlink(directories[1].join("program"), directories[0].join("hook")).unwrap();
+        let runner = HookRunner(directories[0].clone());
+        let hook = Hook { name: "hook", variables: &[], input: &[], timeout: Duration::from_secs(60) };
+        for directory in &directories {
+            assert_eq!(runner.run(hook).await, Ok(()));
+            std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o707)).unwrap();
+            assert!(runner.run(hook).await.unwrap_err().contains("users other than root"));
+            std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700)).unwrap();
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn only_the_unedited_stub_of_a_dump_may_fail_without_an_error() {
+        let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
+        let runner = HookRunner(dir.path().into());
+        // The stubs run this in place of the program.
+        let program = dir.path().join("program");
+        script(&program, r#"printf "$MESSAGE" >&2; exit "$CODE""#, 0o755);
+        let install = |name: &str, edit: &str| {
+            let stub = built_in_hooks::BuiltInHook::named(name).unwrap().stub();
+            let text = stub.strip_prefix("#!/bin/sh\n").unwrap().trim_end();
+            script(&dir.path().join(name), &format!("{text}{edit}"), 0o755);
+        };
+        let variables = |message: &str, code: &str| {
+            [
+                (built_in_hooks::PROGRAM_VARIABLE, program.display().to_string()),
+                ("MESSAGE", message.to_owned()),
+                ("CODE", code.to_owned()),
+            ]
+        };
+        let timeout = Duration::from_secs(60);
+
+        install("dump-databases", "");
+        for (message, code, expected) in [
+            ("a note\nWarning: slow\n", "0", vec![]),
+            ("one\nWarning: slow\ntwo\n", "1", vec!["dump-databases: one", "dump-databases: two"]),
+            ("Warning: slow\n", "1", vec!["the hook dump-databases failed (exit status: 1)"]),
+        ] {
+            let variables = variables(message, code);
+            let hook = Hook { name: "dump-databases", variables: &variables, input: &[], timeout };
+            let report = runner.run_with_report(hook).await.unwrap();
+            assert_eq!(report.failed_dumps, expected);
+            assert_eq!(report.warnings, ["slow"]);
+            assert_eq!(runner.run(hook).await.is_ok(), expected.is_empty(), "{message}");
+        }
+
+        let variables = variables("one\n", "1");
+        for (name, edit) in [("stop-containers", ""), ("start-containers", ""), ("dump-containers", " # edited")] {
+            install(name, edit);
+            let hook = Hook { name, variables: &variables, input: &[], timeout };
+            assert!(runner.run_with_report(hook).await.unwrap_err().ends_with("(exit status: 1): one"), "{name}");
+        }
+    }
 }
