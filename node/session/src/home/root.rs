@@ -97,3 +97,46 @@ impl OperatorHome {
         self.disk.remove(NEXT_ROOT_FILE).map_err(|error| self.io_failure("write", &error))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use env::Disk as _;
+    use node_host::MemoryDir;
+
+    use super::*;
+    use crate::home::sheet::HOUSEHOLD_FILE;
+
+    /// A key file that only names its public key, so that no key has to be derived.
+    fn key_file(number: u8) -> EncryptedKeyFile {
+        let mut bytes = [number; 103];
+        bytes[0] = 1;
+        EncryptedKeyFile::from_bytes(&bytes).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_rotation_keeps_the_former_key_and_ends_the_first_sheet() {
+        let disk = Arc::new(MemoryDir::default());
+        let home = OperatorHome::on_disk(disk.clone());
+        let current = || home.encrypted_root_key().unwrap().unwrap().public().unwrap();
+        let former_file = format!("root-{}.json", PublicKey([1; 32]).short());
+        disk.replace(HOUSEHOLD_FILE, b"").unwrap();
+        home.put_root_key(&key_file(1)).unwrap();
+        home.put_root_key(&key_file(1)).unwrap();
+        home.advance_root_key().unwrap();
+        assert!(disk.exists(HOUSEHOLD_FILE).unwrap() && !disk.exists(&former_file).unwrap());
+
+        // A next key that cannot be read may be the only one that the cluster accepts.
+        disk.replace(NEXT_ROOT_FILE, b"damaged").unwrap();
+        assert!(home.advance_root_key().is_err() && home.has_next_root_key());
+        assert_eq!(current(), PublicKey([1; 32]));
+
+        home.write_json(NEXT_ROOT_FILE, &key_file(2)).unwrap();
+        home.advance_root_key().unwrap();
+        assert_eq!(current(), PublicKey([2; 32]));
+        let former: EncryptedKeyFile = home.read_json(&former_file).unwrap().unwrap();
+        assert_eq!(former.public().unwrap(), PublicKey([1; 32]));
+        assert!(!disk.exists(HOUSEHOLD_FILE).unwrap() && !home.has_next_root_key());
+    }
+}

@@ -256,4 +256,14 @@ mod tests {
         assert_eq!(readings[0].login_name(), readings[1].login_name());
         assert_eq!(RemoteAddress::parse("sftp://nas//new").unwrap().interpretations().len(), 1);
     }
+
+    #[test]
+    fn only_the_directories_of_one_sftp_account_share_a_login() {
+        let login = |text: &str| RemoteAddress::parse(text).unwrap().login_name();
+        assert_eq!(login("sftp://ada@nas/a"), login("sftp://ada@NAS/b"));
+        for other in ["sftp://bob@nas/a", "sftp://nas/a", "sftp://ada@box/a", "sftp://ada@nas:23/a"] {
+            assert_ne!(login("sftp://ada@nas/a"), login(other), "{other}");
+        }
+        assert_ne!(login("rclone:cloud:a"), login("rclone:cloud:b"));
+    }
 }

@@ -428,3 +428,50 @@ pub(super) async fn exists_on_rclone(address: &RemoteAddress, config: Option<&Pa
         _ => Err(programs::failure_reason(&answer.stderr)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn remote(address: &str, login_dir: PathBuf) -> RemoteWithLogin {
+        RemoteWithLogin { address: RemoteAddress::parse(address).unwrap(), login_dir }
+    }
+
+    #[test]
+    fn only_the_whole_fingerprint_confirms_a_host_key() {
+        let remote = remote("sftp://nas/copy", PathBuf::new());
+        let key = HostKey {
+            known_hosts_line: Zeroizing::new(Vec::new()),
+            fingerprint: "SHA256:abCD".into(),
+            algorithm: "(ED25519)".into(),
+        };
+        for (typed, is_confirmed) in [
+            ("SHA256:abCD", true),
+            (" abCD= ", true),
+            ("abcd", false),
+            ("SHA256:ab", false),
+            ("CD", false),
+            ("", false),
+        ] {
+            let result = RemoteLogin(&remote).confirm_host_key(&key, Some(typed), CommandOutput::new(true));
+            assert_eq!(result.is_ok(), is_confirmed, "{typed:?}");
+        }
+    }
+
+    #[test]
+    fn a_saved_login_is_put_back_unless_it_has_been_removed() {
+        let logins = tempfile::tempdir().unwrap();
+        let remote = remote("rclone:cloud:copy", logins.path().join("login"));
+        let login = RemoteLogin(&remote);
+        login.write(RCLONE_CONFIG, b"working").unwrap();
+        let first = SavedLogin::of(&remote).unwrap();
+        let second = SavedLogin::of(&remote).unwrap();
+        login.write(RCLONE_CONFIG, b"broken").unwrap();
+        first.restore().unwrap();
+        assert_eq!(*read_login_file(&login.config_path()).unwrap(), b"working");
+
+        fs::remove_dir_all(&remote.login_dir).unwrap();
+        second.restore().unwrap();
+        assert!(!remote.login_dir.exists());
+    }
+}

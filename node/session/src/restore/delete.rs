@@ -192,3 +192,29 @@ fn mount_points_below(target: &Path) -> Result<BTreeSet<PathBuf>, CliError> {
     let points = mount_table::mount_points(&table);
     Ok(points.filter_map(|point| Some(point.strip_prefix(&real).ok()?.to_owned())).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_journals_count_as_deleted_only_if_no_failure_may_concern_one() {
+        let journals = BTreeSet::from([PathBuf::from("/a/db-wal"), PathBuf::from("/b/db-wal")]);
+        for (failed, unnamed, expected) in [
+            (Vec::<&str>::new(), 0, true),
+            (vec!["/a/db", "/c"], 0, true),
+            (vec!["/c", "/b/db-wal"], 0, false),
+            (vec!["/b"], 0, false),
+            (vec!["/c"], 1, false),
+        ] {
+            let mut outcome = DeletionOutcome::default();
+            for &path in &failed {
+                outcome.problems.add(Path::new(path), "it cannot be deleted");
+            }
+            outcome.problems.count += unnamed;
+            assert_eq!(has_deleted_journals(&outcome, &journals), expected, "{failed:?}");
+            let exit = DeletionReport::new(true, outcome, 0).finish(CommandOutput::new(false));
+            assert_eq!(exit == CommandExit::Success, failed.is_empty());
+        }
+    }
+}
