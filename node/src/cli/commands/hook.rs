@@ -133,6 +133,7 @@ fn install(set: &str, output: CommandOutput) -> Result<CommandExit, CliError> {
 }
 
 /// The entry at the path of a stub.
+#[derive(Debug, PartialEq, Eq)]
 enum StubState {
     /// The stub, ready to run.
     Installed,
@@ -170,4 +171,37 @@ fn write_stub(hook: BuiltInHook, directory: &Path) -> io::Result<()> {
     file.as_file().sync_all()?;
     file.into_temp_path().persist(directory.join(hook.name))?;
     node_host::sync_dir(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_stub_and_an_exact_copy_of_its_script_may_be_replaced() {
+        let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir().unwrap();
+        let hook = BuiltInHook::named("dump-databases").unwrap();
+        let path = directory.path().join(hook.name);
+        assert_eq!(inspect_stub(hook, &path).unwrap(), StubState::Replaceable);
+        for (content, mode, expected) in [
+            (hook.stub(), 0o755, StubState::Installed),
+            (hook.stub(), 0o644, StubState::Replaceable),
+            (hook.stub(), 0o775, StubState::Replaceable),
+            (hook.script.to_owned(), 0o755, StubState::Replaceable),
+            (format!("{}true\n", hook.stub()), 0o755, StubState::Foreign),
+            (format!("{}true\n", hook.script), 0o755, StubState::Foreign),
+            ("true\n".to_owned(), 0o644, StubState::Foreign),
+        ] {
+            let mut file = std::fs::File::create(&path).unwrap();
+            file.write_all(content.as_bytes()).unwrap();
+            file.set_permissions(Permissions::from_mode(mode)).unwrap();
+            assert_eq!(inspect_stub(hook, &path).unwrap(), expected, "{mode:o}, {} bytes", content.len());
+        }
+
+        write_stub(hook, directory.path()).unwrap();
+        let link = directory.path().join("link");
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        assert_eq!(inspect_stub(hook, &path).unwrap(), StubState::Installed);
+        assert_eq!(inspect_stub(hook, &link).unwrap(), StubState::Foreign);
+    }
 }

@@ -33,6 +33,8 @@ pub mod setup;
 pub mod share;
 pub mod snapshot;
 pub mod status;
+#[cfg(test)]
+mod testing;
 pub mod verify;
 pub mod version;
 pub mod versions;

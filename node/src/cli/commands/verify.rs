@@ -342,4 +342,13 @@ mod tests {
             parse_fraction(wrong).unwrap_err();
         }
     }
+
+    #[test]
+    fn damage_and_snapshots_that_cannot_be_opened_each_fail_a_check() {
+        for (damages_count, unopened_count, has_failed) in [(0, 0, false), (1, 0, true), (0, 1, true)] {
+            let findings = VerifyReport { damages_count, ..VerifyReport::default() };
+            let report = VerifyCommandReport::new(&findings, 1.0, Vec::new(), unopened_text(unopened_count).as_deref());
+            assert_eq!(report.failure.is_some(), has_failed, "{damages_count}, {unopened_count}");
+        }
+    }
 }

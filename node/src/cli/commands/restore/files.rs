@@ -135,12 +135,22 @@ pub(super) async fn restore(
         output
             .note(&format!("Nothing was changed. To restore and delete, name snapshot {} and add --yes.", id.short()));
     }
-    Ok(match exit {
+    Ok(combined_exit(exit, deletion_exit, has_failed, lacks_part))
+}
+
+/// The command's exit code, from those of the restore and of the deletion.
+pub(super) fn combined_exit(
+    restore: CommandExit,
+    deletion: CommandExit,
+    has_failed: bool,
+    lacks_part: bool,
+) -> CommandExit {
+    match restore {
         _ if has_failed => CommandExit::Failed,
-        CommandExit::Success if lacks_part && deletion_exit == CommandExit::Success => CommandExit::FileErrors,
-        CommandExit::Success => deletion_exit,
+        CommandExit::Success if lacks_part && deletion == CommandExit::Success => CommandExit::FileErrors,
+        CommandExit::Success => deletion,
         exit => exit,
-    })
+    }
 }
 
 /// Checks the target and runs the restore. Returns its outcome, its duration in seconds and its final progress.

@@ -4,6 +4,8 @@ mod files;
 mod notes;
 mod report;
 mod selection;
+#[cfg(test)]
+mod tests;
 
 use control::snapshots::SnapshotAddress;
 use node_host::{human, text::safe_path};

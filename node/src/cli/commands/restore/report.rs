@@ -91,7 +91,7 @@ pub(super) fn print_planned(action: RestoreAction, path: &Path, output: CommandO
 }
 
 /// The failure to report if there was something to restore and none of it was restored.
-fn total_failure(outcome: &RestoreOutcome) -> Option<RunFailureJson> {
+pub(super) fn total_failure(outcome: &RestoreOutcome) -> Option<RunFailureJson> {
     if outcome.is_all_excluded() {
         return Some(RunFailureJson::new(ErrorCode::NotFound, "nothing was restored: --exclude rules out every file"));
     }

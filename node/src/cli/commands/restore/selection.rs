@@ -63,10 +63,14 @@ pub(super) async fn find_parts_of_other_jobs(
     Ok(other_jobs::find(&session.catalog, snapshot, &folders, is_bare).await?)
 }
 
-/// Whether the parts of other jobs are restored too. They never replace live files, such as a database that `main`
-/// leaves to its own job. An --include would have to match in each snapshot.
+/// Whether the parts of other jobs are restored too.
 pub(super) fn restores_other_jobs(session: &ReaderSession, args: &RestoreArgs) -> bool {
+    other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args)) && allows_other_jobs(args)
+}
+
+/// Whether the options allow the parts of other jobs. They never replace live files, such as a database that `main`
+/// leaves to its own job. An --include would have to match in each snapshot.
+pub(super) fn allows_other_jobs(args: &RestoreArgs) -> bool {
     let keeps_files = !args.delete && args.overwrite.is_none_or(|mode| mode == OverwriteMode::Never);
-    let wants_whole = other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args));
-    wants_whole && keeps_files && args.include.is_empty()
+    keeps_files && args.include.is_empty()
 }

@@ -85,3 +85,26 @@ fn keep_requested_pins(preview: &mut SnapshotReview) -> Vec<SnapshotId> {
     }
     pins
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        replicated::{Disposition, Forgotten, ForgottenBy},
+        time::UnixMillis,
+    };
+
+    use super::*;
+    use crate::cli::commands::testing::{id, review};
+
+    #[test]
+    fn every_import_that_asks_for_a_pin_gets_one_unless_it_is_pinned_or_forgotten() {
+        let forgotten = Disposition::Forgotten(Forgotten { at: UnixMillis(0), by: ForgottenBy::Admin, purged: None });
+        let mut preview = review(&[None, None, Some(Disposition::Pinned), Some(forgotten), None]);
+        for snapshot in &mut preview.snapshots.items[1..] {
+            snapshot.record.more.set(SnapshotRecord::PIN_REQUESTED, &());
+        }
+        assert_eq!(keep_requested_pins(&mut preview), [id(2), id(5)]);
+        let kept: Vec<bool> = preview.snapshots.items.iter().map(|snapshot| snapshot.keep.is_some()).collect();
+        assert_eq!(kept, [false, true, false, false, true]);
+    }
+}

@@ -149,3 +149,72 @@ fn result_text(report: &SnapshotEraseReport, locations: &[String]) -> String {
     );
     lines.join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        format::kit::KitKeys,
+        ids::{ClientId, DomainId, EncryptionKey, LeaseId, PublicKey, TokenId},
+        replicated::{ClientKeys, Disposition, Forgotten, ForgottenBy},
+    };
+
+    use super::*;
+    use crate::cli::commands::testing::{id, review};
+
+    /// The first time at which the records of a snapshot that was forgotten at 0 may be dropped.
+    const LATE: UnixMillis = UnixMillis(limits::DROP_PURGED_SECS * 1000 + 1);
+
+    fn enrollment() -> Enrollment {
+        let key = PublicKey([1; 32]);
+        Enrollment {
+            client: ClientId([1; 16]),
+            keys: ClientKeys { tls: key, commit: key, sealing: EncryptionKey([1; 32]) },
+            kit: KitKeys { opening: EncryptionKey([1; 32]), signing: key },
+            certificate_number: 1,
+            name: "laptop".into(),
+            token: TokenId([1; 32]),
+            domain: DomainId([1; 16]),
+            tags: Vec::new(),
+            at: UnixMillis(0),
+            former: None,
+            more: Default::default(),
+        }
+    }
+
+    /// Snapshot 1 is purged, 2 is forgotten, and 3 to 5 are listed.
+    fn resolve(line: &str, now: UnixMillis) -> Result<RewriteOriginals, ErrorCode> {
+        let forgotten =
+            |purged| Some(Disposition::Forgotten(Forgotten { at: UnixMillis(0), by: ForgottenBy::Admin, purged }));
+        let snapshots =
+            review(&[forgotten(Some(LeaseId { incarnation: 1, index: 9 })), forgotten(None), None, None, None]);
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        resolve_originals(&words, &enrollment(), &snapshots, now, CommandOutput::new(false)).map_err(|error| error.code)
+    }
+
+    #[test]
+    fn every_original_is_resolved_with_its_own_replacement() {
+        let originals = resolve("0101=0404 0202 0303=0505", LATE).unwrap();
+        assert_eq!(originals.pairs, [(id(1), id(4)), (id(3), id(5))]);
+        assert_eq!(originals.unreplaced, [id(2)]);
+        for twice in ["0303 0303", "0303=0404 0303=0505", "0202 0303=0404 030303"] {
+            assert!(resolve(twice, LATE).is_err(), "{twice}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_original_counts_as_purged_only_beside_one_that_was_purged_long_ago() {
+        for line in ["0101 0303 ffff", "ffff=0404 0303 0101"] {
+            assert_eq!(resolve(line, LATE).unwrap().ids(), [id(1), id(3)].into(), "{line}");
+        }
+        for (line, now) in [
+            ("ffff", LATE),
+            ("0303 ffff", LATE),
+            ("0202 ffff", LATE),
+            ("0101 ffff", UnixMillis(LATE.0 - 1)),
+            ("0101 0303=ffff", LATE),
+        ] {
+            assert_eq!(resolve(line, now).unwrap_err(), ErrorCode::NotFound, "{line}");
+        }
+        assert!(resolve("0101 not-an-id", LATE).is_err());
+    }
+}

@@ -23,7 +23,10 @@ use node_session::{
         progress::{ProgressLabel, run_cancellable},
     },
 };
-use protocol::path::{Path, PathBuf};
+use protocol::{
+    path::{Path, PathBuf},
+    time::UnixMillis,
+};
 use repo::{
     CancellationToken, OverwritePolicy, RepoErrorKind, RestoreListener, RestoreOptions, RestoreOutcome,
     RestoreSelection, RunProgress,
@@ -130,15 +133,9 @@ impl<'a> RecoveryRestore<'a> {
             self.resume.was_free = true;
         }
 
-        if let Some(began) = began {
-            let keeping = if self.resume.was_free { OverwritePolicy::Refuse } else { OverwritePolicy::Never };
-            self.overwrite_for_older = keeping.continued(began);
-            self.options.overwrite =
-                if requested == OverwritePolicy::Never { self.overwrite_for_older } else { requested.continued(began) };
-            self.keeps_only_edits = matches!(requested, OverwritePolicy::Refuse | OverwritePolicy::IfChanged);
-        } else if requested == OverwritePolicy::Refuse {
-            self.options.overwrite = OverwritePolicy::Never;
-        }
+        (self.options.overwrite, self.overwrite_for_older) = overwrite_policies(requested, began, self.resume.was_free);
+        self.keeps_only_edits =
+            began.is_some() && matches!(requested, OverwritePolicy::Refuse | OverwritePolicy::IfChanged);
         self.resume.began.get_or_insert(now);
         self.has_older_files = self.resume.has_older_files;
         self.resume.has_older_files |= !self.plan.unreadable.is_empty();
@@ -409,5 +406,44 @@ impl<'a> RecoveryRestore<'a> {
         };
         let seconds = (clock.monotonic() - started).as_secs_f64();
         Ok(FinishedStep { outcome, seconds, warnings: progress.warnings().into_iter().collect() })
+    }
+}
+
+/// The overwrite policies for the last state and for older snapshots. `began` is the start of an earlier run, and
+/// `was_free` says that the destination had none of the files before the first run.
+fn overwrite_policies(
+    requested: OverwritePolicy,
+    began: Option<UnixMillis>,
+    was_free: bool,
+) -> (OverwritePolicy, OverwritePolicy) {
+    let Some(began) = began else {
+        // A file that appears after the search for collisions is kept.
+        let policy = if requested == OverwritePolicy::Refuse { OverwritePolicy::Never } else { requested };
+        return (policy, OverwritePolicy::Never);
+    };
+    let keeping = if was_free { OverwritePolicy::Refuse } else { OverwritePolicy::Never };
+    let for_older = keeping.continued(began);
+    let policy = if requested == OverwritePolicy::Never { for_older } else { requested.continued(began) };
+    (policy, for_older)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_snapshots_never_replace_a_file_and_a_repeated_run_continues_the_first() {
+        use OverwritePolicy::{Always, IfChanged, Never, Refuse};
+        let began = UnixMillis(5000);
+        for (requested, earlier_run, was_free, expected) in [
+            (Refuse, None, true, (Never, Never)),
+            (Always, None, false, (Always, Never)),
+            (Refuse, Some(began), true, (Refuse.continued(began), Refuse.continued(began))),
+            (Never, Some(began), true, (Refuse.continued(began), Refuse.continued(began))),
+            (Never, Some(began), false, (Never.continued(began), Never.continued(began))),
+            (IfChanged, Some(began), false, (IfChanged.continued(began), Never.continued(began))),
+        ] {
+            assert_eq!(overwrite_policies(requested, earlier_run, was_free), expected, "{requested:?}, {was_free}");
+        }
     }
 }

@@ -111,3 +111,31 @@ impl RecoveryPlan {
         Ok(layers)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::commands::testing::snapshot;
+
+    #[test]
+    fn only_a_removed_or_waiting_job_is_left_out_and_only_if_it_was_not_requested() {
+        let job = |name: &str| name.parse::<JobName>().unwrap();
+        let reason = |choice: &JobChoice, name: &str| {
+            let mut record = snapshot(1);
+            record.commit.series = record.commit.series.in_job(&job(name));
+            choice.reason_to_leave_out(&record)
+        };
+        let disk = PathBuf::from("/mnt/disk");
+        let policy = [("plain", None), ("disk", Some(disk.clone())), ("wanted-disk", Some(disk.clone()))];
+        let choice = JobChoice {
+            wait_paths: Some(policy.map(|(name, path)| (job(name).id().unwrap(), path)).into()),
+            requested: vec![job("wanted-disk"), job("wanted-removed")],
+        };
+        for name in ["main", "plain", "wanted-disk", "wanted-removed"] {
+            assert_eq!(reason(&choice, name), None, "{name}");
+        }
+        assert_eq!(reason(&choice, "disk"), Some(LeftOutReason::WaitsFor(disk)));
+        assert_eq!(reason(&choice, "removed"), Some(LeftOutReason::Removed));
+        assert_eq!(reason(&JobChoice::new(None, &[]), "removed"), None, "an unreadable policy holds back nothing");
+    }
+}

@@ -5,6 +5,8 @@
 
 mod exclusions;
 mod left_out;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -2,6 +2,8 @@
 
 mod report;
 mod targets;
+#[cfg(test)]
+mod tests;
 
 use actors_client::{RetryPolicy, RewritePlan, RewriteState};
 use node_host::human;

@@ -106,7 +106,7 @@ impl RewriteResult {
     }
 
     /// The unpurged snapshots that an admin can erase now, if there are any.
-    fn erasable_originals(&self) -> Option<RewriteOriginals> {
+    pub(super) fn erasable_originals(&self) -> Option<RewriteOriginals> {
         let plan = &self.plan;
         let dispensable = plan.in_state(&RewriteState::Dispensable);
         let pairs = plan.unpurged_pairs();
@@ -129,16 +129,18 @@ impl RewriteResult {
         })
     }
 
+    /// The originals whose erasure is advised.
+    pub(super) fn originals_to_advise(&self) -> Option<RewriteOriginals> {
+        let is_preview = matches!(self.stage, RewriteStage::Preview { .. });
+        // An erasure would report success although other snapshots still have the files.
+        if is_preview || !self.is_complete() { None } else { self.erasable_originals() }
+    }
+
     /// Prints the result, and returns the exit code.
     pub fn print(&self, output: CommandOutput) -> CommandExit {
         let warnings = self.warnings();
         let is_preview = matches!(self.stage, RewriteStage::Preview { .. });
-        // An erasure would report success although other snapshots still have the files.
-        let can_erase = !is_preview && self.is_complete();
-        let erase = match self.erasable_originals() {
-            Some(originals) if can_erase => Some(originals.erase_command().as_written()),
-            _ => None,
-        };
+        let erase = self.originals_to_advise().map(|originals| originals.erase_command().as_written());
         let acceptance = self.forgotten.as_ref().and_then(|forgotten| forgotten.accept_command.clone());
         let acceptance = acceptance.map(|command| command.as_written().line());
         let commands = match (&self.forgotten, &erase) {
