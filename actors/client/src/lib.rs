@@ -20,6 +20,8 @@ pub mod runs;
 pub mod self_test;
 pub mod snapshots;
 pub mod state;
+#[cfg(test)]
+mod tests;
 mod ticketed_objects;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

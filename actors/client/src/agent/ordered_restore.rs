@@ -225,3 +225,7 @@ fn set_access(directory: &dyn Directory, mode: u32, owner: Option<(u32, u32)>) -
         flags: 0,
     })
 }
+
+#[cfg(test)]
+#[path = "ordered_restore_tests.rs"]
+mod tests;

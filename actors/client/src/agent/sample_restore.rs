@@ -257,3 +257,33 @@ fn length_and_hash(mut file: Box<dyn SourceFile>) -> io::Result<(u64, Hash)> {
     }
     Ok((hasher.count(), Hash(*hasher.finalize().as_bytes())))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::History;
+
+    #[tokio::test]
+    async fn copy_is_compared_with_its_stored_length_and_with_an_unchanged_original() {
+        let mut history = History::with_files(&["/a/file"]);
+        let record = history.back_up(&["/a"]).await;
+        let mut entries = Vec::new();
+        let mut visit = |_: &Path, entry: &Entry| {
+            entries.push(entry.clone());
+            true
+        };
+        history.ls(&record, "/a/file".into(), false, &mut visit).await.unwrap();
+        let file = SampledFile { snapshot_index: 0, path: "/a/file".into(), entry: entries.remove(0), len: 7 };
+        let files = &*history.world.files;
+        let compare = |content: &str| {
+            files.write("/copy", content);
+            compare_with_original(files, Path::new("/copy"), &file).unwrap()
+        };
+
+        assert!(matches!(compare("/a/file"), CopyComparison::Same));
+        assert!(matches!(compare("/a/fil"), CopyComparison::WrongLength));
+        assert!(matches!(compare("/a/fill"), CopyComparison::OriginalDiffers));
+        files.change("/a/file", |metadata| metadata.ctime.secs += 1);
+        assert!(matches!(compare("/a/fill"), CopyComparison::Same));
+    }
+}

@@ -267,6 +267,7 @@ impl SnapshotChecker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{Machine, finished_run};
 
     #[test]
     fn only_the_first_outage_of_a_scheduled_check_is_not_reported() {
@@ -277,5 +278,43 @@ mod tests {
         assert!(!scheduled.awaits_retry(Some(Cause::DAMAGED), false));
         assert!(!scheduled.awaits_retry(None, false));
         assert!(!CheckKind::Verify(1).awaits_retry(outage, false));
+    }
+
+    #[test]
+    fn only_a_check_that_reads_packs_to_the_end_can_clear_damage() {
+        let scheduled = CheckKind::Scheduled { percent: 1, has_floor: true };
+        let kinds = [scheduled, CheckKind::Verify(1), CheckKind::Verify(0), CheckKind::Restore];
+        assert_eq!(kinds.map(CheckKind::replaces_damage), [true, true, false, false]);
+
+        let causes = [None, Some(Cause::ORIGINAL_DIFFERS), Some(Cause::DAMAGED), Some(Cause::OTHER)];
+        let runs = causes.map(|cause| finished_run(0, cause));
+        assert_eq!(runs.each_ref().map(has_passed), [true, true, false, false]);
+        assert_eq!(runs.each_ref().map(has_verdict), [true, true, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn recorded_damage_stays_until_a_check_replaces_it() {
+        let machine = Machine::new();
+        let mut client = machine.enroll();
+        let cancel = CancellationToken::new();
+        let kind = CheckKind::Verify(1);
+        let checker = SnapshotChecker { client: &mut client, kind, log: CheckLog::default(), cancel: &cancel };
+        let recorded = || RunLog::load(&machine.env).last_check.unwrap().run.failed;
+        for (failed, replaces_damage, expected) in [
+            (None, false, None),
+            (Some(Cause::INTERRUPTED), true, None),
+            (Some(Cause::NO_SNAPSHOT), true, None),
+            (Some(Cause::OTHER), false, Some(Cause::OTHER)),
+            (Some(Cause::DAMAGED), false, Some(Cause::DAMAGED)),
+            (None, false, Some(Cause::DAMAGED)),
+            (None, true, None),
+            (Some(Cause::DAMAGED), true, Some(Cause::DAMAGED)),
+        ] {
+            checker.record_run(&finished_run(0, failed), replaces_damage).await;
+            assert_eq!(recorded(), expected, "{failed:?} {replaces_damage}");
+        }
+
+        assert_eq!(Box::pin(checker.run()).await.run.failed, Some(Cause::UNREACHABLE));
+        assert_eq!(recorded(), Some(Cause::DAMAGED));
     }
 }

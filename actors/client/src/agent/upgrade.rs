@@ -193,3 +193,7 @@ async fn update_state<T>(env: &Env, update: impl FnOnce(&mut UpgradeState) -> T)
 fn warn_unsaved(failure: &Failure) {
     tracing::warn!(%failure, "cannot save the upgrade state; upgrades are postponed");
 }
+
+#[cfg(test)]
+#[path = "upgrade_tests.rs"]
+mod tests;

@@ -408,3 +408,7 @@ async fn find_sources(
         never = stall::warn_while_blocked(&*env.clock, progress) => match never {},
     }
 }
+
+#[cfg(test)]
+#[path = "by_policy_tests.rs"]
+mod tests;

@@ -213,3 +213,7 @@ pub(crate) async fn remove_leftovers(env: &Env) {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "fs_snapshot_tests.rs"]
+mod tests;

@@ -187,3 +187,7 @@ pub(super) async fn run_after(
 fn job_variable(job: &JobName) -> (&'static str, String) {
     ("NUTHATCH_JOB", job.to_string())
 }
+
+#[cfg(test)]
+#[path = "hooks_tests.rs"]
+mod tests;

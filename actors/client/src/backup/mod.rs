@@ -30,6 +30,8 @@ mod running;
 mod series;
 pub(super) mod sources;
 mod stall;
+#[cfg(test)]
+mod tests;
 mod throttle;
 pub(super) mod wait_for;
 

@@ -431,12 +431,5 @@ fn retain_missing(names: &mut BTreeSet<Blob>, files: &dyn Files, paths: &[PathBu
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rules_of_a_policy_are_told_from_patterns_on_every_system() {
-        let excludes = ["[/: *.iso]", r"[C:\Users: AppData]", r"[\\nas\share: tmp]", "[a-z].log", "videos"];
-        assert_eq!(command_line_exclusions(&excludes.map(String::from)), ["[a-z].log", "videos"]);
-    }
-}
+#[path = "series_tests.rs"]
+mod tests;

@@ -308,3 +308,7 @@ fn link_destination(link: PathBuf, target: &Path) -> PathBuf {
     }
     path
 }
+
+#[cfg(test)]
+#[path = "sources_tests.rs"]
+mod tests;

@@ -9,3 +9,5 @@ pub mod rebuilt;
 pub(super) mod recovery;
 pub(super) mod recovery_token;
 mod separate;
+#[cfg(test)]
+mod tests;

@@ -23,7 +23,7 @@ use protocol::{
 use repo::{ExcerptRun, PathRegion, RepoError, Snapshot};
 
 use crate::{
-    Client, SnapshotReader as _,
+    Client, SnapshotReader,
     state::{self, formats::FollowingShare},
 };
 
@@ -36,6 +36,7 @@ pub(super) fn has_stopped(excerpt: &Excerpt) -> bool {
 }
 
 /// The effect of a backup on a following share.
+#[derive(Debug, PartialEq, Eq)]
 enum ShareUpdate {
     /// The backup is of something else.
     Stay,
@@ -134,7 +135,7 @@ impl Client {
             let Some(own) = shares.iter().find(|own| own.token.guest_key() == guest) else { continue };
             let path: PathBuf = OsStr::from_bytes(&path.0).into();
             let newest_in_series = records.iter().rfind(|record| record.commit.series == series);
-            match self.decide_share_update(newest_in_series, snapshot, &path).await? {
+            match decide_share_update(self, newest_in_series, snapshot, &path).await? {
                 ShareUpdate::Stay => continue,
                 ShareUpdate::Stop => {}
                 ShareUpdate::Move => {
@@ -168,44 +169,6 @@ impl Client {
             }
         }
         Ok(())
-    }
-
-    /// Decides what `new_snapshot` means for a share of `path`. `newest_in_series` is the newest of the share's series.
-    async fn decide_share_update(
-        &mut self,
-        newest_in_series: Option<&SnapshotRecord>,
-        new_snapshot: &SnapshotRecord,
-        path: &Path,
-    ) -> Result<ShareUpdate, RepoError> {
-        let Some(newest_in_series) = newest_in_series else { return Ok(ShareUpdate::Stop) };
-        if newest_in_series.commit.series == new_snapshot.commit.series {
-            return Ok(ShareUpdate::Move);
-        }
-        let job = newest_in_series.commit.series.job();
-        let is_job_off = self.policy().is_some_and(|policy| policy.jobs().iter().all(|other| other.name.id() != job));
-        if job != new_snapshot.commit.series.job() && !is_job_off {
-            return Ok(ShareUpdate::Stay);
-        }
-
-        let earlier = self.show(newest_in_series).await?;
-        if is_job_off {
-            // Named paths can be backed up without any job.
-            return Ok(if job.is_some() || is_of_policy(&earlier) { ShareUpdate::Stop } else { ShareUpdate::Stay });
-        }
-        let later = self.show(new_snapshot).await?;
-        let shared = |snapshot| PathRegion::of(repo::sources(snapshot)).intersection(&PathRegion::of([path.into()]));
-        let shared_before = shared(&earlier);
-        let shared_now = shared(&later);
-        if !is_of_policy(&earlier) {
-            // Nothing says whether the same paths will be named again. Their next backup ends the mark.
-            let covers_share = shared_before.minus(&shared_now).is_empty();
-            return Ok(if covers_share { ShareUpdate::Stop } else { ShareUpdate::Stay });
-        }
-        if !is_of_policy(&later) {
-            return Ok(ShareUpdate::Stay);
-        }
-        let adds_no_source = !shared_now.is_empty() && shared_now.minus(&shared_before).is_empty();
-        Ok(if adds_no_source { ShareUpdate::Move } else { ShareUpdate::Stop })
     }
 
     async fn move_share_to_series(&self, guest: &PublicKey, series: SeriesId) -> Result<(), Failure> {
@@ -287,7 +250,49 @@ impl Client {
     }
 }
 
+/// Decides what `new_snapshot` means for a share of `path`. `newest_in_series` is the newest of the share's series.
+async fn decide_share_update(
+    reader: &mut dyn SnapshotReader,
+    newest_in_series: Option<&SnapshotRecord>,
+    new_snapshot: &SnapshotRecord,
+    path: &Path,
+) -> Result<ShareUpdate, RepoError> {
+    let Some(newest_in_series) = newest_in_series else { return Ok(ShareUpdate::Stop) };
+    if newest_in_series.commit.series == new_snapshot.commit.series {
+        return Ok(ShareUpdate::Move);
+    }
+    let job = newest_in_series.commit.series.job();
+    let is_job_off = reader.policy().is_some_and(|policy| policy.jobs().iter().all(|other| other.name.id() != job));
+    if job != new_snapshot.commit.series.job() && !is_job_off {
+        return Ok(ShareUpdate::Stay);
+    }
+
+    let earlier = reader.show(newest_in_series).await?;
+    if is_job_off {
+        // Named paths can be backed up without any job.
+        return Ok(if job.is_some() || is_of_policy(&earlier) { ShareUpdate::Stop } else { ShareUpdate::Stay });
+    }
+    let later = reader.show(new_snapshot).await?;
+    let shared = |snapshot| PathRegion::of(repo::sources(snapshot)).intersection(&PathRegion::of([path.into()]));
+    let shared_before = shared(&earlier);
+    let shared_now = shared(&later);
+    if !is_of_policy(&earlier) {
+        // Nothing says whether the same paths will be named again. Their next backup ends the mark.
+        let covers_share = shared_before.minus(&shared_now).is_empty();
+        return Ok(if covers_share { ShareUpdate::Stop } else { ShareUpdate::Stay });
+    }
+    if !is_of_policy(&later) {
+        return Ok(ShareUpdate::Stay);
+    }
+    let adds_no_source = !shared_now.is_empty() && shared_now.minus(&shared_before).is_empty();
+    Ok(if adds_no_source { ShareUpdate::Move } else { ShareUpdate::Stop })
+}
+
 /// Whether a snapshot has the sources and the exclusions of its job's policy.
 fn is_of_policy(snapshot: &Snapshot) -> bool {
     SeriesNote::of(&snapshot.manifest).is_some_and(|note| note.is_of_policy && !note.has_own_exclusions)
 }
+
+#[cfg(test)]
+#[path = "shares_tests.rs"]
+mod tests;

@@ -11,6 +11,8 @@ mod last_complete;
 mod log;
 mod pause;
 mod report;
+#[cfg(test)]
+mod tests;
 pub(crate) mod torn_files;
 
 use control::upgrade::UpgradeState;

@@ -272,3 +272,7 @@ impl FolderParts {
         requests
     }
 }
+
+#[cfg(test)]
+#[path = "parts_tests.rs"]
+mod tests;

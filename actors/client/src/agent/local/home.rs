@@ -135,3 +135,31 @@ fn coverage_by_source(files: &dyn Files, rules: &BackupRules, source: &Path, rea
         HomeCoverage::Covered
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{layers, support::files::MemoryFiles};
+
+    #[test]
+    fn home_is_covered_only_by_a_source_that_stores_all_of_it() {
+        let files = MemoryFiles::new();
+        files.dir("/etc");
+        files.dir("/home/ada/docs");
+        files.change("/home/ada", |metadata| metadata.device = 8);
+        for (changes, coverage) in [
+            (["sources=/etc", "sources+=/home"], HomeCoverage::Covered),
+            (["sources=/etc", "sources+=/home/ada/docs"], HomeCoverage::Partial),
+            (["sources=/etc", "sources+=/gone"], HomeCoverage::Outside),
+            (["sources=/home", "exclude+=/home/ada"], HomeCoverage::Outside),
+            (["sources=/home", "exclude+=/home/ada/*"], HomeCoverage::Outside),
+            (["sources=/home", "one_file_system=true"], HomeCoverage::Outside),
+        ] {
+            assert_eq!(
+                coverage_under_policy(&files, &layers(&changes), Path::new("/home/ada")),
+                coverage,
+                "{changes:?}"
+            );
+        }
+    }
+}

@@ -9,6 +9,8 @@ mod home;
 mod inquiry;
 mod jobs;
 mod saved;
+#[cfg(test)]
+mod tests;
 mod user_backup;
 
 use std::{

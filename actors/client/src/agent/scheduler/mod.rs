@@ -6,6 +6,8 @@
 mod jobs;
 mod perform;
 mod reports;
+#[cfg(test)]
+mod tests;
 
 use std::{
     sync::{

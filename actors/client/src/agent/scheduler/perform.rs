@@ -175,3 +175,7 @@ impl AgentScheduler {
         performed.inspect(|performed| reports::log_result(work, performed))
     }
 }
+
+#[cfg(test)]
+#[path = "perform_tests.rs"]
+mod tests;

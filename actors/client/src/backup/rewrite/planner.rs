@@ -434,3 +434,7 @@ fn is_unfinished(part: &SnapshotRecord, chain: &[SnapshotRecord]) -> bool {
     };
     !part.commit.complete && !chain.iter().any(completes)
 }
+
+#[cfg(test)]
+#[path = "planner_tests.rs"]
+mod tests;
