@@ -114,6 +114,13 @@ pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
     ledger.last_report(client).is_some_and(|reported| !reported.report.understands_restore_orders())
 }
 
+/// Whether a recovered client has answered an order. Its new machine has no record of what the old one ran, and would run
+/// it again. Pauses and resumptions are still sent, so that an admin's pause also holds on the new machine.
+fn would_be_repeated(ledger: &Ledger, client: &ClientId, order: &Order) -> bool {
+    let is_repeatable = matches!(order.task, Task::Pause(_) | Task::Resume);
+    !is_repeatable && ledger.recovered_at(client).is_some() && ledger.order_answer(client, &order.id).is_some()
+}
+
 /// The unexpired orders to send to a client. At the limit, unanswered ones have priority, then admins', then newer
 /// ones.
 pub fn to_send<'a>(
@@ -128,6 +135,7 @@ pub fn to_send<'a>(
         .collect();
     // An older client never answers an order that it cannot read, so those would crowd out the others.
     orders.retain(|stored| stored.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
+    orders.retain(|stored| !would_be_repeated(ledger, &enrollment.client, &stored.order));
     orders.sort_by_key(|stored| {
         let is_unanswered = ledger.order_answer(&enrollment.client, &stored.order.id).is_none();
         (is_unanswered, ledger.is_admin(&stored.record.head.author), stored.committed_at)

@@ -6,10 +6,14 @@ use protocol::{
     replicated::{Cause, ClientReport, OrderAnswer, PassedCheck, Run, cluster_version},
 };
 
-use super::{keys::decide, *};
+use super::{
+    keys::{KITS, decide, succeed},
+    *,
+};
 use crate::{
     RecordSet,
-    orders::{OrderParticipation, participation},
+    orders::{OrderParticipation, participation, to_send},
+    policy::ClientAttributes,
 };
 
 const ORDER: OrderId = OrderId([1; 16]);
@@ -58,6 +62,35 @@ fn older_cluster_version_uses_the_report_and_keeps_it_once_it_rises() {
     raise(&mut ledger);
     report_answers(&mut ledger, Vec::new());
     assert_eq!(ledger.order_answer(&client(0), &ORDER), Some(answer(ORDER, None)));
+}
+
+#[test]
+fn replacement_is_sent_only_pauses_and_unanswered_orders() {
+    let mut ledger = with_order(cluster_version::RECOVERY);
+    let given = UnixMillis(1);
+    let expires = UnixMillis(50);
+    for (id, task) in [(2, Task::BackUp), (3, Task::Pause(expires)), (4, Task::Resume), (5, Task::BackUp)] {
+        let id = OrderId([id; 16]);
+        let order = Order { id, to: Selector::Cluster, task, given, expires, more: Default::default() };
+        let order = record(ADMINS[0], 0, Payload::Order(order)).signed().clone();
+        decide(&mut ledger, Command::AddOrder { order, person: None }).unwrap();
+    }
+    let sent = |ledger: &Ledger, number| {
+        let enrollment = ledger.enrollment(&client(number)).unwrap();
+        let attributes = ClientAttributes { client: client(number), domain: enrollment.domain, tags: Vec::new() };
+        let orders = to_send(ledger, enrollment, &attributes, UnixMillis(2));
+        let mut ids: Vec<u8> = orders.iter().map(|stored| stored.order.id.0[0]).collect();
+        ids.sort_unstable();
+        ids
+    };
+    report_answers(&mut ledger, (1..=4).map(|id| answer(OrderId([id; 16]), None)).collect());
+    assert_eq!(sent(&ledger, 0), [1, 2, 3, 4, 5], "an answer alone must not change the configuration");
+
+    decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    assert_eq!(sent(&ledger, 0), [3, 4, 5]);
+    report_answers(&mut ledger, Vec::new());
+    assert_eq!(sent(&ledger, 0), [3, 4, 5], "the new machine's report has none of the old answers");
+    assert_eq!(sent(&ledger, 1), [1, 2, 3, 4, 5]);
 }
 
 #[test]
