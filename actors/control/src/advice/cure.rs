@@ -141,6 +141,8 @@ pub enum Cure<'a> {
     AdoptCopy(&'a Storage),
     /// Does the same for a copy on the remote with this address, or gives it a new login.
     AdoptRemote(&'a str, &'a str),
+    /// Lets this machine serve the disk of a copy.
+    AdoptDisk(&'a str),
     /// Runs a round to a copy.
     RunCopy(&'a str),
     /// Also reads and repairs its objects.
@@ -259,6 +261,7 @@ impl Cure<'_> {
                 let config = if address.starts_with("rclone:") { " --rclone-config FILE" } else { "" };
                 format!("nuthatch storage copy add {} --remote {}{config} --adopt", word(copy), word(address))
             }
+            Self::AdoptDisk(copy) => format!("nuthatch storage copy add {} --dir DIR --adopt", word(copy)),
             Self::RunCopy(copy) => format!("nuthatch storage copy run {}", word(copy)),
             Self::PromoteCopy(copy) => format!("nuthatch storage copy promote {}", word(copy)),
             Self::ReadCopy(copy) => format!("nuthatch storage copy run {} --read", word(copy)),

@@ -94,6 +94,9 @@ fn describe_storage(
             }
         } else {
             storage.copies.push((status.name.clone(), None));
+            if let Some(issue) = issue_after_rebuild(ledger, status, now) {
+                storage.issues.push((format!("{}/{}", locations.name, status.name), issue));
+            }
         }
         let facts = LocationFacts {
             storage_name: &locations.name,
@@ -113,6 +116,16 @@ fn describe_storage(
     storage
 }
 
+/// The issue of a copy that is older than the rebuild of the ledger, and has had no round since.
+fn issue_after_rebuild(ledger: &Ledger, copy: &LocationStatus, now: UnixMillis) -> Option<HealthIssue> {
+    let has_begun_round = copy.state.round.is_some() || copy.state.progress.is_some();
+    if has_begun_round || ledger.rebuilt_at()? < copy.since {
+        return None;
+    }
+    let severity = if copies::is_late(copy, now) { Severity::Warning } else { Severity::Info };
+    Some(problem::copies::unchecked_since_rebuild(&copy.name, &copy.settings, severity))
+}
+
 /// Adds an issue. A location has one alert of each kind, so a second issue of a kind only extends the text of the
 /// first.
 fn add_or_merge(issues: &mut Vec<(String, HealthIssue)>, about: String, issue: HealthIssue) {
@@ -120,6 +133,8 @@ fn add_or_merge(issues: &mut Vec<(String, HealthIssue)>, about: String, issue: H
         None => issues.push((about, issue)),
         // The issue of an emptied copy already explains why its rounds fail.
         Some(_) if issue.kind == IssueKind::CopyFailing => {}
+        // The issue of a copy that is unchecked since a rebuild already explains why it is late.
+        Some(_) if issue.kind == IssueKind::CopyLate => {}
         Some((_, first)) => {
             let second = ProblemText::from(&issue);
             first.text = ProblemText::from(&*first)

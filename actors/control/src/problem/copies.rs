@@ -54,6 +54,21 @@ pub fn late(copy: &str, settings: &LocationSettings, as_of: Option<UnixMillis>, 
     problem.into_issue(IssueKind::CopyLate)
 }
 
+/// The issue of a copy whose rounds only a lost ledger had recorded. Disks and remotes must be set up on the new server.
+pub fn unchecked_since_rebuild(copy: &str, settings: &LocationSettings, severity: Severity) -> HealthIssue {
+    let step = match settings.remote() {
+        Some(address) => format!("Run {} on the server.", Cure::AdoptRemote(copy, &address)),
+        None if settings.is_disk() => {
+            format!("Mount its disk, and run {} with its mount point.", Cure::AdoptDisk(copy))
+        }
+        None => format!("Run {}.", Cure::RunCopy(copy)),
+    };
+    ProblemText::new(format!("The copy {copy} has not been checked since the rebuild."))
+        .explain("The rebuild has removed nothing from it.")
+        .step(step)
+        .into_issue_as(IssueKind::CopyLate, severity)
+}
+
 pub fn write_cache(copy: &str) -> HealthIssue {
     ProblemText::new(format!(
         "The copy {copy} is on a mount with a write cache, so it may lack backups that it has confirmed."

@@ -195,6 +195,7 @@ fn of_copies() -> Vec<HealthIssue> {
         copies::none("main"),
         copies::late("usb", &disk.settings, Some(AT), Some(DOWN)),
         copies::late("far", &bucket.settings, None, Some(DOWN)),
+        copies::unchecked_since_rebuild("usb", &disk.settings, Warning),
         copies::write_cache("far"),
         copies::failing("far", Some(&bucket), AT, classify_outage(DOWN), DOWN, Warning),
         copies::failing("far", Some(&bucket), AT, classify_outage(REFUSED), REFUSED, Warning),

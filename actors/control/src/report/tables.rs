@@ -297,10 +297,11 @@ impl TableBuilder<'_> {
         let mut rows = Vec::new();
         for StorageReport { health, .. } in &self.report.storages {
             for (name, complete) in &health.copies {
+                let placeholder = if health.incomplete_copy(name).is_some() { "not complete" } else { "unknown" };
                 rows.push(vec![
                     ReportCell::new(name),
                     ReportCell::new(&health.name),
-                    self.time_cell_or(*complete, "not complete"),
+                    self.time_cell_or(*complete, placeholder),
                 ]);
             }
         }

@@ -84,7 +84,7 @@ pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
             age(&shortfall.began),
             human::counted(shortfall.snapshots, "snapshot")
         ),
-        (None, None) => format!("  The copy {} is not complete.", escape_controls(name)),
+        (None, None) => format!("  The copy {} is not known to be complete.", escape_controls(name)),
     };
     let mut lines: Vec<String> = storage.copies.iter().map(line).collect();
     for (name, status) in storage.locks() {

@@ -129,6 +129,9 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         Cure::AdoptRemote(..) => {
             Typed(crate::safety::remotes::sftp::copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key)
         }
+        Cure::AdoptDisk(..) => {
+            Typed(crate::start::setup::setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk)
+        }
         Cure::AddDisk(..) => Followed(locations::advice_cures_a_missing_and_a_late_copy),
         Cure::FreeCopy(..) => Followed(disks::advice_cures_a_formatted_a_full_and_a_small_disk),
         Cure::Refill(..) => Followed(crate::histories::fixed_cases_keep_every_rule),

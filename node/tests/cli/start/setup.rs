@@ -403,7 +403,7 @@ impl Site {
 }
 
 #[test]
-fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() {
+pub fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() {
     let site = Site::new();
     let server = site.before_the_loss();
     // The copy's round may have written a ledger backup after the primary's last one. This change makes another due.
@@ -457,7 +457,11 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
     assert_eq!(rebuild("--from disk --yes").well()["rebuilt"], true, "the first run has saved the root key");
 
     assert!(rebuilt["notes"].to_string().contains("storage copy add usb --dir DIR --adopt"), "{rebuilt}");
+    let status = || run(&mut site.command("status --home new")).stdout;
+    let before = eventually(status, |text| text.contains("The copy usb has not been checked since the rebuild."));
+    assert!(before.contains("copy add usb --dir DIR --adopt") && !before.contains("not complete"), "{before}");
     site.run(&format!("storage copy add usb --dir usb --adopt --any-dir --home new --port {}", reserve_port())).well();
+    eventually(status, |text| text.contains("The copy usb has all backups") && !text.contains("since the rebuild"));
 }
 
 #[test]

@@ -57,6 +57,12 @@ impl Ledger {
         self.rebuild.is_some()
     }
 
+    /// The time at which the rebuild was completed, for as long as the audit trail has it.
+    pub fn rebuilt_at(&self) -> Option<UnixMillis> {
+        let entry = self.audit_entries_after(0).find(|entry| matches!(entry.act, Act::Rebuilt(_)))?;
+        Some(self.corrected_time(entry.at))
+    }
+
     /// Whether a rebuild has begun and is not complete.
     pub fn is_importing(&self) -> bool {
         self.rebuild.as_ref().is_some_and(|import| !import.is_complete())

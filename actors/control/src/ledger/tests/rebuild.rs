@@ -4,13 +4,15 @@ use protocol::{
     failure::Code,
     ids::{Hash, LeaseId},
     limits,
+    record::{Location, LocationSettings, Payload},
     replicated::{
-        Applied, Command, Outcome,
+        Applied, Command, IssueKind, Outcome, Severity,
         ledger::{self, Charter, EMPTY_DIGEST, Item},
     },
+    time::UnixMillis,
 };
 
-use crate::{Ledger, testing::*};
+use crate::{Ledger, RecordSet, cluster_health::describe_storages, testing::*};
 
 fn charter_of(items: &[Item], incarnation: u32) -> Charter {
     let digest = items.iter().fold(EMPTY_DIGEST, |before, item| ledger::extend_digest(&before, item));
@@ -40,6 +42,36 @@ pub fn again(items: &[Item]) -> Ledger {
 pub fn begin(ledger: &mut Ledger, items: &[Item]) {
     found(ledger, &charter_of(items, INCARNATION + 1)).unwrap();
     assert_eq!(import(ledger, 0, items), Ok(Applied::Imported(items.len() as u64)));
+}
+
+#[test]
+fn copy_from_before_a_rebuild_is_called_unchecked_also_when_it_is_late() {
+    let issue = |ledger: &Ledger, settings: &LocationSettings, since: u64, days: u64| {
+        let mut storage = storage_named("main");
+        let slot = storage.next_slot();
+        let copy =
+            Location { slot, storage: storage_named("usb"), settings: settings.clone(), since: UnixMillis(since) };
+        storage.set_location(copy).unwrap();
+        let mut records = RecordSet::new(cluster(), key(ROOT));
+        records.insert_all([keyset(1), record(ADMINS[0], 1, Payload::Storage(storage))]);
+        let now = UnixMillis(1000).plus_secs(days * 86_400);
+        let mut issues = describe_storages((&records, ledger), &Default::default(), now).remove(0).issues.into_iter();
+        issues.find(|(_, issue)| issue.kind == IssueKind::CopyLate).map(|(_, issue)| issue)
+    };
+    let rebuilt = again(&lost().export_items().collect::<Vec<_>>());
+    let disk = LocationSettings::removable();
+    let remote = disk.clone().with_remote(Some("sftp://box/backups".into()));
+    let bucket = LocationSettings::default();
+
+    for (settings, step) in [(&disk, "--dir DIR --adopt"), (&remote, "backups --adopt"), (&bucket, "copy run usb")] {
+        for (days, severity) in [(0, Severity::Info), (365, Severity::Warning)] {
+            let found = issue(&rebuilt, settings, 0, days).unwrap();
+            assert!(found.text.contains("since the rebuild") && !found.text.contains("not complete"), "{found:?}");
+            assert!(found.severity == severity && found.advice.contains(step), "{found:?}");
+        }
+    }
+    assert!(issue(&rebuilt, &disk, 999, 0).is_none(), "this copy was added after the rebuild");
+    assert!(issue(&lost(), &disk, 0, 0).is_none(), "this ledger was never rebuilt");
 }
 
 /// Two clients: one with snapshots and a lease that is open, one with a lease that ended.

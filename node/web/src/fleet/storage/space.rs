@@ -62,10 +62,10 @@ pub(crate) struct StorageCards {
 
 impl StorageCards {
     pub(crate) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
-        let copies = storage
-            .copies
-            .iter()
-            .map(|(name, at)| (safe_text(name), RelativeTime::or_placeholder(*at, now, "Incomplete")));
+        let copies = storage.copies.iter().map(|(name, at)| {
+            let placeholder = if storage.incomplete_copy(name).is_some() { "Incomplete" } else { "Unknown" };
+            (safe_text(name), RelativeTime::or_placeholder(*at, now, placeholder))
+        });
         Self {
             name: safe_text(&storage.name),
             repository: storage.repository.to_string(),
