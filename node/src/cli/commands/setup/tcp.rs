@@ -13,6 +13,8 @@ use super::{
 /// The configuration that the package installs. It opens no TCP port and none for IPv6, because an upgrade installs it
 /// too.
 const PACKAGED_CONFIG: &str = include_str!("../../../../../deploy/examples/orchestrator.toml");
+/// The heading that releases up to 0.6.0 wrote.
+const RELEASED_HEADING: &str = "# Written by `nuthatch setup`. docs/configuration.md describes the settings.\n";
 /// The attempts to find a random port that is free for both protocols.
 const ATTEMPTS_MAX: usize = 16;
 
@@ -31,18 +33,24 @@ pub fn config_lines(state: &SetupState) -> String {
     lines
 }
 
-/// Adds the TCP settings to the packaged configuration, and makes it listen on IPv6 too. A file counts as unedited, and
-/// is rewritten, only if it is the packaged text after at most the lines that setup writes.
+/// Adds the TCP settings to the packaged configuration, and makes it listen on IPv6 too. An edited file is left alone.
 pub fn add_to_packaged(state: &SetupState, path: &Path) -> Result<(), CliError> {
-    let is_from_setup = |line: &str| line == CONFIG_HEADING.trim_end() || line.starts_with("tcp_");
-    let for_both_families = PACKAGED_CONFIG.replace("\nlisten = \"0.0.0.0:", "\nlisten = \"[::]:");
-    let text = read_file(path)?;
-    match text.strip_suffix(PACKAGED_CONFIG).or_else(|| text.strip_suffix(&for_both_families)) {
-        Some(head) if head.is_empty() || head.starts_with(CONFIG_HEADING) && head.lines().all(is_from_setup) => {
-            write_config(state, path, &format!("{CONFIG_HEADING}{}{for_both_families}", config_lines(state)))
-        }
-        _ => Ok(()),
+    if !is_unedited(&read_file(path)?) {
+        return Ok(());
     }
+    write_config(state, path, &format!("{CONFIG_HEADING}{}{}", config_lines(state), packaged_for_both_families()))
+}
+
+fn packaged_for_both_families() -> String {
+    PACKAGED_CONFIG.replace("\nlisten = \"0.0.0.0:", "\nlisten = \"[::]:")
+}
+
+/// Whether a configuration is the packaged text after at most the lines that setup writes.
+fn is_unedited(text: &str) -> bool {
+    let head = text.strip_suffix(PACKAGED_CONFIG).or_else(|| text.strip_suffix(&packaged_for_both_families()));
+    let Some(head) = head else { return false };
+    let settings = head.strip_prefix(CONFIG_HEADING).or_else(|| head.strip_prefix(RELEASED_HEADING));
+    head.is_empty() || settings.is_some_and(|settings| settings.lines().all(|line| line.starts_with("tcp_")))
 }
 
 /// Says which port to forward, if the server listens on TCP.
@@ -54,4 +62,24 @@ pub fn forwarding_advice(config: &Path) -> Option<String> {
          \x20 {set_public}\n\
          It asks for the passphrase. A machine that is already away then needs a new token."
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_with_the_released_heading_counts_as_unedited() {
+        let released = "# Written by `nuthatch setup`. docs/configuration.md describes the settings.\n";
+        let tcp = "tcp_listen = \"[::]:7300\"\n";
+        for packaged in [PACKAGED_CONFIG.to_owned(), packaged_for_both_families()] {
+            assert!(is_unedited(&packaged));
+            assert!(!is_unedited(&format!("{tcp}{packaged}")));
+            for heading in [released, CONFIG_HEADING] {
+                assert!(is_unedited(&format!("{heading}{tcp}{packaged}")), "{heading}");
+                assert!(!is_unedited(&format!("{heading}{tcp}# Mine.\n{packaged}")), "{heading}");
+                assert!(!is_unedited(&format!("{heading}{tcp}{packaged}# Mine.\n")), "{heading}");
+            }
+        }
+    }
 }
