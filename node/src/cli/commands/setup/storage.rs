@@ -51,7 +51,8 @@ pub async fn choose(
         return Ok(StorageChoice::Settled);
     }
     if is_typed && !input::can_ask(output) {
-        return Err(CliError::usage("the storage is missing").hint("Give a directory with --dir, or an S3 address."));
+        return Err(CliError::usage("the storage is missing")
+            .hint("Give a directory with --dir, or an S3 address. To rebuild a lost server, give --root-key too."));
     }
     if let Some(path) = &args.dir {
         let path = location::expand_home(path.clone());
