@@ -14,6 +14,10 @@ lint:
 test:
     cargo test --workspace --config "target.'cfg(unix)'.runner = '.ci/tiers'"
 
+# Branch coverage of both tiers, with the processes that they start; needs root and what .ci/run installs.
+coverage *ARGS:
+    .ci/coverage/run {{ARGS}}
+
 audit:
     cargo deny --offline check licenses bans sources
 
