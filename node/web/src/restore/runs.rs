@@ -300,3 +300,24 @@ pub(super) fn problem_lines(problems: &FileProblems) -> Vec<String> {
     }
     lines
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_is_shown_as_complete_only_if_nothing_is_left_out() {
+        let whole = RestoreOutcome { files: 1, ..RestoreOutcome::default() };
+        let problems = FileProblems { count: 1, listed: Vec::new() };
+        for (outcome, has_all_jobs, tone) in [
+            (whole.clone(), true, "good"),
+            (whole.clone(), false, "warning"),
+            (RestoreOutcome { has_withheld: true, ..whole.clone() }, true, "warning"),
+            (RestoreOutcome { skipped_data_dirs: vec![PathBuf::from("/data")], ..whole.clone() }, true, "warning"),
+            (RestoreOutcome { problems: problems.clone(), ..whole }, true, "warning"),
+            (RestoreOutcome { problems, ..RestoreOutcome::default() }, true, "critical"),
+        ] {
+            assert_eq!(RestoreResultView::of_outcome(&outcome, has_all_jobs).tone, tone, "{outcome:?}");
+        }
+    }
+}

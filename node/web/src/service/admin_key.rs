@@ -164,3 +164,49 @@ impl AdminKeyPlan {
         Ok(Some(changed.admin.name))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use node_host::{DataDir, OsRandom};
+    use protocol::ids::PublicKey;
+
+    use super::*;
+
+    #[test]
+    fn the_unlock_passphrase_differs_from_the_password_and_from_that_of_the_root_key() {
+        for (unlock, password, is_accepted) in [
+            ("unlock", Some("password"), true),
+            ("unlock", None, true),
+            ("password", Some("password"), false),
+            ("root", Some("password"), false),
+            ("root", None, false),
+        ] {
+            let grant = AdminGrant {
+                root_passphrase: Passphrase::new("root"),
+                unlock_passphrase: Some(Passphrase::new(unlock)),
+            };
+            assert_eq!(
+                grant.check(password.map(Passphrase::new).as_ref()).is_ok(),
+                is_accepted,
+                "{unlock} {password:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_service_keeps_only_the_key_that_the_cluster_lists() {
+        let directory = tempfile::tempdir().unwrap();
+        let service = OperatorHome::on_disk(Arc::new(DataDir::open(directory.path()).unwrap()));
+        let keeps = |listed: PublicKey| {
+            AdminKeyPlan::keep(&Admin::new("web-admin", listed), &service, Some(&service), None).is_ok()
+        };
+        let other_key = PublicKey([1; 32]);
+        assert!(!keeps(other_key));
+
+        let stored_key = service.replace_service_key(&Passphrase::new("unlock"), &OsRandom).unwrap();
+        assert!(keeps(stored_key));
+        assert!(!keeps(other_key));
+    }
+}

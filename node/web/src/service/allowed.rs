@@ -169,4 +169,38 @@ mod tests {
         assert!(!allows("/audit", ""));
         assert!(!may_use_admin_key(&Method::PUT, "/tokens", b""));
     }
+
+    #[test]
+    fn nothing_that_shows_files_or_skips_the_delay_is_allowed() {
+        for path in FILE_PAGES {
+            assert!(!may_use_admin_key(&Method::GET, path, b""), "{path}");
+        }
+        for (path, body) in [
+            ("/fleet/a/snapshots", "action=forget_now"),
+            ("/fleet/a", "action=diagnose"),
+            ("/fleet/a/snapshots/more", "action=pin"),
+            ("/storage/copy", "kind=disk&action=add"),
+            ("/storage/copy", "kind=bucket&kind=disk"),
+            ("/storage/copy", "name=bucket"),
+        ] {
+            assert!(!may_use_admin_key(&Method::POST, path, body.as_bytes()), "{path} {body}");
+        }
+    }
+
+    #[test]
+    fn a_household_may_read_files_and_send_two_more_forms() {
+        for (path, may_get, may_post) in [
+            ("/fleet/a/restore", true, true),
+            ("/fleet/a/recovery", true, true),
+            ("/restore/download", true, false),
+            ("/restore/confirm", false, false),
+            ("/restore/jobs", false, false),
+            ("/fleet/a/kit", false, false),
+            ("/storage/sheet", false, false),
+            ("/storage/copy", false, false),
+        ] {
+            let allowed = [Method::GET, Method::POST, Method::PUT].map(|method| is_for_household(&method, path));
+            assert_eq!(allowed, [may_get, may_post, false], "{path}");
+        }
+    }
 }

@@ -306,3 +306,27 @@ impl PreparedService {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::time::UnixMillis;
+
+    use super::*;
+
+    #[test]
+    fn a_service_never_takes_the_name_of_another_key() {
+        let key = |number: u8| PublicKey([number; 32]);
+        let person = |number: u8, name: &str| Person {
+            key: key(number),
+            name: name.into(),
+            role: Some(Role::Viewer),
+            expires: UnixMillis(0),
+            more: Default::default(),
+        };
+        let people = [person(1, "ada"), person(2, "web"), person(3, "web-03")];
+        assert_eq!(service_person_name(&people, Some(key(3))).as_deref(), Some("web-03"));
+        assert_eq!(service_person_name(&people, Some(key(4))), None);
+        assert_eq!(service_person_name(&people, None), None);
+        assert_eq!(service_person_name(&people[..1], Some(key(4))).as_deref(), Some("web"));
+    }
+}

@@ -209,3 +209,73 @@ async fn drop_key(
     fleet.close().await;
     tracing::info!("locked again, and dropped the admin key");
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Unlocks a session without a key, so no timer removes the entry.
+    fn unlock(keys: &UnlockedKeys, session_id: &str, cookie: &str) -> CancellationToken {
+        let early_lock = CancellationToken::new();
+        let entry = UnlockedEntry {
+            cookie_hash: digest(cookie),
+            locks_at: Instant::now() + UNLOCKED_FOR,
+            unlocked: UnlockedPages { pages: Router::new(), session: Arc::default() },
+            early_lock: early_lock.clone(),
+        };
+        lock(&keys.entries).insert(session_id.to_owned(), entry);
+        early_lock
+    }
+
+    fn form() -> BufferedRequest {
+        BufferedRequest { parts: Request::new(Body::empty()).into_parts().0, body: Bytes::new() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_needs_its_session_and_its_cookie_and_ends_without_the_timer() {
+        let keys = UnlockedKeys::default();
+        unlock(&keys, "a", "cookie-a");
+        unlock(&keys, "b", "cookie-b");
+        let cookies = ["stale".to_owned(), "cookie-a".to_owned()];
+        assert!(keys.find("a", &cookies).is_some());
+        assert!(keys.find("a", &[]).is_none());
+        assert!(keys.find("b", &cookies).is_none());
+
+        tokio::time::advance(UNLOCKED_FOR).await;
+        assert!(keys.find("a", &cookies).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_drops_only_the_key_and_the_forms_of_its_session() {
+        let keys = UnlockedKeys::default();
+        let early_locks = ["a", "b"].map(|session_id| unlock(&keys, session_id, "cookie"));
+        let tickets = ["a", "b"].map(|session_id| keys.keep_form(session_id, form()));
+
+        keys.retain(|session_id| session_id != "b");
+        assert_eq!(early_locks.map(|early_lock| early_lock.is_cancelled()), [false, true]);
+        assert!(keys.take_form("a", &tickets[0]).is_some());
+        assert!(keys.take_form("b", &tickets[1]).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_form_needs_its_session_and_its_ticket_and_is_sent_once() {
+        let keys = UnlockedKeys::default();
+        let ticket = keys.keep_form("a", form());
+        assert!(keys.take_form("a", "").is_none());
+        assert!(keys.take_form("b", &ticket).is_none());
+        assert!(keys.take_form("a", &ticket).is_some());
+        assert!(keys.take_form("a", &ticket).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_forms_are_bounded_and_expire() {
+        let keys = UnlockedKeys::default();
+        let tickets: Vec<String> = (0..=WAITING_FORMS_MAX).map(|_| keys.keep_form("a", form())).collect();
+        assert!(keys.take_form("a", &tickets[0]).is_none());
+        assert!(keys.take_form("a", &tickets[1]).is_some());
+
+        tokio::time::advance(WAITING_FORM_LIFETIME).await;
+        keys.retain(|_| true);
+        assert!(keys.take_form("a", &tickets[2]).is_none());
+    }
+}

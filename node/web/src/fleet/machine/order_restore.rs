@@ -155,3 +155,27 @@ pub(crate) async fn submit(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use super::*;
+    use crate::page::{KeyRole, SiteConfig};
+
+    #[test]
+    fn a_service_orders_a_restore_only_for_a_household_that_has_an_admin_key() {
+        for (is_service, is_household, role, expected) in [
+            (false, false, KeyRole::Operator, true),
+            (false, false, KeyRole::Viewer, false),
+            (true, false, KeyRole::Operator, false),
+            (true, false, KeyRole::Admin, false),
+            (true, true, KeyRole::Operator, false),
+            (true, true, KeyRole::Admin, true),
+        ] {
+            let site = SiteConfig { is_service, is_household, access: Mutex::new(role), ..SiteConfig::default() };
+            let page = PageContext::new(Arc::new(site), Arc::default(), "/fleet");
+            assert_eq!(may_order_restore(&page), expected, "{is_service} {is_household} {role:?}");
+        }
+    }
+}
