@@ -17,4 +17,6 @@ pub mod release;
 pub mod report;
 pub mod sheet;
 pub mod storage;
+#[cfg(test)]
+mod testing;
 pub mod token;

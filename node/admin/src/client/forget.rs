@@ -204,3 +204,65 @@ fn select_snapshots(
     let ForgetRequest { all, expired, forgotten, job, skips_grace: now, .. } = *request;
     Ok(ForgetSelection { named, all, expired, forgotten, job, skips_grace: now }.apply(&review.snapshots.items))
 }
+
+#[cfg(test)]
+mod tests {
+    use control::retention::KeepReason;
+    use protocol::ids::SeriesId;
+
+    use super::*;
+    use crate::testing::{FORGOTTEN, LISTED, PINNED, client, id, in_series, kept_for, review_of, snapshot};
+
+    fn job() -> JobName {
+        "db".parse().unwrap()
+    }
+
+    /// Plans a request for a client with the snapshots 1 to 4 of the job main, and 5 and 6 of the job db.
+    fn plan(named: &[u8], request: ForgetRequest<'_>) -> Result<(Vec<u8>, String), String> {
+        let db_series = SeriesId([2; 16]).in_job(&job());
+        let review = review_of(vec![
+            snapshot(1, FORGOTTEN),
+            kept_for(KeepReason::BeforeShrinking, snapshot(2, LISTED)),
+            snapshot(3, PINNED),
+            ReviewedSnapshot { keep: Some(Vec::new()), ..snapshot(4, LISTED) },
+            in_series(db_series, snapshot(5, LISTED)),
+            in_series(db_series, snapshot(6, LISTED)),
+        ]);
+        let id_prefixes: Vec<String> = named.iter().map(|number| id(*number).short()).collect();
+        let request = ForgetRequest { id_prefixes: &id_prefixes, ..request };
+        let client = client(1, "nas").enrollment;
+        let chosen = select_snapshots(&request, &client, &review).map_err(|error| error.message)?;
+        let jobs = vec![JobName::main(), job()];
+        let plan = ForgetPlan { client, jobs, job_names: JobNames::default(), review, chosen };
+        Ok((plan.chosen.iter().map(|record| record.id.0[0]).collect(), plan.warnings(&request).join("\n")))
+    }
+
+    #[test]
+    fn a_request_selects_only_what_it_names() {
+        let job = job();
+        let chosen = |named: &[u8], request| plan(named, request).unwrap().0;
+        assert_eq!(chosen(&[2, 5], ForgetRequest::default()), [2, 5]);
+        assert_eq!(chosen(&[], ForgetRequest { all: true, ..Default::default() }), [2, 4, 5, 6]);
+        assert_eq!(chosen(&[], ForgetRequest { all: true, job: Some(&job), ..Default::default() }), [5, 6]);
+        assert_eq!(chosen(&[], ForgetRequest { expired: true, ..Default::default() }), [4]);
+        assert_eq!(chosen(&[], ForgetRequest { forgotten: true, skips_grace: true, ..Default::default() }), [1]);
+        assert!(chosen(&[1], ForgetRequest::default()).is_empty());
+    }
+
+    #[test]
+    fn one_pinned_unknown_or_foreign_snapshot_refuses_the_whole_request() {
+        let job = job();
+        let in_job = ForgetRequest { job: Some(&job), ..Default::default() };
+        assert!(plan(&[2, 3], ForgetRequest::default()).unwrap_err().contains("is pinned"));
+        assert!(plan(&[2, 7], ForgetRequest::default()).unwrap_err().contains("has no snapshot"));
+        assert!(plan(&[5, 4], in_job).unwrap_err().contains("does not belong to the job db"));
+    }
+
+    #[test]
+    fn the_preview_warns_of_a_held_snapshot_and_of_the_last_one_of_a_job() {
+        let warnings = |named: &[u8]| plan(named, ForgetRequest::default()).unwrap().1;
+        assert_eq!(warnings(&[4, 5]), "");
+        assert!(warnings(&[2, 4]).contains("02020202 is held"));
+        assert!(warnings(&[4, 5, 6]).contains("still has the job db"));
+    }
+}

@@ -67,31 +67,18 @@ impl HoldReleasePreview {
         let mut review = comparisons::await_review(session, client).await?;
         let warning = comparisons::uncompared_warning(&review);
         let series = snapshot.map(|prefix| series_of_snapshot(&review, client, prefix)).transpose()?;
-        let is_selected =
-            |reviewed: &ReviewedSnapshot| series.is_none_or(|series| reviewed.record.commit.series == series);
-
-        let (selected, others): (Vec<_>, Vec<_>) =
-            review.snapshots.items.iter().partition(|reviewed| is_selected(reviewed));
-        let releasable = selected.iter().filter(|reviewed| is_releasable(reviewed)).count() as u64;
-        let newest_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max();
-        let through = match newest_lease {
-            Some(lease) if releasable > 0 => lease,
-            _ => return Ok(Self { review, warning, release: None }),
-        };
-        let leaves_holds = others.into_iter().any(is_releasable);
-        let release = HoldRelease {
-            client,
-            series,
-            leaves_holds,
-            count_text: human::counted(releasable, "hold"),
-            through_lease: through,
+        let Some(release) = HoldRelease::of(&review, client, series) else {
+            return Ok(Self { review, warning, release: None });
         };
 
         // Retention judges each series by itself, so the others stay as they are.
         let overrides = vec![(HOLDS_FIELD.into(), "false".into())];
         let without_holds = session.operator.review_snapshots(client, Some(overrides)).await?.snapshots.items;
-        let mut released: BTreeMap<_, _> =
-            without_holds.into_iter().filter(is_selected).map(|reviewed| (reviewed.record.id, reviewed)).collect();
+        let mut released: BTreeMap<_, _> = without_holds
+            .into_iter()
+            .filter(|reviewed| is_in_series(reviewed, series))
+            .map(|reviewed| (reviewed.record.id, reviewed))
+            .collect();
         for snapshot in &mut review.snapshots.items {
             if let Some(without_hold) = released.remove(&snapshot.record.id) {
                 *snapshot = without_hold;
@@ -99,6 +86,10 @@ impl HoldReleasePreview {
         }
         Ok(Self { review, warning, release: Some(release) })
     }
+}
+
+fn is_in_series(snapshot: &ReviewedSnapshot, series: Option<SeriesId>) -> bool {
+    series.is_none_or(|series| snapshot.record.commit.series == series)
 }
 
 fn series_of_snapshot(review: &SnapshotReview, client: ClientId, id_prefix: &str) -> Result<SeriesId, CliError> {
@@ -116,17 +107,80 @@ fn series_of_snapshot(review: &SnapshotReview, client: ClientId, id_prefix: &str
 }
 
 impl HoldRelease {
+    /// The release in one series, or else in all. Returns `None` if it would affect no snapshot.
+    fn of(review: &SnapshotReview, client: ClientId, series: Option<SeriesId>) -> Option<Self> {
+        let (selected, others): (Vec<_>, Vec<_>) =
+            review.snapshots.items.iter().partition(|reviewed| is_in_series(reviewed, series));
+        let releasable = selected.iter().filter(|reviewed| is_releasable(reviewed)).count() as u64;
+        if releasable == 0 {
+            return None;
+        }
+        let through_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max()?;
+        let leaves_holds = others.into_iter().any(is_releasable);
+        Some(Self { client, series, leaves_holds, count_text: human::counted(releasable, "hold"), through_lease })
+    }
+
+    /// Whether to release all series after this refusal. An older cluster can only do that, which is the same if no
+    /// other series has a hold.
+    fn falls_back_to_all_series(&self, refusal: Code) -> bool {
+        refusal == Code::Invalid && self.series.is_some() && !self.leaves_holds
+    }
+
     /// Releases the holds, and returns the sentences that say so.
     #[env::boxed]
     pub async fn apply(&self, session: &OperatorSession) -> Result<String, CliError> {
         let operator = &session.operator;
         match operator.release_holds(self.client, self.series, self.through_lease).await {
-            // An older cluster can only release all series, which is the same if no other has a hold.
-            Err(failure) if failure.code == Code::Invalid && self.series.is_some() && !self.leaves_holds => {
+            Err(failure) if self.falls_back_to_all_series(failure.code) => {
                 operator.release_holds(self.client, None, self.through_lease).await?;
             }
             result => result?,
         }
         Ok(format!("Released {}. An expired snapshot can be undeleted for seven days.", self.count_text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{LISTED, in_series, kept_for, lease, review_of, snapshot};
+
+    const FIRST: SeriesId = SeriesId([1; 16]);
+    const SECOND: SeriesId = SeriesId([2; 16]);
+
+    /// The release for a client whose first series has a hold, and whose second has a snapshot that is kept for `reason`.
+    fn release_in(series: Option<SeriesId>, reason: KeepReason) -> Option<HoldRelease> {
+        let review = review_of(vec![
+            kept_for(KeepReason::BeforeShrinking, snapshot(1, LISTED)),
+            snapshot(2, LISTED),
+            in_series(SECOND, kept_for(reason, snapshot(3, LISTED))),
+            in_series(SECOND, snapshot(4, LISTED)),
+        ]);
+        HoldRelease::of(&review, ClientId([1; 16]), series)
+    }
+
+    #[test]
+    fn a_release_covers_only_its_series_up_to_the_newest_snapshot() {
+        let extent =
+            |series, reason| release_in(series, reason).map(|release| (release.count_text, release.through_lease));
+        assert_eq!(extent(Some(FIRST), KeepReason::BeforeChange), Some(("1 hold".into(), lease(2))));
+        assert_eq!(extent(Some(SECOND), KeepReason::Daily), None);
+        for reason in [KeepReason::BeforeChange, KeepReason::AtRisk, KeepReason::BeforeExclusion] {
+            assert_eq!(extent(None, reason), Some(("2 holds".into(), lease(4))), "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn an_older_cluster_releases_all_series_only_if_no_other_has_a_hold() {
+        for (series, reason, refusal, expected) in [
+            (Some(FIRST), KeepReason::Daily, Code::Invalid, true),
+            (Some(FIRST), KeepReason::BeforeChange, Code::Invalid, false),
+            (Some(FIRST), KeepReason::AtRisk, Code::Invalid, false),
+            (Some(FIRST), KeepReason::Daily, Code::Denied, false),
+            (None, KeepReason::Daily, Code::Invalid, false),
+        ] {
+            let release = release_in(series, reason).unwrap();
+            assert_eq!(release.falls_back_to_all_series(refusal), expected, "{series:?} {reason:?} {refusal:?}");
+        }
     }
 }

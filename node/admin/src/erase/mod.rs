@@ -6,6 +6,8 @@
 //! original, unless the admin goes on without that copy (I27).
 
 mod originals;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -14,10 +16,10 @@ use control::retention::is_expired;
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession, terminal::output::CommandOutput};
 use protocol::{
-    ids::SnapshotId,
+    ids::{RepositoryId, SnapshotId},
     limits,
     record::{Location, Storage, StorageFlag},
-    replicated::{DispositionAction, Forgotten, ForgottenBy, SnapshotRecord},
+    replicated::{Attest, DispositionAction, Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
     wire::{ClientStatus, ReviewedSnapshot, SnapshotReview},
 };
@@ -102,32 +104,9 @@ impl<'a> ErasurePlan<'a> {
         output: CommandOutput,
     ) -> Result<Self, CliError> {
         let review = await_review(session, originals.client).await?;
-        let steps = originals.remaining_steps(&review)?;
-        if let Some(pinned) = steps.unreplaced.iter().find(|original| is_pinned(original)) {
-            let id = pinned.record.id.short();
-            let unpin = command!("nuthatch snapshot unpin --client {} {}", originals.client.short(), id);
-            return Err(CliError::invalid(format!("snapshot {id} is pinned, and has no replacement"))
-                .hint(format!("To give it up, remove the pin first: {}", unpin.line())));
-        }
-
-        let reviewed_originals = originals_in(&review, originals);
-        let Some(repository) = reviewed_originals.first().map(|original| original.record.repository) else {
-            return Err(CliError::usage("no snapshot is named"));
-        };
-        if reviewed_originals.iter().any(|original| original.record.repository != repository) {
-            return Err(CliError::invalid("these snapshots are in different storages")
-                .hint("Run this command once for the snapshots of each storage."));
-        }
+        let repository = repository_to_erase(&review, originals)?;
         let storage = session.operator.storage(repository).await?;
-        if storage.has_flag(StorageFlag::Archive) {
-            return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so nothing can be erased"));
-        }
-        let copies = storage.copies();
-        let is_unknown = |name: &&String| copies.iter().all(|copy| copy.storage.name != **name);
-        if let Some(name) = options.without_copy.iter().find(is_unknown) {
-            return Err(CliError::not_found(format!("the storage {:?} has no copy {name:?}", storage.name))
-                .hint(format!("{} shows the copies.", command!("nuthatch storage copy list"))));
-        }
+        check_storage(&storage, options)?;
         Ok(Self { session, client, originals, options, storage, review, output })
     }
 
@@ -224,14 +203,18 @@ impl<'a> ErasurePlan<'a> {
         let measured = eraser.measure().await?;
         if self.options.now {
             self.originals
-                .change_dispositions(session, DispositionAction::ForgetNow, &self.unpurged_originals(&review))
+                .change_dispositions(
+                    session,
+                    DispositionAction::ForgetNow,
+                    &unpurged_originals(&review, self.originals),
+                )
                 .await?;
         }
         let skipped_copies: Vec<Location> =
             self.storage.copies().into_iter().filter(|copy| self.skips_copy(copy)).collect();
         let pruned = eraser.prune(measured, &self.client.enrollment, &skipped_copies).await?;
         review = self.review_again().await?;
-        if let Some(id) = self.unpurged_originals(&review).first() {
+        if let Some(id) = unpurged_originals(&review, self.originals).first() {
             let reason =
                 format!("The prune has not purged snapshot {} yet. Run this command again with --now.", id.short());
             return Ok(self.unerased_everywhere(Vec::new(), &reason, None));
@@ -253,47 +236,19 @@ impl<'a> ErasurePlan<'a> {
         Ok(self.session.operator.review_snapshots(self.originals.client, None).await?)
     }
 
-    fn unpurged_originals(&self, review: &SnapshotReview) -> Vec<SnapshotId> {
-        let mut originals = originals_in(review, self.originals);
-        originals.retain(|original| forgotten_mark(original).is_none_or(|forgotten| forgotten.purged.is_none()));
-        originals.into_iter().map(|original| original.record.id).collect()
-    }
-
-    /// The time until which an original can be undeleted, if that is still to come. It counts from now for one that no
-    /// person has forgotten yet.
     fn grace_ends(&self, review: &SnapshotReview) -> Option<UnixMillis> {
-        let now = self.session.env().clock.now();
-        let end_of = |original: &ReviewedSnapshot| match forgotten_mark(original) {
-            Some(forgotten) if forgotten.purged.is_some() || forgotten.by == ForgottenBy::AdminNow => None,
-            Some(forgotten) if !is_expired(&forgotten) => Some(forgotten.grace_ends()),
-            _ => Some(now.plus_secs(limits::GRACE_SECS)),
-        };
-        originals_in(review, self.originals).into_iter().filter_map(end_of).max().filter(|end| *end > now)
+        end_of_grace(review, self.originals, self.session.env().clock.now())
     }
 
     /// Waits until the leader has found all data of the listed replacements whose originals are not purged.
     async fn await_attestation(&self) -> Result<(), CliError> {
-        let unpurged: BTreeSet<SnapshotId> = self.unpurged_originals(&self.review).into_iter().collect();
-        let open_pairs = self.originals.pairs.iter().filter(|(original, _)| unpurged.contains(original));
-        let replacements: BTreeSet<SnapshotId> = open_pairs.map(|(_, replacement)| *replacement).collect();
-        let snapshots = self.review.snapshots.items.iter();
-        let listed = snapshots.filter(|snapshot| is_listed(snapshot) && replacements.contains(&snapshot.record.id));
-        let Some(last_sequence) = listed.map(|snapshot| snapshot.record.commit.sequence).max() else { return Ok(()) };
-
+        let Some(awaited) = AwaitedReplacements::find(&self.review, self.originals) else { return Ok(()) };
         let clock = &self.session.env().clock;
         let deadline = clock.monotonic() + ATTESTATION_TIMEOUT;
         let mut poll_interval = POLL_FIRST;
         loop {
             let attest = self.session.operator.attest(self.originals.client, self.storage.repository).await?;
-            if let Some(damaged) = attest.lacking.iter().find(|incomplete| replacements.contains(&incomplete.snapshot))
-            {
-                return Err(CliError::corrupt(format!(
-                    "the replacement {} lacks data, so its original stays",
-                    damaged.snapshot.short()
-                ))
-                .hint(format!("{} on its machine shows what is missing.", command!("nuthatch verify").as_written())));
-            }
-            if attest.through >= last_sequence {
+            if awaited.are_whole(&attest)? {
                 return Ok(());
             }
             if clock.monotonic() >= deadline {
@@ -344,6 +299,89 @@ impl<'a> ErasurePlan<'a> {
         let other_remainders = locations.iter().map(|location| UnerasedLocation::new(location, reason));
         other_remainders.chain(own_remainders).map(|remainder| UnerasedLocation { until_ms, ..remainder }).collect()
     }
+}
+
+/// The replacements that the leader must have checked before their originals are forgotten.
+struct AwaitedReplacements {
+    ids: BTreeSet<SnapshotId>,
+    last_sequence: u64,
+}
+
+impl AwaitedReplacements {
+    /// Returns `None` unless an original that is not purged has a listed replacement.
+    fn find(review: &SnapshotReview, originals: &RewriteOriginals) -> Option<Self> {
+        let unpurged: BTreeSet<SnapshotId> = unpurged_originals(review, originals).into_iter().collect();
+        let open_pairs = originals.pairs.iter().filter(|(original, _)| unpurged.contains(original));
+        let ids: BTreeSet<SnapshotId> = open_pairs.map(|(_, replacement)| *replacement).collect();
+        let snapshots = review.snapshots.items.iter();
+        let listed = snapshots.filter(|snapshot| is_listed(snapshot) && ids.contains(&snapshot.record.id));
+        let last_sequence = listed.map(|snapshot| snapshot.record.commit.sequence).max()?;
+        Some(Self { ids, last_sequence })
+    }
+
+    /// Whether the leader has checked all of them. Fails if one lacks data.
+    fn are_whole(&self, attest: &Attest) -> Result<bool, CliError> {
+        if let Some(damaged) = attest.lacking.iter().find(|incomplete| self.ids.contains(&incomplete.snapshot)) {
+            return Err(CliError::corrupt(format!(
+                "the replacement {} lacks data, so its original stays",
+                damaged.snapshot.short()
+            ))
+            .hint(format!("{} on its machine shows what is missing.", command!("nuthatch verify").as_written())));
+        }
+        Ok(attest.through >= self.last_sequence)
+    }
+}
+
+/// The one repository of the originals. Fails if one of them must not be erased now.
+fn repository_to_erase(review: &SnapshotReview, originals: &RewriteOriginals) -> Result<RepositoryId, CliError> {
+    let steps = originals.remaining_steps(review)?;
+    if let Some(pinned) = steps.unreplaced.iter().find(|original| is_pinned(original)) {
+        let id = pinned.record.id.short();
+        let unpin = command!("nuthatch snapshot unpin --client {} {}", originals.client.short(), id);
+        return Err(CliError::invalid(format!("snapshot {id} is pinned, and has no replacement"))
+            .hint(format!("To give it up, remove the pin first: {}", unpin.line())));
+    }
+
+    let reviewed_originals = originals_in(review, originals);
+    let Some(repository) = reviewed_originals.first().map(|original| original.record.repository) else {
+        return Err(CliError::usage("no snapshot is named"));
+    };
+    if reviewed_originals.iter().any(|original| original.record.repository != repository) {
+        return Err(CliError::invalid("these snapshots are in different storages")
+            .hint("Run this command once for the snapshots of each storage."));
+    }
+    Ok(repository)
+}
+
+/// Refuses a storage that cannot be pruned, and the name of a copy that it does not have.
+fn check_storage(storage: &Storage, options: &ErasureOptions) -> Result<(), CliError> {
+    if storage.has_flag(StorageFlag::Archive) {
+        return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so nothing can be erased"));
+    }
+    let copies = storage.copies();
+    let is_unknown = |name: &&String| copies.iter().all(|copy| copy.storage.name != **name);
+    if let Some(name) = options.without_copy.iter().find(is_unknown) {
+        return Err(CliError::not_found(format!("the storage {:?} has no copy {name:?}", storage.name))
+            .hint(format!("{} shows the copies.", command!("nuthatch storage copy list"))));
+    }
+    Ok(())
+}
+
+fn unpurged_originals(review: &SnapshotReview, originals: &RewriteOriginals) -> Vec<SnapshotId> {
+    let mut originals = originals_in(review, originals);
+    originals.retain(|original| forgotten_mark(original).is_none_or(|forgotten| forgotten.purged.is_none()));
+    originals.into_iter().map(|original| original.record.id).collect()
+}
+
+/// The time until which an original can be undeleted, if that is still to come. It counts from now for one that no
+/// person has forgotten yet.
+fn end_of_grace(review: &SnapshotReview, originals: &RewriteOriginals, now: UnixMillis) -> Option<UnixMillis> {
+    let end_of = |original: &ReviewedSnapshot| match forgotten_mark(original) {
+        Some(forgotten) if forgotten.purged.is_some() || forgotten.by == ForgottenBy::AdminNow => None,
+        Some(forgotten) if !is_expired(&forgotten) => Some(forgotten.grace_ends()),
+        _ => Some(now.plus_secs(limits::GRACE_SECS)),
+    };
+    originals_in(review, originals).into_iter().filter_map(end_of).max().filter(|end| *end > now)
 }
 
 fn originals_in<'r>(review: &'r SnapshotReview, originals: &RewriteOriginals) -> Vec<&'r ReviewedSnapshot> {

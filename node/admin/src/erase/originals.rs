@@ -175,20 +175,7 @@ impl RewriteOriginals {
         )
         .await?;
 
-        // Retention would bring the expired snapshots of these series back once the originals are gone.
-        let series = |record: &SnapshotRecord| (record.repository, record.commit.series);
-        let originals = steps.pairs.iter().map(|(original, _)| original);
-        let judged = originals.filter(|original| is_judged(original.disposition));
-        let rewritten_series: BTreeSet<_> = judged.map(|original| series(&original.record)).collect();
-        let original_ids = self.ids();
-        let would_return = |snapshot: &&ReviewedSnapshot| {
-            let has_expired =
-                snapshot.disposition.is_some_and(|disposition| disposition.forgotten().is_some_and(is_expired));
-            has_expired
-                && rewritten_series.contains(&series(&snapshot.record))
-                && !original_ids.contains(&snapshot.record.id)
-        };
-        let mut to_forget = snapshot_ids(review.snapshots.items.iter().filter(would_return));
+        let mut to_forget = self.expired_that_would_return(review, steps);
         result.expired += to_forget.len() as u64;
         to_forget.extend(steps.pairs.iter().map(|(original, _)| original.record.id));
         self.change_dispositions(session, DispositionAction::Forget, &to_forget).await?;
@@ -208,6 +195,27 @@ impl RewriteOriginals {
                 Some(command!("nuthatch snapshot retention {} --accept-imports", self.client.short()));
         }
         Ok(())
+    }
+
+    /// The other expired snapshots of the pairs' series, which retention would bring back once the originals are gone.
+    pub(super) fn expired_that_would_return(
+        &self,
+        review: &SnapshotReview,
+        steps: &RemainingErasure<'_>,
+    ) -> Vec<SnapshotId> {
+        let series = |record: &SnapshotRecord| (record.repository, record.commit.series);
+        let originals = steps.pairs.iter().map(|(original, _)| original);
+        let judged = originals.filter(|original| is_judged(original.disposition));
+        let rewritten_series: BTreeSet<_> = judged.map(|original| series(&original.record)).collect();
+        let original_ids = self.ids();
+        let would_return = |snapshot: &&ReviewedSnapshot| {
+            let has_expired =
+                snapshot.disposition.is_some_and(|disposition| disposition.forgotten().is_some_and(is_expired));
+            has_expired
+                && rewritten_series.contains(&series(&snapshot.record))
+                && !original_ids.contains(&snapshot.record.id)
+        };
+        snapshot_ids(review.snapshots.items.iter().filter(would_return))
     }
 
     /// Signs a statement about these snapshots, unless there are none.
@@ -265,7 +273,8 @@ fn require_unused(original: &ReviewedSnapshot) -> Result<(), CliError> {
     Ok(())
 }
 
-enum ImportAcceptance {
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ImportAcceptance {
     Unneeded,
     Through(LeaseId),
     /// It would cover earlier imports that nobody has checked, or let a replacement expire whose original would stay.
@@ -274,7 +283,7 @@ enum ImportAcceptance {
 
 /// Decides whether retention can apply to replacements without links, and without an admin's preview. An acceptance covers
 /// all imports up to a lease, so no unrelated import may lie before the last replacement.
-fn decide_acceptance(review: &SnapshotReview, steps: &RemainingErasure<'_>) -> ImportAcceptance {
+pub(super) fn decide_acceptance(review: &SnapshotReview, steps: &RemainingErasure<'_>) -> ImportAcceptance {
     // These reasons come from measurements, which imports do not get.
     let measured_reasons = [KeepReason::AtRisk, KeepReason::BeforeExclusion, KeepReason::HasMissingSource];
     let loses_protection =

@@ -203,10 +203,15 @@ pub(super) async fn print_results(
             command!("nuthatch order show {}", id).line()
         ));
     }
-    if !report.ok {
+    exit_code(order.task, status.failed, status.clients.iter().filter_map(|(.., answer)| answer.as_ref()))
+}
+
+/// The exit code of an order. `failed` also counts the clients whose answers are not listed.
+fn exit_code<'a>(task: Task, failed: u64, answers: impl Iterator<Item = &'a OrderAnswer>) -> CommandExit {
+    if failed > 0 {
         return CommandExit::Failed;
     }
-    let outcomes = status.clients.iter().filter_map(|(.., answer)| backup_outcome(order.task, answer.as_ref()));
+    let outcomes = answers.filter_map(|answer| backup_outcome(task, Some(answer)));
     outcomes.map(CommandExit::from).find(|exit| *exit != CommandExit::Success).unwrap_or(CommandExit::Success)
 }
 
@@ -237,4 +242,31 @@ fn results_text(report: &OrderJson, order: &Order, status: &OrderStatus, machine
         results += &restore.text(status);
     }
     results
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{ids::OrderId, replicated::Run};
+
+    use super::*;
+
+    #[test]
+    fn the_worst_answer_decides_the_exit_code() {
+        let answer = |files, problems| OrderAnswer {
+            order: OrderId([1; 16]),
+            run: Run { files, problems, ..Run::default() },
+            details: None,
+        };
+        for (task, failed, second, expected) in [
+            (Task::BackUp, 0, answer(5, 0), CommandExit::Success),
+            (Task::BackUp, 0, answer(5, 1), CommandExit::FileErrors),
+            (Task::BackUp, 0, answer(0, 0), CommandExit::FileErrors),
+            (Task::BackUp, 1, answer(5, 1), CommandExit::Failed),
+            (Task::Resume, 0, answer(0, 0), CommandExit::Success),
+            (Task::Verify(1), 1, answer(5, 0), CommandExit::Failed),
+        ] {
+            let answers = [answer(5, 0), second, answer(5, 0)];
+            assert_eq!(exit_code(task, failed, answers.iter()), expected, "{task:?} {failed} {answers:?}");
+        }
+    }
 }

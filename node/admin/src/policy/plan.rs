@@ -180,3 +180,60 @@ impl UnappliedFiles {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{client, layer, policies_of, revoked_client, selector};
+
+    #[test]
+    fn a_file_with_a_shared_name_goes_only_to_the_one_current_machine_with_a_policy() {
+        let clients = [client(1, "desk"), client(2, "desk"), revoked_client(3, "desk"), client(4, "other")];
+        let policy = layer("keep_last=5", false);
+        let holder = |clients: &[ClientStatus], before: &[u8], planned: &[u8]| {
+            only_namesake_with_policy("desk", clients, &policies_of(before, &policy), &policies_of(planned, &policy))
+        };
+        assert_eq!(holder(&clients, &[2, 3, 4], &[]), Some(selector(2)));
+        assert_eq!(holder(&clients, &[1, 2], &[1]), Some(selector(2)));
+        assert_eq!(holder(&clients, &[1, 2], &[]), None);
+        assert_eq!(holder(&clients, &[3, 4], &[]), None);
+        assert_eq!(holder(&[revoked_client(1, "desk"), revoked_client(2, "desk")], &[2], &[]), Some(selector(2)));
+    }
+
+    #[test]
+    fn a_policy_stays_while_a_file_may_be_meant_for_it_or_it_holds_a_predecessors_snapshots() {
+        let clients = [
+            client(1, "no policy"),
+            client(2, "planned"),
+            client(3, "no file"),
+            client(4, "same file"),
+            client(5, "other file"),
+            revoked_client(6, "no file"),
+            ClientStatus { snapshots: 0, ..revoked_client(7, "no file") },
+            revoked_client(8, "no successor"),
+        ];
+        let old = layer("keep_last=5", false);
+        let new = layer("keep_last=1", false);
+        let before = policies_of(&[2, 3, 4, 5, 6, 7, 8], &old);
+        let files = [("planned", &new), ("same file", &old), ("other file", &new)];
+        let files = BTreeMap::from(files.map(|(name, layer)| (name.to_owned(), layer.clone())));
+
+        for (keeps_all, kept) in [(false, vec![4, 5, 6]), (true, vec![3, 4, 5, 6, 7, 8])] {
+            let mut planned = policies_of(&[2], &new);
+            let differing = keep_policies(&mut planned, &before, &clients, &files, keeps_all);
+
+            let mut expected = policies_of(&kept, &old);
+            expected.insert(selector(2), new.clone());
+            assert_eq!(planned, expected);
+            assert_eq!(differing, Vec::from_iter(kept.into_iter().filter(|number| *number != 4).map(selector)));
+        }
+    }
+
+    #[test]
+    fn only_enrolled_machines_can_drift() {
+        let one = || vec!["client:desk".to_owned()];
+        assert!(UnappliedFiles { kept: one(), ..Default::default() }.leaves_drift());
+        assert!(UnappliedFiles { ambiguous: one(), ..Default::default() }.leaves_drift());
+        assert!(!UnappliedFiles { not_enrolled: one(), ..Default::default() }.leaves_drift());
+    }
+}

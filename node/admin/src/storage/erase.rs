@@ -9,10 +9,10 @@ use node_session::{
 };
 use protocol::{
     ids::ClientId,
-    record::{Location, Storage},
+    record::{Location, LocationSettings, Storage},
     replicated::{CopyRequest, Enrollment, PruneOptions, Usage},
     time::UnixMillis,
-    wire::StoragePruning,
+    wire::{ClientStatus, StoragePruning},
 };
 
 use super::{
@@ -50,6 +50,13 @@ pub(crate) enum PruneCoverage {
     Everything,
 }
 
+impl PruneCoverage {
+    /// The mark for the settings of an erased copy. It vouches for all earlier purges, including other clients'.
+    fn erased_through(self, purged_at: UnixMillis) -> Option<UnixMillis> {
+        (self == Self::Everything).then_some(purged_at)
+    }
+}
+
 fn domain_usage(state: &StoragePruning, client: &Enrollment) -> Usage {
     let domain = state.domains.iter().find(|domain| domain.domain == client.domain);
     domain.and_then(|domain| domain.usage.clone()).unwrap_or_default()
@@ -66,6 +73,46 @@ fn erasure_obstacle(usage: &Usage, only_others_run: bool) -> Option<&'static str
         Some("A running or recent backup keeps some unused data. Run this command again when it has finished.")
     } else {
         None
+    }
+}
+
+fn prune_coverage(state: &StoragePruning, client: &Enrollment, clients: &[ClientStatus]) -> PruneCoverage {
+    let running = clients.iter().filter(|other| other.lease.is_some() && other.enrollment.domain == client.domain);
+    let running: Vec<ClientId> = running.map(|other| other.enrollment.client).collect();
+    let only_others_run = !running.is_empty() && !running.contains(&client.client);
+    if let Some(reason) = erasure_obstacle(&domain_usage(state, client), only_others_run) {
+        return PruneCoverage::Partly(reason);
+    }
+    let mut usages = state.domains.iter().filter_map(|domain| domain.usage.as_ref());
+    let are_all_domains_pruned = usages.all(|usage| erasure_obstacle(usage, false).is_none());
+    if are_all_domains_pruned { PruneCoverage::Everything } else { PruneCoverage::ForClient }
+}
+
+/// Whether a copy's sweep has ended without keeping a pruned pack, and its trash was emptied.
+fn is_copy_erased(has_local_trash: bool, kept_packs: &Result<u64, CliError>) -> bool {
+    has_local_trash && matches!(kept_packs, Ok(0))
+}
+
+/// Withdraws the waiver, and advances the copy's mark to `mark` unless it is later already.
+fn settings_after_erasure(settings: LocationSettings, mark: Option<UnixMillis>) -> LocationSettings {
+    match mark {
+        Some(mark) if settings.erased_through() < Some(mark) => settings.with_waiver(None).with_erased_through(mark),
+        _ => settings.with_waiver(None),
+    }
+}
+
+/// What may remain in a copy after an attempt to erase it. A failure does not count if an earlier run has erased the
+/// copy, because one of two disks in rotation is always away.
+fn remainder_in_copy(
+    settings: &LocationSettings,
+    purged_at: UnixMillis,
+    attempt: Result<Option<UnerasedLocation>, UnerasedLocation>,
+) -> Option<UnerasedLocation> {
+    let was_erased = settings.erased_through() >= Some(purged_at);
+    match attempt {
+        Ok(remainder) => remainder,
+        Err(_) if was_erased => None,
+        Err(remainder) => Some(remainder),
     }
 }
 
@@ -127,15 +174,7 @@ impl<'a> StorageEraser<'a> {
         let state = pruned?;
 
         let clients = self.session.operator.clients().await?;
-        let running = clients.iter().filter(|other| other.lease.is_some() && other.enrollment.domain == client.domain);
-        let running: Vec<ClientId> = running.map(|other| other.enrollment.client).collect();
-        let only_others_run = !running.is_empty() && !running.contains(&client.client);
-        if let Some(reason) = erasure_obstacle(&domain_usage(&state, client), only_others_run) {
-            return Ok(PruneCoverage::Partly(reason));
-        }
-        let mut usages = state.domains.iter().filter_map(|domain| domain.usage.as_ref());
-        let are_all_domains_pruned = usages.all(|usage| erasure_obstacle(usage, false).is_none());
-        Ok(if are_all_domains_pruned { PruneCoverage::Everything } else { PruneCoverage::ForClient })
+        Ok(prune_coverage(&state, client, &clients))
     }
 
     /// Prunes and empties the trash in turn, because a full disk can repack only into the space that it has freed.
@@ -173,15 +212,12 @@ impl<'a> StorageEraser<'a> {
         purged_at: UnixMillis,
         skipped: &[Location],
     ) -> Result<Vec<UnerasedLocation>, CliError> {
-        // The mark in a copy's settings vouches for all earlier purges.
-        let erased_through = (pruned == PruneCoverage::Everything).then_some(purged_at);
+        let erased_through = pruned.erased_through(purged_at);
         let mut remainders = Vec::new();
         if self.trash.is_none() {
             remainders.push(self.unerased_in_old_versions(&self.storage.primary()).await?);
         }
         for copy in &self.storage.copies() {
-            // Of two disks in rotation, one is always away.
-            let was_erased = copy.settings.erased_through() >= Some(purged_at);
             let erased = if skipped.contains(copy) {
                 Err(UnerasedLocation::new(copy, "It was left out. Run this command again when it is available."))
             } else {
@@ -189,11 +225,7 @@ impl<'a> StorageEraser<'a> {
                     .await
                     .map_err(|error| UnerasedLocation::after_failure(copy, &error))
             };
-            match erased {
-                Ok(remainder) => remainders.extend(remainder),
-                Err(_) if was_erased => {}
-                Err(remainder) => remainders.push(remainder),
-            }
+            remainders.extend(remainder_in_copy(&copy.settings, purged_at, erased));
         }
         Ok(remainders)
     }
@@ -218,14 +250,9 @@ impl<'a> StorageEraser<'a> {
         };
         let kept_packs = disk.serve(session, Box::pin(work)).await;
 
-        let is_erased = trash.is_some() && matches!(kept_packs, Ok(0));
-        change_settings(session, copy, |settings| match erased_through {
-            Some(erased_through) if is_erased && settings.erased_through() < Some(erased_through) => {
-                settings.with_waiver(None).with_erased_through(erased_through)
-            }
-            _ => settings.with_waiver(None),
-        })
-        .await?;
+        let is_erased = is_copy_erased(trash.is_some(), &kept_packs);
+        let mark = erased_through.filter(|_| is_erased);
+        change_settings(session, copy, |settings| settings_after_erasure(settings, mark)).await?;
         disk.warn_of_write_cache(self.output);
         if kept_packs? > 0 {
             let reason =
@@ -257,7 +284,10 @@ impl<'a> StorageEraser<'a> {
 
 #[cfg(test)]
 mod tests {
+    use protocol::ids::DomainId;
+
     use super::*;
+    use crate::testing::{NOW, client, lease, measured, storage};
 
     #[test]
     fn only_the_uploads_of_other_machines_may_stay_unused() {
@@ -271,5 +301,65 @@ mod tests {
         ] {
             assert!(erasure_obstacle(&usage, true).is_some(), "{usage:?}");
         }
+    }
+
+    #[test]
+    fn pending_uploads_are_harmless_only_while_other_machines_of_the_domain_run() {
+        let running = |number| ClientStatus { lease: Some(lease(1)), ..client(number, "running") };
+        let mut in_other_domain = running(3);
+        in_other_domain.enrollment.domain = DomainId([2; 16]);
+        let own = client(1, "own");
+        let state = measured(vec![Usage { pending: 1, ..Usage::default() }]);
+        let coverage = |clients: &[ClientStatus]| prune_coverage(&state, &own.enrollment, clients);
+
+        assert_eq!(coverage(&[own.clone(), running(2)]), PruneCoverage::ForClient);
+        for clients in [[own.clone(), client(2, "idle")], [running(2), running(1)], [own.clone(), in_other_domain]] {
+            assert!(matches!(coverage(&clients), PruneCoverage::Partly(_)), "{clients:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_is_marked_only_after_every_domain_is_pruned() {
+        let unused = Usage { unused: 1, ..Usage::default() };
+        let mut own = client(1, "own").enrollment;
+        own.domain = DomainId([2; 16]);
+        let coverage = |usages| prune_coverage(&measured(usages), &own, &[]);
+
+        assert_eq!(coverage(vec![Usage::default(); 2]).erased_through(NOW), Some(NOW));
+        assert_eq!(coverage(vec![Usage::default(), Usage::default(), unused.clone()]), PruneCoverage::ForClient);
+        assert_eq!(PruneCoverage::ForClient.erased_through(NOW), None);
+        assert!(matches!(coverage(vec![Usage::default(), unused]), PruneCoverage::Partly(_)));
+    }
+
+    #[test]
+    fn a_copy_is_erased_only_if_its_trash_is_here_and_no_pack_is_kept() {
+        assert!(is_copy_erased(true, &Ok(0)));
+        assert!(!is_copy_erased(false, &Ok(0)));
+        assert!(!is_copy_erased(true, &Ok(1)));
+        assert!(!is_copy_erased(true, &Err(CliError::retry("the disk is away"))));
+    }
+
+    #[test]
+    fn the_waiver_always_ends_and_the_mark_never_goes_back() {
+        let later = NOW.plus_secs(1);
+        let waived = LocationSettings::removable().with_erased_through(NOW).with_waiver(Some(later));
+        for (mark, expected) in [(None, NOW), (Some(UnixMillis(1)), NOW), (Some(later), later)] {
+            let settings = settings_after_erasure(waived.clone(), mark);
+            assert_eq!(settings.erased_through(), Some(expected));
+            assert!(!settings.has_waiver(NOW), "{mark:?}");
+        }
+    }
+
+    #[test]
+    fn an_absent_copy_is_reported_unless_it_was_erased_after_the_purge() {
+        let remainder = || UnerasedLocation::new(&storage("usb").primary(), "It is away.");
+        let unmarked = LocationSettings::removable();
+        let marked = unmarked.clone().with_erased_through(NOW);
+
+        assert!(remainder_in_copy(&unmarked, NOW, Err(remainder())).is_some());
+        assert!(remainder_in_copy(&marked, NOW.plus_secs(1), Err(remainder())).is_some());
+        assert!(remainder_in_copy(&marked, NOW, Err(remainder())).is_none());
+        assert!(remainder_in_copy(&marked, NOW, Ok(Some(remainder()))).is_some());
+        assert!(remainder_in_copy(&unmarked, NOW, Ok(None)).is_none());
     }
 }

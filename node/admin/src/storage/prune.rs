@@ -431,3 +431,30 @@ fn domain_text(domain: &DomainPruning, work: PruneTotals) -> String {
     }
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::replicated::{PruneProgress, PruneReport, Usage};
+
+    use super::*;
+    use crate::testing::{NOW, measured};
+
+    #[test]
+    fn a_prune_has_not_finished_if_any_domain_has_stopped_or_keeps_failing() {
+        for (is_pruning, error, last_problem, is_finished) in [
+            (false, None, None, true),
+            (false, None, Some("a snapshot is unknown"), false),
+            (true, Some("the storage refuses"), None, false),
+            // That problem is an earlier run's.
+            (true, None, Some("a snapshot is unknown"), true),
+        ] {
+            let mut state = measured(vec![Usage::default(); 3]);
+            let domain = &mut state.domains[1];
+            domain.is_pruning = is_pruning;
+            domain.progress = Some(PruneProgress { error: error.map(String::from), ..PruneProgress::default() });
+            domain.last =
+                Some(PruneReport { at: NOW, totals: PruneTotals::default(), problem: last_problem.map(String::from) });
+            assert_eq!(check_finished(&state, 0).is_ok(), is_finished, "{is_pruning} {error:?} {last_problem:?}");
+        }
+    }
+}

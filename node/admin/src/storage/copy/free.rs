@@ -182,6 +182,13 @@ enum DeletionDelay {
     Waived,
 }
 
+/// Whether to go on without the copy's delay, after the sweeps that kept it have freed `bytes_freed`.
+fn waives_delay(is_complete: bool, may_waive_delay: bool, has_local_trash: bool, bytes_freed: u64) -> bool {
+    // Deleted objects keep their space in a trash that is out of reach, so deleting more may be needless.
+    let awaits_trash = !has_local_trash && bytes_freed > 0;
+    !is_complete && !awaits_trash && may_waive_delay
+}
+
 /// The work on a copy whose storage is running.
 struct CopyCleanup<'a> {
     session: &'a OperatorSession,
@@ -200,9 +207,7 @@ impl CopyCleanup<'_> {
             self.bytes_freed += trash.empty().await?;
         }
         let state = self.sweep_until_complete(DeletionDelay::Kept).await?;
-        // Deleted objects keep their space in a trash that is out of reach, so deleting more may be needless.
-        let awaits_trash = self.trash.is_none() && self.bytes_freed > 0;
-        if state.is_some() || awaits_trash || !may_waive_delay {
+        if !waives_delay(state.is_some(), may_waive_delay, self.trash.is_some(), self.bytes_freed) {
             return Ok(state);
         }
 
@@ -244,5 +249,24 @@ impl CopyCleanup<'_> {
 
     async fn location_state(&self) -> Result<LocationState, CliError> {
         Ok(self.session.operator.location_state(self.copy.storage.repository, self.copy.slot).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_is_waived_only_if_nothing_milder_can_complete_the_copy() {
+        for (is_complete, may_waive_delay, has_local_trash, bytes_freed, expected) in [
+            (false, true, true, 1, true),
+            (false, true, false, 0, true),
+            (true, true, true, 0, false),
+            (false, false, true, 0, false),
+            (false, true, false, 1, false),
+        ] {
+            let case = format!("{is_complete} {may_waive_delay} {has_local_trash} {bytes_freed}");
+            assert_eq!(waives_delay(is_complete, may_waive_delay, has_local_trash, bytes_freed), expected, "{case}");
+        }
     }
 }

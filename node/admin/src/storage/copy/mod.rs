@@ -25,6 +25,9 @@ mod remote;
 mod remove;
 pub(super) mod run;
 mod set;
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests;
 
 use clap::Subcommand;
 use node_session::{

@@ -299,4 +299,18 @@ mod tests {
         assert!(advice.contains("`nuthatch node run --config /etc/copy-9301.toml`"), "{advice}");
         assert!(!advice.contains("--force"), "{advice}");
     }
+
+    #[test]
+    fn an_incomplete_or_unreachable_copy_needs_force() {
+        let at = |endpoint: &str| Storage { endpoint: endpoint.into(), ..crate::testing::storage("main") };
+        for (primary, copy, will_be_complete, is_accepted) in [
+            ("https://a.test", "https://b.test", true, true),
+            ("https://a.test", "https://b.test", false, false),
+            ("https://a.test", "https://127.0.0.1:9301", true, false),
+            ("https://localhost:9300", "https://127.0.0.1:9301", true, true),
+        ] {
+            let checked = check_promotable(&at(primary), &at(copy).primary(), will_be_complete);
+            assert_eq!(checked.is_ok(), is_accepted, "{primary} {copy} {will_be_complete}");
+        }
+    }
 }

@@ -253,4 +253,14 @@ mod tests {
         let text = deleted_objects_note(&bucket, &locked, now).unwrap();
         assert!(text.contains(&human::time(UnixMillis::of_day(130))), "{text}");
     }
+
+    #[test]
+    fn a_sweep_with_a_problem_fails_the_command() {
+        let swept = |problem: Option<String>| LocationState {
+            sweep: Some(CopySweep { problem, ..CopySweep::default() }),
+            ..LocationState::default()
+        };
+        assert!(sweep_text("usb", &swept(None)).unwrap().is_some());
+        assert_eq!(sweep_text("usb", &swept(Some("a pack is missing".into()))).unwrap_err().code, ErrorCode::Corrupt);
+    }
 }

@@ -3,6 +3,8 @@
 mod account;
 mod plan;
 mod survey;
+#[cfg(test)]
+mod tests;
 pub(crate) mod trash;
 mod unfinished;
 
@@ -22,7 +24,7 @@ use node_session::{
 use protocol::{
     ids::RepositoryId,
     record::{Storage, StorageFlag},
-    replicated::{DispositionAction, IssueKind, PruneOptions, Usage},
+    replicated::{DispositionAction, HealthIssue, IssueKind, PruneOptions, Usage},
     wire::{StorageHealth, StoragePruning},
 };
 use schemars::JsonSchema;
@@ -146,9 +148,8 @@ async fn free_space(
     let health = usage::current_space(session, storage.repository).await?;
     let is_full = health.as_ref().is_some_and(|health| health.is_full);
     let trash_remains = trash.is_none() && !args.irreversible;
-    let has_succeeded = bytes_freed >= args.need.unwrap_or(1) && !is_full && !trash_remains;
     let report = StorageFreeReport {
-        ok: has_succeeded || !args.yes,
+        ok: has_freed_enough(bytes_freed, args.need, is_full, trash_remains) || !args.yes,
         storage: storage.name,
         acted: acts,
         steps,
@@ -170,6 +171,10 @@ async fn free_space(
         output.note(TRASH_ELSEWHERE_NOTE);
     }
     Ok(if report.ok { CommandExit::Success } else { CommandExit::Failed })
+}
+
+fn has_freed_enough(bytes_freed: u64, need: Option<u64>, is_full: bool, trash_remains: bool) -> bool {
+    bytes_freed >= need.unwrap_or(1) && !is_full && !trash_remains
 }
 
 fn choose_storage(storages: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
@@ -207,24 +212,36 @@ pub(super) async fn measure_safely(
     stops_at_damage: bool,
     output: CommandOutput,
 ) -> Result<StoragePruning, CliError> {
-    check_trash_is_unneeded(session, stops_at_damage).await?;
+    let roster = session.operator.roster().await?;
+    let issues: Vec<HealthIssue> = roster.statuses().flat_map(|(_, status)| status.health_issues()).collect();
+    let suspect_counts: Vec<u64> = roster.statuses().map(|(_, status)| status.suspect_objects).collect();
+    check_trash_is_unneeded(issues, &suspect_counts, stops_at_damage)?;
     let measured = usage::measure(session, repository, options, output).await?;
+    check_prune_is_unblocked(&measured)?;
+    Ok(measured)
+}
+
+fn check_prune_is_unblocked(measured: &StoragePruning) -> Result<(), CliError> {
     if let Some(why) = measured.domains.iter().find_map(|domain| domain.usage.as_ref()?.blocked.as_ref()) {
         return Err(CliError::invalid(format!("no space can be freed safely, because a prune would stop: {why}"))
             .hint("Nothing was deleted. See \"If a prune stops\" in docs/safety/retention.md."));
     }
-    Ok(measured)
+    Ok(())
 }
 
 /// Fails while an orchestrator reports a wrongful deletion, which only the trash can undo. With `stops_at_damage`, it
 /// also fails if any object is suspect.
-async fn check_trash_is_unneeded(session: &OperatorSession, stops_at_damage: bool) -> Result<(), CliError> {
-    let roster = session.operator.roster().await?;
-    let mut issues = roster.statuses().flat_map(|(_, status)| status.health_issues());
-    if let Some(issue) = issues.find(|issue| matches!(issue.kind, IssueKind::Integrity | IssueKind::Unfounded)) {
+fn check_trash_is_unneeded(
+    issues: Vec<HealthIssue>,
+    suspect_counts: &[u64],
+    stops_at_damage: bool,
+) -> Result<(), CliError> {
+    if let Some(issue) =
+        issues.into_iter().find(|issue| matches!(issue.kind, IssueKind::Integrity | IssueKind::Unfounded))
+    {
         return Err(CliError::invalid(format!("no space can be freed safely. {}", issue.text)).hint(issue.advice));
     }
-    if stops_at_damage && roster.statuses().any(|(_, status)| status.suspect_objects > 0) {
+    if stops_at_damage && suspect_counts.iter().any(|count| *count > 0) {
         return Err(CliError::invalid("some stored objects are missing or damaged, and the trash may hold them").hint(
             format!(
                 "{} brings deleted objects back. To give them up, add --irreversible.",

@@ -1,0 +1,85 @@
+//! Tests of the checks that come before deleted data is given up, and of the command's verdict.
+
+use protocol::replicated::Severity;
+
+use super::*;
+use crate::testing::measured;
+
+#[test]
+fn freeing_succeeds_only_if_enough_space_is_really_free() {
+    for (bytes_freed, need, is_full, trash_remains, expected) in [
+        (1, None, false, false, true),
+        (0, None, false, false, false),
+        (10, Some(10), false, false, true),
+        (9, Some(10), false, false, false),
+        (10, Some(10), true, false, false),
+        (10, Some(10), false, true, false),
+    ] {
+        let case = format!("{bytes_freed} of {need:?}, full: {is_full}, in the trash: {trash_remains}");
+        assert_eq!(has_freed_enough(bytes_freed, need, is_full, trash_remains), expected, "{case}");
+    }
+}
+
+#[test]
+fn the_trash_stays_after_a_wrongful_deletion_even_on_request() {
+    let issue = |kind| HealthIssue { kind, severity: Severity::Critical, text: String::new(), advice: String::new() };
+    check_trash_is_unneeded(vec![issue(IssueKind::Other("newer".into()))], &[0], true).unwrap();
+    for kind in [IssueKind::Integrity, IssueKind::Unfounded] {
+        let issues = vec![issue(IssueKind::Other("newer".into())), issue(kind.clone())];
+        assert!(check_trash_is_unneeded(issues, &[0], false).is_err(), "{kind:?}");
+    }
+}
+
+#[test]
+fn the_trash_stays_while_any_orchestrator_has_a_suspect_object() {
+    assert!(check_trash_is_unneeded(Vec::new(), &[0, 1, 0], true).is_err());
+    check_trash_is_unneeded(Vec::new(), &[0, 1, 0], false).unwrap();
+}
+
+#[test]
+fn nothing_is_freed_if_the_prune_of_any_domain_would_stop() {
+    let blocked = Usage { blocked: Some("a snapshot is unknown".into()), ..Usage::default() };
+    check_prune_is_unblocked(&measured(vec![Usage::default(); 2])).unwrap();
+    assert!(check_prune_is_unblocked(&measured(vec![Usage::default(), blocked])).is_err());
+}
+
+#[test]
+fn snapshots_are_purged_only_if_the_milder_steps_do_not_free_enough() {
+    let domain = Usage { stored: 500, freeable: 50, forgotten: 200, ..Usage::default() };
+    let storage = measured(vec![domain; 2]);
+    let in_trash = TrashContents { own_bytes: 100, foreign_bytes: 1000, foreign_locations: Vec::new() };
+    for (need, expected) in [(100, [true, false, false]), (200, [true, true, false]), (201, [true, true, true])] {
+        let plan = FreeSpacePlan::new(&storage, &in_trash, Some(need));
+        let steps = [FreeingStep::EmptyTrash, FreeingStep::Prune, FreeingStep::Purge];
+        assert_eq!(steps.map(|step| plan.includes(step)), expected, "{need}");
+    }
+    assert!(!FreeSpacePlan::new(&measured(Vec::new()), &TrashContents::default(), None).includes(FreeingStep::Purge));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_trash_belongs_only_to_the_location_that_its_storage_serves() {
+    use crate::testing::{put, put_location, storage_with_copies};
+
+    let directory = tempfile::tempdir().unwrap();
+    let home = directory.path();
+    let config = home.join(trash::HOME_CONFIG);
+    put(&config, format!("data_dir = '{}'\nroles = ['storage']\n[storage]\n", home.display()));
+    let main = storage_with_copies(&["usb"]);
+    put_location(&home.join("objects"), &main);
+
+    let primary = main.primary();
+    assert!(LocalTrash::find(&primary, None, home).unwrap().is_some());
+    assert!(LocalTrash::find(&primary, Some(&config), home).unwrap().is_some());
+
+    let mut copy = main.copies().remove(0);
+    assert!(LocalTrash::find(&copy, Some(&config), home).is_err());
+    // A bucket at a provider has no CA of its own that could set it apart.
+    copy.storage.ca_certificates.clear();
+    assert!(LocalTrash::find(&copy, None, home).unwrap().is_none());
+
+    let mut foreign = primary;
+    foreign.storage.repository = RepositoryId([2; 16]);
+    assert!(LocalTrash::find(&foreign, Some(&config), home).is_err());
+    assert!(LocalTrash::find(&foreign, None, home).unwrap().is_none());
+}
