@@ -192,7 +192,7 @@ async fn bring_up_to_date(
         let disk = LocalCopyDisk::find(session, &args.home.path()?, copy).await?;
         serve_advice(disk.config())
     } else {
-        "Fix the cause, or add --force to promote it is.".into()
+        "Fix the cause, or add --force to promote it as it is.".into()
     };
     Err(error.hint(format!("Nothing was promoted. {advice}")))
 }
