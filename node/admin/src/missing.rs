@@ -116,7 +116,7 @@ pub fn find(facts: &SafeguardFacts<'_>) -> Vec<MissingSafeguard> {
     }
     if facts.lacks_sheet {
         let step = format!(
-            "Without the root key, a lost server cannot be rebuilt. Run {}, print that page, and confirm it \
+            "Without the root key, a lost server cannot be rebuilt. Run {}, print that page, and confirm it as it \
              says.",
             command!("nuthatch sheet --page sheet.html").as_written()
         );
