@@ -114,14 +114,20 @@ def load_dumps(guest: Guest) -> None:
 
 def dump_without_root(guest: Guest) -> None:
     step("MySQL's application account makes the dump")
-    guest.run(
-        query(
-            "wiki", "create user app identified by 'secret'; grant all on s.* to app; insert into s.t values ('of app')"
-        )
-    )
+    statements = [
+        "create user app identified by 'secret'",
+        "grant all on s.* to app",
+        "insert into s.t values ('of app')",
+        "alter user root@localhost identified by 'unknown'",
+    ]
+    guest.run(query("wiki", "; ".join(statements)))
+    # This server accepts the old password from its cache until somebody has used the new one.
+    guest.run("docker exec wiki mysql -uroot -punknown -e 'select 1'")
+    guest.run(query("wiki", "select 1"), "Access denied", status=1)
     guest.run("docker rm --force db shop")
     services.order_backup(guest)
-    guest.run("nuthatch dump latest:/var/backups/containers/docker/wiki.sql | grep INSERT", "('of wiki'),('of app')")
+    inserts = guest.run("nuthatch dump latest:/var/backups/containers/docker/wiki.sql | grep INSERT")
+    require(inserts == "INSERT INTO `t` VALUES ('of wiki'),('of app');\n", "That is not the application's data alone.")
     guest.run("docker rm --force wiki")
 
 

@@ -65,6 +65,8 @@ def printed_answers(said: str) -> dict[str, str]:
         answers.update({rf"word {number}\?.*\]\s*$": word for number, word in re.findall(r"(\d+) (\w+)", row)})
     for number, end in re.findall(r"(?m)^(\d): .* (\w{4})\s*$", said):
         answers[rf"of line {number}\?.*\]\s*$"] = end
+    if passphrase := re.search(r"(?m)^Passphrase: (\S+)", said):
+        answers[r"is the passphrase\?.*\]\s*$"] = passphrase[1]
     return answers
 
 

@@ -1,5 +1,6 @@
 """docs/start/nas.md on Docker's engine: from the image to a restored file, with a late mount, an upgrade and a reboot."""
 
+import services
 from guest import PROGRAM, WORK, Guest, on_host, step
 from manual import ROOT, blocks, eventually, require
 
@@ -28,6 +29,10 @@ def check_restore(guest: Guest) -> None:
 
 def change_photo(guest: Guest) -> None:
     guest.run("head -c 100000 /dev/urandom >/volume1/photos/cat.jpg")
+
+
+def mount_share(guest: Guest) -> None:
+    guest.run("mount -t tmpfs none /volume1/photos/locked; echo unlocked >/volume1/photos/locked/note")
 
 
 def build_image(guest: Guest) -> None:
@@ -61,13 +66,12 @@ def back_up_shares(guest: Guest) -> None:
 
 def unlock_share(guest: Guest) -> None:
     step("a share that is mounted after the client has started")
-    guest.run("mount -t tmpfs none /volume1/photos/locked; echo unlocked >/volume1/photos/locked/note")
+    mount_share(guest)
     said = guest.type("docker compose exec client nuthatch backup", FOLDER)
     require("Warning" not in said, "The backup warns.")
     guest.run(
         f"cd {FOLDER}; docker compose exec -T client nuthatch dump latest:/volume1/photos/locked/note", "unlocked"
     )
-    guest.run("umount /volume1/photos/locked")
 
 
 def upgrade_and_reboot(guest: Guest) -> None:
@@ -76,9 +80,8 @@ def upgrade_and_reboot(guest: Guest) -> None:
     change_photo(guest)
     guest.reboot()
     await_page(guest)
-    guest.type("docker compose run --rm nuthatch order back-up client:nas", FOLDER)
-    logs = f"cd {FOLDER}; docker compose logs client"
-    eventually("the agent's backup", lambda: "run finished work=Backup" in guest.attempt(logs)[1], pause_secs=15)
+    mount_share(guest)
+    guest.run(f"cd {FOLDER}; docker compose run --rm -T {services.ORDER}", services.COMPLETE)
     check_restore(guest)
     guest.type("docker compose run --rm nuthatch status", FOLDER)
 

@@ -3,9 +3,12 @@
 import json
 
 from guest import Guest
-from manual import eventually, require
+from manual import eventually
 
 RUNS = "journalctl --output cat --unit nuthatch-client | grep -E 'run (finished|failed).*work=Backup'"
+# The command also succeeds if the machine has not answered in time, so its callers check the outcome.
+ORDER = "nuthatch order back-up client:nas --wait 10m --json"
+COMPLETE = '"outcome":"complete"'
 
 
 def set_up(guest: Guest, sources: list[str]) -> None:
@@ -16,22 +19,14 @@ def set_up(guest: Guest, sources: list[str]) -> None:
     guest.run("nuthatch enroll --token-file token --no-start")
 
 
-def runs(guest: Guest) -> list[str]:
-    return guest.attempt(RUNS)[1].splitlines()
-
-
-def await_backup(guest: Guest, earlier_runs: int) -> None:
-    eventually("the agent's backup", lambda: len(runs(guest)) > earlier_runs, pause_secs=8)
-    last = runs(guest)[-1]
-    print(last, flush=True)
-    require("run finished" in last, "The agent's backup has failed.")
+def await_first_backup(guest: Guest) -> None:
+    eventually("the agent's backup", lambda: guest.succeeds(RUNS), pause_secs=8)
+    guest.run(RUNS, "run finished")
 
 
 def order_backup(guest: Guest) -> None:
     """Has the agent back up, within the sandbox of its unit."""
-    earlier_runs = len(runs(guest))
-    guest.run("nuthatch order back-up client:nas")
-    await_backup(guest, earlier_runs)
+    guest.run(ORDER, COMPLETE)
 
 
 def check_backup(guest: Guest, text: str) -> None:
@@ -43,4 +38,4 @@ def check_backup(guest: Guest, text: str) -> None:
 
 def start_agent(guest: Guest) -> None:
     guest.run("systemctl enable --now nuthatch-client")
-    await_backup(guest, 0)
+    await_first_backup(guest)

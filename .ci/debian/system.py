@@ -56,7 +56,7 @@ def back_up(guest: Guest) -> None:
     )
     guest.write("/root/token", (WORK / "token").read_text())
     guest.run("nuthatch enroll --token-file token && nuthatch key export --output /tmp/kit")
-    services.await_backup(guest, 0)
+    services.await_first_backup(guest)
     guest.run("nuthatch snapshot show latest --json", '"problem_list":[]')
     guest.run("sed '/^# The rest of this file/,$d' /etc/nuthatch/restore-system.sh", "grub-install --efi-directory")
     (WORK / "kit").write_text(guest.attempt("cat /tmp/kit")[1])
