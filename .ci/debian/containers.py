@@ -126,8 +126,10 @@ def dump_without_root(guest: Guest) -> None:
     guest.run(query("wiki", "select 1"), "Access denied", status=1)
     guest.run("docker rm --force db shop")
     services.order_backup(guest)
-    inserts = guest.run("nuthatch dump latest:/var/backups/containers/docker/wiki.sql | grep INSERT")
-    require(inserts == "INSERT INTO `t` VALUES ('of wiki'),('of app');\n", "That is not the application's data alone.")
+    said = guest.run(
+        "nuthatch dump latest:/var/backups/containers/docker/wiki.sql | grep INSERT", "('of wiki'),('of app')"
+    )
+    require("INSERT INTO `user`" not in said, "Root has made the dump.")
     guest.run("docker rm --force wiki")
 
 

@@ -72,6 +72,7 @@ def reboot(guest: Guest) -> None:
 
 def lose_server(guest: Guest) -> None:
     """Leaves only the disk, the remotes, the sheet and the client."""
+    guest.run("rm -f sheet.html; nuthatch sheet --page sheet.html")
     guest.run("""
         units=$(systemctl list-units --all --plain --no-legend 'nuthatch-*' | cut -d ' ' -f 1 | grep -v client)
         systemctl --quiet disable $units; systemctl stop $units
@@ -82,7 +83,6 @@ def lose_server(guest: Guest) -> None:
 
 def rebuild_on_disk(guest: Guest) -> None:
     step("a rebuild on the old disk")
-    guest.run("nuthatch sheet --page sheet.html")
     lose_server(guest)
     guest.type(command("emergencies/lost-server.md", "--root-key sheet.html --dir"))
     guest.run("systemctl is-enabled nuthatch-orchestrator nuthatch-storage")
@@ -92,7 +92,6 @@ def rebuild_on_disk(guest: Guest) -> None:
 
 def rebuild_from_copy(guest: Guest) -> None:
     step("a rebuild from the SFTP copy")
-    guest.run("nuthatch sheet --page sheet.html")
     lose_server(guest)
     guest.run("""
         rm -r /mnt/backup; mkdir /mnt/new

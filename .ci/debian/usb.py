@@ -2,7 +2,7 @@
 
 import services
 from guest import Guest, blank_disk, on_host, step
-from manual import command, eventually
+from manual import command, eventually, require
 
 
 def new_disk(guest: Guest, name: str) -> None:
@@ -35,10 +35,11 @@ def replug_storage(guest: Guest) -> None:
 
 def update_copy(guest: Guest, text: str) -> None:
     services.check_backup(guest, text)
-    guest.run(command("safety/off-site.md", "&& umount"), "up to date")
+    guest.run(command("safety/off-site.md", "&& systemctl stop"), "up to date")
     guest.pull_out("usb")
     guest.plug_in("usb")
-    guest.run("fsck.ext4 -n /dev/disk/by-label/usb", "clean")
+    said = guest.run("fsck.ext4 -n /dev/disk/by-label/usb", "clean")
+    require("journal recovery" not in said, "The disk was still mounted when it was pulled out.")
     guest.run(
         "mount /mnt/usb && nuthatch dump latest:/home/ada/letter --from-storage /mnt/usb && umount /mnt/usb", text
     )
