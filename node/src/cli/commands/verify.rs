@@ -53,7 +53,7 @@ pub struct VerifyCommandArgs {
     #[arg(long)]
     read_data: bool,
     /// Read only this fraction of the packs, chosen at random, such as `5%` or `1/20`.
-    #[arg(long, value_name = "PART", value_parser = fraction, requires = "read_data")]
+    #[arg(long, value_name = "PART", value_parser = parse_fraction, requires = "read_data")]
     sample: Option<f64>,
     #[command(flatten)]
     read: ReadArgs,

@@ -102,9 +102,7 @@ pub async fn read_output<T: Send + 'static>(
     read: impl FnOnce(BufReader<RunningProgram>) -> io::Result<T> + Send + 'static,
 ) -> Result<T, CliError> {
     let running = BufReader::new(RunningProgram::start(&mut command, "Install it, or give its path with --program.")?);
-    run_blocking(&*env.blocking, move || read_output(running))
-        .await
-        .map_err(|error| CliError::invalid(error.to_string()))
+    run_blocking(&*env.blocking, move || read(running)).await.map_err(|error| CliError::invalid(error.to_string()))
 }
 
 /// Starts an export and waits for its first bytes, so that a password prompt comes before the progress bar.

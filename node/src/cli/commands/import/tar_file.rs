@@ -55,7 +55,7 @@ pub struct ImportTarArgs {
     ///
     /// A time is local unless it ends with Z or an offset. The default is the modification time of FILE, or the current
     /// time for a pipe.
-    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
+    #[arg(long, value_name = "TIME", value_parser = SinceTime::parse)]
     time: Option<SinceTime>,
     /// The machine that the archive was made on. The default is this one.
     #[arg(long, value_name = "HOST", value_parser = label)]

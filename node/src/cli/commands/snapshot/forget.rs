@@ -68,7 +68,7 @@ pub struct SnapshotForgetArgs {
     all: bool,
     /// Select all unpinned snapshots of every client that was permanently revoked at least this long ago. A client whose
     /// policy has a longer, fixed `keep_within` is left out until that time has passed.
-    #[arg(long, value_name = "DURATION", value_parser = units::duration, conflicts_with_all = ["client", "all_clients", "job"])]
+    #[arg(long, value_name = "DURATION", value_parser = units::parse_duration, conflicts_with_all = ["client", "all_clients", "job"])]
     revoked_for: Option<Duration>,
     /// Select the snapshots of this job, which may have been removed from the policy. With another selection, limit
     /// that to the job.

@@ -81,7 +81,7 @@ pub struct SnapshotCreateArgs {
     #[arg(long = "tag", value_name = "TAG", value_parser = label)]
     tags: Vec<String>,
     /// Override a policy field for this run, with the syntax of `policy set`.
-    #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = Change::parse)]
+    #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = FieldChange::parse)]
     overrides: Vec<FieldChange>,
     /// Read the sources from Btrfs, LVM or ZFS snapshots: off, auto (wherever possible), or required (or else fail).
     /// It overrides the policy's fs_snapshot.
@@ -160,13 +160,13 @@ struct RetryArgs {
     take_over: bool,
     /// How long to keep retrying when the storage or the orchestrators do not respond, or there is no quorum. Without
     /// this option, that is 1h once an orchestrator has answered.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     retry_for: Option<Duration>,
     /// Commit a partial snapshot after this much time.
-    #[arg(long, value_name = "DURATION", default_value = "45m", value_parser = duration, hide = true)]
+    #[arg(long, value_name = "DURATION", default_value = "45m", value_parser = parse_duration, hide = true)]
     part_after: Duration,
     /// Commit a partial snapshot after reading this much data.
-    #[arg(long, value_name = "SIZE", value_parser = size, hide = true)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, hide = true)]
     part_size: Option<u64>,
 }
 
