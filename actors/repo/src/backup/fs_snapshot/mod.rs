@@ -75,7 +75,8 @@ impl FsSnapshotPlan {
     /// Takes no snapshot, and records this reason for reading every source live.
     pub fn read_live(self, env: &Env, reason: &str, progress: &RunProgress) -> FsSnapshotFiles {
         let volumes = [(PathBuf::from("/"), VolumeState::Declined(reason.into()))].into();
-        self.take_snapshots_with(env, false, progress, |_| Snapshots { volumes, guard: None })
+        let is_required = false;
+        self.take_snapshots_with(env, is_required, progress, |_| Snapshots { volumes, guard: None })
     }
 
     /// Calls `take` for the snapshots of the volumes that the walk will enter, and builds the file tree that reads from
@@ -109,8 +110,9 @@ impl FsSnapshotPlan {
         let (real_path, sources) = volume_containing(&self.sources_by_real_path, mount_point.parent()?)?;
         sources.iter().find_map(|source| {
             let path = source.join(mount_point.strip_prefix(real_path).ok()?);
+            let is_dir = true;
             let is_excluded = self.matcher.rules_at(&path).any(|rules| rules.one_file_system)
-                || deciding_pattern_within(&self.matcher, source, &path, true)
+                || deciding_pattern_within(&self.matcher, source, &path, is_dir)
                     .is_some_and(|pattern| !pattern.is_negated);
             (!is_excluded).then_some(path)
         })

@@ -65,10 +65,12 @@ struct VolumeRenumbering {
 /// Replaces a snapshot's device number, and the inode number of its top directory, with those of the live volume.
 fn with_live_numbers(mut metadata: Metadata, renumbering: Option<VolumeRenumbering>) -> Metadata {
     if let Some(VolumeRenumbering { snapshot, live }) = renumbering {
-        metadata.device = live.0;
+        let (_, snapshot_top_inode) = snapshot;
+        let (live_device, live_top_inode) = live;
+        metadata.device = live_device;
         // ZFS gives the top directory of each snapshot its own inode number.
-        if metadata.inode == snapshot.1 {
-            metadata.inode = live.1;
+        if metadata.inode == snapshot_top_inode {
+            metadata.inode = live_top_inode;
         }
     }
     metadata
@@ -264,7 +266,9 @@ impl RedirectedDirectory {
         metadata: &Metadata,
     ) -> io::Result<Option<Arc<dyn Directory>>> {
         match location.renumbering {
-            Some(renumbering) if metadata.device != renumbering.snapshot.0 => self.live_dir_containing(location.name),
+            Some(VolumeRenumbering { snapshot: (snapshot_device, _), .. }) if metadata.device != snapshot_device => {
+                self.live_dir_containing(location.name)
+            }
             _ => Ok(None),
         }
     }

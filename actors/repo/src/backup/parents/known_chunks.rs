@@ -79,8 +79,8 @@ pub struct KnownChunks {
 
 impl KnownChunks {
     pub fn get(&self, key: &MessageKey) -> Option<KnownChunk> {
-        let halves = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
-        halves.iter().find_map(|half| half.get(key)).map(|chunk| chunk.0)
+        let generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        generations.iter().find_map(|generation| generation.get(key)).map(|chunk| chunk.0)
     }
 
     /// Notes the secret of a parent's chunk.
@@ -99,8 +99,8 @@ impl KnownChunks {
 
     /// Remembers a chunk. If it is unconfirmed, the index must confirm that it is stored before it is reused.
     pub fn insert(&self, reference: ChunkRef, is_unconfirmed: bool) {
-        let mut halves = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
-        let [newer, older] = &mut *halves;
+        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let [newer, older] = &mut *generations;
         if newer.len() >= probe::limit(Limit::KnownChunks, limits::KNOWN_CHUNKS_MAX) / 2 {
             std::mem::swap(newer, older);
             newer.clear();

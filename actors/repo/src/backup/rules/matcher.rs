@@ -63,7 +63,7 @@ impl ExclusionMatcher {
             .collect::<Result<_, String>>()
             .map_err(RepoError::invalid)?;
         let command_line = if rules.ignores_case {
-            Patterns::parse(&[&rules.patterns[..], &rules.caseless_patterns[..]].concat(), true)
+            Patterns::parse(&[&rules.patterns[..], &rules.caseless_patterns[..]].concat(), rules.ignores_case)
         } else {
             Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)
         };
@@ -192,7 +192,7 @@ impl ExclusionMatcher {
             return Some(pattern);
         }
         match self.deciding_policy_pattern(path, is_dir) {
-            Some((true, pattern)) => Some(pattern),
+            Some((is_overriding, pattern)) if is_overriding => Some(pattern),
             policy_match => ignore_file.or(policy_match.map(|(_, pattern)| pattern)),
         }
     }

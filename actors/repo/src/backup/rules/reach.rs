@@ -24,6 +24,7 @@ fn certainly_stores_from(files: &dyn Files, matcher: &ExclusionMatcher, source: 
     // Patterns come first, because an excluded mount may hang.
     let is_excluded =
         |is_dir| deciding_pattern_within(matcher, source, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
+    // Its kind is not known yet, so the path is tested both as a directory and as a file.
     if is_excluded(true) || is_excluded(false) {
         return Some(false);
     }

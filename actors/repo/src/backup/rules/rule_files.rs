@@ -202,12 +202,14 @@ pub fn find_trusted_marker<'a>(
     };
 
     for name in &rules.marker_files {
-        if excludes(name.as_os_str(), false) {
+        let is_cache_tag = false;
+        if excludes(name.as_os_str(), is_cache_tag) {
             return Some(name.as_os_str());
         }
     }
     let cache_tag: &OsStr = CACHE_TAG.as_ref();
-    (rules.excludes_caches && excludes(cache_tag, true)).then_some(cache_tag)
+    let is_cache_tag = true;
+    (rules.excludes_caches && excludes(cache_tag, is_cache_tag)).then_some(cache_tag)
 }
 
 /// The first bytes of a file.

@@ -7,7 +7,7 @@ use protocol::{limits, path::PathBuf};
 
 use super::{
     WalkStep, broken_stream_error,
-    directory::{DirectoryStack, directory_contents, frame::PendingNames},
+    directory::{DirectoryStack, directory_contents},
     file::{CurrentFile, open_file::OpenSourceFile},
     output::{batch_builder::BatchBuilder, report::WalkReport},
     xattrs_memory_bytes,
@@ -17,6 +17,7 @@ use crate::{
         import::{ImportKind, ImportMetadata, ImportStep, ImportTree, ImportWalk, ImportedFile, SharedImport},
         parents::cursor::ParentLookup,
         pipeline::batch::WalkItem,
+        sources::plan::SourceTree,
     },
     error::RepoError,
     progress::RunProgress,
@@ -88,7 +89,7 @@ fn start_second_pass(
         )));
     }
     import.sources.get_or_init(|| actual_sources);
-    batch.add_item(WalkItem::RootDirectory(root), 0);
+    batch.add_small_item(WalkItem::RootDirectory(root));
     Ok(walk)
 }
 
@@ -109,16 +110,13 @@ fn write_next_entry(
 
     match walk.step()? {
         ImportStep::EnterDirectory(entry) => {
-            stack.push(None, PendingNames::only_sources(Default::default()), directory_contents(parent_entries));
+            stack.push_unlisted(SourceTree::default(), directory_contents(parent_entries));
             let variable_len = xattrs_memory_bytes(&entry.xattrs);
             batch.add_item(WalkItem::EnterDirectory(entry), variable_len);
         }
-        ImportStep::File { entry, content_index: content, is_first_name: is_first } => {
+        ImportStep::File { entry, content_index, is_first_name } => {
             let variable_len = xattrs_memory_bytes(&entry.xattrs) + limits::INLINE_BYTES_MAX;
-            batch.add_item(
-                WalkItem::ImportedName { entry, content_index: content, is_first_name: is_first },
-                variable_len,
-            );
+            batch.add_item(WalkItem::ImportedName { entry, content_index, is_first_name }, variable_len);
         }
         ImportStep::Special(entry) => {
             let variable_len = xattrs_memory_bytes(&entry.xattrs);
@@ -128,7 +126,7 @@ fn write_next_entry(
             stack.pop();
             // The assembly closes the root itself, when it commits.
             if !stack.is_empty() {
-                batch.add_item(WalkItem::LeaveDirectory, 0);
+                batch.add_small_item(WalkItem::LeaveDirectory);
                 progress.directories.add(1);
             }
         }

@@ -52,7 +52,7 @@ pub async fn estimate_size(
     let all_sources: BTreeSet<&Path> = sources.iter().map(PathBuf::as_path).collect();
     let is_outermost = |source: &&PathBuf| !source.ancestors().skip(1).any(|ancestor| all_sources.contains(ancestor));
     let sources = sources.iter().filter(is_outermost).cloned().collect();
-    let count = SizeEstimator {
+    let estimator = SizeEstimator {
         files,
         matcher,
         protected_dirs: protected,
@@ -62,7 +62,7 @@ pub async fn estimate_size(
         file_count: 0,
         bytes: 0,
     };
-    SuspendedSizeEstimate(Box::new(count)).resume(blocking, progress).await
+    SuspendedSizeEstimate(Box::new(estimator)).resume(blocking, progress).await
 }
 
 /// An unfinished count. A backup that has passed its small files may take days for the large ones.
@@ -73,24 +73,24 @@ impl SuspendedSizeEstimate {
     /// it.
     #[env::boxed]
     pub async fn resume(self, blocking: &dyn Blocking, progress: &RunProgress) -> Option<Self> {
-        let Self(mut count) = self;
+        let Self(mut estimator) = self;
         let mut steps_falling_behind = 0;
-        while !(count.pending_sources.is_empty() && count.open_directories.is_empty()) {
+        while !(estimator.pending_sources.is_empty() && estimator.open_directories.is_empty()) {
             if steps_falling_behind == STEPS_BEHIND_MAX {
-                return Some(Self(count));
+                return Some(Self(estimator));
             }
-            let lag_before = count.files_behind_backup(progress);
-            count = run_blocking(blocking, move || {
+            let lag_before = estimator.files_behind_backup(progress);
+            estimator = run_blocking(blocking, move || {
                 for _ in 0..STEP_NAMES {
-                    count.examine_next_entry();
+                    estimator.examine_next_entry();
                 }
-                count
+                estimator
             })
             .await;
             steps_falling_behind =
-                if count.files_behind_backup(progress) > lag_before { steps_falling_behind + 1 } else { 0 };
+                if estimator.files_behind_backup(progress) > lag_before { steps_falling_behind + 1 } else { 0 };
         }
-        progress.set_estimated_bytes(count.bytes);
+        progress.set_estimated_bytes(estimator.bytes);
         None
     }
 }

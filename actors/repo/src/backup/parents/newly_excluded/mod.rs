@@ -113,7 +113,9 @@ struct NewlyExcludedWalk {
 
 impl NewlyExcludedWalk {
     async fn run(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
-        let root = self.enter_directory(&DirectoryRules::default(), "/".into(), &snapshot.manifest.root, false).await?;
+        let is_excluded = false;
+        let root =
+            self.enter_directory(&DirectoryRules::default(), "/".into(), &snapshot.manifest.root, is_excluded).await?;
         let mut stack = vec![root];
         loop {
             let depth = stack.len();

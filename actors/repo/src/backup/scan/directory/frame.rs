@@ -71,12 +71,16 @@ pub enum KeptDirectoryReason {
 }
 
 impl ScanFrame {
-    pub fn new(directory: Option<Arc<dyn Directory>>, waiting: PendingNames, parents: ParentCursor) -> Self {
+    pub fn new(
+        directory: Option<Arc<dyn Directory>>,
+        pending_names: PendingNames,
+        parent_cursor: ParentCursor,
+    ) -> Self {
         Self {
             directory,
             is_ignored: false,
-            pending_names: waiting,
-            parent_cursor: parents,
+            pending_names,
+            parent_cursor,
             retained_entries: 0,
             is_in_oldest_parent: true,
             is_new: false,
@@ -125,12 +129,12 @@ impl PendingNames {
     /// Merges a sorted directory listing with the names that are sources or lead to one.
     pub fn from_listing(mut names: Names, source_subtrees: BTreeMap<Blob, SourceTree>) -> Self {
         let os_name = |name: &Blob| OsStr::from_bytes(&name.0).to_owned();
-        let named_source = source_subtrees.into_iter().map(|(name, subtree)| {
+        let named_sources = source_subtrees.into_iter().map(|(name, subtree)| {
             let is_listed = names.contains(&os_name(&name));
             (name, NamedSource { source_tree: subtree, is_listed })
         });
-        let named_source: BTreeMap<Blob, NamedSource> = named_source.collect();
-        let mut unlisted = named_source
+        let named_sources: BTreeMap<Blob, NamedSource> = named_sources.collect();
+        let mut unlisted = named_sources
             .iter()
             .filter(|(_, named_source)| !named_source.is_listed)
             .map(|(name, _)| os_name(name))
@@ -139,7 +143,7 @@ impl PendingNames {
             names.sort();
         }
         names.shrink();
-        Self { names: Arc::new(names), next_index: 0, named_sources: named_source, journal_names: OnceLock::new() }
+        Self { names: Arc::new(names), next_index: 0, named_sources, journal_names: OnceLock::new() }
     }
 
     /// Visits only the names that are sources or lead to one.
@@ -176,7 +180,8 @@ impl PendingNames {
     /// Adds directories that the listing lacked. The walk must not be past any of them.
     pub fn add_directories(&mut self, names: &Names) {
         let listing = Arc::make_mut(&mut self.names);
-        let _ = names.iter().all(|name| listing.push_listed(name, true));
+        let is_directory = true;
+        let _ = names.iter().all(|name| listing.push_listed(name, is_directory));
         listing.sort();
     }
 
@@ -192,6 +197,11 @@ impl PendingNames {
         if !self.names.contains(name) && Arc::make_mut(&mut self.names).push(name) {
             Arc::make_mut(&mut self.names).sort();
         }
+    }
+
+    /// Whether the listing has exactly this name.
+    pub fn has_name(&self, name: &[u8]) -> bool {
+        self.has_name_with_suffix(name, b"")
     }
 
     /// Whether the listing has the name that consists of `stem` and `suffix`. This allocates nothing.

@@ -5,6 +5,8 @@
 //!
 //! Invariant: the flags and names that the walk has anyway rule out an ordinary or unchanged directory.
 
+use std::ops::ControlFlow;
+
 use env::files::{Directory, Kind, Name, Names};
 use protocol::{
     format::tree::{Entry, EntryContent},
@@ -48,19 +50,19 @@ pub fn is_fscrypt_locked(
 
     // One file decides, unless it fails for another reason.
     let mut is_locked = false;
-    visit_files(directory, 0, &mut |parent_dir, name| {
+    let _ = visit_files(directory, 0, &mut |parent_dir, name| {
         let open_error = parent_dir.file(name).err();
         is_locked = open_error.as_ref().is_some_and(|error| error.raw_os_error() == Some(ENOKEY));
-        open_error.is_some() && !is_locked
+        if open_error.is_none() || is_locked { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     is_locked
 }
 
 /// Counts the files of a locked directory that no earlier backup has. It stops early if the part ends.
 pub fn count_locked_files(directory: &dyn Directory, report: &mut WalkReport, end_part: &CancellationToken) {
-    visit_files(directory, 0, &mut |_, _| {
-        report.count_unnamed_file();
-        !end_part.is_cancelled()
+    let _ = visit_files(directory, 0, &mut |_, _| {
+        report.count_file_without_own_problem();
+        if end_part.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
 }
 
@@ -70,21 +72,23 @@ fn looks_encoded(name: &OsStr) -> bool {
         && name.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_+,".contains(byte))
 }
 
-/// Passes the regular files below a directory to `visit`. Returns false as soon as that does.
+/// Passes the regular files below a directory to `visit`, until that breaks. Unreadable directories are skipped.
 fn visit_files(
     directory: &dyn Directory,
     depth: usize,
-    visit: &mut dyn FnMut(&dyn Directory, Name<'_>) -> bool,
-) -> bool {
+    visit: &mut dyn FnMut(&dyn Directory, Name<'_>) -> ControlFlow<()>,
+) -> ControlFlow<()> {
     let mut names = directory.names().unwrap_or_default();
     names.sort();
-    names.iter().filter_map(|name| Name::new(name).ok()).all(|name| {
+    for name in names.iter().filter_map(|name| Name::new(name).ok()) {
         match directory.stat(name).map(|metadata| metadata.kind) {
-            Ok(Kind::File) => visit(directory, name),
+            Ok(Kind::File) => visit(directory, name)?,
             Ok(Kind::Directory) if depth < DEPTH_MAX => {
-                directory.directory(name).ok().is_none_or(|subdirectory| visit_files(&*subdirectory, depth + 1, visit))
+                let Ok(subdirectory) = directory.directory(name) else { continue };
+                visit_files(&*subdirectory, depth + 1, visit)?;
             }
-            _ => true,
+            _ => {}
         }
-    })
+    }
+    ControlFlow::Continue(())
 }

@@ -28,7 +28,10 @@ use super::{
     output::report::WalkReport, prefetch::latency::LatencyScore,
 };
 use crate::{
-    backup::parents::{cursor::ParentCursor, read_ahead::DecodedNodes},
+    backup::{
+        parents::{cursor::ParentCursor, read_ahead::DecodedNodes},
+        sources::plan::SourceTree,
+    },
     data_dirs::DataDir,
     paths,
 };
@@ -133,6 +136,11 @@ impl DirectoryStack {
         let is_new = parent_versions.iter().all(|version| version.is_empty());
         self.frames
             .push(ScanFrame { is_new, ..ScanFrame::new(directory, pending_names, ParentCursor::new(parent_versions)) });
+    }
+
+    /// Adds a frame for a directory that is not listed, so that only the names that lead to sources are visited.
+    pub fn push_unlisted(&mut self, source_tree: SourceTree, parent_versions: Vec<tree::Directory>) {
+        self.push(None, PendingNames::only_sources(source_tree.children), parent_versions);
     }
 
     /// Makes a subdirectory the current one. `parent_entries` has its entries in the parent snapshots.

@@ -106,8 +106,8 @@ impl CoverageTracker {
         let is_mount_point = || parent_dir.metadata().is_ok_and(|parent| parent.device != metadata.device);
         if is_tracked && is_mount_point() {
             self.disks.unseen_mounts.remove(path);
-            if let Some(correction) = &mut self.disks.unexplained_loss {
-                correction.mounts.remove(path);
+            if let Some(unexplained_loss) = &mut self.disks.unexplained_loss {
+                unexplained_loss.mounts.remove(path);
             }
             push_unless_full(&mut self.coverage.mounted, digest(&self.keys, path));
         }
@@ -152,10 +152,10 @@ impl CoverageTracker {
         end_part: &CancellationToken,
     ) {
         self.disks.stop_expecting(path);
-        let Some(correction) = &mut self.disks.unexplained_loss else { return };
-        correction.mounts.retain(|mount_point| !mount_point.starts_with(path));
+        let Some(unexplained_loss) = &mut self.disks.unexplained_loss else { return };
+        unexplained_loss.mounts.retain(|mount_point| !mount_point.starts_with(path));
         if !report.is_dry_run() {
-            correction.subtract_files(parent_dir, path, 0, report.progress(), end_part);
+            unexplained_loss.subtract_files(parent_dir, path, 0, report.progress(), end_part);
         }
     }
 
@@ -173,8 +173,9 @@ impl CoverageTracker {
 
         // The mark tells retention that the default exclusions explain whatever the series has lost in size.
         let progress = report.progress();
-        let is_explained =
-            |correction: &UnexplainedLoss| correction.is_explained_by(progress.files.get(), progress.bytes.get());
+        let is_explained = |unexplained_loss: &UnexplainedLoss| {
+            unexplained_loss.is_explained_by(progress.files.get(), progress.bytes.get())
+        };
         if !self.disks.has_unread_parent && self.disks.unexplained_loss.as_ref().is_none_or(is_explained) {
             self.coverage.mounted.truncate(limits::COVERAGE_MAX - 1);
             self.coverage.mounted.push(Coverage::CORRECTED_DEFAULTS);

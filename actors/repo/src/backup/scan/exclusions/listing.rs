@@ -21,8 +21,15 @@ use crate::backup::{
 /// The total length of the ignore files that apply at one path. Compiled patterns take ten times as much memory.
 const PATTERNS_BYTES_MAX: usize = 4 * limits::EXCLUDES_BYTES_MAX;
 
+/// The sorted names in a directory that are to be visited.
+pub struct IncludedNames {
+    pub names: Names,
+    /// False if a rule hides the rest of the directory's contents.
+    pub has_all_names: bool,
+}
+
 impl WalkRules {
-    /// The sorted names in a directory that are to be visited, and whether those are all of its names. The next
+    /// Lists the names to visit in the directory that the walk is about to enter, and loads its ignore files. The next
     /// frame on the stack must be that of this directory.
     pub fn list_included_names(
         &mut self,
@@ -33,7 +40,7 @@ impl WalkRules {
         stack: &DirectoryStack,
         latency: &LatencyScore,
         report: &mut WalkReport,
-    ) -> io::Result<(Names, bool)> {
+    ) -> io::Result<IncludedNames> {
         // A prefetched directory is on the file system of its parent, which has been checked.
         let is_virtual = || prefetched_names.is_none() && directory.is_virtual().unwrap_or(false);
         if self.is_on_other_file_system(metadata) && (self.stays_on_one_file_system(path) || is_virtual()) {
@@ -41,10 +48,10 @@ impl WalkRules {
             if let Some(dry_run) = report.dry_run() {
                 dry_run.list_excluded_contents(path, None, OTHER_FILE_SYSTEM);
             }
-            return Ok((Names::default(), false));
+            return Ok(IncludedNames { names: Names::default(), has_all_names: false });
         }
         if let Some(subdirectories) = self.list_skeleton(path, directory, metadata, report) {
-            return Ok((subdirectories?, false));
+            return Ok(IncludedNames { names: subdirectories?, has_all_names: false });
         }
 
         let mut names = match prefetched_names {
@@ -69,7 +76,7 @@ impl WalkRules {
                 self.ignore_files.push((stack.depth() + 1, Arc::new(ignore_file)));
             }
         }
-        Ok((names, marker.is_none()))
+        Ok(IncludedNames { names, has_all_names: marker.is_none() })
     }
 
     /// The name of the marker file that excludes the rest of a directory. It warns of a marker that does not count.

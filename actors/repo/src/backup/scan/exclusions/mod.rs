@@ -3,9 +3,9 @@
 //! Invariant: a path that a pattern or `one_file_system` excludes is not opened, and its file system is not asked
 //! about it, so an excluded mount that hangs cannot block the backup.
 
+pub(super) mod dropped_paths;
 mod excluded_sources;
-pub(super) mod lapses;
-mod listing;
+pub(super) mod listing;
 mod skeletons;
 
 use std::{cell::LazyCell, sync::Arc};
@@ -283,7 +283,9 @@ impl WalkRules {
     ) -> Option<String> {
         let source = &self.matcher_sources.last()?.path;
         let reason = tool_data::exclusion_reason(&self.matcher, source, parent_dir, path, metadata)?;
-        let deciding_pattern = self.matcher.deciding_pattern(path, &|| true, &self.matcher_sources, None);
+        let is_dir = || true;
+        let ignore_file_pattern = None;
+        let deciding_pattern = self.matcher.deciding_pattern(path, &is_dir, &self.matcher_sources, ignore_file_pattern);
         let is_included_again = deciding_pattern.is_some_and(|pattern| pattern.is_negated);
         (!is_included_again).then(|| reason.into())
     }

@@ -4,8 +4,8 @@
 //! write through a shared mmap updates it only if the page was clean, so later writes go unnoticed until write-back.
 //! Linux writes back after 30 seconds by default, and after ten minutes in laptop mode.
 //!
-//! Invariant: a file is settled only if it last changed some time before it was opened, and no visible process had a
-//! writable mapping of it. The first write through a later mapping updates the timestamps.
+//! Invariant: timestamps are reliable only if the file last changed some time before it was opened, and no visible
+//! process had a writable mapping of it. The first write through a later mapping updates the timestamps.
 //!
 //! Sparse files need a longer delay: OpenZFS before 2.2.2 can briefly report new data as a hole, and its compression
 //! can make any file appear sparse.
@@ -57,8 +57,8 @@ impl MappedFileCache {
                 age >= RESAMPLE_MS && !is_unchanged_for(metadata, TIMESTAMP_TICK_MS, sample.sampled_at)
             })
         };
-        let needs_sample =
-            settled_by_age(files, metadata, stat_time).is_none() && self.last_sample.as_ref().is_none_or(is_stale);
+        let needs_sample = timestamps_reliable_by_age(files, metadata, stat_time).is_none()
+            && self.last_sample.as_ref().is_none_or(is_stale);
         if needs_sample {
             // Take the time first, so that a mapping created during the scan counts as later.
             let sampled_at = clock.now();
@@ -69,19 +69,20 @@ impl MappedFileCache {
 
     /// Whether any later change to a file will show in its timestamps. `stat_time` precedes the call that gave
     /// `metadata`. This makes no system call.
-    pub fn is_settled(&self, files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> bool {
+    pub fn has_reliable_timestamps(&self, files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> bool {
         let shows_no_mapping = |sample: &MapsSample| {
             sample.sampled_at <= stat_time
                 && is_unchanged_for(metadata, TIMESTAMP_TICK_MS, sample.sampled_at)
                 && sample.mapped_inodes.as_ref().is_some_and(|mapped| !mapped.contains(&metadata.inode))
         };
-        settled_by_age(files, metadata, stat_time)
+        timestamps_reliable_by_age(files, metadata, stat_time)
             .unwrap_or_else(|| self.last_sample.as_ref().is_some_and(shows_no_mapping))
     }
 }
 
-/// Whether a file is settled, or `None` if that depends on the mappings.
-fn settled_by_age(files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> Option<bool> {
+/// Whether any later change to a file will show in its timestamps, judging only by the time since its last change.
+/// Returns `None` if that depends on whether a process has it memory-mapped for writing.
+fn timestamps_reliable_by_age(files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> Option<bool> {
     // A snapshot has the content of its own time, however much later it is read.
     let content_time = files.snapshot_time().map_or(stat_time, |snapshot_time| snapshot_time.min(stat_time));
     let delay_ms = if metadata.allocated < metadata.len { HOLES_RELIABLE_MS } else { TIMESTAMP_TICK_MS };

@@ -42,7 +42,7 @@ pub struct OpenSourceFile {
     /// Its metadata when it was opened.
     pub metadata: Metadata,
     /// Whether any later change will show in its timestamps.
-    pub is_settled: bool,
+    pub has_reliable_timestamps: bool,
     pub bytes_read: u64,
     /// Its chunks in the parents. `None` until they are looked up.
     pub previous_chunks: Option<PreviousChunks>,
@@ -79,7 +79,13 @@ pub enum ReadProgress {
 }
 
 impl OpenSourceFile {
-    pub fn new(path: PathBuf, name: Blob, file: Box<dyn SourceFile>, metadata: Metadata, is_settled: bool) -> Self {
+    pub fn new(
+        path: PathBuf,
+        name: Blob,
+        file: Box<dyn SourceFile>,
+        metadata: Metadata,
+        has_reliable_timestamps: bool,
+    ) -> Self {
         let has_holes = metadata.len >= HOLE_BYTES_MIN && metadata.allocated < metadata.len;
         Self {
             path,
@@ -91,7 +97,7 @@ impl OpenSourceFile {
             is_reflink_copy: false,
             next_hole_offset: if has_holes { 0 } else { u64::MAX },
             metadata,
-            is_settled,
+            has_reliable_timestamps,
             bytes_read: 0,
             uncut_offset: 0,
             scanned_len: 0,
@@ -106,13 +112,15 @@ impl OpenSourceFile {
     /// A stream that is read as the content of a file.
     pub fn from_stream(path: PathBuf, name: Blob, stream: Box<dyn SourceFile>) -> io::Result<Self> {
         let metadata = Metadata { len: u64::MAX, allocated: u64::MAX, ..stream.metadata()? };
-        let open_file = Self::new(path, name, stream, metadata, false);
+        let has_reliable_timestamps = false;
+        let open_file = Self::new(path, name, stream, metadata, has_reliable_timestamps);
         Ok(Self { is_stream: true, ..open_file })
     }
 
     /// A file of an import. Like a stream it is read once, but its length is known.
     pub fn from_import(file: Box<dyn SourceFile>, metadata: Metadata) -> Self {
-        let open_file = Self::new(PathBuf::new(), Blob::default(), file, metadata, true);
+        let has_reliable_timestamps = true;
+        let open_file = Self::new(PathBuf::new(), Blob::default(), file, metadata, has_reliable_timestamps);
         Self { is_stream: true, previous_chunks: Some(PreviousChunks::default()), ..open_file }
     }
 
@@ -204,8 +212,10 @@ impl OpenSourceFile {
         if hole_len < HOLE_BYTES_MIN {
             return Ok(());
         }
-        self.cut_chunks(batch, true);
-        batch.add_item(WalkItem::Hole(hole_len), 0);
+        // A chunk cannot span a hole.
+        let is_end_of_data = true;
+        self.cut_chunks(batch, is_end_of_data);
+        batch.add_small_item(WalkItem::Hole(hole_len));
         // A file with too many holes cannot be verified, so its hash is dropped.
         self.first_hash.take_if(|hash| !hash.add_hole(hole_len));
         progress.bytes.add(hole_len);
@@ -217,7 +227,8 @@ impl OpenSourceFile {
     /// Cuts the complete chunks of a batch that ends in the middle of the file. Returns the length of the rest, with
     /// which the next batch must begin.
     pub fn cut_at_batch_end(&mut self, batch: &mut BatchBuilder) -> usize {
-        self.cut_chunks(batch, false);
+        let is_end_of_data = false;
+        self.cut_chunks(batch, is_end_of_data);
         let carried_len = batch.data().len() - self.uncut_offset;
         self.uncut_offset = 0;
         carried_len
@@ -226,7 +237,8 @@ impl OpenSourceFile {
     /// Cuts the last chunks of the file. Returns its content instead if that is short enough for its directory entry.
     pub fn cut_at_file_end(&mut self, batch: &mut BatchBuilder) -> Content {
         let inline_content = batch.take_inline_content(self.start_position, self.uncut_offset).unwrap_or_default();
-        self.cut_chunks(batch, true);
+        let is_end_of_data = true;
+        self.cut_chunks(batch, is_end_of_data);
         inline_content
     }
 

@@ -1,5 +1,4 @@
-//! Opens the files of the current directory, and judges whether each is settled: whether any later change will show in
-//! its timestamps.
+//! Opens the files of the current directory, and judges whether any later change will show in their timestamps.
 
 use std::{io, sync::Arc};
 
@@ -13,7 +12,7 @@ use crate::{
 };
 
 /// A file that changed less than this before it was opened is expected to change again.
-const BUSY_SECS: i64 = 5;
+const RECENT_CHANGE_SECS: i64 = 5;
 
 /// Opens files for reading.
 pub struct FileOpener {
@@ -35,13 +34,13 @@ impl FileOpener {
 
     /// Whether any later change to a file will show in its timestamps. `stat_time` precedes the call that gave
     /// `metadata`.
-    pub fn is_settled(&self, metadata: &Metadata, stat_time: UnixMillis) -> bool {
-        self.mappings.is_settled(&*self.files, metadata, stat_time)
+    pub fn has_reliable_timestamps(&self, metadata: &Metadata, stat_time: UnixMillis) -> bool {
+        self.mappings.has_reliable_timestamps(&*self.files, metadata, stat_time)
     }
 
     /// Whether a file has changed so recently that it is expected to change again.
-    pub fn is_busy(&self, metadata: &Metadata) -> bool {
-        metadata.ctime.secs.saturating_add(BUSY_SECS) >= (self.clock.now().0 / 1000).cast_signed()
+    pub fn is_recently_changed(&self, metadata: &Metadata) -> bool {
+        metadata.ctime.secs.saturating_add(RECENT_CHANGE_SECS) >= (self.clock.now().0 / 1000).cast_signed()
     }
 
     /// Opens a file of the current directory, or the device that it names. Nothing slow follows the last `stat`.
@@ -61,8 +60,8 @@ impl FileOpener {
         };
         let mut metadata = file.metadata()?;
         // The times of a device node do not follow its content.
-        let may_settle = !is_device && !self.is_dry_run;
-        if may_settle && self.mappings.sample_if_needed(&*self.files, &*self.clock, &metadata, stat_time) {
+        let may_trust_timestamps = !is_device && !self.is_dry_run;
+        if may_trust_timestamps && self.mappings.sample_if_needed(&*self.files, &*self.clock, &metadata, stat_time) {
             // Sampling the memory mappings takes long on a busy machine, so the metadata may be out of date.
             stat_time = self.clock.now();
             metadata = file.metadata()?;
@@ -70,8 +69,8 @@ impl FileOpener {
         if metadata.len > limits::FILE_BYTES_MAX {
             return Err(io::Error::other("it exceeds the maximum file size"));
         }
-        let is_settled = may_settle && self.is_settled(&metadata, stat_time);
-        Ok(OpenSourceFile::new(path.into(), name.clone(), file, metadata, is_settled))
+        let has_reliable_timestamps = may_trust_timestamps && self.has_reliable_timestamps(&metadata, stat_time);
+        Ok(OpenSourceFile::new(path.into(), name.clone(), file, metadata, has_reliable_timestamps))
     }
 
     /// Opens a reflink copy of a file, if file system snapshots were asked for and its file system can make one.
@@ -79,7 +78,8 @@ impl FileOpener {
         self.files.snapshot_time()?;
         let file = stack.current_dir().and_then(|directory| directory.clone_file(paths::to_entry_name(name)?)).ok()?;
         let metadata = file.metadata().ok().filter(|metadata| metadata.len <= limits::FILE_BYTES_MAX)?;
-        let mut copy = OpenSourceFile::new(path.into(), name.clone(), file, metadata, false);
+        let has_reliable_timestamps = false;
+        let mut copy = OpenSourceFile::new(path.into(), name.clone(), file, metadata, has_reliable_timestamps);
         copy.is_reflink_copy = true;
         copy.retries_left = 0;
         Some(copy)

@@ -12,6 +12,8 @@ use crate::backup::parents::known_chunks::KnownChunks;
 
 /// The look-ahead in the parents' chunk lists, in average chunks. Deletions shift later chunks to earlier offsets.
 const LOOK_AHEAD_CHUNKS: u64 = 256;
+/// The offset of a cursor that has no more chunks. It lies beyond every look-ahead.
+const EXHAUSTED: u64 = u64::MAX;
 
 /// The chunks that a file had.
 #[derive(Default)]
@@ -28,7 +30,7 @@ impl PreviousChunks {
     /// Starts from the file's entries in the parents.
     pub fn new(parent_entries: Vec<Entry>) -> Self {
         let cursor_of = |entry: Entry| match entry.what {
-            EntryContent::File { content: cursor_of, .. } => Some((ListCursor::new(cursor_of), 0)),
+            EntryContent::File { content, .. } => Some((ListCursor::new(content), 0)),
             _ => None,
         };
         Self { cursors: parent_entries.into_iter().filter_map(cursor_of).collect(), ..Self::default() }
@@ -58,10 +60,11 @@ impl PreviousChunks {
                         }
                         if known_chunks.get(&reference.key).is_none() {
                             known_chunks.note_parent_secret(reference.under);
-                            known_chunks.insert(reference, true);
+                            let is_unconfirmed = true;
+                            known_chunks.insert(reference, is_unconfirmed);
                         }
                     }
-                    None => *offset = u64::MAX,
+                    None => *offset = EXHAUSTED,
                 }
             }
         }
@@ -73,7 +76,7 @@ impl PreviousChunks {
         if let Some((cursor, offset)) = self.cursors.get_mut(self.waiting_cursor) {
             match pieces {
                 Some(pieces) => cursor.enter(pieces),
-                None => *offset = u64::MAX,
+                None => *offset = EXHAUSTED,
             }
         }
     }

@@ -103,13 +103,18 @@ impl BatchBuilder {
         self.batch.items_bytes += ITEM_BYTES + variable_len;
     }
 
+    /// Adds an item that counts with the fixed estimate only.
+    pub fn add_small_item(&mut self, item: WalkItem) {
+        self.add_item(item, 0);
+    }
+
     /// Makes a range of the data the next chunk of a file. The file's length decides which secret encrypts it.
     pub fn add_chunk(&mut self, range: Range<usize>, file_len: u64) {
         if self.keys.encrypts_privately(file_len) {
             self.batch.private_chunks.insert(self.batch.chunk_ranges.len());
         }
         self.batch.chunk_ranges.push(range);
-        self.add_item(WalkItem::Chunk, 0);
+        self.add_small_item(WalkItem::Chunk);
     }
 
     pub fn position(&self) -> BatchPosition {
@@ -133,7 +138,7 @@ impl BatchBuilder {
         } else {
             // Part of the file was already sent in an earlier batch, so the assembly must drop that.
             self.data_len = uncut_offset;
-            self.add_item(WalkItem::DiscardFile, 0);
+            self.add_small_item(WalkItem::DiscardFile);
         }
     }
 

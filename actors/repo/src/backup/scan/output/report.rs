@@ -73,7 +73,7 @@ impl WalkReport {
     }
 
     /// Counts a problem about a path that an earlier backup has read, and that was not deleted.
-    pub fn count_lapse(&mut self) {
+    pub fn count_no_longer_backed_up(&mut self) {
         self.skipped.shortfall.lapsed_paths += 1;
     }
 
@@ -82,7 +82,7 @@ impl WalkReport {
     }
 
     /// Counts an unread file that the problem of its directory or database covers.
-    pub fn count_unnamed_file(&mut self) {
+    pub fn count_file_without_own_problem(&mut self) {
         self.skipped.shortfall.unnamed_files += 1;
     }
 

@@ -24,7 +24,7 @@ use crate::{
                 frame::{PendingNames, ScanFrame},
                 locked::{count_locked_files, is_fscrypt_locked},
             },
-            exclusions::OTHER_FILE_SYSTEM,
+            exclusions::{OTHER_FILE_SYSTEM, listing::IncludedNames},
             is_directory,
             prefetch::fetch::PrefetchedDetail,
             xattrs_memory_bytes,
@@ -55,11 +55,9 @@ impl SourceScanner {
             PrefetchedDetail::Directory(listing) => (Ok(listing.opened), Some(listing.names), listing.is_queued),
             _ => {
                 let latency = self.prefetch.latency();
-                (
-                    paths::to_entry_name(&name).and_then(|name| OpenedSourceDirectory::new(current_dir, name, latency)),
-                    None,
-                    false,
-                )
+                let open_result =
+                    paths::to_entry_name(&name).and_then(|name| OpenedSourceDirectory::new(current_dir, name, latency));
+                (open_result, None, false)
             }
         };
         let OpenedSourceDirectory { directory, metadata, flags, xattrs } = match open_result {
@@ -79,13 +77,15 @@ impl SourceScanner {
                 return self.handle_unopenable_directory(path, name, source_tree, parent_entries, &error);
             }
             Err(error) => Err(describe_io_error(&error)),
-            Ok((names, true)) if is_fscrypt_locked(system, &*directory, flags, &names, &parent_entries) => {
+            Ok(IncludedNames { names, has_all_names: true })
+                if is_fscrypt_locked(system, &*directory, flags, &names, &parent_entries) =>
+            {
                 Err(ENCRYPTED_AND_LOCKED.into())
             }
             Ok(listing) => Ok(listing),
         };
         let is_listed = listing_result.is_ok();
-        let (names, has_all_names) = match listing_result {
+        let IncludedNames { names, has_all_names } = match listing_result {
             Ok(listing) => listing,
             Err(reason) if self.try_keep_previous_directory(&path, &source_tree, &parent_entries, &reason) => return,
             Err(reason) => {
@@ -94,11 +94,11 @@ impl SourceScanner {
                 }
                 self.report
                     .add_problem(&path, format!("cannot list the directory, so nothing in it is backed up: {reason}"));
-                (Names::default(), false)
+                IncludedNames { names: Names::default(), has_all_names: false }
             }
         };
         if is_listed && !has_all_names {
-            self.lapses.note_excluded_contents(&path, &parent_entries);
+            self.dropped_paths.note_excluded_contents(&path, &parent_entries);
         }
         if has_all_names && (!names.is_empty() || self.coverage.expects_mount_at(&path)) {
             self.coverage.record_if_mount_point(current_dir, &path, &metadata, &self.volumes, &self.rules);
@@ -145,14 +145,14 @@ impl SourceScanner {
         }
     }
 
-    /// The sorted names to visit in the directory that the walk is about to enter, and whether no rule hides others.
+    /// Lists the names to visit in the directory that the walk is about to enter.
     pub(super) fn list_included_names(
         &mut self,
         path: &Path,
         directory: &dyn Directory,
         metadata: &Metadata,
         prefetched_names: Option<Names>,
-    ) -> io::Result<(Names, bool)> {
+    ) -> io::Result<IncludedNames> {
         let latency = self.prefetch.latency();
         self.rules.list_included_names(
             path,
@@ -238,20 +238,36 @@ impl SourceScanner {
         if !self.stack.check_nesting_limits(&path, &mut self.report) {
             return;
         }
-        let hides_data =
-            self.lapses.report_if_mount_hides_data(&path, parent_entries, &self.volumes, &self.rules, &mut self.report);
+        let hides_data = self.dropped_paths.report_if_mount_hides_data(
+            &path,
+            parent_entries,
+            &self.volumes,
+            &self.rules,
+            &mut self.report,
+        );
         self.report.count_excluded(1);
         if let Some(dry_run) = self.report.dry_run() {
             dry_run.list_excluded_contents(&path, None, OTHER_FILE_SYSTEM);
         }
         let attributes = self.stored_attributes_at(&path, metadata);
         let entry = Entry { name, attributes, unsettled: hides_data, ..Entry::default() };
-        self.enter_directory(path, None, entry, PendingNames::only_sources(Default::default()), Vec::new());
+        self.enter_unlisted_directory(path, entry, SourceTree::default(), Vec::new());
         self.stack.mark_omissions_unknown();
     }
 
+    /// Enters a directory without opening it, so that only the names that lead to sources are looked up in it.
+    pub(super) fn enter_unlisted_directory(
+        &mut self,
+        path: PathBuf,
+        entry: Entry,
+        source_tree: SourceTree,
+        parent_entries: Vec<Entry>,
+    ) {
+        self.enter_directory(path, None, entry, PendingNames::only_sources(source_tree.children), parent_entries);
+    }
+
     /// Adds a directory's entry to the batch, and makes it the current directory of the walk.
-    pub(super) fn enter_directory(
+    fn enter_directory(
         &mut self,
         path: PathBuf,
         directory: Option<Arc<dyn Directory>>,
@@ -269,10 +285,10 @@ impl SourceScanner {
     pub(super) fn leave_directory(&mut self) {
         self.report_unfound_names();
         if let Some(count @ 1..) = self.stack.current().map(ScanFrame::displaced_entries) {
-            self.batch.add_item(WalkItem::DisplacedCount(count), 0);
+            self.batch.add_small_item(WalkItem::DisplacedCount(count));
         }
         if let Some(count @ 1..) = self.stack.current().map(|frame| frame.cloud_only_count) {
-            self.batch.add_item(WalkItem::CloudOnlyCount(count), 0);
+            self.batch.add_small_item(WalkItem::CloudOnlyCount(count));
         }
         if let Some(omissions) = self.stack.pop().and_then(|frame| frame.omitted_names.finish()) {
             let variable_len = if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
@@ -285,10 +301,10 @@ impl SourceScanner {
             self.moves.warn_of_vanished_directories(&self.report);
             self.coverage.finish(self.rules.matcher().rules(), &mut self.report);
             self.rules.warn_of_excluded_sources();
-            self.lapses.warn_of_newly_excluded(&self.report);
+            self.dropped_paths.warn_of_newly_excluded(&self.report);
             self.prefetch.stop();
         } else {
-            self.batch.add_item(WalkItem::LeaveDirectory, 0);
+            self.batch.add_small_item(WalkItem::LeaveDirectory);
             self.report.progress().directories.add(1);
         }
     }

@@ -13,10 +13,8 @@ use crate::{
         parents::cursor::{NextParentName, ParentLookup},
         pipeline::batch::WalkItem,
         scan::{
-            WalkStep,
-            directory::frame::{KeptDirectoryReason, PendingNames},
-            file::unchanged_files::ReuseReason,
-            is_directory, is_file, xattrs_memory_bytes,
+            WalkStep, directory::frame::KeptDirectoryReason, file::unchanged_files::ReuseReason, is_directory, is_file,
+            xattrs_memory_bytes,
         },
         sources::plan::SourceTree,
     },
@@ -128,7 +126,7 @@ impl SourceScanner {
     ) {
         let Some(newest_entry) = parent_entries.first() else { return };
         let entry = copy_without_contents(newest_entry, self.stack.system());
-        self.enter_directory(path, None, entry, PendingNames::only_sources(source_tree.children), parent_entries);
+        self.enter_unlisted_directory(path, entry, source_tree, parent_entries);
         if let Some(frame) = self.stack.current_mut() {
             frame.keep_reason = Some(keep_reason);
             frame.omitted_names.set_unknown();

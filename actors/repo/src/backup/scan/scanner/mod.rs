@@ -29,7 +29,7 @@ use super::{
     ParentChunks, ParentNode, WalkStep, broken_stream_error,
     directory::{DirectoryStack, frame::ScanFrame, moved_directories::DirectoryMoves},
     disks::{CoverageTracker, ExpectedDisks, volumes::VolumeTable},
-    exclusions::{WalkRules, lapses::LapseDetector},
+    exclusions::{WalkRules, dropped_paths::DroppedPathDetector},
     file::{CurrentFile, hard_links::HardLinkTable, open_file::OpenSourceFile, opener::FileOpener},
     imported::ImportPass,
     output::{
@@ -54,6 +54,9 @@ use crate::{
     keys::RepoKeys,
     progress::RunProgress,
 };
+
+/// A batch that ends between two files carries no bytes over to the next.
+const NOTHING_CARRIED: usize = 0;
 
 pub struct ScannerArguments {
     pub blocking: Arc<dyn Blocking>,
@@ -91,7 +94,7 @@ pub struct SourceScanner {
     hard_links: HardLinkTable,
     parent_chunks: ParentChunks,
     moves: DirectoryMoves,
-    lapses: LapseDetector,
+    dropped_paths: DroppedPathDetector,
     volumes: VolumeTable,
     coverage: CoverageTracker,
     batch: BatchBuilder,
@@ -120,7 +123,7 @@ impl SourceScanner {
             hard_links: HardLinkTable::default(),
             parent_chunks: arguments.parent_chunks,
             moves: DirectoryMoves::new(clock),
-            lapses: LapseDetector::new(&arguments.source_tree),
+            dropped_paths: DroppedPathDetector::new(&arguments.source_tree),
             volumes: arguments.volumes,
             coverage: CoverageTracker::new(keys.clone(), arguments.disks),
             batch: BatchBuilder::new(keys, arguments.cutter, arguments.buffers),
@@ -186,7 +189,7 @@ impl SourceScanner {
             } else if let Some(open_file) = self.current_file.take_open_file() {
                 self.read_more(open_file)
             } else if self.has_finished() || self.batch.is_full() {
-                Some(WalkStep::Batch(self.end_batch(0)))
+                Some(WalkStep::Batch(self.end_batch(NOTHING_CARRIED)))
             } else if let Some(pass) = self.import_pass.take() {
                 self.import_next_entry(pass)
             } else {
@@ -215,14 +218,13 @@ impl SourceScanner {
         self.prefetch.stop();
         let mut batch = match self.current_file.take_open_file() {
             Some(open_file) => self.end_batch_within_file(open_file),
-            None => self.end_batch(0),
+            None => self.end_batch(NOTHING_CARRIED),
         };
         batch.is_last = true;
         let displaced_counts = self.stack.frames().iter().map(ScanFrame::displaced_entries).collect();
-        batch.items.push(WalkItem::EndOfPart {
-            volumes: self.volumes.manifest_paths(false),
-            displaced_counts: displaced_counts,
-        });
+        let is_walk_complete = false;
+        let volumes = self.volumes.manifest_paths(is_walk_complete);
+        batch.items.push(WalkItem::EndOfPart { volumes, displaced_counts });
         batch
     }
 
@@ -266,9 +268,11 @@ impl SourceScanner {
     /// Closes the batch, and adds the reports to it. The last `carried_len` bytes of its data go to the next.
     fn end_batch(&mut self, carried_len: usize) -> PlaintextBatch {
         let mut batch = self.batch.finish_batch(carried_len);
-        batch.is_last = self.has_finished();
-        if batch.is_last {
-            batch.items.push(WalkItem::EndOfWalk(self.volumes.manifest_paths(true), self.coverage.to_coverage()));
+        let is_walk_complete = self.has_finished();
+        batch.is_last = is_walk_complete;
+        if is_walk_complete {
+            let volume_paths = self.volumes.manifest_paths(is_walk_complete);
+            batch.items.push(WalkItem::EndOfWalk(volume_paths, self.coverage.to_coverage()));
         }
         self.report.move_into(&mut batch);
         batch

@@ -35,7 +35,7 @@ use crate::backup::{
 const RETRY_BYTES_MAX: u64 = 64 << 20;
 /// A file that is expected to change gets no retry if it is longer than this, because every attempt would upload its
 /// changed chunks.
-const BUSY_BYTES_MAX: u64 = 8 << 20;
+const CHANGING_FILE_BYTES_MAX: u64 = 8 << 20;
 
 impl SourceScanner {
     /// Opens a file; the next steps read it.
@@ -53,9 +53,10 @@ impl SourceScanner {
     /// Has the next steps read a new file from its prefetched copy. A database, or a file that could change without its
     /// timestamps showing it, is opened again.
     pub(super) fn read_prefetched(&mut self, path: PathBuf, name: Blob, prefetched: PrefetchedFile) {
-        let is_settled = self.opener.is_settled(&prefetched.metadata, prefetched.stat_time);
-        let mut open_file = OpenSourceFile::new(path, name, Box::new(prefetched.copy), prefetched.metadata, is_settled);
-        if !is_settled || self.sqlite().is_live_database(&mut open_file) {
+        let has_reliable_timestamps = self.opener.has_reliable_timestamps(&prefetched.metadata, prefetched.stat_time);
+        let mut open_file =
+            OpenSourceFile::new(path, name, Box::new(prefetched.copy), prefetched.metadata, has_reliable_timestamps);
+        if !has_reliable_timestamps || self.sqlite().is_live_database(&mut open_file) {
             return self.start_reading(open_file.path, open_file.name, Vec::new());
         }
         self.read_from_start(open_file, PreviousChunks::default());
@@ -85,19 +86,20 @@ impl SourceScanner {
         }
         if self.sqlite().is_live_database(&mut open_file) {
             // An idle database will hardly change, so it is not worth the memory for a copy.
-            let is_idle = open_file.is_settled && !self.stack.lists_journal_of(&name);
-            return self.open_database_for_reading(&path, &name, previous_chunks, !is_idle);
+            let is_idle = open_file.has_reliable_timestamps && !self.stack.lists_journal_of(&name);
+            let wants_copy = !is_idle;
+            return self.open_database_for_reading(&path, &name, previous_chunks, wants_copy);
         }
 
-        let is_busy = self.opener.is_busy(&open_file.metadata);
-        let is_long = open_file.metadata.len > BUSY_BYTES_MAX;
+        let is_recently_changed = self.opener.is_recently_changed(&open_file.metadata);
+        let is_long = open_file.metadata.len > CHANGING_FILE_BYTES_MAX;
         if is_long
-            && (is_busy || !open_file.is_settled)
+            && (is_recently_changed || !open_file.has_reliable_timestamps)
             && let Some(reflink_copy) = self.opener.open_reflink_copy(&path, &name, &self.stack)
         {
             return self.read_from_start(reflink_copy, previous_chunks);
         }
-        open_file.retries_left = if is_busy && is_long { 0 } else { retries_left };
+        open_file.retries_left = if is_recently_changed && is_long { 0 } else { retries_left };
         if open_file.retries_left == 0 {
             // If the file grows during this last attempt, a second reading can show that it was only appended to.
             open_file.hash_while_reading();
@@ -129,8 +131,9 @@ impl SourceScanner {
     fn store_without_reading(&mut self, name: Blob, metadata: &Metadata) {
         let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };
         let entry = Entry::new(name, self.stored_attributes(metadata), entry_kind);
-        let expects_links = self.hard_links.try_track(&entry, 1);
-        self.store_entry(WalkItem::CompleteEntry { entry, expects_links: expects_links }, 0);
+        let estimated_pieces = 1;
+        let expects_links = self.hard_links.try_track(&entry, estimated_pieces);
+        self.store_entry(WalkItem::CompleteEntry { entry, expects_links }, 0);
         self.report.progress().files.add(1);
         self.report.progress().bytes.add(metadata.len);
     }
@@ -249,8 +252,10 @@ impl SourceScanner {
         if matches!(consistency, DatabaseConsistency::Inconsistent) && database.metadata.len <= DATABASE_COPY_BYTES_MAX
         {
             database.discard_from(&mut self.batch);
-            // Its previous chunks are known from this attempt.
-            return self.open_database_for_reading(&database.path, &database.name, PreviousChunks::default(), true);
+            let wants_copy = true;
+            // The first attempt has already loaded the file's chunks from the parent snapshots.
+            let no_chunks = PreviousChunks::default();
+            return self.open_database_for_reading(&database.path, &database.name, no_chunks, wants_copy);
         }
         self.sqlite().warn_of_excluded_journals(&database.path, &database.name);
         match consistency {
@@ -286,15 +291,17 @@ impl SourceScanner {
             report_torn_file(&open_file, &mut self.stack, self.rules.matcher(), &mut self.report);
         }
         // If the extended attributes are missing, the next backup must not reuse this entry either.
-        let is_unsettled = change != ChangeDuringRead::None || !open_file.is_settled || xattrs_result.is_err();
+        let must_read_again =
+            change != ChangeDuringRead::None || !open_file.has_reliable_timestamps || xattrs_result.is_err();
         let xattrs = self.report.xattrs_or_problem(&open_file.path, xattrs_result);
 
         let attributes = self.stored_attributes(&open_file.metadata);
         let variable_len = xattrs_memory_bytes(&xattrs) + inline_len;
         let entry_kind = EntryContent::File { len: open_file.bytes_read, content: inline_content };
-        let mut entry = Entry { unsettled: is_unsettled, xattrs, ..Entry::new(open_file.name, attributes, entry_kind) }
-            .with_flags(self.stack.system(), open_file.file.flags())
-            .with_windows(|windows_metadata| windows_metadata.has_streams = open_file.file.has_streams());
+        let mut entry =
+            Entry { unsettled: must_read_again, xattrs, ..Entry::new(open_file.name, attributes, entry_kind) }
+                .with_flags(self.stack.system(), open_file.file.flags())
+                .with_windows(|windows_metadata| windows_metadata.has_streams = open_file.file.has_streams());
         // The file is closed first, so that the backup itself does not count as a program that has it open.
         drop(open_file.file);
         entry.unsettled = entry.unsettled || self.stack.is_open_on_windows(&entry.name);
@@ -305,7 +312,7 @@ impl SourceScanner {
         if expects_links {
             self.hard_links.note_read(&entry.attributes);
         }
-        self.store_entry(WalkItem::ReadFile { entry, expects_links: expects_links }, variable_len);
+        self.store_entry(WalkItem::ReadFile { entry, expects_links }, variable_len);
         self.report.progress().files.add(1);
     }
 }

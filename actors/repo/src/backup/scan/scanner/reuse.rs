@@ -115,7 +115,7 @@ impl SourceScanner {
             expects_links = !is_unreadable && self.hard_links.try_track(&entry, content.len() as u64);
         }
 
-        self.store_entry(WalkItem::CompleteEntry { entry, expects_links: expects_links }, variable_len);
+        self.store_entry(WalkItem::CompleteEntry { entry, expects_links }, variable_len);
         self.report.progress().files.add(1);
         self.report.progress().files_unchanged.add(1);
         None

@@ -18,7 +18,7 @@ use super::{SourceScanner, kept::copy_without_contents};
 use crate::backup::{
     scan::{
         describe_io_error,
-        directory::frame::{KeptDirectoryReason, PendingNames},
+        directory::frame::KeptDirectoryReason,
         file::{open_file::OpenSourceFile, unchanged_files::ReuseReason},
         is_directory, is_file, is_nonempty_directory,
     },
@@ -108,17 +108,13 @@ impl SourceScanner {
         if only_leads_to_sources && let Some(previous_directory) = &previous_version {
             // Each of those sources meets the error in its turn.
             let entry = copy_without_contents(previous_directory, self.stack.system());
-            return self.enter_directory(
-                path,
-                None,
-                entry,
-                PendingNames::only_sources(source_tree.children),
-                vec![previous_directory.clone()],
-            );
+            return self.enter_unlisted_directory(path, entry, source_tree, vec![previous_directory.clone()]);
         }
         if source_tree.is_source {
             // The exclusions of the source apply to the entries that are kept.
-            self.rules.enter_source(&path, 0, false, &self.stack);
+            let unknown_device = 0;
+            let is_ignored_above = false;
+            self.rules.enter_source(&path, unknown_device, is_ignored_above, &self.stack);
         }
         if !self.try_keep_previous_version(&path, previous_version, &source_tree, &reason) {
             self.coverage.report_missing_sources(source_tree.into_source_paths(path), &reason, &mut self.report);
@@ -189,7 +185,7 @@ impl SourceScanner {
         }
         let is_worth_keeping = |entry: &Entry| is_nonempty_directory(entry) || !is_directory(entry);
         let Some(entry) = previous_version.filter(is_worth_keeping) else { return false };
-        self.report.count_lapse();
+        self.report.count_no_longer_backed_up();
         let may_keep = if is_directory(&entry) {
             self.stack.depth() < limits::TREE_DEPTH_MAX
         } else {
@@ -239,7 +235,7 @@ impl SourceScanner {
                 self.report_kept_version(&self.stack.path_of(&entry.name), entry, reason);
                 self.stack.keep_journals_of(entry);
             }
-            None => self.report.count_unnamed_file(),
+            None => self.report.count_file_without_own_problem(),
         }
     }
 

@@ -19,6 +19,7 @@ use crate::{
         scan::{
             WalkStep, describe_io_error,
             directory::frame::{NamedSource, PendingNames},
+            exclusions::listing::IncludedNames,
             prefetch::fetch::{PrefetchedDetail, PrefetchedEntry},
             xattrs_memory_bytes,
         },
@@ -31,21 +32,22 @@ impl SourceScanner {
     /// Opens the root directory. It is listed only if it is a source itself.
     pub(super) fn open_root(&mut self, source_tree: SourceTree, parent_roots: Vec<tree::Directory>) {
         if !source_tree.is_source {
-            return self.stack.push(None, PendingNames::only_sources(source_tree.children), parent_roots);
+            return self.stack.push_unlisted(source_tree, parent_roots);
         }
 
         let path = self.stack.current_path().to_owned();
         let listing_result = self.stack.files().directory(&path).and_then(|directory| {
             let metadata = directory.metadata()?;
-            self.rules.enter_source(&path, metadata.device, false, &self.stack);
+            let is_ignored_above = false;
+            self.rules.enter_source(&path, metadata.device, is_ignored_above, &self.stack);
             Ok((self.list_included_names(&path, &*directory, &metadata, None)?, directory, metadata))
         });
-        let ((names, has_all_names), directory, metadata) = match listing_result {
+        let (IncludedNames { names, has_all_names }, directory, metadata) = match listing_result {
             Ok(listing) => listing,
             Err(error) => {
                 self.report.add_problem(&path, describe_io_error(&error));
                 // Other sources below the root may still be readable.
-                self.stack.push(None, PendingNames::only_sources(source_tree.children), parent_roots);
+                self.stack.push_unlisted(source_tree, parent_roots);
                 return self.stack.mark_omissions_unknown();
             }
         };
@@ -53,11 +55,12 @@ impl SourceScanner {
         let xattrs = self.report.xattrs_or_problem(&path, directory.xattrs());
         let attributes = self.stored_attributes(&metadata);
         let root = Entry { attributes, xattrs, ..Entry::default() }.with_flags(self.stack.system(), directory.flags());
-        self.batch.add_item(WalkItem::RootDirectory(root), 0);
+        self.batch.add_small_item(WalkItem::RootDirectory(root));
         self.stack.push(Some(directory), PendingNames::from_listing(names, source_tree.children), parent_roots);
         if has_all_names {
             self.moves.watch_current_directory(&metadata, &mut self.stack);
-            self.prefetch.allow_in_current_directory(metadata.device, false, &mut self.stack, &self.rules);
+            let is_queued = false;
+            self.prefetch.allow_in_current_directory(metadata.device, is_queued, &mut self.stack, &self.rules);
         } else {
             self.stack.mark_omissions_unknown();
         }
@@ -212,7 +215,7 @@ impl SourceScanner {
     /// Counts an entry that the rules exclude, and notes it for a warning if an earlier backup has stored it.
     fn skip_excluded(&mut self, current_dir: &dyn Directory, path: &Path, parent_entries: &[Entry], reason: &str) {
         self.report.count_excluded(1);
-        self.lapses.note_excluded(path, parent_entries, reason, self.rules.matcher(), &mut self.report);
+        self.dropped_paths.note_excluded(path, parent_entries, reason, self.rules.matcher(), &mut self.report);
         if let Some(dry_run) = self.report.dry_run() {
             dry_run.list_excluded(current_dir, path, reason);
         }
@@ -265,13 +268,15 @@ impl SourceScanner {
         if let Some(protection) = self.rules.protection_of_source(&path) {
             return self.report.add_problem(&path, protection.reason());
         }
-        self.rules.note_if_named_path_is_excluded(current_dir, &path, &metadata, true, &self.stack);
+        let is_source = true;
+        self.rules.note_if_named_path_is_excluded(current_dir, &path, &metadata, is_source, &self.stack);
         if self.rules.is_device_source(&path) {
             return self.start_reading(path, name, parent_entries);
         }
 
-        // `/name/*` leaves out all of it as well.
-        let is_ignored_above = is_ignored || self.rules.ignore_files_exclude(&path.join(ANY_NAME), true);
+        // An ignore file with `/name/*` would empty the source, so it is overruled like one that excludes the source.
+        let is_dir = true;
+        let is_ignored_above = is_ignored || self.rules.ignore_files_exclude(&path.join(ANY_NAME), is_dir);
         if metadata.kind == Kind::Directory && source_tree.children.is_empty() {
             self.rules.warn_if_source_is_emptied(&path);
         }
@@ -305,7 +310,8 @@ impl SourceScanner {
         if metadata.kind == Kind::Directory {
             self.coverage.record_if_mount_point(current_dir, &path, metadata, &self.volumes, &self.rules);
         }
-        self.rules.note_if_named_path_is_excluded(current_dir, &path, metadata, false, &self.stack);
+        let is_source = false;
+        self.rules.note_if_named_path_is_excluded(current_dir, &path, metadata, is_source, &self.stack);
 
         let mut attributes = self.stored_attributes_at(&path, metadata);
         let mut xattrs = Vec::new();
@@ -318,7 +324,7 @@ impl SourceScanner {
 
         let entry = Entry { name, attributes, xattrs, ..Entry::default() };
         let keep_reason = self.stack.current().and_then(|frame| frame.keep_reason);
-        self.enter_directory(path, None, entry, PendingNames::only_sources(source_tree.children), parent_entries);
+        self.enter_unlisted_directory(path, entry, source_tree, parent_entries);
         if let Some(frame) = self.stack.current_mut() {
             frame.keep_reason = keep_reason;
             frame.is_ignored = is_ignored;
@@ -353,9 +359,9 @@ impl SourceScanner {
             }
         }
 
-        // A link that has replaced data is stored as unsettled, so that every later backup reports it too.
-        let is_unsettled = metadata.kind == Kind::Symlink
-            && self.lapses.report_if_link_replaces_data(
+        // The entry of a link that has replaced data is flagged, so that every later backup reports it too.
+        let must_report_again = metadata.kind == Kind::Symlink
+            && self.dropped_paths.report_if_link_replaces_data(
                 &path,
                 &metadata,
                 &parent_entries,
@@ -371,7 +377,7 @@ impl SourceScanner {
                 &metadata,
                 EntryContent::Symlink { target },
                 xattrs,
-                is_unsettled,
+                must_report_again,
             );
         }
 
@@ -400,7 +406,7 @@ impl SourceScanner {
             Kind::BlockDevice => EntryContent::BlockDevice { rdev: metadata.rdev },
         };
         let xattrs = self.read_xattrs(current_dir, &name, &path);
-        self.store_special_file(current_dir, name, &metadata, entry_kind, xattrs, is_unsettled);
+        self.store_special_file(current_dir, name, &metadata, entry_kind, xattrs, must_report_again);
     }
 
     /// Stores an entry that is neither a regular file nor a directory.
@@ -411,13 +417,13 @@ impl SourceScanner {
         metadata: &Metadata,
         entry_kind: EntryContent,
         xattrs: Vec<Xattr>,
-        is_unsettled: bool,
+        must_report_again: bool,
     ) {
         let variable_len = xattrs_memory_bytes(&xattrs);
         let link_kind = paths::to_entry_name(&name).ok().and_then(|name| current_dir.link_kind(name));
-        let entry =
-            Entry { unsettled: is_unsettled, xattrs, ..Entry::new(name, self.stored_attributes(metadata), entry_kind) }
-                .with_windows(|windows_metadata| windows_metadata.link = link_kind);
+        let attributes = self.stored_attributes(metadata);
+        let entry = Entry { unsettled: must_report_again, xattrs, ..Entry::new(name, attributes, entry_kind) }
+            .with_windows(|windows_metadata| windows_metadata.link = link_kind);
         self.store_entry(WalkItem::CompleteEntry { entry, expects_links: false }, variable_len);
     }
 

@@ -81,7 +81,7 @@ impl DirectoryStack {
         let exact_name = with_suffix(database_name, suffix);
         if let Some(frame) = self.current()
             && self.system().ignores_case()
-            && !frame.pending_names.has_name_with_suffix(&exact_name.0, b"")
+            && !frame.pending_names.has_name(&exact_name.0)
             && let Some(other_spelling) =
                 frame.pending_names.find_journal_ignoring_case(&database_name.0, suffix.as_bytes())
         {
@@ -95,7 +95,7 @@ impl DirectoryStack {
     pub(super) fn is_wal_index(&self, name: &Blob) -> bool {
         let Some(frame) = self.current() else { return false };
         let Some(database_name) = name.0.strip_suffix(WAL_INDEX.as_bytes()) else { return false };
-        frame.pending_names.has_name_with_suffix(database_name, b"")
+        frame.pending_names.has_name(database_name)
             && frame.pinned_journals.contains_key(&Blob([database_name, WAL.as_bytes()].concat()))
     }
 

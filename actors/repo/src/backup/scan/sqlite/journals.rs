@@ -82,10 +82,7 @@ impl SqliteReader<'_> {
                 }
                 // The error may pass, and the walk would then store a later state. A name that is too long has no file.
                 Err(_) => {
-                    let is_listed = self
-                        .stack
-                        .current()
-                        .is_some_and(|frame| frame.pending_names.has_name_with_suffix(&name.0, b""));
+                    let is_listed = self.stack.current().is_some_and(|frame| frame.pending_names.has_name(&name.0));
                     state.is_torn |= is_listed || self.stack.cached_file_len(&name).is_some();
                 }
             }
@@ -110,7 +107,7 @@ impl SqliteReader<'_> {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         let mut metadata = file.metadata()?;
-        let is_settled = self.opener.is_settled(&metadata, stat_time);
+        let has_reliable_timestamps = self.opener.has_reliable_timestamps(&metadata, stat_time);
 
         let copies =
             pinned_journals().filter(|other| matches!(other.sqlite_role, SqliteRole::Journal { is_copy: true, .. }));
@@ -129,7 +126,8 @@ impl SqliteReader<'_> {
             state.wal_header = Some(header);
         }
 
-        let mut journal = OpenSourceFile::new(self.stack.path_of(name), name.clone(), file, metadata, is_settled);
+        let mut journal =
+            OpenSourceFile::new(self.stack.path_of(name), name.clone(), file, metadata, has_reliable_timestamps);
         journal.sqlite_role = SqliteRole::Journal {
             path_to_report: Some(database_path.into()),
             header,

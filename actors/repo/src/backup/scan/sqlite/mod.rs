@@ -146,7 +146,8 @@ impl<'a> SqliteReader<'a> {
         if !is_live_database_with_journal {
             return true;
         }
-        let journal_state = self.pin_journals(path, name, true);
+        let is_database_reused = true;
+        let journal_state = self.pin_journals(path, name, is_database_reused);
         self.warn_of_excluded_journals(path, name);
         // On Windows, a program may have opened the database while its journals were pinned.
         let is_unchanged = |current: Metadata| {
@@ -200,7 +201,8 @@ impl<'a> SqliteReader<'a> {
         bytes_read: u64,
         wal_header_before: Option<JournalHeader>,
     ) -> DatabaseConsistency {
-        let journal_state = self.pin_journals(&database.path, &database.name, false);
+        let is_database_reused = false;
+        let journal_state = self.pin_journals(&database.path, &database.name, is_database_reused);
         database.torn_reason = journal_state.is_left_out.then_some(FileProblems::MISSING_JOURNAL);
         // This comes before the last `stat`, which shows the writes that end a transaction.
         if database.file.is_write_locked(SHARED_LOCK_BYTES) && !self.stack.has_journal_on_disk(&database.name) {
@@ -220,7 +222,7 @@ impl<'a> SqliteReader<'a> {
             DatabaseConsistency::Unchanged
         } else if is_same_wal {
             DatabaseConsistency::CoveredByWal
-        } else if looks_unchanged && (database.is_settled || !journal_state.is_incomplete) {
+        } else if looks_unchanged && (database.has_reliable_timestamps || !journal_state.is_incomplete) {
             DatabaseConsistency::ProbablyUnchanged
         } else {
             // Without its journal, a database that is in use may be in the middle of a transaction or a checkpoint.
@@ -230,7 +232,7 @@ impl<'a> SqliteReader<'a> {
 
     /// Whether a write to an open file shows in its timestamps at once. Windows may wait until the writer closes it.
     fn timestamps_show_writes(&self, open_file: &OpenSourceFile) -> bool {
-        open_file.is_settled && self.stack.system() != System::Windows
+        open_file.has_reliable_timestamps && self.stack.system() != System::Windows
     }
 }
 

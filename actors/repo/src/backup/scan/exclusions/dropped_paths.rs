@@ -34,14 +34,14 @@ const SYSTEM_DIRECTORIES: [&str; 6] = ["/lib", "/nix/store", "/run", "/snap", "/
 const REMOVABLE_MEDIA_DIR: &str = "/run/media";
 
 /// Finds the paths that the parent snapshots have, and that this backup no longer reaches.
-pub struct LapseDetector {
+pub struct DroppedPathDetector {
     sources: Vec<PathBuf>,
     /// The number of newly excluded paths, and the first of them.
     excluded_count: usize,
     first_excluded_paths: Vec<String>,
 }
 
-impl LapseDetector {
+impl DroppedPathDetector {
     pub fn new(source_tree: &SourceTree) -> Self {
         Self {
             sources: source_tree.clone().into_source_paths("/".into()),
@@ -66,7 +66,8 @@ impl LapseDetector {
             |entry: &Entry| matches!(entry.what, EntryContent::File { len, .. } if !matcher.is_too_large(path, len));
         // Nobody has decided to exclude a file that merely grew, so that is a problem and not a warning.
         if reason == TOO_LARGE && parent_entries.iter().any(was_within_limit) {
-            return report_lapse(path, "it has outgrown the policy's largest_file, and is no longer backed up", report);
+            let reason = "it has outgrown the policy's largest_file, and is no longer backed up";
+            return report_no_longer_backed_up(path, reason, report);
         }
         self.add_newly_excluded(path);
     }
@@ -116,9 +117,9 @@ impl LapseDetector {
             .any(|entry| is_nonempty_directory(entry) && Some(entry.attributes.volume) == source_volume());
         // A reported mount point is stored as unsettled, so that every later backup reports it too.
         let was_reported = parent_entries.iter().any(|entry| entry.unsettled);
-        let is_lapsed = !rules.is_in_skeleton(path) && (was_on_source_volume || was_reported);
-        if is_lapsed {
-            report_lapse(
+        let is_no_longer_backed_up = !rules.is_in_skeleton(path) && (was_on_source_volume || was_reported);
+        if is_no_longer_backed_up {
+            report_no_longer_backed_up(
                 path,
                 "it was backed up before, but is now another file system, which this backup does not enter; add it to \
                  the sources, or exclude it",
@@ -127,7 +128,7 @@ impl LapseDetector {
         } else {
             self.note_excluded_contents(path, parent_entries);
         }
-        is_lapsed
+        is_no_longer_backed_up
     }
 
     /// Reports a symbolic link that has replaced stored data, if the backup lacks its target. Returns whether it did.
@@ -166,16 +167,16 @@ impl LapseDetector {
         // A link that leads nowhere may lead to a disk that is not mounted.
         let may_have_data =
             target_metadata.is_none_or(|metadata| matches!(metadata.kind, Kind::File | Kind::Directory));
-        let is_lapsed = is_moved && may_have_data && !self.is_backed_up(&target, target_metadata, rules);
-        if is_lapsed {
+        let is_no_longer_backed_up = is_moved && may_have_data && !self.is_backed_up(&target, target_metadata, rules);
+        if is_no_longer_backed_up {
             let reason = format!(
                 "it was backed up before, but is now a link to {}, which this backup lacks; add that to the sources. If \
                  you do not need it, exclude the link or create it again",
                 target.display()
             );
-            report_lapse(path, &reason, report);
+            report_no_longer_backed_up(path, &reason, report);
         }
-        is_lapsed
+        is_no_longer_backed_up
     }
 
     /// Whether this backup stores a path that has no symbolic link in it. Ignore files are not considered.
@@ -206,7 +207,7 @@ impl LapseDetector {
 }
 
 /// Reports a path that an earlier backup has read, and that this one lacks although it was not deleted.
-fn report_lapse(path: &Path, reason: &str, report: &mut WalkReport) {
-    report.count_lapse();
+fn report_no_longer_backed_up(path: &Path, reason: &str, report: &mut WalkReport) {
+    report.count_no_longer_backed_up();
     report.add_problem(path, reason);
 }
