@@ -172,6 +172,7 @@ impl FsSnapshotFiles {
         let live_volume = self.volumes.iter().find(|(path, volume)| match volume {
             VolumeState::Snapshot { .. } => false,
             _ if **volume == ONLY_MOUNT_POINTS => false,
+            // Snapper's subvolumes are at `.snapshots/NUMBER/snapshot`.
             VolumeState::Exempt(_) => !path.iter().any(|name| name == ".snapshots") || !path.ends_with("snapshot"),
             _ => true,
         });

@@ -146,7 +146,8 @@ impl SnapshotRedirects {
         self.exceptions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a path. Symbolic links are resolved here, because an absolute one would lead the kernel to live files.
+    /// Opens a directory by its live path, but within the file system snapshots. Symbolic links are resolved here,
+    /// because an absolute one would lead the kernel to live files.
     pub fn open_directory(self: &Arc<Self>, path: &Path) -> io::Result<Arc<dyn Directory>> {
         let open_live =
             |path: &Path| self.live_files.directory(path).map(|inner| self.wrap_directory(path.into(), inner, None));
@@ -237,6 +238,7 @@ impl RedirectedDirectory {
                 name: Name::last_of(location)?,
                 renumbering: Some(*renumbering),
             }),
+            // The nested volume has no snapshot, and this directory's snapshot has only an empty placeholder for it.
             Some(None) if self.renumbering.is_some() => {
                 self.live_dir_containing(name)?.map(|parent| EntryLocation { parent, name, renumbering: None })
             }
@@ -259,7 +261,8 @@ impl RedirectedDirectory {
         }
     }
 
-    /// The live parent, if `metadata` is the placeholder that a snapshot has for a nested volume which the table lacks.
+    /// A snapshot has only an empty placeholder, with another device number, where a volume is nested. If `metadata` is
+    /// such a placeholder, returns the live directory through which that volume can be read.
     fn live_parent_if_placeholder(
         &self,
         location: &EntryLocation<'_>,
@@ -344,6 +347,8 @@ impl Directory for RedirectedDirectory {
         location.parent.open_handle(location.name)
     }
 
+    /// Opens a subdirectory. A nested volume that was not known when the snapshots were taken is opened live, and
+    /// recorded as having no snapshot.
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
         let location = self.locate(name)?;
         let path = self.path.join(name.as_os());
@@ -363,6 +368,7 @@ impl Directory for RedirectedDirectory {
 
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let location = self.locate(name)?;
+        // An ignore file can include a volume that was thought to need no snapshot. Record that it was read live.
         if location.renumbering.is_none()
             && let Some((volume, _)) = volume_containing(&self.redirects.volumes, &self.path)
             && self.redirects.unneeded_volumes.contains(volume)
@@ -384,6 +390,7 @@ impl Directory for RedirectedDirectory {
 
     fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let location = self.locate(name)?;
+        // A file in a snapshot cannot change, so it needs no reflink copy.
         if location.renumbering.is_some() {
             return read_only_error();
         }

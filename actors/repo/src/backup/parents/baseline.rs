@@ -48,8 +48,9 @@ pub struct ParentSnapshots {
 }
 
 impl ParentSnapshots {
-    /// Loads the pinned parents, except this walk's own last part, which has no entries ahead of the walk. A damaged or
-    /// missing parent is skipped, and its files are read again.
+    /// Loads the parent snapshots that the lease names. `own_last_part`, the partial snapshot that this walk has just
+    /// committed, is skipped because it has no entries ahead of the walk. A damaged or missing parent is skipped too,
+    /// and its files are read again.
     pub async fn load(
         context: &RepoContext,
         run: &BackupRun,
@@ -68,6 +69,7 @@ impl ParentSnapshots {
         };
 
         let mut baseline = Self { suspect_chunks: Arc::new(suspects), ..Self::default() };
+        // The newest parent comes first. While that is partial, the last complete snapshot follows.
         let parents = [run.lease.parent, run.lease.parent_complete].into_iter().flatten();
         for parent in parents {
             if Some(parent.id) == own_last_part {
@@ -125,8 +127,8 @@ fn suspects_since_parents(lease: &Lease, damaged: &DamagedObjects) -> Option<BTr
     suspects_since_epoch(oldest_epoch, lease, damaged)
 }
 
-/// The objects that became suspect after the epoch `epoch`, plus those that this backup found damaged. `None` if an
-/// index segment is suspect, because the affected chunks are then unknown.
+/// The objects that came under suspicion of damage after `epoch`, plus those that this backup found damaged. `None` if
+/// an index segment is among them, because the affected chunks are then unknown.
 pub fn suspects_since_epoch(epoch: u64, lease: &Lease, damaged: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
     let newer_suspects = lease.view.suspects.iter().filter(|suspect| suspect.epoch > epoch);
     let damaged_names = damaged.keys().into_iter().map(|key| Some(key.name));

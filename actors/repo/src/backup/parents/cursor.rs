@@ -64,8 +64,10 @@ impl ParentCursor {
         Self { directories: cursors.collect(), last_name_is_in_oldest: false }
     }
 
-    /// Looks up a name, which must sort after all earlier ones.
+    /// Looks up a name, which must sort after all earlier ones, in each parent snapshot. After `NeedsNode`, the caller
+    /// supplies that node and calls again.
     pub fn lookup(&mut self, name: &Blob) -> ParentLookup {
+        // A result is `None` until that parent has answered, and `Some(None)` if it lacks the name.
         for (directory, lookup_result) in
             self.directories.iter_mut().filter(|(_, lookup_result)| lookup_result.is_none())
         {
@@ -92,7 +94,8 @@ impl ParentCursor {
         self.directories.last().map_or(0, |(directory, _)| directory.entries_read)
     }
 
-    /// Finds the first name after `last_name` that has not been looked up yet.
+    /// Finds the first name after `last_name` that any parent snapshot has and that has not been looked up yet. After
+    /// `NeedsNode`, the caller supplies that node and calls again.
     pub fn next_name_after(&mut self, last_name: &Blob) -> NextParentName {
         for (directory, lookup_result) in
             self.directories.iter_mut().filter(|(_, lookup_result)| lookup_result.is_none())

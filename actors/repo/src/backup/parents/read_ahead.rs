@@ -78,14 +78,17 @@ impl ParentReadAhead {
         Some((names, std::mem::take(&mut self.next_window)))
     }
 
-    /// Continues after a node that the walk had to request. A node of another parent leaves the plan as it is.
+    /// Moves the read-ahead to just after a tree node that the walk had to request itself, and plans that node's
+    /// children.
     pub fn resume_after(&mut self, branch: &Branch, names: &Names) {
         match self.planned_nodes.iter().position(|(candidate, _)| candidate == branch) {
             Some(position) => {
                 self.next_window = DecodedNodes::default();
                 self.planned_nodes.drain(..=position);
             }
+            // There is no plan, so this node starts one.
             None if self.planned_nodes.is_empty() && self.next_window.nodes.is_empty() => {}
+            // The node belongs to another parent snapshot, so the plan stays as it is.
             None => return,
         }
         self.plan_children(names);
@@ -98,6 +101,7 @@ impl ParentReadAhead {
             self.request_from_cache().await;
             let Some((branch, cached)) = self.planned_nodes.pop_front() else { return };
             let Some(names) = self.decode(&branch, &cached) else {
+                // The walk will request this node itself, and `resume_after` then continues from it.
                 self.planned_nodes.push_front((branch, CacheAnswer::Absent));
                 return;
             };

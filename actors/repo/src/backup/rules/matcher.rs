@@ -104,7 +104,8 @@ impl ExclusionMatcher {
         }
     }
 
-    /// Prepares the walk of a source. `outer_sources` are the sources that contain it, outermost first.
+    /// Finds the command-line patterns that must not apply in a source, because the user has named it in spite of them.
+    /// `outer_sources` are the sources that contain it, outermost first.
     pub fn prepare_source(&self, path: &Path, outer_sources: &[WalkedSource]) -> WalkedSource {
         let keep_only_excluding = |matches: &mut Vec<CommandLineMatch>| {
             matches.retain(|pattern_match| !self.command_line_patterns.list()[pattern_match.pattern_index].is_negated)
@@ -205,6 +206,7 @@ impl ExclusionMatcher {
             let pattern = patterns.deciding_pattern(matches)?;
             Some((self.rules.path_rules[index].1.overriding_patterns.contains(&pattern.text), pattern))
         });
+        // If the path's aliases lie in several sections, an overriding pattern wins, and then one that excludes.
         path_matches.max_by_key(|(is_overriding, pattern)| (*is_overriding, !pattern.is_negated))
     }
 

@@ -97,8 +97,8 @@ impl BackupRules {
         }
     }
 
-    /// The pattern that decides on a path within a source, and whether it excludes the path. A backup decides in the
-    /// same way, unless it finds an ignore file.
+    /// Returns whether a path within a source is excluded, with the text of the pattern that decides so, or `None` if
+    /// no pattern matches. A backup decides in the same way, unless it finds an ignore file.
     pub fn deciding_pattern(
         &self,
         source: &Path,

@@ -50,7 +50,8 @@ impl ProtectedDirs {
         Self { data_dir: data_dir.map(Into::into), repository: Some((storage.repository, marker)) }
     }
 
-    /// Looks up the identities. Blocks.
+    /// Looks up the inodes of the client's data directory and of the files in it, so that the walk recognises them
+    /// under any path. Blocks.
     pub(in crate::backup) fn identify(&self, files: &dyn Files) -> io::Result<ProtectedIdentities> {
         let mut identities = ProtectedIdentities {
             data_dir: None,
@@ -144,10 +145,12 @@ impl ProtectedIdentities {
             let entry = parent.stat(name).ok()?;
             self.protection_of_entry(&*parent, path, &entry).or_else(|| {
                 let data_dir = (entry.kind == Kind::Directory).then(|| self.data_dir_at(files, path))??;
+                // The scratch directories hold no keys, and the self-test backs them up.
                 let is_withheld = |child_name: &OsStr| {
                     data_dir.is_left_out_of_backups(child_name)
                         && SCRATCH_DIRECTORIES.iter().all(|name| child_name != *name)
                 };
+                // Without a child, the source is the data directory itself. It is refused only if all of it is state.
                 child_name
                     .map_or(data_dir.owns_all_entries, is_withheld)
                     .then_some(ProtectionReason::RoleKeys(data_dir.role))

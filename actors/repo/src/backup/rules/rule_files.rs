@@ -64,6 +64,7 @@ impl IgnoreFile {
         if !is_trusted(&file.metadata()?, || file.xattrs(), directory, metadata) {
             return Err(io::Error::other(UNTRUSTED));
         }
+        // One byte more than the limit lets `parse` detect a file that is too large.
         let bytes = read_first_bytes(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?;
         Self::parse(path, name, &Self::translate_from_kopia(name, &bytes).unwrap_or(bytes), ignores_case)
     }
@@ -84,6 +85,7 @@ impl IgnoreFile {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large for an ignore file"));
         }
 
+        // Windows PowerShell writes UTF-16, and a byte order mark must not become part of the first pattern.
         let decoded_utf16 = from_utf16(bytes);
         let bytes = decoded_utf16.as_ref().map_or(bytes, String::as_bytes);
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);

@@ -37,8 +37,8 @@ enum ContainerEngine {
     Podman,
 }
 
-/// The reason, if an entry of `parent_dir` is excluded as another tool's data. `source` is the innermost source around
-/// it.
+/// The reason, if an entry of `parent_dir` is excluded as another tool's file system snapshot or container layers.
+/// `source` is the innermost source around it.
 pub fn exclusion_reason(
     matcher: &ExclusionMatcher,
     source: &Path,
@@ -50,6 +50,7 @@ pub fn exclusion_reason(
         return None;
     }
     if let Some(tool_dir) = tool_dir_if_snapshot(parent_dir, path, metadata) {
+        // A user who names a source inside the tool's directory wants those snapshots.
         return (!source.starts_with(tool_dir)).then_some("it holds a file system snapshot");
     }
     let engine = engine_of_layers(parent_dir, path)?;
@@ -57,7 +58,8 @@ pub fn exclusion_reason(
         ContainerEngine::Docker => rules.defaults.docker_layers,
         ContainerEngine::Podman => rules.defaults.podman_layers,
     });
-    // A volume is data, even if a nested engine runs in it.
+    // A container volume is data, even if a nested engine runs in it. In a directory that others can write to, a user
+    // could fake the structure to exclude the files of another.
     let is_excluded =
         is_unwanted && !path.iter().any(|name| name == VOLUME_CONTENT) && is_writable_only_by_owner(parent_dir);
     is_excluded.then_some("it holds the layers of container images")
@@ -112,7 +114,8 @@ fn has_snapshots(files: &dyn Files, tool_dir: &Path) -> Option<bool> {
     Some(directory.names().ok()?.iter().any(is_snapshot))
 }
 
-/// The top directory of the tool, if a directory is one of its snapshots.
+/// If `path` is a snapshot by ZFS, Snapper, btrbk, Timeshift or a file server, returns the directory in which that tool
+/// keeps its snapshots. A name alone is not enough; the structure must match too.
 fn tool_dir_if_snapshot<'a>(parent_dir: &dyn Directory, path: &'a Path, metadata: &Metadata) -> Option<&'a Path> {
     let name = file_name_str(path)?;
     if name == ZFS_DIRECTORY {
@@ -122,6 +125,7 @@ fn tool_dir_if_snapshot<'a>(parent_dir: &dyn Directory, path: &'a Path, metadata
     let parent_path = path.parent()?;
     let parent_name = file_name_str(parent_path)?;
     if SNAPSHOT_DIRECTORIES.contains(&parent_name) {
+        // A snapshot has a device number of its own, except that Snapper puts it one level further down.
         let is_snapshot =
             parent_dir.metadata().ok()?.device != metadata.device || is_snapper_snapshot(parent_dir, name, metadata)?;
         return is_snapshot.then_some(parent_path);
@@ -145,7 +149,8 @@ fn is_snapper_snapshot(parent_dir: &dyn Directory, name: &str, metadata: &Metada
     Some(snapshot.kind == Kind::Directory && (snapshot.device != metadata.device || has_path(&*directory, "info.xml")))
 }
 
-/// The engine, if a directory has its layers or their index, which is useless without them.
+/// The container engine, if the directory `path` in `root` has its image layers or their index, which is useless
+/// without them. The engine's other files in `root` must confirm the name.
 fn engine_of_layers(root: &dyn Directory, path: &Path) -> Option<ContainerEngine> {
     let name = file_name_str(path)?;
     let is_docker = |driver: &str| has_path(root, "volumes") && has_path(root, &format!("image/{driver}/layerdb"));

@@ -72,7 +72,8 @@ impl ImportPass {
     }
 }
 
-/// Settles the sources of an import whose entries have ended, and adds its root directory to the batch.
+/// Determines the sources of an import whose entries have all been read, and adds its root directory to the batch.
+/// Returns the walk that writes the directories.
 fn start_second_pass(
     import: &SharedImport,
     tree: ImportTree,
@@ -93,8 +94,8 @@ fn start_second_pass(
     Ok(walk)
 }
 
-/// Adds the next entry of the second pass to the batch, or requests a parent's node that must be supplied first. It
-/// follows the parent snapshot as a backup does, so that unchanged directories are not stored again.
+/// Adds the next entry of an import's directory tree to the batch. Returns `Some` if a parent snapshot's node must be
+/// fetched first. It follows the parent as a backup does, so that unchanged directories are not stored again.
 fn write_next_entry(
     walk: &mut ImportWalk,
     stack: &mut DirectoryStack,

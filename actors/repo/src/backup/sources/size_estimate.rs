@@ -50,6 +50,7 @@ pub async fn estimate_size(
         run_blocking(blocking, move || prepare_rules(&*source_files, &paths, &rules, &RunProgress::default())).await;
     let (matcher, protected) = prepared.ok()?;
     let all_sources: BTreeSet<&Path> = sources.iter().map(PathBuf::as_path).collect();
+    // A nested source would be counted twice.
     let is_outermost = |source: &&PathBuf| !source.ancestors().skip(1).any(|ancestor| all_sources.contains(ancestor));
     let sources = sources.iter().filter(is_outermost).cloned().collect();
     let estimator = SizeEstimator {
@@ -69,8 +70,8 @@ pub async fn estimate_size(
 pub struct SuspendedSizeEstimate(Box<SizeEstimator>);
 
 impl SuspendedSizeEstimate {
-    /// Counts on, and reports the total to `progress` at the end. Returns the unfinished count if the backup outruns
-    /// it.
+    /// Continues to sum the file sizes, and reports the total to `progress` at the end. Returns the unfinished estimate
+    /// if the backup keeps gaining on it, because it would then finish too late to be shown.
     #[env::boxed]
     pub async fn resume(self, blocking: &dyn Blocking, progress: &RunProgress) -> Option<Self> {
         let Self(mut estimator) = self;
@@ -123,7 +124,8 @@ impl SizeEstimator {
         progress.files.get().saturating_sub(self.file_count)
     }
 
-    /// Examines one entry. Returns `None` if it was skipped.
+    /// Examines the next entry, or starts the next source. The result only allows `?`: an entry that cannot be read is
+    /// skipped, because nothing but the progress display depends on the estimate.
     fn examine_next_entry(&mut self) -> Option<()> {
         let Some(frame) = self.open_directories.last_mut() else {
             let source = self

@@ -113,7 +113,7 @@ impl ExcludedSize {
         Ok(())
     }
 
-    /// The file chunks, the tree nodes and the files.
+    /// Returns the sizes of the excluded file chunks and tree nodes, and the count and length of the excluded files.
     pub async fn finish(mut self, view: &SnapshotView) -> Result<(TreeSize, TreeSize, ExcludedFiles), RepoError> {
         self.measure_chunks(view).await?;
         Ok((self.data, TreeSize { chunks: self.node_shares / WHOLE_SHARE, bytes: self.node_bytes }, self.files))

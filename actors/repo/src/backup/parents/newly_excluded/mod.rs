@@ -50,7 +50,8 @@ impl LastCompleteSnapshot {
         Self { excluded_files, exclusions_changed_since: changed }
     }
 
-    /// The newly excluded part, and the files that the series has lost in this way so far.
+    /// Measures the part of the last complete snapshot that a changed policy now excludes, so that retention does not
+    /// take it for a loss. Returns that part, if any, and the series' running total of files that were excluded so.
     pub async fn measure_newly_excluded(
         &self,
         context: &RepoContext,
@@ -112,6 +113,7 @@ struct NewlyExcludedWalk {
 }
 
 impl NewlyExcludedWalk {
+    /// Walks the snapshot's tree depth first, and sums the entries that the new rules exclude.
     async fn run(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
         let is_excluded = false;
         let root =
@@ -134,6 +136,8 @@ impl NewlyExcludedWalk {
         }
     }
 
+    /// Returns the frame for a stored directory. If it is a mount point whose contents are now excluded, this records
+    /// it, so that retention does not take it for a missing disk.
     async fn enter_directory(
         &mut self,
         parent_scope: &DirectoryRules,
@@ -170,6 +174,7 @@ impl NewlyExcludedWalk {
         });
         let mut marked_entries: Vec<(Entry, bool)> = marked_entries.collect();
         self.excluded_size.add_node(&self.view, &branch.node, &marked_entries).await?;
+        // Subdirectories are visited next, popped from the end. Excluded ones are too, to count their contents.
         marked_entries.retain(|(entry, _)| matches!(entry.what, EntryContent::Directory { .. }));
         marked_entries.reverse();
         frame.subdirectories = marked_entries;

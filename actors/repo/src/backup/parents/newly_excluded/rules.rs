@@ -50,10 +50,12 @@ pub(super) struct DirectoryRules {
 
 impl ChangedRules {
     pub async fn new(context: &RepoContext, run: &BackupRun, snapshot: &Snapshot) -> Result<Self, RepoError> {
+        // Only the signed policy may explain a loss of data, so the rules of the command line are left out.
         let BackupRules { path_rules, aliases, .. } = run.rules.clone();
         let ignores_case = context.files.system().ignores_case();
         let policy_rules = BackupRules { path_rules, aliases, ignores_case, ..BackupRules::default() };
         let recorded_rules = BackupRules::from_manifest(&snapshot.manifest).ok().flatten();
+        // If the snapshot records no rules, they count as unchanged.
         let old = ExclusionMatcher::new(recorded_rules.as_ref().unwrap_or(&policy_rules))?;
 
         let mut new = ExclusionMatcher::new(&policy_rules)?;
@@ -73,7 +75,8 @@ impl ChangedRules {
         Ok(Self { new_matcher: new, old_matcher: old, sources, dropped_sources })
     }
 
-    /// The scope of the directory at `path`, which lies in `parent_scope`.
+    /// The new rules that apply to the entries of the stored directory at `path`, which lies in `parent_scope`. Markers
+    /// and ignore files are read from the snapshot, because malware could plant new ones on the disk.
     pub async fn rules_for_directory(
         &self,
         view: &Arc<SnapshotView>,
@@ -106,11 +109,12 @@ impl ChangedRules {
         Ok(scope)
     }
 
-    /// Whether an entry of a directory is excluded.
+    /// Whether the new rules exclude an entry that the snapshot has in the directory of `scope`.
     pub fn excludes(&self, scope: &DirectoryRules, entry: &Entry) -> bool {
         let path = paths::join(&scope.path, &entry.name);
         let is_dir = || matches!(entry.what, EntryContent::Directory { .. });
         let is_source = self.sources.contains(&path);
+        // A path that is still named as a source is never excluded.
         if is_source && !self.dropped_sources.contains(&path) {
             return false;
         }
@@ -118,6 +122,7 @@ impl ChangedRules {
             return true;
         }
         if scope.sources.is_empty() {
+            // Outside the sources, only a dropped source can count, and only if a new pattern explains its absence.
             return is_source && self.has_new_pattern_above(&path, is_dir());
         }
 
@@ -158,6 +163,7 @@ impl ChangedRules {
         Ok(false)
     }
 
+    /// Reads an ignore file from a directory of the snapshot. Returns `None` if it is absent, damaged or invalid.
     async fn read_stored_ignore_file(
         &self,
         view: &Arc<SnapshotView>,

@@ -139,6 +139,7 @@ impl PendingNames {
             .filter(|(_, named_source)| !named_source.is_listed)
             .map(|(name, _)| os_name(name))
             .peekable();
+        // A named path is visited even if the listing lacks it. `push` fails only once the names take 4 GiB.
         if unlisted.peek().is_some() && unlisted.all(|name| names.push(&name)) {
             names.sort();
         }

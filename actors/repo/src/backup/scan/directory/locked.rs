@@ -40,6 +40,7 @@ pub fn is_fscrypt_locked(
         }
         _ => false,
     };
+    // A locked directory lists only encoded names. These tests cost no system call, unlike opening a file.
     let may_be_locked = system == System::Linux
         && flags & FS_ENCRYPT_FLAG != 0
         && names.iter().all(looks_encoded)
@@ -58,7 +59,7 @@ pub fn is_fscrypt_locked(
     is_locked
 }
 
-/// Counts the files of a locked directory that no earlier backup has. It stops early if the part ends.
+/// Counts the files of an encrypted, locked directory that no earlier backup has. It stops if the walk is suspended.
 pub fn count_locked_files(directory: &dyn Directory, report: &mut WalkReport, end_part: &CancellationToken) {
     let _ = visit_files(directory, 0, &mut |_, _| {
         report.count_file_without_own_problem();

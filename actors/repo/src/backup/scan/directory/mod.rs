@@ -166,7 +166,8 @@ impl DirectoryStack {
         self.frames.pop()
     }
 
-    /// Whether a subdirectory is within the limits on depth and path length. If it is not, this reports a problem.
+    /// Returns whether a subdirectory is within the limits on depth and path length, and reports a problem if it is
+    /// not.
     pub fn check_nesting_limits(&self, path: &Path, report: &mut WalkReport) -> bool {
         let is_within_limits =
             self.depth() < limits::TREE_DEPTH_MAX && path.as_os_str().len() <= limits::PATH_BYTES_MAX;
@@ -183,7 +184,8 @@ impl DirectoryStack {
         }
     }
 
-    /// Examines the directory that the walk has just listed and entered. Returns whether it has the keys of a role.
+    /// Records whether the directory just entered is one of Nuthatch's own data directories, whose keys must not be
+    /// backed up. Returns true if it is.
     pub fn recognize_data_dir(&mut self) -> bool {
         let Some(frame) = self.current_mut() else { return false };
         let names = frame.pending_names.all_names();
@@ -204,7 +206,8 @@ impl DirectoryStack {
         self.decoded_nodes = decoded_nodes;
     }
 
-    /// Supplies a node to the parents of the current directory if it was read ahead, and otherwise asks for it.
+    /// Gets a tree node of a parent snapshot for the current directory. Returns `None` if it was read ahead and has
+    /// been supplied at once, and otherwise the step that asks the caller to fetch it.
     pub fn request_parent_node(&mut self, branch: Branch) -> Option<WalkStep> {
         let Some(names) = self.decoded_nodes.skip_to_and_take(&branch) else {
             return Some(WalkStep::NeedsParentNode(ParentNodeRequest::DirectoryNode(branch)));
@@ -245,6 +248,7 @@ impl DirectoryStack {
     /// Describes the error of an entry, unless that entry was deleted or is cloud-only.
     pub fn reason_if_unreadable(&self, path: &Path, error: &io::Error) -> Option<String> {
         match error.kind() {
+            // An entry can exist and yet not be found when it is opened, as with a failed automount.
             io::ErrorKind::NotFound => self.stat_path(path).is_ok().then(|| CANNOT_BE_OPENED.into()),
             _ if is_cloud_only(error) => None,
             _ => Some(describe_io_error(error)),
@@ -282,6 +286,7 @@ impl DirectoryStack {
         {
             return is_stable;
         }
+        // If in doubt, compare inode numbers: at worst an unchanged file is read again.
         let Ok(current_dir) = self.current_dir() else { return true };
         // The file may be a mount point itself, so that its directory cannot answer for it.
         if !current_dir.metadata().is_ok_and(|metadata| metadata.device == device) {

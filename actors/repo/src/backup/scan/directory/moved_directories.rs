@@ -104,7 +104,8 @@ impl DirectoryMoves {
         gained_count > 0 && gained_count >= lost_siblings.count()
     }
 
-    /// Starts to watch the directory that the walk has just listed and entered.
+    /// Starts to watch the directory just entered for subdirectories that are moved during the walk. If it has changed
+    /// since the walk began, a directory may have been moved out of it, so the open ones are listed again later.
     pub fn watch_current_directory(&mut self, metadata: &Metadata, stack: &mut DirectoryStack) {
         if self.visited_identities.len() < VISITED_MAX {
             self.visited_identities.extend(directory_identity(metadata.device, metadata.inode));
@@ -147,7 +148,7 @@ impl DirectoryMoves {
         }
         let identity = stored_directory.and_then(|entry| directory_identity(watch.device, entry.attributes.inode));
         self.add_vanished(VanishedDirectory { path: stack.path_of(name), identity, was_listed: true });
-        // It may have moved into a directory that was listed ahead.
+        // It may have moved into a directory that the prefetcher has already listed.
         prefetch.stop();
         if watch.relistings < RELISTINGS_MAX {
             self.list_again(stack, rules, report);
@@ -174,7 +175,7 @@ impl DirectoryMoves {
                 ParentLookup::Found(entries) => entries,
                 ParentLookup::NeedsNode(branch) => return Some(branch),
             };
-            // A new lease starts the parents anew, so they repeat the names that were visited.
+            // After a new lease, the parent cursor starts over and repeats names that were already visited.
             let is_listed = frame.pending_names.all_names().contains(OsStr::from_bytes(&name.0));
             if !is_listed && let Some(removed) = parent_entries.iter().find(|entry| is_nonempty_directory(entry)) {
                 let identity = directory_identity(device, removed.attributes.inode);
@@ -183,13 +184,15 @@ impl DirectoryMoves {
                     identity,
                     was_listed: false,
                 });
+                // It may have moved into a directory that the prefetcher has already listed.
                 prefetch.stop();
             }
             frame.last_parent_name = name;
         }
     }
 
-    /// Looks for moved directories before the current one is left. Returns whether it has names to visit again.
+    /// Lists the current directory again before it is left, if a directory may have been moved into it. Returns whether
+    /// that has added names to visit.
     pub fn pick_up_last_moves(
         &mut self,
         stack: &mut DirectoryStack,
@@ -265,10 +268,13 @@ impl DirectoryMoves {
         }
 
         for moved in &too_late {
+            // A name that is visited and not stored counts as omitted, so `restore --delete` spares it.
             frame.omitted_names.begin_visit(&moved.name);
         }
         for moved in too_late {
             let path = paths::join(current_path, &moved.name);
+            // A young directory is probably a temporary one that got its final name. Without a birth time, a fresh copy
+            // by `tar` or `rsync` looks old too. Both cases cause only a warning.
             let is_old = moved.created_at.secs.saturating_add(TEMPORARY_SECS) < self.walk_started_at.secs;
             let is_certainly_moved = moved.has_birth_time || moved.matches_vanished;
             if is_old && is_certainly_moved {

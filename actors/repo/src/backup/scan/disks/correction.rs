@@ -41,8 +41,8 @@ impl UnexplainedLoss {
         files >= self.files && bytes >= self.bytes && self.mounts.is_empty()
     }
 
-    /// Subtracts the readable files at and below an excluded path, and stops once nothing is left to account for. The
-    /// result has no meaning; it only allows `?`.
+    /// Subtracts the readable files at and below a newly excluded path from the data that seems lost since the previous
+    /// backup, and stops once none is left. The result has no meaning; it only allows `?`.
     pub(super) fn subtract_files(
         &mut self,
         parent_dir: &dyn Directory,

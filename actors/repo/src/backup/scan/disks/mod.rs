@@ -42,7 +42,8 @@ pub struct ExpectedDisks {
 }
 
 impl ExpectedDisks {
-    /// Expects the mount points of an earlier backup of the series, if that was complete and had the same exclusions.
+    /// Takes from an earlier backup of the series the paths that it missed, and the mount points that this one should
+    /// find again. The latter apply only if that backup was complete and had the same exclusions.
     pub fn expect_from(&mut self, parent: &Snapshot, keys: &RepoKeys, rules: &BackupRules) {
         self.missing_before.extend(parent.commit.coverage().emptied);
         if !parent.commit.complete {
@@ -92,7 +93,8 @@ impl CoverageTracker {
         self.disks.unseen_mounts.contains(path)
     }
 
-    /// Records a directory in `parent_dir` if it is a mount point. This must come before its volume gets a number.
+    /// Records a directory as a disk that this backup has read, if it is a mount point, so that a later backup can
+    /// notice its absence. This must come before its volume gets a number, which makes its device no longer new.
     pub fn record_if_mount_point(
         &mut self,
         parent_dir: &dyn Directory,
@@ -143,7 +145,8 @@ impl CoverageTracker {
         }
     }
 
-    /// Accounts for an entry that a built-in rule excludes, and that the previous release would have stored.
+    /// Accounts for an entry that a built-in rule excludes and that the previous release would have stored, so that
+    /// retention does not take its absence for a loss of data.
     pub fn record_default_exclusion(
         &mut self,
         parent_dir: &dyn Directory,
@@ -159,13 +162,14 @@ impl CoverageTracker {
         }
     }
 
-    /// Completes the coverage, and reports the expected mount points that the finished walk has not found.
+    /// Completes the commit's record of the disks that were read or missed, from which retention learns which earlier
+    /// snapshots to keep. It also reports the expected mount points that the finished walk has not found.
     pub fn finish(&mut self, rules: &BackupRules, report: &mut WalkReport) {
         for source in &rules.missing_sources {
             self.record_missing(source);
         }
-        // An earlier release can rejoin the series without the added sources. Retention then sees a disk that is
-        // missing.
+        // The added sources are recorded as if they were a disk. If an earlier release continues the series without
+        // them, retention sees a missing disk and keeps the snapshots that have them.
         if rules.has_added_sources {
             self.coverage.mounted.truncate(limits::COVERAGE_MAX - 1);
             self.coverage.mounted.insert(0, digest(&self.keys, Path::new(ADDED_SOURCES)));

@@ -29,7 +29,8 @@ impl VolumeTable {
         Self { mount_points, ..Self::default() }
     }
 
-    /// The volume number of `device`, seen in or at `directory`. `None` if the volume table is full.
+    /// Returns the volume number of `device`, which was seen in or at `directory`, or `None` if the table is full.
+    /// Device numbers can change at boot, so trees store these numbers, which follow the mount point.
     pub fn assign_number(&mut self, device: u64, directory: &Path) -> Option<u32> {
         if let Some(number) = self.numbers_by_device.get(&device) {
             return Some(*number);

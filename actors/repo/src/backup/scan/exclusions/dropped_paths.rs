@@ -50,7 +50,7 @@ impl DroppedPathDetector {
         }
     }
 
-    /// Records an excluded entry, if the parent snapshots have it.
+    /// Records an excluded entry for the warning about newly excluded paths, if the parent snapshots have it.
     pub fn note_excluded(
         &mut self,
         path: &Path,
@@ -74,6 +74,7 @@ impl DroppedPathDetector {
 
     /// Records a directory whose contents are excluded, if the parent snapshots have them.
     pub fn note_excluded_contents(&mut self, path: &Path, parent_entries: &[Entry]) {
+        // Unknown omissions mean that the parent did not store its whole listing either.
         let was_fully_listed =
             |entry: &Entry| !matches!(entry.more.read("omissions", Omissions::TAG), Ok(Some(Omissions::Unknown)));
         if parent_entries.iter().any(|entry| is_nonempty_directory(entry) && was_fully_listed(entry)) {
@@ -101,8 +102,8 @@ impl DroppedPathDetector {
         ));
     }
 
-    /// Reports a mount point that `one_file_system` excludes, if its files were once on the file system of the source.
-    /// Returns whether it did. This must come before its volume gets a number.
+    /// Reports a mount point that `one_file_system` excludes, if its files were once on the file system of the source
+    /// and so were backed up. Returns whether it did. This must come before its volume gets a number.
     pub fn report_if_mount_hides_data(
         &mut self,
         path: &Path,
@@ -140,6 +141,7 @@ impl DroppedPathDetector {
         rules: &WalkRules,
         report: &mut WalkReport,
     ) -> bool {
+        // A reported link is stored as `unsettled`, and is reported again until somebody recreates it.
         let is_reported_link = |entry: &Entry| entry.unsettled && entry.attributes.ctime == link_metadata.ctime;
         let nonempty_file_len =
             |entry: &Entry| if let EntryContent::File { len: len @ 1.., .. } = entry.what { Some(len) } else { None };
@@ -151,6 +153,7 @@ impl DroppedPathDetector {
         // With a name appended, the link is one of the parents that get resolved.
         let mut target = paths::resolve_parents(&*rules.files, &path.join("_"));
         target.pop();
+        // Packages and services routinely replace files by links into their own directories.
         if SYSTEM_DIRECTORIES.iter().any(|directory| target.starts_with(directory))
             && !target.starts_with(REMOVABLE_MEDIA_DIR)
         {

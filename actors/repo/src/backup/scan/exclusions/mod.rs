@@ -172,7 +172,8 @@ impl WalkRules {
         self.matcher.any_rule_at(path, |rules| rules.one_file_system)
     }
 
-    /// The cached attributes of a mount point whose contents `one_file_system` or a default pattern excludes.
+    /// Returns the attributes of `path` if it is a mount point whose contents `one_file_system` or a default pattern
+    /// excludes. They come from the kernel's cache, so that a mount whose server hangs cannot block the backup.
     pub fn stat_excluded_mount(
         &self,
         parent_dir: &dyn Directory,
@@ -181,6 +182,7 @@ impl WalkRules {
     ) -> Option<Metadata> {
         let cached_metadata = || parent_dir.stat_cached(Name::last_of(path).ok()?).ok();
         if self.stays_on_one_file_system(path) {
+            // The type in the listing saves a system call for each file.
             if !stack.current()?.pending_names.all_names().may_be_directory(path.file_name()?) {
                 return None;
             }
@@ -193,7 +195,8 @@ impl WalkRules {
         cached_metadata().filter(|metadata| metadata.kind == Kind::Directory && metadata.device != parent_device)
     }
 
-    /// The exclusion of a listed entry of the current directory by its name, if nothing of the entry is stored.
+    /// Returns the reason if a listed entry of the current directory is excluded by its name: it is one of Nuthatch's
+    /// own keys, or a pattern matches it. Returns `None` if the walk must visit it.
     pub fn exclusion_by_name(
         &mut self,
         parent_dir: &dyn Directory,

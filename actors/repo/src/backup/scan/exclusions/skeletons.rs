@@ -22,8 +22,8 @@ pub struct OpenSkeleton {
 }
 
 impl WalkRules {
-    /// Starts a skeleton at an entry, if the default `pattern` that excludes it has one. Returns true if it did, so
-    /// that the walk visits the entry after all.
+    /// Some default exclusions, such as that of `/var/tmp`, keep a skeleton: the directories without their files. If
+    /// `pattern` is one, this starts the skeleton at `path` and returns true, so that the walk visits it after all.
     pub(super) fn enter_skeleton(
         &mut self,
         parent_dir: &dyn Directory,
@@ -64,8 +64,9 @@ impl WalkRules {
         self.skeleton_at(path).is_some_and(|(skeleton, _)| skeleton.shape.depth == 0 || skeleton.root != path)
     }
 
-    /// Lists the sorted subdirectories to visit in a directory of a skeleton, and reports the other names to a dry run.
-    /// Returns `None` if the directory needs an ordinary listing, because it is outside a skeleton or stored in full.
+    /// Lists the sorted subdirectories to visit in a skeleton, which is an excluded tree whose directories are stored
+    /// without their files. Returns `None` if the directory needs an ordinary listing, because it is outside a skeleton
+    /// or stored in full.
     pub(super) fn list_skeleton(
         &self,
         path: &Path,

@@ -44,8 +44,8 @@ struct LinkedFileVersion {
 }
 
 impl HardLinkTable {
-    /// Tracks a file of about `piece_count` pieces. Returns false if it has no other links or the table is full.
-    /// Untracked links are read again, but their volume and inode still identify them as hard links.
+    /// Remembers a stored file, so that its other hard links need not be read. Returns false if it has none or the
+    /// table is full. Untracked links are read again, but their volume and inode still identify them as hard links.
     pub fn try_track(&mut self, entry: &Entry, piece_count: u64) -> bool {
         let Entry { attributes, xattrs, what: EntryContent::File { len, .. }, .. } = entry else { return false };
         let piece_count =

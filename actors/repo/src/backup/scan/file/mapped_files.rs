@@ -41,8 +41,9 @@ struct MapsSample {
 }
 
 impl MappedFileCache {
-    /// Samples the mappings if a newly opened file cannot be judged without a new sample, and returns whether it did.
-    /// That takes long on a busy machine, so the caller must then get the time and the metadata again.
+    /// Lists the files that are memory-mapped for writing, if that is needed to judge whether a newly opened file can
+    /// change without its timestamps showing it. Returns whether it took such a sample. That takes long on a busy
+    /// machine, so the caller must then get the time and the metadata again.
     pub fn sample_if_needed(
         &mut self,
         files: &dyn Files,
@@ -52,7 +53,8 @@ impl MappedFileCache {
     ) -> bool {
         let is_stale = |sample: &MapsSample| {
             let age = stat_time.0.checked_sub(sample.sampled_at.0);
-            // A sample from the future means that the clock was set back.
+            // A sample says nothing about a file that changed after it. One from the future means that the clock was
+            // set back.
             age.is_none_or(|age| {
                 age >= RESAMPLE_MS && !is_unchanged_for(metadata, TIMESTAMP_TICK_MS, sample.sampled_at)
             })
@@ -85,10 +87,12 @@ impl MappedFileCache {
 fn timestamps_reliable_by_age(files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> Option<bool> {
     // A snapshot has the content of its own time, however much later it is read.
     let content_time = files.snapshot_time().map_or(stat_time, |snapshot_time| snapshot_time.min(stat_time));
+    // Two changes within one clock tick share a timestamp, and ZFS can briefly report new data as a hole.
     let delay_ms = if metadata.allocated < metadata.len { HOLES_RELIABLE_MS } else { TIMESTAMP_TICK_MS };
     if !is_unchanged_for(metadata, delay_ms, content_time) {
         return Some(false);
     }
+    // Once mapped pages have been written back, the next write to them updates the timestamps again.
     is_unchanged_for(metadata, WRITE_BACK_MS, content_time).then_some(true)
 }
 

@@ -86,7 +86,8 @@ impl CurrentFile {
         }
     }
 
-    /// Supplies a parent's piece list, which is `None` if it is unreadable. Returns the reuse check if that fails it.
+    /// Passes a parent snapshot's piece list to the reuse check or the reading that asked for it. `pieces` is `None` if
+    /// the list is unreadable. A reuse check has then failed, and is returned to the caller.
     pub fn supply_pieces(&mut self, pieces: Option<Vec<Piece>>) -> Option<ReuseCheck> {
         match (&mut self.reuse_check, pieces) {
             (Some(check), Some(pieces)) => check.pieces.enter(pieces),

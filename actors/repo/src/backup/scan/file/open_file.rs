@@ -111,6 +111,7 @@ impl OpenSourceFile {
 
     /// A stream that is read as the content of a file.
     pub fn from_stream(path: PathBuf, name: Blob, stream: Box<dyn SourceFile>) -> io::Result<Self> {
+        // Its length is unknown, so it is read until it ends. It counts as fully allocated, so no holes are sought.
         let metadata = Metadata { len: u64::MAX, allocated: u64::MAX, ..stream.metadata()? };
         let has_reliable_timestamps = false;
         let open_file = Self::new(path, name, stream, metadata, has_reliable_timestamps);
@@ -164,6 +165,7 @@ impl OpenSourceFile {
         }
 
         let remaining_bytes = self.metadata.len - self.bytes_read;
+        // Reading stops at the length that the file had when it was opened. The caller detects growth.
         if remaining_bytes == 0 {
             if falsely_reports_empty(self) {
                 return Err(io::Error::other("it reports a size of 0 but is not empty"));
@@ -207,7 +209,7 @@ impl OpenSourceFile {
             None => (self.file.metadata()?.len.clamp(self.bytes_read, file_len), u64::MAX),
         };
         let hole_len = hole_end - self.bytes_read;
-        // At least a byte is read before this is asked again.
+        // The `+ 1` ensures that at least one byte is read before the next search for a hole.
         self.next_hole_offset = data_end.max(hole_end + 1);
         if hole_len < HOLE_BYTES_MIN {
             return Ok(());

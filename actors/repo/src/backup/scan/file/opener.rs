@@ -43,7 +43,8 @@ impl FileOpener {
         metadata.ctime.secs.saturating_add(RECENT_CHANGE_SECS) >= (self.clock.now().0 / 1000).cast_signed()
     }
 
-    /// Opens a file of the current directory, or the device that it names. Nothing slow follows the last `stat`.
+    /// Opens a file of the current directory, or the block device that it names, and judges whether later changes will
+    /// show in its timestamps. Nothing slow follows the last `stat`, so that the metadata is current.
     pub fn open(
         &mut self,
         path: &Path,
@@ -75,6 +76,7 @@ impl FileOpener {
 
     /// Opens a reflink copy of a file, if file system snapshots were asked for and its file system can make one.
     pub fn open_reflink_copy(&self, path: &Path, name: &Blob, stack: &DirectoryStack) -> Option<OpenSourceFile> {
+        // There is no such time unless snapshots were asked for.
         self.files.snapshot_time()?;
         let file = stack.current_dir().and_then(|directory| directory.clone_file(paths::to_entry_name(name)?)).ok()?;
         let metadata = file.metadata().ok().filter(|metadata| metadata.len <= limits::FILE_BYTES_MAX)?;

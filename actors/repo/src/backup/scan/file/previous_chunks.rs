@@ -36,8 +36,9 @@ impl PreviousChunks {
         Self { cursors: parent_entries.into_iter().filter_map(cursor_of).collect(), ..Self::default() }
     }
 
-    /// Adds the chunks up to `read_offset` plus the look-ahead to `known_chunks`. Returns a list if that must be
-    /// supplied first.
+    /// Adds the chunks that the file had in the parent snapshots, up to a little beyond `read_offset`, to
+    /// `known_chunks`, so that unchanged ones are not encrypted again. Returns a piece list if the caller must fetch
+    /// that first.
     pub fn add_to_known_chunks(
         &mut self,
         read_offset: u64,

@@ -142,7 +142,8 @@ impl BatchBuilder {
         }
     }
 
-    /// Takes a file's content out of the buffer if it is short enough to be stored in its directory entry.
+    /// Takes a file's content out of the buffer if it is short enough to be stored in its directory entry. Returns
+    /// `None` if it is empty or too long, or if part of it has already become a chunk or a hole.
     pub fn take_inline_content(&mut self, file_start: BatchPosition, uncut_offset: usize) -> Option<Content> {
         let is_whole_file_uncut =
             file_start.batch_number == self.batch.number && file_start.item_count == self.batch.items.len();

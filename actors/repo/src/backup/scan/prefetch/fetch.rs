@@ -131,7 +131,8 @@ pub struct EntryFetcher {
 }
 
 impl EntryFetcher {
-    /// Fetches an entry. Also returns its listing if it is a directory whose entries may be fetched.
+    /// Makes the file system calls for the entry at `index` ahead of the walk. Also returns its listing if it is a
+    /// directory whose entries may be fetched too. `None` leaves the entry, and any error, to the walk.
     pub fn fetch(&self, parent: &PrefetchListing, index: usize) -> Option<(PrefetchedEntry, Option<PrefetchListing>)> {
         let name = Name::new(parent.names.get(index)?).ok()?;
         let path = parent.path.join(name.as_os());
@@ -208,13 +209,15 @@ impl EntryFetcher {
         let names = self.latency.timed_sorted_names(&*opened.directory, NAMES_MAX).ok()?;
         let listed_at = self.clock.monotonic();
 
+        // These files change the rules for the contents, so the workers wait until the walk has applied them.
         let has_marker = self.matcher.marker_file_names(path).any(|marker| names.contains(marker));
         let has_ignore_file = IgnoreFile::names_in_effect(&self.matcher, path).iter().any(|file| names.contains(file));
         let is_queued = !has_marker && !has_ignore_file && !data_dirs::may_be_data_dir(&names);
         Some(PrefetchedDetail::Directory(Box::new(ListedDirectory { opened, names, listed_at, is_queued })))
     }
 
-    /// Reads a file that is too short to have a hole in the snapshot.
+    /// Copies a small file into memory ahead of the walk. Returns `None`, which leaves the file to the walk, if it
+    /// needs special handling, cannot be read, or changes meanwhile.
     fn read_small_file(
         &self,
         parent: &PrefetchListing,
@@ -223,6 +226,7 @@ impl EntryFetcher {
         metadata: &Metadata,
         stat_time: UnixMillis,
     ) -> Option<PrefetchedDetail> {
+        // The walk handles holes, hard links and SQLite journals itself, and a cloud-only file must not be downloaded.
         let is_eligible = metadata.len < HOLE_BYTES_MIN
             && metadata.links == 1
             && !metadata.is_cloud_only

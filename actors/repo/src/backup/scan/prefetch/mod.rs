@@ -76,7 +76,7 @@ impl PrefetchControl {
     }
 
     /// Allows prefetching in the directory that the walk has just entered with its whole listing. `is_queued` says
-    /// whether the workers have entered it already.
+    /// whether the workers have already queued its entries.
     pub fn allow_in_current_directory(
         &self,
         device: u64,
@@ -85,6 +85,7 @@ impl PrefetchControl {
         rules: &WalkRules,
     ) {
         let path = stack.current_path();
+        // The workers do not know which parts of a directory that a default exclusion empties are stored.
         if rules.is_in_skeleton(path) || path.as_os_str().len() > PATH_BYTES_MAX {
             return;
         }
@@ -92,7 +93,8 @@ impl PrefetchControl {
         frame.prefetch_device = Some(device);
 
         let Some(prefetcher) = &self.prefetcher else { return };
-        // The workers do not know the parent snapshots, so they have assumed that it is as new as the directory above.
+        // Workers read small files only in directories that no parent snapshot has. They have assumed that this one is
+        // like the directory above, and must start over if it is not.
         let is_as_assumed = outer_frames.last().is_some_and(|outer| outer.is_new == frame.is_new);
         if !is_queued || !is_as_assumed {
             prefetcher.discard_below(stack.current_path());
@@ -100,7 +102,7 @@ impl PrefetchControl {
         }
     }
 
-    /// Queues the remaining names of the open directory at a stack depth, if they may be prefetched.
+    /// Queues the remaining names of the open directory at a stack depth. Returns `None` if they may not be prefetched.
     fn queue_open_directory(&self, depth: usize, path: &Path, stack: &DirectoryStack, rules: &WalkRules) -> Option<()> {
         let frame = stack.frames().get(depth - 1)?;
         let scope = PrefetchScope {

@@ -99,11 +99,13 @@ impl PrefetchWindow {
     /// Stores the result of a task, unless its slot was dropped in the meantime.
     pub fn store_result(&mut self, task: &PrefetchTask, result: PrefetchedEntry, listing: Option<PrefetchListing>) {
         let Some(slot) = self.slots.get_mut(&task.key) else { return };
+        // The slot was dropped and claimed again while this task ran.
         if slot.result.is_some() || !Arc::ptr_eq(&slot.cursor.listing, &task.cursor.listing) {
             return;
         }
         slot.weight = result.weight();
         slot.result = Some(result);
+        // The base weight was counted when the task was claimed.
         self.weight += slot.weight - ENTRY_WEIGHT;
 
         if let Some(listing) = listing {
@@ -119,6 +121,7 @@ impl PrefetchWindow {
         {
             self.weight -= slot.weight;
             self.discard_below(&key);
+            // A listing is queued at only one position, which moves back to this entry.
             if let Some(successor) = slot.cursor.successor().key() {
                 self.unclaimed.remove(&successor);
             }

@@ -55,7 +55,8 @@ impl PrefetchWorkers {
         self.0.lock().window.discard_below(&WalkOrderKey::of(directory));
     }
 
-    /// Returns the results for an entry. Entries must be taken in the order of the walk.
+    /// Returns the prefetched results for an entry, waiting if a worker is fetching it. They are empty if no worker has
+    /// started on it. Entries must be taken in the order of the walk.
     pub fn take(&self, path: &Path) -> PrefetchedEntry {
         let key = WalkOrderKey::of(path);
         let mut state = self.0.lock();
@@ -100,6 +101,7 @@ impl PrefetchShared {
             let (result, listing) = catch_unwind(fetch).ok().flatten().unwrap_or_default();
 
             state = self.lock();
+            // The walk can only be waiting for the earliest entry. It wakes up once the lock is released.
             if state.window.is_first(&task) {
                 self.first_task_finished.notify_one();
             }

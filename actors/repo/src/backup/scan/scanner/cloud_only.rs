@@ -23,7 +23,8 @@ use crate::backup::{
 };
 
 impl SourceScanner {
-    /// Keeps the previous version of a cloud-only file, or leaves the file out.
+    /// Handles a file whose content is only in the cloud, without downloading it: keeps its previous version if length
+    /// and modification time still match, and otherwise leaves it out.
     pub(super) fn visit_cloud_only_file(&mut self, path: &Path, metadata: &Metadata, parent_entries: Vec<Entry>) {
         let is_unchanged = |entry: &Entry| {
             matches!(entry.what, EntryContent::File { len, .. } if len == metadata.len)
@@ -49,8 +50,8 @@ impl SourceScanner {
         self.enter_cloud_only_directory(path, parent_entries);
     }
 
-    /// Counts a cloud-only file that has kept its previous version. An unsettled version may be torn or out of date, so
-    /// it is reported too, unless the report of a kept directory covers it.
+    /// Counts a cloud-only file that has kept its previous version. An `unsettled` version may have changed while it
+    /// was read, so it also counts as not backed up, unless its whole directory is counted that way.
     pub(super) fn count_kept_cloud_file(&mut self, entry: &Entry) {
         self.report.count_kept_cloud_file();
         if entry.unsettled && self.stack.current().is_some_and(|frame| frame.keep_reason.is_none()) {
@@ -86,8 +87,8 @@ impl SourceScanner {
     }
 }
 
-/// The count of a directory that keeps the contents of `parent_entry`: the items that it lacked then, and one for
-/// itself.
+/// The number of cloud-only items to report for a directory that is carried over from `parent_entry`: the items that it
+/// lacked then, and one for itself.
 fn cloud_only_count_if_kept(parent_entry: &Entry) -> u64 {
     // A directory that was not listed was kept then too, and has counted itself. One with too many omitted names looks
     // the same, which makes its large count one too low.

@@ -37,7 +37,8 @@ use crate::{
 const ENCRYPTED_AND_LOCKED: &str = "it is encrypted and locked";
 
 impl SourceScanner {
-    /// Opens, lists and enters a subdirectory.
+    /// Opens, lists and enters a subdirectory. If it cannot be listed, the snapshot keeps its previous contents. If it
+    /// is unexpectedly empty, that is reported, because its disk may not be mounted.
     pub(super) fn visit_directory(
         &mut self,
         current_dir: &dyn Directory,
@@ -97,6 +98,7 @@ impl SourceScanner {
                 IncludedNames { names: Names::default(), has_all_names: false }
             }
         };
+        // A rule hides its contents, which deserves a warning if earlier backups have stored them.
         if is_listed && !has_all_names {
             self.dropped_paths.note_excluded_contents(&path, &parent_entries);
         }
@@ -107,6 +109,7 @@ impl SourceScanner {
         let attributes = self.stored_attributes_at(&path, &metadata);
         let is_emptied = names.is_empty() && self.is_unexpectedly_empty(&path, &attributes, &parent_entries, is_source);
         if is_emptied {
+            // Retention must keep the earlier snapshots that still have its contents.
             self.coverage.record_missing(&path);
         }
         // A directory that cannot be listed has been reported already.
@@ -133,12 +136,13 @@ impl SourceScanner {
             PendingNames::from_listing(names, source_tree.children),
             parent_entries,
         );
+        // `restore --delete` must spare the names that the walk does not see.
         if !has_all_names || is_emptied {
             self.stack.mark_omissions_unknown();
         }
         if has_all_names {
             self.moves.watch_current_directory(&metadata, &mut self.stack);
-            // The prefetcher would not know which names of a data directory are withheld.
+            // The prefetcher would not know which names in one of Nuthatch's own data directories must not be read.
             if !self.stack.recognize_data_dir() {
                 self.prefetch.allow_in_current_directory(metadata.device, is_queued, &mut self.stack, &self.rules);
             }
@@ -175,7 +179,8 @@ impl SourceScanner {
     ) -> bool {
         let had_names_before =
             parent_entries.iter().any(had_names) || is_source && self.coverage.was_missing_before(path);
-        // Report an emptied directory in every backup, because one report from an unattended machine is easily missed.
+        // A reported directory is stored as `unsettled`. It is reported again until its ctime changes, because one
+        // report from an unattended machine is easily missed.
         let is_untouched_since_report = |entry: &Entry| entry.unsettled && entry.attributes.ctime == attributes.ctime;
         had_names_before
             && (is_source
@@ -209,6 +214,7 @@ impl SourceScanner {
         if error.kind() == io::ErrorKind::NotFound && !sources.is_empty() {
             return self.coverage.report_missing_sources(sources, CANNOT_BE_OPENED, &mut self.report);
         }
+        // Retention must keep the earlier snapshots that still have these sources.
         for source in &sources {
             self.coverage.record_missing(source);
         }
@@ -250,6 +256,7 @@ impl SourceScanner {
             dry_run.list_excluded_contents(&path, None, OTHER_FILE_SYSTEM);
         }
         let attributes = self.stored_attributes_at(&path, metadata);
+        // The `unsettled` flag makes later backups repeat the report about hidden data.
         let entry = Entry { name, attributes, unsettled: hides_data, ..Entry::default() };
         self.enter_unlisted_directory(path, entry, SourceTree::default(), Vec::new());
         self.stack.mark_omissions_unknown();
@@ -284,6 +291,7 @@ impl SourceScanner {
     /// reports that need the whole walk.
     pub(super) fn leave_directory(&mut self) {
         self.report_unfound_names();
+        // Files that look encrypted count only as far as the directory has lost or changed previous entries.
         if let Some(count @ 1..) = self.stack.current().map(ScanFrame::displaced_entries) {
             self.batch.add_small_item(WalkItem::DisplacedCount(count));
         }
@@ -310,7 +318,7 @@ impl SourceScanner {
     }
 }
 
-/// Whether the entry is a directory that was non-empty, or was already flagged as emptied.
+/// Whether the entry is a directory that was non-empty, or was already reported as emptied (`unsettled`).
 fn had_names(entry: &Entry) -> bool {
     matches!(&entry.what, EntryContent::Directory { content } if entry.unsettled || !content.is_empty())
 }

@@ -25,8 +25,9 @@ const JOURNAL_NEWER_THAN_DATABASE: &str =
     "it is left out, because it would not match the older version of its database";
 
 impl SourceScanner {
-    /// Takes the next entry from the parent snapshots, if the current directory cannot be listed. Continues if it can,
-    /// or if the next name leads to a source. Otherwise breaks, with `Some` if the step ends here.
+    /// Carries the next entry over from the parent snapshots, if the current directory is unreadable or cloud-only.
+    /// Returns `Continue` if the caller must visit the next name itself, because the directory was listed or that name
+    /// leads to a source. Returns `Break(None)` if an entry was handled, and `Break(Some(_))` to request a tree node.
     pub(super) fn keep_next_parent_entry(&mut self) -> ControlFlow<Option<WalkStep>> {
         let Some((frame, current_path)) = self.stack.current_with_path_mut() else { return ControlFlow::Continue(()) };
         let Some(keep_reason) = frame.keep_reason else { return ControlFlow::Continue(()) };
@@ -53,6 +54,7 @@ impl SourceScanner {
             Some(entry) if self.rules.excludes_kept_entry(&path, &entry) => self.report.count_excluded(1),
             Some(entry) if is_directory(&entry) && !self.stack.check_nesting_limits(&path, &mut self.report) => {}
             Some(entry) if keep_reason == KeptDirectoryReason::Unreadable => {
+                // The problem of the directory covers its entries, so they need no reason of their own.
                 self.keep_unreadable_entry(path, entry, SourceTree::default(), None)
             }
             Some(entry) if is_directory(&entry) => self.enter_cloud_only_directory(path, parent_entries),
@@ -64,8 +66,9 @@ impl SourceScanner {
         ControlFlow::Break(None)
     }
 
-    /// Takes the journal of a kept SQLite database from the same earlier backup, if its name comes next. It then
-    /// breaks, with `Some` if the step ends here.
+    /// After an unreadable SQLite database was carried over from an earlier backup, takes its journal from that backup
+    /// too, because the one on the disk would not match it. Returns `Continue` if no such journal comes next in sorted
+    /// order, `Break(None)` if one was handled, and `Break(Some(_))` to request a tree node.
     pub(super) fn keep_next_journal(&mut self) -> ControlFlow<Option<WalkStep>> {
         let Some(frame) = self.stack.current_mut() else { return ControlFlow::Continue(()) };
         let Some(name) = frame.databases.next_kept_journal().cloned() else { return ControlFlow::Continue(()) };
@@ -82,6 +85,7 @@ impl SourceScanner {
         let is_listed = next_listed_name.is_some_and(|listed_name| listed_name == name);
         let mut is_source = false;
         if is_listed {
+            // Skip the journal on the disk, so that the walk does not read it as well.
             is_source = frame.pending_names.advance_past(&name).is_some();
             frame.omitted_names.begin_visit(&name);
         }

@@ -174,12 +174,13 @@ impl SourceScanner {
     /// Runs until a batch is full, a parent node is needed, or the walk finishes or is suspended.
     pub fn step(&mut self) -> WalkStep {
         let step = self.run_until_step_ends();
+        // The wait for the next step must not count as a hanging file access.
         self.report.progress().record_access(None);
         step
     }
 
-    /// Runs the walk until a step ends. The reuse of a file is finished before the part ends, whereas the reading of
-    /// one can be interrupted.
+    /// Works until there is a result for the caller. When `end_part` asks for a partial snapshot, a file that is being
+    /// reused is finished first, whereas the reading of one can be interrupted.
     fn run_until_step_ends(&mut self) -> WalkStep {
         loop {
             let finished_step = if let Some(check) = self.current_file.take_reuse_check() {
@@ -212,7 +213,8 @@ impl SourceScanner {
         }
     }
 
-    /// Suspends the walk until the next lease, even in the middle of a file, and returns the part's last batch.
+    /// Suspends the walk, even in the middle of a file, so that a partial snapshot can be committed. Returns the last
+    /// batch of that snapshot. The walk resumes under the next lease.
     fn suspend_walk(&mut self) -> PlaintextBatch {
         // Prefetched results could be very old when the walk resumes.
         self.prefetch.stop();
@@ -221,6 +223,7 @@ impl SourceScanner {
             None => self.end_batch(NOTHING_CARRIED),
         };
         batch.is_last = true;
+        // The open directories have not yet reported how many of their previous entries are gone or changed.
         let displaced_counts = self.stack.frames().iter().map(ScanFrame::displaced_entries).collect();
         let is_walk_complete = false;
         let volumes = self.volumes.manifest_paths(is_walk_complete);
@@ -237,7 +240,7 @@ impl SourceScanner {
         end_part: CancellationToken,
     ) {
         self.stack.replace_parents(parent_versions);
-        // The suspects refer to the new lease's parents, so look the open file up again in those.
+        // The list of possibly lost chunks refers to the new lease's parents, so look the open file up again in those.
         self.current_file.forget_parent_versions();
         self.parent_chunks = parent_chunks;
         self.end_part = end_part;
@@ -290,6 +293,7 @@ impl SourceScanner {
                 dry_run.list_stored(self.stack.current_path(), entry, matches!(item, WalkItem::HardLink(_)));
             }
             if let Some(frame) = self.stack.current_mut() {
+                // Otherwise the name would be recorded as one that the snapshot omits.
                 frame.omitted_names.mark_stored();
             }
         }

@@ -40,12 +40,13 @@ const CHANGING_FILE_BYTES_MAX: u64 = 8 << 20;
 impl SourceScanner {
     /// Opens a file; the next steps read it.
     pub(super) fn start_reading(&mut self, path: PathBuf, name: Blob, parent_entries: Vec<Entry>) {
-        // The walk has counted the name as retained from the parent snapshot, which a file that is read again is not.
+        // The walk has counted the name as unchanged since the parent snapshot, which a file that is read again is not.
         if !parent_entries.is_empty()
             && let Some(frame) = self.stack.current_mut()
         {
             frame.retained_entries = frame.retained_entries.saturating_sub(1);
         }
+        // This version stands in for the file if reading it fails.
         self.current_file.set_previous_version(self.stack.previous_version(&parent_entries).filter(is_file));
         self.open_for_reading(path, name, PreviousChunks::new(parent_entries), CHANGED_FILE_RETRIES);
     }
@@ -62,15 +63,15 @@ impl SourceScanner {
         self.read_from_start(open_file, PreviousChunks::default());
     }
 
-    /// Opens a file and chooses how to read it: as a pinned journal, as a live database, from a reflink copy, or
-    /// directly. `previous_chunks` has its chunks in the parent snapshots.
+    /// Opens a file and chooses how to read it: as a SQLite journal that was captured (pinned) with its database, as a
+    /// live database, from a reflink copy, or directly. `previous_chunks` has its chunks in the parent snapshots.
     fn open_for_reading(&mut self, path: PathBuf, name: Blob, previous_chunks: PreviousChunks, retries_left: u32) {
         if let Some(journal) = self.stack.take_pinned_journal(&name) {
             return self.read_from_start(journal, previous_chunks);
         }
         let mut open_file = match self.opener.open(&path, &name, &self.stack, &self.rules) {
             Ok(open_file) => open_file,
-            // It may have been replaced in that moment.
+            // The name exists again, so the file was probably being replaced at that moment.
             Err(error)
                 if error.kind() == io::ErrorKind::NotFound
                     && retries_left > 0
@@ -93,6 +94,7 @@ impl SourceScanner {
 
         let is_recently_changed = self.opener.is_recently_changed(&open_file.metadata);
         let is_long = open_file.metadata.len > CHANGING_FILE_BYTES_MAX;
+        // A reflink copy cannot change while it is read.
         if is_long
             && (is_recently_changed || !open_file.has_reliable_timestamps)
             && let Some(reflink_copy) = self.opener.open_reflink_copy(&path, &name, &self.stack)
@@ -142,6 +144,7 @@ impl SourceScanner {
     pub(super) fn read_more(&mut self, mut open_file: OpenSourceFile) -> Option<WalkStep> {
         // A stream may be silent for any length of time, so waiting for it does not count as a hanging access.
         self.report.progress().record_access((!open_file.is_stream).then_some(&open_file.path));
+        // A second reading stores nothing. It only checks that the bytes of the first are still the same.
         if open_file.is_in_second_reading() {
             match open_file.continue_second_reading() {
                 Some(change) => self.store_file(open_file, change),
@@ -209,7 +212,7 @@ impl SourceScanner {
     }
 
     /// Stores a file that did not change while it was read. A changed one is read again from a reflink copy or by a
-    /// retry, or verified if it has grown. If none of these applies, it is normally stored and reported as torn.
+    /// retry, or checked for having only been appended to. Failing that, it is normally stored and reported as changed.
     fn finish_ordinary_file(&mut self, open_file: OpenSourceFile) {
         let metadata_before = &open_file.metadata;
         let metadata_after = open_file.file.metadata().ok();
@@ -222,7 +225,7 @@ impl SourceScanner {
             return self.store_file(open_file, ChangeDuringRead::None);
         }
 
-        // Its previous chunks are known from this attempt, so another attempt starts without them.
+        // This attempt has already loaded the file's chunks from the parent snapshots, so another needs none.
         if !open_file.is_reflink_copy
             && let Some(reflink_copy) = self.opener.open_reflink_copy(&open_file.path, &open_file.name, &self.stack)
         {
@@ -232,6 +235,7 @@ impl SourceScanner {
         let has_grown = open_file.bytes_read == metadata_before.len
             && metadata_after.as_ref().is_some_and(|after| after.len > open_file.bytes_read);
         let is_short = open_file.bytes_read <= RETRY_BYTES_MAX;
+        // A long file would most likely change again. It gets one last attempt only if it may be a growing log.
         if open_file.retries_left > 0 && (is_short || has_grown) {
             open_file.discard_from(&mut self.batch);
             let retries_left = if is_short { open_file.retries_left - 1 } else { 0 };
@@ -245,7 +249,8 @@ impl SourceScanner {
         }
     }
 
-    /// Stores a database that was read from the disk to its end, or tries again with a copy in memory.
+    /// Stores a SQLite database that was read from the disk to its end. If it does not match its journals and is small
+    /// enough, it is read again through a copy in memory, which is quicker and so less likely to meet a write.
     fn finish_database(&mut self, mut database: OpenSourceFile, wal_header_before: Option<JournalHeader>) {
         let bytes_read = database.bytes_read;
         let consistency = self.sqlite().check_against_journals(&mut database, bytes_read, wal_header_before);
@@ -275,8 +280,9 @@ impl SourceScanner {
         }
     }
 
-    /// Cuts the last chunks of a file, and adds its entry to the batch. Any `change` marks the entry as unsettled, so
-    /// that the next backup reads the file again.
+    /// Cuts the last chunks of a file, and adds its entry to the batch. If the file has changed, or could change
+    /// without its timestamps showing it, the entry is flagged as `unsettled`, so that the next backup reads the file
+    /// again.
     fn store_file(&mut self, mut open_file: OpenSourceFile, change: ChangeDuringRead) {
         let inline_content = open_file.cut_at_file_end(&mut self.batch);
         let inline_len: usize = inline_content.iter().map(|piece| piece.len() as usize).sum();

@@ -41,12 +41,15 @@ impl SourceScanner {
 
         let attributes = self.stored_attributes(&metadata);
         if attributes.links > 1 && self.claim_hard_link(&path, &name, &metadata, &attributes) {
+            // The assembly fills in the content from the file's earlier name.
             let entry_kind = EntryContent::File { len: metadata.len, content: Vec::new() };
             self.store_entry(WalkItem::HardLink(Entry::new(name, attributes, entry_kind)), 0);
             self.report.progress().files.add(1);
             return;
         }
 
+        // Matching metadata is not enough for a SQLite journal whose database was just read, a file that is open on
+        // Windows, a file that the policy always reads, or a database that changes while its journals are captured.
         if let Some(unchanged_index) =
             parent_entries.iter().position(|entry| self.stack.is_file_unchanged(entry, &metadata))
             && !self.stack.must_store_pinned_journal(&name)
@@ -56,8 +59,10 @@ impl SourceScanner {
         {
             self.stack.note_if_unchanged_database(&name, &metadata, &parent_entries);
             let mut entry = parent_entries.swap_remove(unchanged_index);
+            // The file is known to be current, even if an earlier backup could not read it.
             entry.set_kept_from(None);
-            // Only hard links need the current number. With the previous one, the directory need not be stored again.
+            // Some file systems invent inode numbers for each mount, and only hard links need the current one. With the
+            // previous one, the directory need not be stored again.
             let inode = if attributes.links > 1 { attributes.inode } else { entry.attributes.inode };
             entry.attributes = EntryAttributes { inode, ..attributes };
             return self.current_file.start_reuse_check(entry, ReuseReason::Unchanged);
@@ -76,6 +81,7 @@ impl SourceScanner {
     fn claim_hard_link(&mut self, path: &Path, name: &Blob, metadata: &Metadata, attributes: &EntryAttributes) -> bool {
         // The table forgets a file after its last name, so this must be asked first.
         let was_read = self.hard_links.was_read(attributes);
+        // A file that must always be read cannot share content that was merely reused from a parent snapshot.
         self.hard_links.claim_name(attributes, metadata.len)
             && (was_read || !self.rules.matcher().is_always_read(path))
             && !self.stack.must_store_pinned_journal(name)
@@ -110,7 +116,7 @@ impl SourceScanner {
         if let EntryContent::File { len, content } = &entry.what {
             self.report.progress().bytes.add(*len);
             variable_len += content.len() * size_of::<Piece>();
-            // Another name of a kept file may be readable, and must not inherit its date.
+            // Another hard link to an unreadable file may be readable, and must not inherit this older version.
             let is_unreadable = matches!(check.reason, ReuseReason::Unreadable(_));
             expects_links = !is_unreadable && self.hard_links.try_track(&entry, content.len() as u64);
         }

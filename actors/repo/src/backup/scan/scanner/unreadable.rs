@@ -39,7 +39,7 @@ impl SourceScanner {
     pub(super) fn handle_stat_error(&mut self, path: &Path, name: Blob, parent_entries: &[Entry], error: &io::Error) {
         match error.kind() {
             io::ErrorKind::NotFound => self.handle_listed_but_not_found(path, name, parent_entries),
-            // An inaccessible mount of snapshots has nothing that needs a backup.
+            // This error stands for an inaccessible mount of file system snapshots, which needs no backup.
             io::ErrorKind::CrossesDevices => self.report.count_excluded(1),
             io::ErrorKind::PermissionDenied if self.stack.is_mount_point(path) => {
                 self.report_unreadable(path, self.stack.previous_version(parent_entries), PRIVATE_MOUNT);
@@ -50,6 +50,7 @@ impl SourceScanner {
 
     /// Handles a listed name that was not found. It was deleted, unless a damaged directory goes on listing it.
     fn handle_listed_but_not_found(&mut self, path: &Path, name: Blob, parent_entries: &[Entry]) {
+        // Listing the directory again for each name would be slow while many files are being deleted.
         let may_list_again = self.stack.current().is_some_and(|frame| frame.unfound_names.len() < DELETED_MAX);
         if let Some(previous_version) = self.stack.previous_version(parent_entries)
             && may_list_again
@@ -89,7 +90,8 @@ impl SourceScanner {
         }
     }
 
-    /// Handles a source, or a directory that leads to one, whose `stat` has failed.
+    /// Handles a source, or a directory that leads to one, whose `stat` has failed. If it may still exist, the snapshot
+    /// keeps its previous version. Otherwise the sources at and below it are reported as missing.
     pub(super) fn handle_source_stat_error(
         &mut self,
         path: PathBuf,
@@ -99,14 +101,14 @@ impl SourceScanner {
     ) {
         let is_absent = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
         let reason = if is_absent { "it does not exist".into() } else { describe_io_error(error) };
-        // A locked directory hides the names of its entries.
+        // In a directory that cannot be listed, such as an encrypted and locked one, "not found" proves nothing.
         let may_exist = !is_absent || self.stack.is_in_kept_directory();
         let can_stand_in = |entry: &Entry| may_exist && (source_tree.is_source || is_directory(entry));
         let previous_version = self.stack.previous_version(parent_entries).filter(can_stand_in);
 
         let only_leads_to_sources = !source_tree.is_source && !self.rules.is_inside_source();
         if only_leads_to_sources && let Some(previous_directory) = &previous_version {
-            // Each of those sources meets the error in its turn.
+            // Enter it all the same, so that each source below it meets the error and is reported by its own path.
             let entry = copy_without_contents(previous_directory, self.stack.system());
             return self.enter_unlisted_directory(path, entry, source_tree, vec![previous_directory.clone()]);
         }
@@ -132,6 +134,7 @@ impl SourceScanner {
         {
             return;
         }
+        // Retention must keep the earlier snapshots that still have this source.
         if self.rules.is_innermost_source(path) {
             self.coverage.record_missing(path);
         }
@@ -143,8 +146,7 @@ impl SourceScanner {
     }
 
     /// Keeps the previous version of a file whose data ended early although its size and times stayed the same, as when
-    /// a FUSE file system loses its server. Returns false if there is no version that is known to be better: a file
-    /// system that always overstates sizes has only unsettled ones, and its files must still be updated.
+    /// a FUSE file system loses its server. Returns false if no version is known to be better.
     pub(super) fn keep_if_cut_short(&mut self, open_file: &OpenSourceFile, metadata_after: Option<&Metadata>) -> bool {
         let before = &open_file.metadata;
         let is_unchanged =
@@ -152,6 +154,8 @@ impl SourceScanner {
         if open_file.bytes_read >= before.len || !metadata_after.is_some_and(is_unchanged) {
             return false;
         }
+        // A short reading is stored as `unsettled`. A file system that always overstates sizes has only such versions,
+        // and its files must still be updated.
         let is_complete = |entry: &mut Entry| {
             !entry.unsettled || matches!(entry.what, EntryContent::File { len, .. } if len == before.len)
         };
@@ -170,8 +174,8 @@ impl SourceScanner {
         }
     }
 
-    /// Keeps and reports the previous version of an unreadable entry. Returns false, and does neither, if none can
-    /// stay.
+    /// Carries the previous version of an unreadable entry over into this snapshot, and reports that with `reason`.
+    /// Returns false if no version can be carried over; the caller must then report the entry.
     pub(super) fn try_keep_previous_version(
         &mut self,
         path: &Path,
@@ -180,7 +184,7 @@ impl SourceScanner {
         reason: &str,
     ) -> bool {
         if previous_version.is_none() && self.coverage.has_unread_parent() {
-            // The parent may have had it, so retention must hold the earlier snapshots.
+            // A parent snapshot that could not be loaded may have it, so retention must keep the earlier snapshots.
             self.coverage.record_missing(path);
         }
         let is_worth_keeping = |entry: &Entry| is_nonempty_directory(entry) || !is_directory(entry);
@@ -198,8 +202,8 @@ impl SourceScanner {
         may_keep
     }
 
-    /// Stores a parent's entry with the date of the last backup that read it. `reason` is reported, and is `None` if
-    /// another problem covers the entry.
+    /// Stores a parent snapshot's entry in place of one that cannot be read, with the date of the last backup that read
+    /// it. `reason` is reported, and is `None` if the problem of its directory or database covers the entry.
     pub(super) fn keep_unreadable_entry(
         &mut self,
         path: PathBuf,

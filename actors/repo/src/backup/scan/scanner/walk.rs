@@ -62,6 +62,7 @@ impl SourceScanner {
             let is_queued = false;
             self.prefetch.allow_in_current_directory(metadata.device, is_queued, &mut self.stack, &self.rules);
         } else {
+            // `restore --delete` must spare the names that the walk does not see.
             self.stack.mark_omissions_unknown();
         }
     }
@@ -69,7 +70,7 @@ impl SourceScanner {
     /// Visits the next name of the current directory, or leaves the directory. Returns `Some` if the step ends here.
     pub(super) fn visit_next_name(&mut self) -> Option<WalkStep> {
         self.current_file.set_previous_version(None);
-        // Names that only the parent snapshots have come first, if they sort before the next listed one.
+        // Trees are sorted, so entries that are carried over from the parent snapshots must take their turn.
         if let ControlFlow::Break(step) = self.keep_next_parent_entry() {
             return step;
         }
@@ -98,6 +99,7 @@ impl SourceScanner {
         frame.retained_entries += u64::from(!parent_entries.is_empty());
         let named_source = frame.pending_names.advance_past(&name);
         frame.omitted_names.begin_visit(&name);
+        // In an unlistable directory, this name must not also be carried over from the parent snapshots.
         if frame.keep_reason.is_some() {
             frame.last_parent_name = name.clone();
         }
@@ -112,10 +114,11 @@ impl SourceScanner {
         self.report.progress().record_access(Some(&path));
         let PrefetchedEntry { metadata: prefetched_metadata, detail } = self.prefetch.take_results(&path, &self.stack);
 
-        // Exclusions by name come before `stat`, because an excluded mount may hang.
         let current_dir = self.stack.current_dir();
+        // A path that the user has named is never excluded.
         let bypasses_exclusions =
             named_source.as_ref().is_some_and(|named| named.source_tree.is_source || !named.is_listed);
+        // Exclusions by name come before `stat`, because an excluded mount may hang.
         let exclusion = match &current_dir {
             Ok(current_dir) if !bypasses_exclusions => {
                 self.exclusion_of_listed(&**current_dir, &path, !parent_entries.is_empty())
@@ -170,7 +173,8 @@ impl SourceScanner {
         }
     }
 
-    /// The metadata of the name being visited. A SQLite journal appears as it was when it was pinned.
+    /// The metadata of the name being visited. A SQLite journal that was captured (pinned) together with its database
+    /// appears as it was then, so that the two match.
     fn stat_entry(
         &mut self,
         current_dir: &dyn Directory,
@@ -224,6 +228,7 @@ impl SourceScanner {
     /// Excludes an entry that no backup stores. This is a problem only if it was named as a source.
     pub(super) fn leave_out_unstorable(&mut self, path: &Path, reason: &str) {
         self.report.count_excluded(1);
+        // A source that is deeper than the current directory can only be the entry being visited.
         let is_source = self.rules.innermost_source().is_some_and(|source| source.depth > self.stack.depth());
         if is_source {
             self.report.add_problem(path, reason);
@@ -323,13 +328,14 @@ impl SourceScanner {
         }
 
         let entry = Entry { name, attributes, xattrs, ..Entry::default() };
+        // Below an unlistable directory, the other entries still come from the parent snapshots.
         let keep_reason = self.stack.current().and_then(|frame| frame.keep_reason);
         self.enter_unlisted_directory(path, entry, source_tree, parent_entries);
         if let Some(frame) = self.stack.current_mut() {
             frame.keep_reason = keep_reason;
             frame.is_ignored = is_ignored;
         }
-        // Outside the sources nothing is expected to be complete.
+        // Within a source, record that names were skipped here, so that `restore --delete` spares them.
         if self.rules.is_inside_source() {
             self.stack.mark_omissions_unknown();
         }

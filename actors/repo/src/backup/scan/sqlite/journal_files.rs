@@ -159,7 +159,8 @@ impl DirectoryStack {
     }
 }
 
-/// The change to a pinned journal that was read to its end. One that was kept open may have been reset since.
+/// Classifies the change to a SQLite journal since it was captured with `pinned_header`. A reset by SQLite invalidates
+/// what was read, whereas appended data does no harm.
 pub fn journal_change(journal: &mut OpenSourceFile, pinned_header: JournalHeader) -> ChangeDuringRead {
     if !is_same_generation(&mut *journal.file, &journal.metadata, pinned_header, journal.bytes_read) {
         ChangeDuringRead::Modified
@@ -183,5 +184,6 @@ pub(super) fn is_same_generation(
     }
     let has_same_header = JournalHeader::read(file).is_ok_and(|header| header == header_before);
     let is_unchanged = || file.metadata().is_ok_and(|current| is_same_version(&current, metadata_before));
+    // A header without random numbers could recur after a reset, so the metadata must then be unchanged too.
     bytes_read == metadata_before.len && has_same_header && (header_before.is_unique() || is_unchanged())
 }

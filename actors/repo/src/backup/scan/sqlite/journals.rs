@@ -56,8 +56,9 @@ impl SqliteReader<'_> {
         JournalHeader::read(&mut *wal).ok().filter(JournalHeader::is_wal)
     }
 
-    /// Pins the journals of a database in the current directory, in place of those of an earlier attempt. If the
-    /// database is reused from the parent, an idle journal is not copied, because it will probably be reused too.
+    /// Captures (pins) the journals of a SQLite database as they are now, because the walk comes to their names only
+    /// later. They replace those of an earlier attempt. If the database is reused from the parent snapshot, an idle
+    /// journal is not copied, because it will probably be reused too.
     pub(super) fn pin_journals(
         &mut self,
         database_path: &Path,
@@ -67,13 +68,15 @@ impl SqliteReader<'_> {
         let mut state = PinnedJournalState::default();
         for name in JOURNALS.map(|suffix| self.stack.journal_name(database_name, suffix)) {
             if name < *database_name {
-                // The walk has passed it.
+                // The walk goes in sorted order, so it has already passed this name.
                 state.is_incomplete |= self.stack.journal_has_content(&name);
                 continue;
             }
+            // Release the earlier attempt's journal first, so that it does not count against the limits.
             drop(self.stack.take_pinned_journal(&name));
             match self.pin_journal(database_path, &name, is_database_reused, &mut state) {
                 Ok(Some(journal)) => self.stack.add_pinned_journal(name, Some(journal)),
+                // Record its absence, so that a journal that appears later is not stored with this database.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => self.stack.add_pinned_journal(name, None),
                 Ok(None) => state.is_left_out |= self.stack.journal_has_content(&name),
                 // The walk meets the same error when it comes to the journal.
@@ -91,8 +94,8 @@ impl SqliteReader<'_> {
         state
     }
 
-    /// Pins one journal: copies it into memory unless it is idle or too large, and otherwise keeps it open. Its WAL
-    /// header and any reset are recorded in `state`. Returns `None` if the backup leaves it out.
+    /// Captures one SQLite journal for the walk to store later: in memory unless it is idle or too large, and otherwise
+    /// as an open file. `state` receives its WAL header and any reset by SQLite. Returns `None` if it is excluded.
     fn pin_journal(
         &self,
         database_path: &Path,

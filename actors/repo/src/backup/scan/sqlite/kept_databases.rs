@@ -36,7 +36,8 @@ impl DirectoryDatabases {
 }
 
 impl DirectoryStack {
-    /// Records a file whose entry is reused, if it may be a database. Its journal can then be kept by itself.
+    /// Records an unchanged file that may be a SQLite database. If its journal proves unreadable, the previous version
+    /// of the journal still matches it and can be carried over.
     pub fn note_if_unchanged_database(&mut self, name: &Blob, metadata: &Metadata, parent_entries: &[Entry]) {
         // A journal is kept from the oldest parent snapshot, so the database must have come from that one too.
         if metadata.len.is_multiple_of(PAGE_BYTES_MIN)
@@ -59,8 +60,8 @@ impl DirectoryStack {
         has_database && self.current().is_some_and(|frame| !frame.databases.unchanged_names.contains(&database_name))
     }
 
-    /// Notes the names that the journals of a kept database may have, so that the walk takes them from the same earlier
-    /// backup.
+    /// Notes the possible journal names of an unreadable SQLite database that is carried over from an earlier backup,
+    /// so that the walk takes them from the same backup.
     pub fn keep_journals_of(&mut self, database: &Entry) {
         let EntryContent::File { len, .. } = database.what else { return };
         let suffixes = sqlite_names::ALL.into_iter().filter(|suffix| may_have_journal(len, suffix));

@@ -111,6 +111,7 @@ impl<'a> SqliteReader<'a> {
 
     /// Warns if a file in a file system snapshot has a journal that the backup leaves out.
     pub fn check_journals_in_fs_snapshot(&self, path: &Path, name: &Blob, metadata: &Metadata) {
+        // A SQLite database consists of whole pages, so other lengths rule it out.
         if !metadata.len.is_multiple_of(PAGE_BYTES_MIN) || self.report.is_dry_run() {
             return;
         }
@@ -122,7 +123,8 @@ impl<'a> SqliteReader<'a> {
         }
     }
 
-    /// Whether a newly opened file is a database that can change. An encrypted one is recognised only by its journal.
+    /// Whether a newly opened file is a SQLite database that can change while it is read. An encrypted one lacks the
+    /// magic bytes, and is recognised only by its journal.
     pub fn is_live_database(&self, open_file: &mut OpenSourceFile) -> bool {
         let has_whole_pages = open_file.metadata.len.is_multiple_of(PAGE_BYTES_MIN);
         if !has_whole_pages || self.rules.is_device_source(&open_file.path) || !self.reads_live_files() {
@@ -136,11 +138,11 @@ impl<'a> SqliteReader<'a> {
                 .is_ok_and(|start| start == SQLITE_MAGIC)
     }
 
-    /// Pins the journals, if any, of a file whose stored content is about to be reused. Returns false if the file has
-    /// to be read after all. Other files cost no system call and no allocation.
-    ///
-    /// An unchanged database that had no journal when its directory was listed was complete by itself at that time.
+    /// Captures (pins) the SQLite journals, if any, of an unchanged file, so that they are stored as they are now.
+    /// Returns true if the file's stored content can be reused, and false if it has to be read after all.
     pub fn pin_journals_for_reuse(&mut self, path: &Path, name: &Blob, metadata: &Metadata) -> bool {
+        // A database that had no journal when its directory was listed was complete by itself. The order of these tests
+        // spares other files any system call.
         let is_live_database_with_journal =
             metadata.len.is_multiple_of(PAGE_BYTES_MIN) && self.stack.lists_journal_of(name) && self.reads_live_files();
         if !is_live_database_with_journal {
@@ -156,8 +158,8 @@ impl<'a> SqliteReader<'a> {
         !journal_state.is_torn && self.stack.stat(name).is_ok_and(is_unchanged)
     }
 
-    /// Opens a database. If it is copied into memory, that is repeated until the copy matches its journals or the
-    /// attempts run out.
+    /// Opens a live SQLite database. With `wants_copy`, a small one is copied into memory, which is repeated until the
+    /// copy matches its journals or the attempts run out. Otherwise it is read from the disk and checked afterwards.
     pub fn open_database(&mut self, path: &Path, name: &Blob, wants_copy: bool) -> io::Result<OpenSourceFile> {
         let mut attempts_left = COPY_ATTEMPTS;
         loop {
@@ -166,6 +168,7 @@ impl<'a> SqliteReader<'a> {
             let mut database = self.opener.open(path, name, self.stack, self.rules)?;
             if !wants_copy || database.metadata.len > DATABASE_COPY_BYTES_MAX {
                 database.sqlite_role = SqliteRole::Database { wal_header };
+                // Only a second reading can then show that it has not changed.
                 if !self.timestamps_show_writes(&database) {
                     database.hash_while_reading();
                 }
@@ -194,7 +197,8 @@ impl<'a> SqliteReader<'a> {
         }
     }
 
-    /// Pins the journals of a database that was just read, and judges whether what was read matches them.
+    /// Captures (pins) the journals of a SQLite database that was just read, and judges whether SQLite could recover
+    /// from what was read together with them.
     pub fn check_against_journals(
         &mut self,
         database: &mut OpenSourceFile,
@@ -204,7 +208,8 @@ impl<'a> SqliteReader<'a> {
         let is_database_reused = false;
         let journal_state = self.pin_journals(&database.path, &database.name, is_database_reused);
         database.torn_reason = journal_state.is_left_out.then_some(FileProblems::MISSING_JOURNAL);
-        // This comes before the last `stat`, which shows the writes that end a transaction.
+        // A writer without a journal file shows only by its lock. This test comes before the last `stat`, which shows
+        // the writes that end a transaction.
         if database.file.is_write_locked(SHARED_LOCK_BYTES) && !self.stack.has_journal_on_disk(&database.name) {
             database.torn_reason = Some(FileProblems::OPEN_TRANSACTION);
             return DatabaseConsistency::Inconsistent;
@@ -217,6 +222,7 @@ impl<'a> SqliteReader<'a> {
 
         let looks_unchanged =
             bytes_read == current_metadata.len && is_same_version(&current_metadata, &database.metadata);
+        // A WAL that has kept its header still has every page that a checkpoint wrote during the reading.
         let is_same_wal = wal_header_before.is_some() && wal_header_before == journal_state.wal_header;
         if looks_unchanged && self.timestamps_show_writes(database) {
             DatabaseConsistency::Unchanged
@@ -245,6 +251,7 @@ pub fn report_torn_file(
     report: &mut WalkReport,
 ) {
     let (path, reason) = match &open_file.sqlite_role {
+        // SQLite rebuilds the `-shm` file, so a change to it does no harm.
         SqliteRole::Ordinary if stack.is_wal_index(&open_file.name) => return,
         SqliteRole::Ordinary => (&open_file.path, PathProblem::TORN),
         SqliteRole::Database { .. } | SqliteRole::CopiedDatabase(_) => {
