@@ -57,6 +57,7 @@ impl DeviceRestore {
         let entry = view.require_entry(&snapshot, path).await?;
         let mut older = OlderEntries::default();
         older.add_if_older(&entry, target);
+        // The entry may have a critical extension of a later release, without which it cannot be restored.
         let is_understood = entry.check_critical().is_ok();
         let (EntryContent::File { len, content }, true) = (entry.what, is_understood) else {
             return Err(refusal(&format!(
@@ -81,6 +82,7 @@ impl DeviceRestore {
             return Err(refusal(&format!(", because it is too small: it has {size} bytes, and the image has {len}")));
         }
 
+        // An image is torn if it changed while the backup read it.
         let is_torn = snapshot
             .manifest
             .problems
@@ -133,6 +135,7 @@ impl DeviceRestore {
 /// `trusts_directories` is set.
 fn open_device(files: &dyn Files, path: &Path, trusts_directories: bool) -> io::Result<Box<dyn TargetDevice>> {
     let resolved_path = toctou_guard::resolve_device(files, path)?;
+    // The device's own name is left unresolved. Any other number of names means that there is no such device.
     let [name] = &resolved_path.missing_names[..] else { return Err(io::ErrorKind::NotFound.into()) };
     if files.may_set_owner() && resolved_path.swap_risk != SwapRisk::Nobody && !trusts_directories {
         let reason = "another user could have swapped it for a different device. Name it by its path in /dev or, if \

@@ -204,6 +204,7 @@ pub async fn restore_with_total(
     }
 }
 
+/// Runs a restore until it ends or is cancelled, and then reports the patterns that matched nothing.
 async fn restore_from_view(
     view: SnapshotView,
     run: RestoreRun,
@@ -218,7 +219,9 @@ async fn restore_from_view(
         () = cancel.cancelled() => Err(RepoError::cancelled()),
         result = Box::pin(plan::set_up_and_restore(view, run, selector.clone(), progress.clone())) => result,
     }?;
+    // The target's limitations must come last in the list, where `other_problems` expects them.
     outcome.problems.merge(outcome.limitations.problems.clone());
+    // This must precede the report below, which tries the patterns on further paths.
     outcome.has_excluded = selector.has_excluded();
     // A damaged directory may be the reason why a pattern matched nothing.
     if outcome.problems.count == 0 || !outcome.is_empty() {

@@ -53,11 +53,13 @@ impl RestorePipeline {
         try_join(writing, planning).await.map(|(written, ())| written)
     }
 
+    /// Groups the batches into download plans, and sends them to the write stage until the walk ends.
     async fn plan_all(
         &self,
         mut planner: Box<BatchPlanner>,
         plans: mpsc::Sender<DownloadPlan>,
     ) -> Result<(), RepoError> {
+        // Reserving the slot first keeps the planning only one plan ahead of the writer, which bounds the memory.
         while let Ok(slot) = plans.reserve().await {
             let batches = self.collect_batches(&mut planner).await?;
             if batches.is_empty() {
@@ -70,7 +72,8 @@ impl RestorePipeline {
         Ok(())
     }
 
-    /// Collects the batches of one plan.
+    /// Collects the batches whose downloads are planned together, up to a limit on their memory and their content. The
+    /// result is empty after the last batch.
     async fn collect_batches(&self, planner: &mut BatchPlanner) -> Result<Vec<RestoreBatch>, RepoError> {
         let memory_max = probe::limit(Limit::PlanItems, self.memory_bytes / PLANS_IN_BUDGET / ITEM_BYTES) * ITEM_BYTES;
         let mut batches = Vec::new();
@@ -96,6 +99,8 @@ impl RestorePipeline {
         Ok(batches)
     }
 
+    /// Fetches and writes the planned batches in order. Returns the writer and the flusher, which the caller must
+    /// finish.
     async fn write_all(
         &self,
         mut plans: mpsc::Receiver<DownloadPlan>,

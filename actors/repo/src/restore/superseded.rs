@@ -48,8 +48,8 @@ pub struct WithdrawalOutcome {
 }
 
 impl SupersededEntry {
-    /// The older side of a change, which was restored to `restored_path` below the target. A directory that stays is
-    /// `None`.
+    /// Describes the older side of a change between two snapshots, which was restored to `restored_path` below the
+    /// target. Returns `None` if there is nothing to undo: the entry is new, of an unknown kind, or stays a directory.
     pub fn of(change: &PathChange<'_>, restored_path: &Path) -> Option<Self> {
         let before = change.before?;
         let kind = restorable_kind(&before.what)?;
@@ -78,8 +78,9 @@ impl SupersededEntry {
     }
 }
 
-/// Removes the entries that have no newer version, and returns those that have one. `entries` are in path order, and
-/// `overwrite` is the policy of a restore that continues the earlier run. Blocks.
+/// Undoes what an earlier recovery took from an older snapshot because a newer one was damaged. Removes the entries
+/// that have no newer version, and returns those that have one. `entries` are in path order, and `overwrite` is the
+/// policy of a restore that continues the earlier run. Blocks.
 pub fn withdraw_superseded(
     files: &dyn Files,
     target: &Path,
@@ -93,12 +94,14 @@ pub fn withdraw_superseded(
     // In reverse order, the contents of a directory are removed before it.
     for entry in entries.into_iter().rev() {
         let Ok((parent, name)) = destination::open_parent_below(root.clone(), &entry.restored_path) else { continue };
+        // An entry that is no longer as the earlier run wrote it may hold the user's edits.
         if !parent
             .stat(name)
             .is_ok_and(|existing| entry.matches_existing(&existing) && overwrite.may_be_from_earlier_run(&existing))
         {
             continue;
         }
+        // A database that a program has used since may have edits in its journal, so both stay.
         if in_use.iter().any(|database| {
             entry.restored_path == *database || journal_paths_of(database).contains(&entry.restored_path)
         }) {

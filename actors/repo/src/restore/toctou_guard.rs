@@ -98,6 +98,7 @@ impl SwapRisk {
         let existing = directory.metadata()?;
         let keep_current =
             |problem| Ok(Some(KeptAttributes { attributes: read_attributes(directory, &existing, rights)?, problem }));
+        // A user could rename another directory to this path, so that root opens it up or hands it over to them.
         let is_guarded = rights.is_root && !rights.trusts_directories && self != Self::Nobody;
         let owner = match wanted.owner {
             Some((owner, _)) if is_guarded => owner,
@@ -160,6 +161,7 @@ pub fn set_attributes_early(directory: &dyn Directory, rights: &RestoreRights, w
 /// Additional permissions and a new owner are set only at the end, because that owner could otherwise swap root's
 /// directories for their own during the restore.
 pub fn restrict_until_finished(directory: &dyn Directory, rights: &RestoreRights, wanted: &Attributes, path: &Path) {
+    // Errors are reported when the final attributes are set.
     let Ok(existing) = directory.metadata() else { return };
     if !rights.is_root {
         return;
@@ -316,7 +318,8 @@ pub fn resolve_device(files: &dyn Files, path: &Path) -> io::Result<ResolvedPath
     resolve_up_to(files, path, Some(Kind::BlockDevice))
 }
 
-/// Resolves a path, except for a last component of the kind `last_kind`.
+/// Opens a path one component at a time, and tracks which users could have swapped each directory. Only symbolic links
+/// that nobody but root could have placed are followed. A last component of the kind `last_kind` is not opened.
 fn resolve_up_to(files: &dyn Files, path: &Path, last_kind: Option<Kind>) -> io::Result<ResolvedPath> {
     let mut stack: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
     let mut names = split_components(path);

@@ -22,7 +22,8 @@ use crate::{
 /// The file that gives user names their numbers.
 pub const PASSWD_PATH: &str = "/etc/passwd";
 
-/// Whether the target will have the snapshot's list of accounts after the run.
+/// Whether the target will have the snapshot's /etc/passwd after the run. Owners must then keep their stored ids,
+/// instead of being mapped by the accounts of the running system.
 pub async fn will_restore_passwd(
     context: &RepoContext,
     (view, snapshot): (&SnapshotView, &Snapshot),
@@ -48,10 +49,11 @@ pub async fn will_restore_passwd(
     let Ok(existing) = context.run_blocking(move || destination::stat_below(target, relative_path)).await else {
         return Ok(true);
     };
+    let flags = 0;
     let wanted = prepared.rights.settable_attributes(
         Kind::File,
         &entry.attributes,
-        0,
+        flags,
         Vec::new(),
         &mut SkippedAttributes::default(),
     );

@@ -38,7 +38,7 @@ struct IdMapping {
     /// Local ids by stored id, where they differ.
     renumbered: BTreeMap<u32, u32>,
     /// Stored ids that cannot be mapped by name and belong to another local account.
-    mistaken: BTreeSet<u32>,
+    conflicting: BTreeSet<u32>,
 }
 
 impl IdMapping {
@@ -54,7 +54,8 @@ impl IdMapping {
             match local_id_of(OsStr::from_bytes(&stored_name.0)) {
                 Some(local_id) if local_id == *id => {}
                 Some(local_id) if local_id != 0 => _ = mapping.renumbered.insert(*id, local_id),
-                _ if local_name_of(*id).is_some() => _ = mapping.mistaken.insert(*id),
+                // The name is unknown here or is root's, and its stored id belongs to another account.
+                _ if local_name_of(*id).is_some() => _ = mapping.conflicting.insert(*id),
                 _ => {}
             }
         }
@@ -77,28 +78,31 @@ impl OwnerMapping {
         }
     }
 
-    /// Maps the entry's owner, group and ACLs to local ids, and clears unsafe setuid and setgid bits.
+    /// Maps the entry's owner, group and ACLs to local ids. An id conflicts if its stored name is unknown here and its
+    /// number belongs to another account, which must not gain the entry's privileges or group permissions.
     pub fn map_to_local(&self, entry: &mut Entry) {
         let attributes = &mut entry.attributes;
         if matches!(entry.what, EntryContent::File { .. }) {
-            // A mistaken id belongs to another account here, whose privileges the file must not grant.
-            if self.users.mistaken.contains(&attributes.uid) {
+            // The file would otherwise run as that other account.
+            if self.users.conflicting.contains(&attributes.uid) {
                 attributes.mode &= !SETUID;
             }
-            if self.groups.mistaken.contains(&attributes.gid) {
+            if self.groups.conflicting.contains(&attributes.gid) {
                 attributes.mode &= !SETGID;
             }
         }
-        let is_mistaken = |gid: u32| self.groups.mistaken.contains(&gid);
-        let has_mistaken_group = is_mistaken(attributes.gid);
-        let is_narrowed = has_mistaken_group && self.keeps_ids && !matches!(entry.what, EntryContent::Symlink { .. });
+        let is_conflicting = |gid: u32| self.groups.conflicting.contains(&gid);
+        let has_conflicting_group = is_conflicting(attributes.gid);
+        let owning_group_loses_access =
+            has_conflicting_group && self.keeps_ids && !matches!(entry.what, EntryContent::Symlink { .. });
         // `None` stands for the owning group, and `Some` for a group that an ACL names.
-        let loses_access = |acl_group: Option<u32>| acl_group.map_or(is_narrowed, is_mistaken);
+        let loses_access = |acl_group: Option<u32>| acl_group.map_or(owning_group_loses_access, is_conflicting);
         attributes.mode = narrow_groups(attributes.mode, &mut entry.xattrs, loses_access);
 
         attributes.uid = self.users.local_id(attributes.uid);
+        // A process without root's privileges may belong to the conflicting group, and must not assign it.
         attributes.gid =
-            if has_mistaken_group && !self.keeps_ids { NO_GROUP } else { self.groups.local_id(attributes.gid) };
+            if has_conflicting_group && !self.keeps_ids { NO_GROUP } else { self.groups.local_id(attributes.gid) };
         for list in entry.xattrs.iter_mut().filter(|xattr| is_access_list(xattr)) {
             for (is_user, id) in named_acl_entries(&mut list.value.0) {
                 let mapping = if is_user { &self.users } else { &self.groups };
@@ -113,8 +117,8 @@ impl OwnerMapping {
     }
 
     /// The number of unmapped users and groups whose id belongs to another local account.
-    pub fn mistaken_count(&self) -> u64 {
-        (self.users.mistaken.len() + self.groups.mistaken.len()) as u64
+    pub fn conflicting_count(&self) -> u64 {
+        (self.users.conflicting.len() + self.groups.conflicting.len()) as u64
     }
 }
 
@@ -141,7 +145,7 @@ mod tests {
     fn nobody_becomes_root_by_a_name() {
         let moved = BTreeMap::from([(1000, 1001)]);
         let others = BTreeSet::from([1001, 1002]);
-        assert_eq!(known(), IdMapping { renumbered: moved, mistaken: others });
+        assert_eq!(known(), IdMapping { renumbered: moved, conflicting: others });
     }
 
     #[test]

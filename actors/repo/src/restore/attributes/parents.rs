@@ -15,8 +15,8 @@ use crate::{
     view::{SnapshotView, snapshot::Snapshot},
 };
 
-/// Gives each created directory the attributes of the stored parent with whose path its own path ends. The target is
-/// such a parent only if a single file is restored into it.
+/// Gives the missing parents that the restore has created the attributes of their originals, so that a deleted
+/// /home/ada/taxes belongs to Ada again. A directory matches a stored parent if its path ends with that parent's.
 pub async fn restore_created_parents(
     context: &RepoContext,
     (view, snapshot): (&SnapshotView, &Snapshot),
@@ -34,6 +34,7 @@ pub async fn restore_created_parents(
 
     for (directory, path) in created.into_iter().rev() {
         let is_target = path == run.target;
+        // The target stands for a parent only if a single file is restored into it, and then for the nearest.
         let candidates_max = if is_target { usize::from(is_single_file) } else { usize::MAX };
         let mut stored_parents = start.ancestors().skip(1).take(candidates_max);
         let Some(stored_parent) = stored_parents
@@ -47,10 +48,11 @@ pub async fn restore_created_parents(
 
         let mut entry = view.require_entry(snapshot, stored_parent).await?;
         owners.map_to_local(&mut entry);
+        let flags = 0;
         let mut wanted = rights.settable_attributes(
             Kind::Directory,
             &entry.attributes,
-            0,
+            flags,
             entry.xattrs,
             &mut outcome.skipped_attributes,
         );

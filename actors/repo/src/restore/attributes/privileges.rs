@@ -77,6 +77,7 @@ impl RestoreRights {
         skipped: &mut SkippedAttributes,
     ) -> files::Attributes {
         let EntryAttributes { mut mode, uid, gid, mtime, .. } = *attributes;
+        // Owners mean nothing in a restore from or to Windows, so the entry goes to the restoring user.
         let (uid, gid) = if self.platform.has_owners() { (uid, gid) } else { self.own_ids };
         let known_flags =
             if self.platform.target == System::Linux { CHATTR_FLAGS | IMMUTABLE_FLAGS } else { !IMMUTABLE_FLAGS };
@@ -95,7 +96,7 @@ impl RestoreRights {
             return files::Attributes { kind, mode, owner: Some((uid, gid)), group: None, mtime, xattrs, flags };
         }
 
-        // Without root's privileges, the owner, the locks and some extended attributes cannot be set.
+        // Without root's privileges, the owner, immutable flags and some extended attributes cannot be set.
         skipped.locks += u64::from(flags & IMMUTABLE_FLAGS != 0);
         let keeps_user = uid == self.own_ids.0;
         let keeps_user_and_group = keeps_user && self.is_in_group(gid);

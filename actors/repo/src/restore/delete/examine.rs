@@ -145,8 +145,9 @@ impl DeletionPlanner {
         self.scope.backup_rules.ignore_file_names(path)
     }
 
-    /// Applies the rules of a directory between the source and the start, as a walk from the source would. Its present
-    /// ignore files and markers count as well, as far as the target has the same parents as the start.
+    /// Applies the exclusions of a directory between the backup's source and the restored directory, so that `--delete`
+    /// keeps what they exclude. Its present ignore files and markers count as well as the stored ones, as far as the
+    /// target has the same parents as the restored directory.
     pub fn apply_ancestor_rules(mut self, path: &Path, stored: &StoredDirectory) -> Self {
         let mut rules = std::mem::take(&mut self.above_start);
         if self.scope.sources.contains(path) {
@@ -158,7 +159,8 @@ impl DeletionPlanner {
         rules.spare_reason = rules.spare_reason.take().or_else(|| self.marker_exclusion(path, has_name));
         self.add_ignore_files(&mut rules, path, directory.as_deref(), Some(stored));
         let next_path: PathBuf = path.iter().chain(path_to_start.iter().take(1)).collect();
-        self.above_start = InheritedRules { spare_reason: self.spare_reason_at(&rules, &next_path, true), ..rules };
+        let is_dir = true;
+        self.above_start = InheritedRules { spare_reason: self.spare_reason_at(&rules, &next_path, is_dir), ..rules };
         self
     }
 
@@ -177,7 +179,8 @@ impl DeletionPlanner {
         rules.spare_reason.clone().or_else(|| rules.source.as_deref().and_then(excluded))
     }
 
-    /// Opens the target, for which the snapshot has `stored`, and walks on.
+    /// Opens the target, for which the snapshot has `stored`, and walks on as `resume` does. A missing target has
+    /// nothing to delete.
     pub fn start(mut self, stored: StoredDirectory) -> io::Result<(Self, NeededDirectory)> {
         let directory = match self.files.directory(&self.plan.target) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((self, None)),
@@ -186,13 +189,16 @@ impl DeletionPlanner {
         let metadata = directory.metadata()?;
         self.plan.target_identity = (metadata.device, metadata.inode);
         let inherited = InheritedRules { device: metadata.device, ..std::mem::take(&mut self.above_start) };
-        self.push_directory(directory, PathBuf::new(), inherited, false);
+        let will_be_removed = false;
+        self.push_directory(directory, PathBuf::new(), inherited, will_be_removed);
         Ok(self.resume(stored))
     }
 
-    /// Continues in the directory that was wanted.
+    /// Continues the walk of the target, given the snapshot's listing of the directory that was entered last. Returns
+    /// the next directory that the caller must read from the snapshot, or `None` when the walk has ended.
     pub fn resume(mut self, stored: StoredDirectory) -> (Self, NeededDirectory) {
         self.list_current_directory(Some(stored));
+        // A plan with too many steps ends the walk early, and `finish` refuses it.
         while let Some(mut frame) = self.stack.pop()
             && self.plan.steps.len() <= STEPS_MAX
         {
@@ -212,6 +218,7 @@ impl DeletionPlanner {
                 self.plan.steps.push(DeletionStep::Enter(name, identity));
                 match entry {
                     Some(entry) => return (self, Some((path, *entry))),
+                    // The snapshot lacks this directory, so there is no listing to wait for.
                     None => self.list_current_directory(None),
                 }
             }
@@ -262,7 +269,8 @@ impl DeletionPlanner {
         });
     }
 
-    /// Lists the directory that was entered last, and finds the rules that apply in it.
+    /// Lists the target directory that was entered last, and finds the rules that protect its entries from deletion.
+    /// `stored` is its listing in the snapshot, if it has one.
     fn list_current_directory(&mut self, stored: Option<StoredDirectory>) {
         let Some(mut frame) = self.stack.pop() else { return };
         let path = self.snapshot_path(&frame.relative);
@@ -282,17 +290,17 @@ impl DeletionPlanner {
         }
         frame.names.sort();
 
-        let is_listed = frame.inherited.source.is_some();
+        let is_in_source = frame.inherited.source.is_some();
         let own_directory_reason =
-            own_directories::reason_to_spare(&*frame.directory, is_listed.then_some(&frame.names));
-        let marker_reason = self.marker_exclusion(&path, |name| is_listed && frame.names.contains(name));
-        // A marker spares the whole directory only if the snapshot lacks it.
+            own_directories::reason_to_spare(&*frame.directory, is_in_source.then_some(&frame.names));
+        let marker_reason = self.marker_exclusion(&path, |name| is_in_source && frame.names.contains(name));
+        // A marker such as CACHEDIR.TAG keeps the whole directory only if the snapshot lacks it.
         let new_directory_reason = if stored.is_none() { marker_reason.clone() } else { None };
         if let Some(reason) = own_directory_reason.map(String::from).or(new_directory_reason) {
             self.plan.spare(self.target_path(&frame.relative), reason);
             frame.names = Names::default();
             frame.will_be_removed = false;
-        } else if is_listed {
+        } else if is_in_source {
             frame.inherited.spare_reason = frame.inherited.spare_reason.take().or(marker_reason);
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
             frame.spare_reason = stored.as_ref().and_then(|stored| reason_to_spare_extras(&frame, stored, is_source));
@@ -326,10 +334,11 @@ impl DeletionPlanner {
         }
     }
 
-    /// Decides on one name of a directory.
+    /// Decides whether a name in the target is deleted, entered, ignored, or spared: kept although the snapshot lacks
+    /// it.
     fn decide_entry(&self, frame: &mut DeletionFrame, name: &OsStr) -> io::Result<DeletionDecision> {
         let entry = match frame.stored.as_mut().and_then(|stored| stored.entries.get_mut(name)) {
-            // The restore deals with it.
+            // The snapshot has a non-directory of this name, which the restore deals with.
             Some(None) => return Ok(DeletionDecision::Ignore),
             Some(entry) => entry.take(),
             None => None,
@@ -427,7 +436,8 @@ impl DeletionPlanner {
         may_be_kept && journals::is_database(&EntryDestination { directory: frame.directory.clone(), path })
     }
 
-    /// Adds a decision to the plan, and returns the directory to be entered, if any.
+    /// Adds the decision on one name to the plan, and returns the directory to be entered, if any. A name that is not
+    /// deleted also keeps its directory from being removed.
     fn apply_decision(
         &mut self,
         frame: &mut DeletionFrame,
@@ -439,10 +449,11 @@ impl DeletionPlanner {
             Ok(DeletionDecision::Remove(fingerprint))
                 if self.ignore_file_names(&self.snapshot_path(&frame.relative)).contains(&name) =>
             {
+                // An ignore file must stay if it protects other files, which is known only at the directory's end.
                 frame.extra_ignore_files.push((name, fingerprint));
             }
             Ok(DeletionDecision::Remove(fingerprint)) => {
-                // The names are sorted, so a database comes before its journals.
+                // The names are sorted, so only a prefix of this one can be a database whose journals still follow.
                 frame.removed_files.retain(|removed| name.as_bytes().starts_with(removed.as_bytes()));
                 frame.removed_files.push(name.clone());
                 self.plan.steps.push(DeletionStep::Remove(name, fingerprint));
@@ -469,8 +480,8 @@ impl DeletionPlanner {
         frame.will_be_removed = false;
     }
 
-    /// Finishes a directory. Its extra ignore files are removed only if nothing in it was spared, and a directory that
-    /// stays keeps its parent too.
+    /// Finishes a directory of the deletion plan. Ignore files that the snapshot lacks are deleted only if nothing in
+    /// it was spared (kept), because they may be the reason. A directory that stays keeps its parent too.
     fn leave_directory(&mut self, mut frame: DeletionFrame) {
         let has_spared = self.plan.spared_count > frame.spared_before;
         for (name, fingerprint) in std::mem::take(&mut frame.extra_ignore_files) {
@@ -483,7 +494,7 @@ impl DeletionPlanner {
         let Some(parent) = self.stack.last_mut() else { return };
         parent.will_be_removed &= frame.will_be_removed;
         if !frame.will_be_removed && self.plan.steps.len() == frame.steps_before + 1 {
-            // Nothing happens in it.
+            // Nothing is deleted in it, so its only step, `Enter`, is dropped.
             self.plan.steps.pop();
         } else {
             self.plan.steps.push(DeletionStep::Leave { remove: frame.will_be_removed });
@@ -508,7 +519,8 @@ struct EnteredSubdirectory {
     will_be_removed: bool,
 }
 
-/// The reason why the names that a stored directory lacks cannot be taken for new ones.
+/// The reason why nothing may be deleted directly in a directory, if the snapshot cannot show that its extra names were
+/// created after the backup.
 fn reason_to_spare_extras(frame: &DeletionFrame, stored: &StoredDirectory, is_source: bool) -> Option<&'static str> {
     if stored.omitted_digests.is_none() {
         Some("the backup did not store all of its directory")

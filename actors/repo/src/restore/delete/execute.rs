@@ -52,6 +52,7 @@ impl DeletionPlan {
         context.run_blocking(move || self.delete(&*files, &cancel)).await.map(Some)
     }
 
+    /// Runs the steps of the plan. A path that has changed or cannot be removed is reported, and the rest goes on.
     fn delete(self, files: &dyn Files, cancel: &CancellationToken) -> Result<DeletionOutcome, RepoError> {
         let mut outcome = DeletionOutcome { problems: self.problems, ..DeletionOutcome::default() };
         if self.steps.is_empty() {
@@ -70,6 +71,7 @@ impl DeletionPlan {
             if cancel.is_cancelled() {
                 return Err(RepoError::cancelled());
             }
+            // `file` is the fingerprint that a file must still have, or `None` for a directory.
             let (name, file) = match step {
                 DeletionStep::Enter(name, identity) => {
                     path.push(&name);
@@ -121,7 +123,8 @@ impl DeletionDirectory {
         Ok(Self { directory, original_metadata, made_writable: None, is_changed: false })
     }
 
-    /// Removes a file with this fingerprint, or else an empty directory.
+    /// Removes a file that still has the `expected` fingerprint, or an empty directory if that is `None`. Fails if the
+    /// entry has changed since the deletion was planned.
     fn remove(&mut self, name: &OsStr, expected: Option<&FileFingerprint>) -> io::Result<()> {
         let name = Name::new(name)?;
         let current = FileFingerprint::of(&self.directory.stat(name)?);
@@ -145,6 +148,7 @@ impl DeletionDirectory {
 }
 
 impl Drop for DeletionDirectory {
+    /// Gives the directory back its mode, and the mtime that the deletions have changed.
     fn drop(&mut self) {
         self.made_writable = None;
         if self.is_changed

@@ -111,7 +111,8 @@ impl FileFingerprint {
 }
 
 impl DeletionPlan {
-    /// Shows each path to be deleted, a directory after its contents, and returns what deleting them would come to.
+    /// Calls `visit` with each path to be deleted and whether it is a directory, a directory after its contents.
+    /// Returns the totals that the deletion would have.
     pub fn preview(&self, mut visit: impl FnMut(&Path, bool)) -> DeletionOutcome {
         let mut path = self.target.clone();
         let mut outcome = DeletionOutcome::default();
@@ -134,9 +135,11 @@ impl DeletionPlan {
         outcome
     }
 
-    /// Whether the restore has no problems other than stale journals that this plan deletes.
+    /// Whether the restore has no problems other than leftover SQLite journals that this plan deletes. After any other
+    /// problem nothing may be deleted, because an extra file may be the only good copy.
     pub fn resolves_all_problems(&self, restored: &RestoreOutcome) -> bool {
         let mut stale = self.stale_journals(restored);
+        // Each stale journal is also counted as one problem.
         if restored.problems.count > stale.len() as u64 {
             return false;
         }
@@ -228,7 +231,8 @@ async fn build_plan(
         let data_dirs = DataDirGuard::new(&*files, &data_dirs);
         data_dirs.check_target(&*files, &target)?;
         own_directories::refuse_own_directory(&*files, &target)?;
-        stored_mounts.check_target(&*files, &target, mount_points.contains(Path::new("")), &counterparts)?;
+        let is_in_mount_table = mount_points.contains(Path::new(""));
+        stored_mounts.check_target(&*files, &target, is_in_mount_table, &counterparts)?;
         let backup_rules = RuleReplay::new(&*files, sources.iter(), &rules)?;
         let plan = DeletionPlan { target, typed_target, ..DeletionPlan::default() };
         let scope = DeletionScope {
@@ -273,7 +277,8 @@ async fn build_plan(
     planner.finish()
 }
 
-/// The rules of the backup that made a snapshot. Fails if the snapshot does not show what that backup left out.
+/// The exclusion rules of the backup that made a snapshot. Fails if the snapshot does not show what that backup left
+/// out, because `--delete` would then remove files that were never backed up.
 fn recorded_rules(snapshot: &Snapshot, is_share: bool) -> Result<BackupRules, RepoError> {
     let manifest = &snapshot.manifest;
     let has_omitted = !manifest.excludes.is_empty() || manifest.stats.excluded > 0 || manifest.stats.problems > 0;
@@ -305,8 +310,9 @@ impl StoredDirectoryReader {
     /// Reads the names in a stored directory, those that its backup omitted, and the contents of its ignore files.
     async fn read(&self, directory: Entry, ignore_file_names: Vec<OsString>) -> Result<StoredDirectory, RepoError> {
         let omissions = directory.more.read::<Omissions>("omissions", Omissions::TAG);
-        // A record of a later version may mean anything.
+        // `None` means that any name may have been omitted. A record of a later version may mean anything.
         let omitted = match omissions.unwrap_or(Some(Omissions::Unknown)) {
+            // The backup found the directory's contents missing, as when its disk was not mounted.
             _ if directory.unsettled => None,
             Some(Omissions::Unknown) => None,
             Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),

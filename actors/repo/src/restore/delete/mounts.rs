@@ -65,6 +65,7 @@ impl StoredMounts {
                 })
             };
 
+            // The snapshot may have only the empty mount point, so deleting what it lacks would empty the disk.
             if mount.is_some_and(|mount| !self.was_mounted(path, entry, mount.inode)) {
                 return Err(RepoError::invalid(format!(
                     "--delete cannot be used in {}: {MAYBE_UNMOUNTED}. Nothing was changed. Choose a snapshot that \

@@ -9,7 +9,8 @@ use protocol::{format::marker, limits, names::MARKER, path::Path};
 
 use crate::{error::RepoError, paths};
 
-/// The reason why nothing in a directory may be deleted. Its sorted `names`, if known, save system calls.
+/// Recognizes a directory with Nuthatch's own keys or backups by its contents, and returns the reason why nothing in it
+/// may be deleted. Its sorted `names`, if known, save system calls.
 pub fn reason_to_spare(directory: &dyn Directory, names: Option<&Names>) -> Option<&'static str> {
     let has_entry = |name: &str, kind: Kind| {
         names.is_none_or(|names| names.contains(name.as_ref()))
@@ -43,7 +44,7 @@ pub fn reason_to_spare(directory: &dyn Directory, names: Option<&Names>) -> Opti
     }
 }
 
-/// Refuses a target that is such a directory or lies inside one.
+/// Refuses `--delete` in a target that is at or below a directory with Nuthatch's own keys or backups.
 pub fn refuse_own_directory(files: &dyn Files, target: &Path) -> Result<(), RepoError> {
     // Only parents are resolved, so a dummy name makes the target one of them.
     let resolved = paths::resolve_parents(files, &target.join("_"));

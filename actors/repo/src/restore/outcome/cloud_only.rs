@@ -17,13 +17,15 @@ pub struct CloudOnlyItems {
 }
 
 impl CloudOnlyItems {
-    /// The items that are known before the walk. `start` is the entry that is restored to `target`.
+    /// Counts the cloud-only items that the backup left out directly in `start`, the entry that is restored to
+    /// `target`. The walk adds those of the subdirectories.
     pub(in crate::restore) fn at_start(
         manifest: &Manifest,
         start: Option<&Entry>,
         target: &Path,
         selector: &RestoreSelector,
     ) -> Self {
+        // Such a snapshot has only one count for all its paths.
         if !manifest.locates_cloud_only() {
             return Self { count: manifest.not_stored().cloud_only, example: None };
         }

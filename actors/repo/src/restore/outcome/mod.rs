@@ -110,7 +110,8 @@ impl RestoreOutcome {
         self.problems.add(path, message);
     }
 
-    /// Records a failure other than one to write file content. `message_prefix` is the prefix of the message.
+    /// Records a failure other than one to write file content. Metadata that the target can never store counts as a
+    /// limitation, so that each kind is reported once and not for every file.
     pub(super) fn record_failure(&mut self, path: &Path, error: &io::Error, message_prefix: &str) {
         let Some(unsupported) = UnsupportedMetadata::of(error) else {
             return self.record_refusal(path, format!("{message_prefix}{error}"), error.kind());

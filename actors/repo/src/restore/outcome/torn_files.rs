@@ -7,7 +7,7 @@ use crate::{
     restore::plan::select::{RestoreSelector, SelectionVerdict},
 };
 
-/// The paths in the snapshot of the torn files that a restore from `start` selects.
+/// The paths of the files that changed while the backup read them, and that a restore from `start` selects.
 pub fn selected_paths(problems: &[PathProblem], start: Option<&Path>, selector: &RestoreSelector) -> Vec<PathBuf> {
     let start = start.unwrap_or(Path::new("/")).to_string_lossy();
     let torn = problems.iter().filter(|problem| problem.is_torn()).map(|problem| PathBuf::from(&problem.path));
@@ -20,7 +20,8 @@ pub fn is_file_selected(file: &Path, selector: &RestoreSelector) -> bool {
     let mut is_included = false;
     for name in file {
         path.push(name);
-        match selector.evaluate(&path, path != file, is_included) {
+        let is_dir = path != file;
+        match selector.evaluate(&path, is_dir, is_included) {
             (SelectionVerdict::Excluded, _) => return false,
             (_, by_pattern) => is_included = by_pattern,
         }

@@ -130,7 +130,8 @@ impl BatchWalker {
         }
     }
 
-    /// The next batch: about `bytes_max` bytes of plaintext.
+    /// Walks the snapshot until a batch has about `bytes_max` bytes of plaintext, or too many steps or pieces. A file
+    /// that does not fit continues in the next batch.
     pub async fn next_batch(&mut self, trees: &TreeReader, bytes_max: usize) -> Result<WalkedBatch, RepoError> {
         let mut builder = BatchBuilder::default();
         loop {
@@ -183,10 +184,12 @@ impl BatchWalker {
         self.unfinished_file = None;
     }
 
+    /// Adds the steps or problems for one event of the snapshot's walk to the batch.
     async fn handle_event(&mut self, builder: &mut BatchBuilder, event: WalkEvent) {
         match event {
             WalkEvent::Enter(path, entry) => self.enter_directory(builder, path, entry),
             WalkEvent::Leave(path) => {
+                // An excluded directory was never pushed, and one without a selected entry was never entered.
                 if let Some(frame) = self.directories.pop_if(|frame| frame.path == path)
                     && frame.is_entered
                 {
@@ -194,7 +197,8 @@ impl BatchWalker {
                 }
             }
             WalkEvent::Withheld(path) => {
-                // A pattern may match a withheld name, but a directory that only leads to a selected path loses nothing.
+                // The agent has hidden other users' entries here. A pattern may match one of them, but a directory
+                // that only leads to a selected path loses nothing.
                 let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
                 builder.walked.outcome.has_withheld |= self.selector.is_within_paths(relative_path);
             }
@@ -206,7 +210,9 @@ impl BatchWalker {
             WalkEvent::NonDirectory(path, entry) => {
                 let is_parent_included = self.directories.last().is_some_and(|frame| frame.is_included);
                 let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
-                if self.selector.evaluate(relative_path, false, is_parent_included).0 == SelectionVerdict::Selected {
+                let is_dir = false;
+                let (verdict, _) = self.selector.evaluate(relative_path, is_dir, is_parent_included);
+                if verdict == SelectionVerdict::Selected {
                     self.add_entry(builder, path, entry).await;
                 }
             }
@@ -219,7 +225,8 @@ impl BatchWalker {
         self.owners.map_to_local(&mut entry);
         let is_parent_included = self.directories.last().is_some_and(|frame| frame.is_included);
         let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
-        let (verdict, is_included) = self.selector.evaluate(relative_path, true, is_parent_included);
+        let is_dir = true;
+        let (verdict, is_included) = self.selector.evaluate(relative_path, is_dir, is_parent_included);
         if verdict == SelectionVerdict::Excluded {
             return self.skip_directory();
         }
@@ -243,6 +250,7 @@ impl BatchWalker {
             is_entered: false,
             is_refused: false,
         });
+        // Nothing below a directory can be restored if the target cannot hold its name.
         if verdict == SelectionVerdict::Selected && !self.emit_pending_directories(builder) {
             self.skip_directory();
         }
@@ -263,6 +271,7 @@ impl BatchWalker {
             let path = match self.rights.platform.destination_path(&self.target, &frame.path) {
                 Ok(path) => path,
                 Err(error) => {
+                    // Every entry below it comes here again, and the directory is reported only once.
                     if !frame.is_refused {
                         frame.is_refused = true;
                         let reason = format!("nothing in it was restored: {error}; restore it by its own path");
@@ -282,6 +291,7 @@ impl BatchWalker {
     /// Adds a selected entry other than a directory to the batch, or reports why it cannot be restored. A regular file
     /// becomes `unfinished_file`, and `add_file_part` then adds its content.
     async fn add_entry(&mut self, builder: &mut BatchBuilder, path: PathBuf, mut entry: Entry) {
+        // The target cannot hold the name of a parent, which has been reported.
         if !self.emit_pending_directories(builder) {
             return;
         }
@@ -385,6 +395,7 @@ impl BatchWalker {
     ) -> Result<(), RepoError> {
         let mut pieces = Vec::new();
         let mut read_error = None;
+        // The loop yields whether the file ends in this batch.
         let is_last = loop {
             if builder.bytes >= bytes_max || builder.piece_count >= PIECES_MAX {
                 break false;
@@ -401,6 +412,7 @@ impl BatchWalker {
                 }
                 Ok(None) => break true,
                 Err(error) if matches!(error.kind, ErrorKind::Corrupt | ErrorKind::NotFound) => {
+                    // A damaged chunk list ends only this file. The write stage reports it.
                     read_error = Some(error);
                     break true;
                 }

@@ -49,6 +49,7 @@ pub async fn mark_reusable_pieces(
 
 /// Splits parts into shares of about the same work, in order.
 pub fn split_among_cores(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
+    // Each file counts as this many more bytes, so that small files are spread over the cores too.
     const FILE_COST: u64 = 64 << 10;
     let cost = |planned: &PlannedPart| {
         FILE_COST + planned.part.pieces.iter().map(|file_piece| file_piece.piece.len()).sum::<u64>()
@@ -80,7 +81,8 @@ pub enum PrefixMatch {
     Unknown,
 }
 
-/// Compares a file that is too short with the pieces that it is long enough for. Blocks.
+/// Compares an existing file that is too short with the start of the snapshot's, to tell a file that a power failure
+/// has cut from one that was edited. Blocks.
 pub fn compare_prefix(
     keys: Arc<RepoKeys>,
     destination: &EntryDestination,
@@ -92,6 +94,7 @@ pub fn compare_prefix(
     let mut prefix_match = PrefixMatch::Unknown;
     for file_piece in pieces.iter().take_while(|file_piece| file_piece.offset < existing.len) {
         let mut file_piece = file_piece.clone();
+        // Inline bytes can be compared in part. A chunk is known only by its hash, and must be there in full.
         if let Piece::Bytes(bytes) = &mut file_piece.piece {
             bytes.0.truncate(usize::try_from(existing.len - file_piece.offset).unwrap_or(usize::MAX));
         }
@@ -121,6 +124,7 @@ impl PieceComparer {
     fn mark_part(&mut self, planned: &mut PlannedPart) {
         self.mark_resumed_pieces(planned);
         let TargetState::ExistingFile(existing) = &planned.target_state else { return };
+        // Such a user could change the bytes after they have been compared.
         if destination::is_writable_by_outsiders(existing, &planned.part.attributes) {
             return;
         }
@@ -132,13 +136,15 @@ impl PieceComparer {
         }
     }
 
-    /// Marks the pieces that an interrupted restore has written, and removes its file if there are none.
+    /// Marks the pieces that the temporary file of an interrupted restore already has, so that they are not downloaded
+    /// again. Removes that file if even its first piece differs.
     fn mark_resumed_pieces(&mut self, planned: &mut PlannedPart) {
         let Some(resumable) = &planned.resumable else { return };
         let part = &mut planned.part;
         resumable.mark_matching_prefix(&mut part.pieces, |source, file_piece| {
             self.matches_piece(source, file_piece).unwrap_or(false)
         });
+        // Some systems rename only closed files.
         if part.is_last {
             resumable.close_reader();
         }
@@ -221,7 +227,7 @@ pub fn is_unchanged(current: &Metadata, earlier: &Metadata) -> bool {
     stamp(current) == stamp(earlier) && (current.ctime == earlier.ctime || current.links < earlier.links)
 }
 
-/// Fills the buffer; false if the file ends before.
+/// Fills the buffer, and returns whether the file had enough bytes for it.
 pub fn read_full(source: &mut dyn SourceFile, mut buffer: &mut [u8]) -> std::io::Result<bool> {
     while !buffer.is_empty() {
         match source.read(buffer)? {

@@ -88,13 +88,15 @@ struct HardLinkGroup {
 const GROUP_BYTES: usize = 240;
 
 impl HardLinks {
-    /// Adds `path` to its hard link group and returns its role.
+    /// Adds `path` to its hard link group, and returns whether it is the first name, a link to an earlier one, or a
+    /// separate file. If the table of groups is full, it becomes a separate file and is counted.
     pub fn relate(&mut self, path: &Path, attributes: &EntryAttributes, what: &EntryContent) -> LinkRelation {
         if attributes.links < 2 {
             return LinkRelation::Unlinked;
         }
 
         let EntryAttributes { uid, gid, .. } = attributes;
+        // The hash separates files that reused an inode number, and links whose file changed during the backup.
         let mut hash = [0; 16];
         blake3::Hasher::new().update(&codec::encode(&(what, uid, gid))).finalize_xof().fill(&mut hash);
         let key = (attributes.volume, attributes.inode, hash);

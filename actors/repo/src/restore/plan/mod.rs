@@ -114,11 +114,11 @@ pub async fn set_up_and_restore(
     writer.outcome.cloud_only =
         CloudOnlyItems::at_start(&snapshot.manifest, start_entry.as_ref(), &run.target, &selector);
     writer.outcome.owners_renumbered = if prepared.rights.is_root { owners.renumbered_count() } else { 0 };
-    writer.outcome.owners_mistaken = if prepared.rights.is_root { owners.mistaken_count() } else { 0 };
+    writer.outcome.owners_mistaken = if prepared.rights.is_root { owners.conflicting_count() } else { 0 };
     writer.outcome.has_restored_passwd = restores_passwd;
     writer.outcome.stores_no_owners = context.files.may_set_owner() && !prepared.rights.is_root;
     if prepared.rights.is_root {
-        writer.outcome.ids_kept = unused_mapping.renumbered_count() + unused_mapping.mistaken_count();
+        writer.outcome.ids_kept = unused_mapping.renumbered_count() + unused_mapping.conflicting_count();
     }
     let planner = BatchPlanner::new(
         &context,
@@ -152,7 +152,7 @@ pub async fn set_up_and_restore(
     Ok(Box::pin(journals::report_stale(&context, &snapshot, &run, is_single_file, outcome)).await)
 }
 
-/// Gives the run's Windows paths the case that they have in the snapshot.
+/// Gives the run's Windows paths the case that they have in the snapshot, because a user may type them in any case.
 pub async fn respell_windows_paths(
     view: &SnapshotView,
     snapshot: &Snapshot,
@@ -173,7 +173,7 @@ pub async fn respell_windows_paths(
     Ok(())
 }
 
-/// Returns the entry at the run's path, or `None` for the whole snapshot.
+/// Returns the entry at the run's path, or `None` for the whole snapshot. Fails if a selected path is missing below it.
 async fn find_start_entry(
     view: &SnapshotView,
     snapshot: &Snapshot,
@@ -200,6 +200,7 @@ async fn find_start_entry(
 fn device_images(snapshot: &Snapshot, run: &RestoreRun) -> Vec<PathBuf> {
     let start = run.path.as_deref().unwrap_or(Path::new("/"));
     let destination = |device: PathBuf| {
+        // A single restored file goes into the target under its own name.
         let base = if device == start { start.parent()? } else { start };
         Some(run.target.join(device.strip_prefix(base).ok()?))
     };
@@ -251,7 +252,9 @@ impl BatchPlanner {
         let starts_at_directory =
             start_entry.as_ref().is_some_and(|entry| matches!(entry.what, EntryContent::Directory { .. }));
         if !starts_at_directory {
-            prepared.check_owner(None, false, options, target)?;
+            // The target stands for no directory of the snapshot, so it gets no stored attributes.
+            let is_selected = false;
+            prepared.check_owner(None, is_selected, options, target)?;
             prepared.set_default_mode(options);
         }
 
@@ -323,6 +326,7 @@ impl BatchPlanner {
             return Ok(None);
         }
         let Some(mut survey) = self.survey.take() else { return Ok(None) };
+        // The write stage has given up the file that spans batches, so the rest of it is not downloaded.
         if survey.unfinished_file_path().is_some_and(|path| self.write_failures.is_abandoned(path)) {
             self.skip_unfinished_file(&mut survey);
         }
@@ -338,6 +342,7 @@ impl BatchPlanner {
             .await;
 
         batch.parts = compare::mark_reusable_pieces(&self.context, batch.parts).await?;
+        // The file that spans batches needs no writing, so the walk need not read the rest of its pieces.
         if survey.skips_unfinished_file {
             self.skip_unfinished_file(&mut survey);
         }
@@ -363,7 +368,8 @@ impl BatchPlanner {
 }
 
 impl DryRunReporter {
-    /// Reports the batch's files and removes them from it, so that nothing is written.
+    /// Reports what a real run would do with the batch's files, and removes them from it, so that nothing is written. A
+    /// file that spans batches is reported once.
     fn report_and_drop_files(&mut self, batch: &mut RestoreBatch) {
         for PlannedPart { destination, target_state, part, .. } in std::mem::take(&mut batch.parts) {
             if part.is_first {
@@ -378,10 +384,12 @@ impl DryRunReporter {
             batch.outcome.bytes += differing_bytes;
 
             let action = match &target_state {
+                // The survey has already reported the missing files, and passes none of them on in a dry run.
                 TargetState::New | TargetState::OtherKind(_) => Some(RestoreAction::Replaced),
                 TargetState::ExistingFile(existing) if differing_bytes > 0 || existing.len != part.file_len => {
                     Some(RestoreAction::Replaced)
                 }
+                // No part has differed, so at most the attributes would change.
                 TargetState::ExistingFile(existing) if part.is_last && !self.is_reported => {
                     batch.outcome.unchanged += 1;
                     let has_attributes = destination.has_attributes(&self.rights, existing, &part.attributes);

@@ -124,8 +124,12 @@ impl RestoreSelector {
     pub fn check_single_file(&self) -> Result<(), RepoError> {
         let Some(parent) = self.start.parent() else { return Ok(()) };
         let Some(name) = self.start.file_name() else { return Ok(()) };
+        // Patterns apply only below the start, so the file is tested as an entry of its parent.
         let in_parent = Self { start: parent.into(), paths: Vec::new(), except: Vec::new(), ..self.clone() };
-        if in_parent.evaluate(name.as_ref(), false, false).0 == SelectionVerdict::Selected {
+        let is_dir = false;
+        let is_parent_included = false;
+        let (verdict, _) = in_parent.evaluate(name.as_ref(), is_dir, is_parent_included);
+        if verdict == SelectionVerdict::Selected {
             return Ok(());
         }
         Err(RepoError::invalid(format!(
@@ -148,7 +152,7 @@ impl RestoreSelector {
         self.exclude.used().next().is_some() && self.exclude.used().all(|pattern| !pattern.is_negated)
     }
 
-    /// After the walk: fails if the include patterns selected nothing, and warns of the findings of the review.
+    /// After the walk: fails if the include patterns selected nothing, and warns of single patterns that seem mistyped.
     pub fn report_unmatched_patterns(&self, progress: &RunProgress) -> Result<(), RepoError> {
         let unmatched = self.include.unused().filter(|(_, pattern)| !pattern.is_negated);
         let unmatched: Vec<String> = unmatched.map(|(_, pattern)| pattern.text.clone()).collect();
@@ -195,10 +199,12 @@ impl RestoreSelector {
         let mut matches = patterns.matches(path, &is_dir);
         matches.extend(patterns.matches_absolute(&self.start.join(path), &is_dir));
         let in_target = patterns.matches_absolute(&self.target.join(path), &is_dir);
+        // A match in the target counts only if the pattern spells out the target's path.
         matches.extend(in_target.into_iter().filter(|index| patterns.list()[*index].starts_with(&self.target)));
         patterns.deciding_pattern(matches)
     }
 
+    /// Whether an include pattern could match something below a directory, so that the directory must be read.
     fn may_contain_included(&self, directory: &Path) -> bool {
         self.include.list().iter().zip(&*self.include_routes).any(|(pattern, route)| {
             let leads_below = |root: &Path| route.may_match_below(below_root(&root.join(directory)));
@@ -208,6 +214,7 @@ impl RestoreSelector {
         })
     }
 
+    /// The verdict of the region, which limits this snapshot to its part of a restore from several snapshots.
     fn region_verdict(&self, path: &Path, is_dir: bool) -> SelectionVerdict {
         let Some(region) = &self.region else { return SelectionVerdict::Selected };
         let path = self.start.join(path);
@@ -249,6 +256,7 @@ fn without_cur_dir(paths: &[PathBuf]) -> Vec<PathBuf> {
 /// the names below the start.
 fn refuse_excluded_start(exclude: &[String], start: Option<&Path>, ignores_case: bool) -> Result<(), RepoError> {
     let Some(start) = start else { return Ok(()) };
+    // A negated pattern may include something below the start again.
     let has_exception = exclude.iter().any(|text| text.starts_with('!'));
     if has_exception {
         return Ok(());

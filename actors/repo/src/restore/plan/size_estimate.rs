@@ -23,7 +23,8 @@ use crate::{
 /// The delay before the total size is measured. Shorter restores need no total.
 const MEASURE_AFTER: Duration = Duration::from_secs(2);
 
-/// Gives `progress` the total of a long restore. The restore itself reports any error.
+/// Gives `progress` the total of a long restore. It never returns, so that only the restore ends the caller's
+/// `select!`. The restore itself reports any error.
 pub(in crate::restore) async fn report_total(
     view: SnapshotView,
     run: RestoreRun,
@@ -42,6 +43,7 @@ pub(in crate::restore) async fn report_total(
 pub async fn restore_size(view: SnapshotView, mut run: RestoreRun) -> Result<u64, RepoError> {
     let ignores_case = view.context.files.system().ignores_case();
     let snapshot = view.open_snapshot(run.snapshot).await?;
+    // The manifest has the total of the whole snapshot, which saves the walk.
     if run.path.is_none() && run.options.selection == RestoreSelection::default() {
         return Ok(snapshot.manifest.stats.bytes_source);
     }

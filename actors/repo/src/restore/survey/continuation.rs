@@ -76,7 +76,8 @@ impl OverwritePolicy {
 }
 
 impl ContinuedRestore {
-    /// Whether an existing entry is kept.
+    /// Whether a restore that continues an interrupted one keeps an existing entry. Edits since the first run began are
+    /// kept, that run's own files are not, and the rest follows the first run's overwrite policy.
     pub(in crate::restore) fn keeps_entry(self, existing: &Metadata, wanted: &Attributes) -> bool {
         if has_unfinished_mode(existing) {
             return false;
@@ -119,6 +120,7 @@ fn looks_restored(existing: &Metadata, wanted: &Attributes) -> bool {
 /// Whether a stored time is the wanted one, as far as the file system can represent it.
 pub fn is_same_time(stored: FileTime, wanted: FileTime) -> bool {
     let is_rounded = match stored.nanos {
+        // A whole second may have been rounded, by up to two seconds on FAT.
         0 => stored.secs.abs_diff(wanted.secs) <= ROUNDING_SECS,
         nanos if nanos.is_multiple_of(ROUNDING_NANOS) => {
             // exFAT keeps hundredths of a second.

@@ -32,6 +32,7 @@ impl TargetSurvey {
             self.progress.directories.add(1);
         }
 
+        // A directory that goes to another user lets that user swap its entries after an interruption.
         let is_given_away = self.is_inside_given_away()
             || matches!(state, DirectoryState::Existing(_))
                 && kept.is_none()
@@ -107,6 +108,7 @@ impl TargetSurvey {
                 }
                 Ok((DirectoryState::Fresh(created), None, self.current_swap_risk().inside_new_directory()))
             }
+            // A dry run creates nothing.
             _ => Ok((DirectoryState::Absent, None, self.current_swap_risk())),
         }
     }
@@ -136,6 +138,7 @@ impl TargetSurvey {
         };
         let is_meant_to_stay = policy_keeps || kept_as_ancestor.is_some();
         let kept = kept_as_ancestor.or(kept_by_guard);
+        // A directory that will get the snapshot's permissions must not be more open than those while it is filled.
         match (&kept, &self.dry_run) {
             (None, None) => toctou_guard::restrict_until_finished(&*directory, &self.rights, wanted, path),
             (None, Some(listener)) => {
@@ -160,7 +163,8 @@ impl TargetSurvey {
         Ok((DirectoryState::Existing(directory), kept, entry_swap_risk))
     }
 
-    /// Leaves the current directory, and returns the step that sets its attributes once its files are written.
+    /// Leaves the current directory, and returns the step that sets its attributes once its files are written. There is
+    /// none in a dry run, or if the directory was skipped.
     pub(super) fn leave_directory(&mut self, wanted: Attributes) -> Option<FollowUpStep> {
         let SurveyFrame { path, state, kept_attributes: kept, mut journals, .. } = self.stack.pop()?;
         self.outcome.stale_journals.extend(journals.take_stale());

@@ -29,7 +29,8 @@ enum ExistingFate {
 }
 
 impl TargetSurvey {
-    /// Plans a part of a file. Returns `None` if the file is skipped.
+    /// Plans the part of a file that is in this batch. The first part decides for the whole file, and the decision is
+    /// kept until the last. Returns `None` if the file is skipped.
     pub(super) fn plan_part(&mut self, path: PathBuf, part: FilePart) -> Option<PlannedPart> {
         if part.is_first {
             self.unfinished_file = self.decide_file(&path, &part).unwrap_or_else(|error| {
@@ -60,6 +61,7 @@ impl TargetSurvey {
             DestinationState::Taken(destination, existing) => self.fate_of_existing(destination, existing, part),
             DestinationState::Free(_) | DestinationState::Blocked => ExistingFate::Replaced,
         };
+        // The snapshot's SQLite journal would corrupt a database that is kept.
         if !self.track_journals(&inspection, fate, part) {
             self.record_kept(path, part.file_len);
             return Ok(None);
@@ -95,6 +97,7 @@ impl TargetSurvey {
         if !self.overwrite.keeps_entry(existing, &part.attributes) {
             return ExistingFate::Replaced;
         }
+        // The policy would keep the file, but it is too short.
         match compare_prefix(self.keys.clone(), destination, existing, &part.pieces) {
             PrefixMatch::Same => ExistingFate::Replaced,
             PrefixMatch::Different => ExistingFate::Kept,
@@ -104,8 +107,10 @@ impl TargetSurvey {
         }
     }
 
-    /// Tracks databases and their journals. Returns false for a journal that must not be restored.
+    /// Tracks SQLite databases and their journals, and returns whether the file may be restored. The journal of a
+    /// database that is kept may not, because SQLite would apply it to that other version.
     fn track_journals(&mut self, inspection: &DestinationState, fate: ExistingFate, part: &FilePart) -> bool {
+        // Only a directory that existed can have a database or a journal of another time.
         let Some(SurveyFrame { state: DirectoryState::Existing(_), journals, .. }) = self.stack.last_mut() else {
             return true;
         };

@@ -55,8 +55,9 @@ pub struct JournalTracker {
 }
 
 impl JournalTracker {
-    /// Records a file of the snapshot and the entry that is `kept_entry` in its place. Returns false if it must not be
-    /// restored, because it is the journal of a kept database.
+    /// Records a file of the snapshot, to detect a SQLite database and a journal of different times. `kept_entry` is
+    /// the existing entry that stays in its place, if any. Returns whether the file may be restored, which the journal
+    /// of a kept database may not.
     pub fn record_and_allow(
         &mut self,
         file: &EntryDestination,
@@ -74,6 +75,7 @@ impl JournalTracker {
 
         match kept_entry {
             None => {
+                // A journal is no longer stale once it is replaced, but a database makes its old journals stale.
                 self.stale.remove(&file.path);
                 self.restored_files.push(file.path.clone());
                 self.mark_existing_journals_stale(file);
@@ -100,7 +102,8 @@ impl JournalTracker {
         std::mem::take(&mut self.stale).into_values()
     }
 
-    /// Records a kept file if it is an empty journal of a restored database.
+    /// Records a kept journal as stale if it is empty and its database is restored. The database then lacks the
+    /// transactions in the snapshot's journal.
     fn mark_stale_if_empty(&mut self, journal: &EntryDestination, existing: &Metadata) {
         let Some(database) = database_of(&journal.path).filter(|path| self.restored_files.contains(path)) else {
             return;
@@ -116,6 +119,7 @@ impl JournalTracker {
     }
 
     /// Records the existing journals of a database that is being restored as stale, if they may hold transactions.
+    /// SQLite would apply them to the restored database, so the user must be told.
     fn mark_existing_journals_stale(&mut self, database: &EntryDestination) {
         let journals_by_database = self.existing.get_or_insert_with(|| list_journals(database));
         for path in journals_by_database.remove(&database.path).unwrap_or_default() {
@@ -187,9 +191,11 @@ fn may_have_transactions(journal: &EntryDestination, existing: &Metadata, databa
         return false;
     }
     if has_journal_magic(journal) {
+        // A WAL that has only its header holds no transaction.
         return existing.len != WAL_HEADER_BYTES;
     }
-    // It may be unreadable. The name alone proves nothing, as in `travel` and `travel-journal`.
+    // It may be unreadable, so it counts unless its header is zeroed. The database must be a real one, because the
+    // name alone proves nothing, as in `travel` and `travel-journal`.
     !has_magic(journal, &[0]) && has_magic(database, DATABASE_MAGIC)
 }
 
@@ -208,8 +214,8 @@ pub async fn warn_of_omitted_wal(view: &SnapshotView, snapshot: &Snapshot, file:
     }
 }
 
-/// Turns the stale journals of a finished restore into problems. It drops those that the snapshot has as they are,
-/// which the walk misses if they are not selected.
+/// Reports the old SQLite journals that remain beside restored databases as problems. It drops those that the snapshot
+/// has as they are, which the walk misses if they are not selected.
 pub async fn report_stale(
     context: &RepoContext,
     snapshot: &Snapshot,

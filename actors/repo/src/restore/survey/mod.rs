@@ -151,6 +151,7 @@ impl TargetSurvey {
             }
         }
 
+        // Directories without a `Leave` step, such as the target, have yet to report their stale journals.
         if is_last {
             self.outcome.stale_journals.extend(self.stack.iter_mut().flat_map(|frame| frame.journals.take_stale()));
         }
@@ -175,7 +176,7 @@ impl TargetSurvey {
         }
     }
 
-    /// In a dry run, reports the action and returns true.
+    /// Reports the action if this is a dry run, and returns whether it is one, so that the caller skips the action.
     fn report_if_dry_run(&self, action: RestoreAction, path: &Path) -> bool {
         if let Some(listener) = &self.dry_run {
             listener.report(action, path);
@@ -201,6 +202,7 @@ impl TargetSurvey {
             return Ok(DestinationState::Blocked);
         }
         if let Some(frame) = self.stack.last_mut() {
+            // A file system that ignores case may have found another entry, even one that was just restored.
             frame.collision_guard.require_exact_name(&destination)?;
         }
         if let Some(link_source) = link_source
@@ -230,6 +232,7 @@ impl TargetSurvey {
                 return None;
             }
             Ok(DestinationState::Taken(_, existing)) => match link.source.restored_entry() {
+                // It is linked already.
                 Some((_, source_identity)) if source_identity == InodeIdentity::of(&existing) => None,
                 _ => Some(RestoreAction::Replaced),
             },

@@ -24,13 +24,15 @@ pub struct NameCollisionGuard {
 }
 
 impl NameCollisionGuard {
-    /// Fails if the existing entry at `destination` has another name than the one by which it was found.
+    /// Fails if the existing entry at `destination` has another name than the one by which it was found, as on a file
+    /// system that ignores case. The restore would otherwise overwrite a different file.
     pub fn require_exact_name(&mut self, destination: &EntryDestination) -> io::Result<()> {
         let name = destination.name()?.as_os();
         if self.is_case_sensitive.is_none() && name.as_bytes().iter().any(u8::is_ascii_alphabetic) {
             // The entry exists, so the directory ignores case if the name is also found in the opposite case.
             self.is_case_sensitive = Some(destination.directory.stat(Name::new(&swap_ascii_case(name))?).is_err());
         }
+        // Such a name has no other spelling here, so the directory need not be listed.
         if self.is_case_sensitive != Some(false) && collides_only_by_case(name.as_bytes()) {
             return Ok(());
         }
@@ -55,7 +57,8 @@ pub fn explain_name_collision(error: io::Error) -> io::Error {
     }
 }
 
-/// Whether a name can stand for another only by the case of its letters. FAT drops trailing dots and spaces.
+/// Whether a name can stand for another only by the case of its letters. Other aliases come from Unicode normalization,
+/// from 8.3 short names with `~`, and from FAT, which drops trailing dots and spaces.
 fn collides_only_by_case(name: &[u8]) -> bool {
     name.is_ascii() && !name.contains(&b'~') && !matches!(name.last(), Some(b'.' | b' '))
 }

@@ -55,7 +55,8 @@ impl DataDirGuard {
         self.protected_path_of(existing).is_some() || existing.kind == Kind::Directory && is_data_dir() || is_key()
     }
 
-    /// Refuses a target that is a protected directory or lies inside one. Blocks.
+    /// Refuses a target at or below one of Nuthatch's data directories, where a restore could replace live keys with
+    /// revoked ones. Blocks.
     pub fn check_target(&self, files: &dyn Files, target: &Path) -> Result<(), RepoError> {
         // The target may not exist yet, and its real parents differ from those in its path if that has symbolic links.
         let mut ancestors: Vec<_> = target.ancestors().filter_map(|path| OpenAncestor::open(files, path)).collect();
@@ -72,6 +73,7 @@ impl DataDirGuard {
             ancestors.push(parent);
         }
 
+        // Checks and the self-test restore into these subdirectories, which hold no keys.
         let is_in_scratch_directory =
             |data_dir: &Path| SCRATCH_DIRECTORIES.iter().any(|name| target.starts_with(data_dir.join(name)));
         let nearest_data_dir =

@@ -240,10 +240,12 @@ pub fn has_attributes(
     wanted: &Attributes,
 ) -> io::Result<bool> {
     let lacks_group = wanted.group.is_some_and(|gid| gid != existing.gid && rights.is_in_group(gid));
+    // The restoring user owns the entry and is in the wanted group, so the group can still be corrected.
     if lacks_group && existing.uid == rights.own_ids.0 {
         return Ok(false);
     }
 
+    // An entry that stays in another group is meant to have narrower group permissions.
     let wanted = wanted.for_group(existing.gid);
     let has_mode = wanted.kind == Kind::Symlink || existing.mode == wanted.mode;
     let has_owner = wanted.owner.is_none_or(|owner| owner == (existing.uid, existing.gid));
@@ -251,6 +253,7 @@ pub fn has_attributes(
         return Ok(false);
     }
     let is_wanted = |name: &Blob| wanted.xattrs.iter().any(|xattr| xattr.name == *name);
+    // Attributes that this process cannot set, or that a restore leaves in place, are no difference.
     let is_compared = |xattr: &&Xattr| {
         rights.may_set_xattr(&xattr.name) && (!is_preserved_xattr(&xattr.name) || is_wanted(&xattr.name))
     };

@@ -59,6 +59,7 @@ impl PreparedTarget {
         options: &RestoreOptions,
         target: &Path,
     ) -> Result<(), RepoError> {
+        // These are the sticky bit and write permission for all users.
         const SHARED_STICKY: u32 = 0o1002;
         let Some(existing) = &self.existing else { return Ok(()) };
         let intended_owner = wanted.and_then(|wanted| Some(wanted.owner?.0));
@@ -97,6 +98,7 @@ impl PreparedTarget {
         // Changing the owner of an empty directory exposes nothing.
         let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
         let existing = self.existing.as_ref();
+        // A target that is not the restored directory, such as /home for /home/ada, must not get its owner.
         let is_unrelated =
             existing.is_some_and(|existing| self.is_unrelated_directory(existing, wanted, stored_path, target));
         let policy_keeps = existing.is_some_and(|existing| {
@@ -136,6 +138,7 @@ impl PreparedTarget {
                     listener.report(RestoreAction::Adjusted, target);
                 }
             }
+            // The restored files must not be exposed while the target is being filled.
             (None, None) if self.is_empty => toctou_guard::set_attributes_early(directory, &self.rights, wanted),
             (None, None) => toctou_guard::restrict_until_finished(directory, &self.rights, wanted, target),
         }
@@ -347,6 +350,7 @@ fn open_deepest_existing(files: &dyn Files, target: &Path) -> io::Result<Resolve
     // A process that cannot change owners needs no guard against swaps.
     let swap_risk = SwapRisk::Nobody;
     let entry_swap_risk = EntrySwapRisk::NOBODY;
+    // Walk up to the first ancestor that exists, and collect the names that must be created below it.
     let mut missing = Vec::new();
     let mut opened = opened;
     let mut ancestor = target;

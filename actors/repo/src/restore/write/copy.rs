@@ -29,8 +29,8 @@ pub fn is_link_refused(error: &io::Error) -> bool {
     )
 }
 
-/// Copies `from`, which must still have `identity`, to the unused name `to`. Also returns the result of setting the
-/// attributes, whose failure does not discard the copy.
+/// Copies `from`, which must still have `identity`, to the unused name `to`, in place of a hard link. Returns the
+/// copy's identity and the result of setting its attributes, whose failure does not discard the copy.
 pub fn copy_entry(
     from: &EntryDestination,
     identity: InodeIdentity,
@@ -47,6 +47,8 @@ pub fn copy_entry(
     Ok((InodeIdentity::of(&created.metadata()?), attributes_result))
 }
 
+/// Copies a regular file under a temporary name, so that `to` appears complete or not at all. Returns the copy's
+/// identity and the result of setting its attributes.
 fn copy_file(
     from: &EntryDestination,
     identity: InodeIdentity,
@@ -61,7 +63,8 @@ fn copy_file(
     let temporary = to.temporary();
     temporary.remove_if_present()?;
     let mut target = temporary.create_file()?;
-    let copied = copy_range(&mut *source, &mut *target, 0..source_metadata.len, &mut 0).and_then(|()| {
+    let mut written = 0;
+    let copied = copy_range(&mut *source, &mut *target, 0..source_metadata.len, &mut written).and_then(|()| {
         target.end(source_metadata.len)?;
         let attributes_result = target.set_attributes(attributes);
         let created = target.metadata()?;
@@ -71,7 +74,8 @@ fn copy_file(
     copied.inspect_err(|_| _ = temporary.remove())
 }
 
-/// Copies a range to the same offset of `target`, as a clone where the file system can, and adds to `written`.
+/// Copies a range to the same offset of `target`, and adds the bytes to `written`. Holes are skipped, and blocks are
+/// cloned (reflinked) where the file system can.
 pub fn copy_range(
     source: &mut dyn SourceFile,
     target: &mut dyn TargetFile,

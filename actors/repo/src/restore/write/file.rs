@@ -82,6 +82,7 @@ impl PartWriter {
             }
         }
         if let Some(error) = &planned.part.read_error {
+            // The rest of the chunk list is unreadable, so the file is incomplete even if no piece has failed.
             file.bytes_lost = file.bytes_lost.max(1);
             file.has_damage = true;
             file.first_error.get_or_insert_with(|| error.full_message());
@@ -115,6 +116,7 @@ impl PartWriter {
                     self.write_failures.record_refusal(&file.destination, refusal);
                 }
             }
+            // This stops the download of the file's remaining parts.
             if !is_last {
                 self.write_failures.abandon_file(path);
             }
@@ -131,6 +133,7 @@ impl PartWriter {
         if let Some(resumable) = &planned.resumable {
             file.handle = resumable.take_writer();
             file.temporary = Some(planned.destination.temporary());
+            // Each verified piece raises this length, and the rest of the old file is cut off.
             file.resumed_len = Some(0);
             return file;
         }
@@ -154,6 +157,7 @@ impl PartWriter {
         let temporary = planned.destination.temporary();
         match temporary.remove_if_present().and_then(|()| temporary.create_file()) {
             Ok(mut handle) => {
+                // This keeps a concurrent restore from resuming the file while it is open.
                 handle.claim();
                 file.handle = Some(with_initial_flags(handle, planned));
                 file.temporary = Some(temporary);
@@ -186,6 +190,7 @@ impl PartWriter {
         if is_unchanged {
             let start = file.range_to_copy.take().map_or(offset, |earlier| earlier.start);
             file.range_to_copy = Some(start..end);
+            // A long run is copied in steps, so that the progress display moves.
             if end - start >= UNCHANGED_BYTES_MAX {
                 self.apply_deferred_work(planned, file);
             }
@@ -193,6 +198,7 @@ impl PartWriter {
         }
 
         self.apply_deferred_work(planned, file);
+        // Without a handle the file has been abandoned, and its failure is recorded.
         let Some(handle) = &mut file.handle else { return };
         let plain = match piece {
             Piece::Hole(_) => return,
@@ -224,7 +230,8 @@ impl PartWriter {
         file.first_error.get_or_insert(reason);
     }
 
-    /// Completes the file up to the next piece: cuts off unverified bytes, and copies the unchanged ones.
+    /// Completes the file up to the next piece. It cuts off the unverified rest of an interrupted restore's file, and
+    /// copies the collected range of unchanged bytes from the existing file.
     fn apply_deferred_work(&self, planned: &PlannedPart, file: &mut FileInProgress) {
         if let Some((len, handle)) = file.resumed_len.take().zip(file.handle.as_mut())
             && let Err(error) = handle.truncate(len)
@@ -238,7 +245,8 @@ impl PartWriter {
         }
     }
 
-    /// Copies a range of the existing file, skipping holes.
+    /// Copies a range of the existing file, skipping holes. An error that rules out further writes, such as a full
+    /// disk, abandons the file. After any other, the range counts as lost.
     fn copy_from_existing(&self, planned: &PlannedPart, file: &mut FileInProgress, range: Range<u64>) {
         if let Err(error) = self.try_copy_from_existing(planned, file, range.clone()) {
             if write_failures::ends_file_write(&error) {
@@ -249,6 +257,7 @@ impl PartWriter {
         }
     }
 
+    /// Copies a range of the existing file into the new one. Fails if it has changed since it was compared.
     fn try_copy_from_existing(
         &self,
         planned: &PlannedPart,
@@ -279,6 +288,7 @@ impl PartWriter {
                     self.progress.files.add(1);
                     return;
                 }
+                // The file cannot stay in place, so its matching content is copied into a new one.
                 Ok(false) => self.create_temporary(planned, file, planned.part.file_len.min(existing.len)),
                 Err(error) => return self.add_problem(&planned.destination.path, error.to_string()),
             }
@@ -307,7 +317,8 @@ impl PartWriter {
         }
     }
 
-    /// Restores the immutable and append-only flags. This is deferred if hard links may follow.
+    /// Restores the immutable and append-only flags. They forbid new hard links, so a file that has several names gets
+    /// them at the end of the restore.
     fn set_or_defer_lock(&mut self, planned: &PlannedPart, identity: InodeIdentity) {
         let flags = planned.part.attributes.flags & IMMUTABLE_FLAGS;
         if flags == 0 {
@@ -354,6 +365,7 @@ impl PartWriter {
         metadata: io::Result<Metadata>,
         attributes_result: io::Result<()>,
     ) {
+        // A sparse file that takes its full length on disk shows that the target cannot store holes.
         let has_holes = planned.part.file_len.saturating_sub(file.bytes_written) >= HOLES_NOTED_BYTES_MIN;
         let has_filled_holes = has_holes && metadata.as_ref().is_ok_and(|written| written.allocated >= written.len);
         let identity = metadata.map(|metadata| InodeIdentity::of(&metadata));
@@ -391,16 +403,19 @@ impl PartWriter {
     }
 
     fn move_into_place(&self, temporary: &EntryDestination, planned: &PlannedPart) -> io::Result<()> {
+        // A rename cannot put a file in place of a directory.
         if let TargetState::OtherKind(Kind::Directory) = planned.target_state {
             planned.destination.remove().map_err(destination::explain_non_empty_directory)?;
         }
         match planned.target_state {
+            // An entry that has appeared since the survey must not be overwritten.
             TargetState::New => temporary.rename_if_free(&planned.destination),
             TargetState::ExistingFile(_) | TargetState::OtherKind(_) => temporary.rename(&planned.destination),
         }
     }
 
-    /// Keeps a partly restored file under another name, or discards it if the destination existed before.
+    /// Reports a file that could be restored only in part. The partial copy is kept under another name, so that nobody
+    /// takes it for the whole file. It is discarded if it has no data, or if the destination existed before.
     fn finish_damaged(&mut self, planned: &PlannedPart, file: &FileInProgress, reason: &str) {
         self.outcome.has_damage |= file.has_damage;
         let incomplete = match &file.temporary {

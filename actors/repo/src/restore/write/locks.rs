@@ -15,7 +15,7 @@ pub struct InodeLock {
     pub entry: LockedEntry,
     /// The path for error messages.
     pub path: PathBuf,
-    /// A subset of `LOCKS`.
+    /// A subset of `IMMUTABLE_FLAGS`.
     pub flags: u32,
 }
 

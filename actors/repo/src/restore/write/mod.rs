@@ -72,7 +72,8 @@ impl TargetWriter {
         }
     }
 
-    /// Sets the remaining locks and flushes everything. Most disks report a failed write only when they are flushed.
+    /// Sets the deferred immutable and append-only flags, and flushes everything. Most disks report a failed write only
+    /// when they are flushed.
     pub async fn finish(mut self, context: &RepoContext, flusher: DiskFlusher, path: &Path) -> RestoreOutcome {
         let locked = context.run_blocking(move || {
             for lock in std::mem::take(&mut self.deferred_locks) {
@@ -91,9 +92,9 @@ impl TargetWriter {
         outcome
     }
 
-    /// Retries the refused files, runs the `follow_ups` steps, and then starts `large_file_start`, the file that
-    /// continues in the next batch. That file comes last because it is large and could use up the space that the others
-    /// need.
+    /// Retries the files that a full or read-only target refused, runs the `follow_ups` steps, and then starts
+    /// `large_file_start`, the file that continues in the next batch. That file comes last because it is large and
+    /// could use up the space that the others need.
     fn finish_batch(
         &mut self,
         mut writer: PartWriter,
@@ -109,6 +110,7 @@ impl TargetWriter {
         for step in follow_ups {
             self.run_follow_up(step);
         }
+        // The progress has counted the bytes of the retried files already, but not those of the large one.
         writer.is_retry = false;
         if let Some(planned) = large_file_start {
             writer.write_part(planned);
@@ -129,6 +131,7 @@ impl TargetWriter {
             FollowUpStep::HardLink(destination, link) => {
                 let linked = self.create_hard_link(&destination, &link);
                 let linked = linked.map_err(|error| {
+                    // A limitation of the target must keep its type, by which `record_failure` recognizes it.
                     if UnsupportedMetadata::of(&error).is_some() {
                         return error;
                     }
@@ -144,6 +147,7 @@ impl TargetWriter {
                 self.collision_guards.remove(&path);
                 let metadata = directory.metadata();
                 if let Ok(metadata) = &metadata {
+                    // Each file system that was written to is flushed at the end.
                     self.disks.entry(metadata.device).or_insert_with(|| directory.clone());
                 }
                 let result = metadata.and_then(|metadata| {
@@ -262,7 +266,8 @@ pub async fn write_batch(
         .map(|(share_number, parts)| {
             // Only the first part can continue a file from the previous batch.
             let continued = if share_number == 0 { unfinished_file.take() } else { None };
-            let mut writer = new_writer(continued, false);
+            let is_retry = false;
+            let mut writer = new_writer(continued, is_retry);
             context.run_blocking(move || {
                 for part in parts {
                     writer.write_part(part);
@@ -281,7 +286,8 @@ pub async fn write_batch(
             target_writer.unfinished_file = writer.unfinished_file;
         }
     }
-    let single_writer = new_writer(None, true);
+    let is_retry = true;
+    let single_writer = new_writer(None, is_retry);
     if !refused_files.is_empty() || large_file_start.is_some() || !follow_ups.is_empty() {
         target_writer = context
             .run_blocking(move || {

@@ -32,6 +32,7 @@ impl ResumableFile {
         rights: &RestoreRights,
     ) -> Option<Arc<Self>> {
         let temporary = destination.temporary();
+        // Only a file that spans several batches is resumed.
         let resumable = if first_part.is_last { None } else { Self::open(&temporary, rights) };
         if resumable.is_none() {
             // A leftover temporary file is harmless.

@@ -75,6 +75,7 @@ impl WriteFailures {
 
     /// Decides whether a refusal applies to the whole device or only to the directory in which it occurred.
     fn scope_of(&self, refusal: WriteRefusal, directory: &Metadata) -> RefusalScope {
+        // Root is exempt from user quotas, so its quota error may be specific to the directory, like a read-only one.
         let is_everywhere = match refusal.reason {
             io::ErrorKind::QuotaExceeded => !self.is_root,
             reason => reason == io::ErrorKind::StorageFull,
@@ -123,7 +124,8 @@ impl WriteFailures {
         batch.parts.retain(|planned| planned.part.is_first || !self.is_abandoned(&planned.destination.path));
     }
 
-    /// Removes and abandons the files that start in this batch and cannot fit.
+    /// Removes the files that start in this batch and that earlier failed writes show cannot fit, so that they are not
+    /// downloaded. Each is reported as refused.
     pub fn drop_files_without_space(&self, batch: &mut RestoreBatch) {
         let outcome = &mut batch.outcome;
         batch.parts.retain(|PlannedPart { destination, target_state, part, .. }| {
@@ -147,6 +149,7 @@ impl WriteFailures {
     fn predicted_error(&self, destination: &EntryDestination, needed_bytes: u64) -> Option<io::ErrorKind> {
         // If stat fails, writes to the directory will report their own errors.
         let directory = destination.directory.metadata().ok()?;
+        // A refusal is recorded either for the whole device or for one directory.
         let refusals =
             [None, Some(directory.inode)].map(|inode| self.state().refusals.get(&(directory.device, inode)).copied());
         let mut refusals = refusals.into_iter().flatten().filter(|refusal| needed_bytes >= refusal.needed_bytes);
@@ -160,6 +163,7 @@ impl WriteFailures {
 
 /// A lower bound on the space that a file needs, given its first part. Later parts may be holes.
 fn min_space_needed(part: &FilePart) -> u64 {
+    // An unchanged file may need no write, and the zeros of an image become holes.
     if part.pieces.iter().all(|piece| piece.is_unchanged) || part.is_image {
         return 0;
     }
