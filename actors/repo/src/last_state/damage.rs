@@ -22,6 +22,7 @@ impl SnapshotView {
     #[env::boxed]
     pub async fn unreadable_paths(&self, snapshot: &Snapshot, region: &PathRegion) -> Result<PathRegion, RepoError> {
         let damaged_directories = self.damaged_directories(snapshot, region).await?;
+        // The result begins at each border with `true`, and ends at each with `false`.
         let mut borders = BTreeMap::new();
         for directory in &damaged_directories {
             let EntryContent::Directory { content } = self.require_entry(snapshot, directory).await?.what else {
@@ -40,6 +41,7 @@ impl SnapshotView {
         Ok(PathRegion::of_borders(borders).intersection(region))
     }
 
+    /// The directories at, above or below `region` whose listing cannot be read in full.
     async fn damaged_directories(
         &self,
         snapshot: &Snapshot,

@@ -46,7 +46,7 @@ enum GapCandidate {
 pub struct IntendedPaths(BTreeMap<PathBuf, GapCandidate>);
 
 impl IntendedPaths {
-    /// Collects them from the newest snapshot of each series.
+    /// Collects the sources of the newest snapshot of each series, and the mount points of the disks that hold them.
     pub fn of(newest_first: &[Snapshot]) -> Self {
         let mut seen_series = BTreeSet::new();
         let mut intended = BTreeMap::new();
@@ -89,8 +89,9 @@ pub struct SnapshotGaps {
 }
 
 impl SnapshotGaps {
-    /// Finds the gaps that matter for `uncovered`, the part of the sources that no newer snapshot covers.
-    /// `follows_gaps` says whether that part may begin at the gap of a newer snapshot.
+    /// Finds the gaps of a snapshot: the paths in its sources that it did not see, so that an older one must supply
+    /// them. Only `uncovered` is searched, the part that no newer snapshot covers. `follows_gaps` says whether that
+    /// part may begin at the gap of a newer snapshot.
     #[env::boxed]
     pub async fn find(
         lookup: &mut PathLookup<'_>,
@@ -130,11 +131,13 @@ impl SnapshotGaps {
         Ok(gaps)
     }
 
-    /// Adds a path that has no entry. A database and its journals are a gap together or not at all.
+    /// Records a path that has no entry as a gap, which an older snapshot may fill. A SQLite database and its journals
+    /// are a gap together or not at all, because a journal of another time would corrupt the database.
     async fn add_absent(&mut self, lookup: &mut PathLookup<'_>, path: PathBuf) -> Result<(), RepoError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let database_name = sqlite_names::ALL.iter().find_map(|suffix| name.strip_suffix(suffix));
         let database = database_name.map_or_else(|| path.clone(), |database_name| path.with_file_name(database_name));
+        // The path is a journal whose database is stored, so no older snapshot may supply it.
         if lookup.find(&database).await?.is_file() {
             return Ok(());
         }
@@ -150,7 +153,8 @@ impl SnapshotGaps {
         Ok(())
     }
 
-    /// The paths that a snapshot with these sources covers. A source may lie inside a gap.
+    /// The paths that a snapshot with these sources covers: its sources without its gaps. A source may lie inside a
+    /// gap.
     pub fn subtract_from(&self, sources: impl Iterator<Item = PathBuf>) -> PathRegion {
         let gaps = self.absent_paths.iter().chain(&self.hollow_directories).map(|gap| (gap.clone(), false));
         let mut borders: BTreeMap<PathBuf, bool> = sources.map(|source| (source, true)).collect();
@@ -159,7 +163,8 @@ impl SnapshotGaps {
     }
 }
 
-/// Whether an entry is a directory whose files the backup did not see.
+/// Whether an entry is a directory whose files the backup did not see, such as the mount point of an unmounted disk. An
+/// older snapshot may then supply them. `reason` says why the path is examined.
 async fn is_hollow_directory(lookup: &PathLookup<'_>, entry: &Entry, reason: GapCandidate) -> bool {
     let EntryContent::Directory { content } = &entry.what else { return false };
     match (omitted_names_of(entry), reason) {
@@ -169,10 +174,13 @@ async fn is_hollow_directory(lookup: &PathLookup<'_>, entry: &Entry, reason: Gap
             lookup.view.list_page(content.clone(), None, 1).await.is_ok_and(|page| !page.has_more)
         }
         (Some(Omissions::Names(_)), GapCandidate::WantedElsewhere | GapCandidate::DiskOrStream) => content.is_empty(),
+        // The backup has listed this directory, so it is no gap as a whole.
         (Some(_), GapCandidate::ReportedProblem | GapCandidate::Source) | (None, GapCandidate::ReportedProblem) => {
             false
         }
+        // If the snapshot records omissions and has none here, the directory was really empty.
         (None, GapCandidate::WantedElsewhere) => content.is_empty() && !lookup.records_omissions(),
+        // An empty source or mount point may be a disk that was not mounted.
         (None, GapCandidate::DiskOrStream | GapCandidate::Source) => content.is_empty(),
     }
 }

@@ -49,9 +49,11 @@ impl<'a> PathLookup<'a> {
         Self { view, snapshot, ancestor_entries: Vec::new() }
     }
 
+    /// Returns the entry at an absolute path, or the reason why the snapshot has none. Damage is a state, not an error.
     #[env::boxed]
     pub async fn find(&mut self, path: &Path) -> Result<PathState, RepoError> {
         let Ok(names) = paths::components(path) else { return Ok(PathState::Absent { is_omitted: false }) };
+        // Successive paths usually share their parents, so the entries from the last lookup are reused.
         let shared_depth =
             self.ancestor_entries.iter().zip(&names).take_while(|(entry, name)| entry.name == **name).count();
         self.ancestor_entries.truncate(shared_depth);
@@ -82,6 +84,7 @@ impl<'a> PathLookup<'a> {
         self.ancestor_entries.last().unwrap_or(&self.snapshot.manifest.root)
     }
 
+    /// Whether `name`, which `directory` lacks, may have existed during the backup.
     fn has_omitted(&self, directory: &Entry, name: &Blob) -> bool {
         match omitted_names_of(directory) {
             Some(Omissions::Unknown) => true,
@@ -93,6 +96,7 @@ impl<'a> PathLookup<'a> {
 
 /// The names that a stored directory lacks although they existed.
 pub fn omitted_names_of(directory: &Entry) -> Option<Omissions> {
+    // The backup sets this flag if the directory's contents were missing, as when its disk was not mounted.
     if directory.unsettled {
         return Some(Omissions::Unknown);
     }

@@ -100,7 +100,8 @@ impl<'a> LastState<'a> {
         Self { treats_damage_as_gap: true, ..Self::new(snapshots).within(lost) }
     }
 
-    /// The position of the next snapshot that may supply something.
+    /// Advances to the next older snapshot that may supply a path which the newer ones have not, and returns its
+    /// position. It decides by the manifests alone, so that the trees of the skipped snapshots are never read.
     pub fn next_needed(&mut self) -> Option<usize> {
         loop {
             let snapshot_position = self.next_position;
@@ -111,7 +112,7 @@ impl<'a> LastState<'a> {
             if let Some(successor) = successor {
                 scope.add_missing_sources(snapshot, successor);
             }
-            // Manifests do not show damage.
+            // A snapshot with the gaps of its successor cannot fill them. Manifests do not show gaps due to damage.
             let adds_nothing =
                 !self.treats_damage_as_gap && successor.is_some_and(|successor| has_same_gaps(snapshot, successor));
             let may_fill_gaps = !adds_nothing && !self.uncovered_in(snapshot).is_empty();
@@ -225,7 +226,8 @@ impl<'a> LastState<'a> {
         PathRegion::of(sources(snapshot)).intersection(&scope.region).minus(&self.covered)
     }
 
-    /// Removes the roots that the snapshot lacks, and the hollow directories that it does not have as directories.
+    /// Reduces `region` to what the snapshot can restore, by removing the roots that it lacks. A hollow directory,
+    /// which a newer snapshot has without its files, is removed too unless this one has a directory there.
     async fn without_absent_roots(
         &self,
         lookup: &mut PathLookup<'_>,
@@ -266,9 +268,11 @@ impl SeriesScope {
 
     /// Adds the paths that went missing between two snapshots. A manifest does not list a policy's missing source.
     fn add_missing_sources(&mut self, older: &Snapshot, successor: &Snapshot) {
+        // `emptied` has the digests of the sources that a backup found missing, unreadable or newly empty.
         let missing_before = older.commit.coverage().emptied;
         let missing_count = self.missing_source_digests.len();
         self.missing_source_digests.retain(|digest| missing_before.contains(digest));
+        // `older` still had a source that is missing now, so the paths that only it lists are still wanted.
         if self.missing_source_digests.len() < missing_count {
             let dropped_sources = PathRegion::of(sources(older)).minus(&PathRegion::of(sources(successor)));
             self.region = self.region.union(&dropped_sources);
@@ -293,12 +297,13 @@ fn omitting_problems(snapshot: &Snapshot) -> impl Iterator<Item = &PathProblem> 
 /// Whether the manifests show that `older` has every gap of its successor in the series. That is the usual case, and
 /// spares reading the trees of a whole history for a source that has always been empty or unreadable.
 fn has_same_gaps(older: &Snapshot, successor: &Snapshot) -> bool {
-    // An import is not compared with its predecessor, so it reports no source as emptied.
+    // A manifest names only some of its problems, and counts the rest.
     let unlisted_problems = |snapshot: &Snapshot| {
         let manifest = &snapshot.manifest;
         manifest.stats.problems.saturating_sub(manifest.problems.len() as u64)
     };
     let older_losses: BTreeSet<_> = omitting_problems(older).map(|problem| (&problem.path, &problem.reason)).collect();
+    // An import is not compared with its predecessor, so it reports no source as emptied.
     !older.is_foreign()
         && !successor.is_foreign()
         && older.manifest.paths == successor.manifest.paths

@@ -49,7 +49,7 @@ pub struct LayerTakeover {
 }
 
 impl PartialDirectory {
-    /// Finds those in `area`. It reads every directory there.
+    /// Finds the directories in `area` from which the backup has omitted names. It reads every directory there.
     #[env::boxed]
     pub async fn find_all(view: &SnapshotView, snapshot: &Snapshot, area: &PathRegion) -> Result<Vec<Self>, RepoError> {
         let mut directories = Vec::new();
@@ -69,7 +69,8 @@ impl PartialDirectory {
         Ok(directories)
     }
 
-    /// Returns `None` for a directory that omits nothing, or lies outside `area`.
+    /// Reads the digests of a directory's stored and omitted names. Returns `None` if it omits nothing, or lies outside
+    /// `area`.
     async fn read(
         view: &SnapshotView,
         path: PathBuf,
@@ -97,7 +98,8 @@ impl PartialDirectory {
             && self.omitted_digests.as_ref().is_none_or(|omitted| omitted.contains(&Omissions::digest(name)))
     }
 
-    /// Adds the omitted entries that the snapshot of `lookup` has. `region` is what is left of this directory's layer.
+    /// Adds to `takeover` the entries that this directory's backup omitted and that another job's snapshot, `lookup`,
+    /// has. Only paths in `region` count, which is the part that this directory's snapshot still supplies.
     pub async fn complete_from(
         &self,
         lookup: &mut PathLookup<'_>,
@@ -131,7 +133,8 @@ impl PartialDirectory {
         Ok(())
     }
 
-    /// Makes the journals follow a supplied file, which may be a database. `names` are those beside it in its snapshot.
+    /// Makes the SQLite journals of `file` come from the same snapshot as the file, because a journal of another time
+    /// would corrupt a database. `names` are the names beside it in that snapshot.
     fn add_journals(&self, file: &Path, name: &[u8], names: &BTreeSet<&[u8]>, takeover: &mut LayerTakeover) {
         for (suffix, journal) in sqlite_names::ALL.into_iter().zip(super::journal_paths_of(file)) {
             let journal_name = [name, suffix.as_bytes()].concat();

@@ -45,6 +45,7 @@ impl OwnEntryFilter {
         let is_profile = path::is_windows(&user.home);
         // The root directory or a whole drive is nobody's home.
         let home_depth = user.home.ancestors().count() - 1;
+        // A Windows home fits only a Windows snapshot, and a Unix home only a Unix one.
         if is_profile != (manifest.system() == System::Windows) || home_depth <= usize::from(is_profile) {
             return None;
         }
@@ -55,6 +56,7 @@ impl OwnEntryFilter {
         let owner = manifest.users.iter().find(|owner| owner.name.0 == user.name.as_bytes())?;
         let uid = Some(owner.id).filter(|uid| *uid != 0 || user.name == "root")?;
         if system == System::MacOs {
+            // A larger uid would not fit into the code that `encode` stores in a reference.
             return (uid < u32::MAX / 2).then_some(Self::Mac { uid, is_home: true });
         }
         Some(Self::Owner(uid))
@@ -97,7 +99,8 @@ impl OwnEntryFilter {
         }
     }
 
-    /// Removes the entries of others, and masks all references to directory nodes.
+    /// Removes the entries that the user may not see from a directory node. The keys of its child nodes are masked, so
+    /// that the user can open those only through the agent, which filters them too.
     pub fn filter_and_mask(self, keys: &RepoKeys, user: &LocalUser, mut names: Names) -> OwnNames {
         let mut has_withheld = false;
         match &mut names {
@@ -125,7 +128,8 @@ impl OwnEntryFilter {
         }
     }
 
-    /// Masks a stored reference, or unmasks a masked one.
+    /// Masks or unmasks the key in a reference, by XOR with a secret pad for this account, filter and node. A masked
+    /// key is useless to the user, who must ask the agent to open the node.
     pub fn toggle_mask(self, keys: &RepoKeys, user: &LocalUser, reference: &mut ChunkRef) {
         let mut input = codec::encode(&(&user.name, self.encode(), reference.id));
         // A change of the grant makes all references useless that were handed out under it.

@@ -17,7 +17,8 @@ use crate::{
 /// The path of every excerpt of granted folders. That of a home directory never has it.
 pub const GRANTED_EXCERPT_PATH: &str = "/";
 
-/// Returns `None` if the snapshot has none of the folders. No link is followed, on the disk or in the snapshot.
+/// Reduces a snapshot to the folders that root has granted to an account. Returns `None` if it has none of them. No
+/// link is followed, on the disk or in the snapshot.
 #[env::boxed]
 pub(super) async fn granted_excerpt(
     user: &LocalUser,
@@ -32,6 +33,7 @@ pub(super) async fn granted_excerpt(
             Err(error) if error.kind == RepoErrorKind::NotFound => continue,
             chain => chain?,
         };
+        // A link could have brought in files from outside the grant.
         if may_have_followed_link(&snapshot.manifest, folder, &chain) {
             continue;
         }
@@ -53,6 +55,7 @@ pub(super) async fn granted_excerpt(
     let is_granted = |path: &Path| user.granted_folders.iter().any(|folder| path.starts_with(folder));
     let problems = snapshot.manifest.problems.iter().filter(|problem| is_granted(Path::new(&problem.path)));
     manifest.stats.problems = problems.count() as u64;
+    // Only the job's tag is passed on. The others are the admin's, and may describe other users' files.
     let job = JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
     manifest.tags.extend(job.and_then(|job| job.tag()));
     let excerpt = excerpt::assemble_excerpt(keys, snapshot, Path::new(GRANTED_EXCERPT_PATH), &manifest, nodes);
@@ -68,6 +71,7 @@ fn may_have_followed_link(manifest: &Manifest, folder: &Path, chain: &[Entry]) -
         .rev()
         .skip(1)
         .any(|ancestor| ancestor.attributes.uid != 0 || ancestor.attributes.mode & 0o022 != 0);
+    // A source at depth 1 has only the folder as its parent. A deeper one may lead through a link inside it.
     let depth_max = if is_replaceable { 0 } else { 1 };
     let mut sources = manifest.paths.iter().map(|source| PathBuf::from(paths::to_os_string(source)));
     sources.any(|source| source.strip_prefix(folder).is_ok_and(|below| below.iter().count() > depth_max))

@@ -61,6 +61,7 @@ impl LocalUser {
             return Ok(None);
         };
         let sources = visible_sources(view, &snapshot.manifest, filter, &home, entry).await?;
+        // The plain keys of the home directory's nodes would also open the entries of other users.
         filter.mask_entry(keys, self, entry);
 
         let (root, nodes) = excerpt::build_pruned_tree(keys, &[chain])?;
@@ -99,7 +100,7 @@ impl LocalUser {
         Ok(None)
     }
 
-    /// Opens the directory node of a masked reference, and returns this user's part of it.
+    /// Decrypts a directory node for a user, who has only its masked key, and returns the entries that they may see.
     #[env::boxed]
     pub async fn read_own_names(&self, view: &SnapshotView, masked: Branch) -> Result<OwnNames, RepoError> {
         // The bytes are verified by their id alone, so that a wrong key is never taken for damage.
@@ -108,6 +109,7 @@ impl LocalUser {
         let user = self.clone();
         let decrypt_and_filter = move || {
             let refusal = |_| RepoError::new(RepoErrorKind::Denied, "this is not one of your directories");
+            // The claimed filter needs no check: a forged one unmasks to a wrong key, and the decryption fails.
             let filter = OwnEntryFilter::of_masked(&masked.node);
             let mut branch = masked;
             filter.toggle_mask(&keys, &user, &mut branch.node);
@@ -134,6 +136,7 @@ pub async fn encrypted_chunks(view: &SnapshotView, ids: &[ChunkId]) -> Result<Ve
             break;
         }
         answered_count += 1;
+        // Nothing is decrypted here, so the key and `under` are placeholders.
         let keyless_reference = |len| ChunkRef { id: *id, key: MessageKey([0; 32]), len, under: Under::Own(0) };
         references.extend(location.map(|location| keyless_reference(location.len)));
     }
@@ -172,7 +175,8 @@ fn is_foreign_import(snapshot: &Snapshot, own_host: &str) -> bool {
     snapshot.is_foreign() && !host.eq_ignore_ascii_case(own_host) && !host.eq_ignore_ascii_case(short)
 }
 
-/// The home directory if a source contains it, and otherwise the sources in it that the user may see.
+/// The source paths to show to a user: `home` itself if a source contains it, and otherwise the sources below it that
+/// the filter lets them see.
 async fn visible_sources(
     view: &SnapshotView,
     manifest: &Manifest,
