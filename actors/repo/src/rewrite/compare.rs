@@ -20,7 +20,8 @@ use crate::{
     view::{snapshot::Snapshot, trees::TreeReader},
 };
 
-/// Whether `candidate` equals `original` without the paths of `removal`.
+/// Whether `candidate` equals `original` without the paths of `removal`. No file data is read, because equal entries
+/// have equal references.
 pub(super) async fn is_replacement(
     trees: &TreeReader,
     original: &Snapshot,
@@ -38,6 +39,7 @@ pub(super) async fn is_replacement(
         // Identical nodes are skipped, so a name that is never met is still in the candidate.
         let mut unseen_names: BTreeSet<Blob> = removed_paths.iter().map(|path| path[0].clone()).collect();
         while let Some(EntryPair { before, after }) = directory_pair.next_pair(trees).await? {
+            // The candidate has an entry that the original lacks.
             let Some(before) = before else { return Ok(false) };
             unseen_names.remove(&before.name);
             match (RemovalEffect::of(&before.name, &removed_paths), after) {
@@ -57,12 +59,14 @@ pub(super) async fn is_replacement(
 /// Compares everything in the commits and manifests that a rewrite takes over.
 fn has_expected_metadata(original: &Snapshot, removal: &SnapshotRemoval, candidate: &Snapshot) -> bool {
     let mut expected = manifest_after_removal(original, removal);
+    // The caller compares the trees, and the replacement was written under a lease of its own.
     expected.root = candidate.manifest.root.clone();
     if let Some(granted) = candidate.manifest.lease_granted_at() {
         expected.set_lease_granted_at(granted);
     }
 
     let commit = &candidate.commit;
+    // A rewrite is committed as a complete import, so it holds no chunks of a partly read file.
     expected == candidate.manifest
         && commit.original_time().is_some()
         && commit.complete
@@ -80,6 +84,7 @@ fn pair_if_same_metadata(mut before: Entry, mut after: Entry, removed_paths: &Re
     else {
         return None;
     };
+    // Taking the contents out leaves only the metadata for the comparison below.
     let directory_pair = DirectoryPair::new(std::mem::take(before_content), std::mem::take(after_content));
     (before == after).then_some(directory_pair)
 }

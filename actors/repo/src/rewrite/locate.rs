@@ -38,7 +38,8 @@ struct PathCursor {
     remaining_names: std::vec::IntoIter<Blob>,
 }
 
-/// Looks up absolute paths below the root directory of a snapshot.
+/// Looks up many absolute paths in one descent from the root of a snapshot, so that shared directories are read once. A
+/// missing path is returned as omitted if its directory records the name as left out.
 pub(super) async fn locate_paths(
     trees: &TreeReader,
     root: &Entry,
@@ -66,6 +67,7 @@ pub(super) async fn locate_paths(
 
         let names: Vec<Blob> = by_name.keys().cloned().collect();
         let mut children = entries_named(trees, content, &names).await?;
+        // A Windows path may be typed in another case. An exact match takes precedence.
         if ignores_case && children.len() < names.len() {
             let exact = children;
             children = spelling::find_ignoring_case(trees, content.clone(), &names).await?;
@@ -84,7 +86,7 @@ pub(super) async fn locate_paths(
     Ok(located)
 }
 
-/// The entries of a directory that have one of these sorted names.
+/// The entries of a directory that have one of these sorted names. Only the nodes that can hold one are read.
 async fn entries_named(
     trees: &TreeReader,
     directory: &Directory,

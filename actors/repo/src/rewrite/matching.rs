@@ -68,6 +68,7 @@ impl PatternExpander {
         let sources: Vec<PathBuf> = sources(snapshot).filter(|source| source.is_absolute()).collect();
         let sources = locate_paths(trees, &snapshot.manifest.root, &sources).await?.entries;
         for (source, entry) in &sources {
+            // The search of the outer source covers a nested one.
             let is_nested = source.ancestors().skip(1).any(|ancestor| sources.contains_key(ancestor));
             if !is_nested && let EntryContent::Directory { content } = &entry.what {
                 self.search_source(trees, source, content.clone(), &mut matches).await?;
@@ -76,6 +77,8 @@ impl PatternExpander {
         Ok(matches)
     }
 
+    /// Adds the entries below one source that the patterns match to `matches`, without entering a matched directory.
+    /// Subtrees without a match are remembered, so that later snapshots which share them skip them.
     async fn search_source(
         &mut self,
         trees: &TreeReader,
@@ -100,6 +103,7 @@ impl PatternExpander {
                 continue;
             }
 
+            // This step lies below the node's children on the stack, so it runs after all of them.
             steps.push(PatternSearchStep::Finish { key, matches_before: matches.len() });
             match trees.node_names(&branch).await? {
                 Names::Branches(branches) => push_nodes(&mut steps, &directory, branches),
@@ -138,7 +142,8 @@ fn push_nodes(steps: &mut Vec<PatternSearchStep>, directory: &Path, branches: Di
     steps.extend(branches.into_iter().rev().map(|branch| PatternSearchStep::Search(directory.to_path_buf(), branch)));
 }
 
-/// The same node has other matches in another directory, or below another source.
+/// The key under which a node without matches is remembered. It includes the location, because the same node has other
+/// matches in another directory, or below another source.
 fn memo_key_of(source: &Path, directory: &Path, branch: &Branch) -> [u8; 32] {
     let position = codec::encode(&(source.as_os_str().len(), directory.as_os_str().as_bytes()));
     *blake3::keyed_hash(&branch.node.id.0, &position).as_bytes()

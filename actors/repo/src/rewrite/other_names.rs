@@ -100,7 +100,8 @@ pub struct OtherName {
 }
 
 impl OtherNameSearch {
-    /// A search for the files that these rewriters have examined. `None` if there are too many of them.
+    /// Starts a search for copies and hard links of the files that these rewriters remove, and takes their lists of
+    /// those files. Returns `None` if there are too many, because the lists may then be incomplete.
     pub fn new(rewriters: &mut [SnapshotRewriter]) -> Option<Self> {
         let mut removed = RemovedFiles::default();
         for rewriter in rewriters {
@@ -122,7 +123,9 @@ impl OtherNameSearch {
     /// Searches a snapshot that `rewriter` can read. Its damaged directories are skipped, as a restore would skip them.
     pub async fn search_snapshot(&mut self, rewriter: &SnapshotRewriter, snapshot: &Snapshot) -> Result<(), RepoError> {
         if !self.removed.fingerprints.is_empty() {
-            self.search.search_snapshot(&rewriter.view, snapshot, 0, &mut |_, _| {}).await?;
+            // `finish` needs only the paths, so the snapshots are not told apart.
+            let position = 0;
+            self.search.search_snapshot(&rewriter.view, snapshot, position, &mut |_, _| {}).await?;
         }
         Ok(())
     }

@@ -182,6 +182,7 @@ impl RemovalFinder {
     ) -> Result<SnapshotRemoval, RepoError> {
         let located = Box::pin(locate_paths(&view.trees, &snapshot.manifest.root, &self.typed_paths)).await?;
         let mut entries = Box::pin(self.pattern_expander.expand(&view.trees, snapshot)).await?;
+        // In a snapshot that was never rewritten, an omitted name was left out by the backup itself.
         let is_replacement = snapshot.manifest.original().is_some();
         let mut removal = SnapshotRemoval {
             found: located.found,
@@ -191,7 +192,7 @@ impl RemovalFinder {
         };
         entries.extend(located.entries);
 
-        // A directory sorts before its contents.
+        // A directory sorts before its contents, so a path inside a removed one is skipped and not counted twice.
         for (path, entry) in entries {
             if removal.covers(&path) {
                 continue;
@@ -208,7 +209,8 @@ impl RemovalFinder {
         Ok(removal)
     }
 
-    /// Adds up the entries below a directory. The last result for `path` is reused if the directory has not changed.
+    /// Adds up the entries below a removed directory, and records its files for the search for their other names. The
+    /// last result for `path` is reused if the directory has not changed.
     async fn total_below(
         &mut self,
         view: &SnapshotView,

@@ -38,7 +38,8 @@ struct UploadedNodes {
 }
 
 impl SnapshotRewriter {
-    /// Whether the lease's view has everything that the original needs. `epoch` is that of the original's record.
+    /// Whether the lease's index still has every chunk that the original snapshot needs. `epoch` is that of the
+    /// original's record, and is compared with the epochs in which objects became suspect (possibly damaged).
     ///
     /// A snapshot is trusted to need nothing that was suspect when it was made, so later backups would inherit the loss.
     pub async fn has_all_original_chunks(
@@ -51,11 +52,13 @@ impl SnapshotRewriter {
         if lease.view.suspects.iter().all(|suspect| suspect.epoch <= epoch) {
             return Ok(true);
         }
+        // Snapshots share their nodes, so checked ones are remembered, but only within one epoch.
         if self.intact_nodes.0 != lease.view.epoch {
             self.intact_nodes = (lease.view.epoch, Default::default());
         }
 
         let index = ChunkIndex::new(self.view.context.clone(), IndexSegments::of_view(&lease.view));
+        // The set is put back only on success, because a node enters it before its subtree is checked.
         let mut seen = std::mem::take(&mut self.intact_nodes.1);
         let mut pending_nodes = replacement.original.nodes.clone();
         while let Some(id) = pending_nodes.pop() {
@@ -89,6 +92,7 @@ impl SnapshotRewriter {
     ) -> Result<CommitFacts, RepoError> {
         let needed = self.new_trees.needed_by(&replacement.manifest.root_directory());
         let index = ChunkIndex::new(context.clone(), IndexSegments::of_view(&lease.view));
+        // A prune may have deleted nodes that were uploaded under an earlier lease and that no commit needed yet.
         let is_stored = self.is_batch_uploaded && are_all_indexed(&index, &needed).await?;
         let uploaded = if is_stored {
             probe::sometimes("a rewrite reuses the nodes of an earlier lease");
@@ -137,11 +141,13 @@ impl SnapshotRewriter {
             uploaded.segments.push(name);
         }
 
+        // No commit may name an object that the storage has lost since its upload.
         recheck(context, &expected).await?;
         uploaded.bytes = expected.iter().filter_map(|object| object.len).sum();
         Ok(uploaded)
     }
 
+    /// Puts the new nodes of the batch into packs, and into the local cache.
     fn build_packs(&self, context: &RepoContext) -> Vec<Pack> {
         let index_keys = &context.keys.secrets.index;
         let target_len = probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET);
@@ -165,6 +171,7 @@ async fn are_all_indexed(index: &ChunkIndex, ids: &[ChunkId]) -> Result<bool, Re
     Ok(index.locate_all(ids).await?.iter().all(Option::is_some))
 }
 
+/// Builds the commit of a rewritten snapshot. It is marked as an import, so that it keeps the original's time.
 fn commit_body(
     context: &RepoContext,
     lease: &Lease,

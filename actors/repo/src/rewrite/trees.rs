@@ -53,6 +53,7 @@ impl RemovalEffect {
 
 /// Records the names that are removed from a directory as omitted, so that `restore --delete` spares them.
 pub(super) fn record_omitted_names(directory: &mut Entry, paths: &[Vec<Blob>]) {
+    // A longer path is recorded by the subdirectory in which it ends.
     let removed = paths.iter().filter(|path| path.len() == 1);
     let added: Vec<[u8; 8]> = removed.map(|path| Omissions::digest(&path[0].0)).collect();
     if added.is_empty() {
@@ -160,7 +161,8 @@ impl NewTrees {
         edit.boxed()
     }
 
-    /// Returns the branches that replace one node once the paths are removed from it.
+    /// Returns the branches that replace one node once the paths are removed from it. The result is cached, because the
+    /// snapshots of a batch share most nodes.
     async fn edit_node(
         &mut self,
         trees: &TreeReader,
@@ -179,6 +181,7 @@ impl NewTrees {
         Ok(edited)
     }
 
+    /// Removes the paths from the entries of a leaf node, and returns the branches of the new nodes that hold the rest.
     async fn edit_entries(
         &mut self,
         trees: &TreeReader,

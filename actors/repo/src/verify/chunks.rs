@@ -72,6 +72,7 @@ impl SnapshotVerifier {
             }
         }
 
+        // The chunks of an unreadable pack are looked up again, because another pack may have them.
         while !to_locate.is_empty() {
             to_locate = self.check_locations(to_locate, &batch.paths).await?;
         }
@@ -110,6 +111,7 @@ impl SnapshotVerifier {
         let mut table_reads = Vec::new();
         for (pack, chunks) in self.group_by_pack(to_locate, locations, paths) {
             let has_data = chunks.iter().any(|(_, chunk)| chunk.is_data);
+            // Only packs of file data are sampled. The table of a pack of tree nodes is always read.
             if !has_data || self.sample_data_pack(pack.name) {
                 table_reads.push((pack, has_data, chunks));
             }
@@ -145,6 +147,7 @@ impl SnapshotVerifier {
                 }
                 Err((error, _)) if !is_damage(&error) => return Err(error),
                 Err((error, DamageImpact::Files)) => {
+                    // The whole pack is unreadable, but its files are affected only if the retry finds no other copy.
                     self.record_unreadable_pack(pack.name, error);
                     for (_, chunk) in chunks {
                         to_retry.push(ChunkToLocate { unreadable_pack: Some(pack.name), ..chunk });
@@ -172,6 +175,7 @@ impl SnapshotVerifier {
     ) -> BTreeMap<PackRow, Vec<(ChunkLocation, ChunkToLocate)>> {
         let mut by_pack: BTreeMap<PackRow, Vec<(ChunkLocation, ChunkToLocate)>> = BTreeMap::new();
         for (chunk, location) in to_locate.into_iter().zip(locations) {
+            // A chunk that the index no longer finds is blamed on the unreadable pack that it was in, if any.
             let unreadable_pack = match location {
                 Some(location) if self.unreadable_packs.contains_key(&location.pack.name) => Some(location.pack.name),
                 Some(location) => {
@@ -239,7 +243,8 @@ impl SnapshotVerifier {
         }
     }
 
-    /// Fetches and decrypts the chunks in sampled packs, in suspect ones, and in those with a damaged header or table.
+    /// Fetches and decrypts the chunks in sampled packs, and in all packs that may be damaged. Each chunk comes with
+    /// the position in `paths` of the file under which its damage is reported.
     async fn read_chunks(&mut self, new_chunks: Vec<(ChunkRef, usize)>, paths: &[String]) -> Result<(), RepoError> {
         let samples_nothing = matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. });
         if samples_nothing && self.suspect_packs.is_empty() {

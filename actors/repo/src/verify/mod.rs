@@ -115,6 +115,7 @@ pub async fn verify(
     }
 }
 
+/// Verifies all snapshots of a run, and builds the report.
 async fn verify_all(
     context: RepoContext,
     run: VerifyRun,
@@ -123,6 +124,7 @@ async fn verify_all(
     let mut verifier = SnapshotVerifier::new(context, &run, progress);
     verifier.verify_snapshots(&run.snapshots).await?;
 
+    // Only the first walk shows how much data there is, and so whether the sample was too small.
     let added_packs = verifier.sampler.enlarge_sample(verifier.report.bytes);
     if !added_packs.is_empty() {
         verifier.verify_added_packs(&run.snapshots).await?;
@@ -210,6 +212,7 @@ impl SnapshotVerifier {
         self.checked_chunks.clear();
         self.walked_directories.clear();
         self.verify_snapshots(snapshots).await?;
+        // The second walk has counted the same snapshots, entries and chunks again, so only its reads are added.
         let VerifyReport { bytes_read, packs, .. } = self.report;
         self.report = VerifyReport {
             bytes_read: first_report.bytes_read + bytes_read,
@@ -232,18 +235,20 @@ impl SnapshotVerifier {
         Ok(())
     }
 
-    /// Adds damage to the report, and marks a damaged object as suspect.
-    fn record_damage(&mut self, item: &DamagedItem, error: &RepoError, cost: DamageImpact, file: Option<&str>) {
+    /// Adds damage to the report, with the affected `file` if one is known. A damaged object is also marked as suspect,
+    /// so that no later backup deduplicates against it.
+    fn record_damage(&mut self, item: &DamagedItem, error: &RepoError, impact: DamageImpact, file: Option<&str>) {
         if let DamagedItem::Object(key) = item {
             self.damaged_objects.add(*key);
             self.sampler.note_damage(&key.name);
         }
-        if self.damage_log.add(item, error, cost, file) {
+        if self.damage_log.add(item, error, impact, file) {
             self.progress.problems.add(1);
         }
     }
 
-    /// Verifies one snapshot, and returns it if its commit could be read.
+    /// Verifies one snapshot, and returns it as the `previous` of the next call. Returns `None` if its commit is
+    /// damaged, which goes into the report.
     async fn verify_snapshot(
         &mut self,
         commit_name: ObjectName,
@@ -259,6 +264,7 @@ impl SnapshotVerifier {
             }
             Err(error) => return Err(error),
         };
+        // Commits form a chain. A link can be checked only if no sequence number lies between the two.
         if let Some(previous) = &previous
             && snapshot.commit.sequence == previous.commit.sequence + 1
             && snapshot.commit.previous != Some(previous.id)
@@ -305,11 +311,13 @@ impl SnapshotVerifier {
             }
             self.check_batch_if_full(&mut batch).await?;
         }
+        // The root has no event of its own, so the nodes that were read last are added here.
         self.add_tree_chunks(&mut batch, Path::new("/"));
         self.check_batch(batch).await
     }
 
-    /// A scheduled check walks a directory that snapshots share only once, so that a long history costs only its changes.
+    /// Whether to walk a directory. A scheduled check walks one that snapshots share only once, so that a long history
+    /// costs only its changes.
     fn should_enter(&mut self, entry: &Entry) -> bool {
         if !self.read_data.is_scheduled_check() {
             return true;

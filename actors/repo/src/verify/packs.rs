@@ -33,6 +33,8 @@ pub async fn read_verified_table(
     table
 }
 
+/// Reads and checks a pack's header and table of contents, without a retry. An error comes with its impact: `Files` if
+/// the whole pack is unreadable, and `Nothing` if its chunks may still be intact.
 async fn read_table_once(
     context: &RepoContext,
     spool: &Spool<ObjectName>,

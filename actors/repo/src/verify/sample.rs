@@ -71,7 +71,8 @@ impl PackSampler {
         }
     }
 
-    /// Decides whether to read a pack's data.
+    /// Decides once for each pack whether its data is read. It also keeps a fallback pack, which is read if the sample
+    /// turns out to be empty.
     pub fn choose(&mut self, pack: &ObjectName, rng: &dyn Rng) -> SampleChoice {
         if self.decisions.contains_key(pack) {
             return SampleChoice::AlreadyDecided;
@@ -81,6 +82,7 @@ impl PackSampler {
             ReadData::All => true,
             ReadData::Slice { from, percent, .. } => u64::from(distance_to_pack(from, pack)) < slice_width(percent),
             ReadData::Sample(share) => {
+                // This chooses every n-th pack from a random start, so that the share is exact to within one pack.
                 self.credit -= share;
                 let is_chosen = self.credit < 0.0;
                 if is_chosen {
@@ -121,8 +123,9 @@ impl PackSampler {
         added_packs
     }
 
-    /// Widens a slice to its `bytes_min`, and returns the packs that this adds. A slice with damage stays as it is,
-    /// because the next one starts within it.
+    /// Widens a slice, the range of pack hashes that a scheduled check reads, until it has about `bytes_min` of the
+    /// data. Returns the packs that this adds. A slice with damage stays as it is, because the next one starts within
+    /// it.
     fn widen_slice(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
         let ReadData::Slice { from, percent: percent @ 1.., bytes_min } = self.read_data else {
             return BTreeSet::new();
