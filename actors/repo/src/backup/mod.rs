@@ -199,7 +199,7 @@ async fn run_part(
     let required_packs = checkpoint.as_ref().map_or(&[][..], |checkpoint| checkpoint.packs_to_adopt(&run.lease));
     let adopted = adopt_packs::adopt_uncommitted_packs(&context, &run, required_packs, &index).await?;
     if adopted.segments.len() >= limits::PARTIAL_COMMIT_SEGMENTS {
-        // The commit is full already.
+        // A commit can name only so many index segments, and the adopted packs have filled this one already.
         run.end_part.cancel();
     }
 
@@ -303,7 +303,7 @@ async fn run_part(
     result
 }
 
-/// Creates the initial checkpoint.
+/// Builds the scanner, the assembler and the memory budget of a backup that starts from the beginning.
 async fn first_checkpoint(
     context: &RepoContext,
     run: &Arc<BackupRun>,
@@ -317,6 +317,7 @@ async fn first_checkpoint(
     assembly_arguments: AssemblyArguments,
     progress: &Arc<RunProgress>,
 ) -> Result<BackupCheckpoint, RepoError> {
+    // The sources of a stream only name its content, so nothing on disk is walked.
     let source_tree = match run.stream {
         Some(_) => SourceTree::default(),
         None => SourceTree::new(&run.sources)?,

@@ -18,7 +18,7 @@ pub(super) struct ImportedContents {
 }
 
 impl ImportedContents {
-    /// The chunks and nodes through which all of the content is found.
+    /// The references through which all of the content is found, each with whether it points to a node.
     pub(super) fn references(&self) -> impl Iterator<Item = (&ChunkRef, bool)> {
         let unlisted_pieces = self.file_pieces[self.referenced_file_count..].iter().flat_map(|pieces| pieces.iter());
         self.referenced_pieces.pending_references().chain(unlisted_pieces.filter_map(Piece::reference))
@@ -35,7 +35,7 @@ impl SnapshotAssembler {
         Ok(())
     }
 
-    /// Adds a name of a file whose content was kept.
+    /// Adds a file to the current directory, with the content that the import's first pass stored at `content_index`.
     pub(super) fn add_imported_name(
         &mut self,
         mut entry: Entry,
@@ -47,6 +47,7 @@ impl SnapshotAssembler {
         let len = content::total_len(pieces);
         entry.what = EntryContent::File { len, content: pieces.to_vec() };
         self.stats.files += 1;
+        // Hard links share their content, so its size counts only once.
         self.stats.bytes_source += if is_first_name { len } else { 0 };
         self.add_to_directory(entry)
     }
@@ -59,6 +60,7 @@ impl SnapshotAssembler {
             .iter()
             .flat_map(|pieces| pieces.iter())
         {
+            // Holes and inline bytes have no chunk that a prune could delete.
             if piece.reference().is_some() {
                 imported_contents.referenced_pieces.push(piece.clone(), &mut |node| self.store_node(node))?;
             }

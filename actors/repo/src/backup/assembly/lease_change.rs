@@ -21,11 +21,12 @@ impl SnapshotAssembler {
         let root = self.open_directories.pop().ok_or_else(|| RepoError::internal("there is no root directory"))?;
         let root = self.finish_directory(root)?;
         let unfinished_files_node = self.reference_unfinished_files()?;
-        self.close_pack(false);
-        self.close_pack(true);
+        self.close_pack(PackKind::Data);
+        self.close_pack(PackKind::Tree);
 
         let stats = BackupStats { problems: self.problems.count, ..self.stats };
         self.open_directories = open_directories;
+        // The nodes that were just made are uploaded in any case, so they still count as new chunks.
         self.stats = BackupStats { chunks_new: stats.chunks_new, bytes_new: stats.bytes_new, ..stats_before };
 
         let problems = self.problems.clone();
@@ -53,7 +54,8 @@ impl SnapshotAssembler {
         })
     }
 
-    /// Creates a node that references the chunks of the unfinished file and of imported files, which no tree does yet.
+    /// Creates a node that references the chunks of the unfinished file and of imported files. No tree does yet, so a
+    /// prune would otherwise delete them before the next part. Returns `None` if there are no such chunks.
     fn reference_unfinished_files(&mut self) -> Result<Option<ChunkId>, RepoError> {
         if self.is_complete {
             return Ok(None);
@@ -68,10 +70,10 @@ impl SnapshotAssembler {
         self.store_node(Node::held(references)).map(|node| Some(node.id))
     }
 
-    /// Closes the packs that still fill, to be stored under the next lease.
+    /// Closes the partly filled packs, and returns all finished objects for the next lease to upload.
     pub fn close_open_packs(&mut self) -> Vec<FinishedObject> {
-        self.close_pack(false);
-        self.close_pack(true);
+        self.close_pack(PackKind::Data);
+        self.close_pack(PackKind::Tree);
         std::mem::take(&mut self.finished_objects)
     }
 
@@ -100,8 +102,9 @@ impl SnapshotAssembler {
     /// Resumes under a new lease. `unstored_objects` holds the objects that the previous one did not upload.
     pub fn resume(&mut self, arguments: AssemblyArguments, unstored_objects: &[FinishedObject]) {
         self.arguments = arguments;
+        // The next commit is complete unless the walk sends another `EndOfPart`.
         self.is_complete = true;
-        // Uploaded chunks are now found through the index.
+        // Uploaded chunks are now found through the index. The others stay listed, so that they are not packed twice.
         self.unindexed_chunks.clear();
         for object in unstored_objects {
             if let FinishedObjectKind::Pack { rows, .. } = &object.kind {

@@ -91,19 +91,19 @@ pub struct OwnerIds {
 }
 
 impl OwnerIds {
+    /// Records an entry's owner and group, and those in its ACLs, so that the manifest can list their names.
     fn add_entry(&mut self, entry: &Entry) {
-        self.insert_unless_full(true, entry.attributes.uid);
-        self.insert_unless_full(false, entry.attributes.gid);
+        Self::insert_unless_full(&mut self.users, entry.attributes.uid);
+        Self::insert_unless_full(&mut self.groups, entry.attributes.gid);
         for acl in entry.xattrs.iter().filter(|xattr| is_access_list(xattr)) {
             for (is_user, id) in named_acl_entries(&mut acl.value.0.clone()) {
-                self.insert_unless_full(is_user, u32::from_le_bytes(*id));
+                let ids = if is_user { &mut self.users } else { &mut self.groups };
+                Self::insert_unless_full(ids, u32::from_le_bytes(*id));
             }
         }
     }
 
-    /// Records the id of a user or group, unless that set is full.
-    fn insert_unless_full(&mut self, is_user: bool, id: u32) {
-        let ids = if is_user { &mut self.users } else { &mut self.groups };
+    fn insert_unless_full(ids: &mut BTreeSet<u32>, id: u32) {
         if ids.len() < limits::OWNERS_MAX {
             ids.insert(id);
         }
@@ -151,6 +151,12 @@ struct UnfinishedDirectory {
     branches: ListBuilder<Branch>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PackKind {
+    Data,
+    Tree,
+}
+
 /// A file with hard links that are yet to be seen.
 struct LinkedFile {
     names_left: u64,
@@ -191,10 +197,10 @@ impl SnapshotAssembler {
 
     /// Adds the next batch in sequence, and returns the objects that it completed.
     pub fn add_batch(&mut self, batch: EncryptedBatch) -> Result<Vec<FinishedObject>, RepoError> {
-        let EncryptedBatch { ciphertext, chunks, items, items_bytes: items_len, problems, mut credit, .. } = batch;
+        let EncryptedBatch { ciphertext, chunks, items, items_bytes, problems, mut credit, .. } = batch;
         self.problems.merge(problems);
-        // The credit for the items follows them into the pack of trees, and the rest goes to the pack of file data.
-        if let Some(credit) = credit.split(items_len.min(credit.num_permits())) {
+        // The memory credit for the items follows them into the tree pack, and the rest goes to the data pack.
+        if let Some(credit) = credit.split(items_bytes.min(credit.num_permits())) {
             self.tree_pack.add_credit(credit);
         }
         self.data_pack.add_credit(credit);
@@ -221,6 +227,7 @@ impl SnapshotAssembler {
         }
     }
 
+    /// Applies one step of the directory walk to the trees that are being built, and to the statistics.
     fn apply_item(&mut self, item: WalkItem) -> Result<(), RepoError> {
         match item {
             WalkItem::RootDirectory(entry) => {
@@ -243,7 +250,8 @@ impl SnapshotAssembler {
                 }
             }
             WalkItem::DisplacedCount(entry_count) => {
-                // A file that looks encrypted counts only as far as the directory has lost or changed previous entries.
+                // This count detects ransomware, which replaces files. New files that look encrypted therefore count
+                // only up to the number of previous entries that the directory has lost or changed.
                 let encrypted_here = self.open_directories.last().map_or(0, |directory| directory.encrypted_files);
                 self.encrypted_files += encrypted_here.min(entry_count);
             }
@@ -254,6 +262,7 @@ impl SnapshotAssembler {
                 self.stats.directories += 1;
                 self.add_to_directory(entry)?;
             }
+            // `add_batch` handles chunks itself, because it has their ciphertext.
             WalkItem::Chunk => {}
             WalkItem::Hole(len) => self.append_piece(Piece::Hole(len))?,
             WalkItem::DiscardFile => {
@@ -275,8 +284,8 @@ impl SnapshotAssembler {
             WalkItem::CompleteEntry { entry, expects_links } => self.add_unread_entry(entry, expects_links)?,
             WalkItem::HardLink(entry) => self.add_hard_link(entry)?,
             WalkItem::ImportedContent(inline_content) => self.finish_imported_file(inline_content)?,
-            WalkItem::ImportedName { entry, content_index, is_first_name: is_first } => {
-                self.add_imported_name(entry, content_index, is_first)?
+            WalkItem::ImportedName { entry, content_index, is_first_name } => {
+                self.add_imported_name(entry, content_index, is_first_name)?
             }
             WalkItem::Skipped(skipped) => {
                 self.stats.excluded += skipped.excluded;
@@ -293,6 +302,7 @@ impl SnapshotAssembler {
     /// this backup has not packed it already.
     fn append_chunk(&mut self, chunk: EncryptedChunk, ciphertext: &[u8]) -> Result<(), RepoError> {
         let EncryptedChunk { reference, new_ciphertext, looks_encrypted } = chunk;
+        // Only a file's first chunk decides whether it counts as encrypted, which is a sign of ransomware.
         self.file_looks_encrypted.get_or_insert(looks_encrypted);
         self.stats.bytes_read += u64::from(reference.len);
         if let Some(range) = new_ciphertext
@@ -302,7 +312,7 @@ impl SnapshotAssembler {
             self.data_pack.writer.push(reference.id, &ciphertext[range]);
             self.count_new_chunk(&reference);
             if self.data_pack.is_full() {
-                self.close_pack(false);
+                self.close_pack(PackKind::Data);
             }
         }
         self.append_piece(Piece::Chunk(reference))
@@ -320,6 +330,7 @@ impl SnapshotAssembler {
     /// inline content that `entry` has already.
     fn finish_read_file(&mut self, mut entry: Entry, expects_links: bool) -> Result<(), RepoError> {
         let piece_list = std::mem::take(&mut self.file_pieces);
+        // Files that look encrypted are counted for each directory, as a sign of ransomware.
         if self.file_looks_encrypted.take() == Some(true)
             && let Some(directory) = self.open_directories.last_mut()
         {
@@ -328,18 +339,23 @@ impl SnapshotAssembler {
         let pieces = piece_list.finish(&mut |node| self.store_node(node))?;
         if let EntryContent::File { len, content } = &mut entry.what {
             if pieces.is_empty() {
+                // Inline content has not passed through `append_chunk`, which counts all other bytes.
                 self.stats.bytes_read += *len;
             } else {
                 (*len, *content) = (content::total_len(&pieces), pieces)
             }
         }
-        self.add_file_entry(entry, expects_links, false)
+        let is_unchanged = false;
+        self.add_file_entry(entry, expects_links, is_unchanged)
     }
 
     /// Adds an entry for which no content was read: a file that is reused from a parent snapshot, or a special file.
     fn add_unread_entry(&mut self, entry: Entry, expects_links: bool) -> Result<(), RepoError> {
         match &entry.what {
-            EntryContent::File { .. } => self.add_file_entry(entry, expects_links, true),
+            EntryContent::File { .. } => {
+                let is_unchanged = true;
+                self.add_file_entry(entry, expects_links, is_unchanged)
+            }
             _ => {
                 self.stats.others += 1;
                 self.add_to_directory(entry)
@@ -407,7 +423,7 @@ impl SnapshotAssembler {
         Ok(Entry { what: EntryContent::Directory { content }, ..directory.entry })
     }
 
-    /// Stores a node, unless the parent or this backup has it.
+    /// Encrypts a tree node into the tree pack, unless a parent snapshot or this backup has it. Returns its reference.
     fn store_node(&mut self, node: Node) -> Result<ChunkRef, RepoError> {
         let keys = &self.arguments.keys;
         let key = keys.secrets.own.nodes.message_key(&node);
@@ -415,14 +431,17 @@ impl SnapshotAssembler {
             return Ok(known_node.reference);
         }
         let (reference, ciphertext) = self.encryptor.encrypt_node(keys, key, &node);
+        // A node in a pack that was adopted from an interrupted backup is already in the storage.
         if !self.arguments.adopted_tree_nodes.contains(&reference.id) && self.unindexed_chunks.insert(reference.id) {
             self.tree_pack.writer.push(reference.id, &ciphertext);
             self.count_new_chunk(&reference);
         }
         self.arguments.cache.insert_node(reference.id.0, &ciphertext);
-        self.arguments.known_tree_nodes.insert(reference, false);
+        let needs_index_lookup = false;
+        self.arguments.known_tree_nodes.insert(reference, needs_index_lookup);
+        // The simulator also closes packs early at random, to test more pack boundaries.
         if self.tree_pack.is_full() || probe::buggify(Point::PackEarly) {
-            self.close_pack(true);
+            self.close_pack(PackKind::Tree);
         }
         Ok(reference)
     }
@@ -432,7 +451,8 @@ impl SnapshotAssembler {
         self.stats.bytes_new += u64::from(reference.len);
     }
 
-    fn close_pack(&mut self, is_tree_pack: bool) {
+    fn close_pack(&mut self, kind: PackKind) {
+        let is_tree_pack = kind == PackKind::Tree;
         let pack = if is_tree_pack { &mut self.tree_pack } else { &mut self.data_pack };
         if pack.writer.is_empty() {
             return;

@@ -48,6 +48,7 @@ impl FinishedObject {
     }
 
     /// Moves the chunks beyond the first `front_len` bytes into a new pack. Each of the two gets at least one chunk.
+    /// Returns `None`, and changes nothing, for an index segment or a pack of one chunk.
     pub fn split_off(&mut self, front_len: usize, index_keys: &IndexKeys) -> Option<Self> {
         let FinishedObjectKind::Pack { rows, is_tree_pack, .. } = &self.kind else { return None };
         let end_offset = |row: &PackedChunk| row.offset as usize + row.len as usize;
@@ -67,6 +68,7 @@ impl FinishedObject {
         };
         let mut front = pack_of(front);
         let mut back = pack_of(back);
+        // Divide the memory permits, so that each pack releases its own share once it is uploaded.
         back.credit = self.credit.take();
         front.credit =
             back.credit.as_mut().and_then(|credit| credit.split(front.bytes.len().min(credit.num_permits())));
@@ -74,7 +76,7 @@ impl FinishedObject {
         Some(back)
     }
 
-    /// Finishes a pack that has no credit yet.
+    /// Finishes a pack that has no memory credit yet.
     fn from_pack_writer(
         writer: PackWriter,
         index_keys: &IndexKeys,
@@ -97,7 +99,7 @@ pub struct OpenPack {
 }
 
 impl OpenPack {
-    /// An empty one, to be closed at `target_bytes` bytes.
+    /// Creates an empty pack, to be closed at `target_bytes` bytes.
     pub fn new(target_bytes: usize) -> Self {
         Self { writer: PackWriter::new(0), credit: None, target_bytes, spare_buffers: Arc::new(BufferPool::new(1)) }
     }
@@ -109,7 +111,7 @@ impl OpenPack {
         }
     }
 
-    /// Releases credit beyond the pack's size. A pack that never fills would otherwise hoard the whole budget.
+    /// Releases memory credit beyond the pack's size. A pack that never fills would otherwise hoard the whole budget.
     pub fn release_excess_credit(&mut self) {
         if let Some(own_credit) = &mut self.credit {
             let excess = own_credit.num_permits().saturating_sub(self.writer.len());

@@ -33,6 +33,7 @@ pub async fn encode(context: &RepoContext, mut packs: Vec<PackContents>) -> Resu
         });
         let mut rows: Vec<ChunkRow> = rows.collect();
         rows.sort_unstable();
+        // One location is enough for a chunk that several of the packs have.
         rows.dedup_by_key(|row| row.id);
         let packs: Vec<PackRow> = packs.into_iter().map(|(pack, _)| pack).collect();
         let scope = IndexScope { repository: keys.repository, domain: keys.domain.id, edition: 0 };

@@ -19,7 +19,8 @@ pub struct ImportedFile {
 }
 
 impl ImportedFile {
-    /// Checks the length and the holes, and says what is wrong with them.
+    /// Validates the length and the ascending holes of a sparse file, and merges the holes that touch. The error is a
+    /// phrase that says what is wrong with the entry.
     pub(in crate::backup) fn new(
         import: Arc<SharedImport>,
         len: u64,
@@ -65,6 +66,7 @@ impl SourceFile for ImportedFile {
         })
     }
 
+    /// Reads up to the next edge of a hole. The source omits the bytes of holes, so those are filled with zeros here.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let (is_hole, end) = match self.holes.front() {
             Some(hole) if hole.start <= self.position => (true, hole.end),
@@ -86,6 +88,7 @@ impl SourceFile for ImportedFile {
         Ok(read)
     }
 
+    /// Returns the first range from `offset` on that is not a hole, or `None` if the file has no more data.
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
         let mut holes = self.holes.iter().skip_while(|hole| hole.end <= offset).peekable();
         let start = holes.next_if(|hole| hole.start <= offset).map_or(offset, |hole| hole.end);

@@ -100,14 +100,17 @@ impl ImportTree {
         let name = names.pop();
         let parent = self.make_directories(&names, &mut problems);
         let existing_inode = name.as_ref().map_or(Some(parent), |name| self.child(parent, name));
+        // Entries come in any order, so a directory may exist already. It is implied if only its children have come.
         if let Some(ImportInode { metadata: old_metadata, body: InodeBody::Directory { is_implied, .. } }) =
             existing_inode.map(|inode| &mut self.inodes[inode])
         {
             if matches!(body, InodeBody::Directory { .. }) {
+                // Only the attributes are replaced, so that the directory keeps its children.
                 *old_metadata = metadata;
                 *is_implied = false;
                 return Ok(problems);
             }
+            // Replacing it would drop the entries below it.
             if *is_implied && name.is_some() {
                 problems.push((path, IMPORTED_AS_DIRECTORY.into()));
                 return Ok(problems);
@@ -182,6 +185,7 @@ impl ImportTree {
             self.is_within_sources(self.root, source_names.iter().map(|names| &names[prefix_len..]).collect())
         };
         let Some(prefix_len) = prefix_lens.find(fits_below_prefix) else {
+            // No prefix fits the whole tree, so each name in the root moves by itself.
             let Some(inodes_by_path) = self.match_root_names_to_sources(&source_names) else {
                 return Ok(self.derive_sources());
             };
@@ -241,7 +245,8 @@ impl ImportTree {
         if candidates.len() == 1 { candidates.pop_first() } else { None }
     }
 
-    /// Gives each implied directory the attributes that `local_metadata` finds at its path, except for the time.
+    /// Gives each implied directory, which had no entry of its own, the attributes that `local_metadata` finds at its
+    /// path, except for the time.
     ///
     /// A restore in place sets the attributes of every directory in the snapshot. With invented ones, it would give
     /// `/home/ann` to root and make it readable by everyone. One of the `named_sources` that `local_metadata` does not
@@ -301,8 +306,8 @@ impl ImportTree {
         true
     }
 
-    /// Chooses the topmost entries that are not implied as the sources. If there are more than `DERIVED_SOURCES_MAX`,
-    /// their common parent is the only source.
+    /// Chooses the topmost entries as the sources, apart from implied directories, which exist only as parents of
+    /// others. If there are more than `DERIVED_SOURCES_MAX`, their common parent is the only source.
     fn derive_sources(&self) -> Vec<PathBuf> {
         let mut sources = Vec::new();
         let mut pending_entries = vec![(PathBuf::from("/"), self.root)];
@@ -326,7 +331,8 @@ impl ImportTree {
         sources
     }
 
-    /// Returns the directory at this path, and creates those that are missing.
+    /// Returns the inode of the directory at this path, and creates those that are missing, as `mkdir -p` does. Any
+    /// other entry on the way is replaced by a directory, and reported in `problems`.
     fn make_directories(&mut self, names: &[Blob], problems: &mut Vec<(PathBuf, String)>) -> usize {
         let mut directory = self.root;
         for (depth, name) in names.iter().enumerate() {
@@ -407,6 +413,7 @@ fn checked_components(path: &Path) -> Result<Vec<Blob>, RepoError> {
 /// Sorts extended attributes and keeps the last of each name. Returns false, and clears them, if a tree cannot hold
 /// them.
 fn normalize_xattrs(xattrs: &mut Vec<Xattr>) -> bool {
+    // The sort is stable and `dedup_by` keeps the first, so reversing makes the last value of a name win.
     xattrs.reverse();
     xattrs.sort_by(|a, b| a.name.cmp(&b.name));
     xattrs.dedup_by(|a, b| a.name == b.name);

@@ -61,6 +61,7 @@ impl ImportWalk {
         let mut name_counts = tree.resolve_and_count_links()?;
         let sources = tree.move_into_sources(named_sources)?;
         tree.fill_implied_metadata(named_sources, local_metadata);
+        // The move may have created parent directories, each of which has one name.
         name_counts.resize(tree.inodes.len(), 1);
         let mut walk =
             Self { inodes: tree.inodes, name_counts, hard_link_inodes: BTreeMap::new(), open_directories: Vec::new() };
@@ -89,6 +90,7 @@ impl ImportWalk {
     /// Builds the entry for one name of the inode at `index`. A directory is opened, so that its children come next.
     fn visit(&mut self, name: Blob, index: usize) -> Result<ImportStep, RepoError> {
         let links = u64::from(self.name_counts[index]).max(1);
+        // Only hard links get an inode number, so that a directory that is the same in two imports is stored once.
         let next_number = self.hard_link_inodes.len() as u64 + 1;
         let inode = if links > 1 { *self.hard_link_inodes.entry(index).or_insert(next_number) } else { 0 };
 
@@ -112,6 +114,7 @@ impl ImportWalk {
             InodeBody::File { len, content_index: content } => Ok(ImportStep::File {
                 entry: entry(EntryContent::File { len: *len, content: Vec::new() }),
                 content_index: *content,
+                // An inode that has just been given its number has not been visited before.
                 is_first_name: links == 1 || inode == next_number,
             }),
             InodeBody::Special(what) => Ok(ImportStep::Special(entry(what.clone()))),

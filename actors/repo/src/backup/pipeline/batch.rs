@@ -19,7 +19,7 @@ use crate::{backup::shortfall::UnreadDataCounts, problems::FileProblems};
 pub enum WalkItem {
     /// The entry of the root directory, if that is a source.
     RootDirectory(Entry),
-    /// A directory begins. It is unsettled if something is missing in it: its disk may not be mounted.
+    /// A directory begins. Its entry has `unsettled` set if something is missing in it: its disk may not be mounted.
     EnterDirectory(Entry),
     /// The directory that ends next lacks these names.
     OmittedNames(protocol::format::manifest::Omissions),

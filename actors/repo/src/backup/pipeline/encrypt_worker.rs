@@ -137,9 +137,11 @@ impl EncryptWorkerArguments {
                 .run_blocking(move || encryption.encrypt_chunks(&keys, &missing_chunks).map(|()| encryption))
                 .await?;
         }
+        // Each of these is now in the index or about to be uploaded, so later batches can reuse it without a lookup.
         for &chunk_index in &encryption.chunks_to_remember {
             let chunk = &encryption.chunks[chunk_index];
-            self.known_chunks.insert(chunk.reference, false);
+            let needs_index_lookup = false;
+            self.known_chunks.insert(chunk.reference, needs_index_lookup);
         }
 
         let BatchEncryption { encryptor, batch, ciphertext, chunks, .. } = encryption;
@@ -149,24 +151,13 @@ impl EncryptWorkerArguments {
         if !batch.data.is_empty() {
             self.plaintext_buffers.give_back(batch.data);
         }
-        let PlaintextBatch { number: chunk_index, is_last: last, items, items_bytes: items_len, problems, .. } =
+        let PlaintextBatch { number, is_last, items, items_bytes, problems, .. } =
             PlaintextBatch { data: Vec::new(), ..batch };
-        Ok((
-            encryptor,
-            EncryptedBatch {
-                number: chunk_index,
-                is_last: last,
-                ciphertext,
-                chunks,
-                items,
-                items_bytes: items_len,
-                problems,
-                credit,
-            },
-        ))
+        Ok((encryptor, EncryptedBatch { number, is_last, ciphertext, chunks, items, items_bytes, problems, credit }))
     }
 
-    /// Looks up new and unconfirmed chunks in the index. Returns the unconfirmed ones that must be encrypted after all.
+    /// Looks up new and unconfirmed chunks in the index. An unconfirmed chunk was not encrypted, because a parent
+    /// snapshot has it. Returns the positions of those that the index lacks, which must be encrypted after all.
     async fn deduplicate_by_index(&self, encryption: &mut BatchEncryption) -> Result<Vec<usize>, RepoError> {
         let new_chunks =
             (0..encryption.chunks.len()).filter(|chunk_index| encryption.chunks[*chunk_index].new_ciphertext.is_some());
@@ -181,7 +172,8 @@ impl EncryptWorkerArguments {
             if storing_lease.is_some() {
                 // The storage has it, so its ciphertext is not uploaded.
                 chunk.new_ciphertext = None;
-                // A chunk that an interrupted backup has stored is still new to the complete snapshots.
+                // Only data since the last complete snapshot is a sign of ransomware. That includes the chunks which an
+                // interrupted backup has stored under a later lease.
                 chunk.looks_encrypted &= storing_lease > self.last_complete_lease;
             } else if chunk.new_ciphertext.is_none() {
                 // It was skipped as a chunk of the parent snapshot, but the index does not offer it.

@@ -48,7 +48,8 @@ const COMPRESSED_SIGNATURES: [&[u8]; 33] = [
     b"\0\0\0",
 ];
 
-/// Whether a file that starts with this chunk looks encrypted.
+/// Whether a file that starts with this chunk looks encrypted, which is a sign of ransomware: its bytes look random,
+/// and it lacks the signature of a compressed format. A file that is too short to examine does not count.
 pub(super) fn looks_encrypted(first_chunk: &[u8]) -> bool {
     let Some(window) = first_chunk.get(EXAMINED_BYTES) else { return false };
     let mut is_present = [false; 256];

@@ -90,12 +90,12 @@ impl Actor for BackupReader {
             context,
             scanner,
             index,
-            tree_reader: trees,
+            tree_reader,
             known_chunks,
-            known_tree_nodes: known_trees,
+            known_tree_nodes,
             last_complete_lease,
             suspects,
-            memory: PipelineMemory { credit, plaintext_buffers: buffers, ciphertext_buffers, .. },
+            memory: PipelineMemory { credit, plaintext_buffers, ciphertext_buffers, .. },
             part_limits,
             writer,
             supervisor,
@@ -109,7 +109,7 @@ impl Actor for BackupReader {
                 index: index.clone(),
                 known_chunks: known_chunks.clone(),
                 last_complete_lease,
-                plaintext_buffers: buffers.clone(),
+                plaintext_buffers: plaintext_buffers.clone(),
                 ciphertext_buffers: ciphertext_buffers.clone(),
                 writer: writer.clone(),
                 load: load.clone(),
@@ -124,8 +124,8 @@ impl Actor for BackupReader {
             worker_slots: Arc::new(Semaphore::new(context.cores())),
             context,
             scanner: Some(scanner),
-            tree_reader: trees,
-            known_tree_nodes: known_trees,
+            tree_reader,
+            known_tree_nodes,
             suspects,
             credit: credit.permits.clone(),
             part_limits,
@@ -141,7 +141,8 @@ impl Actor for BackupReader {
         _: NextWalkStep,
         state: &mut ReaderState,
     ) -> Result<(), ActorProcessingErr> {
-        if state.step().await? {
+        let has_more_steps = state.step().await?;
+        if has_more_steps {
             myself.send_message(NextWalkStep).map_err(|_| RepoError::internal("the reader cannot continue"))?;
         }
         Ok(())
@@ -163,7 +164,7 @@ impl ReaderState {
         let mut scanner =
             self.scanner.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
         if self.batch_credit.is_none() {
-            // Credit for the plaintext and, at worst, as much ciphertext.
+            // Reserve memory (credit) before reading: for the plaintext and, at worst, as much ciphertext.
             let bytes_max = u32::try_from(2 * scanner.batch_len_max()).unwrap_or(u32::MAX);
             let credit = tokio::select! {
                 biased;
@@ -225,7 +226,8 @@ impl ReaderState {
         )
     }
 
-    /// Gives the walk what it needs, together with the nodes after it if those have been read ahead.
+    /// Gives the scanner the tree node of a parent snapshot that it has asked for, together with the nodes after it if
+    /// those have been read ahead.
     async fn supply_parent_node(
         &mut self,
         scanner: &mut SourceScanner,
@@ -252,13 +254,15 @@ impl ReaderState {
 
     /// Records a node of the parent, which need not be stored again if it comes out the same.
     fn remember_parent_node(&self, node: ChunkRef) {
+        // A node that the storage has lost must be stored again, even if the cache could still supply it.
         if !self.suspects.contains(&node.id) {
-            self.known_tree_nodes.insert(node, false);
+            let needs_index_lookup = false;
+            self.known_tree_nodes.insert(node, needs_index_lookup);
         }
     }
 
-    /// Gets what the walk needs. A parent that is damaged or gone costs reading
-    /// files again; a store that does not answer ends the backup.
+    /// Reads a tree node of a parent snapshot. One that is damaged or missing is returned with `None` as its content,
+    /// so that the scanner reads its files again. A storage that does not answer ends the backup.
     async fn fetch_parent_node(&mut self, request: &ParentNodeRequest) -> Result<ParentNode, RepoError> {
         let (reference, read_result) = match request {
             ParentNodeRequest::DirectoryNode(branch) => (

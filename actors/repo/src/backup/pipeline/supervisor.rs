@@ -76,10 +76,10 @@ impl Actor for BackupSupervisor {
         myself: ActorRef<BackupSupervisorMessage>,
         arguments: BackupSupervisorArguments,
     ) -> Result<BackupSupervisorState, ActorProcessingErr> {
-        let BackupSupervisorArguments { writer, reader, result_sender: result } = arguments;
+        let BackupSupervisorArguments { writer, reader, result_sender } = arguments;
         let (writer, _) = Actor::spawn_linked(None, BackupWriter, writer(myself.clone()), myself.get_cell()).await?;
         Actor::spawn_linked(None, BackupReader, reader(myself.clone(), writer), myself.get_cell()).await?;
-        Ok(BackupSupervisorState { scanner: None, part_result: None, result_sender: Some(result) })
+        Ok(BackupSupervisorState { scanner: None, part_result: None, result_sender: Some(result_sender) })
     }
 
     async fn handle(
@@ -118,6 +118,7 @@ impl Actor for BackupSupervisor {
                 state.send_result_once(Err(error));
                 myself.stop(None);
             }
+            // Children report by message and never stop by themselves, so the result would otherwise never come.
             SupervisionEvent::ActorTerminated(..) => {
                 state.send_result_once(Err(RepoError::internal("a backup worker stopped unexpectedly")));
                 myself.stop(None);

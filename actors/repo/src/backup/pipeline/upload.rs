@@ -74,7 +74,7 @@ impl Actor for UploadWorker {
         object: FinishedObject,
         state: &mut UploadWorkerArguments,
     ) -> Result<(), ActorProcessingErr> {
-        // The pieces of one pack, with the next one last.
+        // A slow link makes `upload` split a pack, and push the pieces here. The last one is uploaded next.
         let mut remaining_packs = vec![object];
         while let Some(next_object) = remaining_packs.pop() {
             state.upload(next_object, &mut remaining_packs).await?;
@@ -84,20 +84,21 @@ impl Actor for UploadWorker {
 }
 
 impl UploadWorkerArguments {
-    /// Uploads an object, or the front of it. What is left goes into `remaining_packs`.
+    /// Uploads an object and reports it to the writer. A pack that is too large for a slow link is split, so that an
+    /// interruption loses little. The pieces that are still to be uploaded go into `remaining_packs`.
     async fn upload(
         &self,
         mut object: FinishedObject,
         remaining_packs: &mut Vec<FinishedObject>,
     ) -> Result<(), ActorProcessingErr> {
-        let turn = self.uplink.wait_for_slot().await;
-        if let Some(target_bytes) = turn.split_size(object.bytes.len()) {
+        let slot = self.uplink.wait_for_slot().await;
+        if let Some(target_bytes) = slot.split_size(object.bytes.len()) {
             object = self.split_pack(object, target_bytes, remaining_packs).await?;
         }
 
         let len = object.bytes.len();
         let name = name_by_hash(&self.context, self.lease, object.bytes.clone()).await;
-        let transfer = turn.begin_upload(len);
+        let transfer = slot.begin_upload(len);
         let put_future = self.context.objects.put_metered(
             object_key(&self.context, &object.kind, name),
             object.bytes.clone(),
@@ -112,18 +113,18 @@ impl UploadWorkerArguments {
         let Some(put_result) = put_result else {
             // The link has proved too slow for this pack, so its upload was abandoned.
             // The pack gets smaller each time, so this ends even if the measured rate jumps up and down.
-            let target_bytes = turn.split_size(len).unwrap_or(len).min(len / 2);
+            let target_bytes = slot.split_size(len).unwrap_or(len).min(len / 2);
             let front = self.split_pack(object, target_bytes, remaining_packs).await?;
             remaining_packs.push(front);
             self.uplink.record_abandoned_upload();
             return Ok(());
         };
 
-        turn.finish(put_result.is_ok().then_some(len as u64));
+        slot.finish(put_result.is_ok().then_some(len as u64));
         self.load.subtract(len as u64);
         match put_result {
             Ok(()) => self.report_uploaded(object, name),
-            // Return the object, so that the next lease uploads it.
+            // The lease has ended. Return the object to the writer, so that the next lease uploads it.
             Err(error) if error.kind == RepoErrorKind::Fenced => {
                 self.notify_writer(WriterMessage::LeaseEnded(object, error))
             }
@@ -146,8 +147,10 @@ impl UploadWorkerArguments {
         };
         let (front, rest) = self.context.run_blocking(split).await;
         if let Some(rest) = rest {
+            // Each piece has its own table of contents, so the two are longer together than the original.
             self.load.add((front.bytes.len() + rest.bytes.len()) as u64);
             self.load.subtract(len as u64);
+            // The writer must wait for one more upload before it commits.
             self.notify_writer(WriterMessage::PackSplit)?;
             remaining_packs.push(rest);
         }
@@ -166,7 +169,7 @@ impl UploadWorkerArguments {
             }
             FinishedObjectKind::Segment => UploadedObjectKind::Segment(bytes),
         };
-        // What was written is not in memory any more.
+        // Releasing the object's memory credit lets the reader read further data.
         drop(credit);
         self.notify_writer(WriterMessage::Uploaded(UploadedObject { name, len, kind }))
     }

@@ -189,6 +189,7 @@ impl Actor for BackupWriter {
             lease_end_error: None,
             unstored_objects: Vec::new(),
         };
+        // These objects were finished under the previous lease, which ended before they were uploaded.
         state.upload_all(unstored_objects)?;
         Ok(state)
     }
@@ -201,6 +202,7 @@ impl Actor for BackupWriter {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             WriterMessage::Encrypted(batch) => {
+                // The workers finish in any order, but trees must be built in the order of the walk.
                 state.early_batches.insert(batch.number, batch);
                 while let Some(batch) = state.early_batches.remove(&state.next_batch_number) {
                     state.next_batch_number += 1;
@@ -217,6 +219,7 @@ impl Actor for BackupWriter {
         }
 
         match state.write_segment_or_commit().await {
+            // `Fenced` means that the lease has ended. That must not fail the actor, whose state the next lease needs.
             Err(error) if error.kind == RepoErrorKind::Fenced => state.stop_for_ended_lease(error),
             result => result?,
         }
@@ -395,6 +398,7 @@ impl WriterState {
         } = commit_input;
         let is_suspect_set_full =
             self.run.lease.view.suspects.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX;
+        // The ledger may no longer record every lost object, so the snapshot must not be reported as flawless.
         if is_suspect_set_full {
             problems.add(Path::new("/"), TOO_MANY_SUSPECTS);
             stats.problems += 1;
@@ -406,6 +410,7 @@ impl WriterState {
             Default::default()
         };
 
+        // A snapshot must be restorable, so check the data that it reuses and the data that it has uploaded.
         self.index.verify_reuse_sample().await?;
         self.index.fail_if_pack_newly_damaged()?;
         self.recheck_uploads().await?;

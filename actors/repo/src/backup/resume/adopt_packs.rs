@@ -43,7 +43,8 @@ pub struct AdoptedPacks {
     pub tree_nodes: BTreeSet<ChunkId>,
 }
 
-/// Adopts all packs that a resumed walk needs, and those other uncommitted ones that the lease's view allows.
+/// Indexes packs that interrupted backups uploaded but never committed, so that their data is not uploaded again.
+/// A resumed walk already references the `required` packs, so losing one is an error. The others are optional.
 pub async fn adopt_uncommitted_packs(
     context: &RepoContext,
     run: &BackupRun,
@@ -54,6 +55,7 @@ pub async fn adopt_uncommitted_packs(
     let suspects: BTreeSet<ObjectName> = view.suspects.iter().map(|suspect| suspect.name).collect();
     let is_suspect_or_damaged = |name: &ObjectName| suspects.contains(name) || context.damaged_objects.contains(name);
     let is_allowed = |leftover: &&StoredPack| {
+        // `view.left` lists the earlier leases whose uncommitted packs this lease may reuse.
         view.left.contains(&leftover.pack.name.lease) && !is_suspect_or_damaged(&leftover.pack.name)
     };
     if let Some(forbidden) = required.iter().find(|required| !is_allowed(required)) {
@@ -90,6 +92,7 @@ pub async fn adopt_uncommitted_packs(
             Err(error) => return Err(error),
         };
 
+        // Tree nodes are not looked up in the index, so their ids are listed separately.
         if leftover.is_tree_pack && adopted.tree_nodes.len() + rows.len() <= limits::LEFTOVER_TREES_MAX {
             adopted.tree_nodes.extend(rows.iter().map(|row| row.id));
         }

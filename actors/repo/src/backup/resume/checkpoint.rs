@@ -116,6 +116,7 @@ impl BackupCheckpoint {
         assembly_arguments: AssemblyArguments,
     ) {
         if self.is_last_part_committed(&run.lease) {
+            // That commit has reported these bytes. Without it, the next one must still report them.
             self.assembly.reset_commit_stats();
         }
         self.scanner.resume(parent_versions, parent_chunks, run.end_part.clone());
@@ -151,9 +152,11 @@ impl CheckpointDependencies<'_> {
         trees: &TreeReader,
         lease: &Lease,
     ) -> Result<(), RepoError> {
+        // If the affected chunks cannot be determined, here or below, any of them may be a dependency.
         let Some(mut new_suspects) = suspects_since_epoch(self.suspect_epoch, lease, &context.damaged_objects) else {
             return Err(lost_data_error());
         };
+        // The walk has avoided the objects that it already knew to be damaged.
         new_suspects.retain(|name| !self.known_damage.contains(name));
         if new_suspects.is_empty() {
             return Ok(());
@@ -180,6 +183,7 @@ impl CheckpointDependencies<'_> {
         }
 
         let nodes_in_memory = self.unstored_tree_nodes();
+        // This key decrypts only a node's references, which is all that the search needs.
         let keeper_key = context.keys.secrets.own.nodes.keeper();
         let references_suspect =
             |references: &NodeNeeds| references.chunks.iter().chain(&references.nodes).any(|id| suspects.contains(id));
@@ -228,7 +232,8 @@ pub fn lost_data_error() -> RepoError {
     RepoError::new(RepoErrorKind::Poisoned, "the storage has lost data that this backup reused; run the backup again")
 }
 
-/// The directories along a path, from the root down, each as it is in these snapshots.
+/// Returns, for the root and each directory along `path`, its versions in the snapshots with these `roots`. A version
+/// that cannot be read is left out, which only makes the backup read its files again.
 pub async fn versions_along_path(
     trees: &TreeReader,
     roots: Vec<Directory>,
