@@ -34,7 +34,7 @@ impl ChunkIndex {
         ids: &[ChunkId],
         chunks_by_block: ChunksByBlock,
     ) -> Result<Vec<(usize, ChunkLocation)>, RepoError> {
-        // Most segments have one block of packs, which need not wait for the rows that refer to it.
+        // Most segments have one block of packs. It is read into the cache meanwhile, to save a round trip below.
         let only_block: &[usize] = if loaded.header.block_count::<PackRow>() == 1 { &[0] } else { &[] };
         let (mut rows, _) = try_join(
             self.find_chunk_rows(loaded, ids, &chunks_by_block),
@@ -46,6 +46,7 @@ impl ChunkIndex {
         let by_pack: Vec<_> = rows.chunk_by(|(_, one), (_, next)| one.pack == next.pack).collect();
         let mut locations = Vec::new();
         for rows in by_pack {
+            // Chunks whose pack row is damaged get no location here, but another segment may have them.
             let Some(pack) = self.read_pack_row(loaded, rows[0].1.pack).await? else { continue };
             locations.extend(
                 rows.iter()
@@ -80,7 +81,7 @@ impl ChunkIndex {
         Ok(matching_rows)
     }
 
-    /// The pack of this number; None if its block is damaged.
+    /// Reads a row of the segment's table of packs. Returns `None` if the row is missing or its block is damaged.
     async fn read_pack_row(&self, loaded: &LoadedSegment, pack_number: u32) -> Result<Option<PackRow>, RepoError> {
         let Some((block, row_position)) = loaded.header.block_at::<PackRow>(pack_number) else {
             let error = RepoError::corrupt("an index segment names a pack that is not in its table");
@@ -89,7 +90,7 @@ impl ChunkIndex {
         Ok(self.read_block(loaded, block).await?.get(row_position).copied())
     }
 
-    /// The rows of a block; none if it is damaged.
+    /// Returns the rows of a block, which are empty if it is damaged.
     pub(super) async fn read_block<R: IndexRow>(
         &self,
         loaded: &LoadedSegment,
@@ -98,7 +99,7 @@ impl ChunkIndex {
         Ok(self.read_blocks(loaded, &[block_number]).await?.pop().unwrap_or_default())
     }
 
-    /// The rows of each of these sorted blocks.
+    /// Returns the rows of each of these sorted blocks. Those that are not cached are downloaded, neighbours together.
     async fn read_blocks<R: IndexRow>(
         &self,
         loaded: &LoadedSegment,
@@ -116,20 +117,23 @@ impl ChunkIndex {
         Ok(local.into_iter().filter_map(|rows| rows.or_else(|| downloaded.next())).collect())
     }
 
-    /// Reads a block from memory, the spool or the cache.
+    /// Reads a block from memory, this run's downloads (the spool) or the cache. `None` means that it must be
+    /// downloaded, because it is absent or does not decrypt.
     async fn read_local_block<R: IndexRow>(&self, loaded: &LoadedSegment, block_number: usize) -> Option<BlockRows<R>> {
         if let Some(rows) = lock(&self.block_cache).get(&(loaded.name, R::KIND, block_number)) {
             return Some(rows);
         }
         let bytes = match self.spool.get(loaded.name, loaded.header.block_range::<R>(block_number)?) {
             Some(bytes) => bytes,
+            // An earlier run could not read this segment, and a cached copy would hide that it is still damaged.
             None if !self.context.damaged_objects.may_use_cached(&loaded.name) => return None,
             None => self.context.cache.get(&self.block_cache_name::<R>(&loaded.name, block_number)).await?,
         };
         Some(self.keep_block_in_memory(loaded, block_number, loaded.header.decrypt_block(block_number, &bytes).ok()?))
     }
 
-    /// Downloads neighbouring blocks.
+    /// Downloads and decrypts neighbouring blocks with one request. A damaged block yields no rows instead of an error,
+    /// because other segments may locate its chunks.
     async fn download_adjacent_blocks<R: IndexRow>(
         &self,
         loaded: &LoadedSegment,
@@ -139,7 +143,7 @@ impl ChunkIndex {
         let range = range_of(block_numbers[0]).start..range_of(block_numbers[block_numbers.len() - 1]).end;
         let mut response = match self.read_segment_range(loaded.name, range).await {
             Ok(bytes) => bytes,
-            // A bad sector need not affect the other blocks.
+            // A bad sector need not affect the other blocks. With an empty response, each is requested again below.
             Err(error) if error.kind == RepoErrorKind::Corrupt && block_numbers.len() > 1 => Bytes::new(),
             Err(error) => {
                 self.skip_unusable_segment(loaded.name, error)?;

@@ -40,6 +40,7 @@ impl HeaderCache {
         let header_len = |cell: &HeaderCell| cell.get().map_or(0, |loaded| loaded.header.head_end());
         let mut total_bytes: u64 = self.by_name.values().map(|(_, cell)| header_len(cell)).sum();
         while total_bytes > bytes_max {
+            // A header that is still being read counts for no bytes, so evicting it would free nothing.
             let loaded_headers = self.by_name.iter().filter(|(_, (_, cell))| cell.initialized());
             let Some(oldest) = loaded_headers.min_by_key(|(_, (last_use, _))| *last_use).map(|(name, _)| *name) else {
                 return;

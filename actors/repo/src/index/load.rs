@@ -44,6 +44,7 @@ impl ChunkIndex {
             .as_ref()
             .is_err_and(|error| matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::Invalid));
         if is_damaged {
+            // The spool holds the bad bytes that were downloaded, and would otherwise answer the next read.
             self.spool.forget(listed.name);
         }
         if is_damaged
@@ -54,6 +55,7 @@ impl ChunkIndex {
         first_attempt
     }
 
+    /// Reads a segment's header from the cache, or else downloads and caches it.
     async fn read_header(&self, listed: &ListedSegment) -> Result<Arc<LoadedSegment>, RepoError> {
         let name = listed.name;
         let cache_name = self.header_cache_name(&name);
@@ -64,6 +66,7 @@ impl ChunkIndex {
             return Ok(Arc::new(LoadedSegment { name, header: segment }));
         }
         let key = self.context.keys.segment_object(name);
+        // The header's length is stored in it, so the first read is a guess that is usually long enough.
         let mut bytes = self.read_segment_range(name, 0..FIRST_READ_BYTES).await?;
         let head_end = index::head_end(&bytes).map_err(|error| RepoError::decoding(key, error))?;
         let is_header_longer = bytes.len() as u64 == FIRST_READ_BYTES && FIRST_READ_BYTES < head_end;

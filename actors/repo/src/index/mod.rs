@@ -39,7 +39,7 @@ use self::{
     sample::ReuseSample,
     segments::{ListedSegment, SegmentOrigin},
     tables::PackTables,
-    wanted::{ChunkLookup, ChunksByBlock, filter_chunks},
+    wanted::{ChunkLookup, ChunksByBlock, WantedLocations, filter_chunks},
 };
 pub use self::{
     segments::{FallbackIndex, IndexSegments, ListedPack},
@@ -144,7 +144,7 @@ impl ChunkIndex {
     /// Returns one location for each chunk, in the order of `ids`.
     #[env::boxed]
     pub async fn locate_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<ChunkLocation>>, RepoError> {
-        Ok(first_locations(self.search(ids, false).await?))
+        Ok(first_locations(self.search(ids, WantedLocations::First).await?))
     }
 
     /// Returns one location for each chunk, for reading ahead. Unlike `locate_all`, it neither waits for new segments
@@ -153,7 +153,7 @@ impl ChunkIndex {
         &self,
         ids: &[ChunkId],
     ) -> Result<Vec<Option<ChunkLocation>>, RepoError> {
-        let mut lookup = ChunkLookup::new(ids, false);
+        let mut lookup = ChunkLookup::new(ids, WantedLocations::First);
         self.search_with_fallbacks(&mut lookup).await?;
         if lookup.has_missing_chunks() && self.pack_tables.initialized() {
             self.search_pack_tables(&mut lookup).await?;
@@ -161,11 +161,11 @@ impl ChunkIndex {
         Ok(first_locations(lookup.locations))
     }
 
-    /// Returns for each chunk that is already stored the lease of its pack. Chunks from shared segments are sampled for
-    /// `verify_reuse_sample`.
+    /// Returns for each chunk the lease that stored its pack, or `None` if the backup must upload it. Chunks from
+    /// shared segments may come from other clients, so they are sampled for `verify_reuse_sample` to check.
     #[env::boxed]
     pub async fn find_reusable(&self, ids: &[ChunkId]) -> Result<Vec<Option<LeaseId>>, RepoError> {
-        let locations_by_chunk = self.search(ids, false).await?;
+        let locations_by_chunk = self.search(ids, WantedLocations::First).await?;
         let mut sample = lock(&self.reuse_sample);
         for (id, locations) in ids.iter().zip(&locations_by_chunk) {
             if let Some((location, SegmentOrigin::Shared)) = locations.first() {
@@ -182,12 +182,12 @@ impl ChunkIndex {
     /// it only when the first copy is damaged.
     #[env::boxed]
     pub async fn all_locations(&self, id: &ChunkId) -> Result<Vec<ChunkLocation>, RepoError> {
-        Ok(self.rank_locations(self.search(std::slice::from_ref(id), true).await?))
+        Ok(self.rank_locations(self.search(std::slice::from_ref(id), WantedLocations::All).await?))
     }
 
     /// A chunk's locations according to the copies' segments and the packs' own tables, which can be slow to read.
     pub async fn last_resort_locations(&self, id: &ChunkId) -> Result<Vec<ChunkLocation>, RepoError> {
-        let mut lookup = ChunkLookup::new(std::slice::from_ref(id), true);
+        let mut lookup = ChunkLookup::new(std::slice::from_ref(id), WantedLocations::All);
         self.search_storage_copies(&mut lookup).await?;
         self.search_pack_tables(&mut lookup).await?;
         Ok(self.rank_locations(lookup.locations))
@@ -217,7 +217,7 @@ impl ChunkIndex {
         lock(&self.damaged_segments).iter().map(|(name, error)| (*name, error.clone())).collect()
     }
 
-    /// Adds a segment that this run wrote.
+    /// Makes a segment that this run wrote searchable, and caches it so that no lookup has to download it.
     pub fn add_written_segment(&self, name: ObjectName, bytes: &Bytes) -> Result<(), RepoError> {
         let loaded = IndexObject::open(bytes, &self.context.keys.secrets.index);
         let loaded = LoadedSegment { name, header: loaded.map_err(|error| RepoError::decoding(name, error))? };
@@ -233,13 +233,14 @@ impl ChunkIndex {
     /// Records a damaged or missing segment and continues, since others may have the chunk. Read-only runs also skip
     /// segments that claim a newer format. Other errors are returned.
     fn skip_unusable_segment(&self, name: ObjectName, error: RepoError) -> Result<(), RepoError> {
-        if error.is_missing_key() && self.segments.may_use_suspects {
+        let is_read_only_run = self.segments.may_use_suspects;
+        if error.is_missing_key() && is_read_only_run {
             // Others wrote it after a rotation that a recovery kit's last backup has not seen. That is no fault.
             tracing::debug!(segment = %name, error = error.full_message(), "skipping an index segment");
             lock(&self.undecryptable_segments).insert(name);
             return Ok(());
         }
-        if error.kind == RepoErrorKind::Invalid && self.segments.may_use_suspects {
+        if error.kind == RepoErrorKind::Invalid && is_read_only_run {
             tracing::warn!(segment = %name, error = error.full_message(), "cannot decode an index segment");
             return Ok(());
         }
@@ -259,17 +260,18 @@ impl ChunkIndex {
         self.segments.suspects.contains(pack) || self.context.damaged_objects.contains(pack)
     }
 
-    /// Finds all locations of these chunks, or only the first of each.
+    /// Returns the locations of each chunk in the order of `ids`. Slower sources are tried only for missing chunks.
     async fn search(
         &self,
         ids: &[ChunkId],
-        wants_all_locations: bool,
+        wanted: WantedLocations,
     ) -> Result<Vec<Vec<(ChunkLocation, SegmentOrigin)>>, RepoError> {
-        let mut lookup = ChunkLookup::new(ids, wants_all_locations);
+        let mut lookup = ChunkLookup::new(ids, wanted);
         self.search_with_fallbacks(&mut lookup).await?;
         if lookup.has_missing_chunks() {
             // The index may be incomplete while a cluster republishes it, so wait for new segments.
-            self.search_newly_published(&mut lookup, true).await?;
+            let may_wait = true;
+            self.search_newly_published(&mut lookup, may_wait).await?;
         }
         if lookup.has_missing_chunks() {
             self.search_pack_tables(&mut lookup).await?;
@@ -281,9 +283,11 @@ impl ChunkIndex {
     /// then repeats the search with suspect and damaged packs allowed.
     async fn search_with_fallbacks(&self, lookup: &mut ChunkLookup<'_>) -> Result<(), RepoError> {
         self.search_known_segments(lookup).await?;
-        if self.segments.may_use_suspects && (lookup.wants_all_locations || lookup.has_missing_chunks()) {
+        let is_read_only_run = self.segments.may_use_suspects;
+        if is_read_only_run && (lookup.wants_all_locations || lookup.has_missing_chunks()) {
             // Without orchestrators, this is where a reader first discovers the remaining segments.
-            self.search_newly_published(lookup, false).await?;
+            let may_wait = false;
+            self.search_newly_published(lookup, may_wait).await?;
             lookup.allow_suspect_packs();
             self.search_known_segments(lookup).await?;
         }
@@ -316,7 +320,7 @@ impl ChunkIndex {
             if published.segments.len() == searched_count {
                 let new_segments = fallback_index.newly_published(may_wait && !published.has_wait_timed_out).await?;
                 if new_segments.is_empty() {
-                    // Later lookups ask again, and do not wait.
+                    // Later lookups ask again without waiting, or each lost chunk would cost another timeout.
                     published.has_wait_timed_out |= may_wait;
                     break;
                 }
@@ -353,6 +357,7 @@ impl ChunkIndex {
         Ok(())
     }
 
+    /// Lists, once and newest first, the client's own segments that published ones have replaced but are still stored.
     async fn load_fallback_segments(&self) -> Result<&[ListedSegment], RepoError> {
         let Some(fallback_index) = &self.segments.fallback_index else { return Ok(&[]) };
         let names = self.fallback_segments.get_or_try_init(|| async {

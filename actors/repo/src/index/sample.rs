@@ -97,6 +97,7 @@ impl ChunkIndex {
     async fn is_chunk_intact(&self, id: &ChunkId, location: &ChunkLocation) -> Result<bool, RepoError> {
         match self.context.objects.get(&self.context.keys.pack_object(location.pack.name), Some(location.range())).await
         {
+            // A chunk's id is the hash of its ciphertext, so the check needs no key.
             Ok(encrypted) => Ok(*blake3::hash(&encrypted).as_bytes() == id.0),
             Err(error) if error.is_archived_on_purpose() => Ok(true),
             Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => Ok(false),

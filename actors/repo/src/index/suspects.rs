@@ -21,17 +21,14 @@ const LOOKUP_BATCH: usize = 32 << 10;
 pub struct LostChunks(Vec<ChunkId>);
 
 impl LostChunks {
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Removes chunks that were found.
     pub fn remove_found(&mut self, found: BTreeSet<ChunkId>) {
         self.0.retain(|id| !found.contains(id));
     }
 
-    /// Whether a chunk is lost.
     pub fn contains(&self, id: &ChunkId) -> bool {
         self.0.binary_search(id).is_ok()
     }
@@ -60,6 +57,7 @@ impl ChunkIndex {
             }
         }
         let lost = self.without_other_location(lost).await?;
+        // A damaged block reads as empty, so it too may have hidden chunks of the lost packs.
         Ok(self.damaged_segments_so_far().is_empty().then_some(LostChunks(lost)))
     }
 
@@ -91,6 +89,7 @@ impl ChunkIndex {
                     .extend(row_position.map(|row_position| segment.first_row::<PackRow>(block) + row_position as u32));
             }
         }
+        // Chunk rows are sorted by id, so finding those of a pack means reading every block. Avoid that if possible.
         if pack_numbers.is_empty() {
             return Ok(());
         }

@@ -12,6 +12,13 @@ use super::{
 /// The positions of wanted chunks, by the block of a segment that may contain them.
 pub(super) type ChunksByBlock = BTreeMap<usize, Vec<usize>>;
 
+/// The locations of each chunk that a lookup must find.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WantedLocations {
+    First,
+    All,
+}
+
 /// Chunks that are looked up together.
 pub(super) struct ChunkLookup<'a> {
     pub ids: &'a [ChunkId],
@@ -26,19 +33,19 @@ pub(super) struct ChunkLookup<'a> {
 }
 
 impl<'a> ChunkLookup<'a> {
-    pub fn new(ids: &'a [ChunkId], wants_all_locations: bool) -> Self {
+    pub fn new(ids: &'a [ChunkId], wanted: WantedLocations) -> Self {
         let mut unresolved: Vec<usize> = (0..ids.len()).collect();
         unresolved.sort_unstable_by_key(|position| ids[*position]);
         Self {
             ids,
             unresolved,
-            wants_all_locations,
+            wants_all_locations: wanted == WantedLocations::All,
             allows_suspect_packs: false,
             locations: vec![Vec::new(); ids.len()],
         }
     }
 
-    /// The chunk of this number.
+    /// The id of the chunk at this position in the lookup.
     pub fn id(&self, position: usize) -> &'a ChunkId {
         &self.ids[position]
     }
@@ -87,7 +94,6 @@ impl<'a> ChunkLookup<'a> {
         blocks
     }
 
-    /// Records a location.
     pub fn add_location(&mut self, position: usize, location: ChunkLocation, origin: SegmentOrigin) {
         if self.needs_location(position) {
             // Nearly every chunk has one location, and a lookup may be for many chunks.
@@ -97,7 +103,7 @@ impl<'a> ChunkLookup<'a> {
     }
 }
 
-/// The questions about the chunks that `should_keep` accepts.
+/// Keeps the chunk positions that `should_keep` accepts, and drops the blocks that are left without any.
 pub(super) fn filter_chunks(chunks_by_block: &ChunksByBlock, should_keep: impl Fn(usize) -> bool) -> ChunksByBlock {
     let kept =
         |positions: &[usize]| positions.iter().copied().filter(|position| should_keep(*position)).collect::<Vec<_>>();

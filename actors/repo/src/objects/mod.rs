@@ -66,6 +66,7 @@ pub async fn probe_lost_objects<O: RepoObjects + ?Sized>(
     storage: &O,
     objects: &[ExpectedObject],
 ) -> Result<Vec<ExpectedObject>, RepoError> {
+    // The probed range starts at the expected last byte, so only an object of the right length yields exactly one.
     let checks = stream::iter(objects.to_vec()).map(|object| async move {
         match storage.get(&object.key, Some(object.length_probe_range())).await {
             Ok(bytes) => Ok((bytes.len() != 1).then_some(object)),

@@ -83,7 +83,8 @@ impl Uplink {
 
     /// Waits until the link has room for another upload.
     pub async fn wait_for_slot(self: &Arc<Self>) -> UploadSlot {
-        let _first = self.queue.lock().await;
+        // The lock is fair, so uploads get their slots in the order of arrival.
+        let _queue_guard = self.queue.lock().await;
         // The sender is a part of `self`, so this does not fail.
         let _ = self.state.subscribe().wait_for(|state| state.window.running() < state.uploads_max()).await;
         let mut started = TransferStart::default();
@@ -122,7 +123,7 @@ impl UploadSlot {
         MeteredUpload { uplink: self.uplink.clone(), len: len as u64, too_large: Arc::default() }
     }
 
-    /// Ends the turn, with the length of the object if it has been stored.
+    /// Releases the slot by dropping it, with the length of the object if it has been stored.
     pub fn finish(mut self, stored_bytes: Option<u64>) {
         self.stored_bytes = stored_bytes;
     }
@@ -133,6 +134,7 @@ impl Drop for UploadSlot {
         let Uplink { clock, objects, credit, state, .. } = &*self.uplink;
         state.send_modify(|state| {
             state.window.finish(self.started, clock.monotonic(), self.stored_bytes, objects.retry_count());
+            // Memory follows the number of uploads only on a fast link. A slow one keeps little data in flight.
             if self.stored_bytes.is_some() && state.slow_link_rate.is_none() {
                 credit.resize_for_transfers(state.window.transfers_needing_memory(), PACK_BYTES_TARGET);
             }
@@ -194,7 +196,8 @@ impl UplinkSample {
 }
 
 impl UploadMeter {
-    /// Records that the connection has taken more bytes.
+    /// Records that the connection has taken more bytes. An upload that lasts long enough to be measured marks the link
+    /// as slow, and sets its rate.
     pub fn record_sent(&self, bytes: usize) {
         let bytes = bytes as u64;
         let mut attempt = self.attempt.lock().unwrap_or_else(PoisonError::into_inner);
@@ -205,6 +208,7 @@ impl UploadMeter {
 
         let began = *attempt.began.get_or_insert(now);
         let mut measured_rate = None;
+        // The first bytes only fill socket buffers, and say nothing about the link.
         if now.time_since(began) >= WARM_UP {
             progress.end_network_wait();
             let warmed_up = *attempt.warmed_up.get_or_insert(now);
@@ -217,6 +221,7 @@ impl UploadMeter {
         });
 
         let pack_bytes_max = state.borrow().pack_bytes_max() as u64;
+        // If the unsent rest is far too much for this link, the upload actor abandons the pack and splits it.
         if self.len.saturating_sub(attempt.sent_bytes) > pack_bytes_max.saturating_add(pack_bytes_max / 2) {
             self.too_large.notify_one();
         }
@@ -226,12 +231,13 @@ impl UploadMeter {
     pub fn record_stored(&self) {
         let began = self.attempt.lock().unwrap_or_else(PoisonError::into_inner).began;
         let Some(began) = began else { return };
+        // The duration of a small upload shows the latency, and not the rate.
         if self.len < MEASURED_BYTES_MIN {
             return;
         }
         let now = self.uplink.sample_now();
         let measured_rate = now.rate_since(began);
-        // A short upload may not have filled the link.
+        // A short upload may not have filled the link, so it can only raise the rate. A fast link has none to correct.
         let is_short = now.time_since(began).as_secs() < UPLOAD_SECS_TARGET / 2;
         self.uplink.state.send_modify(|state| {
             state.slow_link_rate =

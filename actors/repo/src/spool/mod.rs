@@ -108,6 +108,7 @@ impl<K: Copy + Ord> Spool<K> {
         F: Future<Output = Result<Bytes, E>>,
     {
         let (parts, _claim) = loop {
+            // Subscribe before the attempt, or the end of another reader's request could be missed.
             let request_ended = self.request_ended.notified();
             match self.claim_gaps(object, range.clone()) {
                 Some(claimed) => break claimed,
@@ -135,7 +136,8 @@ impl<K: Copy + Ord> Spool<K> {
         F: Future<Output = Result<Bytes, E>>,
     {
         if let Some(bytes) = part.load() {
-            return Ok((bytes, true));
+            let is_complete = true;
+            return Ok((bytes, is_complete));
         }
         let bytes = fetch(part.range.clone()).await?;
         self.insert(object, vec![(part.range.start, bytes.clone())]).await;
@@ -221,7 +223,8 @@ impl<K: Copy + Ord> Spool<K> {
         Ok(())
     }
 
-    /// Gives up the file if its disk might not have space for `bytes` more.
+    /// Gives up the temporary file if its disk might not have space for `bytes` more, which a restore needs for its
+    /// files. The spool then forgets its ranges, and uses only memory.
     pub async fn release_file_if_needed(&self, bytes: u64) {
         let spool_file = self.file.clone();
         let needed_bytes = self.limits.reserved_bytes.saturating_add(bytes);
@@ -259,6 +262,7 @@ struct AppendedBytes {
 }
 
 impl SpoolFile {
+    /// Appends to the temporary file, which is created on first use and replaced once it has reached its size limit.
     fn append(&mut self, cache: &dyn Cache, limits: SpoolDiskLimits, bytes: &[u8]) -> io::Result<AppendedBytes> {
         let has_restarted = self.len >= limits.file_bytes_max;
         if has_restarted {
@@ -268,6 +272,7 @@ impl SpoolFile {
             Some(file) => file.clone(),
             None => self.file.insert(cache.temporary_file()?).clone(),
         };
+        // The spool only saves downloads, so it must not take the space that others, such as a restore, need.
         if file.free_space()? < limits.reserved_bytes.saturating_add(bytes.len() as u64) {
             return Err(io::ErrorKind::StorageFull.into());
         }

@@ -104,6 +104,7 @@ impl<K: Copy + Ord> SpooledRanges<K> {
         if range.is_empty() {
             return;
         }
+        // Forgetting everything bounds the table's memory, and only costs repeated downloads.
         if self.by_start.len().max(self.in_memory.len()) >= RANGES_MAX {
             *self = Self::default();
         }

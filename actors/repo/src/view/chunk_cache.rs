@@ -91,6 +91,7 @@ impl ChunkCache {
         let mut state = self.lock();
         chunks.retain(|chunk| !state.chunks.contains_key(&chunk.id));
         if !chunks.is_empty() {
+            // The fetch runs as a task of its own, so it continues without this handle.
             drop(state.start_fetch(view, chunks, self.bytes_max));
         }
     }
@@ -147,6 +148,7 @@ impl ChunkCacheState {
         batch.task.abort();
         self.bytes -= batch.bytes;
         for id in &batch.ids {
+            // A later batch may have fetched the chunk again after a failure, and that entry must stay.
             if self.chunks.get(id).is_some_and(|fetch| fetch.ptr_eq(&batch.fetch)) {
                 self.chunks.remove(id);
             }

@@ -114,6 +114,7 @@ impl ChunkFetcher {
     #[env::boxed]
     pub async fn fetch(&self, references: &[ChunkRef]) -> Result<FetchedChunks, RepoError> {
         if let Some(agent) = &self.context.relay {
+            // A local user's process has no index or storage, and asks the agent instead.
             return Box::pin(relay::fetch_chunks(&self.context, &**agent, references)).await;
         }
         let mut fetched = FetchedChunks::default();
@@ -133,7 +134,7 @@ impl ChunkFetcher {
         }
         locations.sort_unstable_by_key(|(location, _)| (location.pack.name, location.offset));
         let ranges = group_neighbours(locations);
-        // Consecutive data needs two requests where one pack ends and the next begins.
+        // Only scattered data gains from reading ahead. Consecutive data can take two ranges, at the end of a pack.
         let is_scattered = ranges.len() > 2;
         let requests: Vec<_> = ranges.into_iter().map(|range| self.clone().fetch_range(range, is_scattered)).collect();
         let mut replies = stream::iter(requests).buffer_unordered(self.requests_max);
@@ -219,6 +220,7 @@ impl ChunkFetcher {
         location: ChunkLocation,
         read_error: Option<&RepoError>,
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
+        // The request succeeded but its bytes were bad, so a copy of the storage may have the same pack intact.
         if read_error.is_none()
             && self.context.objects.switch_to_intact_copy(&self.context.keys.pack_object(location.pack.name)).await
             && let Some(plain) = self.read_chunk(reference, &location).await?
@@ -231,6 +233,7 @@ impl ChunkFetcher {
         match read_error {
             // Perhaps only the response was corrupt, so try the same location first.
             None => locations.insert(0, location),
+            // The whole pack is unavailable, so no other offset in it can help.
             Some(error) if error.kind == RepoErrorKind::NotFound || error.is_archived_on_purpose() => {
                 locations.retain(|other| other.pack.name != location.pack.name)
             }
@@ -253,6 +256,7 @@ impl ChunkFetcher {
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
         for location in locations {
             let mut plain = self.read_chunk(reference, location).await?;
+            // A copy of the storage may have the same pack intact.
             if plain.is_none()
                 && self.context.objects.switch_to_intact_copy(&self.context.keys.pack_object(location.pack.name)).await
             {

@@ -94,13 +94,15 @@ impl SnapshotFileReader {
     /// Returns the first offset from `offset` on that is not in a hole, like `SEEK_DATA`.
     #[env::boxed]
     pub async fn next_data(&mut self, offset: u64) -> Result<Option<u64>, RepoError> {
-        self.find_hole_or_data(offset, false).await
+        let wants_hole = false;
+        self.find_hole_or_data(offset, wants_hole).await
     }
 
     /// Returns the first offset from `offset` on that is in a hole, or else the end of the file, like `SEEK_HOLE`.
     #[env::boxed]
     pub async fn next_hole(&mut self, offset: u64) -> Result<u64, RepoError> {
-        Ok(self.find_hole_or_data(offset, true).await?.unwrap_or(self.size()))
+        let wants_hole = true;
+        Ok(self.find_hole_or_data(offset, wants_hole).await?.unwrap_or(self.size()))
     }
 
     /// Returns the bytes of the file that are not in holes. It reads the file's chunk lists, but no data.
@@ -127,13 +129,15 @@ impl SnapshotFileReader {
         Ok(None)
     }
 
-    /// Reads up to `len` bytes from the piece that holds `offset`, without copying a chunk.
+    /// Reads up to `len` bytes from the piece that holds `offset`, without copying a chunk. The result is empty at the
+    /// end of the file.
     async fn read_piece(&mut self, offset: u64, len: usize) -> Result<Bytes, RepoError> {
         let Some((start, piece)) = self.extents.piece_at(&self.view.trees, offset).await? else {
             return Ok(Bytes::new());
         };
         let offset_in_piece = offset - start;
         let len = usize::try_from(piece.len() - offset_in_piece).map_or(len, |remaining| remaining.min(len));
+        // A hole is served from a static buffer of zeros, so a long one takes several reads.
         let len = if matches!(piece, Piece::Hole(_)) { len.min(ZEROS_BYTES) } else { len };
         // After a seek, the read-ahead starts again with a small window.
         if offset.abs_diff(self.position) > REORDER_BYTES_MAX {
@@ -170,9 +174,10 @@ impl SnapshotFileReader {
         plain
     }
 
-    /// Requests whole batches until the window after `offset` is covered.
+    /// Prefetches the chunks after `offset` into the cache, in batches. The distance grows with sequential reading.
     async fn read_ahead(&mut self, offset: u64) {
         let mut window = self.sequential_bytes.saturating_mul(WINDOW_GROWTH);
+        // A large window is limited to this reader's share of the cache, or it would evict the chunks of the others.
         if window > BATCH_BYTES {
             window = window
                 .min(self.read_ahead_share.get_or_insert_with(|| self.cache.claim_read_ahead_share()).window_max());

@@ -34,7 +34,7 @@ impl ReadAheadFrontier {
         self.visit(id, children);
     }
 
-    /// Puts the children of a node first, unless it has been visited before.
+    /// Marks a node as visited, and queues its children to be read ahead next, unless it has been visited before.
     pub fn visit(&mut self, id: &ChunkId, children: &[ChunkId]) {
         if self.visited.len() >= probe::limit(Limit::RememberedNodes, VISITED_MAX) {
             self.visited.clear();
@@ -45,6 +45,7 @@ impl ReadAheadFrontier {
         if self.visited.insert(short_id(id)) {
             self.pending.extend(children.iter().rev());
             let excess = self.pending.len().saturating_sub(probe::limit(Limit::RememberedNodes, PENDING_MAX));
+            // The front holds the nodes that the walk reaches last. They are downloaded when they are needed.
             self.pending.drain(..excess);
         }
     }

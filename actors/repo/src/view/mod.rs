@@ -127,6 +127,7 @@ impl SnapshotView {
                 Ok(None) => break,
                 Ok(Some(_)) if page.entries.len() == limit => page.has_more = true,
                 Ok(Some(entry)) => page.entries.push(entry),
+                // The stream continues after a damaged node, so the intact entries are still listed.
                 Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => {
                     page.damage = Some(error)
                 }

@@ -52,13 +52,15 @@ impl PackReadAhead {
 
         let key = self.context.keys.pack_object(pack.name);
         let fetch = |range| self.context.objects.get(&key, Some(range));
+        // An earlier extension may have brought the start of even a long request, which then needs only its rest.
         let is_start_spooled = self.spool.contains(pack.name, range.start..range.start + 1);
+        // A spool that overflows drops bytes before they are used, so reading ahead would be wasted.
         if (is_short || is_start_spooled) && !self.spool.is_overflowing() {
             let extension = if is_short { (passed_bytes * EXTENSION_FACTOR).min(EXTENSION_BYTES_MAX) } else { 0 };
             let end = (range.end + extension).min(pack.len.into()).max(range.end);
             match self.spool.read(pack.name, range.start..end, fetch).await {
                 Ok(bytes) => return Ok(bytes.slice(..bytes.len().min((range.end - range.start) as usize))),
-                // The damage may lie beyond the wanted range.
+                // The damage may lie beyond the wanted range, so that is requested by itself below.
                 Err(error) if error.kind == RepoErrorKind::Corrupt => {}
                 Err(error) => return Err(error),
             }

@@ -52,6 +52,7 @@ impl PrefetchingWalk {
         self.fill_window().await?;
         let Some((event, bytes)) = self.queue.pop_front() else { return Ok(None) };
         self.queued_bytes -= bytes;
+        // The window grows with what the reader consumes, so one that stops early wastes few downloads.
         self.window_bytes = self.window_bytes.saturating_add(bytes.saturating_mul(2));
         Ok(Some(event))
     }
@@ -61,7 +62,8 @@ impl PrefetchingWalk {
         self.queue.iter().map(|(event, _)| event)
     }
 
-    /// Requests whole batches until the window is covered. [`Self::next`] does this too.
+    /// Walks ahead of the reader until the read-ahead window is full, and prefetches the start of each file on the way.
+    /// [`Self::next`] does this too.
     pub async fn fill_window(&mut self) -> Result<(), RepoError> {
         self.window_bytes = self.window_bytes.min(self.read_ahead_share.window_max()).max(WINDOW_BYTES_MIN);
         let mut has_ended = false;
@@ -73,6 +75,7 @@ impl PrefetchingWalk {
                     has_ended = true;
                     break;
                 };
+                // Every event takes some of the window, which bounds the queue in a tree of empty files.
                 let bytes = EVENT_BYTES + collect_first_chunks(&event, &mut batch);
                 self.queued_bytes += bytes;
                 self.queue.push_back((event, bytes));

@@ -31,6 +31,7 @@ pub(crate) async fn fetch_chunks(
     while !remaining.is_empty() {
         let ids = remaining.iter().take(limits::LOCAL_CHUNKS_MAX).map(|reference| reference.id).collect();
         let chunks = relay.chunks(ids).await?;
+        // The agent may answer only the first of the chunks, but an empty answer would repeat this loop forever.
         if chunks.is_empty() || chunks.len() > remaining.len() {
             return Err(wrong_count_error());
         }

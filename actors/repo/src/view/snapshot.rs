@@ -69,6 +69,7 @@ impl Snapshot {
 /// Reads a snapshot's commit and manifest, and checks hash, signature and owner.
 #[env::boxed]
 pub async fn load_snapshot(context: &RepoContext, object: ObjectName) -> Result<Snapshot, RepoError> {
+    // Local users and the guests of a share lack the client's keys. They see only an excerpt of the snapshot.
     if let Some(relay) = &context.relay {
         return Snapshot::of_excerpt(&relay.excerpt(object).await?);
     }
@@ -87,6 +88,7 @@ fn decode_snapshot(keys: &RepoKeys, object: ObjectName, bytes: &[u8]) -> Result<
     }
     let decoding_error = |error| RepoError::decoding(format_args!("commit {key}"), error);
     let commit = CommitObject::verify(bytes, keys.commit_keys()).map_err(|error| {
+        // A commit that a successor of these keys has signed is not damaged, so the user gets different advice.
         match CommitBody::verify_self_certified(bytes, &keys.client) {
             Ok((_, later_certificate))
                 if later_certificate.commit_keys().iter().any(|key| keys.commit_keys().contains(key)) =>
@@ -123,6 +125,7 @@ async fn load_cached_snapshot(
     outage: &OnceLock<RepoError>,
 ) -> Result<Snapshot, RepoError> {
     let keys = &context.keys;
+    // A guest's snapshot comes with the share, so there is no commit to read or cache.
     if keys.guest_excerpt.is_some() {
         return load_snapshot(context, object).await;
     }

@@ -52,6 +52,7 @@ pub async fn stored_spelling(view: &SnapshotView, snapshot: &Snapshot, typed: &P
         let stored = view.trees.find_path(snapshot.manifest.root_directory(), &names[..=index]).await?;
         let Some(entry) = stored else { return Ok(typed.to_path_buf()) };
         spelled = paths::join(&spelled, &entry.name);
+        // The next lookup then finds this name exactly, without reading its whole directory again.
         names[index] = entry.name;
     }
     Ok(spelled)

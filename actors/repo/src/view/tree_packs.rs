@@ -102,6 +102,7 @@ impl TreePacks {
         let locations = self.index.locate_without_waiting(&absent_ids).await?;
         let mut by_pack: BTreeMap<PackRow, Vec<LocatedNode>> = BTreeMap::new();
         for (position, location) in absent.into_iter().zip(locations) {
+            // A node without a location stays empty, and `TreeReader` searches further when it is needed.
             let Some(location) = location else { continue };
             by_pack.entry(location.pack).or_default().push(LocatedNode { position, id: ids[position], location });
         }
@@ -127,6 +128,7 @@ impl TreePacks {
         awaited: Option<&ChunkId>,
     ) -> Vec<TreePackRequest> {
         let mut state = self.state();
+        // A request for this pack has already failed, and another failure may take minutes.
         if state.unreadable_packs.contains(&pack.name) {
             return Vec::new();
         }
@@ -135,6 +137,7 @@ impl TreePacks {
         nodes.sort_unstable_by_key(|node| node.location.offset);
         let groups = join_ranges(nodes, RANGE_LIMITS, |node| ((), node.location.offset, node.location.len, 0));
 
+        // Costs are in bytes that could have been downloaded instead, so they compare with the pack's length.
         let cost = nodes_cost + groups.len() as u64 * REQUEST_COST + u64::from(is_awaited) * WAIT_COST;
         if state.costs.add_and_prefer_whole_pack(&pack, cost) {
             return vec![TreePackRequest {
@@ -150,7 +153,8 @@ impl TreePacks {
         groups.into_iter().filter_map(request).collect()
     }
 
-    /// Returns the intact nodes of a request, with their positions.
+    /// Downloads a range of a tree pack, caches its nodes, and returns the wanted ones that are intact, with their
+    /// positions. A missing or damaged pack yields none, so that the caller can try other copies.
     async fn download(&self, request: TreePackRequest) -> Result<Vec<(usize, Bytes)>, RepoError> {
         let TreePackRequest { pack, range, nodes } = request;
         let key = self.context.keys.pack_object(pack.name);
@@ -171,6 +175,7 @@ impl TreePacks {
             Err(error) => return Err(error),
         };
 
+        // The table of a whole pack also locates the nodes that were not asked for, which saves later lookups.
         let table =
             if range == whole_pack { pack::decrypt_table(&self.context.keys.secrets.index, &bytes).ok() } else { None };
         let wanted_rows: Vec<_> = nodes

@@ -84,9 +84,11 @@ impl TreeReader {
         decode: &mut NodeDecoder<'_, T>,
     ) -> Result<T, RepoError> {
         if let Some(agent) = &self.context.relay {
+            // A local user's process has no access to the storage, and asks the agent instead.
             return decode(&Box::pin(relay::read_node(&**agent, id)).await?.0);
         }
         if let Some(encrypted) = self.node_of_share(id) {
+            // The nodes above a shared path come with the share, and are in no pack.
             return decode(&encrypted.0);
         }
         let encrypted = match self.read_local(id).await {
@@ -120,9 +122,10 @@ impl TreeReader {
         let mut nodes = self.fetch(&batch, Some(id)).await?;
         let wanted_node = nodes[0].clone();
 
+        // Each round queues the children of the nodes that have arrived, and downloads them for later reads.
         let mut bytes = 0;
         while read_ahead_left > 0 && !batch.is_empty() {
-            // The children of the last visited node come first.
+            // The frontier is a stack of nodes to read ahead, so visiting in reverse keeps the order of the walk.
             for (id, node) in batch.iter().zip(&nodes).rev() {
                 bytes += node.as_ref().map_or(0, Bytes::len);
                 if let Some(needs) = node.as_ref().and_then(|node| self.decrypt_needs(id, node).ok()) {
@@ -139,7 +142,7 @@ impl TreeReader {
     /// Returns the stored bytes of many nodes, and caches them. The caller must verify each, and read one that is absent
     /// or damaged with [`Self::node_names`]. Fails only if the storage does not answer.
     pub(crate) async fn fetch_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Bytes>>, RepoError> {
-        // A share carries nodes that no index has.
+        // A share carries nodes that no index has, so a guest is left to read each node by itself.
         if self.context.keys.guest_excerpt.is_some() {
             return Ok(vec![None; ids.len()]);
         }
@@ -147,7 +150,7 @@ impl TreeReader {
     }
 
     /// Returns the stored bytes of each node from the spool, the cache or the storage, or `None` where it is absent or
-    /// damaged.
+    /// damaged. `awaited` is the node for which a reader is waiting, if there is one.
     async fn fetch(&self, ids: &[ChunkId], awaited: Option<&ChunkId>) -> Result<Vec<Option<Bytes>>, RepoError> {
         let local = stream::iter(0..ids.len()).map(|index| self.read_local(&ids[index]));
         let mut nodes: Vec<Option<Bytes>> = local.buffered(CACHE_READS_IN_FLIGHT).collect().await;
@@ -164,6 +167,7 @@ impl TreeReader {
             Err(damage) => damage,
         };
         let mut tried = vec![first];
+        // Try the index's other locations first. The storage's copies and the packs' own tables can be slow to read.
         for is_last_resort in [false, true] {
             let locations = if is_last_resort {
                 self.index.last_resort_locations(id).await?
@@ -276,6 +280,7 @@ impl TreeReader {
         if let Some(agent) = &self.context.relay
             && agent.excerpt_node(&branch.node.id).is_none()
         {
+            // A local user gets directories from the agent, which withholds the entries of other accounts.
             return agent.names(branch).await;
         }
         let node = self.read_node(&branch.node, access).await?;
@@ -304,6 +309,7 @@ impl TreeReader {
     pub(crate) fn decrypt_needs(&self, id: &ChunkId, encrypted: &[u8]) -> Result<NodeNeeds, RepoError> {
         check_id(id, encrypted)?;
         let secrets = &self.context.keys.secrets;
+        // The node may be older than a key rotation, and an id does not say which secret encrypted it.
         let with_earlier_secret =
             || secrets.all_own().skip(1).find_map(|own| node::decrypt_needs(own.nodes.keeper(), encrypted).ok());
         let needs = node::decrypt_needs(secrets.own.nodes.keeper(), encrypted)
@@ -349,6 +355,7 @@ impl TreeReader {
     async fn find_name(&self, directory: Directory, name: &Blob) -> Result<Option<Entry>, RepoError> {
         let mut branches = directory;
         loop {
+            // Branches are sorted by their first name, so only the last that starts at or before `name` can hold it.
             let position = branches.partition_point(|branch| branch.first <= *name);
             let Some(branch) = position.checked_sub(1).and_then(|position| branches.get(position)) else {
                 return Ok(None);
@@ -373,7 +380,7 @@ pub(super) fn check_id(id: &ChunkId, encrypted: &[u8]) -> Result<(), RepoError> 
     }
 }
 
-/// The error of a chunk that no segment knows.
+/// Builds the error for a chunk that is in no index segment. It names a damaged segment, if any, as the likely cause.
 #[env::boxed]
 pub async fn unindexed_chunk_error(index: &ChunkIndex, id: &ChunkId) -> Result<RepoError, RepoError> {
     let error = RepoError::corrupt(format!("chunk {id} is in no index segment"));
@@ -398,7 +405,7 @@ pub struct DirectoryStream {
 }
 
 impl DirectoryStream {
-    /// At the first entry.
+    /// Starts at the first entry.
     pub fn new(directory: Directory) -> Self {
         Self::after(directory, None)
     }

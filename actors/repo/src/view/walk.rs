@@ -56,6 +56,7 @@ impl SnapshotWalk {
             let stream = Some(DirectoryStream::after(directory.clone(), Some(name.clone())));
             stack.push(WalkFrame { path: parent.clone(), stream });
             parent = paths::join(&parent, &name);
+            // The walk continues after `path`, so it must not enter it.
             if parent == path {
                 break;
             }
@@ -89,6 +90,7 @@ impl SnapshotWalk {
                 Ok(Some(WalkEvent::Enter(path, entry)))
             }
             Ok(None) => {
+                // Taking the stream makes the next call end the directory, so `Withheld` is reported only once.
                 if frame.stream.take().is_some_and(|stream| stream.has_withheld) {
                     return Ok(Some(WalkEvent::Withheld(frame.path.clone())));
                 }

@@ -110,7 +110,7 @@ impl PlannedDownloads {
     pub async fn plan(&self, batches: &[Vec<ChunkRef>]) -> Result<Vec<BatchDelivery>, RepoError> {
         let mut deliveries: Vec<BatchDelivery> =
             batches.iter().map(|_| BatchDelivery { chunks: BTreeMap::new() }).collect();
-        // Only the agent knows the packs of a local user's files.
+        // Only the agent knows the packs of a local user's files. With empty deliveries, `fetch_batch` asks it instead.
         if self.context.relay.is_some() {
             return Ok(deliveries);
         }
@@ -125,6 +125,8 @@ impl PlannedDownloads {
         let mut queued = Vec::new();
         let mut sources = Vec::new();
         for request in requests {
+            // Each response has two channels: for the chunks that are needed soon, and for those that wait in the
+            // spool.
             let (to_memory, in_memory) = ChunkSource::new(request.pack, request.range.start, None);
             let (to_spool, in_spool) = ChunkSource::new(request.pack, request.range.start, Some(spool.clone()));
             sources.push((in_memory, in_spool));
@@ -166,6 +168,7 @@ impl PlannedDownloads {
             let Ok(response) = source.response.clone().await else { continue };
             arrived.push((*chunk, source, response?, range));
         }
+        // Unused responses hold memory credit, which the following downloads wait for.
         drop(delivery);
 
         let encrypted = arrived.into_iter().filter_map(|(chunk, source, response, range)| {

@@ -95,8 +95,8 @@ impl QueuedRequest {
         is_awaited && !would_be_dropped
     }
 
-    /// Sends the request, and delivers the response to memory and to the spool. Returns its length, or `None` if it
-    /// failed.
+    /// Sends the request, and delivers the response to the batches that need it soon (in memory) or later (through the
+    /// spool on disk). Returns its length, or `None` if it failed.
     async fn download(
         self,
         context: &RepoContext,
@@ -106,6 +106,7 @@ impl QueuedRequest {
         let PackRangeRequest { pack, range, spooled_ranges: spooled } = self.request;
         let bytes = match context.objects.get(&context.keys.pack_object(pack), Some(range.clone())).await {
             Ok(bytes) => bytes,
+            // Dropping the senders makes the batches fetch these chunks themselves, from any copy.
             Err(error) if matches!(error.kind, RepoErrorKind::Corrupt | RepoErrorKind::NotFound) => return None,
             Err(error) => {
                 // A recipient that is gone needs no answer.
@@ -122,6 +123,7 @@ impl QueuedRequest {
             .iter()
             .filter_map(|chunks| Some((chunks.start, super::slice_response(&bytes, range.start, chunks)?)));
         self.spool.insert(pack, pieces.collect()).await;
+        // The empty response only signals that the chunks can now be read from the spool.
         let _ = self.to_spool.send(Ok(Bytes::new()));
         Some(bytes.len() as u64)
     }

@@ -69,7 +69,7 @@ pub fn plan_requests(
     // Request the ranges in the order in which they are first needed.
     groups.sort_by_cached_key(|group| group.iter().map(|chunk| chunk.position).min());
 
-    // The bytes that have been requested once a batch has all of its chunks, for the batches that add to them.
+    // This maps each batch that needs new requests to the total bytes requested by the time it has all its chunks.
     let mut requested_by_batch = BTreeMap::new();
     let mut requests = Vec::new();
     let mut total_bytes = 0;
