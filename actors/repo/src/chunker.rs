@@ -29,6 +29,7 @@ impl ChunkCutter {
         let min = chunker.min as usize;
         let average = chunker.average as usize;
         let max = chunker.max as usize;
+        // The rolling hash takes two bytes at a time.
         let are_even = min.is_multiple_of(2) && average.is_multiple_of(2) && max.is_multiple_of(2);
         let is_within_limits = (256..=4 << 20).contains(&average) && min >= 64 && max <= limits::CHUNK_BYTES_MAX;
         if !are_even || !is_within_limits || min > average || average > max {
@@ -70,6 +71,7 @@ impl ChunkCutter {
     /// Whether the content has a boundary after `len` bytes. An earlier one is not looked for, so this reads only a
     /// few bytes.
     pub fn is_boundary(&self, data: &[u8], len: usize) -> bool {
+        // The scan takes two bytes at a time, so it needs two beyond `len` to find a boundary there.
         let Some(data) = data.get(..len + 2) else { return false };
         len < self.max_len && self.resume_scan_at(data, len) == Some(len)
     }

@@ -107,6 +107,7 @@ async fn path_behind_link(
     path: &Path,
     entry: Option<&Entry>,
 ) -> Result<Option<PathBuf>, RepoError> {
+    // Anything but a link at `path` is the real entry, so no link leads elsewhere.
     if entry.is_some_and(|entry| !matches!(entry.what, EntryContent::Symlink { .. })) {
         return Ok(None);
     }

@@ -127,6 +127,8 @@ impl DataDir {
         let stat_if_expected_type =
             |name: &str| stat_any(name).filter(|entry| is_of_expected_type(name, entry.kind == Kind::File));
 
+        // A false match would keep a user's files out of the backups, so one name is not enough. The role's main file
+        // (anchor) must have content, a lock file must be empty, and other typical files (companions) must exist.
         let anchor = stat_if_expected_type(role.anchor_file).filter(|entry| entry.len > 0)?;
         let is_lock = |name: &str| stat_if_expected_type(name).is_some_and(|entry| entry.len == 0);
         let has_lock = role.lock_files.is_empty() || role.lock_files.iter().any(|name| is_lock(name));
@@ -139,6 +141,7 @@ impl DataDir {
         }
 
         let metadata = directory.metadata().ok()?;
+        // The directory is private if others cannot write to it, and the anchor belongs to its owner or to root.
         let is_private =
             !metadata.is_writable_by_others(|| directory.xattrs()) && [0, metadata.uid].contains(&anchor.uid);
         // Others can add files here, and must not make the files of another user count as keys.

@@ -128,12 +128,14 @@ impl ChunkDecryptor {
                 out.extend_from_slice(plain);
                 Ok(len)
             }
+            // The length is wrong, which is reported below.
             (PayloadCodec::Raw, plain) => Ok(plain.len()),
             (PayloadCodec::Zstd, frame) => {
                 resize_zeroed(out, start + len);
                 self.decompressor.decompress_to_buffer(frame, &mut out[start..])
             }
         };
+        // A guest of a share has no chunk key, and so cannot check that the chunk's key was derived from its plaintext.
         let checked = match plain_len {
             Ok(plain_len) if plain_len == len => chunk_key
                 .map_or(Ok(()), |key| chunk::verify_plaintext(key, &out[start..], reference))

@@ -88,6 +88,7 @@ impl DerivedSecrets {
         let mut earlier: Vec<OwnSecretKeys> = own.iter().map(OwnSecretKeys::derive).collect();
         earlier.sort_by_key(|own| own.number);
         let own = earlier.pop().ok_or_else(|| RepoError::corrupt("a key ring contains no client secret"))?;
+        // The chunker's table comes from the first generation, so that a rotation does not move chunk boundaries.
         let first_generation = generations.iter().min_by_key(|generation| generation.number);
         Ok(Self {
             generations: generations
@@ -127,7 +128,8 @@ impl RepoKeys {
         Self::with_former(domain, author, generations, index, Vec::new())
     }
 
-    /// Like `new`, for a machine that has separated. The key ring in its commits then opens its earlier snapshots too.
+    /// Like `new`, for a machine that had `former` client identities. The key ring, which each commit carries encrypted
+    /// for the recovery kit, then opens the snapshots of those too.
     pub fn with_former(
         domain: Domain,
         author: AuthorKeys,
@@ -229,6 +231,7 @@ impl RepoKeys {
     /// The series of backups of these sources: those that build on each other, on whichever machine.
     pub fn series_id(&self, sources: &[PathBuf]) -> SeriesId {
         let sources: Vec<&[u8]> = sources.iter().map(|path| path.as_os_str().as_encoded_bytes()).collect();
+        // The first secret is used, so that a key rotation does not start a new series.
         keys::series_id(&self.secrets.earlier_own.first().unwrap_or(&self.secrets.own).secret, &sources)
     }
 

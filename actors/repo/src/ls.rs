@@ -54,6 +54,7 @@ pub async fn ls_with_sizes(
     let view = SnapshotView::new(context.clone(), run.segments);
     let snapshot = view.open_snapshot(run.snapshot).await?;
     let content = match view.entry_unless_root(&snapshot, &run.path).await? {
+        // The path is the root, which has no entry unless it was itself a source.
         None => snapshot.manifest.root_directory(),
         Some(Entry { what: EntryContent::Directory { content }, .. }) => content,
         Some(entry) => {
@@ -75,6 +76,7 @@ pub async fn ls_with_sizes(
             WalkEvent::NonDirectory(path, entry) => visit(&path, &entry, None),
             WalkEvent::Leave(_) | WalkEvent::Withheld(_) => true,
             WalkEvent::Damaged(path, error) => {
+                // The intact entries are still listed, and the first damage fails the listing at its end.
                 let reason = format!("part of {} cannot be read and is not listed", path.display());
                 first_damage.get_or_insert(RepoError::corrupt(reason).because(error));
                 true

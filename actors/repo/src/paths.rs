@@ -81,6 +81,7 @@ pub fn resolve_parents(files: &dyn Files, path: &Path) -> PathBuf {
             resolved.pop();
         } else if name != "." {
             resolved.push(name);
+            // The limit ends a cycle of links.
             if links_followed < LINKS_MAX
                 && files.stat(&resolved).is_ok_and(|metadata| metadata.kind == Kind::Symlink)
                 && let Ok(target) = files.open_parent(&resolved).and_then(|(directory, name)| directory.read_link(name))

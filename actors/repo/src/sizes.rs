@@ -141,9 +141,9 @@ impl DirectorySizer {
                 self.budget_bytes = self.budget_bytes.saturating_sub(branch.node.len.into());
                 self.add_node(&mut measurement, &node, names);
             }
-            // The order of names is the order in which a backup writes the nodes.
+            // `pending` is a stack. Reversing reads the new nodes in the order in which a backup wrote them.
             measurement.pending[pending_before..].reverse();
-            // Cached nodes are read without waiting, and the caller may have a timeout.
+            // Cached nodes are read without waiting, so the caller's timeout could not fire unless the task yields.
             tokio::task::yield_now().await;
         }
     }
@@ -190,6 +190,7 @@ impl DirectorySizer {
             self.remember(id, size);
             return self.finish_child(measurement, node.parent_frame, size);
         }
+        // A frame collects the children's sizes until `finish_child` has seen the last of them.
         measurement.frames_made += 1;
         let frame_number = measurement.frames_made;
         measurement.frames.insert(

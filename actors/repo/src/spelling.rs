@@ -14,7 +14,7 @@ fn fold_case(name: &str) -> impl Iterator<Item = char> {
     name.nfd().flat_map(char::to_uppercase)
 }
 
-/// A key that is equal for names that are alike.
+/// A key that is equal for names that differ only in case and Unicode normalization.
 pub fn folded_key(name: &Blob) -> Vec<u8> {
     match std::str::from_utf8(&name.0) {
         Ok(text) if !text.is_ascii() => fold_case(text).collect::<String>().into_bytes(),
@@ -88,6 +88,7 @@ impl<'a> DiskSpeller<'a> {
         let is_same_file = |listed: &&OsStr| device_and_inode(&*directory, listed) == Some(wanted_inode);
         let alike =
             names.iter().filter(|listed| eq_ignoring_case(listed.as_bytes(), name.as_bytes())).find(is_same_file);
+        // Only a name with a tilde can be a Windows short name, such as `PROGRA~1`.
         if alike.is_some() || !name.as_bytes().contains(&b'~') {
             return alike.map(OsStr::to_owned);
         }

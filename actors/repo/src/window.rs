@@ -73,7 +73,7 @@ pub(crate) struct TransferStart {
 
 impl TransferWindow {
     /// A window that starts at `configured` and never exceeds it, or else one that starts small. `retries` is the
-    /// current value of [`Objects::retry_count`](crate::Objects::retry_count).
+    /// current value of [`RepoObjects::retry_count`](crate::RepoObjects::retry_count).
     pub fn new(configured: Option<usize>, cores: usize, retries: u64) -> Self {
         let configured = configured.map(|transfers| transfers.clamp(1, limits::TRANSFERS_MAX));
         let initial = configured.unwrap_or(limits::TRANSFERS_INITIAL);
@@ -127,6 +127,7 @@ impl TransferWindow {
         self.running -= 1;
 
         let seconds = now.saturating_sub(started.at).as_secs_f64();
+        // The rate of a short transfer shows mostly buffers.
         let rated_bytes = bytes.filter(|bytes| *bytes >= RATED_BYTES_MIN && seconds > 0.0);
         self.is_link_fast |= rated_bytes.is_some_and(|bytes| bytes as f64 / seconds > self.fast_rate);
 
@@ -143,6 +144,7 @@ impl TransferWindow {
         }
         let Some(bytes) = bytes else { return };
         self.round.transfers += 1;
+        // Each request counts for extra bytes, so that many small ones are seen to gain from a larger window.
         self.round.bytes += bytes + REQUEST_BYTES;
         self.round.seconds += seconds;
         self.round.busy_seconds += self.busy_seconds - started.busy_seconds;
@@ -157,6 +159,7 @@ impl TransferWindow {
         self.updated_at = self.updated_at.max(now);
     }
 
+    /// Halves the number of concurrent transfers, because the storage is throttling, and delays the next growth.
     fn back_off(&mut self) {
         self.size = (self.size / 2).max(1);
         self.before_growth = None;
@@ -164,11 +167,12 @@ impl TransferWindow {
         self.round = MeasuringRound { number: self.round.number + 1, is_recovering: true, ..MeasuringRound::default() };
     }
 
-    /// Chooses the size for the next round. It undoes a growth that gained too little, waits out a cooldown, or else
-    /// doubles a window that is below its initial size or is well used.
+    /// Chooses the number of concurrent transfers for the next measuring round. It undoes a growth that gained too
+    /// little, waits out a cooldown, or else doubles a window that is below its initial size or is well used.
     fn end_round(&mut self) {
         let next_round = MeasuringRound { number: self.round.number + 1, ..MeasuringRound::default() };
         let round = std::mem::replace(&mut self.round, next_round);
+        // This is the average number of transfers that ran at once.
         let concurrency = round.busy_seconds / round.seconds;
         let throughput = round.bytes as f64 / round.seconds * concurrency;
 
@@ -184,6 +188,7 @@ impl TransferWindow {
             return;
         }
 
+        // On a slow link, more transfers would only increase what an interruption loses.
         let is_slow = round.seconds / round.transfers as f64 > SLOW_TRANSFER.as_secs_f64();
         // A window that is mostly empty waits for the disk or the processor.
         let is_well_used = concurrency * 2.0 >= self.size as f64;

@@ -57,6 +57,7 @@ impl AddedPath {
 pub async fn find_added_data(view: &SnapshotView, before: &Snapshot, after: &Snapshot) -> Result<AddedData, RepoError> {
     let mut collector =
         AddedDataCollector::new(after.manifest.paths.iter().map(|path| paths::to_os_string(path).into()).collect());
+    // The visitor returns true to continue, because every change counts.
     let mut visit = |change: &PathChange<'_>| {
         collector.record_change(change);
         true
@@ -107,12 +108,13 @@ impl AddedDataCollector {
         }
     }
 
-    /// A source is always backed up, and so are the directories above it.
+    /// Whether a rule can exclude this path. A source is always backed up, and so are the directories above it.
     fn can_exclude(&self, path: &Path) -> bool {
         !self.sources.iter().any(|source| source.starts_with(path))
     }
 
-    /// Additions must come in the order of a walk.
+    /// Offers an addition as a candidate, and adds its bytes to the directories above it. Additions must come in the
+    /// order of a walk, so that a directory's total is final once an addition lies outside it.
     fn add(&mut self, addition: AddedPath) {
         while let Some(finished) = self.open_parents.pop_if(|parent| !addition.path.starts_with(&parent.path)) {
             self.candidates.offer(finished.bytes, finished);

@@ -12,8 +12,8 @@ use crate::{error::RepoError, view::trees::TreeReader};
 /// The limit on unmatched pieces in memory: 32 MiB, for about 256 GiB of data. Further pieces count as different.
 const PIECES_MAX: usize = 256 << 10;
 
-/// Bytes of pieces that only the first has, and bytes that only the second has. Lists that both have at the same
-/// place are not read.
+/// Compares two files by their pieces (chunks, holes and inline bytes), and returns the bytes that only `before` has
+/// and those that only `after` has. Chunk lists that both have at the same position are not read.
 pub async fn count_differing_bytes(trees: &TreeReader, before: Content, after: Content) -> Result<[u64; 2], RepoError> {
     let mut cursors = [ListCursor::new(before), ListCursor::new(after)];
     let mut unique_bytes = [0, 0];
@@ -43,6 +43,7 @@ pub async fn count_differing_bytes(trees: &TreeReader, before: Content, after: C
                     if balance == 0 {
                         unmatched.remove(&piece);
                     } else if unmatched.len() < PIECES_MAX || unmatched.contains_key(&piece) {
+                        // The limit bounds memory. A piece beyond it is forgotten, and so counts as different.
                         unmatched.insert(piece, balance);
                     }
                 }

@@ -140,9 +140,11 @@ struct TreeDiffer<'a> {
 }
 
 impl TreeDiffer<'_> {
+    /// Looks up `path` in both snapshots, reports its own change, and queues its contents for comparison.
     async fn start(&mut self, before: &Snapshot, after: &Snapshot, path: &Path) -> Result<(), RepoError> {
         let names = paths::components(path)?;
         let roots = [before.manifest.root_directory(), after.manifest.root_directory()];
+        // The root has no entry in a parent directory, so only its contents are compared.
         if names.is_empty() {
             read_ahead::prefetch_differing_nodes(&self.view.trees, [&roots[0], &roots[1]]).await?;
             return self.queue_directories(path.into(), roots);
@@ -163,7 +165,7 @@ impl TreeDiffer<'_> {
         self.report_and_descend(path.into(), pair).await.map(drop)
     }
 
-    /// Compares the next pair of entries. Returns false at the end.
+    /// Takes one step in the innermost open directory. Returns whether to call it again.
     async fn compare_next_pair(&mut self) -> Result<bool, RepoError> {
         let Some((path, sides)) = self.stack.last_mut() else { return Ok(false) };
         let unreadable_error = |error: RepoError| {
@@ -175,6 +177,7 @@ impl TreeDiffer<'_> {
                 let path = paths::join(path, name);
                 let should_continue = self.report_and_descend(path, pair).await?;
                 if !should_continue {
+                    // The visitor has asked to stop, and an empty stack makes the next call return false.
                     self.stack.clear();
                 }
             }
@@ -235,6 +238,7 @@ impl TreeDiffer<'_> {
         change_kind: ChangeKind,
     ) -> Result<Option<DirectorySize>, RepoError> {
         match entry {
+            // A directory that both sides have can only differ in its metadata.
             Some(entry) if change_kind != ChangeKind::Metadata => self.sizes.size_of_directory(self.view, entry).await,
             _ => Ok(None),
         }
@@ -249,8 +253,8 @@ impl TreeDiffer<'_> {
             ChangeKind::Metadata => self.summary.metadata_changed += 1,
             ChangeKind::Type => self.summary.type_changed += 1,
         }
-        let kind_of = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.what.clone());
-        let [removed, added] = match (kind_of(&pair.before), kind_of(&pair.after)) {
+        let content_of = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.what.clone());
+        let [removed, added] = match (content_of(&pair.before), content_of(&pair.after)) {
             (Some(EntryContent::File { content: before, .. }), Some(EntryContent::File { content: after, .. })) => {
                 content::count_differing_bytes(&self.view.trees, before, after).await?
             }

@@ -32,10 +32,12 @@ pub async fn prefetch_differing_nodes(trees: &TreeReader, directories: [&[Branch
         let mut next_levels = [BTreeSet::new(), BTreeSet::new()];
         for ids in differing.chunks(READ_AHEAD_NODES) {
             for (id, node) in ids.iter().zip(trees.fetch_all(ids).await?) {
+                // An unreadable node is left to the comparison, which tries its other copies and reports it.
                 let Some(needs) = node.and_then(|node| trees.decrypt_needs(id, &node).ok()) else { continue };
                 let side = usize::from(levels[1].contains(id));
                 next_levels[side].extend(needs.nodes);
             }
+            // This bounds memory. The comparison downloads the remaining nodes when it needs them.
             if next_levels[0].len() + next_levels[1].len() > LEVEL_NODES_MAX {
                 return Ok(());
             }

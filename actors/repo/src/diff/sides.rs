@@ -70,7 +70,8 @@ impl DirectoryPair {
         Self { before: DirectoryCursor::new(before), after: DirectoryCursor::new(after) }
     }
 
-    /// The next name that is not known to be the same on both sides.
+    /// Merges the two sorted listings, and returns the entries of the next name, or `None` at the end. Nodes that both
+    /// sides share are skipped, but the two entries of a pair may still be equal.
     pub async fn next_pair(&mut self, trees: &TreeReader) -> Result<Option<EntryPair>, RepoError> {
         let before = &mut self.before;
         let after = &mut self.after;
@@ -79,7 +80,7 @@ impl DirectoryPair {
             && before.peek_branch().is_some()
             && before.peek_branch() == after.peek_branch()
         {
-            // The same node: nothing in it differs.
+            // Both sides have the same node, so nothing in it differs and it need not be read.
             before.peeked_branch = None;
             after.peeked_branch = None;
         }

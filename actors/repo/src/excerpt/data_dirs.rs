@@ -62,6 +62,7 @@ pub async fn refuse_data_dirs(
                 }
             }
             WalkEvent::Damaged(path, error) => {
+                // The unreadable part might hide a data directory.
                 let message = format!("a part of {} cannot be read, so it cannot be shared", path.display());
                 return Err(RepoError::corrupt(message).because(error));
             }
@@ -71,7 +72,8 @@ pub async fn refuse_data_dirs(
     Ok(())
 }
 
-/// The role whose keys a directory of the snapshot has. A false match only refuses a share, so names are enough.
+/// The Nuthatch role, such as client or orchestrator, whose keys a directory of the snapshot has. A false match only
+/// refuses a share, so the names of its files are enough.
 async fn role_of_directory(
     view: &SnapshotView,
     snapshot: &Snapshot,
@@ -79,6 +81,7 @@ async fn role_of_directory(
     own_data_dir: &Path,
 ) -> Result<Option<&'static RoleLayout>, RepoError> {
     for role in ROLE_LAYOUTS {
+        // Every such directory has the anchor file. The companions are other typical files that rule out a coincidence.
         if count_present_names(view, snapshot, directory, &[role.anchor_file]).await? > 0
             && count_present_names(view, snapshot, directory, role.key_files).await? > 0
             && (directory == own_data_dir

@@ -84,7 +84,8 @@ pub(crate) fn build_pruned_tree(keys: &RepoKeys, chains: &[Vec<Entry>]) -> Resul
     Ok((root, nodes))
 }
 
-/// Rebuilds the entry with which all `chains` begin. A chain that ends there keeps its whole content.
+/// Rebuilds the directory with which all `chains` of entries begin, so that it reveals only the children that they lead
+/// through. A chain that ends there keeps its whole content. The new, encrypted nodes are appended to `nodes`.
 fn merge_entry_chains(
     keys: &RepoKeys,
     encryptor: &mut ChunkEncryptor,
@@ -130,6 +131,7 @@ pub(crate) fn assemble_excerpt(
         object: snapshot.object,
         commit: CommitBody {
             nodes: root_nodes,
+            // The recipient gets neither the nodes of unfinished files, nor the wrapped keys, nor the full manifest.
             held: Vec::new(),
             ring: Default::default(),
             manifest: Default::default(),

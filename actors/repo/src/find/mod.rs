@@ -106,9 +106,9 @@ impl SnapshotSearch {
     pub fn by_pattern(pattern: NamePattern, under: &Path, limit: usize) -> Result<Self, RepoError> {
         let under = paths::components(under)?;
         let fixed_prefix = pattern.literal_prefix_names();
-        let route = if fixed_prefix.starts_with(&under) { fixed_prefix } else { under };
+        let start_path = if fixed_prefix.starts_with(&under) { fixed_prefix } else { under };
         let is_match = move |path: &[u8], entry: &Entry| pattern.matches(path, entry);
-        Ok(Self::new(Some(Box::new(is_match)), route, limit))
+        Ok(Self::new(Some(Box::new(is_match)), start_path, limit))
     }
 
     /// A search of whole snapshots for up to `limit` paths whose entries pass a test.
@@ -119,14 +119,19 @@ impl SnapshotSearch {
     /// A search for the versions of one absolute path.
     pub fn by_path(path: &Path) -> Result<Self, RepoError> {
         match paths::components(path)? {
-            route if route.is_empty() => Err(RepoError::invalid("give the path of a file or directory below /")),
-            route => Ok(Self::new(None, route, 1)),
+            start_path if start_path.is_empty() => {
+                Err(RepoError::invalid("give the path of a file or directory below /"))
+            }
+            start_path => {
+                let paths_max = 1;
+                Ok(Self::new(None, start_path, paths_max))
+            }
         }
     }
 
-    fn new(predicate: Option<EntryPredicate>, route: Vec<Blob>, limit: usize) -> Self {
+    fn new(predicate: Option<EntryPredicate>, start_path: Vec<Blob>, limit: usize) -> Self {
         Self {
-            query: Arc::new(NameQuery { predicate, start_path: route }),
+            query: Arc::new(NameQuery { predicate, start_path }),
             paths_max: limit,
             is_truncated: false,
             path_positions: BTreeMap::new(),
@@ -183,7 +188,7 @@ impl SnapshotSearch {
                 };
                 self.record_scanned_node(&mut walk, parent, &node, scanned, on_match);
             }
-            // The order of names is the order in which a backup writes the nodes.
+            // `pending` is a stack. Reversing reads the new nodes in the order in which a backup wrote them.
             walk.pending[pending_before..].reverse();
         }
         walk.root_matches.snapshots.insert(position);
@@ -222,7 +227,8 @@ impl SnapshotSearch {
             .collect()
     }
 
-    /// Takes the next nodes that have to be read, and finishes those whose result is known.
+    /// Takes the next nodes that have to be read, each with its parent's frame number. A node that an earlier snapshot
+    /// shares, or that can no longer add a match, is finished without being read.
     fn next_batch(&mut self, walk: &mut SearchWalk) -> Vec<(u64, PendingSearchNode)> {
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -267,6 +273,7 @@ impl SnapshotSearch {
             let node_matches = self.remember_result(frame);
             return self.finish_child(walk, parent, node_matches);
         }
+        // The frame collects the children's matches until `finish_child` has seen the last of them.
         walk.frames.insert(frame_number, frame);
         walk.pending.extend(scanned.children.into_iter().map(|child| (frame_number, child)));
     }
@@ -297,11 +304,12 @@ impl SnapshotSearch {
                 .is_some_and(|(path, _)| path.starts_with(directory))
     }
 
-    /// Returns the positions of the path and of its version, or `None` if the path is beyond the limit.
+    /// Records a matching entry as a version of its path, and calls `on_match` if the path is new. Returns the
+    /// positions of the path and of its version, or `None` if the path is beyond the limit.
     fn record_match(&mut self, path: &[u8], entry: Entry, on_match: &mut OnMatch<'_>) -> Option<(usize, usize)> {
         let path_position = match self.path_positions.get(path) {
             Some(path_position) => *path_position,
-            // Snapshots may spell one Windows path in different cases.
+            // A search without a predicate is for one path, which Windows snapshots may spell in different cases.
             None if self.query.predicate.is_none() && !self.versions_by_path.is_empty() => 0,
             None if self.versions_by_path.len() >= self.paths_max => {
                 self.is_truncated = true;
@@ -329,11 +337,11 @@ impl SnapshotSearch {
     }
 
     /// Stores the result of a node, and returns its position in `matching_nodes` if it leads to a match.
-    fn remember_result(&mut self, SearchFrame { key, matches: hit, .. }: SearchFrame) -> Option<usize> {
-        let leads_to_match = !hit.versions.is_empty() || !hit.matching_children.is_empty();
+    fn remember_result(&mut self, SearchFrame { key, matches, .. }: SearchFrame) -> Option<usize> {
+        let leads_to_match = !matches.versions.is_empty() || !matches.matching_children.is_empty();
         let position = leads_to_match.then_some(self.matching_nodes.len());
         if leads_to_match {
-            self.matching_nodes.push(hit);
+            self.matching_nodes.push(matches);
         }
         if self.visited_nodes.len() < NODES_REMEMBERED_MAX {
             self.visited_nodes.insert(key, position);

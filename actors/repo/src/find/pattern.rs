@@ -44,9 +44,11 @@ impl NamePattern {
         }
         let is_path = text.contains('/');
         let is_word = !text.starts_with('/') && !text.contains(WILDCARDS);
+        // A plain word ignores case unless it has a capital letter.
         let ignores_case = ignore_case || (is_word && !text.chars().any(char::is_uppercase));
         // The glob library folds only ASCII letters, so both sides are converted to lower case instead.
         let text = normalize_for_matching(text.into(), ignores_case).into_owned();
+        // A relative path may match at any depth.
         let glob = if is_path && !text.starts_with('/') { format!("**/{text}") } else { text.clone() };
         let glob = (!is_word).then(|| GlobBuilder::new(&glob).literal_separator(true).backslash_escape(true).build());
         let glob = glob.transpose().map_err(|error| {
@@ -105,10 +107,12 @@ impl NamePattern {
         !has_wrong_type && self.matches_text(path, entry) && !self.is_hidden(path)
     }
 
+    /// Whether the entry's name, or its whole path for a pattern with a slash, matches the words, text or glob.
     fn matches_text(&self, path: &[u8], entry: &Entry) -> bool {
         let subject = if self.is_path { path } else { &entry.name.0[..] };
         let text = normalize_for_matching(String::from_utf8_lossy(subject), self.ignores_case);
         if !self.words.is_empty() {
+            // All words must be in the path, and one in the name, so that a directory is found without its contents.
             let has_all = |path: Cow<'_, str>| self.words.iter().all(|word| path.contains(word));
             return self.words.iter().any(|word| text.contains(word))
                 && has_all(normalize_for_matching(String::from_utf8_lossy(path), self.ignores_case));
@@ -124,7 +128,7 @@ impl NamePattern {
         }
     }
 
-    /// The names with which every matching path starts.
+    /// The names with which every matching path starts, so that the search can skip all other directories.
     pub(super) fn literal_prefix_names(&self) -> Vec<Blob> {
         let Some(anchored) = self.text.strip_prefix('/') else { return Vec::new() };
         if self.ignores_case {

@@ -83,7 +83,7 @@ impl NameQuery {
         Ok(nodes.iter().map(scan).collect())
     }
 
-    /// Finds the matches among the names of one node.
+    /// Finds the matches among the names of one node, and the nodes to search below it.
     pub fn scan_node(&self, node: &PendingSearchNode, names: Names) -> ScannedNode {
         let mut scanned = ScannedNode::default();
         let entries = match names {
@@ -100,6 +100,7 @@ impl NameQuery {
         for entry in entries {
             path.truncate(node.directory.len());
             path.extend_from_slice(&entry.name.0);
+            // Without a predicate, the start path is the only match, so nothing below it is searched.
             if let EntryContent::Directory { content } = &entry.what
                 && (self.predicate.is_some() || !is_within_start_path)
             {
