@@ -84,7 +84,7 @@ impl ObjectScrubber {
                         false,
                         format!("the storage cannot read this object, although it can read others: {reason}"),
                     ),
-                    retry_after => ScrubVerdict::Inconclusive { reason, retry_after: retry_after },
+                    retry_after => ScrubVerdict::Inconclusive { reason, retry_after },
                 }
             }
         }

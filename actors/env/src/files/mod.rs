@@ -292,7 +292,7 @@ pub trait Directory: Handle {
     fn clone_file(&self, _name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Reads the target of a symbolic link or junction. `UnsupportedMetadata` for the other kinds of link that Windows has.
+    /// Reads the target of a symbolic link or junction. `Unsupported` for the other kinds of link that Windows has.
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString>;
     /// The type of a link, on Windows.
     fn link_kind(&self, _name: Name<'_>) -> Option<LinkKind> {

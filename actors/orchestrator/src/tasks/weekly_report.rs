@@ -121,7 +121,7 @@ impl WeeklyReportTask {
                     Some(ReportAttempt::Failed { delay, .. }) => Backoff::new(BACKOFF_FIRST, BACKOFF_MAX).after(*delay),
                     _ => BACKOFF_FIRST,
                 };
-                ReportAttempt::Failed { retry_at: self.context.env.clock.monotonic() + delay, delay: delay }
+                ReportAttempt::Failed { retry_at: self.context.env.clock.monotonic() + delay, delay }
             }
         };
         self.attempts.insert(target.name.clone(), attempt);

@@ -84,7 +84,7 @@ impl FinishedObject {
         share: impl FnOnce(Vec<u8>) -> Bytes,
     ) -> Self {
         let finished = writer.finish(index_keys);
-        let kind = FinishedObjectKind::Pack { rows: finished.rows, tail: finished.tail, is_tree_pack: is_tree_pack };
+        let kind = FinishedObjectKind::Pack { rows: finished.rows, tail: finished.tail, is_tree_pack };
         Self { kind, bytes: share(finished.bytes), credit: None }
     }
 }
