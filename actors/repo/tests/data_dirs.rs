@@ -102,6 +102,20 @@ async fn restore_does_not_replace_the_keys_of_any_role() {
 }
 
 #[tokio::test]
+async fn restore_does_not_replace_a_key_with_a_hard_link() {
+    let mut world = World::new();
+    world.files.write("/src/operator/notes", "old");
+    world.files.hard_link("/src/operator/notes".as_ref(), "/src/operator/root.json".as_ref()).unwrap();
+    world.backup(&["/src"]).await;
+    write_roles(&world, "/live", "new");
+    world.files.write("/live/operator/notes", "new");
+
+    let outcome = world.restore_over(Some("/src"), "/live", OverwritePolicy::Always).await;
+    assert_eq!(files_with(&world, "/live", "old"), ["operator/notes"]);
+    assert_eq!(outcome.skipped_data_dirs.len(), 1);
+}
+
+#[tokio::test]
 async fn checks_and_the_self_test_can_use_their_own_subdirectories() {
     let mut world = World::new();
     write_roles(&world, "/live", "key");

@@ -218,7 +218,15 @@ impl TargetSurvey {
     fn plan_hard_link(&mut self, path: PathBuf, link: PlannedHardLink) -> Option<FollowUpStep> {
         let inspection = match self.stack.last().map(|frame| &frame.state) {
             Some(DirectoryState::Fresh(directory) | DirectoryState::Existing(directory)) if self.dry_run.is_none() => {
-                return Some(FollowUpStep::HardLink(EntryDestination { directory: directory.clone(), path }, link));
+                let destination = EntryDestination { directory: directory.clone(), path };
+                // The write stage inspects the entry again, and reports a failure to do so.
+                if let Ok(Some(existing)) = destination.stat()
+                    && self.data_dir_guard.protects(&destination, &existing)
+                {
+                    self.outcome.skipped_data_dirs.push(destination.path);
+                    return None;
+                }
+                return Some(FollowUpStep::HardLink(destination, link));
             }
             _ => self.inspect(&path, None),
         };
