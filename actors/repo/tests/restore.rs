@@ -585,6 +585,21 @@ async fn a_dry_run_says_what_a_real_one_does() {
 }
 
 #[tokio::test]
+async fn dry_run_lists_a_symbolic_link_in_a_new_directory() {
+    let mut world = World::new();
+    world.files.write("/src/new/f", "x");
+    world.files.link("f", "/src/new/link");
+    world.backup(&["/src"]).await;
+    let reported = Arc::new(Mutex::new(Vec::new()));
+    let list = reported.clone();
+    let mut job = world.restore_job(Some("/src"), "/out");
+    job.options.dry_run =
+        Some(RestoreListener::new(move |_, path: &Path| list.lock().unwrap().push(path.display().to_string())));
+    repo::restore(world.context.clone(), job, Arc::new(RunProgress::default())).await.unwrap();
+    assert!(reported.lock().unwrap().contains(&"/out/new/link".to_owned()), "{reported:?}");
+}
+
+#[tokio::test]
 async fn hard_linked_file_is_not_modified_in_place() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 30_000));

@@ -293,10 +293,10 @@ impl TargetSurvey {
         // A dry run counts the entry here, and a real run once it has created it.
         self.outcome.others += u64::from(self.dry_run.is_some());
         let action = if existing.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
-        let Some(destination) = destination else { return Ok(()) };
         if self.report_if_dry_run(action, path) {
             return Ok(());
         }
+        let Some(destination) = destination else { return Ok(()) };
 
         let created = destination::create_or_replace(&destination, existing, |destination| {
             let directory = &destination.directory;
