@@ -8,7 +8,7 @@ use protocol::failure::{Code, Failure};
 
 use super::word;
 
-/// Opens the folded part of a text. Health issues have no field for it, and older programs print it is.
+/// Opens the folded part of a text. Health issues have no field for it, and older programs print it as it is.
 const DETAILS_MARKER: &str = "Details: ";
 /// The most words of an error that stand before the fold.
 const BRIEF_WORDS_MAX: usize = 22;

@@ -155,7 +155,7 @@ pub async fn check_may_delete(
         DeleteEffect::Immediate(_) if options.irreversible => Ok(()),
         DeleteEffect::Immediate(why) => Err(Failure::invalid(format!(
             "this storage is not known to keep deleted objects safe for 14 days, so a mistake could be final. {why} To prune \
-             it is, add --irreversible"
+             it as it is, add --irreversible"
         ))),
         DeleteEffect::Refused(why) => {
             Err(Failure::invalid(format!("the orchestrators may not delete in this storage. {why}")))
