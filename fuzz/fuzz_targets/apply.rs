@@ -38,7 +38,7 @@ fuzz_target!(|data: &[u8]| {
             index += 1;
         }
         let mut again = Ledger::new(cluster, root, 0);
-        ledger.parts().for_each(|(key, part)| again.put_part(&key, &part).expect("what was written is read"));
+        ledger.parts().for_each(|(key, part)| again.load_part(&key, &part).expect("what was written is read"));
         assert_eq!(again, ledger);
     });
 });

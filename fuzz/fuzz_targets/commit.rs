@@ -23,8 +23,8 @@ fuzz_target!(|data: &[u8]| {
 
 fn open(bytes: &[u8]) {
     let signer = signer();
-    if let Ok(body) = CommitObject::open(bytes, &[signer.public()]) {
+    if let Ok(body) = CommitObject::verify(bytes, &[signer.public()]) {
         let _ = body.facts(name(1));
-        assert_eq!(CommitObject::open(&CommitObject::seal(&body, &signer), &[signer.public()]), Ok(body));
+        assert_eq!(CommitObject::verify(&CommitObject::sign(&body, &signer), &[signer.public()]), Ok(body));
     }
 }

@@ -4,7 +4,7 @@
 use actors_orchestrator::consensus::types::{RaftEntry, TypeConfig};
 use control::{
     Ledger,
-    ledger::{PartKey, difference::Change},
+    ledger::{PartKey, difference::PartChange},
 };
 use fuzz::{bounded, message, signer};
 use libfuzzer_sys::fuzz_target;
@@ -22,11 +22,11 @@ fuzz_target!(|data: &[u8]| {
         message::<RaftEntry>(data);
         message::<AppendEntriesRequest<TypeConfig>>(data);
         message::<VoteRequest<u64>>(data);
-        message::<Change>(data);
+        message::<PartChange>(data);
         let root = signer().public();
         let mut ledger = Ledger::new(ClusterId::of_root(&root), root, 0);
         let parts: Vec<(PartKey, Vec<u8>)> = codec::decode("parts", data).unwrap_or_default();
-        parts.iter().for_each(|(key, part)| _ = ledger.put_part(key, part));
+        parts.iter().for_each(|(key, part)| _ = ledger.load_part(key, part));
         ledger.parts().for_each(drop);
     });
 });

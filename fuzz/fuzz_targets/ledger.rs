@@ -8,7 +8,7 @@ use protocol::{
     crypto::sign::{self, Signed},
     format::{
         self,
-        ledger::{Head, Kept, encrypt_volume, open_volume, sealing_key},
+        ledger::{LedgerBackupHead, VolumeItem, decrypt_volume, encrypt_volume, encryption_key},
     },
     ids::ClusterId,
 };
@@ -18,10 +18,10 @@ fuzz_target!(|data: &[u8]| {
         head(data);
         head(&object(b"nuthledg", codec::encode(&Signed::new(&signer(), sign::LEDGER, data.to_vec()))));
         volume(data);
-        if let Ok(kept) = codec::decode::<Vec<Kept>>("volume", data) {
-            let root = sealing_key(&signer().public()).expect("a key of ours is one");
+        if let Ok(kept) = codec::decode::<Vec<VolumeItem>>("volume", data) {
+            let root = encryption_key(&signer().public()).expect("a key of ours is one");
             let sealed = encrypt_volume(&root, &kept, &mut |bytes| bytes.fill(1)).expect("it can be sealed to");
-            assert_eq!(open_volume(&signer().sealing(), &sealed), Ok(kept));
+            assert_eq!(decrypt_volume(&signer().decryption_key(), &sealed), Ok(kept));
         }
     });
 });
@@ -36,11 +36,11 @@ fn object(magic: &[u8; 8], body: Vec<u8>) -> Vec<u8> {
 
 fn head(bytes: &[u8]) {
     let cluster = ClusterId::of_root(&signer().public());
-    if let Ok((_, head)) = Head::open(bytes, &cluster) {
-        assert_eq!(Head::open(&head.seal(&signer()), &cluster), Ok((signer().public(), head)));
+    if let Ok((_, head)) = LedgerBackupHead::verify(bytes, &cluster) {
+        assert_eq!(LedgerBackupHead::verify(&head.sign(&signer()), &cluster), Ok((signer().public(), head)));
     }
 }
 
 fn volume(bytes: &[u8]) {
-    let _ = open_volume(&signer().sealing(), bytes);
+    let _ = decrypt_volume(&signer().decryption_key(), bytes);
 }

@@ -10,7 +10,7 @@ use protocol::{
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
-        let _ = manifest::open(&KEY, &name(1).lease, data);
+        let _ = manifest::decrypt(&KEY, &name(1).lease, data);
         for count in 0..3 {
             let nodes: Vec<ChunkId> = (0..count).map(|number| ChunkId([number; 32])).collect();
             let Ok(manifest) = Manifest::decode(data, &nodes) else { continue };

@@ -7,23 +7,23 @@ use protocol::{
     crypto::siv,
     format::{
         self, keys,
-        pack::{self, End, PackWriter, Row, TRAILER_LEN},
+        pack::{self, DecodedPackEnd, PackWriter, PackedChunk, TRAILER_LEN},
     },
 };
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         let index = index_keys();
-        if let Ok((rows, _)) = pack::open(&index, data) {
+        if let Ok((rows, _)) = pack::decrypt_table(&index, data) {
             come_back(data, &rows);
         }
         let trailer = &data[data.len().saturating_sub(TRAILER_LEN)..];
         let len = data.len() as u64;
-        if let Ok(End::Longer(tail_len)) = pack::open_end(&index, trailer, len) {
-            let _ = pack::open_end(&index, &data[data.len() - tail_len as usize..], len);
+        if let Ok(DecodedPackEnd::NeedsBytes(tail_len)) = pack::decrypt_end(&index, trailer, len) {
+            let _ = pack::decrypt_end(&index, &data[data.len() - tail_len as usize..], len);
         }
         let sealed = sealed_table(data);
-        if let Ok((rows, _)) = pack::open(&index, &sealed) {
+        if let Ok((rows, _)) = pack::decrypt_table(&index, &sealed) {
             come_back(&sealed, &rows);
         }
     });
@@ -47,12 +47,12 @@ fn sealed_table(data: &[u8]) -> Vec<u8> {
 }
 
 /// Checks that a decoded pack round-trips.
-fn come_back(bytes: &[u8], rows: &[Row]) {
+fn come_back(bytes: &[u8], rows: &[PackedChunk]) {
     let mut writer = PackWriter::new(0);
     for row in rows {
         writer.push(row.id, &bytes[row.offset as usize..(row.offset + row.len) as usize]);
     }
     let index = index_keys();
     let again = writer.finish(&index);
-    assert_eq!(pack::open(&index, &again.bytes), Ok((rows.to_vec(), again.tail)));
+    assert_eq!(pack::decrypt_table(&index, &again.bytes), Ok((rows.to_vec(), again.tail)));
 }

@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use protocol::format::{
     chunk::{ChunkRef, MessageKey, Under},
     content::{self, Piece, PieceList},
-    list::{Cursor, Item as _},
+    list::{Item as _, ListCursor},
 };
 use protocol::ids::ChunkId;
 
@@ -19,8 +19,8 @@ fuzz_target!(|data: &[u8]| {
         for len in [u64::from_le_bytes(*len), u64::from(len[0]), 1, 2] {
             let list = PieceList { len, node: reference };
             let Ok(pieces) = content::decode(&node, &list) else { continue };
-            assert_eq!(content::decode(&Piece::node(&pieces), &list).as_ref(), Ok(&pieces));
-            let mut cursor = Cursor::new(pieces.clone());
+            assert_eq!(content::decode(&Piece::encode_node(&pieces), &list).as_ref(), Ok(&pieces));
+            let mut cursor = ListCursor::new(pieces.clone());
             let mut steps = 0;
             while let Some(piece) = cursor.next() {
                 if matches!(piece, Piece::List(_)) && steps < 3 {

@@ -16,17 +16,17 @@ fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         let cluster = ClusterId::of_root(&signer().public());
         if let Some(signed) = message::<SignedRecord>(data) {
-            let _ = Record::open(signed, &cluster);
+            let _ = Record::verify(signed, &cluster);
         }
         message::<Redemption>(data);
         message::<Release>(data);
-        let _ = Release::open(data, &signer().public(), "1.2.0");
+        let _ = Release::verify(data, &signer().public(), "1.2.0");
         let Some((mut head, body)) = message::<(RecordHead, Blob)>(data) else { return };
         // Fix the cluster id and body hash, so that decoding gets past those checks.
         head.cluster = cluster;
         head.body = Hash::of(&body.0);
         let head = Signed::new(&signer(), sign::RECORD, codec::encode(&head));
-        let Ok(record) = Record::open(SignedRecord { head, body }, &cluster) else { return };
+        let Ok(record) = Record::verify(SignedRecord { head, body }, &cluster) else { return };
         assert_eq!(record.subject(), record.payload().subject());
         assert_eq!(record.sign_again(&signer(), record.version()).hash(), record.hash());
     });

@@ -32,13 +32,13 @@ fuzz_target!(|data: &[u8]| {
         }
 
         let token = Token::new([3; 32], PublicKey([1; 32]), 0, Vec::new());
-        let _ = token.open_welcome(&RELEASE, &DOMAIN, data);
+        let _ = token.decrypt_welcome(&RELEASE, &DOMAIN, data);
         let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 welcome key");
         hasher.update(&[3; 32]).update(&RELEASE);
         let welcome = siv::seal(hasher.finalize().as_bytes(), &DOMAIN.0, data);
-        if let Ok(welcome) = token.open_welcome(&RELEASE, &DOMAIN, &welcome) {
+        if let Ok(welcome) = token.decrypt_welcome(&RELEASE, &DOMAIN, &welcome) {
             let again: Result<Welcome, _> =
-                token.open_welcome(&RELEASE, &DOMAIN, &token.encrypt_welcome(&RELEASE, &DOMAIN, &welcome));
+                token.decrypt_welcome(&RELEASE, &DOMAIN, &token.encrypt_welcome(&RELEASE, &DOMAIN, &welcome));
             assert!(again == Ok(welcome));
         }
     });
@@ -46,8 +46,8 @@ fuzz_target!(|data: &[u8]| {
 
 fn read(text: &str) {
     let _ = (text.parse::<ShareToken>(), text.parse::<EscrowKey>(), escrow::PART.read::<KeyPart>(text));
-    let _ = escrow::REQUEST.read(text).map(|ring| OpenRing::of(ring, &DecryptionKey::from_seed(&[1; 32])));
-    let _ = escrow::ANSWER.read(text).map(|open: OpenRing| open.ring.open(&open.key));
+    let _ = escrow::REQUEST.read(text).map(|ring| OpenRing::from_escrow(ring, &DecryptionKey::from_seed(&[1; 32])));
+    let _ = escrow::ANSWER.read(text).map(|open: OpenRing| open.ring.decrypt(&open.key));
     if let Ok(token) = text.parse::<Token>() {
         assert!(token.to_text().parse::<Token>() == Ok(token));
     }

@@ -24,7 +24,7 @@ fuzz_target!(|data: &[u8]| {
             match tree::decode(&node, &branch(first.clone())) {
                 Ok(Names::Entries(entries)) => check(entries),
                 Ok(Names::Branches(branches)) => {
-                    let again = tree::decode(&Branch::node(&branches), &branch(first));
+                    let again = tree::decode(&Branch::encode_node(&branches), &branch(first));
                     assert_eq!(again, Ok(Names::Branches(branches)));
                 }
                 Err(_) => {}

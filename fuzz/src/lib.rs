@@ -19,7 +19,7 @@ use protocol::{
     crypto::sign::Signer,
     format::{
         keys::IndexKeys,
-        node::{Needs, Node},
+        node::{Node, NodeNeeds},
     },
     ids::{ChunkId, LeaseId, Sha256},
     names::ObjectName,
@@ -48,7 +48,7 @@ pub fn index_keys() -> IndexKeys {
 pub fn node(data: &[u8]) -> Option<Node> {
     let (counts, body) = data.split_first()?;
     let ids = |count: u8, kind: u8| (0..count).map(|number| ChunkId([kind + number; 32])).collect();
-    Some(Node { needs: Needs { nodes: ids(counts >> 4, 0), chunks: ids(counts & 15, 100) }, body: body.to_vec() })
+    Some(Node { needs: NodeNeeds { nodes: ids(counts >> 4, 0), chunks: ids(counts & 15, 100) }, body: body.to_vec() })
 }
 
 /// Runs a target with a memory limit. Exceeding it aborts the process, which the fuzzer reports.

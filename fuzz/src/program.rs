@@ -2,7 +2,7 @@
 
 use std::{io, sync::Mutex};
 
-use env::disk::Guard;
+use env::disk::DiskLockGuard;
 use protocol::{
     crypto::aead::Cipher,
     format::{
@@ -36,16 +36,16 @@ pub fn generation() -> Generation {
 }
 
 /// A member's keys.
-pub fn keys() -> repo::Keys {
+pub fn keys() -> repo::RepoKeys {
     let client = ClientId::of_key(&PublicKey([3; 32]));
-    let key_certificate = Kit(KEY).authorize(PublicKey([3; 32]), client, signer().public());
-    let author = repo::Author {
+    let key_certificate = Kit(KEY).issue_first_certificate(PublicKey([3; 32]), client, signer().public());
+    let author = repo::AuthorKeys {
         signer: signer(),
-        own: vec![OwnSecret { number: 1, secret: KEY }],
+        own_secrets: vec![OwnSecret { number: 1, secret: KEY }],
         key_certificate,
         ring_key: Kit(KEY).first_ring_key(),
     };
-    repo::Keys::new(domain(), author, &[generation()], index_keys()).expect("the keys fit the domain")
+    repo::RepoKeys::new(domain(), author, &[generation()], index_keys()).expect("the keys fit the domain")
 }
 
 /// A data directory in which every file holds the same bytes.
@@ -74,10 +74,10 @@ impl env::Disk for OneFile {
     fn remove(&self, _: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn lock(&self, _: &str) -> io::Result<Box<dyn Guard>> {
+    fn lock(&self, _: &str) -> io::Result<Box<dyn DiskLockGuard>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn marker(&self, _: &str) -> io::Result<env::disk::Marker> {
+    fn marker(&self, _: &str) -> io::Result<env::disk::CopyFingerprint> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn space(&self) -> io::Result<env::disk::DiskSpace> {

@@ -173,7 +173,7 @@ impl Disk for DataDir {
 
     /// Only orchestrators ask for it, and they run on Linux.
     #[cfg(not(target_os = "linux"))]
-    fn marker(&self, _: &str) -> io::Result<Marker> {
+    fn marker(&self, _: &str) -> io::Result<CopyFingerprint> {
         Err(ErrorKind::Unsupported.into())
     }
 

@@ -10,8 +10,8 @@ use std::{
     sync::Once,
 };
 
-pub use ::env::files::MACOS_FLAGS as FLAGS;
-use ::env::files::{FileTime, Limitation, Metadata, cloud_only};
+pub use ::env::files::MACOS_FLAGS as CHATTR_FLAGS;
+use ::env::files::{FileTime, Limitation, Metadata, cloud_only_error};
 use node_sys::macos;
 pub use rustix::fs::fsync as sync_data;
 use rustix::{
@@ -89,7 +89,7 @@ pub fn read_error(error: Errno) -> io::Error {
     static WARNING: Once = Once::new();
     let probe = || rustix::fs::open(PRIVACY_DATABASE, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
     match error {
-        Errno::DEADLK => cloud_only(),
+        Errno::DEADLK => cloud_only_error(),
         Errno::PERM if matches!(probe(), Err(Errno::PERM)) => {
             WARNING.call_once(|| {
                 tracing::warn!(
@@ -106,7 +106,7 @@ pub fn read_error(error: Errno) -> io::Error {
 
 /// Refuses a file or directory that reading would download.
 pub fn prepare_read(_: BorrowedFd<'_>, found: &Stat) -> io::Result<()> {
-    if found.st_flags & SF_DATALESS == 0 { Ok(()) } else { Err(cloud_only()) }
+    if found.st_flags & SF_DATALESS == 0 { Ok(()) } else { Err(cloud_only_error()) }
 }
 
 /// Passes each name in a directory, with its listed type, to `add`.

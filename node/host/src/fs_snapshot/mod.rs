@@ -6,7 +6,7 @@ pub(crate) mod linux;
 #[cfg(not(target_os = "linux"))]
 use ::env::{
     Disk,
-    fs_snapshot::{Scope, Snapshots, Volume},
+    fs_snapshot::{FsSnapshotScope, Snapshots, VolumeState},
 };
 
 #[cfg(target_os = "linux")]
@@ -14,7 +14,7 @@ pub use self::linux::{remove_all, take};
 
 /// Makes a shadow copy of every drive in the scope that can have one.
 #[cfg(windows)]
-pub fn take(_: &dyn Disk, scope: Scope<'_>) -> Snapshots {
+pub fn take(_: &dyn Disk, scope: FsSnapshotScope<'_>) -> Snapshots {
     use crate::{HostFiles, shadow_copy};
     match shadow_copy::requester::command() {
         Ok(command) => shadow_copy::take(command, std::sync::Arc::new(HostFiles::new()), scope, shadow_copy::TIMEOUT),
@@ -24,13 +24,13 @@ pub fn take(_: &dyn Disk, scope: Scope<'_>) -> Snapshots {
 
 /// Reports that no volume can have a snapshot.
 #[cfg(target_os = "macos")]
-pub fn take(_: &dyn Disk, _: Scope<'_>) -> Snapshots {
+pub fn take(_: &dyn Disk, _: FsSnapshotScope<'_>) -> Snapshots {
     unsupported("file system snapshots are not supported on macOS".into())
 }
 
 #[cfg(not(target_os = "linux"))]
 fn unsupported(reason: String) -> Snapshots {
-    Snapshots { volumes: [("/".into(), Volume::Unsupported(reason))].into(), guard: None }
+    Snapshots { volumes: [("/".into(), VolumeState::Unsupported(reason))].into(), guard: None }
 }
 
 /// Has nothing to remove, because snapshots outlive their backup only on Linux.

@@ -11,7 +11,7 @@ use std::{
 
 use node_sys::windows::vss::{self, CopyId, CopySet};
 
-use super::{RELEASE_TIMEOUT, Replies, Reply};
+use super::{DriveReplies, DriveReply, RELEASE_TIMEOUT};
 
 /// The first argument of a requester. It is not a part of the command line for users.
 const ARGUMENT: &str = "--hold-shadow-copies";
@@ -64,7 +64,7 @@ fn run(drives: &[char]) -> io::Result<()> {
 }
 
 /// Copies the drives that can be copied. If there are none, the set is abandoned, because it would block other programs.
-fn create(drives: &[char]) -> io::Result<(Option<CopySet>, Replies)> {
+fn create(drives: &[char]) -> io::Result<(Option<CopySet>, DriveReplies)> {
     let set = CopySet::start()?;
     let added: Vec<_> = drives.iter().map(|drive| add(&set, *drive)).collect();
     let has_copies = added.iter().any(Result::is_ok);
@@ -72,7 +72,7 @@ fn create(drives: &[char]) -> io::Result<(Option<CopySet>, Replies)> {
         set.create()?;
     }
     let paths = added.into_iter().map(|id| set.device_path(id?));
-    let replies = paths.map(|path| path.map_or_else(|error| refusal(&error), Reply::Copied));
+    let replies = paths.map(|path| path.map_or_else(|error| refusal(&error), DriveReply::Copied));
     let replies = drives.iter().copied().zip(replies).collect();
     Ok((has_copies.then_some(set), replies))
 }
@@ -86,9 +86,9 @@ fn add(set: &CopySet, drive: char) -> io::Result<CopyId> {
     set.add(drive)
 }
 
-fn refusal(error: &io::Error) -> Reply {
+fn refusal(error: &io::Error) -> DriveReply {
     match error.kind() {
-        io::ErrorKind::Unsupported => Reply::Unsupported(error.to_string()),
-        _ => Reply::Failed(error.to_string()),
+        io::ErrorKind::Unsupported => DriveReply::Unsupported(error.to_string()),
+        _ => DriveReply::Failed(error.to_string()),
     }
 }

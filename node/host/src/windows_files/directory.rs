@@ -3,7 +3,7 @@
 use std::{any::Any, io, sync::Arc};
 
 use ::env::files::{
-    Directory, Handle, Kind, Limitation, LinkKind, Metadata, Name, Names, SourceFile, TargetFile, cloud_only,
+    Directory, Handle, Kind, Limitation, LinkKind, Metadata, Name, Names, SourceFile, TargetFile, cloud_only_error,
 };
 use node_sys::windows::{
     file::{self, DELETE, FILE_GENERIC_WRITE, FILE_LIST_DIRECTORY, FILE_WRITE_ATTRIBUTES, Mode, READ_CONTROL},
@@ -14,7 +14,7 @@ use protocol::path::{OsStr, OsStrExt as _, OsString, Path, from_wide};
 
 use super::{
     handle::{self, HostHandle},
-    regular::{HostSource, HostTarget},
+    regular::{HostSourceFile, HostTargetFile},
     removal,
 };
 use crate::{
@@ -72,7 +72,7 @@ impl Directory for HostHandle {
             // A directory that is partly in the cloud can hold files that exist nowhere else.
             Ok(names) if !names.is_empty() => Ok(names),
             Err(error) if !file::is_cloud_unavailable(&error) => Err(error),
-            _ if handle::is_cloud_only(&self.basic()?) => Err(cloud_only()),
+            _ if handle::is_cloud_only(&self.basic()?) => Err(cloud_only_error()),
             listed => listed,
         }
     }
@@ -104,7 +104,7 @@ impl Directory for HostHandle {
     }
 
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
-        Ok(Box::new(HostSource::open(self, name)?))
+        Ok(Box::new(HostSourceFile::open(self, name)?))
     }
 
     /// Whether the file has another open handle. Files on a share never count as in use: a share may refuse every
@@ -144,7 +144,7 @@ impl Directory for HostHandle {
     }
 
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
-        Ok(Box::new(HostTarget::create(self, name)?))
+        Ok(Box::new(HostTargetFile::create(self, name)?))
     }
 
     fn reopen_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
@@ -152,7 +152,7 @@ impl Directory for HostHandle {
         if file_info::is_remote(&self.file) || oplock::has_other_handles(&self.file, &native_path::name(name)?)? {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
-        Ok(Box::new(HostTarget::reopen(self, name)?))
+        Ok(Box::new(HostTargetFile::reopen(self, name)?))
     }
 
     fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {

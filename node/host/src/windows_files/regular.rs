@@ -2,7 +2,7 @@
 
 use std::{io, ops::Range, os::windows::fs::FileExt as _};
 
-use ::env::files::{Attributes, Handle as _, Kind, Metadata, Name, SourceFile, TargetFile, Xattr, cloud_only};
+use ::env::files::{Attributes, Handle as _, Kind, Metadata, Name, SourceFile, TargetFile, Xattr, cloud_only_error};
 use node_sys::windows::{
     file::{self, FILE_GENERIC_READ, FILE_GENERIC_WRITE, Mode},
     file_info::{self, Basic},
@@ -20,7 +20,7 @@ pub struct HostSourceFile {
     offset: u64,
 }
 
-impl HostSource {
+impl HostSourceFile {
     /// Opens a regular file whose content is on this machine.
     pub fn open(directory: &HostHandle, name: Name<'_>) -> io::Result<Self> {
         // Some cloud providers download a file as soon as it is opened for reading.
@@ -30,7 +30,7 @@ impl HostSource {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
         }
         if handle::is_cloud_only(&basic) {
-            return Err(cloud_only());
+            return Err(cloud_only_error());
         }
         if basic.has(file_info::REPARSE_POINT) {
             // Without its filter, a deduplicated file reads as zeros. It may have become a link in the meantime.
@@ -47,7 +47,7 @@ impl HostSource {
     }
 }
 
-impl SourceFile for HostSource {
+impl SourceFile for HostSourceFile {
     fn metadata(&self) -> io::Result<Metadata> {
         self.handle.metadata()
     }
@@ -98,7 +98,7 @@ pub struct HostTargetFile {
     is_sparse: bool,
 }
 
-impl HostTarget {
+impl HostTargetFile {
     /// Creates an unfinished file, which inherits the access rights of its directory.
     pub fn create(directory: &HostHandle, name: Name<'_>) -> io::Result<Self> {
         let handle = directory.open(name, FILE_GENERIC_WRITE, Mode::CreateFile(None))?.marked_unfinished();
@@ -124,7 +124,7 @@ impl HostTarget {
     }
 }
 
-impl TargetFile for HostTarget {
+impl TargetFile for HostTargetFile {
     fn metadata(&self) -> io::Result<Metadata> {
         self.handle.metadata()
     }

@@ -9,7 +9,7 @@ use node_sys::windows::system;
 use protocol::path::{OsStr, OsString, Path, PathBuf};
 
 use super::handle::HostHandle;
-use crate::windows_formats::native_path::{self, Location};
+use crate::windows_formats::native_path::{self, NativeLocation};
 
 /// No volume has this device number, because serial numbers have 32 bits.
 const DEVICE: u64 = 1 << 32;
@@ -21,8 +21,8 @@ pub fn open(path: &Path) -> io::Result<Arc<dyn Directory>> {
 
 fn open_boxed(path: &Path) -> io::Result<Box<dyn Directory>> {
     Ok(match native_path::locate(path)? {
-        Location::Virtual => Box::new(VirtualDirectory(path.to_path_buf())),
-        Location::Native(native) => Box::new(HostHandle::start(&native)?),
+        NativeLocation::Virtual => Box::new(VirtualDirectory(path.to_path_buf())),
+        NativeLocation::Native(native) => Box::new(HostHandle::start(&native)?),
     })
 }
 

@@ -124,7 +124,7 @@ impl EnrollOutcome {
 pub async fn run(args: EnrollArgs, output: CommandOutput) -> Result<CommandExit, CliError> {
     #[cfg(windows)]
     if let Some(pipe) = args.link_pipe {
-        return super::enroll_elevated::serve(pipe).await.map(|()| Exit::Success);
+        return super::enroll_elevated::serve(pipe).await.map(|()| CommandExit::Success);
     }
     if args.web {
         return super::enroll_page::run(&args.data, output).await.map(|()| CommandExit::Success);

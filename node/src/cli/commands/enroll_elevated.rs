@@ -8,7 +8,7 @@ use std::{fs::File, io, io::Write as _, os::windows::fs::OpenOptionsExt as _, ti
 
 use env::{Clock as _, Rng};
 use node_host::{OsRandom, SystemClock, os};
-use node_session::{command, error::CliError, terminal::output::Output};
+use node_session::{command, error::CliError, terminal::output::CommandOutput};
 use node_sys::windows::desktop::{self, Elevated};
 use node_web::EnrollServer;
 use tokio::{
@@ -37,7 +37,7 @@ fn failed(what: &'static str) -> impl Fn(io::Error) -> CliError {
 }
 
 /// The user's process: opens the page in the browser, and afterwards the page with the state of the backups.
-pub async fn open(output: Output) -> Result<(), CliError> {
+pub async fn open(output: CommandOutput) -> Result<(), CliError> {
     let rng: &dyn Rng = &OsRandom;
     let id = u128::from_le_bytes(rng.array());
     let pipe = ServerOptions::new().first_pipe_instance(true).create(pipe_name(id));

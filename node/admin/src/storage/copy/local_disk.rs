@@ -172,7 +172,7 @@ async fn await_outage(session: &OperatorSession, remote: Option<RemoteWithLogin>
 }
 
 #[cfg(not(target_os = "linux"))]
-impl LocalDisk {
+impl LocalCopyDisk {
     pub async fn find(_: &OperatorSession, _: &Path, location: &Location) -> Result<Self, CliError> {
         Ok(Self { location: location.clone() })
     }

@@ -108,7 +108,7 @@ impl LocalTrash {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn serves(_: Settings, _: &Storage) -> Result<bool, CliError> {
+fn serves(_: NodeSettings, _: &Storage) -> Result<bool, CliError> {
     Err(CliError::linux_only("the built-in storage"))
 }
 
@@ -128,7 +128,7 @@ fn serves(settings: NodeSettings, storage: &Storage) -> Result<bool, CliError> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn capacity_of(_: Settings) -> Result<Option<u64>, CliError> {
+fn capacity_of(_: NodeSettings) -> Result<Option<u64>, CliError> {
     Ok(None)
 }
 

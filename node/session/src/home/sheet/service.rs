@@ -58,7 +58,7 @@ fn write_readable(path: &Path, text: &str) -> Result<(), CliError> {
 #[cfg(not(target_os = "linux"))]
 fn write_readable(path: &Path, text: &str) -> Result<(), CliError> {
     let _ = std::fs::remove_file(path);
-    crate::terminal::output::write_new(path, text)
+    crate::terminal::output::write_secret_file(path, text)
 }
 
 /// Whether the session's directory has a record, and that lacks the cluster's root key or one of its locations.

@@ -34,7 +34,7 @@ pub async fn run(command: NodeCommand, output: CommandOutput) -> Result<CommandE
     match command {
         NodeCommand::Run(args) => run::run(args).await?,
         #[cfg(not(target_os = "linux"))]
-        Command::Service(command) => service::run(command, output).await?,
+        NodeCommand::Service(command) => service::run(command, output).await?,
         #[cfg(target_os = "linux")]
         NodeCommand::Vouch(args) => vouch::run(args, output).await?,
         #[cfg(target_os = "linux")]

@@ -8,7 +8,7 @@ use node_session::{
     error::CliError,
     platform::AS_ADMIN,
     session::client_env,
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::CommandOutput},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -42,7 +42,7 @@ struct Report {
     started: bool,
 }
 
-pub async fn run(command: Command, output: Output) -> Result<(), CliError> {
+pub async fn run(command: Command, output: CommandOutput) -> Result<(), CliError> {
     let data = os::system_data_dir();
     let (started, text) = match command {
         #[cfg(windows)]

@@ -17,20 +17,20 @@ use std::{
     time::Duration,
 };
 
-use env::{Files, fs_snapshot::Volume};
+use env::{Files, fs_snapshot::VolumeState};
 use node_host::{
     os,
     shadow_copy::{self, ShadowCopies, requester},
 };
 use protocol::path::from_host;
-use repo::{Progress, Rules, SnapshotPlan};
+use repo::{BackupRules, FsSnapshotPlan, RunProgress};
 
 use super::{
-    Check, CheckError, CheckResult, Repository, ensure, guards::require_elevation, trees::round_trip, windows_changes,
-    windows_pipe,
+    CheckError, CheckResult, NamedCheck, ScratchRepository, ensure, guards::require_elevation, trees::round_trip,
+    windows_changes, windows_pipe,
 };
 
-pub(super) const CHECKS: &[Check] = &[
+pub(super) const CHECKS: &[NamedCheck] = &[
     ("junctions", junctions),
     ("invalid-unicode", invalid_unicode),
     ("preserved-times", windows_changes::preserved_times),
@@ -102,13 +102,13 @@ pub(super) fn link_directory(target: &Path, link: &Path) -> io::Result<()> {
     fs::read_link(link).map(drop).map_err(|_| io::Error::other("no junction was created"))
 }
 
-fn junctions(repository: &mut Repository) -> CheckResult {
+fn junctions(repository: &mut ScratchRepository) -> CheckResult {
     link_directory(&repository.source, &repository.source.join("loop")).map_err(CheckError::setup)?;
     round_trip(repository)
 }
 
 /// NTFS allows half of a surrogate pair in a name.
-fn invalid_unicode(repository: &mut Repository) -> CheckResult {
+fn invalid_unicode(repository: &mut ScratchRepository) -> CheckResult {
     let name = OsString::from_wide(&[0x61, 0xd800]);
     fs::write(repository.source.join(&name), "content").map_err(CheckError::setup)?;
     if !fs::read_dir(&repository.source)?.flatten().any(|entry| entry.file_name() == name) {
@@ -117,7 +117,7 @@ fn invalid_unicode(repository: &mut Repository) -> CheckResult {
     round_trip(repository)
 }
 
-fn shadow_copies(repository: &mut Repository) -> CheckResult {
+fn shadow_copies(repository: &mut ScratchRepository) -> CheckResult {
     require_elevation()?;
     release_after_crash(repository)?;
     read_locked_file(repository)?;
@@ -125,24 +125,24 @@ fn shadow_copies(repository: &mut Repository) -> CheckResult {
 }
 
 /// The machine's files, with the source redirected into a new shadow copy.
-pub(super) fn shadow_copy_of_source(repository: &Repository) -> CheckResult<Arc<dyn Files>> {
+pub(super) fn shadow_copy_of_source(repository: &ScratchRepository) -> CheckResult<Arc<dyn Files>> {
     let sources = [from_host(&repository.source)];
-    let progress = Progress::default();
-    let plan = SnapshotPlan::new(&*repository.env.files, &sources, &Rules::default(), &progress)?;
-    let files = plan.take(&repository.env, true, &progress);
+    let progress = RunProgress::default();
+    let plan = FsSnapshotPlan::new(&*repository.env.files, &sources, &BackupRules::default(), &progress)?;
+    let files = plan.take_snapshots(&repository.env, true, &progress);
     files.confirm_readings().map_err(CheckError::Failed)?;
     Ok(Arc::new(files))
 }
 
 /// Windows must delete the copy of a requester that is killed.
-fn release_after_crash(repository: &Repository) -> CheckResult {
+fn release_after_crash(repository: &ScratchRepository) -> CheckResult {
     let drive = shadow_copy::drive_of(&from_host(&repository.source));
     let drive = drive.ok_or_else(|| CheckError::Unsupported("only local drives have shadow copies".into()))?;
     let files = repository.env.files.clone();
     let copies = ShadowCopies::create(requester::command()?, files, &[drive].into(), shadow_copy::TIMEOUT)?;
     match copies.volume(drive) {
-        Volume::Unsupported(reason) => return Err(CheckError::Unsupported(reason)),
-        Volume::Failed(error) => return Err(CheckError::Failed(error)),
+        VolumeState::Unsupported(reason) => return Err(CheckError::Unsupported(reason)),
+        VolumeState::Failed(error) => return Err(CheckError::Failed(error)),
         _ => copies.kill(),
     }
     for _ in (0..RELEASE_SECS_MAX).take_while(|_| copies.exists(drive)) {
@@ -152,7 +152,7 @@ fn release_after_crash(repository: &Repository) -> CheckResult {
 }
 
 /// A backup must read a file that is locked exclusively, as it was when the copy was made.
-fn read_locked_file(repository: &mut Repository) -> CheckResult {
+fn read_locked_file(repository: &mut ScratchRepository) -> CheckResult {
     let mut locked =
         File::options().write(true).create_new(true).share_mode(0).open(repository.source.join("locked"))?;
     locked.write_all(b"before")?;

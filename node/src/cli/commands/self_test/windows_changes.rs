@@ -12,13 +12,13 @@ use node_sys::windows::{file, file_info, system};
 use protocol::path::from_host;
 
 use super::{
-    CheckError, CheckResult, Repository, ensure,
+    CheckError, CheckResult, ScratchRepository, ensure,
     trees::{SETTLE_TIME, expect_unchanged, round_trip},
     windows::shadow_copy_of_source,
 };
 
 /// A file is read again although a program has put back all its times, as VeraCrypt does.
-pub(super) fn preserved_times(repository: &mut Repository) -> CheckResult {
+pub(super) fn preserved_times(repository: &mut ScratchRepository) -> CheckResult {
     let path = repository.source.join("container");
     fs::write(&path, "old").map_err(CheckError::setup)?;
     if file_info::usn(&File::open(&path)?) == 0 {
@@ -29,7 +29,7 @@ pub(super) fn preserved_times(repository: &mut Repository) -> CheckResult {
     }
     repository.sleep(SETTLE_TIME);
     repository.back_up()?;
-    expect_unchanged(repository, Repository::back_up, "an unchanged file was read again")?;
+    expect_unchanged(repository, ScratchRepository::back_up, "an unchanged file was read again")?;
 
     let writer = File::options().write(true).open(&path)?;
     let times = file_info::basic(&writer)?;
@@ -40,7 +40,7 @@ pub(super) fn preserved_times(repository: &mut Repository) -> CheckResult {
 }
 
 /// A file is read by every backup while a program has it open for writing, and no longer afterwards.
-pub(super) fn open_files(repository: &mut Repository) -> CheckResult {
+pub(super) fn open_files(repository: &mut ScratchRepository) -> CheckResult {
     let writer = create_open_file(&repository.source.join("open"), true)?;
     repository.sleep(SETTLE_TIME);
     repository.back_up()?;
@@ -55,22 +55,22 @@ pub(super) fn open_files(repository: &mut Repository) -> CheckResult {
     drop(writer);
     repository.sleep(SETTLE_TIME);
     repository.back_up()?;
-    expect_unchanged(repository, Repository::back_up, "a closed file was read again")
+    expect_unchanged(repository, ScratchRepository::back_up, "a closed file was read again")
 }
 
 /// A shadow copy shows a closed file as unchanged, and does not hide that another one is open.
-pub(super) fn in_shadow_copy(repository: &mut Repository) -> CheckResult {
+pub(super) fn in_shadow_copy(repository: &mut ScratchRepository) -> CheckResult {
     fs::remove_dir_all(&repository.source)?;
     fs::create_dir(&repository.source)?;
     fs::write(repository.source.join("closed"), "content")?;
     repository.sleep(SETTLE_TIME);
     repository.back_up()?;
-    expect_unchanged(repository, Repository::back_up, "an unchanged file was read again")?;
+    expect_unchanged(repository, ScratchRepository::back_up, "an unchanged file was read again")?;
 
     let _writer = create_open_file(&repository.source.join("open"), false)?;
     repository.sleep(SETTLE_TIME);
     let files = shadow_copy_of_source(repository)?;
-    let from_copy = |repository: &mut Repository| repository.back_up_from(files.clone());
+    let from_copy = |repository: &mut ScratchRepository| repository.back_up_from(files.clone());
     expect_unchanged(repository, from_copy, "an unchanged file was read again from a shadow copy")?;
     let last = repository.back_up_from(files)?;
     ensure(last.files_unchanged < 2, "a shadow copy hid that a file is open for writing")

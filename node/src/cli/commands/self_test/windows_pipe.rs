@@ -15,7 +15,7 @@ use node_sys::windows::{
 };
 use tokio::{net::windows::named_pipe::ServerOptions, runtime::Handle, time::timeout};
 
-use super::{CheckError, CheckResult, Repository, ensure, guards::require_elevation};
+use super::{CheckError, CheckResult, ScratchRepository, ensure, guards::require_elevation};
 
 /// Both ends are in this process, so a longer wait means that one of them hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ fn block_on(check: impl Future<Output = CheckResult>) -> CheckResult {
 }
 
 /// The agent must learn its caller's SID and profile.
-pub(super) fn caller(_: &mut Repository) -> CheckResult {
+pub(super) fn caller(_: &mut ScratchRepository) -> CheckResult {
     require_elevation()?;
     block_on(async {
         let address = address("caller");
@@ -51,7 +51,7 @@ pub(super) fn caller(_: &mut Repository) -> CheckResult {
 }
 
 /// An ordinary user must be able to call the agent but not to imitate it, and no other machine may call it.
-pub(super) fn guards(_: &mut Repository) -> CheckResult {
+pub(super) fn guards(_: &mut ScratchRepository) -> CheckResult {
     require_elevation()?;
     if is_wine() {
         return Err(CheckError::Unsupported("Wine has a single account".into()));
