@@ -232,7 +232,9 @@ async fn no_replacement_is_committed_without_its_nodes() {
 
     let is_segment = |prefix: &ObjectPrefix| matches!(prefix, ObjectPrefix::Index(_));
     let losing_packs = Exchanged(world.objects.clone(), is_segment, |path| !path.contains("/pack/"));
-    let context = RepoContext { objects: Arc::new(losing_packs), ..world.context.clone() };
+    // The lost pack is stored again under the same name, so the world's readers must not learn of the loss.
+    let damaged_objects = Default::default();
+    let context = RepoContext { objects: Arc::new(losing_packs), damaged_objects, ..world.context.clone() };
     assert!(rewriter.store(&context, &world.lease(), &replacement).await.is_err());
     assert_eq!(world.objects.paths("client/").len(), 1);
 
