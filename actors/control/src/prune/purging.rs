@@ -3,7 +3,7 @@
 //! A takeover is a rebuild of the cluster or the promotion of a copy. The primary may then lack the listed snapshots,
 //! and have only those that were given up in their favour.
 //!
-//! Invariant: no prune takes a copy's last version of a rewritten snapshot (I27), or a machine's only restorable
+//! Invariant: no prune takes a location's last version of a rewritten snapshot (I27), or a machine's only restorable
 //! snapshots after a takeover (I28).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ pub struct DuePurges {
 }
 
 impl DuePurges {
-    /// Finds them. A copy with a waiver is not waited for.
+    /// Finds them. A copy with a waiver is not waited for. The original of a damaged replacement is in neither set.
     pub fn of(
         (records, ledger): (&RecordSet, &Ledger),
         client: &ClientId,
@@ -43,6 +43,10 @@ impl DuePurges {
             return due;
         }
         let history: Vec<&SnapshotRecord> = ledger.history_in(client, repository).collect();
+        for sequence in originals_of_damaged_replacements(ledger, client, &history) {
+            due.snapshots.remove(&sequence);
+        }
+
         let copies = records.storage(repository).map(Storage::copies).unwrap_or_default();
         for copy in copies.iter().filter(|copy| !copy.settings.has_waiver(now)) {
             let contents = CopyContents::of(&ledger.location_state(repository, copy.slot));
@@ -56,6 +60,20 @@ impl DuePurges {
         }
         due
     }
+}
+
+/// The sequence numbers of the originals that may be the only whole version of a listed snapshot. An admin gives one up
+/// by skipping its grace period, because it may have the same damage and could otherwise never be erased.
+fn originals_of_damaged_replacements(ledger: &Ledger, client: &ClientId, history: &[&SnapshotRecord]) -> Vec<u64> {
+    let damaged = ledger.incomplete_snapshots(client);
+    let is_given_up = |snapshot: &SnapshotRecord| {
+        let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
+        forgotten.is_some_and(|forgotten| forgotten.purged.is_some() || forgotten.by == ForgottenBy::AdminNow)
+    };
+    let is_listed = |snapshot: &SnapshotRecord| !ledger.is_forgotten(snapshot);
+    let may_be_whole = |snapshot: &SnapshotRecord| !damaged.contains(&snapshot.id) && !is_given_up(snapshot);
+    let fallbacks = fallback_originals(history, &is_listed, &may_be_whole);
+    fallbacks.iter().map(|fallback| fallback.original.commit.sequence).collect()
 }
 
 impl Restorability {

@@ -77,6 +77,20 @@ fn original_waits_for_any_copy_that_may_have_it_and_lacks_its_replacement() {
 }
 
 #[test]
+fn original_stays_while_its_replacement_is_damaged_unless_an_admin_skips_its_grace_period() {
+    for (states, damaged, expected) in
+        [("A-", vec![], vec![1]), ("A-", vec![2], vec![]), ("N-", vec![2], vec![1]), ("AA", vec![2], vec![1, 2])]
+    {
+        let mut site = Site::with_states("-");
+        site.rewrite(1);
+        site.attest_damage(&damaged, false);
+        site.set_states(states);
+        let due = DuePurges::of((&site.records, &site.ledger), &client(0), &repository(1), site.in_days(7));
+        assert_eq!(Vec::from_iter(due.snapshots), expected, "{states}, damaged: {damaged:?}");
+    }
+}
+
+#[test]
 fn waiver_counts_only_for_its_copy_and_until_it_ends() {
     for (slot, millis_left, is_awaited) in [(2, 1, false), (2, 0, true), (1, 1, true)] {
         let mut site = half_copied();
