@@ -3,13 +3,14 @@
 //! A takeover is a rebuild of the cluster or the promotion of a copy. The primary may then lack the listed snapshots,
 //! and have only those that were given up in their favour.
 //!
-//! Invariant: no prune takes a location's last version of a rewritten snapshot (I27), or a machine's only restorable
+//! Invariant: no prune takes a location's last version of a rewritten snapshot (I27), or a job's only restorable
 //! snapshots after a takeover (I28).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     ids::{ClientId, RepositoryId},
+    job::JobId,
     record::Storage,
     replicated::{Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
@@ -83,9 +84,9 @@ impl Restorability {
     }
 }
 
-/// The complete snapshots of a machine that has not backed up since a takeover. Only the storage can tell which of them
-/// it has.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The complete snapshots of one job of a machine that has not backed up since a takeover. Only the storage can tell
+/// which of them it has.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InheritedSnapshots {
     /// The listed ones without known damage, newest first.
     pub listed: Vec<SnapshotRecord>,
@@ -94,17 +95,19 @@ pub struct InheritedSnapshots {
 }
 
 impl InheritedSnapshots {
-    /// Returns `None` if a prune cannot take the last snapshots of this client against an admin's will.
+    /// Those of each job whose last snapshots a prune could take against an admin's will. Jobs are judged apart,
+    /// because an old copy may have a listed snapshot of one job, and only purged ones of a job with shorter rules.
     pub fn of(
         (records, ledger): (&RecordSet, &Ledger),
         client: &ClientId,
         repository: &RepositoryId,
         now: UnixMillis,
-    ) -> Option<Self> {
-        let promoted_at = records.storage(repository)?.primary().since;
+    ) -> Vec<Self> {
+        let Some(storage) = records.storage(repository) else { return Vec::new() };
+        let promoted_at = storage.primary().since;
         let has_had_takeover = ledger.is_rebuilt() || promoted_at != UnixMillis(0);
         if !has_had_takeover {
-            return None;
+            return Vec::new();
         }
         let predates_rebuild = |incarnation: u32| incarnation < ledger.incarnation();
         let is_inherited = |snapshot: &SnapshotRecord, forgotten: &Forgotten| {
@@ -118,13 +121,14 @@ impl InheritedSnapshots {
 
         let damaged = ledger.incomplete_snapshots(client);
         let due = ledger.purgeable_snapshots(client, repository, now);
-        let mut inherited = Self { listed: Vec::new(), given_up: Vec::new() };
-        let mut was_any_listed = false;
+        // Each job's snapshots, and whether any of them was listed at the takeover.
+        let mut by_job = BTreeMap::<Option<JobId>, (Self, bool)>::new();
         for snapshot in ledger.history_in(client, repository).filter(|snapshot| snapshot.commit.complete) {
+            let (inherited, was_any_listed) = by_job.entry(snapshot.commit.series.job()).or_default();
             let disposition = ledger.disposition_of(snapshot);
             match disposition.as_ref().and_then(|disposition| disposition.forgotten()) {
                 Some(forgotten) if is_inherited(snapshot, forgotten) => {
-                    was_any_listed |= forgotten.by == ForgottenBy::Rebuild;
+                    *was_any_listed |= forgotten.by == ForgottenBy::Rebuild;
                     if forgotten.purged.is_some() || due.contains(&snapshot.commit.sequence) {
                         inherited.given_up.push((snapshot.clone(), forgotten.by));
                     }
@@ -133,16 +137,19 @@ impl InheritedSnapshots {
                     let is_new = !predates_rebuild(snapshot.commit.lease.incarnation)
                         && ledger.corrected_time(snapshot.at) > promoted_at;
                     if is_new {
-                        return None;
+                        return Vec::new();
                     }
-                    was_any_listed = true;
+                    *was_any_listed = true;
                     inherited.listed.push(snapshot.clone());
                 }
-                _ => was_any_listed = true,
+                _ => *was_any_listed = true,
             }
         }
         // If none was listed at the takeover, an admin had forgotten them all.
-        let is_at_risk = was_any_listed && !inherited.given_up.is_empty();
-        (is_at_risk && !ledger.is_given_up_since(client, promoted_at)).then_some(inherited)
+        by_job.retain(|_, (inherited, was_any_listed)| *was_any_listed && !inherited.given_up.is_empty());
+        if by_job.is_empty() || ledger.is_given_up_since(client, promoted_at) {
+            return Vec::new();
+        }
+        by_job.into_values().map(|(inherited, _)| inherited).collect()
     }
 }

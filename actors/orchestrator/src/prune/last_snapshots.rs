@@ -12,7 +12,7 @@ use crate::{
     index::store::{DomainStore, ObjectRead, with_retries},
 };
 
-/// Fails if the storage has none of a member's listed snapshots, and still has one that was given up before the takeover.
+/// Fails if the storage has none of a job's listed snapshots, and still has one that was given up before the takeover.
 pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Failure> {
     let now = context.now();
     let mut at_risk = Vec::new();
@@ -20,8 +20,7 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
         for member in ledger.enrollments().filter(|enrollment| enrollment.domain == store.domain) {
-            if let Some(snapshots) = InheritedSnapshots::of((&records, &ledger), &member.client, &store.repository, now)
-            {
+            for snapshots in InheritedSnapshots::of((&records, &ledger), &member.client, &store.repository, now) {
                 at_risk.push((records.client_name(member).to_owned(), snapshots));
             }
         }
@@ -41,9 +40,9 @@ pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Fa
         let given_up = given_up.into_iter().map(|(snapshot, _)| snapshot).collect();
         if let Some(snapshot) = first_stored(store, given_up).await? {
             return Err(Failure::invalid(format!(
-                "since the rebuild or promotion, {name:?} has only forgotten snapshots in this storage, such as {}. \
-                 --from-storage restores them. Pruning continues when that machine has backed up again, or after \
-                 `nuthatch snapshot forget --client {} --all --yes` has given them up",
+                "since the rebuild or promotion, a job of {name:?} has only forgotten snapshots in this storage, such \
+                 as {}. --from-storage restores them. Pruning continues when that machine has backed up again, or \
+                 after `nuthatch snapshot forget --client {} --all --yes` has given them up",
                 snapshot.id.short(),
                 snapshot.client.short()
             )));

@@ -331,7 +331,7 @@ fn an_original_is_not_purged_while_a_copy_has_it_and_lacks_its_replacement() {
 /// The sequence numbers of the given-up snapshots that a prune must look for in the storage.
 fn inherited(machine: &Machine) -> Option<Vec<u64>> {
     let now = machine.ledger.cluster_time();
-    let found = InheritedSnapshots::of((&machine.records, &machine.ledger), &client(0), &repository(1), now)?;
+    let found = InheritedSnapshots::of((&machine.records, &machine.ledger), &client(0), &repository(1), now).pop()?;
     Some(found.given_up.iter().map(|(snapshot, _)| snapshot.commit.sequence).collect())
 }
 

@@ -40,7 +40,7 @@ impl Site {
     /// The sequence numbers of the listed snapshots, and of those that were given up.
     fn inherited_in_days(&self, days: u64) -> Option<(Vec<u64>, Vec<u64>)> {
         let now = self.in_days(days);
-        let inherited = InheritedSnapshots::of((&self.records, &self.ledger), &client(0), &repository(1), now)?;
+        let inherited = InheritedSnapshots::of((&self.records, &self.ledger), &client(0), &repository(1), now).pop()?;
         let listed = inherited.listed.iter().map(|snapshot| snapshot.commit.sequence).collect();
         let given_up = inherited.given_up.iter().map(|(snapshot, _)| snapshot.commit.sequence).collect();
         Some((listed, given_up))
@@ -116,6 +116,17 @@ fn promotion_guards_all_earlier_snapshots_whose_data_a_prune_would_delete() {
         site.promote();
         assert_eq!(site.inherited_in_days(days), expected, "{states} after {days} days");
     }
+}
+
+#[test]
+fn listed_snapshot_of_one_job_does_not_stand_for_another_job() {
+    let mut site = Site::new();
+    for series in [series_id(0), series_of_job("db"), series_of_job("db")] {
+        site.commit(Backup { series, ..BACKUP });
+    }
+    site.set_states("-X-");
+    site.promote();
+    assert_eq!(site.inherited_in_days(0), Some((vec![3], vec![2])));
 }
 
 #[test]
