@@ -2,7 +2,7 @@
 //!
 //! `node/tests/cli/cures` includes this file too, so it uses only the public interface of this crate.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use protocol::{
     codec,
@@ -31,7 +31,9 @@ pub fn signer(number: u8) -> Signer {
 }
 
 pub fn key(number: u8) -> PublicKey {
-    signer(number).public()
+    // Every id of a client or cluster needs a key, and deriving it costs more than most commands do.
+    static KEYS: [OnceLock<PublicKey>; 256] = [const { OnceLock::new() }; 256];
+    *KEYS[usize::from(number)].get_or_init(|| signer(number).public())
 }
 
 pub fn cluster() -> ClusterId {
