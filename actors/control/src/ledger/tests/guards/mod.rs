@@ -5,6 +5,7 @@ mod copies;
 mod dispositions;
 mod links;
 mod orders;
+mod pairs;
 mod pruning;
 mod purging;
 mod retention;
