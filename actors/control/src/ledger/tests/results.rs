@@ -88,7 +88,9 @@ fn replacement_is_sent_only_pauses_and_unanswered_orders() {
 
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     assert_eq!(sent(&ledger, 0), [3, 4, 5]);
-    report_answers(&mut ledger, Vec::new());
+    let first_report = Command::RecordRuns { client: client(0), report: Box::default() };
+    let with_new_keys = ledger.with_key_certificate(&keys(7).tls, first_report).unwrap();
+    decide(&mut ledger, with_new_keys).unwrap();
     assert_eq!(sent(&ledger, 0), [3, 4, 5], "the new machine's report has none of the old answers");
     assert_eq!(sent(&ledger, 1), [1, 2, 3, 4, 5]);
 }
