@@ -3,7 +3,10 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use protocol::{
-    format::tree::{Entry, EntryContent},
+    format::{
+        keys::{Generation, IndexKeys},
+        tree::{Entry, EntryContent},
+    },
     names::{ObjectKey, ObjectPrefix},
     record::{Chunker, Codec, Domain},
 };
@@ -47,6 +50,31 @@ async fn one_change_costs_one_change() {
     world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
     assert!(world.verify_all_data().await.is_intact());
+}
+
+/// A hold counts the chunks whose ids a snapshot lacks, so only changed data may get new ones.
+#[tokio::test]
+async fn file_that_is_read_again_after_a_rotation_keeps_its_chunks() {
+    const LEN: usize = 300_000;
+    let mut world = World::new();
+    world.files.write("/src/file", noise(1, LEN));
+    world.backup(SOURCE).await;
+
+    let keys = &world.context.keys;
+    let generations = [support::generation(), Generation { number: 1, secret: [8; 32], ..support::generation() }];
+    let domain = Domain { generation: 1, ..keys.domain().clone() };
+    let author = support::author(keys.client(), 4, 7);
+    world.context.keys = Arc::new(repo::RepoKeys::new(domain, author, &generations, IndexKeys::new([6; 32])).unwrap());
+
+    // The last case shows that the old secret is used for nothing but the parent's own chunks.
+    for (name, seed, is_stored) in [("file", 1, false), ("file", 2, true), ("other", 1, true)] {
+        world.files.write(format!("/src/{name}"), noise(seed, LEN));
+        let stats = world.backup(SOURCE).await.stats;
+        assert!(stats.bytes_read >= LEN as u64, "{name} {seed}: {stats:?}");
+        assert_eq!(stats.bytes_new >= LEN as u64 / 2, is_stored, "{name} {seed}: {stats:?}");
+        world.restore_over(Some("/src"), "/out", repo::OverwritePolicy::Always).await;
+        assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
+    }
 }
 
 #[tokio::test]

@@ -88,13 +88,13 @@ impl KnownChunks {
         self.parent_secrets.lock().unwrap_or_else(PoisonError::into_inner).insert(secret);
     }
 
-    /// Whether a parent has this plaintext under an earlier secret than `secret`, from before a rotation.
-    pub fn had_before_rotation(&self, keys: &RepoKeys, secret: Under, plaintext: &[u8]) -> bool {
+    /// A parent's chunk with this plaintext under an earlier secret than `secret`.
+    pub fn get_from_before_rotation(&self, keys: &RepoKeys, secret: Under, plaintext: &[u8]) -> Option<KnownChunk> {
         let secrets = self.parent_secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_earlier =
             |other: &Under| std::mem::discriminant(other) == std::mem::discriminant(&secret) && *other < secret;
         let mut earlier_keys = secrets.into_iter().filter(is_earlier).filter_map(|other| keys.chunk_key(other).ok());
-        earlier_keys.any(|key| self.get(&key.message_key(plaintext)).is_some())
+        earlier_keys.find_map(|key| self.get(&key.message_key(plaintext)))
     }
 
     /// Remembers a chunk. If it is unconfirmed, the index must confirm that it is stored before it is reused.

@@ -190,9 +190,12 @@ impl BatchEncryption {
     fn encrypt_unknown_chunks(&mut self, keys: &RepoKeys, known_chunks: &KnownChunks) -> Result<(), RepoError> {
         for chunk_index in 0..self.batch.chunk_ranges.len() {
             let secret = self.secret_for_chunk(keys, chunk_index);
-            let key =
-                keys.chunk_key(secret)?.message_key(&self.batch.data[self.batch.chunk_ranges[chunk_index].clone()]);
-            let chunk = match known_chunks.get(&key) {
+            let plaintext = &self.batch.data[self.batch.chunk_ranges[chunk_index].clone()];
+            let key = keys.chunk_key(secret)?.message_key(plaintext);
+            // Unchanged data keeps its id after a rotation. With a new one it would count as lost, and cause a hold.
+            let known =
+                known_chunks.get(&key).or_else(|| known_chunks.get_from_before_rotation(keys, secret, plaintext));
+            let chunk = match known {
                 Some(known_chunk) => {
                     if known_chunk.needs_index_lookup {
                         self.unconfirmed_chunks.push(chunk_index);
@@ -202,12 +205,7 @@ impl BatchEncryption {
                 }
                 None => {
                     self.chunks_to_remember.push(chunk_index);
-                    let mut chunk = self.encrypt_chunk(keys, chunk_index, secret, key)?;
-                    let plaintext = &self.batch.data[self.batch.chunk_ranges[chunk_index].clone()];
-                    // After a key rotation, old data gives new chunks, and must not count as newly encrypted.
-                    chunk.looks_encrypted =
-                        chunk.looks_encrypted && !known_chunks.had_before_rotation(keys, secret, plaintext);
-                    chunk
+                    self.encrypt_chunk(keys, chunk_index, secret, key)?
                 }
             };
             self.chunks.push(chunk);
