@@ -208,12 +208,22 @@ impl RecordSet {
 impl ClientHolds {
     /// Derives the holds of these jobs that an admin has not released.
     pub fn of_jobs((records, ledger): (&RecordSet, &Ledger), client: &ClientId, jobs: &[Option<JobId>]) -> Self {
+        Self::with_damage((records, ledger), client, jobs, &ledger.incomplete_snapshots(client))
+    }
+
+    /// Like `of_jobs`, if exactly these snapshots were `damaged`.
+    pub(super) fn with_damage(
+        (records, ledger): (&RecordSet, &Ledger),
+        client: &ClientId,
+        jobs: &[Option<JobId>],
+        damaged: &BTreeSet<SnapshotId>,
+    ) -> Self {
         let mut holds = Self::default();
         if jobs.is_empty() || ledger.cluster_version() < cluster_version::HOLDS {
             return holds;
         }
         let MeasuredSeries { series: mut all_series, awaiting_measurement: pending } =
-            MeasuredSeries::of((records, ledger), client);
+            MeasuredSeries::with_damage((records, ledger), client, damaged);
         holds.awaiting_measurement = pending;
         all_series.retain(|(_, series), _| jobs.contains(&series.job()));
         if !holds.awaiting_measurement.is_empty() {

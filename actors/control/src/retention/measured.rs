@@ -90,7 +90,15 @@ impl<'a> MeasuredSeries<'a> {
     /// Sorts a client's measured snapshots into their series. A judged and undamaged snapshot that is not measured yet
     /// becomes pending, together with the last measured one before it.
     pub fn of((records, ledger): (&RecordSet, &'a Ledger), client: &'a ClientId) -> Self {
-        let incomplete = ledger.incomplete_snapshots(client);
+        Self::with_damage((records, ledger), client, &ledger.incomplete_snapshots(client))
+    }
+
+    /// Like `of`, if exactly these snapshots were `incomplete`.
+    pub fn with_damage(
+        (records, ledger): (&RecordSet, &'a Ledger),
+        client: &'a ClientId,
+        incomplete: &BTreeSet<SnapshotId>,
+    ) -> Self {
         let releases = records.released_holds(client);
         let mut all = Self::default();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.

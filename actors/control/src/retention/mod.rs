@@ -112,6 +112,8 @@ pub struct RetentionHistory {
     /// clocks.
     pub snapshots: Vec<(SnapshotRecord, Option<Disposition>)>,
     holds: ClientHolds,
+    /// The holds that there would be without the damage. `None` if there is no damage.
+    holds_if_whole: Option<ClientHolds>,
     damaged: BTreeSet<SnapshotId>,
     read_by_shares: BTreeSet<SnapshotId>,
     /// The snapshots that the client's unfinished recovery reads. Their number is bounded.
@@ -160,14 +162,20 @@ impl RetentionHistory {
                 snapshots.push((SnapshotRecord { at, ..entry.judged_record().into_owned() }, entry.disposition));
             }
         }
+
+        let jobs = rules.jobs_with_holds();
+        let damaged = ledger.incomplete_snapshots(client);
+        let holds_with =
+            |damaged: &BTreeSet<SnapshotId>| ClientHolds::with_damage((records, ledger), client, &jobs, damaged);
         Ok(Self {
             client: *client,
             policy_entry: ledger.policy_entry(),
             pause_reason: retention_pause_reason(ledger, client, now),
-            holds: ClientHolds::of_jobs((records, ledger), client, &rules.jobs_with_holds()),
+            holds: holds_with(&damaged),
+            holds_if_whole: (!damaged.is_empty()).then(|| holds_with(&BTreeSet::new())),
             rules,
             snapshots,
-            damaged: ledger.incomplete_snapshots(client),
+            damaged,
             read_by_shares: ledger.shared_snapshots(client, now),
             read_by_recovery: ledger
                 .last_report(client)
@@ -226,7 +234,7 @@ impl RetentionHistory {
             }
             all.insert(*id, reasons);
         }
-        self.keep_damaged_together(&mut all);
+        self.keep_damaged_together(signed_dates, &mut all);
         all
     }
 
@@ -234,15 +242,19 @@ impl RetentionHistory {
     ///
     /// The ledger drops the damage of an expired snapshot. That one would then come back to stand in for a damaged one,
     /// be found damaged, and expire again, without end.
-    fn keep_damaged_together(&self, reasons_by_id: &mut BTreeMap<SnapshotId, BTreeSet<KeepReason>>) {
-        if self.damaged.is_empty() {
-            return;
-        }
+    fn keep_damaged_together(
+        &self,
+        signed_dates: &SignedDates,
+        reasons_by_id: &mut BTreeMap<SnapshotId, BTreeSet<KeepReason>>,
+    ) {
+        let Some(holds) = self.holds_if_whole.clone() else { return };
         let judged = || self.judged_snapshots().map(|(snapshot, _)| snapshot);
         let damaged = || judged().filter(|snapshot| self.damaged.contains(&snapshot.id));
         let series_of = |snapshot: &SnapshotRecord| (snapshot.repository, snapshot.commit.series);
 
-        let if_whole = self.apply_rules(judged(), |snapshot| Some(snapshot.taken_at()), &BTreeSet::new());
+        // This is the evaluation that would follow their expiry.
+        let whole = Self { holds, holds_if_whole: None, damaged: BTreeSet::new(), ..self.clone() };
+        let if_whole = whole.keep_reasons(signed_dates);
         let is_kept = |snapshot: &&SnapshotRecord| {
             [&*reasons_by_id, &if_whole]
                 .iter()

@@ -7,7 +7,10 @@ use protocol::{
     ids::{LeaseId, MarkerId},
     limits,
     record::{Layer, Payload, ReleasedHolds, Selector},
-    replicated::{Applied, Command, Coverage, DispositionAction, Extent, Presence, SnapshotRecord, TreeSize},
+    replicated::{
+        Applied, Attest, Command, Coverage, DispositionAction, Extent, IncompleteSnapshot, Presence, SnapshotRecord,
+        TreeSize,
+    },
     time::UnixMillis,
 };
 
@@ -267,6 +270,32 @@ fn an_unmeasured_snapshot_does_not_displace_its_predecessor() {
     machine.back_up([100, 100].map(megabytes));
     machine.commit((1, 1, false), None);
     assert_eq!(machine.back_up([]), [2, 3]);
+}
+
+#[test]
+fn a_damaged_snapshot_does_not_expire_if_it_would_then_return() {
+    let with_disk = || Some(disks(&[7], &[]));
+    let plain = || Some(Extent::default());
+    for (case, extents, kept) in [
+        ("nothing keeps it", [plain(), plain(), plain(), plain()], vec![3, 4]),
+        ("it was never measured", [None, plain(), plain(), plain()], vec![1, 3, 4]),
+        ("it has a lost disk", [with_disk(), with_disk(), plain(), plain()], vec![1, 2, 3, 4]),
+    ] {
+        let mut machine = Machine::new();
+        machine.records = records(&["keep_last=2"]);
+        for extent in extents {
+            machine.commit((1, 1, false), extent);
+        }
+        let first = machine.history().snapshots[0].0.id;
+        let lacking = vec![IncompleteSnapshot { snapshot: first, chunks: 1, never_stored: false }];
+        let attest = Attest { through: 4, epoch: 0, again: false, lacking };
+        machine.apply(Command::RecordAttest { client: client(0), repository: repository(1), attest });
+
+        for _ in 0..2 {
+            let listed: Vec<u64> = machine.retain().iter().map(|snapshot| snapshot.commit.sequence).collect();
+            assert_eq!(listed, kept, "{case}");
+        }
+    }
 }
 
 #[test]
