@@ -48,6 +48,35 @@ async fn hard_link_to_a_file_that_was_not_restored_is_reported() {
 }
 
 #[tokio::test]
+async fn always_separates_identical_files_that_were_linked_after_the_backup() {
+    for has_second_names in [false, true] {
+        let mut world = World::new();
+        world.files.write("/src/a", noise(1, 30_000));
+        world.files.write("/src/b", noise(1, 30_000));
+        let mtime = world.files.metadata("/src/a".as_ref()).unwrap().mtime;
+        world.files.change("/src/b", |metadata| metadata.mtime = mtime);
+        let mut later_names = vec!["/src/b"];
+        if has_second_names {
+            world.files.hard_link("/src/a".as_ref(), "/src/a2".as_ref()).unwrap();
+            world.files.hard_link("/src/b".as_ref(), "/src/b2".as_ref()).unwrap();
+            later_names.push("/src/b2");
+        }
+        world.backup(&["/src"]).await;
+        for name in later_names {
+            world.files.unlink(name);
+            world.files.hard_link("/src/a".as_ref(), name.as_ref()).unwrap();
+        }
+
+        let outcome = world.restore_over(Some("/src"), "/src", OverwritePolicy::Always).await;
+        assert_eq!((outcome.problems.count, outcome.bytes_fetched), (0, 0), "{outcome:?}");
+        let [a, b] = ["/src/a", "/src/b"].map(|name| world.files.metadata(name.as_ref()).unwrap());
+        assert_ne!(a.inode, b.inode);
+        assert_eq!([a.links, b.links], [1 + u64::from(has_second_names); 2]);
+        assert!(world.files.read("/src/a") == noise(1, 30_000) && world.files.read("/src/b") == noise(1, 30_000));
+    }
+}
+
+#[tokio::test]
 async fn shorter_file_with_the_stored_mtime_is_replaced_only_if_nothing_shows_an_edit() {
     let stored = noise(1, 250_000);
     let mut edited_late = stored[..240_000].to_vec();

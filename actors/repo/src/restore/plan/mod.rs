@@ -35,7 +35,10 @@ use super::{
     pipeline::RestorePipeline,
     steps::{PlannedPart, RestoreBatch, TargetState},
     survey::{TargetSurvey, journals},
-    target::prepare::{self, PreparedTarget},
+    target::{
+        destination::has_unexpected_links,
+        prepare::{self, PreparedTarget},
+    },
     write::{TargetWriter, write_failures::WriteFailures},
 };
 use crate::{
@@ -387,6 +390,9 @@ impl DryRunReporter {
                 // The survey has already reported the missing files, and passes none of them on in a dry run.
                 TargetState::New | TargetState::OtherKind(_) => Some(RestoreAction::Replaced),
                 TargetState::ExistingFile(existing) if differing_bytes > 0 || existing.len != part.file_len => {
+                    Some(RestoreAction::Replaced)
+                }
+                TargetState::ExistingFile(existing) if has_unexpected_links(existing, part.link_count) => {
                     Some(RestoreAction::Replaced)
                 }
                 // No part has differed, so at most the attributes would change.

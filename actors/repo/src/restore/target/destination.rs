@@ -263,8 +263,12 @@ pub fn has_attributes(
 /// Whether a file has unexpected hard links or is foreign, and so must not be changed in place. A user who can rename
 /// entries could have moved any file here, and would gain access to it.
 pub fn is_unsafe_in_place(existing: &Metadata, wanted: &Attributes, links: u64) -> bool {
-    let has_unexpected_links = existing.links > 1 && links == 1;
-    has_unexpected_links || is_writable_by_outsiders(existing, wanted)
+    has_unexpected_links(existing, links) || is_writable_by_outsiders(existing, wanted)
+}
+
+/// Whether a file has more names than the `links` that it had in the snapshot.
+pub fn has_unexpected_links(existing: &Metadata, links: u64) -> bool {
+    existing.links > links.max(1)
 }
 
 /// Whether the file's owner, group or mode grants write access that `wanted` does not. Such a user may have it open or

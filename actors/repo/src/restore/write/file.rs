@@ -334,15 +334,16 @@ impl PartWriter {
 
     /// Sets the attributes of a file whose pieces all match. Returns false if it must be rewritten instead.
     fn adjust_in_place(&mut self, planned: &PlannedPart, existing: &Metadata) -> io::Result<bool> {
-        if existing.len != planned.part.file_len {
+        if existing.len != planned.part.file_len || destination::has_unexpected_links(existing, planned.part.link_count)
+        {
             return Ok(false);
         }
         let handle = planned.destination.open_unchanged(existing)?;
         let wanted = &planned.part.attributes;
         let attributes_result = if destination::has_attributes(&*handle, &self.rights, existing, wanted)? {
             Ok(())
-        } else if destination::is_unsafe_in_place(existing, wanted, planned.part.link_count) {
-            // A foreign file, or one with unexpected hard links, is replaced rather than modified.
+        } else if destination::is_writable_by_outsiders(existing, wanted) {
+            // A foreign file is replaced rather than modified.
             return Ok(false);
         } else {
             handle.set_attributes(wanted)
