@@ -248,9 +248,12 @@ async fn a_rotation_holds_nothing_and_hides_no_ransomware() {
     let mut machine = Machine::with_documents().await;
     machine.rotate();
     let stored = machine.trees.chunks.len();
-    machine.write_documents(0..60);
+    for number in 0..60 {
+        machine.remove(&format!("documents/{number}"));
+        machine.write(&format!("archive/{number}"), text(number, 6000));
+    }
     assert_eq!(machine.back_up().await, NONE);
-    assert!(machine.trees.chunks.len() > stored + 60, "the documents are stored under new ids");
+    assert!(machine.trees.chunks.len() > stored + 60, "the moved documents are stored under new ids");
 
     let mut machine = Machine::with_documents().await;
     machine.rotate();
