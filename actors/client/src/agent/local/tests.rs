@@ -65,9 +65,11 @@ async fn each_request_needs_its_own_right() {
             (Request::Pause { secs: 60 }, "pause"),
             (Request::Resume, "pause"),
         ] {
-            assert_eq!(lacks_right(&server, "1000", request.clone()).await, needed != granted, "{request:?}");
+            // Every right includes the status.
+            let is_missing = needed != granted && needed != "status";
+            assert_eq!(lacks_right(&server, "1000", request.clone()).await, is_missing, "{request:?}");
             // A grant of folders replaces only the right to restore.
-            let is_refused = needed != granted && needed != "restore";
+            let is_refused = is_missing && needed != "restore";
             assert_eq!(lacks_right(&server, "1001", request.clone()).await, is_refused, "{request:?}");
         }
     }

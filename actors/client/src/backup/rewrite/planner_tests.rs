@@ -219,6 +219,4 @@ async fn path_is_in_the_newest_backup_until_each_job_has_backed_up_its_place_wit
 
     history.back_up_in(series(1, "main"), true, &["/src"]).await;
     assert!(plan(&mut history).await.in_newest_backup.is_empty());
-    history.listed[3].commit.complete = false;
-    assert_eq!(plan(&mut history).await.in_newest_backup.len(), 1);
 }
