@@ -38,8 +38,9 @@ fn explain_prints_a_timeline() {
 #[test]
 #[ignore = "variation"]
 fn consecutive_seeds_run_different_scenarios_and_print_a_summary() {
-    let said = text(&sim(&["run", "--seeds", "2", "--from", "1"]).stdout);
-    for part in ["joins", "roster", "paths taken", "2 seeds, 0 failed"] {
+    // These two scenarios are cheap.
+    let said = text(&sim(&["run", "--seeds", "2", "--from", "13"]).stdout);
+    for part in ["network", "upgrades", "paths taken", "2 seeds, 0 failed"] {
         assert!(said.contains(part), "{said}");
     }
 }
