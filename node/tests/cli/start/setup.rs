@@ -440,7 +440,7 @@ pub fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_dis
     rebuild("--dir usb --root-key sheet.html --yes").fails(2, "usage", &["is a copy", "--from"]);
     rebuild("--from usb --dir disk --root-key sheet.html --yes").fails(1, "invalid", &["leave --from out"]);
     // A rebuild that cannot read its copy leaves nothing that a bare `setup` could continue.
-    rebuild("--from unplugged --dir fresh --root-key sheet.html --yes").fails(1, "not_found", &["unplugged"]);
+    rebuild("--from ./unplugged --dir fresh --root-key sheet.html --yes").fails(1, "not_found", &["unplugged"]);
     rebuild("--address 127.0.0.1 --port 0").fails(2, "usage", &["the storage is missing", "--root-key"]);
     let preview = rebuild("--dir disk --root-key sheet.html").well();
     assert!(preview["acted"] == false && preview["snapshots"] == 1, "{preview}");
