@@ -7,7 +7,7 @@ use node_s3::client::{PLAIN_HTTP_RISK, ProbeResult, ProbeVerdict, StorageAddress
 use node_session::remote::SavedLogin;
 use node_session::{
     command,
-    error::CliError,
+    error::{CliError, ErrorCode},
     home::sheet::ClusterSheet,
     options::{args::HomeArgs, value_parsers::label},
     remote::LoginOptions,
@@ -345,7 +345,8 @@ impl NewCopy {
         // If the locations on the printed sheet are unknown, this call records the current ones. It must come before
         // the copy is added, which that sheet does not show.
         ClusterSheet::is_missing(session).await?;
-        let location = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await?;
+        let submitted = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await;
+        let location = submitted.map_err(|failure| advise_after_lost_reply(failure.into()))?;
         let mut risks: Vec<String> = risk_warnings(&findings).collect();
         if location.storage.has_flag(StorageFlag::PlainHttp) {
             risks.push(PLAIN_HTTP_RISK.into());
@@ -375,4 +376,16 @@ impl NewCopy {
         );
         Ok(AddedCopy { location, findings, summary, risks })
     }
+}
+
+/// The cluster may have committed a copy although its reply did not arrive. A disk's service is removed all the same,
+/// and only `--adopt` installs it again.
+fn advise_after_lost_reply(error: CliError) -> CliError {
+    if error.code != ErrorCode::Retry {
+        return error;
+    }
+    error.hint(format!(
+        "Try again when the orchestrators and the copy are up. If {} then shows the copy, add --adopt.",
+        command!("nuthatch storage copy list")
+    ))
 }
