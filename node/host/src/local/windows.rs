@@ -48,7 +48,7 @@ pub(super) fn is_system_enrolled() -> bool {
 
 pub(super) fn listen(address: &Path) -> io::Result<Arc<dyn LocalListener>> {
     let waiting = Mutex::new(create_instance(address, true)?);
-    Ok(Arc::new(Listener { address: address.into(), waiting }))
+    Ok(Arc::new(AgentPipeListener { address: address.into(), waiting }))
 }
 
 fn create_instance(address: &Path, is_first: bool) -> io::Result<NamedPipeServer> {
@@ -82,7 +82,7 @@ struct AgentPipeListener {
 }
 
 #[env::boxed]
-impl LocalListener for Listener {
+impl LocalListener for AgentPipeListener {
     async fn accept(&self) -> io::Result<Box<dyn LocalStream>> {
         let mut waiting = self.waiting.lock().await;
         let connected = waiting.connect().await;

@@ -8,7 +8,7 @@ use tokio::process::{Child, Command};
 /// Kills a child and its descendants on drop, unless it was marked as ended.
 pub struct ProcessGroup(Option<Job>);
 
-impl Group {
+impl ProcessGroup {
     pub fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
         let child = command.creation_flags(Job::CREATION_FLAGS).kill_on_drop(true).spawn()?;
         let job = child.id().map(Job::adopt).transpose()?;

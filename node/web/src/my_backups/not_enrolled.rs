@@ -25,7 +25,7 @@ pub(super) fn routes() -> Router {
 
 /// Starts the setup, which asks for an administrator's consent. This process has no right to enroll the machine.
 #[cfg(windows)]
-async fn set_up(page: Page) -> Result<axum::response::Redirect, PageError> {
+async fn set_up(page: PageContext) -> Result<axum::response::Redirect, PageError> {
     node_host::os::start_detached(&["enroll", "--web"])
         .map_err(|error| PageError::invalid(format!("cannot start the setup: {error}")))?;
     Ok(axum::response::Redirect::to(&page.start()))

@@ -147,7 +147,7 @@ impl NewCopyForm {
     }
 
     #[cfg(not(target_os = "linux"))]
-    fn disk(&self, _: &std::path::Path) -> Result<Target, CliError> {
+    fn disk(&self, _: &std::path::Path) -> Result<CopyTarget, CliError> {
         Err(CliError::linux_only("a copy on a disk"))
     }
 }
