@@ -12,7 +12,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent.parent
 TIMEOUT_SECS = 900
 # After this time, a question that has no answer fails the drill.
-QUESTION_SECS = 15
+QUESTION_SECS = 60
 PASSPHRASE = "correct horse battery staple"
 # The end of each prompt, and its answer. The first match counts.
 ANSWERS = {

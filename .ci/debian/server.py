@@ -87,7 +87,7 @@ def rebuild_on_disk(guest: Guest) -> None:
     guest.type(command("emergencies/lost-server.md", "--root-key sheet.html --dir"))
     guest.run("systemctl is-enabled nuthatch-orchestrator nuthatch-storage")
     services.check_backup(guest, "after the rebuild")
-    authorize_server(guest, command("remotes.md", "backups --adopt"))
+    authorize_server(guest, command("safety/remotes.md", "backups --adopt"))
 
 
 def rebuild_from_copy(guest: Guest) -> None:
