@@ -55,6 +55,7 @@ def blank_variables(path: Path) -> Path:
 def direct_boot(root_device: str) -> list[str]:
     """The options with which the firmware starts the kernel without a boot loader."""
     options = f"root={root_device} rw console=ttyS0 quiet mitigations=off cryptomgr.notests lsm=apparmor init_on_alloc=0 nokaslr"
+    options += f" systemd.default_device_timeout_sec={TIMEOUT_SECS} systemd.default_timeout_start_sec={TIMEOUT_SECS}"
     return ["-kernel", f"{CACHE}/root/vmlinuz", "-initrd", f"{CACHE}/root/initrd.img", "-append", options]
 
 
