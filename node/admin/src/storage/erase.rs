@@ -101,8 +101,8 @@ fn settings_after_erasure(settings: LocationSettings, mark: Option<UnixMillis>) 
     }
 }
 
-/// What may remain in a copy after an attempt to erase it. A failure does not count if an earlier run has erased the
-/// copy, because one of two disks in rotation is always away.
+/// The possible remains in a copy after an attempt to erase it. A failure does not count if an earlier run has erased
+/// the copy, because one of two disks in rotation is always away.
 fn remainder_in_copy(
     settings: &LocationSettings,
     purged_at: UnixMillis,
