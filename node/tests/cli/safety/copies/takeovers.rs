@@ -40,7 +40,15 @@ fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
         b"hunter2"
     );
     // The replacement that the copy lacks stops no prune, so the erasure can be repeated.
-    admin(&sites.fleet, "storage prune --now").well();
+    assert_eq!(prune_after_promotion(&sites)["snapshots_purged"], 1);
+}
+
+/// The report of a prune that has finished. It exits with 3 if the leader meanwhile lists what the promoted copy lacks.
+#[track_caller]
+fn prune_after_promotion(sites: &Sites) -> serde_json::Value {
+    let pruned = admin(&sites.fleet, "storage prune --now");
+    assert!(matches!(pruned.code, 0 | 3) && pruned.json()["ok"] == true, "{pruned:?}");
+    pruned.json()
 }
 
 #[test]
@@ -67,5 +75,5 @@ fn no_prune_takes_the_only_snapshots_of_a_promoted_copy_until_an_admin_gives_the
     let message = stopped.json()["message"].as_str().unwrap().to_owned();
     let advice = message.split('`').nth(1).unwrap().strip_prefix("nuthatch ").unwrap();
     run(nuthatch().args(split_line(advice)).arg("--json")).well();
-    assert!(admin(fleet, "storage prune --now").well()["bytes_deleted"].as_u64() > Some(0));
+    assert!(prune_after_promotion(&sites)["bytes_deleted"].as_u64() > Some(0));
 }
