@@ -308,8 +308,8 @@ fn golden_chunk() {
         let stored = golden(name, &sealed);
         let reference = ChunkRef { id, key, len: 5, under: Under::Generation(0) };
         let mut buffer = Vec::new();
-        let opened = chunk::open(cipher, &stored, &reference, &mut buffer);
-        assert_eq!(opened, Ok((PayloadCodec::Raw, &b"hello"[..])));
+        let (codec, data) = chunk::open(cipher, &stored, &reference, &mut buffer).unwrap();
+        assert_eq!((codec, &buffer[data]), (PayloadCodec::Raw, &b"hello"[..]));
         assert_eq!(chunk::verify_plaintext(&chunk_key, b"hello", &reference), Ok(()));
         chunk::verify_plaintext(&chunk_key, b"hellO", &reference).unwrap_err();
     }
@@ -904,14 +904,15 @@ proptest! {
     fn chunk_encryption_round_trips(plain in proptest::collection::vec(any::<u8>(), 0..2000), flip in any::<proptest::sample::Index>()) {
         for cipher in [Cipher::ChaCha20Poly1305, Cipher::Aes256Gcm] {
             let mut sealed = b"before".to_vec();
-            let mut buffer = Vec::new();
+            let mut buffer = b"earlier".to_vec();
             chunk::begin(&mut sealed, PayloadCodec::Zstd, plain.len());
             sealed.extend_from_slice(&plain);
             let key = chunk_key(cipher).message_key(&plain);
             let id = chunk::seal(cipher, &key, &mut sealed, 6);
             let mut sealed = sealed.split_off(6);
             let reference = ChunkRef { id, key, len: plain.len() as u32, under: Under::Generation(0) };
-            prop_assert_eq!(chunk::open(cipher, &sealed, &reference, &mut buffer), Ok((PayloadCodec::Zstd, &plain[..])));
+            let (codec, data) = chunk::open(cipher, &sealed, &reference, &mut buffer).unwrap();
+            prop_assert_eq!((codec, &buffer[..7], &buffer[data]), (PayloadCodec::Zstd, &b"earlier"[..], &plain[..]));
             let other = ChunkRef { key: MessageKey([6; 32]), ..reference };
             prop_assert!(chunk::open(cipher, &sealed, &other, &mut buffer).is_err());
             let at = flip.index(sealed.len());

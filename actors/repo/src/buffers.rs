@@ -1,58 +1,117 @@
-//! A pool of reusable buffers.
+//! The large buffers of a run, which go round, because fresh memory costs a page fault for every 4 KiB.
 //!
-//! Invariant: at most `free_max` free buffers are kept. Their old content is overwritten, never read.
+//! The pool never makes a caller wait. Memory credit, or the shape of the pipeline, bounds the buffers that are in use.
+//!
+//! Invariant: free buffers are kept only while they and those in use fit into the run's budget. Their old content is
+//! overwritten, never read.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    ops::{Deref, DerefMut},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use bytes::Bytes;
 
-/// Buffers that were used and can be used again: fresh memory costs a page fault
-/// for every 4 KiB.
-#[derive(Debug, Default)]
+/// The buffers of one run.
+#[derive(Debug)]
 pub struct BufferPool {
-    free: Mutex<Vec<Vec<u8>>>,
-    free_max: usize,
+    state: Mutex<PoolState>,
+    bytes_max: usize,
+}
+
+#[derive(Debug, Default)]
+struct PoolState {
+    /// The free buffers, with the one that came back last at the end.
+    free: Vec<Vec<u8>>,
+    /// The capacity of all buffers, free or in use.
+    allocated_bytes: usize,
+}
+
+impl PoolState {
+    /// Drops the oldest free buffers, until at most `bytes_max` are allocated or none is free.
+    fn shrink_to(&mut self, bytes_max: usize) {
+        while self.allocated_bytes > bytes_max && !self.free.is_empty() {
+            self.allocated_bytes -= self.free.remove(0).capacity();
+        }
+    }
 }
 
 impl BufferPool {
-    /// Keeps at most `free_max` free buffers.
-    pub fn new(free_max: usize) -> Self {
-        Self { free: Mutex::default(), free_max }
+    /// A pool for a budget of `bytes_max`.
+    pub fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), bytes_max })
     }
 
-    /// A buffer with any length and content.
-    pub fn take(&self) -> Vec<u8> {
-        self.free.lock().unwrap_or_else(PoisonError::into_inner).pop().unwrap_or_default()
+    /// A buffer with exactly this capacity, and any length and content.
+    pub fn take(self: &Arc<Self>, capacity: usize) -> PooledBuffer {
+        let mut state = self.state();
+        let bytes = match state.free.iter().rposition(|free| free.capacity() == capacity) {
+            Some(position) => state.free.remove(position),
+            None => {
+                state.allocated_bytes += capacity;
+                state.shrink_to(self.bytes_max);
+                Vec::with_capacity(capacity)
+            }
+        };
+        PooledBuffer { bytes, origin: Some((self.clone(), capacity)) }
     }
 
-    /// Gives a buffer back.
-    pub fn give_back(&self, buffer: Vec<u8>) {
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        if free.len() < self.free_max {
-            free.push(buffer);
-        }
+    /// Returns the memory of the free buffers to the system.
+    pub fn release_free_buffers(&self) {
+        self.state().shrink_to(0);
     }
 
-    /// Shares a buffer's content, and gives the buffer back when the last clone is dropped.
-    pub fn lend_as_bytes(self: &Arc<Self>, buffer: Vec<u8>) -> Bytes {
-        Bytes::from_owner(PooledBuffer { buffer, pool: self.clone() })
+    fn state(&self) -> MutexGuard<'_, PoolState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct PooledBuffer {
-    buffer: Vec<u8>,
-    pool: Arc<BufferPool>,
+/// A buffer that returns to its pool when it is dropped. The default one is empty, and belongs to no pool.
+#[derive(Debug, Default)]
+pub struct PooledBuffer {
+    bytes: Vec<u8>,
+    /// Its pool, and the capacity with which that counts it.
+    origin: Option<(Arc<BufferPool>, usize)>,
+}
+
+impl PooledBuffer {
+    /// Shares the content. The buffer returns when the last clone is dropped.
+    pub fn into_bytes(mut self) -> Bytes {
+        if self.origin.is_some() { Bytes::from_owner(self) } else { std::mem::take(&mut self.bytes).into() }
+    }
+}
+
+impl Deref for PooledBuffer {
+    type Target = Vec<u8>;
+
+    fn deref(&self) -> &Vec<u8> {
+        &self.bytes
+    }
+}
+
+impl DerefMut for PooledBuffer {
+    fn deref_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
 }
 
 impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
-        &self.buffer
+        &self.bytes
     }
 }
 
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        self.pool.give_back(std::mem::take(&mut self.buffer));
+        let Some((pool, capacity)) = &self.origin else { return };
+        let mut state = pool.state();
+        // No caller would ask for the capacity of a buffer that has grown.
+        if self.bytes.capacity() == *capacity {
+            state.free.push(std::mem::take(&mut self.bytes));
+            state.shrink_to(pool.bytes_max);
+        } else {
+            state.allocated_bytes -= capacity;
+        }
     }
 }
 
@@ -60,24 +119,50 @@ impl Drop for PooledBuffer {
 mod tests {
     use super::*;
 
+    /// Takes a buffer, and marks it with a byte. Its length then tells how often it was used.
+    fn take_marked(pool: &Arc<BufferPool>, capacity: usize) -> PooledBuffer {
+        let mut buffer = pool.take(capacity);
+        buffer.push(0);
+        buffer
+    }
+
     #[test]
-    fn pool_reuses_buffers_up_to_its_limit() {
-        let buffers = BufferPool::new(2);
-        for len in 1..=3 {
-            buffers.give_back(vec![0; len]);
+    fn buffers_of_each_capacity_go_round_within_the_budget() {
+        let pool = BufferPool::new(40);
+        for round in 1..=3 {
+            let buffers = [10, 20, 10].map(|capacity| take_marked(&pool, capacity));
+            assert!(buffers.iter().all(|buffer| buffer.len() == round));
         }
-        assert_eq!([buffers.take().len(), buffers.take().len(), buffers.take().len()], [2, 1, 0]);
+        pool.release_free_buffers();
+        assert!(pool.take(10).is_empty());
+    }
+
+    #[test]
+    fn free_buffers_make_way_for_those_in_use() {
+        let pool = BufferPool::new(40);
+        drop([10, 20].map(|capacity| take_marked(&pool, capacity)));
+        let beyond_budget = [15, 30].map(|capacity| take_marked(&pool, capacity));
+        assert!(pool.state().free.is_empty());
+        drop(beyond_budget);
+        assert_eq!(pool.state().allocated_bytes, 30);
+    }
+
+    #[test]
+    fn buffer_that_has_grown_leaves_the_pool() {
+        let pool = BufferPool::new(1000);
+        pool.take(10).resize(100, 0);
+        let state = pool.state();
+        assert_eq!((state.allocated_bytes, state.free.len()), (0, 0));
     }
 
     #[test]
     fn shared_buffer_returns_with_its_last_clone() {
-        let buffers = Arc::new(BufferPool::new(1));
-        let whole = buffers.lend_as_bytes(vec![1, 2, 3]);
-        let part = whole.slice(1..);
+        let pool = BufferPool::new(100);
+        let whole = take_marked(&pool, 10).into_bytes();
+        let part = whole.slice(..1);
         drop(whole);
-        assert!(buffers.take().is_empty());
-        assert_eq!(part[..], [2, 3]);
+        assert!(pool.state().free.is_empty());
         drop(part);
-        assert_eq!(buffers.take().len(), 3);
+        assert_eq!(pool.take(10).len(), 1);
     }
 }

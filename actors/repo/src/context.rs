@@ -11,7 +11,7 @@ use crate::{
     objects::RepoObjects,
     relay::AgentRelay,
     spool::{Spool, SpoolDiskLimits},
-    window,
+    window::{self, WorkMeter, WorkReading},
 };
 
 /// The environment and keys of a run.
@@ -37,6 +37,8 @@ pub struct RepoContext {
     pub damaged_objects: Arc<DamagedObjects>,
     /// The agent, if the run is a local user's. It then replaces the index and the store.
     pub relay: Option<Arc<dyn AgentRelay>>,
+    /// The time of the run's tasks, which tells whether it waits for the network.
+    pub work_meter: Arc<WorkMeter>,
 }
 
 impl RepoContext {
@@ -53,6 +55,7 @@ impl RepoContext {
             keys,
             damaged_objects: Arc::default(),
             relay: None,
+            work_meter: Arc::default(),
         }
     }
 
@@ -61,7 +64,13 @@ impl RepoContext {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        run_blocking(&*self.blocking, work).await
+        let work_meter = self.work_meter.clone();
+        let clock = self.clock.clone();
+        run_blocking(&*self.blocking, move || work_meter.measure(&*clock, work)).await
+    }
+
+    pub(crate) fn read_work_meter(&self) -> WorkReading {
+        self.work_meter.read(&*self.clock)
     }
 
     pub(crate) fn new_spool(&self, limits: SpoolDiskLimits) -> Spool<ObjectName> {

@@ -1,5 +1,10 @@
 //! Decrypts and decompresses chunks and tree nodes.
 
+use std::{
+    io::{self, Cursor},
+    ops::Range,
+};
+
 use bytes::Bytes;
 use protocol::{
     format::{
@@ -8,7 +13,6 @@ use protocol::{
         manifest::{self, Manifest},
         node::{self, Node, NodeKeys},
     },
-    kernels::resize_zeroed,
     limits,
 };
 use zstd::bulk::Decompressor;
@@ -18,6 +22,7 @@ use crate::{error::RepoError, keys::RepoKeys};
 /// Decrypts chunks, reusing one decompression context and one buffer.
 pub struct ChunkDecryptor {
     decompressor: Decompressor<'static>,
+    /// The payload of the last compressed chunk.
     payload: Vec<u8>,
 }
 
@@ -37,8 +42,8 @@ impl ChunkDecryptor {
         reference: &ChunkRef,
     ) -> Result<Bytes, RepoError> {
         let mut plain = Vec::new();
-        self.decrypt_chunk_into(keys, encrypted, reference, &mut plain)?;
-        Ok(plain.into())
+        let range = self.decrypt_chunk_into(keys, encrypted, reference, &mut plain)?;
+        Ok(Bytes::from(plain).slice(range))
     }
 
     /// A node, checked against its id, its tags, its key and its length.
@@ -107,14 +112,26 @@ impl ChunkDecryptor {
         Manifest::decode(&bytes, &commit.nodes).map_err(decoding_error)
     }
 
-    /// Like [`ChunkDecryptor::decrypt_chunk`], appended to `out`, which is left as it was on failure.
+    /// Like [`ChunkDecryptor::decrypt_chunk`], appended to `out`, which is left as it was on failure. Returns the range
+    /// of the plaintext, which up to [`chunk::OVERHEAD`] other bytes may surround.
     pub fn decrypt_chunk_into(
         &mut self,
         keys: &RepoKeys,
         encrypted: &[u8],
         reference: &ChunkRef,
         out: &mut Vec<u8>,
-    ) -> Result<(), RepoError> {
+    ) -> Result<Range<usize>, RepoError> {
+        let start = out.len();
+        self.append_verified_plaintext(keys, encrypted, reference, out).inspect_err(|_| out.truncate(start))
+    }
+
+    fn append_verified_plaintext(
+        &mut self,
+        keys: &RepoKeys,
+        encrypted: &[u8],
+        reference: &ChunkRef,
+        out: &mut Vec<u8>,
+    ) -> Result<Range<usize>, RepoError> {
         let damage_error = |reason: &str| RepoError::corrupt(format!("chunk {} is damaged: {reason}", reference.id));
         let decoding_error = |error| RepoError::decoding(format_args!("chunk {}", reference.id), error);
         let len = reference.len as usize;
@@ -122,30 +139,48 @@ impl ChunkDecryptor {
             return Err(damage_error("its length exceeds the limit"));
         }
         let (cipher, chunk_key) = keys.cipher_and_chunk_key(reference.under)?;
+
+        // The codec is encrypted, but the length gives a raw chunk away. That is decrypted where it will stay.
         let start = out.len();
-        let plain_len = match chunk::open(cipher, encrypted, reference, &mut self.payload).map_err(decoding_error)? {
-            (PayloadCodec::Raw, plain) if plain.len() == len => {
-                out.extend_from_slice(plain);
-                Ok(len)
+        let has_raw_length = encrypted.len() == len + chunk::OVERHEAD;
+        self.payload.clear();
+        let buffer = if has_raw_length { &mut *out } else { &mut self.payload };
+        let (codec, mut data) = chunk::open(cipher, encrypted, reference, buffer).map_err(decoding_error)?;
+        if codec == PayloadCodec::Zstd {
+            if has_raw_length {
+                // Padding has given the frames this length.
+                self.payload.extend_from_slice(&out[data]);
+                data = 0..len;
+                out.truncate(start);
             }
-            // The length is wrong, which is reported below.
-            (PayloadCodec::Raw, plain) => Ok(plain.len()),
-            (PayloadCodec::Zstd, frame) => {
-                resize_zeroed(out, start + len);
-                self.decompressor.decompress_to_buffer(frame, &mut out[start..])
-            }
-        };
-        // A guest of a share has no chunk key, and so cannot check that the chunk's key was derived from its plaintext.
-        let checked = match plain_len {
-            Ok(plain_len) if plain_len == len => chunk_key
-                .map_or(Ok(()), |key| chunk::verify_plaintext(key, &out[start..], reference))
-                .map_err(decoding_error),
-            Ok(_) => Err(damage_error("its length does not match its reference")),
-            Err(error) => Err(damage_error("decompression failed").because(error)),
-        };
-        if checked.is_err() {
-            out.truncate(start);
+            let decompressed = append_decompressed(&mut self.decompressor, &self.payload[data], len, out);
+            data = decompressed.map_err(|error| damage_error("decompression failed").because(error))?;
         }
-        checked
+        // This also refuses a raw chunk that was not decrypted into `out`.
+        if data.len() != len {
+            return Err(damage_error("its length does not match its reference"));
+        }
+
+        // A guest of a share has no chunk key, and so cannot check that the chunk's key was derived from its plaintext.
+        if let Some(chunk_key) = chunk_key {
+            chunk::verify_plaintext(chunk_key, &out[data.clone()], reference).map_err(decoding_error)?;
+        }
+        Ok(data)
     }
+}
+
+/// Decompresses onto the end of `out`, without zeroing that memory first, and returns the range of the result. It may be
+/// longer than `expected_len`, but only as far as `out` has capacity.
+fn append_decompressed(
+    decompressor: &mut Decompressor<'static>,
+    frames: &[u8],
+    expected_len: usize,
+    out: &mut Vec<u8>,
+) -> io::Result<Range<usize>> {
+    out.reserve(expected_len);
+    let start = out.len();
+    let mut end_of_out = Cursor::new(out);
+    end_of_out.set_position(start as u64);
+    let len = decompressor.decompress_to_buffer(frames, &mut end_of_out)?;
+    Ok(start..start + len)
 }

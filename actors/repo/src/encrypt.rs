@@ -1,5 +1,7 @@
 //! Compresses and encrypts chunks and tree nodes.
 
+use std::io::Cursor;
+
 use protocol::{
     crypto::aead::Cipher,
     format::{
@@ -17,6 +19,7 @@ use crate::{error::RepoError, keys::RepoKeys};
 /// Encrypts chunks, reusing one compression context.
 pub struct ChunkEncryptor {
     compressor: Option<Compressor<'static>>,
+    /// The compressed body of the last node or manifest.
     compressed: Vec<u8>,
 }
 
@@ -54,9 +57,12 @@ impl ChunkEncryptor {
 
     fn append_encrypted(&mut self, cipher: Cipher, key: &MessageKey, plain: &[u8], out: &mut Vec<u8>) -> ChunkId {
         let start = out.len();
-        let (codec, data) = self.compress_if_smaller(plain);
-        chunk::begin(out, codec, data.len());
-        out.extend_from_slice(data);
+        chunk::begin(out, PayloadCodec::Zstd, plain.len());
+        if !append_compressed(self.compressor.as_mut(), plain, out) {
+            out.truncate(start);
+            chunk::begin(out, PayloadCodec::Raw, plain.len());
+            out.extend_from_slice(plain);
+        }
         chunk::seal(cipher, key, out, start)
     }
 
@@ -87,15 +93,20 @@ impl ChunkEncryptor {
     }
 
     fn compress_if_smaller<'a>(&'a mut self, plain: &'a [u8]) -> (PayloadCodec, &'a [u8]) {
-        if self.try_compress(plain) { (PayloadCodec::Zstd, &self.compressed) } else { (PayloadCodec::Raw, plain) }
-    }
-
-    /// Whether `compressed` now holds `plain`, compressed and smaller.
-    fn try_compress(&mut self, plain: &[u8]) -> bool {
-        let Some(compressor) = &mut self.compressor else { return false };
         self.compressed.clear();
-        self.compressed.reserve(zstd::zstd_safe::compress_bound(plain.len()));
-        // A failure of the compressor costs the saving, not the chunk.
-        compressor.compress_to_buffer(plain, &mut self.compressed).is_ok_and(|len| len < plain.len())
+        let is_smaller = append_compressed(self.compressor.as_mut(), plain, &mut self.compressed);
+        if is_smaller { (PayloadCodec::Zstd, &self.compressed) } else { (PayloadCodec::Raw, plain) }
     }
+}
+
+/// Compresses `plain` onto the end of `out`, and returns whether that made it smaller.
+fn append_compressed(compressor: Option<&mut Compressor<'static>>, plain: &[u8], out: &mut Vec<u8>) -> bool {
+    let Some(compressor) = compressor else { return false };
+    // With less space, zstd may produce other bytes, and so another id for the same chunk.
+    out.reserve(zstd::zstd_safe::compress_bound(plain.len()));
+    let start = out.len() as u64;
+    let mut end_of_out = Cursor::new(out);
+    end_of_out.set_position(start);
+    // A failure of the compressor costs the saving, not the chunk.
+    compressor.compress_to_buffer(plain, &mut end_of_out).is_ok_and(|len| len < plain.len())
 }

@@ -97,3 +97,4 @@ pub use view::{
     walk::{SnapshotWalk, WalkEvent},
 };
 pub use wildcard::{SourceWildcard, WildcardExpansion};
+pub use window::WorkMeter;

@@ -8,7 +8,7 @@ use protocol::format::{
     chunk::{self, ChunkRef, PayloadCodec, Under},
     keys,
 };
-use repo::ChunkDecryptor;
+use repo::{ChunkDecryptor, RepoError, RepoErrorKind};
 
 use crate::support::{self, World, files::odd_path, noise};
 
@@ -46,20 +46,39 @@ async fn everything_comes_back() {
 /// Current readers must accept padding, which future writers may add to hide chunk lengths.
 #[test]
 fn a_chunk_may_have_padding() {
-    let world = World::new();
-    let generation = support::generation();
     let plain = [noise(1, 5000), vec![7; 5000]].concat();
     let frame = |plain| zstd::bulk::compress(plain, 3).unwrap();
-    let padding = [&0x184D_2A50_u32.to_le_bytes()[..], &100_u32.to_le_bytes(), &[0; 100]].concat();
-    let frames = [frame(&plain[..5000]), padding.clone(), frame(&plain[5000..]), padding].concat();
-    let chunk_key = keys::chunk_key(&generation);
-    let key = chunk_key.message_key(&plain);
+    let padding =
+        |len: usize| [&0x184D_2A50_u32.to_le_bytes()[..], &(len as u32).to_le_bytes(), &vec![0; len]].concat();
+    let frames = [frame(&plain[..5000]), padding(100), frame(&plain[5000..])].concat();
+    // The second padding gives the chunk the length of a raw one.
+    for padding_len in [100, plain.len() - frames.len() - 8] {
+        let padded = [frames.clone(), padding(padding_len)].concat();
+        assert_eq!(decrypt_payload(PayloadCodec::Zstd, &padded, &plain).unwrap(), plain);
+    }
+}
+
+#[test]
+fn a_chunk_of_another_length_or_content_than_its_reference_is_damaged() {
+    let plain = vec![7; 5000];
+    for stored in [vec![7; 4999], vec![7; 5001], vec![7; 50_000], vec![8; 5000]] {
+        let frame = zstd::bulk::compress(&stored, 3).unwrap();
+        for (codec, data) in [(PayloadCodec::Raw, &stored), (PayloadCodec::Zstd, &frame)] {
+            assert_eq!(decrypt_payload(codec, data, &plain).unwrap_err().kind, RepoErrorKind::Corrupt);
+        }
+    }
+}
+
+/// Encrypts `data` under the key of `plain`, and decrypts it with a reference to `plain`.
+fn decrypt_payload(codec: PayloadCodec, data: &[u8], plain: &[u8]) -> Result<Vec<u8>, RepoError> {
+    let generation = support::generation();
+    let key = keys::chunk_key(&generation).message_key(plain);
     let mut sealed = Vec::new();
-    chunk::begin(&mut sealed, PayloadCodec::Zstd, frames.len());
-    sealed.extend(frames);
+    chunk::begin(&mut sealed, codec, data.len());
+    sealed.extend(data);
     let id = chunk::seal(generation.cipher, &key, &mut sealed, 0);
-    let reference = ChunkRef { id, key, len: 10_000, under: Under::Generation(generation.number) };
-    assert_eq!(ChunkDecryptor::new().unwrap().decrypt_chunk(&world.context.keys, &sealed, &reference).unwrap(), plain);
+    let reference = ChunkRef { id, key, len: plain.len() as u32, under: Under::Generation(generation.number) };
+    ChunkDecryptor::new()?.decrypt_chunk(&World::new().context.keys, &sealed, &reference).map(Vec::from)
 }
 
 #[tokio::test]

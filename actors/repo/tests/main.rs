@@ -1,6 +1,6 @@
 //! Tests of backup, restore and verification on an in-memory machine.
 //!
-//! `combined` is a program of its own, because it shrinks limits for its whole process.
+//! `combined` and `allocations` are programs of their own, because they change the limits or the allocator of their process.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod as_they_are;

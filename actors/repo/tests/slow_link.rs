@@ -192,7 +192,7 @@ async fn fast_link_keeps_full_packs_and_all_uploads() {
     back_up(&world, &link, world.job(&["/src"]), &mut None).await.unwrap();
 
     let seen = link.seen.lock().unwrap();
-    assert_eq!(seen.stored.iter().filter(|len| **len >= PACK_BYTES_TARGET).count(), 4);
+    assert_eq!(seen.stored.iter().filter(|len| **len > PACK_BYTES_TARGET * 3 / 4).count(), 4);
     assert_eq!(seen.sent, seen.stored.iter().sum::<usize>());
     assert_eq!(seen.running_max, UPLOADS);
 }

@@ -7,6 +7,8 @@
 //! recognize a chunk. The nonce is derived from the payload, so two payloads never share one. A decrypted plaintext
 //! must yield the key that decrypted it (key commitment).
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
@@ -128,25 +130,25 @@ pub fn id_of(sealed: &[u8]) -> ChunkId {
     ChunkId(*blake3::hash(sealed).as_bytes())
 }
 
-/// Decrypts a chunk into the reusable `buffer`, and returns its codec and data. The caller must pass the decompressed
-/// plaintext to [`verify_plaintext`].
-pub fn open<'a>(
+/// Decrypts a chunk onto the end of `buffer`, and returns its codec and the range of its data. The caller must pass the
+/// decompressed plaintext to [`verify_plaintext`].
+pub fn open(
     cipher: Cipher,
     sealed: &[u8],
     reference: &ChunkRef,
-    buffer: &'a mut Vec<u8>,
-) -> Result<(PayloadCodec, &'a [u8]), DecodeError> {
+    buffer: &mut Vec<u8>,
+) -> Result<(PayloadCodec, Range<usize>), DecodeError> {
     let forged = |reason| DecodeError::Forged { what: WHAT, reason };
     if id_of(sealed) != reference.id {
         return Err(forged("its bytes do not match its id"));
     }
     let (nonce, payload) = sealed.split_first_chunk().ok_or_else(|| forged("it is shorter than its nonce"))?;
-    buffer.clear();
+    let start = buffer.len();
     buffer.extend_from_slice(payload);
-    let payload = cipher.open(&derive_subkeys(&reference.key).0, *nonce, buffer);
+    let payload = cipher.open(&derive_subkeys(&reference.key).0, *nonce, &mut buffer[start..]);
     let payload = payload.ok_or_else(|| forged("its key does not decrypt it"))?;
     let codec = PayloadCodec::of(WHAT, payload.first().copied())?;
-    Ok((codec, &payload[1..]))
+    Ok((codec, start + 1..start + payload.len()))
 }
 
 /// Checks that the plaintext yields the reference's message key.

@@ -76,13 +76,12 @@ pub struct Pack {
 impl PackWriter {
     /// An empty pack with room for `capacity` bytes of chunks.
     pub fn new(capacity: usize) -> Self {
-        Self::reusing(Vec::new(), capacity)
+        Self::reusing(Vec::with_capacity(HEADER_LEN + capacity))
     }
 
-    /// Like [`PackWriter::new`], in the memory of `buffer`. Its content is discarded.
-    pub fn reusing(mut buffer: Vec<u8>, capacity: usize) -> Self {
+    /// An empty pack in the memory of `buffer`. Its content is discarded.
+    pub fn reusing(mut buffer: Vec<u8>) -> Self {
         buffer.clear();
-        buffer.reserve_exact(HEADER_LEN + capacity);
         buffer.extend_from_slice(&format::begin(MAGIC, 0));
         Self { bytes: buffer, rows: Vec::new() }
     }

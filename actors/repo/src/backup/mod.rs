@@ -249,14 +249,14 @@ async fn run_part(
     let writer_context = context.clone();
     let writer_index = index.clone();
     let first_batch_number = scanner.next_batch_number();
-    let credit = memory.credit.clone();
+    let writer_memory = memory.clone();
     let reader_memory = memory.clone();
     let arguments = BackupSupervisorArguments {
         writer: Box::new(move |supervisor| WriterArguments {
             context: writer_context,
             run,
             index: writer_index,
-            credit,
+            memory: writer_memory,
             assembly,
             first_batch_number,
             unstored_objects,
@@ -339,7 +339,7 @@ async fn first_checkpoint(
         clock: context.clock.clone(),
         cutter: ChunkCutter::new(&keys.domain.chunker, &keys.secrets.gear_table)?,
         keys,
-        buffers: memory.plaintext_buffers.clone(),
+        buffers: memory.buffers.clone(),
         progress: progress.clone(),
         source_tree,
         matcher,
@@ -365,7 +365,7 @@ async fn first_checkpoint(
         })
         .await?;
 
-    let assembly = SnapshotAssembler::new(assembly_arguments, memory.ciphertext_buffers.clone(), memory.pack_bytes)?;
+    let assembly = SnapshotAssembler::new(assembly_arguments, memory.buffers.clone(), memory.pack_bytes)?;
     Ok(BackupCheckpoint::at_start(scanner, assembly, memory))
 }
 

@@ -11,12 +11,12 @@ use std::{
     time::Duration,
 };
 
-use env::Clock;
 use protocol::limits::{PACK_BYTES_TARGET, PACK_BYTES_TARGET_MIN, UPLOAD_SECS_TARGET};
 use tokio::sync::{Notify, watch};
 
 use crate::{
-    objects::RepoObjects,
+    buffers::BufferPool,
+    context::RepoContext,
     progress::RunProgress,
     window::{MemoryCredit, TransferStart, TransferWindow},
 };
@@ -30,9 +30,9 @@ const MEASURED_BYTES_MIN: u64 = PACK_BYTES_TARGET_MIN as u64 / 4;
 
 /// The link that the uploads of one lease share.
 pub struct Uplink {
-    clock: Arc<dyn Clock>,
-    objects: Arc<dyn RepoObjects>,
+    context: RepoContext,
     credit: Arc<MemoryCredit>,
+    buffers: Arc<BufferPool>,
     progress: Arc<RunProgress>,
     state: watch::Sender<UplinkState>,
     /// Gives out turns in the order of arrival.
@@ -71,14 +71,14 @@ impl UplinkState {
 impl Uplink {
     /// A link that counts as fast.
     pub(crate) fn new(
-        clock: Arc<dyn Clock>,
-        objects: Arc<dyn RepoObjects>,
+        context: RepoContext,
         progress: Arc<RunProgress>,
         window: TransferWindow,
         credit: Arc<MemoryCredit>,
+        buffers: Arc<BufferPool>,
     ) -> Arc<Self> {
         let state = watch::Sender::new(UplinkState { window, sent_bytes: 0, slow_link_rate: None });
-        Arc::new(Self { clock, objects, credit, progress, state, queue: tokio::sync::Mutex::default() })
+        Arc::new(Self { context, credit, buffers, progress, state, queue: tokio::sync::Mutex::default() })
     }
 
     /// Waits until the link has room for another upload.
@@ -88,7 +88,7 @@ impl Uplink {
         // The sender is a part of `self`, so this does not fail.
         let _ = self.state.subscribe().wait_for(|state| state.window.running() < state.uploads_max()).await;
         let mut started = TransferStart::default();
-        self.state.send_modify(|state| started = state.window.start(self.clock.monotonic()));
+        self.state.send_modify(|state| started = state.window.start(self.context.read_work_meter()));
         UploadSlot { uplink: self.clone(), started, stored_bytes: None }
     }
 
@@ -98,7 +98,7 @@ impl Uplink {
     }
 
     fn sample_now(&self) -> UplinkSample {
-        UplinkSample { at: self.clock.monotonic(), sent_bytes: self.state.borrow().sent_bytes }
+        UplinkSample { at: self.context.clock.monotonic(), sent_bytes: self.state.borrow().sent_bytes }
     }
 }
 
@@ -131,12 +131,21 @@ impl UploadSlot {
 
 impl Drop for UploadSlot {
     fn drop(&mut self) {
-        let Uplink { clock, objects, credit, state, .. } = &*self.uplink;
+        let Uplink { context, credit, buffers, state, .. } = &*self.uplink;
         state.send_modify(|state| {
-            state.window.finish(self.started, clock.monotonic(), self.stored_bytes, objects.retry_count());
+            state.window.finish(
+                self.started,
+                context.read_work_meter(),
+                self.stored_bytes,
+                context.objects.retry_count(),
+            );
             // Memory follows the number of uploads only on a fast link. A slow one keeps little data in flight.
             if self.stored_bytes.is_some() && state.slow_link_rate.is_none() {
-                credit.resize_for_transfers(state.window.transfers_needing_memory(), PACK_BYTES_TARGET);
+                let taken_back =
+                    credit.resize_for_transfers(state.window.transfers_needing_memory(), PACK_BYTES_TARGET);
+                if taken_back > 0 {
+                    buffers.release_free_buffers();
+                }
             }
         });
     }

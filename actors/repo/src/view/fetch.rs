@@ -6,16 +6,22 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     sync::{Arc, Mutex, PoisonError},
 };
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use protocol::{format::chunk::ChunkRef, ids::ChunkId, limits, names::ObjectName};
+use protocol::{
+    format::chunk::{self, ChunkRef},
+    ids::ChunkId,
+    limits,
+    names::ObjectName,
+};
 use tokio::sync::Semaphore;
 
 use crate::{
-    buffers::BufferPool,
+    buffers::{BufferPool, PooledBuffer},
     context::RepoContext,
     decrypt::ChunkDecryptor,
     error::{RepoError, RepoErrorKind},
@@ -31,8 +37,8 @@ const GAP_MAX: u32 = 256 << 10;
 const RANGE_MAX: u32 = 4 << 20;
 /// Most plaintext of one request.
 const RANGE_PLAIN_MAX: u64 = 8 << 20;
-/// The number of buffers kept for reuse, which matches those that are free while a batch is written.
-const BUFFERS_KEPT: usize = 2;
+/// The capacity of the buffers that are reused. It holds the plaintext of a request, or a restore's batch with its last chunk.
+const BUFFER_BYTES: usize = RANGE_PLAIN_MAX as usize + (256 << 10);
 
 /// Fetches chunks.
 #[derive(Clone)]
@@ -49,7 +55,7 @@ pub struct ChunkFetcher {
 /// Decrypts several chunks into one buffer.
 #[derive(Clone)]
 pub(super) struct BatchDecryptor {
-    buffers: Arc<BufferPool>,
+    buffers: Option<Arc<BufferPool>>,
     /// Decryptors that are not in use, each with a buffer as large as a chunk. There is at most one for each core.
     idle_decryptors: Arc<Mutex<Vec<ChunkDecryptor>>>,
     /// The keys that decrypt the chunks. Without them, the stored bytes are returned.
@@ -76,7 +82,7 @@ type DecryptedChunks = Vec<(ChunkId, Result<Bytes, RepoError>)>;
 impl ChunkFetcher {
     /// Makes up to `in_flight` requests at a time, however many fetches are under way.
     pub fn new(context: RepoContext, index: Arc<ChunkIndex>, in_flight: usize) -> Self {
-        let buffers = Arc::new(BufferPool::new(BUFFERS_KEPT));
+        let buffers = Some(BufferPool::new(limits::MEMORY_BYTES_MIN));
         let in_flight = in_flight.clamp(1, limits::TRANSFERS_MAX);
         let decryptor = BatchDecryptor { buffers, idle_decryptors: Arc::default(), keys: Some(context.keys.clone()) };
         Self {
@@ -91,7 +97,7 @@ impl ChunkFetcher {
 
     /// Allocates exactly what each request needs. A small chunk in a cache must not keep a large buffer alive.
     pub fn without_buffer_pool(mut self) -> Self {
-        self.decryptor.buffers = Arc::new(BufferPool::new(0));
+        self.decryptor.buffers = None;
         self
     }
 
@@ -289,22 +295,25 @@ impl ChunkFetcher {
             reference,
             &mut plain,
         );
-        Ok(decrypted.is_ok().then(|| plain.into()))
+        Ok(decrypted.ok().map(|range| Bytes::from(plain).slice(range)))
     }
 }
 
-/// Appends a chunk's plaintext to `out`, or without keys its verified bytes.
+/// Appends a chunk's plaintext to `out`, or without keys its verified bytes, and returns their range.
 fn decrypt_or_verify_into(
     decryptor: &mut ChunkDecryptor,
     keys: Option<&RepoKeys>,
     encrypted: &[u8],
     reference: &ChunkRef,
     out: &mut Vec<u8>,
-) -> Result<(), RepoError> {
-    match keys {
-        Some(keys) => decryptor.decrypt_chunk_into(keys, encrypted, reference, out),
-        None => trees::check_id(&reference.id, encrypted).map(|()| out.extend_from_slice(encrypted)),
+) -> Result<Range<usize>, RepoError> {
+    if let Some(keys) = keys {
+        return decryptor.decrypt_chunk_into(keys, encrypted, reference, out);
     }
+    trees::check_id(&reference.id, encrypted)?;
+    let start = out.len();
+    out.extend_from_slice(encrypted);
+    Ok(start..out.len())
 }
 
 impl BatchDecryptor {
@@ -313,19 +322,26 @@ impl BatchDecryptor {
         let idle = || self.idle_decryptors.lock().unwrap_or_else(PoisonError::into_inner);
         let reused = idle().pop();
         let mut decryptor = reused.map_or_else(ChunkDecryptor::new, Ok)?;
-        let mut plain = self.buffers.take();
-        plain.clear();
-        plain.reserve_exact(chunks.iter().map(|(reference, _)| reference.len as usize).sum());
+        let plain_len = chunks.iter().map(|(reference, _)| reference.len as usize + chunk::OVERHEAD).sum();
+        let mut plain = self.empty_buffer(plain_len);
         let mut decrypted = Vec::with_capacity(chunks.len());
         for (reference, encrypted) in chunks {
-            let start = plain.len();
             let result =
                 decrypt_or_verify_into(&mut decryptor, self.keys.as_deref(), &encrypted, &reference, &mut plain);
-            decrypted.push((reference.id, result.map(|()| start..plain.len())));
+            decrypted.push((reference.id, result));
         }
         idle().push(decryptor);
-        let plain = self.buffers.lend_as_bytes(plain);
+        let plain = plain.into_bytes();
         Ok(decrypted.into_iter().map(|(id, range)| (id, range.map(|range| plain.slice(range)))).collect())
+    }
+
+    /// An empty buffer for `len` bytes. A fetch of many short ranges would waste the large buffers of the pool.
+    fn empty_buffer(&self, len: usize) -> PooledBuffer {
+        let pool = self.buffers.as_ref().filter(|_| (BUFFER_BYTES / 4..=BUFFER_BYTES).contains(&len));
+        let mut buffer = pool.map(|pool| pool.take(BUFFER_BYTES)).unwrap_or_default();
+        buffer.clear();
+        buffer.reserve_exact(len);
+        buffer
     }
 }
 

@@ -239,6 +239,7 @@ impl World {
             keys: Arc::new(keys(domain(chunker))),
             damaged_objects: Arc::default(),
             relay: None,
+            work_meter: Arc::default(),
         };
         Self { files, objects, cache, clock, context, history: Vec::new() }
     }

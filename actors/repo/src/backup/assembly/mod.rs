@@ -112,7 +112,7 @@ impl OwnerIds {
 
 pub struct SnapshotAssembler {
     arguments: AssemblyArguments,
-    ciphertext_buffers: Arc<BufferPool>,
+    buffers: Arc<BufferPool>,
     encryptor: ChunkEncryptor,
     open_directories: Vec<UnfinishedDirectory>,
     /// The pieces of the current file.
@@ -164,15 +164,11 @@ struct LinkedFile {
 }
 
 impl SnapshotAssembler {
-    pub fn new(
-        arguments: AssemblyArguments,
-        ciphertext_buffers: Arc<BufferPool>,
-        pack_bytes: usize,
-    ) -> Result<Self, RepoError> {
+    pub fn new(arguments: AssemblyArguments, buffers: Arc<BufferPool>, pack_bytes: usize) -> Result<Self, RepoError> {
         Ok(Self {
             encryptor: ChunkEncryptor::new(arguments.keys.domain.codec)?,
             arguments,
-            ciphertext_buffers,
+            buffers,
             open_directories: vec![UnfinishedDirectory::default()],
             file_pieces: ListBuilder::default(),
             file_looks_encrypted: None,
@@ -214,7 +210,7 @@ impl SnapshotAssembler {
                 item => self.apply_item(item)?,
             }
         }
-        self.ciphertext_buffers.give_back(ciphertext);
+        drop(ciphertext);
         self.data_pack.release_excess_credit();
         self.tree_pack.release_excess_credit();
         Ok(std::mem::take(&mut self.finished_objects))
@@ -308,7 +304,10 @@ impl SnapshotAssembler {
         if let Some(range) = new_ciphertext
             && self.unindexed_chunks.insert(reference.id)
         {
-            self.data_pack.allocate_if_empty();
+            if !self.data_pack.has_space_for(range.len()) {
+                self.close_pack(PackKind::Data);
+            }
+            self.data_pack.take_buffer_if_empty(&self.buffers);
             self.data_pack.writer.push(reference.id, &ciphertext[range]);
             self.count_new_chunk(&reference);
             if self.data_pack.is_full() {

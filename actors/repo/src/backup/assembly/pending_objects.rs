@@ -5,19 +5,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::{
-    format::{
-        keys::IndexKeys,
-        pack::{PackTail, PackWriter, PackedChunk},
-    },
-    limits,
+use protocol::format::{
+    keys::IndexKeys,
+    pack::{PackTail, PackWriter, PackedChunk},
 };
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::buffers::BufferPool;
+use crate::buffers::{BufferPool, PooledBuffer};
 
 /// Enough for a pack's tail, apart from its rows.
 const TAIL_BYTES: usize = 256;
+/// The most by which the last chunk takes a data pack beyond its target size.
+const OVERSHOOT_BYTES: usize = 1 << 20;
+/// The space for the table of a data pack. The buffer of a pack of tiny chunks has to grow.
+const TABLE_BYTES: usize = 1 << 20;
 
 /// An object ready to be written.
 pub struct FinishedObject {
@@ -94,14 +95,14 @@ pub struct OpenPack {
     pub writer: PackWriter,
     credit: Option<OwnedSemaphorePermit>,
     target_bytes: usize,
-    /// The buffer of a pack that has been uploaded. Fresh memory would cost an eighth of a large file's processor time.
-    spare_buffers: Arc<BufferPool>,
+    /// The buffer whose memory the writer has borrowed. Packs of trees grow as they are filled, and have none.
+    buffer: PooledBuffer,
 }
 
 impl OpenPack {
     /// Creates an empty pack, to be closed at `target_bytes` bytes.
     pub fn new(target_bytes: usize) -> Self {
-        Self { writer: PackWriter::new(0), credit: None, target_bytes, spare_buffers: Arc::new(BufferPool::new(1)) }
+        Self { writer: PackWriter::new(0), credit: None, target_bytes, buffer: PooledBuffer::default() }
     }
 
     pub fn add_credit(&mut self, credit: OwnedSemaphorePermit) {
@@ -125,14 +126,17 @@ impl OpenPack {
         own_credit.split(self.writer.len().min(own_credit.num_permits()))
     }
 
-    /// Allocates the full buffer if the pack is still empty.
-    pub fn allocate_if_empty(&mut self) {
+    /// Takes a buffer for a whole data pack, if the pack is still empty.
+    pub fn take_buffer_if_empty(&mut self, buffers: &Arc<BufferPool>) {
         if self.writer.is_empty() {
-            // The last chunk and the table reach beyond the target, and a buffer that grows is copied.
-            let last_chunk_bytes = (self.target_bytes / 2).min(limits::BATCH_BYTES);
-            self.writer =
-                PackWriter::reusing(self.spare_buffers.take(), self.target_bytes + last_chunk_bytes + (1 << 20));
+            self.buffer = buffers.take(self.target_bytes + OVERSHOOT_BYTES + TABLE_BYTES);
+            self.writer = PackWriter::reusing(std::mem::take(&mut self.buffer));
         }
+    }
+
+    /// Whether a chunk of this length fits into the buffer of a data pack.
+    pub fn has_space_for(&self, chunk_len: usize) -> bool {
+        self.writer.len() + chunk_len <= self.target_bytes + OVERSHOOT_BYTES
     }
 
     /// Whether it has reached its target size.
@@ -144,8 +148,11 @@ impl OpenPack {
     pub fn close(&mut self, index_keys: &IndexKeys, is_tree_pack: bool) -> FinishedObject {
         let credit = self.split_off_pack_credit();
         let writer = std::mem::replace(&mut self.writer, PackWriter::new(0));
-        // Packs of trees grow as they are filled, and never take a spare buffer.
-        let share = |bytes: Vec<u8>| if is_tree_pack { bytes.into() } else { self.spare_buffers.lend_as_bytes(bytes) };
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let share = |bytes: Vec<u8>| {
+            *buffer = bytes;
+            buffer.into_bytes()
+        };
         FinishedObject { credit, ..FinishedObject::from_pack_writer(writer, index_keys, is_tree_pack, share) }
     }
 }

@@ -12,7 +12,7 @@ use protocol::{
 };
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{backup::shortfall::UnreadDataCounts, problems::FileProblems};
+use crate::{backup::shortfall::UnreadDataCounts, buffers::PooledBuffer, problems::FileProblems};
 
 /// One step of the walk.
 #[derive(Debug)]
@@ -95,7 +95,8 @@ pub struct PlaintextBatch {
     pub number: u64,
     /// Whether it is the last of this part.
     pub is_last: bool,
-    pub data: Vec<u8>,
+    /// The buffer with the file data. It is empty if nothing was read.
+    pub data: PooledBuffer,
     /// The range of each chunk in `data`, in order.
     pub chunk_ranges: Vec<Range<usize>>,
     /// The indexes of the chunks to encrypt with the client's own secret.
@@ -127,7 +128,7 @@ pub struct EncryptedBatch {
     /// Whether it is the last of this part.
     pub is_last: bool,
     /// The ciphertext of the new chunks.
-    pub ciphertext: Vec<u8>,
+    pub ciphertext: PooledBuffer,
     /// All chunks, in order.
     pub chunks: Vec<EncryptedChunk>,
     /// The walk items that the chunks belong to.

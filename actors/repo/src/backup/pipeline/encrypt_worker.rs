@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use protocol::{
-    format::chunk::{ChunkRef, MessageKey, Under},
+    format::chunk::{self, ChunkRef, MessageKey, Under},
     ids::LeaseId,
+    limits,
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::OwnedSemaphorePermit;
@@ -18,9 +19,18 @@ use super::{
     writer::WriterMessage,
 };
 use crate::{
-    backup::parents::known_chunks::KnownChunks, buffers::BufferPool, context::RepoContext, encrypt::ChunkEncryptor,
-    error::RepoError, index::ChunkIndex, keys::RepoKeys,
+    backup::parents::known_chunks::KnownChunks,
+    buffers::{BufferPool, PooledBuffer},
+    context::RepoContext,
+    encrypt::ChunkEncryptor,
+    error::RepoError,
+    index::ChunkIndex,
+    keys::RepoKeys,
 };
+
+/// The most by which a batch's ciphertext exceeds its plaintext: the overhead of each chunk, and the space that zstd
+/// asks for beyond the last one.
+const CIPHERTEXT_MARGIN_BYTES: usize = limits::BATCH_ITEMS_MAX * chunk::OVERHEAD + limits::CHUNK_BYTES_MAX / 128;
 
 pub struct EncryptRequest {
     pub batch: PlaintextBatch,
@@ -38,8 +48,7 @@ pub struct EncryptWorkerArguments {
     pub known_chunks: Arc<KnownChunks>,
     /// The lease of the last complete snapshot.
     pub last_complete_lease: Option<LeaseId>,
-    pub plaintext_buffers: Arc<BufferPool>,
-    pub ciphertext_buffers: Arc<BufferPool>,
+    pub buffers: Arc<BufferPool>,
     pub writer: ActorRef<WriterMessage>,
     pub load: WorkerLoad,
 }
@@ -56,7 +65,7 @@ pub struct EncryptWorkerState {
 struct BatchEncryption {
     encryptor: ChunkEncryptor,
     batch: PlaintextBatch,
-    ciphertext: Vec<u8>,
+    ciphertext: PooledBuffer,
     chunks: Vec<EncryptedChunk>,
     /// Indexes of the chunks that are known only from the parent snapshot.
     unconfirmed_chunks: Vec<usize>,
@@ -111,8 +120,11 @@ impl EncryptWorkerArguments {
         batch: PlaintextBatch,
         mut credit: OwnedSemaphorePermit,
     ) -> Result<(ChunkEncryptor, EncryptedBatch), RepoError> {
-        let mut ciphertext = self.ciphertext_buffers.take();
-        ciphertext.clear();
+        let mut ciphertext = PooledBuffer::default();
+        if !batch.chunk_ranges.is_empty() {
+            ciphertext = self.buffers.take(batch.data.len() + CIPHERTEXT_MARGIN_BYTES);
+            ciphertext.clear();
+        }
         let chunks = Vec::with_capacity(batch.chunk_ranges.len());
         let mut encryption = BatchEncryption {
             encryptor,
@@ -144,15 +156,14 @@ impl EncryptWorkerArguments {
             self.known_chunks.insert(chunk.reference, needs_index_lookup);
         }
 
-        let BatchEncryption { encryptor, batch, ciphertext, chunks, .. } = encryption;
-        // The plaintext is not needed any more: its memory goes to the next batch.
-        let kept_bytes = (ciphertext.len() + batch.items_bytes).min(credit.num_permits());
-        credit = credit.split(kept_bytes).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
-        if !batch.data.is_empty() {
-            self.plaintext_buffers.give_back(batch.data);
+        let BatchEncryption { encryptor, batch, mut ciphertext, chunks, .. } = encryption;
+        if chunks.iter().all(|chunk| chunk.new_ciphertext.is_none()) {
+            ciphertext = PooledBuffer::default();
         }
-        let PlaintextBatch { number, is_last, items, items_bytes, problems, .. } =
-            PlaintextBatch { data: Vec::new(), ..batch };
+        // The plaintext is not needed any more: its memory goes to the next batch.
+        let kept_bytes = (ciphertext.capacity() + batch.items_bytes).min(credit.num_permits());
+        credit = credit.split(kept_bytes).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
+        let PlaintextBatch { number, is_last, items, items_bytes, problems, .. } = batch;
         Ok((encryptor, EncryptedBatch { number, is_last, ciphertext, chunks, items, items_bytes, problems, credit }))
     }
 

@@ -6,27 +6,22 @@ use protocol::limits;
 
 use crate::{buffers::BufferPool, window::MemoryCredit};
 
-/// The free buffers that each of the two pools keeps.
-const BUFFERS_KEPT: usize = 1;
-/// The part of the budget that is set aside for what has no credit: the free buffers, and the scratch space of the
-/// encrypting actors.
-const REUSED_BYTES: usize = 8 * limits::BATCH_BYTES;
-/// A machine with at most this much memory makes packs of half the size, at the cost of twice as many uploads. Smaller
-/// ones would be taken for packs of trees.
+/// The part of the budget that is set aside for what has no credit: the unused ends of buffers, and the start of the
+/// next batch.
+const UNCREDITED_BYTES: usize = 8 * limits::BATCH_BYTES;
+/// A machine with at most this much memory makes packs of half the size, at the cost of twice as many uploads.
 const SMALL_MACHINE_BYTES: u64 = 512 << 20;
 /// The credit beside three data packs. It covers a batch of the largest chunks with its ciphertext.
 const BATCH_CREDIT_BYTES: usize = 2 * limits::CHUNK_BYTES_MAX;
 
-/// The memory budget and the buffer pools.
+/// The memory budget and its buffers.
 #[derive(Clone)]
 pub struct PipelineMemory {
     pub(crate) credit: Arc<MemoryCredit>,
     /// The size at which a data pack is closed.
     pub pack_bytes: usize,
-    /// Buffers for plaintext.
-    pub plaintext_buffers: Arc<BufferPool>,
-    /// Buffers for ciphertext.
-    pub ciphertext_buffers: Arc<BufferPool>,
+    /// The buffers for plaintext, ciphertext and data packs.
+    pub buffers: Arc<BufferPool>,
 }
 
 impl PipelineMemory {
@@ -36,14 +31,11 @@ impl PipelineMemory {
         let is_small = machine_bytes <= SMALL_MACHINE_BYTES;
         let pack_bytes = if is_small { limits::PACK_BYTES_TARGET / 2 } else { limits::PACK_BYTES_TARGET };
         let initial_credit = 3 * pack_bytes + BATCH_CREDIT_BYTES;
-        let credit_max = if is_small { initial_credit } else { bytes_max - REUSED_BYTES };
-
-        let buffers = || Arc::new(BufferPool::new(BUFFERS_KEPT));
+        let credit_max = if is_small { initial_credit } else { bytes_max - UNCREDITED_BYTES };
         Self {
             credit: MemoryCredit::new(initial_credit, credit_max),
             pack_bytes,
-            plaintext_buffers: buffers(),
-            ciphertext_buffers: buffers(),
+            buffers: BufferPool::new(credit_max + UNCREDITED_BYTES),
         }
     }
 }

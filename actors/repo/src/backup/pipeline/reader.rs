@@ -71,7 +71,7 @@ pub struct ReaderState {
     /// The memory credit for the batch being filled.
     batch_credit: Option<OwnedSemaphorePermit>,
     encrypt_workers: WorkerPool<EncryptRequest>,
-    /// One permit for each worker. A longer queue would only take more buffers than are kept for reuse.
+    /// One permit for each worker. A longer queue would only take more buffers.
     worker_slots: Arc<Semaphore>,
     supervisor: ActorRef<BackupSupervisorMessage>,
 }
@@ -95,7 +95,7 @@ impl Actor for BackupReader {
             known_tree_nodes,
             last_complete_lease,
             suspects,
-            memory: PipelineMemory { credit, plaintext_buffers, ciphertext_buffers, .. },
+            memory: PipelineMemory { credit, buffers, .. },
             part_limits,
             writer,
             supervisor,
@@ -109,8 +109,7 @@ impl Actor for BackupReader {
                 index: index.clone(),
                 known_chunks: known_chunks.clone(),
                 last_complete_lease,
-                plaintext_buffers: plaintext_buffers.clone(),
-                ciphertext_buffers: ciphertext_buffers.clone(),
+                buffers: buffers.clone(),
                 writer: writer.clone(),
                 load: load.clone(),
             };
@@ -209,8 +208,8 @@ impl ReaderState {
     async fn send_to_encrypt_worker(&mut self, batch: PlaintextBatch) -> Result<(), RepoError> {
         let mut credit = self.batch_credit.take().ok_or_else(|| RepoError::internal("a batch has no memory budget"))?;
         let data_len = batch.chunk_ranges.last().map_or(0, |range| range.end);
-        // The plaintext may need as much memory again for its ciphertext.
-        let batch_credit = (2 * data_len + batch.items_bytes).min(credit.num_permits());
+        // A buffer counts whole, because earlier batches have filled it. The ciphertext may need a second one.
+        let batch_credit = (2 * batch.data.len() + batch.items_bytes).min(credit.num_permits());
         let batch_credit =
             credit.split(batch_credit).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
         self.part_limits.bytes_left = self.part_limits.bytes_left.saturating_sub(data_len as u64);

@@ -23,6 +23,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 
 use super::{
     batch::EncryptedBatch,
+    memory::PipelineMemory,
     supervisor::{BackupSupervisorMessage, PartResult},
     upload::{self, UploadWorker, UploadWorkerArguments, UploadedObject, UploadedObjectKind},
     worker_pool::{self, WorkerLoad, WorkerPool},
@@ -46,7 +47,7 @@ use crate::{
     paths,
     progress::RunProgress,
     recheck,
-    window::{MemoryCredit, TransferWindow},
+    window::TransferWindow,
 };
 
 /// The problem reported when the suspect set is full, so that further losses may be untracked.
@@ -68,7 +69,7 @@ pub struct WriterArguments {
     pub context: RepoContext,
     pub run: Arc<BackupRun>,
     pub index: Arc<ChunkIndex>,
-    pub(crate) credit: Arc<MemoryCredit>,
+    pub memory: PipelineMemory,
     pub assembly: SnapshotAssembler,
     /// The number of the first batch.
     pub first_batch_number: u64,
@@ -134,7 +135,7 @@ impl Actor for BackupWriter {
             context,
             run,
             index,
-            credit,
+            memory: PipelineMemory { credit, buffers, .. },
             assembly,
             first_batch_number,
             unstored_objects,
@@ -148,7 +149,7 @@ impl Actor for BackupWriter {
         let mut uploads = WorkerPool::new();
         let window = TransferWindow::new(run.parallel_uploads, context.cores(), context.objects.retry_count());
         progress.watch_backlog(&credit);
-        let uplink = Uplink::new(context.clock.clone(), context.objects.clone(), progress.clone(), window, credit);
+        let uplink = Uplink::new(context.clone(), progress.clone(), window, credit, buffers);
         for _ in 0..window.max_size() {
             let load = WorkerLoad::default();
             let arguments = UploadWorkerArguments {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use protocol::{ids::SeriesId, names::ObjectName, path::PathBuf};
+use protocol::{ids::SeriesId, limits, names::ObjectName, path::PathBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -46,8 +46,6 @@ pub async fn dry_run(
     let clock = context.clock.clone();
     let blocking = context.blocking.clone();
     let keys = context.keys.clone();
-    let buffers = Arc::new(BufferPool::new(1));
-    let scanner_buffers = buffers.clone();
     let scanner_cancel = cancel.clone();
     let series = parents.as_ref().map(|(series, ..)| *series);
     let (parent_commits, view) =
@@ -67,7 +65,7 @@ pub async fn dry_run(
             clock,
             cutter: ChunkCutter::new(&keys.domain.chunker, &keys.secrets.gear_table)?,
             keys,
-            buffers: scanner_buffers,
+            buffers: BufferPool::new(limits::MEMORY_BYTES_MIN),
             progress,
             source_tree: SourceTree::new(&sources)?,
             matcher,
@@ -97,10 +95,7 @@ pub async fn dry_run(
             (step, scanner) = context.run_blocking(move || (scanner.step(), scanner)).await;
             match (step, &view) {
                 _ if cancel.is_cancelled() => return Err(RepoError::cancelled()),
-                (WalkStep::Batch(batch), _) => {
-                    problems.merge(batch.problems);
-                    buffers.give_back(batch.data);
-                }
+                (WalkStep::Batch(batch), _) => problems.merge(batch.problems),
                 (WalkStep::NeedsParentNode(request), Some(SnapshotView { trees, .. })) => {
                     scanner.supply_parent_node(match request {
                         ParentNodeRequest::DirectoryNode(branch) => {

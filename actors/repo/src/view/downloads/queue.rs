@@ -69,11 +69,11 @@ impl DownloadQueue {
             tokio::select! {
                 biased;
                 Some((started, bytes)) = running.next() => {
-                    window.finish(started, context.clock.monotonic(), bytes, context.objects.retry_count());
+                    window.finish(started, context.read_work_meter(), bytes, context.objects.retry_count());
                 }
                 Ok(permit) = credit.permits.clone().acquire_many_owned(next_len), if may_start => {
                     if let Some(queued) = waiting.pop_front().filter(QueuedRequest::is_useful) {
-                        let started = window.start(context.clock.monotonic());
+                        let started = window.start(context.read_work_meter());
                         let download = queued.download(&context, permit, &unreported_bytes);
                         running.push(async move { (started, download.await) });
                     }

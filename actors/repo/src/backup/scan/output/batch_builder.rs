@@ -13,7 +13,7 @@ use protocol::{
 
 use crate::{
     backup::pipeline::batch::{PlaintextBatch, WalkItem},
-    buffers::BufferPool,
+    buffers::{BufferPool, PooledBuffer},
     chunker::ChunkCutter,
     keys::RepoKeys,
     problems::FileProblems,
@@ -81,12 +81,10 @@ impl BatchBuilder {
         if !self.batch.data.is_empty() {
             return;
         }
-        let mut buffer = self.buffers.take();
         let buffer_len = self.buffer_len();
-        if buffer.len() != buffer_len {
-            resize_zeroed(&mut buffer, buffer_len);
-        }
-        self.batch.data = buffer;
+        self.batch.data = self.buffers.take(buffer_len);
+        // Only a new buffer is shorter.
+        resize_zeroed(&mut self.batch.data, buffer_len);
         self.data_len = 0;
     }
 
@@ -174,7 +172,7 @@ fn empty_batch(number: u64) -> PlaintextBatch {
     PlaintextBatch {
         number,
         is_last: false,
-        data: Vec::new(),
+        data: PooledBuffer::default(),
         chunk_ranges: Vec::new(),
         private_chunks: BTreeSet::new(),
         items: Vec::new(),

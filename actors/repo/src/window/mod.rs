@@ -3,9 +3,13 @@
 //! The window doubles for as long as that raises the throughput. A step that gains nothing is taken back, and is tried
 //! again later. The window halves when the storage makes requests fail, which is how providers throttle.
 //!
-//! Memory follows the window in both directions, except on a link so fast that the processor is the limit.
+//! Memory follows the window in both directions, but only as far as the run waits for the network (`demand`).
 //!
 //! The throughput is measured in rounds. A round ends when as many transfers have succeeded as the window holds.
+
+mod demand;
+#[cfg(test)]
+mod tests;
 
 use std::{
     sync::{
@@ -17,6 +21,10 @@ use std::{
 
 use protocol::limits;
 use tokio::sync::Semaphore;
+
+pub use self::demand::WorkMeter;
+pub(crate) use self::demand::WorkReading;
+use self::demand::{BusyTime, TransferDemand};
 
 /// The factor by which a larger window must raise the throughput.
 const GAIN_MIN: f64 = 1.1;
@@ -37,10 +45,8 @@ pub(crate) struct TransferWindow {
     size: usize,
     initial_size: usize,
     max_size: usize,
-    running: usize,
-    /// The sum of the seconds that all transfers had run at `updated_at`.
-    busy_seconds: f64,
-    updated_at: Duration,
+    transfer_time: BusyTime,
+    demand: TransferDemand,
     round: MeasuringRound,
     /// The size and the throughput before the last growth, until that has been judged.
     before_growth: Option<(usize, f64)>,
@@ -81,9 +87,8 @@ impl TransferWindow {
             size: initial,
             initial_size: initial,
             max_size: configured.unwrap_or(limits::TRANSFERS_MAX),
-            running: 0,
-            busy_seconds: 0.0,
-            updated_at: Duration::ZERO,
+            transfer_time: BusyTime::default(),
+            demand: TransferDemand::new(cores, initial),
             round: MeasuringRound::default(),
             before_growth: None,
             cooldown_rounds: 0,
@@ -93,9 +98,10 @@ impl TransferWindow {
         }
     }
 
-    /// The transfers that deserve memory. On a fast link, a larger window helps only requests that are short.
+    /// The transfers that deserve memory. Beyond those, a larger window helps only requests that are short.
     pub fn transfers_needing_memory(&self) -> usize {
-        if self.is_link_fast { self.size.min(self.initial_size) } else { self.size }
+        let useful_transfers = if self.is_link_fast { 0 } else { self.demand.transfers() };
+        self.size.min(useful_transfers.max(self.initial_size))
     }
 
     pub fn size(&self) -> usize {
@@ -111,22 +117,24 @@ impl TransferWindow {
     }
 
     pub fn running(&self) -> usize {
-        self.running
+        self.transfer_time.running
     }
 
-    pub fn start(&mut self, now: Duration) -> TransferStart {
-        self.accrue_busy_time(now);
-        self.running += 1;
-        TransferStart { round: self.round.number, at: now, busy_seconds: self.busy_seconds }
+    pub fn start(&mut self, now: WorkReading) -> TransferStart {
+        self.transfer_time.begin(now.at);
+        let busy_seconds = self.transfer_time.seconds_at(now.at);
+        self.demand.record_start(now, busy_seconds);
+        TransferStart { round: self.round.number, at: now.at, busy_seconds }
     }
 
     /// Ends a transfer, which has moved `bytes` if it has succeeded. `retries` is the storage's count of retried
     /// requests; an increase is taken as throttling.
-    pub fn finish(&mut self, started: TransferStart, now: Duration, bytes: Option<u64>, retries: u64) {
-        self.accrue_busy_time(now);
-        self.running -= 1;
+    pub fn finish(&mut self, started: TransferStart, now: WorkReading, bytes: Option<u64>, retries: u64) {
+        self.transfer_time.end(now.at);
+        let busy_seconds = self.transfer_time.seconds_at(now.at);
+        self.demand.record_finish(now, busy_seconds);
 
-        let seconds = now.saturating_sub(started.at).as_secs_f64();
+        let seconds = now.at.saturating_sub(started.at).as_secs_f64();
         // The rate of a short transfer shows mostly buffers.
         let rated_bytes = bytes.filter(|bytes| *bytes >= RATED_BYTES_MIN && seconds > 0.0);
         self.is_link_fast |= rated_bytes.is_some_and(|bytes| bytes as f64 / seconds > self.fast_rate);
@@ -147,16 +155,10 @@ impl TransferWindow {
         // Each request counts for extra bytes, so that many small ones are seen to gain from a larger window.
         self.round.bytes += bytes + REQUEST_BYTES;
         self.round.seconds += seconds;
-        self.round.busy_seconds += self.busy_seconds - started.busy_seconds;
+        self.round.busy_seconds += busy_seconds - started.busy_seconds;
         if self.round.transfers >= self.size && self.round.seconds > 0.0 {
             self.end_round();
         }
-    }
-
-    /// Adds the time that the running transfers have spent since the last update to `busy_seconds`.
-    fn accrue_busy_time(&mut self, now: Duration) {
-        self.busy_seconds += now.saturating_sub(self.updated_at).as_secs_f64() * self.running as f64;
-        self.updated_at = self.updated_at.max(now);
     }
 
     /// Halves the number of concurrent transfers, because the storage is throttling, and delays the next growth.
@@ -221,8 +223,8 @@ impl MemoryCredit {
     }
 
     /// Sets the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`. Memory that is in use is
-    /// taken back by a later call. Calls must not overlap.
-    pub fn resize_for_transfers(&self, transfers: usize, transfer_bytes: usize) {
+    /// taken back by a later call. Returns the bytes that it took back. Calls must not overlap.
+    pub fn resize_for_transfers(&self, transfers: usize, transfer_bytes: usize) -> usize {
         let extra_transfers = transfers.saturating_sub(limits::TRANSFERS_INITIAL);
         let wanted =
             (self.initial_bytes + extra_transfers * transfer_bytes).min(self.bytes_max).max(self.initial_bytes);
@@ -230,9 +232,11 @@ impl MemoryCredit {
         if wanted > granted {
             self.granted_bytes.fetch_add(wanted - granted, Relaxed);
             self.permits.add_permits(wanted - granted);
-        } else {
-            self.granted_bytes.fetch_sub(self.permits.forget_permits(granted - wanted), Relaxed);
+            return 0;
         }
+        let taken_back = self.permits.forget_permits(granted - wanted);
+        self.granted_bytes.fetch_sub(taken_back, Relaxed);
+        taken_back
     }
 }
 
@@ -242,80 +246,4 @@ pub(crate) fn memory_budget(machine_bytes: u64) -> usize {
     const USUAL_BYTES: u64 = 224 << 20;
     let bytes = (machine_bytes / 8).min(USUAL_BYTES).max(machine_bytes / 128);
     bytes.clamp(limits::MEMORY_BYTES_MIN as u64, limits::MEMORY_BYTES_MAX as u64) as usize
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MB: f64 = 1e6;
-
-    /// The sizes of a window in 30 rounds on a link with these rates, whose provider refuses more than `tolerated`.
-    fn sizes(configured: Option<usize>, connection_rate: f64, link_rate: f64, tolerated: usize) -> Vec<usize> {
-        let mut window = TransferWindow::new(configured, 2, 0);
-        let mut now = Duration::ZERO;
-        let mut retries = 0;
-        let round = |_| {
-            let size = window.size();
-            let transfers: Vec<TransferStart> = (0..size).map(|_| window.start(now)).collect();
-            now += Duration::from_secs_f64(16.0 * MB / connection_rate.min(link_rate / size as f64));
-            for started in transfers {
-                retries += u64::from(size > tolerated);
-                window.finish(started, now, Some(16_000_000), retries);
-            }
-            size
-        };
-        (0..30).map(round).collect()
-    }
-
-    #[test]
-    fn window_grows_until_the_link_is_full() {
-        assert_eq!(sizes(None, 50.0 * MB, 800.0 * MB, 99)[..8], [4, 8, 16, 32, 16, 16, 16, 16]);
-        assert_eq!(sizes(None, 50.0 * MB, 1e12, 99)[29], limits::TRANSFERS_MAX);
-    }
-
-    #[test]
-    fn window_stays_on_a_slow_link_and_at_a_configured_size() {
-        assert_eq!(sizes(None, MB, 1e12, 99), [4; 30]);
-        assert_eq!(sizes(Some(2), 50.0 * MB, 1e12, 99), [2; 30]);
-    }
-
-    #[test]
-    fn window_halves_once_for_each_throttled_round() {
-        assert_eq!(sizes(None, 50.0 * MB, 1e12, 10)[..8], [4, 8, 16, 8, 8, 8, 8, 8]);
-        assert_eq!(sizes(Some(16), 50.0 * MB, 1e12, 3)[..10], [16, 8, 4, 2, 2, 2, 2, 2, 4, 2]);
-    }
-
-    #[test]
-    fn a_fast_link_gets_no_further_memory_unless_more_cores_can_use_it() {
-        for (cores, expected) in [(2, 4), (16, 8)] {
-            let mut window = TransferWindow::new(None, cores, 0);
-            for started in [(); 4].map(|()| window.start(Duration::ZERO)) {
-                window.finish(started, Duration::from_millis(40), Some(16_000_000), 0);
-            }
-            assert_eq!(window.size(), 8);
-            assert_eq!(window.transfers_needing_memory(), expected);
-        }
-    }
-
-    #[test]
-    fn credit_that_is_in_use_is_taken_back_once_it_is_free() {
-        let credit = MemoryCredit::new(100, 200);
-        credit.resize_for_transfers(14, 10);
-        let in_use = credit.permits.try_acquire_many(170).unwrap();
-        credit.resize_for_transfers(4, 10);
-        drop(in_use);
-        credit.resize_for_transfers(4, 10);
-        assert_eq!(credit.permits.available_permits(), 100);
-    }
-
-    #[test]
-    fn credit_follows_the_window_within_the_budget_of_the_machine() {
-        assert_eq!([256, 1024, 16 << 10, 64 << 10].map(|mib| memory_budget(mib << 20) >> 20), [96, 128, 224, 512]);
-        let credit = MemoryCredit::new(100, 200);
-        for (transfers, bytes) in [(4, 100), (8, 140), (4, 100), (32, 200)] {
-            credit.resize_for_transfers(transfers, 10);
-            assert_eq!(credit.permits.available_permits(), bytes);
-        }
-    }
 }
