@@ -17,6 +17,7 @@ mod identity;
 mod incremental;
 mod interrupted;
 mod journals;
+mod large_index;
 mod last_state;
 mod live_files;
 mod long;

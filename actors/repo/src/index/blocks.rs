@@ -17,12 +17,19 @@ use protocol::{
     limits,
 };
 
-use super::{ChunkIndex, ChunkLocation, cache::LoadedSegment, lock, wanted::ChunksByBlock};
+use super::{
+    ChunkIndex, ChunkLocation,
+    cache::{BlockKey, LoadedSegment},
+    lock,
+    wanted::ChunksByBlock,
+};
 use crate::error::{RepoError, RepoErrorKind};
 
 /// The blocks that are read together, which are 1 MiB, and the number of such groups in flight for one segment.
 const GROUP_BLOCKS: usize = 16;
 const GROUPS_IN_FLIGHT: usize = 2;
+/// The most chunks of a block that are looked up in its slices. For more, decrypting the whole block is cheaper.
+const SLICE_LOOKUPS_MAX: usize = 64;
 
 type BlockRows<R> = Arc<Vec<R>>;
 
@@ -35,7 +42,9 @@ impl ChunkIndex {
         chunks_by_block: ChunksByBlock,
     ) -> Result<Vec<(usize, ChunkLocation)>, RepoError> {
         // Most segments have one block of packs. It is read into the cache meanwhile, to save a round trip below.
-        let only_block: &[usize] = if loaded.header.block_count::<PackRow>() == 1 { &[0] } else { &[] };
+        let should_prefetch = loaded.header.block_count::<PackRow>() == 1
+            && !self.sliced_blocks.contains(&(loaded.name, PackRow::KIND, 0));
+        let only_block: &[usize] = if should_prefetch { &[0] } else { &[] };
         let (mut rows, _) = try_join(
             self.find_chunk_rows(loaded, ids, &chunks_by_block),
             self.read_blocks::<PackRow>(loaded, only_block),
@@ -64,21 +73,46 @@ impl ChunkIndex {
         ids: &[ChunkId],
         chunks_by_block: &ChunksByBlock,
     ) -> Result<Vec<(usize, ChunkRow)>, RepoError> {
-        let block_numbers: Vec<usize> = chunks_by_block.keys().copied().collect();
+        let mut matching_rows = Vec::new();
+        let mut block_numbers = Vec::new();
+        for (&block_number, positions) in chunks_by_block {
+            match self.find_in_slices(&(loaded.name, ChunkRow::KIND, block_number), ids, positions) {
+                Some(rows) => matching_rows.extend(rows),
+                None => block_numbers.push(block_number),
+            }
+        }
+
         let reads: Vec<_> =
             block_numbers.chunks(GROUP_BLOCKS).map(|group| self.read_blocks::<ChunkRow>(loaded, group)).collect();
         let mut groups = stream::iter(reads).buffered(GROUPS_IN_FLIGHT);
-        let mut chunks_by_block = chunks_by_block.values();
-        let mut matching_rows = Vec::new();
+        let mut block_numbers = block_numbers.iter();
         // Process blocks as they arrive: a batch may need more than the cache holds.
         while let Some(blocks) = groups.next().await.transpose()? {
-            for (rows, positions) in blocks.iter().zip(&mut chunks_by_block) {
+            for (rows, block_number) in blocks.iter().zip(&mut block_numbers) {
+                let positions = &chunks_by_block[block_number];
                 for &position in positions {
                     matching_rows.extend(rows_of_chunk(rows, &ids[position]).map(|row| (position, row)));
+                }
+                if positions.len() <= SLICE_LOOKUPS_MAX {
+                    self.sliced_blocks.offer((loaded.name, ChunkRow::KIND, *block_number), rows).await;
                 }
             }
         }
         Ok(matching_rows)
+    }
+
+    /// Returns the rows that a block has for the chunks at these positions in `ids`. `None` means that the whole block
+    /// must be read.
+    fn find_in_slices(&self, key: &BlockKey, ids: &[ChunkId], positions: &[usize]) -> Option<Vec<(usize, ChunkRow)>> {
+        if positions.len() > SLICE_LOOKUPS_MAX {
+            return None;
+        }
+        let mut matching_rows = Vec::new();
+        for &position in positions {
+            let rows = self.sliced_blocks.rows_around(key, &ids[position])?;
+            matching_rows.extend(rows_of_chunk(&rows, &ids[position]).map(|row| (position, row)));
+        }
+        Some(matching_rows)
     }
 
     /// Reads a row of the segment's table of packs. Returns `None` if the row is missing or its block is damaged.
@@ -87,7 +121,13 @@ impl ChunkIndex {
             let error = RepoError::corrupt("an index segment names a pack that is not in its table");
             return self.skip_unusable_segment(loaded.name, error).map(|()| None);
         };
-        Ok(self.read_block(loaded, block).await?.get(row_position).copied())
+        let key = (loaded.name, PackRow::KIND, block);
+        if let Some(pack) = self.sliced_blocks.row_at(&key, row_position) {
+            return Ok(Some(pack));
+        }
+        let rows = self.read_block::<PackRow>(loaded, block).await?;
+        self.sliced_blocks.offer(key, &rows).await;
+        Ok(rows.get(row_position).copied())
     }
 
     /// Returns the rows of a block, which are empty if it is damaged.
@@ -196,7 +236,9 @@ impl ChunkIndex {
         rows: Vec<R>,
     ) -> BlockRows<R> {
         let rows = Arc::new(rows);
-        lock(&self.block_cache).insert((loaded.name, R::KIND, block_number), rows.clone());
+        let key = (loaded.name, R::KIND, block_number);
+        self.sliced_blocks.record_decryption(&key);
+        lock(&self.block_cache).insert(key, rows.clone());
         rows
     }
 }

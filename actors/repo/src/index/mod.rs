@@ -3,7 +3,8 @@
 //! A lookup consults each segment's filter, its block directory, one block of rows and one block of the pack table,
 //! which come from memory, the run's spool, the cache or the store. Loading is lazy, and skips segments whose id range
 //! does not match.
-//! Lookups are batched and sorted by id, so each header and block is needed once per batch.
+//! Lookups are batched and sorted by id, so each header and block is needed once per batch. Blocks that many
+//! batches need are copied into [`slices`], so that a long run does not decrypt the whole index for each batch.
 //!
 //! Invariant: a backup uses only the segments passed to [`ChunkIndex::new`] and those that it added. A read-only run also
 //! uses a [`FallbackIndex`] and, without orchestrators, the packs' own tables. Data from a cache or store is checked
@@ -14,6 +15,7 @@ mod cache;
 mod load;
 mod sample;
 mod segments;
+mod slices;
 mod suspects;
 mod tables;
 mod wanted;
@@ -38,6 +40,7 @@ use self::{
     cache::{BlockCache, HeaderCache, LoadedSegment},
     sample::ReuseSample,
     segments::{ListedSegment, SegmentOrigin},
+    slices::SlicedBlocks,
     tables::PackTables,
     wanted::{ChunkLookup, ChunksByBlock, WantedLocations, filter_chunks},
 };
@@ -96,6 +99,7 @@ pub struct ChunkIndex {
     pack_tables: OnceCell<PackTables>,
     header_cache: Mutex<HeaderCache>,
     block_cache: Mutex<BlockCache>,
+    sliced_blocks: SlicedBlocks,
     /// Segments that this run wrote itself.
     written_segments: Mutex<Vec<Arc<LoadedSegment>>>,
     /// Segments of which something could not be read, and why.
@@ -126,6 +130,7 @@ impl ChunkIndex {
         Self {
             avoided_at_start,
             spool: context.new_spool(SpoolDiskLimits::METADATA),
+            sliced_blocks: SlicedBlocks::new(context.cache.clone(), context.blocking.clone(), context.rng.clone()),
             context,
             segments,
             initial_segments,
@@ -201,6 +206,13 @@ impl ChunkIndex {
         locations.retain(|location| seen.insert(*location));
         locations.sort_by_key(|location| self.is_suspect_or_damaged(&location.pack.name));
         locations
+    }
+
+    /// Gives up temporary files if their disk might not have space for `bytes` more. The spool goes last, because
+    /// losing it costs downloads.
+    pub(crate) async fn release_files_if_needed(&self, bytes: u64) {
+        self.sliced_blocks.release_file_if_needed(bytes).await;
+        self.spool.release_file_if_needed(bytes).await;
     }
 
     /// Reads all headers, and returns the segments found missing or damaged.
