@@ -145,7 +145,7 @@ impl PlannedDownloads {
 
     /// Frees the disk space of the run's metadata, if two plans of this size may need it for their files.
     pub async fn make_space_for(&self, plan_bytes: u64) {
-        self.index.spool.release_file_if_needed(2 * plan_bytes).await;
+        self.index.release_files_if_needed(2 * plan_bytes).await;
     }
 
     /// A spool that leaves enough space for the files that a restore writes while it exists, if they share its disk.
