@@ -114,6 +114,10 @@ many-files *ARGS:
 large-index *ARGS:
     cargo run --profile dist -p benches --bin scale -- index {{ARGS}}
 
+# A verification and a restore of 1 and 10 million chunks; it needs 5 GB of temporary space.
+many-chunks *ARGS:
+    cargo run --profile dist -p benches --bin scale -- read {{ARGS}}
+
 # Every decoder, for so many seconds each; needs a nightly toolchain and cargo-fuzz.
 fuzz SECONDS="60":
     fuzz/run {{SECONDS}}

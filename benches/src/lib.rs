@@ -70,17 +70,21 @@ pub fn generation() -> Generation {
 
 /// A client of that domain.
 pub fn keys() -> Result<RepoKeys, RepoError> {
+    RepoKeys::new(domain(), author(), &[generation()], index_keys())
+}
+
+/// The keys with which that client writes.
+pub fn author() -> AuthorKeys {
     let client = ClientId::of_key(&PublicKey([3; 32]));
     let signer = Signer::from_seed(&[4; 32]);
     let kit = Kit([9; 32]);
     let key_certificate = kit.issue_first_certificate(PublicKey([8; 32]), client, signer.public());
-    let author = AuthorKeys {
+    AuthorKeys {
         signer,
         own_secrets: vec![OwnSecret { number: 1, secret: [7; 32] }],
         key_certificate,
         ring_key: kit.first_ring_key(),
-    };
-    RepoKeys::new(domain(), author, &[generation()], index_keys())
+    }
 }
 
 /// The keys of that domain's index.

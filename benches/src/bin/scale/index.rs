@@ -205,6 +205,6 @@ impl Layout {
 }
 
 /// A made-up name. A lookup reads parts of a segment, so it cannot compare the name with a hash of the whole.
-const fn object_name(series: u64, number: u64) -> ObjectName {
+pub const fn object_name(series: u64, number: u64) -> ObjectName {
     ObjectName { lease: LeaseId { incarnation: series as u32, index: number }, hash: Sha256([0; 32]) }
 }

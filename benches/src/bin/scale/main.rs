@@ -13,6 +13,7 @@ mod client;
 mod files;
 mod index;
 mod mark;
+mod read;
 
 use std::process::ExitCode;
 
@@ -34,6 +35,9 @@ enum Command {
     #[command(hide = true)]
     Lookups(index::LookupArguments),
     Mark(mark::Arguments),
+    Read(read::Arguments),
+    #[command(hide = true)]
+    ReadOnce(read::OnceArguments),
 }
 
 fn main() -> ExitCode {
@@ -55,6 +59,8 @@ fn run(command: &Command) -> Result<(), BenchError> {
         Command::Index(arguments) => index::measure(arguments),
         Command::Lookups(arguments) => runtime.block_on(index::look_up(arguments)),
         Command::Mark(arguments) => runtime.block_on(mark::measure(arguments)),
+        Command::Read(arguments) => read::measure(arguments),
+        Command::ReadOnce(arguments) => runtime.block_on(read::read_once(arguments)),
     }
 }
 
