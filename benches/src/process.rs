@@ -54,6 +54,14 @@ pub fn read(process: u32) -> Option<Reading> {
     Some(Reading { resident: bytes("VmRSS:")?, peak: bytes("VmHWM:")?, cpu, written })
 }
 
+/// The minor and major page faults of all children that this process has waited for, and of their descendants.
+pub fn page_faults_of_children() -> u64 {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // Fields 11 and 13; the second, a name in parentheses, may have spaces in it.
+    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace();
+    fields.skip(8).step_by(2).take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
+}
+
 /// Lowers the peak memory of a process to its resident memory, so that the next reading covers only the time from now.
 pub fn reset_peak(process: u32) -> Result<(), BenchError> {
     fs::write(format!("/proc/{process}/clear_refs"), "5")

@@ -11,9 +11,11 @@
     reason = "a benchmark measures the real machine"
 )]
 
+mod busy;
 mod contender;
 mod copy;
 mod corpus;
+mod costs;
 mod distant;
 mod idle;
 mod measure;
@@ -41,7 +43,7 @@ use self::{
     contender::Tool,
     corpus::Part,
     remote::{Remote, RemoteArguments},
-    round::{Round, Taken},
+    round::{Phase, Round, Taken},
 };
 
 /// This many seeds would take weeks.
@@ -92,6 +94,12 @@ struct Arguments {
     /// The number of orchestrators in Nuthatch's cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=nuthatch::ORCHESTRATORS.len() as i64))]
     orchestrators: u8,
+    /// Run so many busy loops beside each measured command.
+    #[arg(long, value_name = "LOOPS", default_value_t = 0, conflicts_with_all = ["prune", "idle", "copy", "sftp"])]
+    busy: u8,
+    /// End each round after this phase.
+    #[arg(long, value_name = "PHASE", default_value = "second", conflicts_with_all = ["prune", "idle", "copy", "sftp"])]
+    last_phase: Phase,
     /// Where corpus and repositories lie meanwhile: about 14 GB at scale 1. Default: a new temporary directory.
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
@@ -228,11 +236,15 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
     if arguments.json {
         let mut object =
             json!({ "versions": versions, "load_at_start": load, "scale": arguments.scale, "page_cache": "warm" });
+        object["busy_loops"] = arguments.busy.into();
         if let (Value::Object(object), Value::Object(more)) = (&mut object, report::json(&all, &parts, &tools)) {
             object.extend(more);
         }
         println!("{object}");
     } else {
+        if arguments.busy > 0 {
+            println!("Each command ran beside {} busy loops.", arguments.busy);
+        }
         println!("{}", report::text(&all, &parts, &tools));
     }
     Ok(())
@@ -241,11 +253,12 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
 fn print_progress(taken: &Taken) {
     let Taken { seed, part, who, phase, usage, .. } = taken;
     eprintln!(
-        "seed {seed} {part:5} {:10} {who:9} {:8.2} s {:8.2} s cpu {:6} MiB, stored {:6} MiB",
+        "seed {seed} {part:5} {:10} {who:9} {:8.2} s {:8.2} s cpu {:6} MiB {:8} faults, stored {:6} MiB",
         phase.name(),
         usage.seconds,
         usage.cpu_seconds,
         usage.peak_bytes >> 20,
+        usage.page_faults,
         taken.stored_bytes >> 20
     );
 }
@@ -282,6 +295,8 @@ fn rounds<T>(
                 nuthatch,
                 earlier: arguments.against.as_deref(),
                 orchestrators: arguments.orchestrators.into(),
+                busy_loops: arguments.busy,
+                last_phase: arguments.last_phase,
                 remote: remote.map(|(remote, name)| remote.below(&name.to_string_lossy())),
                 work: work.path(),
             };

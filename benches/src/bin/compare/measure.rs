@@ -1,7 +1,8 @@
-//! Measures one process: elapsed time, CPU time and peak memory.
+//! Measures one process: elapsed time, CPU time, peak memory and page faults.
 //!
 //! Invariant: this program uses little memory. Linux carries a parent's peak across `exec`, so a large parent would
-//! inflate every figure.
+//! inflate every figure. It also waits for no other child during a measurement, because page faults are read from the
+//! sum over its children.
 
 use std::{
     fs::{self, File},
@@ -29,10 +30,13 @@ pub struct Usage {
     pub cpu_seconds: f64,
     /// The most resident memory of the largest process.
     pub peak_bytes: u64,
+    /// Minor and major page faults, including child processes.
+    pub page_faults: u64,
 }
 
 /// Runs a command to its end. Its output goes to `log`; a failure quotes the end of it.
 pub fn run(mut command: Command, log: &Path) -> Result<Usage, BenchError> {
+    let faults_before = process::page_faults_of_children();
     let start = Instant::now();
     let ended = spawn(&mut command, log)?.wait4().map_err(|error| cannot_run(&command, &error))?;
     let seconds = start.elapsed().as_secs_f64();
@@ -40,7 +44,8 @@ pub fn run(mut command: Command, log: &Path) -> Result<Usage, BenchError> {
         return Err(failure(&command, ended.status, log));
     }
     let cpu_seconds = (ended.rusage.utime + ended.rusage.stime).as_secs_f64();
-    Ok(Usage { seconds, cpu_seconds, peak_bytes: ended.rusage.maxrss })
+    let page_faults = process::page_faults_of_children().saturating_sub(faults_before);
+    Ok(Usage { seconds, cpu_seconds, peak_bytes: ended.rusage.maxrss, page_faults })
 }
 
 /// How a watched command ended.
@@ -60,6 +65,7 @@ pub fn watch(
     log: &Path,
     should_kill: impl Fn(u32, Duration) -> bool,
 ) -> Result<(Usage, Ending), BenchError> {
+    let faults_before = process::page_faults_of_children();
     let start = Instant::now();
     let mut child = spawn(&mut command, log)?;
     let mut peak_bytes = 0;
@@ -76,7 +82,8 @@ pub fn watch(
     };
 
     let cpu_seconds = (ended.rusage.utime + ended.rusage.stime).as_secs_f64();
-    let usage = Usage { seconds: start.elapsed().as_secs_f64(), cpu_seconds, peak_bytes };
+    let page_faults = process::page_faults_of_children().saturating_sub(faults_before);
+    let usage = Usage { seconds: start.elapsed().as_secs_f64(), cpu_seconds, peak_bytes, page_faults };
     let ending = if ended.status.success() {
         Ending::Finished
     } else if is_killed {
@@ -174,6 +181,7 @@ mod tests {
         };
         let usage = run(shell("i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done"), &log).unwrap();
         assert!(usage.cpu_seconds > 0.0 && usage.seconds > 0.0 && usage.peak_bytes > 0, "{usage:?}");
+        assert!(usage.page_faults > 0, "{usage:?}");
         let BenchError(text) = run(shell("echo out of cheese; exit 7"), &log).unwrap_err();
         assert!(text.contains("out of cheese") && text.contains('7'), "{text}");
     }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::{
     contender::Tool,
     corpus::Part,
+    costs,
     round::{COPY, Phase, Taken},
 };
 
@@ -165,7 +166,7 @@ fn all_targets(all: &[Taken], parts: &[String], tools: &[Tool]) -> Vec<Target> {
     parts.iter().flat_map(|part| targets(&Rounds::of(all, part), part, tools)).collect()
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
+pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     let upper = *values.get(middle)?;
@@ -209,6 +210,7 @@ pub fn text(all: &[Taken], parts: &[String], tools: &[Tool]) -> String {
         if let Some(servers) = servers(&rounds) {
             let _ = writeln!(text, "{servers}");
         }
+        let _ = writeln!(text, "{}", costs::text(all, part, tools));
     }
     let _ = write!(text, "\n{}", target::table(&all_targets(all, parts, tools)));
     text
@@ -249,7 +251,9 @@ pub fn json(all: &[Taken], parts: &[String], tools: &[Tool]) -> Value {
         (part.clone(), Value::Array(rows.collect()))
     };
     let targets = all_targets(all, parts, tools);
-    json!({ "parts": parts.iter().map(part).collect::<serde_json::Map<_, _>>(), "targets": targets, "taken": all })
+    let costs: BTreeMap<_, _> = parts.iter().map(|part| (part, costs::rows(all, part, tools))).collect();
+    let parts: serde_json::Map<_, _> = parts.iter().map(part).collect();
+    json!({ "parts": parts, "costs": costs, "targets": targets, "taken": all })
 }
 
 #[cfg(test)]
@@ -258,7 +262,7 @@ mod tests {
     use crate::measure::{Standing, Usage};
 
     fn taken(seed: u64, who: &'static str, phase: Phase, seconds: f64) -> Taken {
-        let usage = Usage { seconds, cpu_seconds: seconds, peak_bytes: 100 << 20 };
+        let usage = Usage { seconds, cpu_seconds: seconds, peak_bytes: 100 << 20, page_faults: 1 };
         Taken { seed, part: "tree".into(), who, phase, usage, servers: Standing::default(), stored_bytes: 7 << 20 }
     }
 

@@ -15,6 +15,7 @@ use benches::error::BenchError;
 use serde::Serialize;
 
 use crate::{
+    busy,
     contender::{Contender, Tool},
     corpus::{self, Part},
     measure::{self, Standing, Usage},
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// The measured phases, in order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
     /// A backup into an empty repository.
@@ -81,6 +82,10 @@ pub struct Round<'a> {
     pub earlier: Option<&'a Path>,
     /// The size of Nuthatch's cluster.
     pub orchestrators: usize,
+    /// The number of busy loops beside each measured command.
+    pub busy_loops: u8,
+    /// The phase after which the round ends.
+    pub last_phase: Phase,
     /// The S3 storage, if the repositories are not in `work`.
     pub remote: Option<Remote>,
     /// An empty directory.
@@ -104,7 +109,7 @@ impl Round<'_> {
 
         let mut all = Vec::new();
         // The second client comes last, so that it adds nothing to the stored size that is compared.
-        for phase in Phase::ALL.into_iter().chain([Phase::Second]) {
+        for phase in Phase::ALL.into_iter().chain([Phase::Second]).take_while(|phase| *phase <= self.last_phase) {
             if phase == Phase::Edited {
                 corpus::edit(self.part, &source, self.seed).map_err(at_source)?;
             }
@@ -148,12 +153,13 @@ impl Round<'_> {
         let usage = if phase == Phase::Restore {
             let target = self.target(who)?;
             let restore = contender.restore(source, Phase::Edited.name(), &target);
-            let usage = measure::run_to_disk(restore, &log, &target)?;
+            let usage = busy::beside_loops(self.busy_loops, || measure::run_to_disk(restore, &log, &target))?;
             check(who, source, &contender.restored(source, &target))?;
             empty(&target)?;
             usage
         } else {
-            measure::run(second.unwrap_or_else(|| contender.backup(source, phase.name())), &log)?
+            let backup = second.unwrap_or_else(|| contender.backup(source, phase.name()));
+            busy::beside_loops(self.busy_loops, || measure::run(backup, &log))?
         };
         let mut servers = measure::standing(&contender.servers());
         servers.cpu_seconds -= before.cpu_seconds;
@@ -167,7 +173,8 @@ impl Round<'_> {
         let mut command = Command::new("cp");
         command.arg("-a").arg(source).arg(target.join("copy"));
         measure::settle(false);
-        let usage = measure::run_to_disk(command, &self.work.join("cp.log"), &target)?;
+        let log = self.work.join("cp.log");
+        let usage = busy::beside_loops(self.busy_loops, || measure::run_to_disk(command, &log, &target))?;
         let copied = tree::bytes(&target).map_err(|error| BenchError::about("look at", &target, &error))?;
         empty(&target)?;
         Ok(Taken {

@@ -10,6 +10,13 @@ const MIB: usize = 1 << 20;
 
 /// The paths of all regular files below `root`, relative to it, sorted.
 pub fn files(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = unsorted_files(root)?;
+    found.sort_unstable();
+    Ok(found)
+}
+
+/// Sorting takes longer than listing in an unoptimized build.
+fn unsorted_files(root: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut directories = vec![PathBuf::new()];
     while let Some(directory) = directories.pop() {
@@ -24,19 +31,18 @@ pub fn files(root: &Path) -> io::Result<Vec<PathBuf>> {
             }
         }
     }
-    found.sort_unstable();
     Ok(found)
 }
 
 /// Bytes in all files below `root`.
 pub fn bytes(root: &Path) -> io::Result<u64> {
-    files(root)?.iter().map(|path| fs::symlink_metadata(root.join(path)).map(|found| found.len())).sum()
+    unsorted_files(root)?.iter().map(|path| fs::symlink_metadata(root.join(path)).map(|found| found.len())).sum()
 }
 
 /// Reads every file into the page cache.
 pub fn warm(root: &Path) -> io::Result<()> {
     let mut buffer = vec![0; MIB];
-    for path in files(root)? {
+    for path in unsorted_files(root)? {
         let mut file = File::open(root.join(path))?;
         while file.read(&mut buffer)? > 0 {}
     }
@@ -45,7 +51,7 @@ pub fn warm(root: &Path) -> io::Result<()> {
 
 /// Truncates every writable file, which frees its space without deleting it.
 pub fn empty(root: &Path) -> io::Result<()> {
-    for path in files(root)? {
+    for path in unsorted_files(root)? {
         if let Ok(file) = File::options().write(true).open(root.join(path)) {
             file.set_len(0)?;
         }

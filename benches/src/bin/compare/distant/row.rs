@@ -31,7 +31,7 @@ pub fn megabytes(bytes: u64) -> f64 {
 
 impl Row {
     pub fn print(&self, step: &str) {
-        let Usage { seconds, cpu_seconds, peak_bytes } = self.usage;
+        let Usage { seconds, cpu_seconds, peak_bytes, .. } = self.usage;
         let Counts { client, leader } = &self.counts;
         let remark = match &self.ending {
             Ending::Finished => String::new(),
