@@ -55,6 +55,9 @@ pub struct Arguments {
     /// The number of backups in `aged`.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(KEPT + 1..=1000))]
     backups: u64,
+    /// In `large`, run only the first backup and so many daily backups of the tree, without the image and the copy.
+    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u64).range(1..=365))]
+    tree_days: Option<u64>,
     /// The time that each request and each new connection takes longer.
     #[arg(long, value_name = "MS", default_value_t = 75)]
     delay_ms: u32,

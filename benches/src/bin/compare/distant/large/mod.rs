@@ -42,6 +42,9 @@ const EDIT_AGE_SECS: u64 = 61;
 const COPY: &str = "offsite";
 
 pub fn run(lab: &Lab<'_>) -> Result<Vec<Target>, BenchError> {
+    if let Some(days) = lab.arguments.tree_days {
+        return Ok(vec![steps::daily_requests(&measure_tree(lab, days)?)]);
+    }
     let tenth = measure_size(lab.arguments, lab.arguments.scale / 10.0)?;
     let full = measure_size(lab.arguments, lab.arguments.scale)?;
     println!("\n-- Means at both sizes");
@@ -50,21 +53,39 @@ pub fn run(lab: &Lab<'_>) -> Result<Vec<Target>, BenchError> {
     Ok(steps::targets(&tenth, &full))
 }
 
+/// Measures only the first backup and the daily backups of the tree.
+fn measure_tree(lab: &Lab<'_>, days: u64) -> Result<Vec<Step>, BenchError> {
+    let scale = lab.arguments.scale;
+    let volume = create_volume(lab, scale)?;
+    let root = volume.path("source");
+    let mut source = Source::create_tree(&root, scale).map_err(|error| BenchError::about("make", &root, &error))?;
+    let (unused_relay, _) = lab.repository()?;
+    let mut machine = Machine::start(lab, &root, unused_relay)?;
+
+    steps::print_heading();
+    machine.back_up(steps::FIRST_BACKUP, &root)?;
+    for _ in 0..days {
+        let has_image_changed = false;
+        machine.pass_day(&mut source, &root, has_image_changed)?;
+    }
+    Ok(machine.steps)
+}
+
+fn create_volume(lab: &Lab<'_>, scale: f64) -> Result<Volume, BenchError> {
+    Volume::create(&lab.path("volume"), (VOLUME_BYTES * scale).max(VOLUME_BYTES_MIN) as u64)
+}
+
 /// Measures all steps at one size. Each size and its copy have their own MinIO, so that their space is freed early.
 fn measure_size(arguments: &Arguments, scale: f64) -> Result<Vec<Step>, BenchError> {
     println!("\n-- At scale {scale}");
     let lab = Lab::start(arguments)?;
-    let volume = Volume::create(&lab.path("volume"), (VOLUME_BYTES * scale).max(VOLUME_BYTES_MIN) as u64)?;
+    let volume = create_volume(&lab, scale)?;
     let root = volume.path("source");
     let mut source = Source::create(&root, scale).map_err(|error| BenchError::about("make", &root, &error))?;
 
     let copy_lab = Lab::start(arguments)?;
     let (copy_relay, copy) = copy_lab.repository()?;
-    let mut subject = lab.subject(Tool::Nuthatch)?;
-    subject.timeout *= TIMEOUT_FACTOR;
-    subject.cluster()?.operator(&["policy", "set", "cluster", &format!("sources={}", root.display())])?;
-    copy_relay.set_orchestrators(subject.contender().servers());
-    let mut machine = Machine { subject, copy_relay, steps: Vec::new() };
+    let mut machine = Machine::start(&lab, &root, copy_relay)?;
 
     steps::print_heading();
     machine.back_up(steps::FIRST_BACKUP, &root)?;
@@ -72,6 +93,7 @@ fn measure_size(arguments: &Arguments, scale: f64) -> Result<Vec<Step>, BenchErr
     machine.measure(steps::FIRST_ROUND, vec![add_copy, machine.admin(&["storage", "copy", "run", COPY])?])?;
     for day in 1..BACKUPS {
         machine.pass_day(&mut source, &root, day.is_multiple_of(DAYS_IN_WEEK))?;
+        machine.measure(steps::ROUND, vec![machine.admin(&["storage", "copy", "run", COPY])?])?;
     }
     machine.check()?;
     machine.pass_week()?;
@@ -95,7 +117,15 @@ struct Machine {
 }
 
 impl Machine {
-    /// Edits the source, backs it up, and copies the backup.
+    fn start(lab: &Lab<'_>, root: &Path, copy_relay: Relay) -> Result<Self, BenchError> {
+        let mut subject = lab.subject(Tool::Nuthatch)?;
+        subject.timeout *= TIMEOUT_FACTOR;
+        subject.cluster()?.operator(&["policy", "set", "cluster", &format!("sources={}", root.display())])?;
+        copy_relay.set_orchestrators(subject.contender().servers());
+        Ok(Self { subject, copy_relay, steps: Vec::new() })
+    }
+
+    /// Edits the source, and backs it up.
     fn pass_day(&mut self, source: &mut Source, root: &Path, has_image_changed: bool) -> Result<(), BenchError> {
         let cannot_edit = |error| BenchError::about("edit", root, &error);
         source.edit_tree().map_err(cannot_edit)?;
@@ -111,8 +141,7 @@ impl Machine {
         self.finish(steps::DAILY_JOBS, 0.0, Standing::default(), 0.0)?;
 
         let kind = if has_image_changed { steps::IMAGE_BACKUP } else { steps::TREE_BACKUP };
-        self.back_up(kind, root)?;
-        self.measure(steps::ROUND, vec![self.admin(&["storage", "copy", "run", COPY])?])
+        self.back_up(kind, root)
     }
 
     fn back_up(&mut self, kind: Kind, root: &Path) -> Result<(), BenchError> {

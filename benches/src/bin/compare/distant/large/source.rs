@@ -54,8 +54,15 @@ pub struct Source {
 }
 
 impl Source {
-    /// Writes the files into `root`, which does not exist yet.
+    /// Writes the tree and the image into `root`, which does not exist yet.
     pub fn create(root: &Path, scale: f64) -> io::Result<Self> {
+        let mut source = Self::create_tree(root, scale)?;
+        source.write_image()?;
+        Ok(source)
+    }
+
+    /// Like `create`, without the image.
+    pub fn create_tree(root: &Path, scale: f64) -> io::Result<Self> {
         let mut source = Self {
             root: root.to_owned(),
             files: (FILES * scale).round() as usize,
@@ -72,7 +79,6 @@ impl Source {
             let path = source.file(number);
             source.write_file(&path)?;
         }
-        source.write_image()?;
         Ok(source)
     }
 

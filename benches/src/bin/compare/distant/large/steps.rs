@@ -16,6 +16,8 @@ const GROWTH_MAX: f64 = 11.0;
 const MEMORY_GROWTH_MAX: f64 = 4.0;
 /// The later half of the backups may cost this many times as much as the earlier half.
 const AGEING_MAX: f64 = 1.25;
+/// A daily backup of the tree takes under 400 requests.
+const DAILY_REQUESTS_MAX: f64 = 399.0;
 
 /// One kind of step.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -174,6 +176,13 @@ pub fn print_month(steps: &[Step]) {
     }
 }
 
+/// Holds the worst daily backup of the tree to a number of requests, for the client and the leader together.
+pub fn daily_requests(steps: &[Step]) -> Target {
+    let daily = steps.iter().filter(|step| step.kind == TREE_BACKUP);
+    let worst = daily.map(|step| step.of_client(requests) + step.of_leader(requests)).reduce(f64::max);
+    Target::new("worst daily backup: requests", worst.unwrap_or(f64::NAN), DAILY_REQUESTS_MAX)
+}
+
 /// Holds each step to growth in proportion to the size, and a backup to the same cost at any age.
 pub fn targets(tenth: &[Step], full: &[Step]) -> Vec<Target> {
     let mut targets = Vec::new();
@@ -193,5 +202,6 @@ pub fn targets(tenth: &[Step], full: &[Step]) -> Vec<Target> {
         let ratio = mean(later, TREE_BACKUP, cost.figure) / mean(earlier, TREE_BACKUP, cost.figure);
         targets.push(Target::new(format!("later / earlier backups: {}", cost.name), ratio, AGEING_MAX));
     }
+    targets.push(daily_requests(full));
     targets
 }
