@@ -27,12 +27,12 @@ use protocol::{
         keys::KeeperKey,
         node::{self, NodeNeeds},
     },
-    ids::{ChunkId, ClientId},
+    ids::{ChunkId, ClientId, LeaseId},
     names::ObjectName,
 };
-use repo::packs::{RangeCosts, RangeLimits, join_ranges};
+use repo::packs::{RangeLimits, join_ranges};
 
-use super::node_batches::{self, NodeBatch, WalkReach};
+use super::node_batches::{self, NodeBatch, WalkReach, WholePackChooser};
 use crate::{
     index::{
         heads::SegmentHeads,
@@ -93,7 +93,7 @@ pub struct MissingChunkFinder<'a> {
     segments: Vec<(ObjectName, PublishedSegment)>,
     heads: SegmentHeads,
     reads: ClientReads,
-    range_costs: Mutex<RangeCosts>,
+    whole_packs: Mutex<WholePackChooser>,
     /// Whether every consulted segment was readable.
     were_all_segments_read: AtomicBool,
     /// Whether `segments` includes segments that only the client vouches for. Then no pack is marked as suspect.
@@ -116,7 +116,7 @@ impl<'a> MissingChunkFinder<'a> {
             segments: published,
             heads: SegmentHeads::new(reads.clone()),
             reads: reads.clone(),
-            range_costs: Mutex::default(),
+            whole_packs: Mutex::default(),
             were_all_segments_read: AtomicBool::new(true),
             has_own_segments: false,
         }
@@ -136,6 +136,11 @@ impl<'a> MissingChunkFinder<'a> {
             |run| PublishedSegment { scope: Some(client), run, rows: 0, first_prefix: 0, last_prefix: u32::MAX };
         finder.segments.extend(own.into_iter().map(|name| (name, any_id(name.lease))));
         finder
+    }
+
+    /// Names the lease of the snapshot whose new nodes are read next, so that each of its tree packs takes one request.
+    pub fn begin_snapshot(&self, lease: LeaseId) {
+        self.whole_packs().snapshot_lease = Some(lease);
     }
 
     /// The stored lengths of those of these sorted chunks that the index knows, in suspect packs too.
@@ -360,7 +365,7 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// Groups nodes, sorted by pack and offset, into reads. A pack from which many are read is first spooled whole.
     async fn plan_ranges(&self, nodes: &[IndexLocation], node_cost: u64) -> Result<Vec<Vec<IndexLocation>>, Failure> {
-        let whole = node_batches::packs_to_read_whole(&mut self.range_costs(), nodes, node_cost);
+        let whole = self.whole_packs().choose(nodes, node_cost);
         // They leave memory as they arrive.
         self.reads.charge_memory(whole.iter().take(RANGES_IN_FLIGHT).map(|pack| pack.len as usize).sum())?;
         let spool =
@@ -379,8 +384,8 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(ranges)
     }
 
-    fn range_costs(&self) -> MutexGuard<'_, RangeCosts> {
-        self.range_costs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn whole_packs(&self) -> MutexGuard<'_, WholePackChooser> {
+        self.whole_packs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Scrubs these packs and marks the damaged ones as suspect, so that the next backup avoids them.

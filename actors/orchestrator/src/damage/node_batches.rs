@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 
 use probe::Limit;
-use protocol::{format::index::PackRow, ids::ChunkId};
+use protocol::{
+    format::index::PackRow,
+    ids::{ChunkId, LeaseId},
+};
 use repo::packs::RangeCosts;
 
 use crate::{index::store::IndexLocation, mark::NODE_COST};
@@ -66,21 +69,32 @@ pub fn split_into_batches(locations: Vec<IndexLocation>, reach: WalkReach) -> Ve
     (0..count).map(|_| NodeBatch { homes: nodes.by_ref().take(at_once).collect(), node_cost }).collect()
 }
 
-/// Counts the cost of reading these nodes, sorted by pack, and returns the packs that are better read whole.
-pub fn packs_to_read_whole(costs: &mut RangeCosts, nodes: &[IndexLocation], node_cost: u64) -> Vec<PackRow> {
-    let justified = nodes.chunk_by(|one, next| one.pack == next.pack).filter(|nodes| {
-        let pack = nodes[0].pack;
-        let cost = if pack.len <= SMALL_PACK_BYTES { u64::MAX } else { nodes.len() as u64 * node_cost };
-        costs.add_and_prefer_whole_pack(&pack, cost)
-    });
-    justified.map(|nodes| nodes[0].pack).collect()
+/// Chooses the packs that are better read whole than by ranges.
+#[derive(Default)]
+pub struct WholePackChooser {
+    costs: RangeCosts,
+    /// The lease of the snapshot that is being walked. Its tree packs hold only new nodes, so the walk needs them all.
+    pub snapshot_lease: Option<LeaseId>,
+}
+
+impl WholePackChooser {
+    /// Counts the cost of reading these nodes, sorted by pack, and returns the packs to read whole.
+    pub fn choose(&mut self, nodes: &[IndexLocation], node_cost: u64) -> Vec<PackRow> {
+        let justified = nodes.chunk_by(|one, next| one.pack == next.pack).filter(|nodes| {
+            let pack = nodes[0].pack;
+            let is_needed_whole = pack.len <= SMALL_PACK_BYTES || self.snapshot_lease == Some(pack.name.lease);
+            let cost = if is_needed_whole { u64::MAX } else { nodes.len() as u64 * node_cost };
+            self.costs.add_and_prefer_whole_pack(&pack, cost)
+        });
+        justified.map(|nodes| nodes[0].pack).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use protocol::{
         format::{chunk, pack::PackTail},
-        ids::{Hash, LeaseId, Sha256},
+        ids::{Hash, Sha256},
         names::ObjectName,
     };
 
@@ -101,14 +115,14 @@ mod tests {
     /// Plans a level that has one node in 50 of every pack. Returns the visits to packs, and the packs read whole.
     fn plan_scattered_level(reach: WalkReach) -> (usize, usize) {
         let level = (0..PACKS * NODES_PER_PACK).step_by(50).map(location).collect();
-        let mut costs = RangeCosts::default();
+        let mut chooser = WholePackChooser::default();
         let mut visits = 0;
         let mut whole = 0;
         for NodeBatch { homes, node_cost } in split_into_batches(level, reach) {
             let mut nodes: Vec<IndexLocation> = homes.into_values().flatten().collect();
             nodes.sort_by_key(|node| node.pack);
             visits += nodes.chunk_by(|one, next| one.pack == next.pack).count();
-            whole += packs_to_read_whole(&mut costs, &nodes, node_cost).len();
+            whole += chooser.choose(&nodes, node_cost).len();
         }
         (visits, whole)
     }
@@ -118,5 +132,13 @@ mod tests {
         // Three packs span two batches.
         assert_eq!(plan_scattered_level(WalkReach::Difference), (43, 0));
         assert_eq!(plan_scattered_level(WalkReach::Whole), (43, 40));
+    }
+
+    #[test]
+    fn a_pack_of_the_walked_snapshot_is_read_whole_once_for_its_first_node() {
+        let [old, new] = [location(0), location(NODES_PER_PACK)];
+        let mut chooser = WholePackChooser { snapshot_lease: Some(new.pack.name.lease), ..Default::default() };
+        assert_eq!(chooser.choose(&[old, new], NODE_COST), [new.pack]);
+        assert_eq!(chooser.choose(&[old, new], NODE_COST), []);
     }
 }

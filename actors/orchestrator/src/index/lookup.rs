@@ -1,7 +1,7 @@
 //! Looks up chunks in published index segments.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
     ops::Range,
 };
 
@@ -15,10 +15,11 @@ use protocol::{
 };
 
 use super::{
+    block_spans::SpanPlanner,
     heads::{self, HEAD_LEN_GUESS, OpenedSegment, SegmentHeads, open_segment, slice_of},
     store::{DomainStore, IndexLocation, READS_IN_FLIGHT},
 };
-use crate::reads::ClientReads;
+use crate::reads::{CachedPart, ClientReads};
 
 /// Blocks of a table that are read at once: some megabytes.
 const BLOCKS_AT_ONCE: usize = 64;
@@ -37,9 +38,11 @@ pub async fn find_chunks(
         let first = ids.partition_point(|id| id.leading_bits() < segment.first_prefix);
         ids.get(first).is_some_and(|id| id.leading_bits() <= segment.last_prefix)
     };
+    let index_rows = segments.iter().map(|(_, segment)| segment.rows).fold(0, u64::saturating_add);
     let segments = segments.into_iter().filter(|(_, segment)| may_have(segment));
-    let mut lookups =
-        stream::iter(segments).map(|(name, _)| find_in_segment(store, name, ids, heads)).buffered(READS_IN_FLIGHT);
+    let mut lookups = stream::iter(segments)
+        .map(|(name, _)| find_in_segment(store, name, ids, heads, index_rows))
+        .buffered(READS_IN_FLIGHT);
     let mut locations = Vec::new();
     let mut all_read = true;
     while let Some((segment_locations, is_read)) = lookups.next().await.transpose()? {
@@ -70,6 +73,7 @@ async fn find_in_segment(
     name: ObjectName,
     ids: &[ChunkId],
     heads: &SegmentHeads,
+    index_rows: u64,
 ) -> Result<(Vec<IndexLocation>, bool), Failure> {
     let mut locations = Vec::new();
     let Some(segment) = heads.get(store, name).await? else { return Ok((Vec::new(), false)) };
@@ -82,11 +86,20 @@ async fn find_in_segment(
     let at_once = if reads.has_memory_share() { BLOCKS_WITH_SHARE } else { BLOCKS_AT_ONCE };
     let adjacent = blocks.chunk_by(|one, next| one + 1 == *next);
     let batches: Vec<&[usize]> = adjacent.flat_map(|run| run.chunks(at_once)).collect();
+    let planner = SpanPlanner::new(index_rows, at_once);
+    let mut spans = plan_spans(store, name, &segment, &blocks, planner, reads);
 
     let mut packs = BTreeMap::new();
     let mut all_read = true;
     for batch in batches {
         let Some((first, last)) = batch.first().zip(batch.last()) else { continue };
+        // A span is spooled just before its use, because a spool without a disk keeps only its newest bytes.
+        while let Some((_, range)) = spans.pop_front_if(|(first_block, _)| *first_block <= *last) {
+            // After a failure, only the needed blocks are requested, so that damage beside them has no effect.
+            if store.read_spooled(reads, store.segment_key(name), range).await.is_none() {
+                spans.clear();
+            }
+        }
         let chunk_rows = spooled_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
         let Some(chunk_rows) = chunk_rows else { return Ok((Vec::new(), false)) };
         for row in chunk_rows.iter() {
@@ -105,6 +118,23 @@ async fn find_in_segment(
         }
     }
     Ok((locations, all_read))
+}
+
+/// Returns the first block and the byte range of each span that is worth spooling for the sorted `blocks`.
+fn plan_spans(
+    store: &DomainStore,
+    name: ObjectName,
+    segment: &OpenedSegment,
+    blocks: &[usize],
+    planner: SpanPlanner,
+    reads: &ClientReads,
+) -> VecDeque<(usize, Range<u64>)> {
+    let head = &segment.head;
+    let cache_key = store.cache_key(store.segment_key(name), CachedPart::Bytes);
+    let is_local = |range: Range<u64>| segment.range_in_memory(&range).is_some() || reads.is_spooled(cache_key, range);
+    let is_spooled = |block| head.block_range::<ChunkRow>(block).is_some_and(is_local);
+    let spans = planner.plan(blocks, head.block_count::<ChunkRow>(), is_spooled);
+    spans.iter().filter_map(|span| Some((span.start, byte_range::<ChunkRow>(head, span)?))).collect()
 }
 
 /// The packs that a segment names; None if it cannot be read.

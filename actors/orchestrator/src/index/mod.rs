@@ -4,6 +4,7 @@
 //! Invariant: a row is published only if it matches the pack's table of contents, or the pack is suspect. In an
 //! untrusting domain, it is published to other members only after this node has hashed the chunk against its id (I11).
 
+mod block_spans;
 pub mod heads;
 pub mod lookup;
 pub mod merge;
