@@ -55,9 +55,14 @@ impl InodeFd<'_> {
         let mut unsupported = UnsupportedMetadata::default();
 
         // `chown` clears setuid, setgid and capabilities, so it comes first.
-        let owner_result = wanted.owner.map_or(Ok(()), |owner| self.set_owner(owner));
+        let mut before = rustix::fs::fstat(self.fd())?;
+        let new_owner = wanted.owner.filter(|owner| *owner != (before.st_uid, before.st_gid));
+        let owner_result = new_owner.map_or(Ok(()), |owner| self.set_owner(owner));
         let has_invalid_id = wanted.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
-        let before = self.try_set_group(wanted.group)?;
+        if new_owner.is_some() {
+            before = rustix::fs::fstat(self.fd())?;
+        }
+        let before = self.try_set_group(wanted.group, before)?;
         let for_actual_group = wanted.for_group(before.st_gid);
 
         // The times precede the ACL and the mode, which remove the mark of an unfinished entry.
@@ -123,8 +128,7 @@ impl InodeFd<'_> {
     }
 
     /// Sets the group if this user may, and returns the resulting state.
-    fn try_set_group(&self, group: Option<u32>) -> rustix::io::Result<Stat> {
-        let current = rustix::fs::fstat(self.fd())?;
+    fn try_set_group(&self, group: Option<u32>, current: Stat) -> rustix::io::Result<Stat> {
         let new_group = group.filter(|gid| ![current.st_gid, NO_ID].contains(gid));
         let is_changed = new_group.is_some_and(|gid| self.chown(None, Some(Gid::from_raw(gid))).is_ok());
         if is_changed { rustix::fs::fstat(self.fd()) } else { Ok(current) }

@@ -393,7 +393,8 @@ impl BatchWalker {
         mut file: UnbatchedFile,
         bytes_max: usize,
     ) -> Result<(), RepoError> {
-        let mut pieces = Vec::new();
+        // Most files have one piece, and a plan holds tens of thousands of files.
+        let mut pieces = Vec::with_capacity(1);
         let mut read_error = None;
         // The loop yields whether the file ends in this batch.
         let is_last = loop {

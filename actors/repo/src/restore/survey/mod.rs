@@ -156,6 +156,8 @@ impl TargetSurvey {
             self.outcome.stale_journals.extend(self.stack.iter_mut().flat_map(|frame| frame.journals.take_stale()));
         }
         batch.outcome = std::mem::take(&mut self.outcome);
+        // The batch may wait in a plan with many others.
+        batch.parts.shrink_to_fit();
         batch
     }
 }

@@ -62,6 +62,16 @@ fn with_initial_flags(mut handle: Box<dyn TargetFile>, planned: &PlannedPart) ->
     handle
 }
 
+fn has_long_holes(planned: &PlannedPart, file: &FileInProgress) -> bool {
+    planned.part.file_len.saturating_sub(file.bytes_written) >= HOLES_NOTED_BYTES_MIN
+}
+
+/// Whether a written file must be found again by its identity, or checked for holes. Most small files need neither.
+fn needs_final_metadata(planned: &PlannedPart, file: &FileInProgress) -> bool {
+    let is_locked = planned.part.attributes.flags & IMMUTABLE_FLAGS != 0;
+    file.temporary.is_some() || planned.part.link_source.is_some() || is_locked || has_long_holes(planned, file)
+}
+
 fn is_zeros(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
@@ -308,7 +318,7 @@ impl PartWriter {
         }
 
         let attributes_result = handle.set_attributes(&planned.part.attributes);
-        let metadata = handle.metadata();
+        let metadata = needs_final_metadata(planned, file).then(|| handle.metadata());
         // An open handle prevents reuse of the inode number, but Windows file systems rename only closed files.
         let _open_handle = self.rights.target_stores_modes.then_some(handle);
         match file.first_error.take() {
@@ -363,14 +373,14 @@ impl PartWriter {
         &mut self,
         planned: &PlannedPart,
         file: &FileInProgress,
-        metadata: io::Result<Metadata>,
+        metadata: Option<io::Result<Metadata>>,
         attributes_result: io::Result<()>,
     ) {
         // A sparse file that takes its full length on disk shows that the target cannot store holes.
-        let has_holes = planned.part.file_len.saturating_sub(file.bytes_written) >= HOLES_NOTED_BYTES_MIN;
-        let has_filled_holes = has_holes && metadata.as_ref().is_ok_and(|written| written.allocated >= written.len);
-        let identity = metadata.map(|metadata| InodeIdentity::of(&metadata));
-        if let Some(temporary) = &file.temporary {
+        let has_filled_holes =
+            has_long_holes(planned, file) && matches!(&metadata, Some(Ok(written)) if written.allocated >= written.len);
+        let identity = metadata.map(|metadata| metadata.map(|metadata| InodeIdentity::of(&metadata)));
+        if let (Some(temporary), Some(identity)) = (&file.temporary, &identity) {
             // A concurrent restore to the same target may have replaced the temporary file.
             let expected = identity.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
             if let Err(error) = expected.and_then(|identity| temporary.open_verified(*identity)) {
@@ -383,7 +393,7 @@ impl PartWriter {
             }
         }
 
-        if let Ok(identity) = identity {
+        if let Some(Ok(identity)) = identity {
             if let Some(link_source) = &planned.part.link_source {
                 link_source.record_restored(&planned.destination, identity);
             }
