@@ -27,8 +27,9 @@ use protocol::{
         keys::KeeperKey,
         node::{self, NodeNeeds},
     },
-    ids::{ChunkId, ClientId, LeaseId},
+    ids::{ChunkId, ClientId},
     names::ObjectName,
+    replicated::SnapshotRecord,
 };
 use repo::packs::{RangeLimits, join_ranges};
 
@@ -138,9 +139,10 @@ impl<'a> MissingChunkFinder<'a> {
         finder
     }
 
-    /// Names the lease of the snapshot whose new nodes are read next, so that each of its tree packs takes one request.
-    pub fn begin_snapshot(&self, lease: LeaseId) {
-        self.whole_packs().snapshot_lease = Some(lease);
+    /// Names the snapshot whose new nodes are read next, so that its tree packs and the index take few requests.
+    pub fn begin_snapshot(&self, snapshot: &SnapshotRecord) {
+        self.whole_packs().snapshot_lease = Some(snapshot.commit.lease);
+        self.heads.backup_bytes.store(snapshot.commit.bytes_stored, Relaxed);
     }
 
     /// The stored lengths of those of these sorted chunks that the index knows, in suspect packs too.

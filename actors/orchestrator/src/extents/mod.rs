@@ -200,7 +200,7 @@ async fn measure_and_record(
     let context = trees.context;
     let snapshot = &judged.original;
     trees.reads.renew_share();
-    trees.finder.begin_snapshot(snapshot.commit.lease);
+    trees.finder.begin_snapshot(snapshot);
     let Some((mut tree, coverage)) = trees.read_tree(judged).await.or_else(skip_if_permanent)? else { return Ok(None) };
     let version = context.log.ledger().read().cluster_version();
     // The ledger has the comparison of the predecessor, because a proposal returns only after this node has applied it.

@@ -11,6 +11,9 @@ use std::ops::Range;
 const WINDOW_BLOCKS: usize = 16;
 /// An index of up to so many rows has 88 MB, which bounds the bytes that are downloaded in vain.
 const SMALL_INDEX_ROWS: u64 = 2 << 20;
+/// A small index also has at most one row for so many bytes that the backup has stored, which is an eighth of a row. The
+/// check of a small backup would otherwise download much more than that has uploaded.
+const STORED_BYTES_PER_ROW: u64 = 5;
 /// The needed blocks that justify their window in a small index. A window then takes at most three requests.
 const NEEDED_IN_SMALL_INDEX: usize = 2;
 /// The same in a larger one, where a lookup downloads at most twice the bytes that it needs.
@@ -25,8 +28,9 @@ pub struct SpanPlanner {
 }
 
 impl SpanPlanner {
-    pub fn new(index_rows: u64, span_blocks_max: usize) -> Self {
-        let is_small = index_rows <= SMALL_INDEX_ROWS;
+    /// `backup_bytes` is what the backup that is being checked has stored.
+    pub fn new(index_rows: u64, backup_bytes: u64, span_blocks_max: usize) -> Self {
+        let is_small = index_rows <= SMALL_INDEX_ROWS.min(backup_bytes / STORED_BYTES_PER_ROW);
         let needed_blocks_min = if is_small { NEEDED_IN_SMALL_INDEX } else { NEEDED_IN_LARGE_INDEX };
         Self { needed_blocks_min, span_blocks_max }
     }
@@ -76,6 +80,7 @@ mod tests {
     /// The index of a million files has about so many rows and blocks.
     const ROWS: u64 = 700_000;
     const BLOCKS: usize = 480;
+    const DAILY_BYTES: u64 = 10 << 20;
     /// The lookups of a day's scattered changes, one for each level of the tree.
     const DAILY_LEVELS: [usize; 7] = [1, 8, 64, 150, 500, 1600, 2000];
 
@@ -112,22 +117,27 @@ mod tests {
 
     #[tokio::test]
     async fn scattered_lookups_take_at_most_three_requests_for_each_window() {
-        let (requests, blocks) = look_up(SpanPlanner::new(ROWS, 4), &DAILY_LEVELS).await;
+        let (requests, blocks) = look_up(SpanPlanner::new(ROWS, DAILY_BYTES, 4), &DAILY_LEVELS).await;
         assert!(requests <= 3 * BLOCKS / WINDOW_BLOCKS, "{requests} requests");
         assert_eq!(blocks, BLOCKS);
     }
 
     #[tokio::test]
-    async fn a_single_lookup_and_sparse_ones_in_a_large_index_download_only_their_blocks() {
-        assert_eq!(look_up(SpanPlanner::new(ROWS, 4), &[1]).await, (1, 1));
-        let (_, blocks) = look_up(SpanPlanner::new(100 * ROWS, 4), &[1, 8, 40]).await;
-        assert!(blocks <= 49, "{blocks} blocks");
+    async fn a_single_lookup_and_sparse_ones_for_a_small_backup_or_in_a_large_index_download_only_their_blocks() {
+        assert_eq!(look_up(SpanPlanner::new(ROWS, DAILY_BYTES, 4), &[1]).await, (1, 1));
+        for (rows, backup_bytes) in [(100 * ROWS, u64::MAX), (ROWS, DAILY_BYTES / 10)] {
+            let (_, blocks) = look_up(SpanPlanner::new(rows, backup_bytes, 4), &[1, 8, 40]).await;
+            assert!(blocks <= 49, "{blocks} blocks");
+        }
     }
 
     #[test]
     fn neighbouring_windows_are_joined_up_to_the_limit_and_end_with_the_table() {
         let all: Vec<usize> = (0..100).collect();
-        assert_eq!(SpanPlanner::new(ROWS, 64).plan(&all, 100, |_| false), [0..64, 64..100]);
-        assert_eq!(SpanPlanner::new(ROWS, 64).plan(&all, 100, |block| block != 20 && block != 99), [16..32, 96..100]);
+        assert_eq!(SpanPlanner::new(ROWS, DAILY_BYTES, 64).plan(&all, 100, |_| false), [0..64, 64..100]);
+        assert_eq!(
+            SpanPlanner::new(ROWS, DAILY_BYTES, 64).plan(&all, 100, |block| block != 20 && block != 99),
+            [16..32, 96..100]
+        );
     }
 }

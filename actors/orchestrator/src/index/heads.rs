@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
 };
 
 use bytes::Bytes;
@@ -59,6 +59,8 @@ struct KeptHeads {
 pub struct SegmentHeads {
     kept: Mutex<KeptHeads>,
     pub(super) reads: ClientReads,
+    /// The bytes that the backup which the lookups check has stored, or zero. They justify reading ahead.
+    pub backup_bytes: AtomicU64,
 }
 
 impl Default for SegmentHeads {
@@ -69,7 +71,7 @@ impl Default for SegmentHeads {
 
 impl SegmentHeads {
     pub fn new(reads: ClientReads) -> Self {
-        Self { kept: Mutex::default(), reads }
+        Self { kept: Mutex::default(), reads, backup_bytes: AtomicU64::new(0) }
     }
 
     /// Drops the heads of a domain's segments that are suspect or no longer published.

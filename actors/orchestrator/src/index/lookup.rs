@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
     ops::Range,
+    sync::atomic::Ordering::Relaxed,
 };
 
 use control::ledger::PublishedSegment;
@@ -86,7 +87,7 @@ async fn find_in_segment(
     let at_once = if reads.has_memory_share() { BLOCKS_WITH_SHARE } else { BLOCKS_AT_ONCE };
     let adjacent = blocks.chunk_by(|one, next| one + 1 == *next);
     let batches: Vec<&[usize]> = adjacent.flat_map(|run| run.chunks(at_once)).collect();
-    let planner = SpanPlanner::new(index_rows, at_once);
+    let planner = SpanPlanner::new(index_rows, heads.backup_bytes.load(Relaxed), at_once);
     let mut spans = plan_spans(store, name, &segment, &blocks, planner, reads);
 
     let mut packs = BTreeMap::new();

@@ -289,7 +289,7 @@ impl AttestTurn {
         snapshot: &SnapshotRecord,
     ) -> Result<(Option<MissingChunks>, Vec<ChunkId>), Failure> {
         self.reads.renew_share();
-        check.finder.begin_snapshot(snapshot.commit.lease);
+        check.finder.begin_snapshot(snapshot);
         let Some(nodes) = self.root_nodes(check.store, snapshot).await? else {
             return Ok((Some(MissingChunks { chunks: 1, never_stored: false }), Vec::new()));
         };
