@@ -56,7 +56,9 @@ impl InodeFd<'_> {
 
         // `chown` clears setuid, setgid and capabilities, so it comes first.
         let mut before = rustix::fs::fstat(self.fd())?;
-        let new_owner = wanted.owner.filter(|owner| *owner != (before.st_uid, before.st_gid));
+        // A network file system may only pretend that the owner is right, which matters for those bits.
+        let is_set_id = wanted.mode & SET_ID_BITS != 0;
+        let new_owner = wanted.owner.filter(|owner| is_set_id || *owner != (before.st_uid, before.st_gid));
         let owner_result = new_owner.map_or(Ok(()), |owner| self.set_owner(owner));
         let has_invalid_id = wanted.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
         if new_owner.is_some() {
