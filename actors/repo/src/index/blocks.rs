@@ -77,7 +77,11 @@ impl ChunkIndex {
         let mut block_numbers = Vec::new();
         for (&block_number, positions) in chunks_by_block {
             match self.find_in_slices(&(loaded.name, ChunkRow::KIND, block_number), ids, positions) {
-                Some(rows) => matching_rows.extend(rows),
+                Some(rows) => {
+                    matching_rows.extend(rows);
+                    // Slices are read on this thread, which a slow disk must not keep from cancellation and timers.
+                    tokio::task::yield_now().await;
+                }
                 None => block_numbers.push(block_number),
             }
         }

@@ -14,6 +14,10 @@ use protocol::limits;
 
 /// The share of the cores that the run's work should occupy. The rest goes to the network's code.
 const CORE_SHARE: f64 = 0.8;
+/// A single core counts as two, because one task may wait for the disk while another computes.
+const CORES_MIN: usize = 2;
+/// A period with fewer running transfers had little to transfer, as among unchanged files, and says nothing about the link.
+const QUIET_TRANSFERS: f64 = 0.25;
 /// The most by which the estimate exceeds the transfers that were running. If few were, the run waited for something else.
 const GROWTH_MAX: f64 = 3.0;
 /// The shortest period that is measured. A shorter one may end before the first downloads have caused any work.
@@ -94,7 +98,7 @@ pub(super) struct TransferDemand {
 impl TransferDemand {
     pub fn new(cores: usize, initial_transfers: usize) -> Self {
         Self {
-            cores,
+            cores: cores.max(CORES_MIN),
             period_start: None,
             finished_in_period: 0,
             saturating_transfers: [f64::INFINITY; PERIODS_COMPARED],
@@ -124,9 +128,11 @@ impl TransferDemand {
 
         let running_transfers = (transfer_seconds - transfer_seconds_at_start) / period.as_secs_f64();
         let running_tasks = (now.work_seconds - start.work_seconds) / period.as_secs_f64();
-        self.saturating_transfers.rotate_right(1);
-        self.saturating_transfers[0] =
-            running_transfers * CORE_SHARE * self.cores as f64 / running_tasks.max(f64::EPSILON);
+        if running_transfers >= QUIET_TRANSFERS {
+            self.saturating_transfers.rotate_right(1);
+            self.saturating_transfers[0] =
+                running_transfers * CORE_SHARE * self.cores as f64 / running_tasks.max(f64::EPSILON);
+        }
         let transfers = self.saturating_transfers.into_iter().fold(running_transfers * GROWTH_MAX, f64::min);
         self.transfers = transfers.ceil() as usize;
     }

@@ -121,6 +121,25 @@ fn memory_is_taken_back_when_the_downloads_wait_for_the_disk() {
 }
 
 #[test]
+fn demand_returns_one_period_after_a_stretch_of_unchanged_files() {
+    let mut demand = TransferDemand::new(2, 4);
+    let mut now = WorkReading::default();
+    let mut transfer_seconds = 0.0;
+    demand.record_start(now, transfer_seconds);
+    for (seconds, running_transfers, running_tasks, expected) in
+        [(2, 3.0, 0.1, 9), (600, 0.01, 2.0, 1), (2, 3.0, 0.1, 9)]
+    {
+        now.at += Duration::from_secs(seconds);
+        now.work_seconds += seconds as f64 * running_tasks;
+        transfer_seconds += seconds as f64 * running_transfers;
+        for _ in 0..limits::TRANSFERS_INITIAL {
+            demand.record_finish(now, transfer_seconds);
+        }
+        assert_eq!(demand.transfers(), expected);
+    }
+}
+
+#[test]
 fn credit_that_is_in_use_is_taken_back_once_it_is_free() {
     let credit = MemoryCredit::new(100, 200);
     credit.resize_for_transfers(14, 10);
