@@ -21,9 +21,11 @@ use bytes::Bytes;
 use env::{Blocking, Cache, cache::TemporaryFile, run_blocking};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use probe::Limit;
+use protocol::kernels::resize_zeroed;
 use tokio::sync::Notify;
 
 use self::ranges::{SpoolBacking, SpoolPart, SpooledRanges};
+use crate::buffers::PooledBuffer;
 
 /// The memory that a spool fills before it creates a file. Most runs need no more.
 const MEMORY_BYTES: usize = 8 << 20;
@@ -166,7 +168,17 @@ impl<K: Copy + Ord> Spool<K> {
     /// Returns a range if all of it is here. It reads the file on this thread, because the kernel usually still has
     /// these bytes in memory, and a change of threads would cost more than the read.
     pub fn get(&self, object: K, range: Range<u64>) -> Option<Bytes> {
+        self.get_with_buffer(object, range, PooledBuffer::default())
+    }
+
+    /// Like [`Spool::get`]. A range that is in the file in one piece is read into `buffer`.
+    pub(crate) fn get_with_buffer(&self, object: K, range: Range<u64>, mut buffer: PooledBuffer) -> Option<Bytes> {
         let parts = self.state().ranges.split_into_parts(object, range);
+        if let [part @ SpoolPart { backing: Some(SpoolBacking::File(file, position)), .. }] = &parts[..] {
+            resize_zeroed(&mut buffer, part.len());
+            file.read_at(*position, &mut buffer).ok()?;
+            return Some(buffer.into_bytes());
+        }
         parts.iter().map(SpoolPart::load).collect::<Option<_>>().map(concat_pieces)
     }
 

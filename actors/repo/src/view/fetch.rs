@@ -182,9 +182,11 @@ impl ChunkFetcher {
 
         let encrypted_chunk =
             |location: &ChunkLocation| slice_response(&encrypted, start, &location.range()).unwrap_or_default();
-        let stored = range.iter().map(|(location, reference)| (*reference, encrypted_chunk(location))).collect();
+        let stored: Vec<_> =
+            range.iter().map(|(location, reference)| (*reference, encrypted_chunk(location))).collect();
+        let buffer_len = BatchDecryptor::buffer_len(range.iter().map(|(_, reference)| reference));
         let decryptor = self.decryptor();
-        let decrypted = self.context.run_blocking(move || decryptor.decrypt_all(stored)).await?;
+        let decrypted = self.context.run_blocking(move || decryptor.decrypt_all(buffer_len, stored)).await?;
 
         let archive_error = read_error.as_ref().filter(|error| error.is_archived_on_purpose());
         for ((location, reference), (_, decrypted)) in range.into_iter().zip(decrypted) {
@@ -317,14 +319,24 @@ fn decrypt_or_verify_into(
 }
 
 impl BatchDecryptor {
+    /// The space that the decryption of these chunks needs.
+    pub fn buffer_len<'a>(references: impl Iterator<Item = &'a ChunkRef>) -> usize {
+        references.map(|reference| reference.len as usize + chunk::OVERHEAD).sum()
+    }
+
     /// Decrypts chunks, given with their stored bytes, and keeps their order. Blocks.
-    pub fn decrypt_all(&self, chunks: Vec<(ChunkRef, Bytes)>) -> Result<DecryptedChunks, RepoError> {
+    pub fn decrypt_all(
+        &self,
+        buffer_len: usize,
+        chunks: impl IntoIterator<Item = (ChunkRef, Bytes)>,
+    ) -> Result<DecryptedChunks, RepoError> {
         let idle = || self.idle_decryptors.lock().unwrap_or_else(PoisonError::into_inner);
         let reused = idle().pop();
         let mut decryptor = reused.map_or_else(ChunkDecryptor::new, Ok)?;
-        let plain_len = chunks.iter().map(|(reference, _)| reference.len as usize + chunk::OVERHEAD).sum();
-        let mut plain = self.empty_buffer(plain_len);
-        let mut decrypted = Vec::with_capacity(chunks.len());
+        let mut plain = self.buffer_for(buffer_len, BUFFER_BYTES);
+        plain.clear();
+        plain.reserve_exact(buffer_len);
+        let mut decrypted = Vec::new();
         for (reference, encrypted) in chunks {
             let result =
                 decrypt_or_verify_into(&mut decryptor, self.keys.as_deref(), &encrypted, &reference, &mut plain);
@@ -335,13 +347,15 @@ impl BatchDecryptor {
         Ok(decrypted.into_iter().map(|(id, range)| (id, range.map(|range| plain.slice(range)))).collect())
     }
 
-    /// An empty buffer for `len` bytes. A fetch of many short ranges would waste the large buffers of the pool.
-    fn empty_buffer(&self, len: usize) -> PooledBuffer {
-        let pool = self.buffers.as_ref().filter(|_| (BUFFER_BYTES / 4..=BUFFER_BYTES).contains(&len));
-        let mut buffer = pool.map(|pool| pool.take(BUFFER_BYTES)).unwrap_or_default();
-        buffer.clear();
-        buffer.reserve_exact(len);
-        buffer
+    /// A buffer for the stored bytes of one chunk.
+    pub fn chunk_buffer(&self, len: usize) -> PooledBuffer {
+        self.buffer_for(len, BUFFER_BYTES / 2)
+    }
+
+    /// A buffer of the pool if `len` bytes fill a fair part of `capacity`, and otherwise one that has yet to grow.
+    fn buffer_for(&self, len: usize, capacity: usize) -> PooledBuffer {
+        let pool = self.buffers.as_ref().filter(|_| (capacity / 5..=capacity).contains(&len));
+        pool.map(|pool| pool.take(capacity)).unwrap_or_default()
     }
 }
 

@@ -32,7 +32,7 @@ use self::{
 };
 use super::{
     SnapshotView,
-    fetch::{ChunkFetcher, FetchedChunks},
+    fetch::{BatchDecryptor, ChunkFetcher, FetchedChunks},
 };
 use crate::{
     context::RepoContext,
@@ -47,7 +47,7 @@ pub const BATCH_BYTES: usize = 4 << 20;
 /// The plaintext of one plan. Two plans overlap, and at worst each spools that much.
 pub const PLAN_BYTES_MAX: usize = 1 << 30;
 /// The part of a run's memory that is not for responses, but for decrypted batches, plans and spools.
-const NON_RESPONSE_BYTES: usize = 64 << 20;
+const NON_RESPONSE_BYTES: usize = 40 << 20;
 
 /// The batches to load at the same time, so that decryption keeps up with the link. More than the cores can decrypt would
 /// only take memory.
@@ -171,15 +171,23 @@ impl PlannedDownloads {
         // Unused responses hold memory credit, which the following downloads wait for.
         drop(delivery);
 
-        let encrypted = arrived.into_iter().filter_map(|(chunk, source, response, range)| {
-            let bytes = match &source.spool {
-                Some(spool) => spool.get(source.pack, range),
-                None => slice_response(&response, source.pack_offset, &range),
-            };
-            Some((chunk, bytes?))
-        });
         let decryptor = self.fetcher.decryptor();
-        let decrypted = self.context.run_blocking(move || decryptor.decrypt_all(encrypted.collect())).await?;
+        let decrypt = move || {
+            let buffer_len = BatchDecryptor::buffer_len(arrived.iter().map(|(chunk, ..)| chunk));
+            // Spooled chunks are read one at a time, so that they can share one buffer.
+            let encrypted = arrived.into_iter().filter_map(|(chunk, source, response, range)| {
+                let bytes = match &source.spool {
+                    Some(spool) => {
+                        let buffer = decryptor.chunk_buffer((range.end - range.start) as usize);
+                        spool.get_with_buffer(source.pack, range, buffer)
+                    }
+                    None => slice_response(&response, source.pack_offset, &range),
+                };
+                Some((chunk, bytes?))
+            });
+            decryptor.decrypt_all(buffer_len, encrypted)
+        };
+        let decrypted = self.context.run_blocking(decrypt).await?;
         let mut intact: BTreeMap<_, _> = decrypted.into_iter().filter(|(_, plain)| plain.is_ok()).collect();
 
         // The fetcher tries every copy of the remaining chunks, and reports the damage.

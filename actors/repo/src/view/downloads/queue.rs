@@ -64,14 +64,14 @@ impl DownloadQueue {
         let mut running = FuturesUnordered::new();
         loop {
             credit.resize_for_transfers(window.transfers_needing_memory(), RANGE_BYTES_MAX);
-            let next_len = waiting.front().map_or(0, |queued| queued.request.len() as u32);
+            let next_bytes = waiting.front().map_or(0, |queued| queued.request.memory_bytes() as u32);
             let may_start = !waiting.is_empty() && window.running() < window.size();
             tokio::select! {
                 biased;
                 Some((started, bytes)) = running.next() => {
                     window.finish(started, context.read_work_meter(), bytes, context.objects.retry_count());
                 }
-                Ok(permit) = credit.permits.clone().acquire_many_owned(next_len), if may_start => {
+                Ok(permit) = credit.permits.clone().acquire_many_owned(next_bytes), if may_start => {
                     if let Some(queued) = waiting.pop_front().filter(QueuedRequest::is_useful) {
                         let started = window.start(context.read_work_meter());
                         let download = queued.download(&context, permit, &unreported_bytes);

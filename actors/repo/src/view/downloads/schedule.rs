@@ -17,9 +17,11 @@ use crate::{
 
 /// The longest range. A full pack takes two requests, because one would need half as much memory again for the same rate.
 pub const RANGE_BYTES_MAX: usize = 9 << 20;
+/// The responses to ranges of at least this length take turns in the same buffers, so each counts as the longest.
+const LONG_RANGE_BYTES: usize = 4 << 20;
 /// The largest gap that is downloaded to save a request.
 const GAP_BYTES_MAX: u32 = 512 << 10;
-/// A response is kept in memory until this many bytes have been requested since it began.
+/// A response is kept in memory until this much memory has been requested since it began.
 pub const IN_MEMORY_SPAN_BYTES: usize = 3 * RANGE_BYTES_MAX;
 
 /// One range of a pack.
@@ -33,6 +35,11 @@ pub struct PackRangeRequest {
 impl PackRangeRequest {
     pub fn len(&self) -> usize {
         (self.range.end - self.range.start) as usize
+    }
+
+    /// The memory that its response takes.
+    pub fn memory_bytes(&self) -> usize {
+        if self.len() >= LONG_RANGE_BYTES { self.len().max(RANGE_BYTES_MAX) } else { self.len() }
     }
 }
 
@@ -78,7 +85,7 @@ pub fn plan_requests(
         let end = group.iter().map(|chunk| chunk.location.range().end).fold(0, u64::max);
         let request =
             PackRangeRequest { pack: first.pack.name, range: first.range().start..end, spooled_ranges: Vec::new() };
-        total_bytes += request.len() as u64;
+        total_bytes += request.memory_bytes() as u64;
         requested_by_batch.insert(group.iter().map(|chunk| chunk.batch).fold(usize::MAX, usize::min), total_bytes);
         requests.push(request);
     }
@@ -96,7 +103,7 @@ pub fn plan_requests(
             }
             routes[*position] = Some(ChunkRoute { request: request_number, range: location.range(), is_spooled });
         }
-        requested_before += request.len() as u64;
+        requested_before += request.memory_bytes() as u64;
     }
     (requests, routes)
 }

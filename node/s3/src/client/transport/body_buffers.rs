@@ -10,8 +10,8 @@ use bytes::Bytes;
 const POOLED_BYTES_MIN: usize = 4 << 20;
 /// Capacities are multiples of this, so that bodies of about the same length fit each other's buffers.
 const CAPACITY_STEP: usize = 1 << 20;
-/// A reused buffer is at most this much longer than its body, because the caller's budget counts only the body.
-const SPARE_BYTES_MAX: usize = 3 << 20;
+/// A reused buffer is at most this much longer than its body. The same buffers then serve all long ranges of a restore.
+const SPARE_BYTES_MAX: usize = 5 << 20;
 /// The free buffers that are kept. A reader asks for the next one as soon as it has dropped one.
 const FREE_BUFFERS_MAX: usize = 2;
 
@@ -85,12 +85,12 @@ mod tests {
     #[test]
     fn a_buffer_is_reused_empty_and_only_for_a_body_of_about_its_length() {
         let pool = Arc::<BodyBufferPool>::default();
-        let mut first = BodyBuffer::from_pool(pool.clone(), 9 << 20);
+        let mut first = BodyBuffer::from_pool(pool.clone(), 10 << 20);
         first.bytes.push(7);
         assert_eq!(first.freeze(), [7].as_slice());
 
         let similar = BodyBuffer::from_pool(pool.clone(), 7 << 20);
-        assert!(similar.bytes.is_empty() && similar.bytes.capacity() == 9 << 20);
+        assert!(similar.bytes.is_empty() && similar.bytes.capacity() == 10 << 20);
         drop(similar);
         let short = BodyBuffer::from_pool(pool.clone(), 4 << 20);
         assert!(short.bytes.capacity() == 4 << 20 && lock(&pool).is_empty());
