@@ -69,6 +69,7 @@ impl Household {
             return Rule::AdviceCures.broken(remaining.join(" "));
         }
         self.has_damage = false;
+        self.is_primary_damaged = false;
         Ok(())
     }
 

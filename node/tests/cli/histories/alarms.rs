@@ -23,6 +23,8 @@ const MOSTLY_EXCLUDED: &str = "mostly_excluded";
 const LOSSES: [&str; 3] = ["held", "shrank", "replaced"];
 /// A day less than the time for which the snapshot before a large exclusion stays.
 const KEPT_MS: u64 = 29 * 86_400_000;
+/// A day less than the time after a rotation in which files that are stored once more count as unchanged.
+const ROTATION_WINDOW_MS: u64 = 6 * 86_400_000;
 /// A little more than the size below which holds ignore a series.
 const NOTABLE_BYTES: u64 = 120_000;
 
@@ -77,6 +79,13 @@ impl Standing {
 }
 
 impl Household {
+    /// Whether the manual allows a false hold for a backup that starts now. After a rotation, a machine stores a file
+    /// once more if it cannot read the file's entry in the previous snapshot, and after a week that counts as a loss.
+    pub fn allows_false_hold(&self) -> bool {
+        let is_past_window = |rotated_ms: u64| rotated_ms + ROTATION_WINDOW_MS < self.shell.now_ms();
+        self.is_primary_damaged && self.first_rotation_ms.is_some_and(is_past_window)
+    }
+
     /// Runs after every step, because an alarm may follow its edit only some backups later.
     pub fn check_alarms(&self, index: usize, standing: &Standing) -> Checked {
         let machine = &self.machines[index];

@@ -166,8 +166,6 @@ impl Household {
     /// Runs after every step.
     pub fn check_claims(&mut self) -> Checked {
         for index in 0..self.machines.len() {
-            // Damage makes a machine read old files again, and those get new ids after a rotation.
-            self.machines[index].has_cause_for_alarm |= self.has_rotated && self.has_damage;
             let standing = self.standing(index)?;
             self.check_promises(index, &standing)?;
             self.check_alarms(index, &standing)?;

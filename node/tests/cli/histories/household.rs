@@ -37,8 +37,10 @@ pub struct Household {
     pub hidden_rot: BTreeSet<Location>,
     /// Whether an accident has damaged data since the admin last followed the advice.
     pub has_damage: bool,
-    /// Whether the domain was ever rotated.
-    pub has_rotated: bool,
+    /// Whether such an accident has hit the primary.
+    pub is_primary_damaged: bool,
+    /// The time at which the domain was first rotated.
+    pub first_rotation_ms: Option<u64>,
     /// The snapshots that the program has ever called damaged.
     pub called_damaged: BTreeSet<String>,
     /// Each disk and snapshot that was restored from, with whether the program said that it would work.
@@ -59,7 +61,8 @@ impl Household {
             newest_disk: Location::Even,
             hidden_rot: BTreeSet::new(),
             has_damage: false,
-            has_rotated: false,
+            is_primary_damaged: false,
+            first_rotation_ms: None,
             called_damaged: BTreeSet::new(),
             tested_holdings: BTreeSet::new(),
             full: None,
@@ -171,6 +174,7 @@ impl Household {
             survivors.push(copied);
         }
         self.has_damage = true;
+        self.is_primary_damaged = true;
         Ok(survivors)
     }
 

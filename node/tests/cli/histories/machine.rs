@@ -247,7 +247,9 @@ impl Household {
     }
 
     fn run_backup(&mut self, index: usize, host: &str, job: Option<Job>, named: Option<Sources>) -> Done {
+        let allows_false_hold = self.allows_false_hold();
         let machine = &mut self.machines[index];
+        machine.has_cause_for_alarm |= allows_false_hold;
         let sources = named.or(job.as_ref().map(|job| job.sources)).unwrap_or(machine.sources).paths();
         let job = job.map(|job| job.name);
         let exclusions = if job.is_some() { &machine.job_exclusions } else { &machine.exclusions };

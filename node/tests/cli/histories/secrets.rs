@@ -62,7 +62,7 @@ impl Household {
     }
 
     pub fn rotate_domain(&mut self) -> Checked {
-        self.has_rotated = true;
+        self.first_rotation_ms = self.first_rotation_ms.or(Some(self.shell.now_ms()));
         self.confirm(ADMIN, "domain rotate home")
     }
 
