@@ -83,7 +83,8 @@ impl Household {
         Rule::CommandSucceeds.require(is_round_finished(&done), "the disk is not added")
     }
 
-    /// Brings the disks back into service on a new server. Its ledger backup may be older than a disk.
+    /// Brings the disks back into service, which is the manual's first step after a rebuild. The ledger backup may be
+    /// older than a disk.
     pub fn reconnect_disks(&mut self) -> Checked {
         let copies = self.shell.list("storage copy list", "copies")?;
         self.disks.retain(|_, disk| copies.iter().any(|copy| copy["name"] == *disk.name));
@@ -154,7 +155,8 @@ impl Household {
         Ok(())
     }
 
-    /// Reads every object of the locations that have rotted, as the leader does once a month.
+    /// Reads every object of the locations that have rotted, as the leader does once a month. Without that, the program
+    /// may never learn of the rot, and has no advice to give.
     pub fn scrub(&mut self) -> Checked {
         for location in std::mem::take(&mut self.hidden_rot) {
             let name = match self.disks.get(&location) {

@@ -18,7 +18,8 @@ impl Household {
         }
         let disks: Vec<_> = self.disks.iter().map(|(location, disk)| (*location, disk.name.clone())).collect();
         for (location, name) in disks {
-            // The preview leaves out an expired snapshot, which retention may bring back just afterwards.
+            // The preview leaves out an expired snapshot. Retention may bring one back just afterwards to stand in for a
+            // damaged one, and no output shows which came first.
             let unexpired = self.unexpired_snapshots()?;
             let not_copied = self.shell.list(&format!("storage copy promote {name} --force"), "not_copied")?;
             for index in 0..self.machines.len() {

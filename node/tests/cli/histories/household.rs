@@ -114,7 +114,8 @@ impl Household {
 
     /// Moves the clock several times. Only short leaps count towards the grace period of expired snapshots.
     pub fn pass_time(&mut self, leaps: u64, days_per_leap: u64) -> Checked {
-        // The limit on a client's commits follows the monotonic clock, which does not move. A restart resets it.
+        // The limit on a client's commits follows the monotonic clock, which a leap does not move. Real days would
+        // reset that limit, and only a restart can do so here.
         self.server = None;
         for _ in 0..leaps {
             self.shell.advance_clock(days_per_leap);
@@ -178,7 +179,8 @@ impl Household {
         Ok(survivors)
     }
 
-    /// Whatever has happened, the advice leads to a healthy cluster whose snapshots restore from every location.
+    /// Whatever has happened, the advice leads to a healthy cluster whose snapshots restore from every location. No
+    /// step follows these rounds, so they hide nothing.
     pub fn conclude(&mut self) -> Checked {
         self.follow_advice()?;
         DISKS.into_iter().try_for_each(|disk| self.visit(disk))?;
