@@ -156,10 +156,8 @@ impl Household {
         directory: &Path,
         exclusion: Option<Exclusion>,
     ) -> Checked {
-        if !self.prepare_attack(index)? {
-            return Ok(());
-        }
-        let last_good = newest(&self.machines[index]);
+        let is_first = self.prepare_attack(index)?;
+        let last_good = newest(&self.machines[index]).filter(|_| is_first);
         if let Some(exclusion) = exclusion {
             self.edit_policy(&exclusion.edit(Some(index), Change::Add))?;
             self.read_exclusions(index)?;

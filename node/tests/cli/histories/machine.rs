@@ -178,24 +178,23 @@ impl Household {
         self.back_up(index)
     }
 
-    /// Returns false if the machine has had its one attack, because a loss that repeats counts as usual.
+    /// Returns whether this is the machine's first attack. Only that one must be held, because a loss that repeats
+    /// counts as usual. A later one follows the previous step without a backup in between.
     pub fn prepare_attack(&mut self, index: usize) -> Checked<bool> {
         if std::mem::replace(&mut self.machines[index].was_attacked, true) {
             return Ok(false);
         }
-        // A series needs two backups to show what is usual.
+        // The manual promises a hold only in a series that has had two backups to show what is usual.
         self.back_up(index)?;
         self.back_up(index)?;
         Ok(true)
     }
 
     pub fn attack(&mut self, index: usize, directory: &Path) -> Checked {
-        if !self.prepare_attack(index)? {
-            return Ok(());
-        }
+        let is_first = self.prepare_attack(index)?;
         let machine = &mut self.machines[index];
         let victims = machine.stored_below(directory);
-        if victims.len() >= ATTACKED_FILES_MIN {
+        if is_first && victims.len() >= ATTACKED_FILES_MIN {
             machine.promises.before_attack.clone_from(&machine.runs.last().unwrap().id);
         }
         self.change_files(index, |files| victims.iter().for_each(|(path, _)| files.encrypt(path)))
