@@ -1,5 +1,7 @@
 //! An admin who knows only what the health issues say.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::{
@@ -112,7 +114,7 @@ impl Household {
             // The advice gives these steps only for buckets, and for machines that are gone.
             ["storage", "undelete", ..] | ["client", "revoke", ..] => Ok(()),
             ["snapshot", "forget", .., "ID"] => machines.try_for_each(|index| self.give_up_damaged(index, &line)),
-            ["snapshot", "release-holds", ..] => machines.try_for_each(|index| self.release_holds(index)),
+            ["snapshot", "release-holds", ..] => machines.try_for_each(|index| self.release_as_advised(index)),
             ["storage", "copy", "run", "NAME", ..] => {
                 let lines: Vec<String> = self.disks.values().map(|disk| line.replace("NAME", &disk.name)).collect();
                 lines.iter().try_for_each(|line| self.run_advised(ADMIN, line).map(drop))
@@ -136,6 +138,33 @@ impl Household {
             }),
             _ => self.run_advised(ADMIN, &line).map(drop),
         }
+    }
+
+    /// An issue advises the release of one series, and then that of the next. The holds of other series must stay.
+    fn release_as_advised(&mut self, index: usize) -> Checked {
+        let mut released = BTreeSet::new();
+        while let Some(line) = self.advised_releases(index)?.into_iter().find(|line| !released.contains(line)) {
+            let snapshots = self.standing(index)?.snapshots;
+            let series_of = |id: &str| {
+                let found = snapshots.iter().find(|snapshot| snapshot.id.starts_with(id));
+                found.map(|snapshot| snapshot.series.clone())
+            };
+            let series = line.split_once("--snapshot ").and_then(|(_, id)| series_of(id));
+            let is_released = |id: &str| series.is_none() || series_of(id) == series;
+
+            let promises = &mut self.machines[index].promises;
+            promises.before_attack.take_if(|id| is_released(id.as_str()));
+            promises.before_exclusion.take_if(|(id, _)| is_released(id.as_str()));
+            self.confirm(ADMIN, &line)?;
+            released.insert(line);
+        }
+        Ok(())
+    }
+
+    fn advised_releases(&self, index: usize) -> Checked<Vec<String>> {
+        let issues = self.issues()?.into_iter().filter(|issue| issue.machine == Some(index));
+        let lines = issues.flat_map(|issue| commands(&issue.advice, |_| false)).map(|args| args.join(" "));
+        Ok(lines.filter(|line| line.starts_with("snapshot release-holds")).collect())
     }
 
     fn give_up_damaged(&mut self, index: usize, line: &str) -> Checked {

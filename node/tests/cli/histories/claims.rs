@@ -27,6 +27,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub struct Listed {
     pub id: String,
+    pub series: String,
     pub taken_ms: u64,
     pub is_damaged: bool,
     /// False if it expires at the leader's next evaluation.
@@ -87,6 +88,7 @@ impl Household {
         let is_listed = |row: &&Value| row["complete"] == true && (row["state"] == "keep" || row["state"] == "expire");
         let listed = |row: &Value| Listed {
             id: text(&row["id"]),
+            series: text(&row["lineage"]),
             taken_ms: row["taken_ms"].as_u64().unwrap(),
             is_damaged: has("snapshot_list", &|shown| shown["id"] == row["id"] && shown["damaged"] == true),
             is_kept: row["state"] == "keep",
