@@ -11,7 +11,10 @@ use super::{
     rules::{Checked, Rule},
     shell::{ADMIN, output, text},
 };
-use crate::manual::advice::commands::{commands, is_placeholder};
+use crate::{
+    manual::advice::commands::{commands, is_placeholder},
+    support::fleet::Done,
+};
 
 const ROUNDS: usize = 3;
 /// The time for which an expired snapshot can be undeleted.
@@ -169,18 +172,42 @@ impl Household {
 
     fn give_up_damaged(&mut self, index: usize, line: &str) -> Checked {
         self.standing(index)?.damaged().iter().try_for_each(|snapshot| self.check_lost(index, snapshot))?;
-        for snapshot in self.standing(index)?.damaged() {
+        let standing = self.standing(index)?;
+        for snapshot in standing.damaged() {
             let is_on_disk = self.restores_from_a_disk(index, &snapshot)?;
             Rule::AdviceLosesNothing.require(!is_on_disk, format!("a disk still has {}", snapshot.id))?;
+            self.check_original_stands_in(index, &standing, &snapshot)?;
             self.machines[index].promises.retain(|id| id != snapshot.id);
             self.run_advised(ADMIN, &line.replace("NAME", self.machines[index].name).replace("ID", &snapshot.id))?;
         }
         Ok(())
     }
 
+    /// Runs a command that prunes, and repeats it after the cure of each stop that needs no damage.
+    pub fn run_pruning(&mut self, line: &str) -> Checked<Done> {
+        let mut done = self.run_with_disk(line);
+        for _ in 0..ROUNDS {
+            if !self.cure_stopped_prune(&done)? {
+                break;
+            }
+            done = self.run_with_disk(line);
+        }
+        Ok(done)
+    }
+
+    /// Follows the advice of a prune that has stopped without damage. Returns whether there was any.
+    pub fn cure_stopped_prune(&mut self, done: &Done) -> Checked<bool> {
+        let said = output(done);
+        // An original that was forgotten with `--now` waits for each disk that lacks its replacement.
+        let Some((_, advice)) = said.split_once("has its replacement") else { return Ok(false) };
+        let Some(round) = commands(advice, |_| false).into_iter().next() else { return Ok(false) };
+        self.run_advised(ADMIN, &round.join(" "))?;
+        Ok(true)
+    }
+
     /// Only a prune or a copy's check finds the damage of an expired snapshot. It then says how to give that up.
     fn prune_as_advised(&mut self, line: &str) -> Checked {
-        let done = self.run_with_disk(line);
+        let done = self.run_pruning(line)?;
         if is_round_finished(&done) {
             return Ok(());
         }

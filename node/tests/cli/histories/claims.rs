@@ -1,6 +1,7 @@
 //! Reads what the program says about each machine, and tests it by restoring. Retention is not modelled.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::Path,
     thread,
@@ -13,6 +14,7 @@ use super::{
     disks::DISKS,
     files::{difference, read_tree},
     household::Household,
+    machine::Machine,
     rules::{Checked, Rule},
     secrets::WORDS,
     shell::{FRIEND, text},
@@ -40,6 +42,8 @@ pub struct Listed {
 pub struct Standing {
     /// The oldest comes first.
     pub snapshots: Vec<Listed>,
+    /// The ids of the snapshots that were forgotten, and are not purged yet.
+    pub forgotten: BTreeSet<String>,
     pub is_protected: bool,
     pub issue_kinds: Vec<String>,
     pub last_good_ms: Option<u64>,
@@ -55,8 +59,22 @@ impl Standing {
         self.snapshots.iter().filter(|snapshot| snapshot.is_damaged).cloned().collect()
     }
 
-    pub fn copied(&self) -> Vec<Listed> {
-        self.whole().into_iter().filter(|snapshot| Some(snapshot.taken_ms) <= self.newest_copied_ms).collect()
+    /// The snapshots that a disk must have. A replacement has the time of its original, so the time of the newest
+    /// copied snapshot does not say which of the two that is.
+    pub fn copied(&self, machine: &Machine) -> Vec<Listed> {
+        let mut copied = Vec::new();
+        for snapshot in self.whole() {
+            if machine.is_replacement(&snapshot) {
+                copied.extend(machine.copied_version(&snapshot));
+            } else if Some(snapshot.taken_ms) <= self.newest_copied_ms {
+                copied.push(snapshot);
+            }
+        }
+        copied
+    }
+
+    pub fn lists(&self, id: &str) -> bool {
+        self.snapshots.iter().any(|snapshot| snapshot.id == id)
     }
 
     pub fn keeps(&self, id: &str) -> bool {
@@ -95,13 +113,16 @@ impl Household {
             is_held: row["reasons"].to_string().contains("held: later backups"),
         };
         let mut snapshots: Vec<Listed> = retention.iter().filter(is_listed).map(listed).collect();
-        snapshots.sort_by_key(|snapshot| self.machines[index].run_of(snapshot).0);
+        let machine = &self.machines[index];
+        snapshots.sort_by_key(|snapshot| (machine.run_of(snapshot).0, machine.originals_of(snapshot).len()));
+        let forgotten = retention.iter().filter(|row| row["state"] == "forgotten").map(|row| text(&row["id"]));
 
         // Releases up to 0.4.0 have no key `protected`.
         let is_critical = has("concerns", &|issue| issue["severity"] == "critical");
         let is_protected = client["protected"].as_bool().unwrap_or(!is_critical && client["health"] != "new");
         Ok(Standing {
             snapshots,
+            forgotten: forgotten.collect(),
             is_protected,
             issue_kinds: client["concerns"].as_array().unwrap().iter().map(|issue| text(&issue["kind"])).collect(),
             last_good_ms: client["last_good_ms"].as_u64(),
@@ -220,7 +241,13 @@ impl Household {
 
     fn check_copied(&self, index: usize, standing: &Standing) -> Checked {
         let is_copied = |snapshot: &&Listed| Some(snapshot.taken_ms) == standing.newest_copied_ms;
-        let Some(copied) = standing.snapshots.iter().find(is_copied) else { return Ok(()) };
+        let Some(copied) = standing.snapshots.iter().rfind(is_copied) else { return Ok(()) };
+        // Until an admin forgets an original, the time may be that of the original.
+        for original in self.machines[index].originals_of(copied) {
+            if !standing.forgotten.contains(&original.id) && self.restores_from_a_disk(index, &original)? {
+                return Ok(());
+            }
+        }
         Rule::CopiedRestores.require(self.restores_from_a_disk(index, copied)?, format!("no disk has {}", copied.id))
     }
 

@@ -54,10 +54,12 @@ impl Household {
         self.check_refilled(&survivors)
     }
 
-    /// The advice must bring back the newest copied snapshot, whichever disk has it.
+    /// The advice must bring back the newest copied snapshot, whichever disk has it. An original is forgotten, and is
+    /// judged when the advice gives up its replacement.
     fn check_refilled(&self, survivors: &[Vec<Listed>]) -> Checked {
         for (index, copied) in survivors.iter().enumerate() {
-            let Some(newest) = copied.last() else { continue };
+            let machine = &self.machines[index];
+            let Some(newest) = copied.iter().rfind(|snapshot| !machine.was_rewritten(snapshot)) else { continue };
             let is_back = self.restores(index, newest, Location::Primary)?;
             Rule::AdviceCures.require(is_back, format!("the refill has left out {}", newest.id))?;
         }
@@ -99,9 +101,17 @@ impl Household {
         Rule::MachineContinues.require(has_all, "the ledger backup lacks a machine")
     }
 
+    /// Precedes a rebuild from the disk with the last round, and returns the snapshots that must survive it.
+    fn expect_fire(&mut self) -> Checked<Vec<Vec<Listed>>> {
+        for machine in &mut self.machines {
+            machine.return_promises_to_originals();
+        }
+        self.expect_damage()
+    }
+
     /// The disk with the last round becomes the new server's, and a new disk takes its turns.
     pub fn fire(&mut self) -> Checked {
-        let survivors = self.expect_damage()?;
+        let survivors = self.expect_fire()?;
         self.destroy_primary();
         let survivor = self.newest_disk;
         self.shell.system(&format!("mv {}/nuthatch-copy primary/nuthatch", survivor.mount_point()));
@@ -117,7 +127,7 @@ impl Household {
 
     /// Only the disk with the last round, the sheet and the words are left of the server. The disk stays a copy.
     pub fn fire_and_paper(&mut self) -> Checked {
-        let survivors = self.expect_damage()?;
+        let survivors = self.expect_fire()?;
         self.destroy_primary();
         self.shell.system("rm -rf home && install -m 600 /dev/null sheet");
         let survivor = self.newest_disk;

@@ -50,19 +50,32 @@ pub fn is_round_finished(done: &Done) -> bool {
 impl Household {
     /// Runs an admin's command, with the disk that it names plugged in.
     pub fn run_with_disk(&mut self, line: &str) -> Done {
-        let named = self.disks.iter_mut().find(|(_, disk)| line.split(' ').any(|word| word == disk.name));
-        let Some((location, disk)) = named else { return self.shell.change(ADMIN, line) };
+        let named = self.disks.iter().find(|(_, disk)| line.split(' ').any(|word| word == disk.name));
+        let Some((&location, _)) = named else { return self.shell.change(ADMIN, line) };
 
+        let done = self.run_plugged_in(location, line);
+        if is_round_finished(&done) && !line.contains("copy free") {
+            self.record_round(location);
+        }
+        done
+    }
+
+    fn run_plugged_in(&self, location: Location, line: &str) -> Done {
         self.shell.system(&format!("mount --bind {} usb", location.mount_point()));
         let done = self.shell.change(ADMIN, line);
         self.shell.system("umount --lazy usb");
-        if is_round_finished(&done) && !line.contains("copy free") {
-            self.newest_disk = *location;
-            disk.last_round_ms = self.shell.now_ms();
-            disk.root_key = fs::read_to_string(self.shell.path("home/root.json")).unwrap();
-            disk.sheet = self.shell.run(ADMIN, "sheet").stdout;
-        }
         done
+    }
+
+    fn record_round(&mut self, location: Location) {
+        self.newest_disk = location;
+        for machine in &mut self.machines {
+            machine.record_round();
+        }
+        let disk = self.disks.get_mut(&location).unwrap();
+        disk.last_round_ms = self.shell.now_ms();
+        disk.root_key = fs::read_to_string(self.shell.path("home/root.json")).unwrap();
+        disk.sheet = self.shell.run(ADMIN, "sheet").stdout;
     }
 
     /// Puts an empty disk with a new name into service.

@@ -152,8 +152,8 @@ impl Household {
         self.confirm(ADMIN, &line)
     }
 
-    pub fn prune(&self) -> Checked {
-        let done = self.shell.change(ADMIN, "storage prune --now --max-unused 0");
+    pub fn prune(&mut self) -> Checked {
+        let done = self.run_pruning("storage prune --now --max-unused 0")?;
         Rule::CommandSucceeds
             .require(done.code == 0 || self.has_damage && matches!(done.code, 1 | 3), "the prune has failed")
     }
@@ -167,10 +167,11 @@ impl Household {
     }
 
     /// Precedes an accident of the primary, and returns each machine's snapshots that must survive it on a disk.
+    /// Those include the originals of the replacements that no disk has.
     pub fn expect_damage(&mut self) -> Checked<Vec<Vec<Listed>>> {
         let mut survivors = Vec::new();
         for index in 0..self.machines.len() {
-            let copied = if self.has_damage { Vec::new() } else { self.standing(index)?.copied() };
+            let copied = if self.has_damage { Vec::new() } else { self.standing(index)?.copied(&self.machines[index]) };
             self.machines[index].promises.retain(|id| copied.iter().any(|snapshot| snapshot.id == id));
             survivors.push(copied);
         }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -39,6 +40,16 @@ pub struct Run {
     pub kit: String,
 }
 
+/// A snapshot that a rewrite has made.
+struct Replacement {
+    original: Listed,
+    /// The number of the run that made its first original.
+    run_number: usize,
+    run: Run,
+    /// Whether a disk has had a round since the rewrite.
+    is_copied: bool,
+}
+
 /// The data that retention must keep. Only an admin or an accident ends such a promise.
 #[derive(Default)]
 pub struct Promises {
@@ -63,6 +74,19 @@ impl Promises {
         self.before_exclusion.take_if(|(id, _)| !survives(id));
         self.unreadable = None;
     }
+
+    /// Passes the promises of one snapshot on to another version of it.
+    fn transfer(&mut self, from: &str, to: &str) {
+        let before_exclusion = self.before_exclusion.as_mut().map(|(id, _)| id);
+        for id in self.newest.values_mut().chain(self.before_attack.as_mut()).chain(before_exclusion) {
+            if id.as_str() == from {
+                to.clone_into(id);
+            }
+        }
+        if self.of_removed_jobs.remove(from) {
+            self.of_removed_jobs.insert(to.to_owned());
+        }
+    }
 }
 
 pub struct Machine {
@@ -80,9 +104,13 @@ pub struct Machine {
     pub promises: Promises,
     /// Whether anything but an edit of its policy may explain a hold.
     pub has_cause_for_alarm: bool,
+    /// The paths of its rewrites, oldest first.
+    pub removed_paths: Vec<PathBuf>,
     runs: Vec<Run>,
-    /// The rewritten snapshots by their ids, each with the number of the run that made its original.
-    replacements: BTreeMap<String, (usize, Run)>,
+    /// The number of runs before the last round of a disk.
+    copied_runs: usize,
+    /// The rewritten snapshots by their ids.
+    replacements: BTreeMap<String, Replacement>,
     was_attacked: bool,
 }
 
@@ -100,7 +128,9 @@ impl Machine {
             kits: 0,
             promises,
             has_cause_for_alarm: false,
+            removed_paths: Vec::new(),
             runs: Vec::new(),
+            copied_runs: 0,
             replacements: BTreeMap::new(),
             was_attacked: false,
         }
@@ -113,8 +143,8 @@ impl Machine {
 
     /// The run that made a snapshot, with its number.
     pub fn run_of(&self, snapshot: &Listed) -> (usize, &Run) {
-        if let Some((number, run)) = self.replacements.get(&snapshot.id) {
-            return (*number, run);
+        if let Some(replacement) = self.replacements.get(&snapshot.id) {
+            return (replacement.run_number, &replacement.run);
         }
         let by_id = self.runs.iter().position(|run| run.id.as_ref() == Some(&snapshot.id));
         let by_time = self.runs.iter().rposition(|run| run.started_ms <= snapshot.taken_ms);
@@ -124,7 +154,7 @@ impl Machine {
 
     /// Adds the snapshot that replaces `original` without a file, and passes the original's promises on to it.
     pub fn add_replacement(&mut self, original: &Listed, id: &str, removed: &Path) {
-        let (number, run) = self.run_of(original);
+        let (run_number, run) = self.run_of(original);
         let mut tree = run.backup.tree.clone();
         tree.remove(removed);
         let run = Run {
@@ -137,17 +167,52 @@ impl Machine {
             unread: run.unread.clone(),
             kit: self.kit(),
         };
-        self.replacements.insert(id.to_owned(), (number, run));
+        // A repeated rewrite also reports the replacements that exist already.
+        let replacement = Replacement { original: original.clone(), run_number, run, is_copied: false };
+        self.replacements.entry(id.to_owned()).or_insert(replacement);
 
-        let promises = &mut self.promises;
-        for newest in promises.newest.values_mut().filter(|newest| **newest == original.id) {
-            id.clone_into(newest);
+        self.promises.transfer(&original.id, id);
+        self.promises.unreadable.take_if(|(path, _)| path == removed);
+    }
+
+    pub fn is_replacement(&self, snapshot: &Listed) -> bool {
+        self.replacements.contains_key(&snapshot.id)
+    }
+
+    pub fn was_rewritten(&self, snapshot: &Listed) -> bool {
+        self.replacements.values().any(|replacement| replacement.original.id == snapshot.id)
+    }
+
+    /// The snapshots from which this one was rewritten, newest first.
+    pub fn originals_of(&self, snapshot: &Listed) -> Vec<Listed> {
+        let original_of = |version: &Listed| Some(self.replacements.get(&version.id)?.original.clone());
+        iter::successors(original_of(snapshot), original_of).collect()
+    }
+
+    /// Records that a disk has received all snapshots.
+    pub fn record_round(&mut self) {
+        self.copied_runs = self.runs.len();
+        for replacement in self.replacements.values_mut() {
+            replacement.is_copied = true;
         }
-        if promises.of_removed_jobs.remove(&original.id) {
-            promises.of_removed_jobs.insert(id.to_owned());
+    }
+
+    /// The version of a snapshot that the disk with the last round has, which may be one of its originals.
+    pub fn copied_version(&self, snapshot: &Listed) -> Option<Listed> {
+        let is_copied = |version: &Listed| match self.replacements.get(&version.id) {
+            Some(replacement) => replacement.is_copied,
+            None => self.run_of(version).0 < self.copied_runs,
+        };
+        iter::once(snapshot.clone()).chain(self.originals_of(snapshot)).find(is_copied)
+    }
+
+    /// Precedes a rebuild from a disk, which lists the originals of the replacements that the disk lacks.
+    pub fn return_promises_to_originals(&mut self) {
+        for (id, replacement) in self.replacements.iter().filter(|(_, replacement)| !replacement.is_copied) {
+            if let Some(original) = self.copied_version(&replacement.original) {
+                self.promises.transfer(id, &original.id);
+            }
         }
-        promises.before_exclusion.take_if(|(promised, _)| *promised == original.id);
-        promises.unreadable.take_if(|(path, _)| path == removed);
     }
 
     pub fn absolute(&self, sources: Sources) -> Vec<String> {

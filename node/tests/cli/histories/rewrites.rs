@@ -1,63 +1,145 @@
-//! The step that removes a file from all snapshots of a machine.
+//! The step that removes a file from all snapshots of a machine. The disks keep the originals until their next rounds.
 
 use std::path::Path;
 
+use serde_json::Value;
+
 use super::{
-    claims::Listed,
-    disks::DISKS,
+    claims::{Listed, Standing},
     household::Household,
     rules::{Checked, Rule},
-    shell::{ADMIN, json, text},
+    shell::{ADMIN, json, output, text},
 };
+
+/// An original with the id of its replacement.
+type RewrittenPair = (Listed, String);
+
+/// The items of a list in a rewrite's report. A rewrite that has failed has none.
+fn rows<'a>(report: &'a Value, list: &str) -> Vec<&'a Value> {
+    report[list].as_array().into_iter().flatten().collect()
+}
 
 impl Household {
     /// The machine rewrites its snapshots, and the admin checks the replacements and forgets the originals.
     pub fn rewrite(&mut self, index: usize, path: &Path) -> Checked {
-        // The model takes every snapshot before the newest copied one for copied, which needs a round of both disks.
-        if self.full.is_some() {
-            return Ok(());
-        }
         let kill_after = self.shell.postpone_kill();
         self.change_files(index, |files| files.remove(path))?;
-        let originals = self.standing(index)?.snapshots;
 
-        let machine = &self.machines[index];
-        let name = machine.name;
-        let line = format!("snapshot rewrite --remove {} --json", machine.files.root.join(path).display());
-        self.run_without_effect(name, &line)?;
+        let name = self.machines[index].name;
+        let line = self.rewrite_command(index, path);
+        let preview = self.run_without_effect(name, &line)?;
+        if output(&preview).contains("finish that one first") {
+            self.finish_earlier_rewrites(index);
+        }
+        let before = self.standing(index)?;
+
         if let Some(time) = kill_after {
             self.shell.kill_next_after(time);
         }
         let done = self.shell.change(name, &format!("{line} --yes"));
-        let result = json(&done);
-        let may_fail = self.has_damage || result["code"] == "not_found";
+        let report = json(&done);
+        let may_fail = self.has_damage || report["code"] == "not_found";
         Rule::CommandSucceeds.require(matches!(done.code, 0 | 3) || may_fail, "the rewrite has failed")?;
+        let pairs = self.record_rewrite(index, path, &before, &report)?;
 
-        let mut pairs: Vec<(Listed, String)> = Vec::new();
-        for row in result["snapshots"].as_array().into_iter().flatten() {
+        if report["erase_command"].is_string() || !pairs.is_empty() {
+            let done = self.shell.run(ADMIN, &self.forget_command(index, path));
+            Rule::CommandSucceeds
+                .require(matches!(done.code, 0 | 3) || self.has_damage, "the originals are not forgotten")?;
+            self.check_forgotten(index, &pairs)?;
+        }
+        self.check_history_is_kept(index, &before, &pairs, &report)
+    }
+
+    fn rewrite_command(&self, index: usize, path: &Path) -> String {
+        format!("snapshot rewrite --remove {} --json", self.machines[index].files.root.join(path).display())
+    }
+
+    fn forget_command(&self, index: usize, path: &Path) -> String {
+        let name = self.machines[index].name;
+        format!("{} --data-dir {name} --check --forget --yes", self.rewrite_command(index, path))
+    }
+
+    /// Originals stay listed beside their replacements if nobody has forgotten them, or a rebuild has lost that step.
+    /// The error does not name the unfinished rewrite, so the admin tries each, and a refusal is no fault.
+    fn finish_earlier_rewrites(&self, index: usize) {
+        for path in &self.machines[index].removed_paths {
+            self.shell.run(ADMIN, &self.forget_command(index, path));
+        }
+    }
+
+    /// Adds the replacements in a report to the model, and returns them.
+    fn record_rewrite(
+        &mut self,
+        index: usize,
+        path: &Path,
+        before: &Standing,
+        report: &Value,
+    ) -> Checked<Vec<RewrittenPair>> {
+        let mut pairs = Vec::new();
+        for row in rows(report, "snapshots") {
             let is_excused = row["state"] == "held" || row["state"] == "elsewhere" || self.has_damage;
             let is_done = row["state"] == "replaced" || row["state"] == "dispensable";
             Rule::RewriteRemoves.require(is_done || is_excused, format!("the rewrite leaves {row}"))?;
-            let original = originals.iter().find(|original| row["id"] == *original.id);
+            let original = before.snapshots.iter().find(|original| row["id"] == *original.id);
             if let Some(original) = original.filter(|_| row["state"] == "replaced") {
                 pairs.push((original.clone(), text(&row["replacement"])));
             }
         }
-        if pairs.is_empty() {
-            return Ok(());
-        }
-        for (original, replacement) in &pairs {
-            self.machines[index].add_replacement(original, replacement, path);
-        }
 
-        let done = self.shell.run(ADMIN, &format!("{line} --data-dir {name} --check --forget --yes"));
-        Rule::CommandSucceeds
-            .require(matches!(done.code, 0 | 3) || self.has_damage, "the originals are not forgotten")?;
+        let machine = &mut self.machines[index];
+        machine.removed_paths.push(path.to_owned());
+        for (original, replacement) in &pairs {
+            machine.add_replacement(original, replacement, path);
+        }
+        Ok(pairs)
+    }
+
+    fn check_forgotten(&self, index: usize, pairs: &[RewrittenPair]) -> Checked {
         let standing = self.standing(index)?;
-        for (original, _) in &pairs {
-            let is_listed = standing.snapshots.iter().any(|snapshot| snapshot.id == original.id);
+        for (original, _) in pairs {
+            let is_listed = standing.lists(&original.id);
             Rule::RewriteRemoves.require(!is_listed || self.has_damage, format!("{} is still listed", original.id))?;
         }
-        DISKS.into_iter().try_for_each(|disk| self.visit(disk))
+        Ok(())
+    }
+
+    fn check_history_is_kept(
+        &self,
+        index: usize,
+        before: &Standing,
+        pairs: &[RewrittenPair],
+        report: &Value,
+    ) -> Checked {
+        // Retention changes its choice by itself while the leader finds or repairs damage.
+        if self.has_damage {
+            return Ok(());
+        }
+        let after = self.standing(index)?;
+        let reported = [rows(report, "snapshots"), rows(report, "unlisted")].concat();
+        for snapshot in before.whole() {
+            let id = snapshot.id.as_str();
+            let is_dispensable = reported.iter().any(|row| row["id"] == id && row["state"] == "dispensable");
+            // The replacement from an unfinished rewrite was kept as an import, and now shares its original's fate.
+            let was_import = reported.iter().any(|row| row["replacement"] == id);
+            let is_replaced = pairs.iter().any(|(original, replacement)| original.id == id && after.keeps(replacement));
+            let is_explained = after.keeps(id) || is_replaced || is_dispensable || was_import;
+            Rule::RewriteKeepsHistory.require(is_explained, format!("no version of {id} is kept"))?;
+        }
+        Ok(())
+    }
+
+    /// Precedes the advice to give up a damaged snapshot. A prune would then delete its forgotten originals too.
+    pub fn check_original_stands_in(&self, index: usize, standing: &Standing, damaged: &Listed) -> Checked {
+        let originals = self.machines[index].originals_of(damaged);
+        if originals.iter().any(|original| standing.lists(&original.id)) {
+            return Ok(());
+        }
+        for original in originals.iter().filter(|original| standing.forgotten.contains(&original.id)) {
+            let is_on_disk = self.restores_from_a_disk(index, original)?;
+            let finding = format!("a disk still has {}, the forgotten original of {}", original.id, damaged.id);
+            Rule::OriginalStandsIn.require(!is_on_disk, finding)?;
+        }
+        Ok(())
     }
 }

@@ -50,6 +50,10 @@ pub enum Rule {
     UnreadableIsKept,
     /// A rewrite replaces every snapshot that has the file, unless it is held or damaged.
     RewriteRemoves,
+    /// A snapshot that was kept before a rewrite is kept afterwards, or its replacement is.
+    RewriteKeepsHistory,
+    /// Advice gives up no replacement while a disk restores its original, unless that is listed again.
+    OriginalStandsIn,
     /// An advised command succeeds, and has no unknown placeholder.
     AdviceRuns,
     /// Three rounds of advice end every health issue.
