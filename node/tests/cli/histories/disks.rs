@@ -60,6 +60,22 @@ impl Household {
         done
     }
 
+    /// Runs an admin's command that names no disk, and may or may not run a round of the one that is plugged in.
+    pub fn run_beside_disk(&mut self, location: Location, line: &str) -> Checked<Done> {
+        let earlier_round = self.last_round_began_ms(location)?;
+        let done = self.run_plugged_in(location, line);
+        if self.last_round_began_ms(location)? != earlier_round {
+            self.record_round(location);
+        }
+        Ok(done)
+    }
+
+    fn last_round_began_ms(&self, location: Location) -> Checked<Option<u64>> {
+        let name = self.disks[&location].name.as_str();
+        let copies = self.shell.list("storage copy list", "copies")?;
+        Ok(copies.iter().find(|copy| copy["name"] == name).and_then(|copy| copy["round"]["began_ms"].as_u64()))
+    }
+
     fn run_plugged_in(&self, location: Location, line: &str) -> Done {
         self.shell.system(&format!("mount --bind {} usb", location.mount_point()));
         let done = self.shell.change(ADMIN, line);

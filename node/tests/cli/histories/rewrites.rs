@@ -2,14 +2,30 @@
 
 use std::path::Path;
 
+use clap::ValueEnum;
 use serde_json::Value;
 
 use super::{
     claims::{Listed, Standing},
-    household::Household,
+    disks::DISKS,
+    household::{Household, SERVER_CONFIG},
     rules::{Checked, Rule},
     shell::{ADMIN, json, output, text},
 };
+
+/// Three runs erase two disks in turn. The others are for advice about the primary's trash and about a stopped prune.
+const ERASURE_RUNS_MAX: usize = 5;
+
+/// The admin's part of a rewrite.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Erasure {
+    /// Checks the replacements, and forgets the originals.
+    Forget,
+    /// Runs the printed `snapshot erase` once, while both disks are away.
+    Erase,
+    /// Repeats it with `--now` until it ends, with one disk after the other.
+    EraseNow,
+}
 
 /// An original with the id of its replacement.
 type RewrittenPair = (Listed, String);
@@ -20,8 +36,8 @@ fn rows<'a>(report: &'a Value, list: &str) -> Vec<&'a Value> {
 }
 
 impl Household {
-    /// The machine rewrites its snapshots, and the admin checks the replacements and forgets the originals.
-    pub fn rewrite(&mut self, index: usize, path: &Path) -> Checked {
+    /// The machine rewrites its snapshots, and the admin gives up the originals.
+    pub fn rewrite(&mut self, index: usize, path: &Path, erasure: Erasure) -> Checked {
         let kill_after = self.shell.postpone_kill();
         self.change_files(index, |files| files.remove(path))?;
 
@@ -42,13 +58,51 @@ impl Household {
         Rule::CommandSucceeds.require(matches!(done.code, 0 | 3) || may_fail, "the rewrite has failed")?;
         let pairs = self.record_rewrite(index, path, &before, &report)?;
 
-        if report["erase_command"].is_string() || !pairs.is_empty() {
-            let done = self.shell.run(ADMIN, &self.forget_command(index, path));
-            Rule::CommandSucceeds
-                .require(matches!(done.code, 0 | 3) || self.has_damage, "the originals are not forgotten")?;
-            self.check_forgotten(index, &pairs)?;
+        let erase_command = report["erase_command"].as_str().map(|command| command.trim_start_matches("nuthatch "));
+        match (erasure, erase_command) {
+            (Erasure::Erase, Some(command)) => self.erase(command)?,
+            (Erasure::EraseNow, Some(command)) => self.erase_now(index, command, &pairs)?,
+            (Erasure::Forget, _) if erase_command.is_some() || !pairs.is_empty() => {
+                self.forget_originals(index, path)?
+            }
+            // A rewrite that has skipped a snapshot prints no command, so its originals stay beside the replacements.
+            _ => return self.check_history_is_kept(index, &before, &pairs, &report),
         }
+        self.check_forgotten(index, &pairs)?;
         self.check_history_is_kept(index, &before, &pairs, &report)
+    }
+
+    fn forget_originals(&self, index: usize, path: &Path) -> Checked {
+        let done = self.shell.run(ADMIN, &self.forget_command(index, path));
+        Rule::CommandSucceeds.require(matches!(done.code, 0 | 3) || self.has_damage, "the originals are not forgotten")
+    }
+
+    fn erase(&mut self, command: &str) -> Checked {
+        self.run_without_effect(ADMIN, command)?;
+        let done = self.run_pruning(&format!("{command} --yes"))?;
+        Rule::CommandSucceeds.require(matches!(done.code, 0 | 3) || self.has_damage, "the erasure has failed")
+    }
+
+    fn erase_now(&mut self, index: usize, command: &str, pairs: &[RewrittenPair]) -> Checked {
+        self.run_without_effect(ADMIN, &format!("{command} --now"))?;
+        let mut line = format!("{command} --now --yes");
+        for disk in DISKS.into_iter().cycle().take(ERASURE_RUNS_MAX) {
+            let done = self.run_beside_disk(disk, &line)?;
+            if done.code == 0 {
+                // A restore that fails is slow, so only the newest original is tried.
+                let Some((original, _)) = pairs.last() else { return Ok(()) };
+                let is_on_disk = self.restores_from_a_disk(index, original)?;
+                return Rule::ErasureEnds.require(!is_on_disk, format!("a disk still has the erased {}", original.id));
+            }
+            if output(&done).contains("add --config FILE") {
+                line = format!("{command} --now --yes --config {SERVER_CONFIG}");
+            }
+            let is_cured = self.cure_stopped_prune(&done)?;
+            if done.code != 3 && !is_cured {
+                return Rule::CommandSucceeds.require(self.has_damage, "the erasure has failed");
+            }
+        }
+        Rule::ErasureEnds.require(self.has_damage, "a location may still have the data")
     }
 
     fn rewrite_command(&self, index: usize, path: &Path) -> String {

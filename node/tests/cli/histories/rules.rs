@@ -52,6 +52,8 @@ pub enum Rule {
     RewriteRemoves,
     /// A snapshot that was kept before a rewrite is kept afterwards, or its replacement is.
     RewriteKeepsHistory,
+    /// `snapshot erase --now` ends once the disks have taken turns, and no disk restores an original afterwards.
+    ErasureEnds,
     /// Advice gives up no replacement while a disk restores its original, unless that is listed again.
     OriginalStandsIn,
     /// An advised command succeeds, and has no unknown placeholder.

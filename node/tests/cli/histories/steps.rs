@@ -9,6 +9,7 @@ use super::{
     household::Household,
     overlaps::Owner,
     policies::{Change, Exclusion, Layer},
+    rewrites::Erasure,
     rules::Checked,
 };
 
@@ -166,6 +167,8 @@ pub enum Step {
     Rewrite {
         who: Who,
         path: PathBuf,
+        #[arg(default_value = "forget")]
+        erasure: Erasure,
     },
     /// Releases the machine's holds.
     Release {
@@ -277,7 +280,7 @@ impl Household {
             Step::Keep { last } => self.keep_last(*last),
             Step::Forget { who, age } => self.forget(index(who), *age),
             Step::Prune => self.prune(),
-            Step::Rewrite { who, path } => self.rewrite(index(who), path),
+            Step::Rewrite { who, path, erasure } => self.rewrite(index(who), path, *erasure),
             Step::Release { who } => self.release_holds(index(who)),
             Step::Visit { disk } => self.visit(*disk),
             Step::Rot { location, age } => self.rot(*location, *age),
