@@ -198,6 +198,11 @@ impl Household {
     /// Follows the advice of a prune that has stopped without damage. Returns whether there was any.
     pub fn cure_stopped_prune(&mut self, done: &Done) -> Checked<bool> {
         let said = output(done);
+        if self.has_unknown_commits && said.contains("storage prune --ignore-unknown") {
+            // The repeated command shows whether this has worked, or has met damage.
+            self.shell.run(ADMIN, "storage prune --now --ignore-unknown");
+            return Ok(true);
+        }
         // An original that was forgotten with `--now` waits for each disk that lacks its replacement.
         let Some((_, advice)) = said.split_once("has its replacement") else { return Ok(false) };
         let Some(round) = commands(advice, |_| false).into_iter().next() else { return Ok(false) };

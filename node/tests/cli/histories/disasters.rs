@@ -1,6 +1,10 @@
 //! Loses the server, its disk or both, and takes the steps of the manual and of the messages.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use super::{
     claims::{Listed, settles},
@@ -13,6 +17,9 @@ use crate::{
     manual::advice::commands::{commands, is_placeholder},
     support::fleet::{Done, put},
 };
+
+/// The primary's ledger backup follows an enrollment within seconds. This leaves a margin for a busy machine.
+const LEDGER_BACKUP_DELAY_MAX: Duration = Duration::from_secs(30);
 
 impl Household {
     fn destroy_primary(&mut self) {
@@ -79,9 +86,10 @@ impl Household {
 
     pub fn lose_server(&mut self) -> Checked {
         let whole = (0..self.machines.len()).map(|index| Ok(self.standing(index)?.whole()));
-        let survivors = whole.collect::<Checked<Vec<_>>>()?;
-        self.await_ledger_backup()?;
-        self.rebuild(&fs::read_to_string(self.shell.path("home/root.json")).unwrap())?;
+        let mut survivors = whole.collect::<Checked<Vec<_>>>()?;
+        let lost_at = Instant::now();
+        let said = self.rebuild(&fs::read_to_string(self.shell.path("home/root.json")).unwrap())?;
+        self.give_up_unknown_machines(&mut survivors, lost_at, &said)?;
         self.check_survivors(&survivors)?;
         self.reconnect_disks()?;
 
@@ -94,11 +102,21 @@ impl Household {
         Ok(())
     }
 
-    /// The ledger backup follows an enrollment after a few seconds.
-    fn await_ledger_backup(&self) -> Checked {
-        let clients = self.shell.list("client list", "clients")?.len();
-        let has_all = settles(|| Ok(self.shell.query("status", "keyset")?["backup"]["clients"] == clients))?;
-        Rule::MachineContinues.require(has_all, "the ledger backup lacks a machine")
+    /// The ledger backup may lack a machine that has just enrolled. The rebuild must say so, and lists no snapshot of it.
+    fn give_up_unknown_machines(&mut self, survivors: &mut [Vec<Listed>], lost_at: Instant, said: &str) -> Checked {
+        let clients = self.shell.list("client list", "clients")?;
+        for (machine, snapshots) in self.machines.iter_mut().zip(survivors) {
+            if clients.iter().any(|client| client["name"] == machine.name) {
+                continue;
+            }
+            let is_new = lost_at.duration_since(machine.enrolled_at) < LEDGER_BACKUP_DELAY_MAX;
+            let is_announced = said.contains("enrolled after the ledger backup");
+            Rule::MachineContinues.require(is_new && is_announced, format!("the rebuild has lost {}", machine.name))?;
+            snapshots.clear();
+            machine.promises.retain(|_| false);
+            self.has_unknown_commits = true;
+        }
+        Ok(())
     }
 
     /// Precedes a rebuild from the disk with the last round, and returns the snapshots that must survive it.
@@ -167,8 +185,9 @@ impl Household {
         self.shell.run(ADMIN, line)
     }
 
-    /// Starts a new server at the old address, with nothing but the primary's disk and a root key.
-    fn rebuild(&mut self, root_key: &str) -> Checked {
+    /// Starts a new server at the old address, with nothing but the primary's disk and a root key. Returns the
+    /// output of the rebuild and of its preview.
+    fn rebuild(&mut self, root_key: &str) -> Checked<String> {
         self.server = None;
         self.shell
             .system("find home -mindepth 1 ! -path home/server.toml -delete && install -m 600 /dev/null root.json");
@@ -191,7 +210,8 @@ impl Household {
         if !has_succeeded(done.code) {
             return Rule::CommandSucceeds.broken("the rebuild has failed");
         }
-        self.shell.succeed(ADMIN, "storage prune --enable").map(drop)
+        self.shell.succeed(ADMIN, "storage prune --enable")?;
+        Ok(format!("{}{}", output(&previewed), output(&done)))
     }
 
     /// Follows the errors of a machine whose keys, or whose knowledge of the root key, are newer than the disk.
@@ -217,6 +237,7 @@ impl Household {
             self.shell.system(&format!("rm -rf {name}"));
             self.shell.succeed(ADMIN, "token create --output token")?;
             self.shell.succeed(name, &format!("enroll --token-file token --name {name} --no-start"))?;
+            self.machines[index].enrolled_at = Instant::now();
         }
         self.save_kit(index)
     }

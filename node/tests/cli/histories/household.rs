@@ -41,6 +41,8 @@ pub struct Household {
     pub is_primary_damaged: bool,
     /// The time at which the domain was first rotated.
     pub first_rotation_ms: Option<u64>,
+    /// Whether a rebuild has ever left the commits of a machine in the primary that the cluster does not know.
+    pub has_unknown_commits: bool,
     /// The snapshots that the program has ever called damaged.
     pub called_damaged: BTreeSet<String>,
     /// Each disk and snapshot that was restored from, with whether the program said that it would work.
@@ -63,6 +65,7 @@ impl Household {
             has_damage: false,
             is_primary_damaged: false,
             first_rotation_ms: None,
+            has_unknown_commits: false,
             called_damaged: BTreeSet::new(),
             tested_holdings: BTreeSet::new(),
             full: None,

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     iter,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -92,6 +92,7 @@ impl Promises {
 pub struct Machine {
     /// The name of the client, and of its data directory.
     pub name: &'static str,
+    pub enrolled_at: Instant,
     pub files: Files,
     pub sources: Sources,
     pub exclusions: BTreeSet<Exclusion>,
@@ -119,6 +120,7 @@ impl Machine {
         let promises = Promises::default();
         Self {
             name,
+            enrolled_at: Instant::now(),
             files,
             sources: Sources::Home,
             exclusions: BTreeSet::new(),
