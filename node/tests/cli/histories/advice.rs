@@ -145,7 +145,7 @@ impl Household {
 
     /// An issue advises the release of one series, and then that of the next. The holds of other series must stay.
     fn release_as_advised(&mut self, index: usize) -> Checked {
-        let mut released = BTreeSet::new();
+        let mut released = BTreeSet::<String>::new();
         while let Some(line) = self.advised_releases(index)?.into_iter().find(|line| !released.contains(line)) {
             let snapshots = self.standing(index)?.snapshots;
             let series_of = |id: &str| {

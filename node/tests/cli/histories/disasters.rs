@@ -102,7 +102,7 @@ impl Household {
         Ok(())
     }
 
-    /// The ledger backup may lack a machine that has just enrolled. The rebuild must say so, and lists no snapshot of it.
+    /// The ledger backup may lack a machine that has just enrolled. The rebuild must then say that it is unknown.
     fn give_up_unknown_machines(&mut self, survivors: &mut [Vec<Listed>], lost_at: Instant, said: &str) -> Checked {
         let clients = self.shell.list("client list", "clients")?;
         for (machine, snapshots) in self.machines.iter_mut().zip(survivors) {

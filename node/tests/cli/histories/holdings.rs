@@ -20,8 +20,8 @@ impl Household {
         }
         let disks: Vec<_> = self.disks.iter().map(|(location, disk)| (*location, disk.name.clone())).collect();
         for (location, name) in disks {
-            // The preview leaves out an expired snapshot. Retention may bring one back just afterwards to stand in for a
-            // damaged one, and no output shows which came first.
+            // The preview leaves out an expired snapshot. Retention may bring one back just afterwards to stand in for
+            // a damaged one, and no output shows which came first.
             let unexpired = self.unexpired_snapshots()?;
             let preview = self.shell.query(&format!("storage copy promote {name} --force"), "not_copied")?;
             let not_copied = preview["not_copied"].as_array().unwrap();
