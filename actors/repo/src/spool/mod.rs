@@ -53,6 +53,8 @@ pub struct Spool<K> {
     cache: Arc<dyn Cache>,
     blocking: Arc<dyn Blocking>,
     limits: SpoolDiskLimits,
+    /// The memory that it fills before it creates a file.
+    memory_bytes: usize,
     state: Mutex<SpoolState<K>>,
     file: Arc<Mutex<SpoolFile>>,
     request_ended: Notify,
@@ -100,7 +102,20 @@ impl<K: Copy + Ord> Spool<K> {
             requests_in_flight: BTreeMap::new(),
             is_disk_unusable: false,
         });
-        Self { cache, blocking, limits, state, file: Arc::default(), request_ended: Notify::new() }
+        Self {
+            cache,
+            blocking,
+            limits,
+            memory_bytes: MEMORY_BYTES,
+            state,
+            file: Arc::default(),
+            request_ended: Notify::new(),
+        }
+    }
+
+    /// Creates its file once it has `memory_bytes` in memory.
+    pub(crate) fn with_memory(self, memory_bytes: usize) -> Self {
+        Self { memory_bytes, ..self }
     }
 
     /// Returns a range, and calls `fetch` for the parts of it that are not here. The result is shorter than the range
@@ -192,7 +207,8 @@ impl<K: Copy + Ord> Spool<K> {
         let len: usize = pieces.iter().map(|(_, bytes)| bytes.len()).sum();
         let needs_file = {
             let state = self.state();
-            !state.is_disk_unusable && state.ranges.memory_bytes() + len > probe::limit(Limit::SpoolBytes, MEMORY_BYTES)
+            !state.is_disk_unusable
+                && state.ranges.memory_bytes() + len > probe::limit(Limit::SpoolBytes, self.memory_bytes)
         };
         if needs_file {
             // If the write fails, the pieces go into memory instead.

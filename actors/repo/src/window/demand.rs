@@ -10,7 +10,8 @@ use std::{
 };
 
 use env::Clock;
-use protocol::limits;
+
+use super::NEARBY_TRANSFERS;
 
 /// The share of the cores that the run's work should occupy. The rest goes to the network's code.
 const CORE_SHARE: f64 = 0.8;
@@ -96,13 +97,13 @@ pub(super) struct TransferDemand {
 }
 
 impl TransferDemand {
-    pub fn new(cores: usize, initial_transfers: usize) -> Self {
+    pub fn new(cores: usize) -> Self {
         Self {
             cores: cores.max(CORES_MIN),
             period_start: None,
             finished_in_period: 0,
             saturating_transfers: [f64::INFINITY; PERIODS_COMPARED],
-            transfers: initial_transfers,
+            transfers: 0,
         }
     }
 
@@ -120,7 +121,7 @@ impl TransferDemand {
         let Some((start, transfer_seconds_at_start)) = self.period_start else { return };
         let period = now.at.saturating_sub(start.at);
         self.finished_in_period += 1;
-        if period < PERIOD_MIN || self.finished_in_period < limits::TRANSFERS_INITIAL {
+        if period < PERIOD_MIN || self.finished_in_period < NEARBY_TRANSFERS {
             return;
         }
         self.period_start = Some((now, transfer_seconds));

@@ -36,6 +36,8 @@ const SLOW_TRANSFER: Duration = Duration::from_secs(7);
 const REQUEST_BYTES: u64 = 256 << 10;
 /// The bytes per second and core above which a connection is fast: the initial window of those feeds every core.
 const FAST_RATE_PER_CORE: f64 = 32e6;
+/// The transfers that have memory before a run has seen a wait for the network.
+const NEARBY_TRANSFERS: usize = limits::TRANSFERS_INITIAL - 1;
 /// The rate of a shorter transfer shows mostly buffers.
 const RATED_BYTES_MIN: u64 = 4 << 20;
 
@@ -45,6 +47,8 @@ pub(crate) struct TransferWindow {
     size: usize,
     initial_size: usize,
     max_size: usize,
+    /// The transfers that always deserve memory.
+    assured_transfers: usize,
     transfer_time: BusyTime,
     demand: TransferDemand,
     round: MeasuringRound,
@@ -88,7 +92,8 @@ impl TransferWindow {
             initial_size: initial,
             max_size: configured.unwrap_or(limits::TRANSFERS_MAX),
             transfer_time: BusyTime::default(),
-            demand: TransferDemand::new(cores, initial),
+            assured_transfers: configured.unwrap_or(NEARBY_TRANSFERS),
+            demand: TransferDemand::new(cores),
             round: MeasuringRound::default(),
             before_growth: None,
             cooldown_rounds: 0,
@@ -101,7 +106,7 @@ impl TransferWindow {
     /// The transfers that deserve memory. Beyond those, a larger window helps only requests that are short.
     pub fn transfers_needing_memory(&self) -> usize {
         let useful_transfers = if self.is_link_fast { 0 } else { self.demand.transfers() };
-        self.size.min(useful_transfers.max(self.initial_size))
+        self.size.min(useful_transfers.max(self.assured_transfers))
     }
 
     pub fn size(&self) -> usize {
@@ -156,7 +161,9 @@ impl TransferWindow {
         self.round.bytes += bytes + REQUEST_BYTES;
         self.round.seconds += seconds;
         self.round.busy_seconds += busy_seconds - started.busy_seconds;
-        if self.round.transfers >= self.size && self.round.seconds > 0.0 {
+        // The first round must not wait for a transfer that had no memory.
+        let round_transfers = if self.round.number == 0 { self.assured_transfers } else { self.size };
+        if self.round.transfers >= round_transfers && self.round.seconds > 0.0 {
             self.end_round();
         }
     }
@@ -222,12 +229,16 @@ impl MemoryCredit {
         self.granted_bytes.load(Relaxed).saturating_sub(self.permits.available_permits())
     }
 
-    /// Sets the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`. Memory that is in use is
-    /// taken back by a later call. Returns the bytes that it took back. Calls must not overlap.
+    /// Sets the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`. See [`Self::resize`].
     pub fn resize_for_transfers(&self, transfers: usize, transfer_bytes: usize) -> usize {
         let extra_transfers = transfers.saturating_sub(limits::TRANSFERS_INITIAL);
-        let wanted =
-            (self.initial_bytes + extra_transfers * transfer_bytes).min(self.bytes_max).max(self.initial_bytes);
+        self.resize(self.initial_bytes + extra_transfers * transfer_bytes)
+    }
+
+    /// Sets the memory, within its initial size and the budget. Memory that is in use is taken back by a later call.
+    /// Returns the bytes that it took back. Calls must not overlap.
+    pub fn resize(&self, bytes: usize) -> usize {
+        let wanted = bytes.min(self.bytes_max).max(self.initial_bytes);
         let granted = self.granted_bytes.load(Relaxed);
         if wanted > granted {
             self.granted_bytes.fetch_add(wanted - granted, Relaxed);

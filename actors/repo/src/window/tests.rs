@@ -44,7 +44,7 @@ fn window_halves_once_for_each_throttled_round() {
 
 #[test]
 fn a_fast_link_gets_no_further_memory_unless_more_cores_can_use_it() {
-    for (cores, expected) in [(2, 4), (16, 8)] {
+    for (cores, expected) in [(2, 3), (16, 8)] {
         let mut window = TransferWindow::new(None, cores, 0);
         for started in [(); 4].map(|()| window.start(WorkReading::default())) {
             window.finish(started, without_work(Duration::from_millis(600)), Some(64_000_000), 0);
@@ -97,7 +97,7 @@ fn busy_machine_gets_no_further_memory_from_noise_or_from_one_stall() {
     for seed in 0..50 {
         // No transfer is short enough for the link to count as fast.
         let memory = memory_of_downloads(seed, |number| if number == 100 { (3000, 400) } else { (300, 400) });
-        assert_eq!(memory.iter().max(), Some(&limits::TRANSFERS_INITIAL), "seed {seed}");
+        assert!(memory.iter().all(|transfers| *transfers <= limits::TRANSFERS_INITIAL), "seed {seed}: {memory:?}");
     }
 }
 
@@ -116,13 +116,13 @@ fn memory_is_taken_back_when_the_downloads_wait_for_the_disk() {
     for seed in 0..50 {
         let memory = memory_of_downloads(seed, |number| (1000, if number < 200 { 20 } else { 2000 }));
         assert!(memory[..200].contains(&16), "seed {seed}: {memory:?}");
-        assert_eq!(memory[300..].iter().max(), Some(&limits::TRANSFERS_INITIAL), "seed {seed}");
+        assert_eq!(memory[300..].iter().max(), Some(&NEARBY_TRANSFERS), "seed {seed}");
     }
 }
 
 #[test]
 fn demand_returns_one_period_after_a_stretch_of_unchanged_files() {
-    let mut demand = TransferDemand::new(2, 4);
+    let mut demand = TransferDemand::new(2);
     let mut now = WorkReading::default();
     let mut transfer_seconds = 0.0;
     demand.record_start(now, transfer_seconds);
@@ -132,7 +132,7 @@ fn demand_returns_one_period_after_a_stretch_of_unchanged_files() {
         now.at += Duration::from_secs(seconds);
         now.work_seconds += seconds as f64 * running_tasks;
         transfer_seconds += seconds as f64 * running_transfers;
-        for _ in 0..limits::TRANSFERS_INITIAL {
+        for _ in 0..NEARBY_TRANSFERS {
             demand.record_finish(now, transfer_seconds);
         }
         assert_eq!(demand.transfers(), expected);

@@ -28,7 +28,7 @@ use tokio::{
 
 use self::{
     queue::{DownloadQueue, PackResponse, QueuedRequest},
-    schedule::{ChunkRoute, IN_MEMORY_SPAN_BYTES, RANGE_BYTES_MAX},
+    schedule::{ChunkRoute, IN_MEMORY_SPAN_BYTES},
 };
 use super::{
     SnapshotView,
@@ -48,6 +48,8 @@ pub const BATCH_BYTES: usize = 4 << 20;
 pub const PLAN_BYTES_MAX: usize = 1 << 30;
 /// The part of a run's memory that is not for responses, but for decrypted batches, plans and spools.
 const NON_RESPONSE_BYTES: usize = 40 << 20;
+/// The memory of a plan's spool. Only a large restore spools, and that can afford a file.
+const SPOOL_MEMORY_BYTES: usize = 1 << 20;
 
 /// The batches to load at the same time, so that decryption keeps up with the link. More than the cores can decrypt would
 /// only take memory.
@@ -84,10 +86,7 @@ impl PlannedDownloads {
     pub fn new(view: &SnapshotView, transfers: Option<usize>, memory_bytes: usize) -> Self {
         let context = view.context.clone();
         let window = TransferWindow::new(transfers, context.cores(), context.objects.retry_count());
-        let credit = MemoryCredit::new(
-            IN_MEMORY_SPAN_BYTES + RANGE_BYTES_MAX,
-            context.memory_budget(memory_bytes) - NON_RESPONSE_BYTES,
-        );
+        let credit = MemoryCredit::new(IN_MEMORY_SPAN_BYTES, context.memory_budget(memory_bytes) - NON_RESPONSE_BYTES);
         let unreported_bytes = Arc::<AtomicU64>::default();
         let (sender, plans) = mpsc::channel(1);
         let mut queue = JoinSet::new();
@@ -152,7 +151,9 @@ impl PlannedDownloads {
     fn spool_for(&self, batches: &[Vec<ChunkRef>]) -> Spool<ObjectName> {
         let plain_bytes: u64 = batches.iter().flatten().map(|chunk| u64::from(chunk.len)).sum();
         let reserved_bytes = SpoolDiskLimits::METADATA.reserved_bytes + 2 * plain_bytes;
-        self.context.new_spool(SpoolDiskLimits { file_bytes_max: u64::MAX, reserved_bytes })
+        self.context
+            .new_spool(SpoolDiskLimits { file_bytes_max: u64::MAX, reserved_bytes })
+            .with_memory(SPOOL_MEMORY_BYTES)
     }
 
     /// Returns the plaintext of these chunks of a batch. Fails only if the storage does not answer.

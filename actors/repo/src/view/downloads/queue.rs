@@ -63,7 +63,7 @@ impl DownloadQueue {
         let mut waiting = VecDeque::<QueuedRequest>::new();
         let mut running = FuturesUnordered::new();
         loop {
-            credit.resize_for_transfers(window.transfers_needing_memory(), RANGE_BYTES_MAX);
+            credit.resize(window.transfers_needing_memory() * RANGE_BYTES_MAX);
             let next_bytes = waiting.front().map_or(0, |queued| queued.request.memory_bytes() as u32);
             let may_start = !waiting.is_empty() && window.running() < window.size();
             tokio::select! {
