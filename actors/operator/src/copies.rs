@@ -17,7 +17,7 @@ use protocol::{
     wire,
 };
 
-use super::{ExpectedMarker, Operator, RETRY_DELAY, UncopiedRewrite, copy_checks, write_marker};
+use super::{ExpectedMarker, Operator, RETRY_DELAY, copy_checks, write_marker};
 
 /// The first interval between two requests for a run's progress. It grows up to `RETRY_DELAY`.
 const POLL_FIRST: Duration = Duration::from_millis(5);
@@ -168,11 +168,7 @@ impl Operator {
         }
         let mut storage = self.storage(repository).await?;
         if storage.primary().slot != slot {
-            let state = self.location_state(repository, slot).await?;
-            for client in self.clients().await?.iter().map(|status| status.enrollment.client) {
-                let review = self.review_snapshots(client, None).await?;
-                self.relist_originals(client, &UncopiedRewrite::find(&review, repository, &state)).await?;
-            }
+            self.relist_uncopied_originals(repository, &[slot]).await?;
             storage.promote(slot, self.env.clock.now())?;
         }
         self.submit(vec![Payload::Storage(storage)]).await

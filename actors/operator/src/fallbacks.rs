@@ -1,4 +1,5 @@
-//! Lists the originals of rewritten snapshots again before a copy that lacks the replacements is promoted (I27).
+//! Lists the originals of rewritten snapshots again before copies that lack the replacements take the primary's place,
+//! by a promotion or a refill (I27).
 
 use std::collections::BTreeMap;
 
@@ -6,14 +7,17 @@ use control::{
     copies::CopyContents,
     snapshots::{FallbackOriginal, fallback_originals},
 };
+use env::store::StoreError;
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
+    names::MARKER,
+    record::{Slot, Storage, StorageCredential},
     replicated::{Disposition, DispositionAction, LocationState, SnapshotRecord},
     wire::SnapshotReview,
 };
 
-use super::Operator;
+use super::{Operator, storages_and_tokens::unusable_storage_error};
 
 /// A forgotten original that a copy has, and the listed replacement that it lacks.
 #[derive(Debug, Clone)]
@@ -28,16 +32,20 @@ pub struct UncopiedRewrite {
 impl UncopiedRewrite {
     /// Those of one client in a copy with this state. A purged original no longer counts.
     pub fn find(review: &SnapshotReview, repository: RepositoryId, state: &LocationState) -> Vec<Self> {
+        Self::find_among(review, repository, &[CopyContents::of(state)])
+    }
+
+    /// Those whose replacement is in none of these copies.
+    fn find_among(review: &SnapshotReview, repository: RepositoryId, copies: &[CopyContents]) -> Vec<Self> {
         let in_storage = || review.snapshots.items.iter().filter(|reviewed| reviewed.record.repository == repository);
         let records: Vec<&SnapshotRecord> = in_storage().map(|reviewed| &reviewed.record).collect();
         let dispositions: BTreeMap<SnapshotId, Disposition> =
             in_storage().filter_map(|reviewed| Some((reviewed.record.id, reviewed.disposition?))).collect();
-        let holdings = CopyContents::of(state);
         let is_listed =
             |record: &SnapshotRecord| dispositions.get(&record.id).and_then(Disposition::forgotten).is_none();
         let is_stored = |record: &SnapshotRecord| {
             let is_purged = dispositions.get(&record.id).is_some_and(Disposition::is_purged);
-            !is_purged && holdings.restorability(record, record.at).is_possible()
+            !is_purged && copies.iter().any(|copy| copy.restorability(record, record.at).is_possible())
         };
         let rewrite = |FallbackOriginal { original, replacement }: FallbackOriginal<'_>| Self {
             original: original.clone(),
@@ -49,9 +57,50 @@ impl UncopiedRewrite {
 }
 
 impl Operator {
+    /// Lists the originals that must stand in once an empty primary is filled from its copies, and returns them.
+    ///
+    /// Call it before the marker is written. A location with a marker has not been lost, or has been prepared already.
+    #[env::boxed]
+    pub async fn prepare_refill(
+        &self,
+        new_primary: &Storage,
+        credential: &StorageCredential,
+    ) -> Result<Vec<SnapshotRecord>, Failure> {
+        let store = self.env.storages.store(new_primary, credential).map_err(unusable_storage_error)?;
+        match store.head(MARKER).await {
+            Err(StoreError::NotFound { .. }) => {}
+            Err(error) => return Err(unusable_storage_error(error)),
+            Ok(_) => return Ok(Vec::new()),
+        }
+        let repository = new_primary.repository;
+        let slots: Vec<Slot> = self.storage(repository).await?.copies().iter().map(|copy| copy.slot).collect();
+        self.relist_uncopied_originals(repository, &slots).await
+    }
+
+    /// Lists the originals whose replacements are in none of these copies, and returns them.
+    pub(super) async fn relist_uncopied_originals(
+        &self,
+        repository: RepositoryId,
+        slots: &[Slot],
+    ) -> Result<Vec<SnapshotRecord>, Failure> {
+        let mut copies = Vec::new();
+        for slot in slots {
+            copies.push(CopyContents::of(&self.location_state(repository, *slot).await?));
+        }
+        let mut originals = Vec::new();
+        for status in self.clients().await? {
+            let client = status.enrollment.client;
+            let review = self.review_snapshots(client, None).await?;
+            let rewrites = UncopiedRewrite::find_among(&review, repository, &copies);
+            self.relist_originals(client, &rewrites).await?;
+            originals.extend(rewrites.into_iter().map(|rewrite| rewrite.original));
+        }
+        Ok(originals)
+    }
+
     /// Lists each original with the pin of its replacement, and forgets the replacement. An interruption only ever
     /// leaves more listed or pinned.
-    pub(super) async fn relist_originals(&self, client: ClientId, rewrites: &[UncopiedRewrite]) -> Result<(), Failure> {
+    async fn relist_originals(&self, client: ClientId, rewrites: &[UncopiedRewrite]) -> Result<(), Failure> {
         let steps = relisting_steps(rewrites);
         for (action, snapshots) in steps.iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
             let review = self.review_snapshots(client, None).await?;
@@ -117,8 +166,11 @@ mod tests {
             separated: Vec::new(),
             snapshots: Page { items, more: false },
         };
-        let round = Some(CopyRound { began: day(10), ..CopyRound::default() });
-        let rewrites = UncopiedRewrite::find(&review, REPOSITORY, &LocationState { round, ..LocationState::default() });
+        let copied_on = |number| LocationState {
+            round: Some(CopyRound { began: day(number), ..CopyRound::default() }),
+            ..LocationState::default()
+        };
+        let rewrites = UncopiedRewrite::find(&review, REPOSITORY, &copied_on(10));
 
         let ids = |numbers: [u8; 2]| numbers.map(|number| snapshot(number).id).to_vec();
         let expected = [
@@ -127,5 +179,10 @@ mod tests {
             (DispositionAction::ForgetNow, ids([11, 12])),
         ];
         assert_eq!(relisting_steps(&rewrites), expected);
+
+        // A second copy has the first of those replacements.
+        let copies = [10, 12].map(|number| CopyContents::of(&copied_on(number)));
+        let rewrites = UncopiedRewrite::find_among(&review, REPOSITORY, &copies);
+        assert_eq!(Vec::from_iter(rewrites.iter().map(|rewrite| rewrite.original.id)), ids([2, 10]));
     }
 }

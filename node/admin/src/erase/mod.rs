@@ -413,7 +413,7 @@ fn describe_snapshots(snapshots: &[&ReviewedSnapshot]) -> String {
     format!("{} ({})", human::counted(records.len() as u64, "snapshot"), named.join("; "))
 }
 
-/// The warning of a rebuild or a promotion that lists the originals of rewritten snapshots.
+/// The warning of a rebuild, a promotion or a refill that lists the originals of rewritten snapshots.
 pub(crate) fn erased_files_warning(originals: &[SnapshotRecord]) -> String {
     let clients: BTreeSet<String> = originals.iter().map(|original| original.client.short()).collect();
     let machines = if clients.len() == 1 { "machine" } else { "machines" };

@@ -25,6 +25,8 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::erase::erased_files_warning;
+
 /// Add an S3 bucket, or a prefix in one, as a storage.
 ///
 /// The storage and its credential are tested first, as by `nuthatch storage check`. The credential is then encrypted to
@@ -102,7 +104,7 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
         return Ok(());
     }
 
-    let (AddedStorage { storage, is_renewal: is_known, findings }, was_pruned) =
+    let (AddedStorage { storage, is_renewal: is_known, findings, unerased }, was_pruned) =
         OperatorSession::with(&args.home, async |session| {
             let added = add_storage(session, &args, storage, keys, output).await?;
             let was_pruned = end_pruning_of_archive(session, &added).await?;
@@ -119,6 +121,9 @@ pub async fn run(args: StorageAddArgs, output: CommandOutput) -> Result<(), CliE
     output.result_with_advice(report, || result_text(&args, &storage, is_known));
     for danger in risk_warnings(&findings) {
         output.note(&format!("Note: {danger}"));
+    }
+    if !unerased.is_empty() {
+        output.note(&format!("Warning: {}", erased_files_warning(&unerased)));
     }
     if was_pruned {
         output.note("Note: Pruning of this storage is now off, because archived packs cannot be pruned.");

@@ -6,6 +6,7 @@ use node_s3::client::{ProbeResult, ProbeVerdict};
 use protocol::{
     ids::RepositoryId,
     record::{Storage, StorageCredential, StorageFlag},
+    replicated::SnapshotRecord,
     wire,
 };
 
@@ -40,6 +41,8 @@ pub struct AddedStorage {
     pub is_renewal: bool,
     /// The results of the probe.
     pub findings: Vec<ProbeResult>,
+    /// The originals that a refill lists again, because no copy has their replacements.
+    pub unerased: Vec<SnapshotRecord>,
 }
 
 impl NewStorage {
@@ -110,8 +113,12 @@ impl NewStorage {
         let findings = self.probe(session.env(), existing).await?;
         check_consistency(&findings)?;
 
+        let mut unerased = Vec::new();
+        if self.refill {
+            unerased = session.operator.prepare_refill(&self.storage, &self.credential).await?;
+        }
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
-        Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings })
+        Ok(AddedStorage { storage, is_renewal: existing.is_some(), findings, unerased })
     }
 
     /// Takes over the identity and the settings of the storage that is updated.

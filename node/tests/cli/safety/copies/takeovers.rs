@@ -1,4 +1,4 @@
-//! A copy that is promoted after it has missed a rewrite or a prune.
+//! A copy that is promoted, or refills the primary, after it has missed a rewrite or a prune.
 
 use std::fs;
 
@@ -12,10 +12,8 @@ use crate::{
     },
 };
 
-#[test]
-#[ignore = "variation"]
-fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
-    let mut sites = Sites::new();
+/// Rewrites a snapshot that the copy has. Returns the path of the removed file, and the forgotten original.
+fn rewrite_after_the_last_round(sites: &mut Sites) -> (String, serde_json::Value) {
     let secret = sites.fleet.file("source/secret");
     put_small_files(&sites.fleet.path("source"), 1);
     put(secret.as_ref(), "hunter2");
@@ -27,7 +25,37 @@ fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
     fs::remove_file(&secret).unwrap();
     fleet.client("a", &["snapshot", "rewrite", "--remove", &secret, "--yes"]).well();
     admin(fleet, &format!("snapshot forget --client a {} --now --yes", original.as_str().unwrap())).well();
-    admin(fleet, "storage prune --now --max-unused 0").fails(1, "invalid", &["has its replacement", "copy run far"]);
+    (secret, original)
+}
+
+#[test]
+#[ignore = "variation"]
+fn an_original_stands_in_after_a_refill_of_a_lost_primary() {
+    let mut sites = Sites::new();
+    let (secret, original) = rewrite_after_the_last_round(&mut sites);
+    let listed = |sites: &Sites| sites.fleet.client("a", &["snapshot", "list"]).well()["snapshots"].clone();
+    sites.fleet.add_storage("main", &["--refill"]).well();
+    assert_ne!(listed(&sites)[0]["id"], original, "a primary that is not lost keeps the replacement");
+
+    fs::rename(sites.fleet.path("storage/objects/buckets/bucket/fleet"), sites.fleet.path("lost")).unwrap();
+    let refilled = sites.fleet.add_storage("main", &["--refill"]);
+    refilled.well();
+    assert!(format!("{refilled:?}").contains("are back"), "{refilled:?}");
+    sites.copy("run far").well();
+    sites.far.kill();
+    let listed = listed(&sites);
+    assert!(listed[0]["id"] == original && listed[1].is_null(), "{listed}");
+    let dumped = sites.fleet.client_command("a", &["dump", &format!("latest:{secret}")]).output().unwrap();
+    assert_eq!(dumped.stdout, b"hunter2");
+}
+
+#[test]
+#[ignore = "variation"]
+fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
+    let mut sites = Sites::new();
+    let (secret, original) = rewrite_after_the_last_round(&mut sites);
+    let refused = admin(&sites.fleet, "storage prune --now --max-unused 0");
+    refused.fails(1, "invalid", &["has its replacement", "copy run far"]);
 
     sites.fleet.storage.kill();
     let promoted = sites.copy("promote far --force --yes");
