@@ -6,7 +6,7 @@ use super::Sites;
 use crate::{
     safety::retention::admin,
     support::{
-        fleet::{nuthatch, put, run},
+        fleet::{Node, nuthatch, put, run},
         host::split_line,
         trees::put_small_files,
     },
@@ -34,6 +34,8 @@ fn an_original_stands_in_after_a_refill_of_a_lost_primary() {
     let mut sites = Sites::new();
     let (secret, original) = rewrite_after_the_last_round(&mut sites);
     let listed = |sites: &Sites| sites.fleet.client("a", &["snapshot", "list"]).well()["snapshots"].clone();
+    // A refill starts a round, which would give the copy the replacement.
+    sites.far.kill();
     sites.fleet.add_storage("main", &["--refill"]).well();
     assert_ne!(listed(&sites)[0]["id"], original, "a primary that is not lost keeps the replacement");
 
@@ -41,6 +43,7 @@ fn an_original_stands_in_after_a_refill_of_a_lost_primary() {
     let refilled = sites.fleet.add_storage("main", &["--refill"]);
     refilled.well();
     assert!(format!("{refilled:?}").contains("are back"), "{refilled:?}");
+    sites.far = Node::start(&sites.fleet.path("far.toml"), &["serving "]);
     sites.copy("run far").well();
     sites.far.kill();
     let listed = listed(&sites);
