@@ -4,7 +4,10 @@ use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
 use serde_json::Value;
 
-use crate::support::fleet::{Done, Fleet, put, run};
+use crate::support::{
+    fleet::{Done, Fleet, put, run},
+    host::isolated,
+};
 
 fn fleet_with(files: &[&str]) -> Fleet {
     let fleet = Fleet::ready().with_source(&[]);
@@ -120,4 +123,24 @@ fn restore_previews_deletions_and_makes_them_with_yes() {
     assert_eq!(["dir/kept", "old.tmp", "new.tmp", "dir/new", "link"].map(exists), [true, true, true, false, false]);
     assert!(fleet.path("outside/precious").exists());
     assert_eq!(time(), original_time);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn restore_deletes_nothing_in_a_bind_mount_below_a_linked_target() {
+    let fleet = fleet_with(&["kept"]);
+    fleet.client("c", &["backup", &fleet.file("source")]).well();
+    for name in ["target/extra", "target/bound/hidden", "outside/precious"] {
+        put(&fleet.path(name), "x");
+    }
+    symlink(fleet.path("target"), fleet.path("link")).unwrap();
+
+    let from = format!("latest:{}", fleet.file("source"));
+    let args = ["restore", &from, &fleet.file("link"), "--overwrite", "if-changed", "--delete", "--yes", "--json"];
+    let restore = fleet.client_command("c", &args);
+    let mut mounted = isolated("unshare");
+    mounted.args(["--mount", "sh", "-ec", r#"mount --bind outside target/bound; exec "$0" "$@""#]);
+    mounted.arg(restore.get_program()).args(restore.get_args()).current_dir(fleet.dir.path());
+    let done = run(&mut mounted);
+    assert!(fleet.path("outside/precious").exists() && !fleet.path("target/extra").exists(), "{done:?}");
 }

@@ -81,6 +81,7 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
         fleet.back_up("a").well();
     };
     put(&fleet.path("source/papers/deleted/draft"), "older");
+    let first = objects(&fleet, "/pack/");
     edit_papers("older");
     let earlier = objects(&fleet, "/pack/");
     fs::remove_dir_all(fleet.path("source/papers/deleted")).unwrap();
@@ -102,6 +103,19 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
     for (pack, bytes) in lost.iter().zip(contents) {
         fs::write(pack, bytes).unwrap();
     }
+    // Without the older snapshot, nothing shows which files came from it.
+    let older_packs: Vec<_> = earlier.iter().filter(|pack| !first.contains(pack)).collect();
+    let older_contents: Vec<Vec<u8>> = older_packs.iter().map(|pack| fs::read(pack).unwrap()).collect();
+    for pack in &older_packs {
+        fs::remove_file(pack).unwrap();
+    }
+    fs::remove_dir_all(fleet.path("new/cache")).unwrap();
+    let unsettled = recover_to("back");
+    assert!(unsettled.code == 3 && caution_kinds(&unsettled.json()).contains(&"older_files"), "{unsettled:?}");
+    for (pack, bytes) in older_packs.iter().zip(older_contents) {
+        fs::write(pack, bytes).unwrap();
+    }
+
     let edited = restored_path(&fleet.path("source/papers/7"), &fleet.path("back"));
     put(&edited, "edited");
     let repeated = recover_to("back").well();

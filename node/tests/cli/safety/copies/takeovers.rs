@@ -8,7 +8,7 @@ use crate::{
     support::{
         fleet::{Node, nuthatch, put, run},
         host::split_line,
-        trees::put_small_files,
+        trees::{files_below, put_small_files},
     },
 };
 
@@ -107,4 +107,23 @@ fn no_prune_takes_the_only_snapshots_of_a_promoted_copy_until_an_admin_gives_the
     let advice = message.split('`').nth(1).unwrap().strip_prefix("nuthatch ").unwrap();
     run(nuthatch().args(split_line(advice)).arg("--json")).well();
     assert!(prune_after_promotion(&sites)["bytes_deleted"].as_u64() > Some(0));
+}
+
+#[test]
+#[ignore = "variation"]
+fn a_listed_snapshot_without_its_commit_lets_no_prune_take_the_others_of_a_promoted_copy() {
+    let mut sites = Sites::new();
+    let forgotten = sites.back_up(1);
+    let listed = sites.back_up(2);
+    sites.fill_copy();
+    admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", forgotten.as_str().unwrap())).well();
+    admin(&sites.fleet, "storage prune --now").well();
+    sites.fleet.storage.kill();
+    sites.copy("promote far --force --yes").well();
+
+    let objects = files_below(&sites.fleet.path("far/objects/buckets"));
+    let commit = objects.iter().find(|object| object.to_string_lossy().contains(listed.as_str().unwrap()));
+    fs::remove_file(commit.unwrap()).unwrap();
+    let stopped = admin(&sites.fleet, "storage prune --now");
+    stopped.fails(1, "invalid", &["only forgotten snapshots", &forgotten.as_str().unwrap()[..8]]);
 }
