@@ -125,6 +125,35 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
     assert_same_content(&fleet.path("source"), &restored_path(&fleet.path("source"), &fleet.path("back")));
 }
 
+#[test]
+#[ignore = "needs root"]
+fn recovery_is_unfinished_while_a_file_of_an_older_snapshot_cannot_be_removed() {
+    let (fleet, kit) = small_fleet_with_kit();
+    put(&fleet.path("source/deleted/draft"), "older");
+    fleet.back_up("a").well();
+    let earlier = objects(&fleet, "/pack/");
+    fs::remove_dir_all(fleet.path("source/deleted")).unwrap();
+    fleet.back_up("a").well();
+    let mut lost = objects(&fleet, "/pack/");
+    lost.retain(|pack| !earlier.contains(pack));
+    let contents: Vec<Vec<u8>> = lost.iter().map(|pack| fs::read(pack).unwrap()).collect();
+    lost.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    let recover_all = || recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]);
+    recover_all();
+    for (pack, bytes) in lost.iter().zip(contents) {
+        fs::write(pack, bytes).unwrap();
+    }
+
+    let deleted = restored_path(&fleet.path("source/deleted"), &fleet.path("back"));
+    let chattr = |change: &str| assert_eq!(run(Command::new("chattr").arg(change).arg(&deleted)).code, 0);
+    chattr("+i");
+    let stuck = recover_all();
+    chattr("-i");
+    assert!(stuck.code == 3 && caution_kinds(&stuck.json()).contains(&"older_files"), "{stuck:?}");
+    recover_all().well();
+    assert!(!deleted.join("draft").exists());
+}
+
 /// An ext4 file system in an image file.
 struct Volume {
     image: PathBuf,

@@ -21,7 +21,7 @@ use crate::{
         agent::{eventually, polls},
         fleet::{Done, Node, nuthatch, put, run},
         host::{reserve_port, setup_ports, split_line},
-        trees::{Noise, assert_same_content, put_noise_files},
+        trees::{Noise, assert_same_content, files_below, put_noise_files},
     },
 };
 
@@ -484,8 +484,14 @@ fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
     assert!(lines.any(|line| line.starts_with("Rebuilding the cluster")));
     rustix::process::kill_process(rustix::process::Pid::from_child(&first.0), rustix::process::Signal::TERM).unwrap();
     first.0.wait().unwrap();
+    // An earlier release could store a pack that a dropped connection had cut short.
+    let stored = files_below(&site.path("fresh"));
+    let pack = stored.iter().find(|path| path.to_string_lossy().contains("/pack/")).unwrap();
+    let whole = fs::read(pack).unwrap();
+    fs::write(pack, &whole[..whole.len() / 2]).unwrap();
 
     let rebuilt = run(&mut site.rebuild("--json")).well();
+    assert!(fs::read(pack).unwrap() == whole, "the cut pack is copied again");
     assert_eq!(rebuilt["storage"], site.path("fresh/nuthatch").to_str().unwrap());
     assert!(rebuilt["missing"].to_string().contains("sheet"), "the sheet names the old address: {rebuilt}");
     let _server = site.start_rebuilt();

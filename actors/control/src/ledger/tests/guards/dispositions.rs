@@ -177,6 +177,9 @@ fn expired_snapshot_is_not_purged_while_any_share_may_read_it() {
     assert_eq!(site.purgeable_in_days(8), [3, 4]);
     assert_eq!(site.purgeable_in_days(11), [2, 3, 4]);
 
+    site.share(90, Some(3), site.in_days(20));
+    assert_eq!(site.purgeable_in_days(11), [1, 2, 4], "the protection follows the share");
+
     site.share(90, None, site.in_days(21));
     assert_eq!(site.purgeable_in_days(11), [4], "an older client does not say which snapshot it shares");
 }
