@@ -54,8 +54,10 @@ impl Household {
         };
         let said = self.run_advised(ADMIN, &refill.iter().map(fill_in).collect::<Vec<_>>().join(" "))?;
 
-        for next in commands(&said, |word| word == "storage") {
-            self.run_advised(ADMIN, &next.join(" "))?;
+        // A rewrite is repeated on its machine, and only if the admin still wants the file erased.
+        let advised = commands(&said, |word| word == "storage").into_iter().map(|args| args.join(" "));
+        for next in advised.filter(|line| line != "snapshot rewrite") {
+            self.run_advised(ADMIN, &next)?;
         }
         self.check_survivors(&survivors)?;
         self.check_refilled(&survivors)
