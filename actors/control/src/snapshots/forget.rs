@@ -20,7 +20,8 @@ pub struct ForgetSelection<'a> {
     pub all: bool,
     /// Selects the snapshots that retention does not keep.
     pub expired: bool,
-    /// Selects the snapshots that are already forgotten. It has an effect only with `skips_grace`.
+    /// Selects the snapshots that are already forgotten, except the expired ones that retention keeps again. It has an
+    /// effect only with `skips_grace`.
     pub forgotten: bool,
     /// Limits the selection to this job.
     pub job: Option<&'a JobName>,
@@ -53,11 +54,14 @@ impl ForgetSelection<'_> {
             return false;
         }
 
+        let is_by_policy = matches!(forgotten.by, ForgottenBy::Policy(_));
         if self.skips_grace {
-            is_named || is_expired || self.forgotten
+            // The marks lag behind a longer rule until the leader has applied it.
+            let is_kept_again = is_by_policy && snapshot.keep.as_ref().is_some_and(|reasons| !reasons.is_empty());
+            is_named || is_expired || (self.forgotten && !is_kept_again)
         } else {
             // A change of the policy would bring an expired snapshot back.
-            is_named && matches!(forgotten.by, ForgottenBy::Policy(_))
+            is_named && is_by_policy
         }
     }
 }

@@ -66,8 +66,9 @@ impl ForgetPlan {
         } else {
             session.operator.review_snapshots(client.client, None).await?
         };
-        // Only a review that applies the retention policy shows whether a named snapshot is held.
-        if !request.expired && !request.id_prefixes.is_empty() {
+        // Only a review that applies the retention policy shows whether a named snapshot is held, or an expired one is
+        // kept again.
+        if !request.expired && (request.forgotten || !request.id_prefixes.is_empty()) {
             let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
             if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
                 review = SnapshotReview { hold: None, ..evaluated };

@@ -94,8 +94,13 @@ fn purge_action(purges: &[ClientPurge]) -> String {
 
 fn purge_loss(purges: &[ClientPurge]) -> String {
     let mut loss = "Purged snapshots cannot be undeleted.".to_owned();
-    for purge in purges.iter().filter(|purge| purge.leaves_no_complete_snapshot) {
-        loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);
+    for purge in purges {
+        if purge.leaves_no_complete_snapshot {
+            loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);
+        }
+        if let Some(pause) = &purge.review.hold {
+            loss += &format!(" The weekly prune would keep the expired snapshots of {:?}: {pause}.", purge.name);
+        }
     }
     loss
 }

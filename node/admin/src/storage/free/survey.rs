@@ -7,7 +7,7 @@ use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     ids::{ClientId, RepositoryId, SnapshotId},
-    replicated::SnapshotRecord,
+    replicated::{Disposition, Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
     wire::{NamedUsage, ReviewedSnapshot, SnapshotReview},
 };
@@ -70,7 +70,7 @@ pub async fn survey_snapshots(session: &OperatorSession, repository: RepositoryI
     let mut survey =
         SnapshotSurvey { purges: Vec::new(), partial_snapshots: Vec::new(), largest: LargestConsumers::default() };
     for client in &clients {
-        let mut review = session.operator.review_snapshots(client.client, None).await?;
+        let mut review = review_for_purge(session, client.client).await?;
         let mut snapshots = std::mem::take(&mut review.snapshots.items);
         snapshots.retain(|snapshot| snapshot.record.repository == repository);
 
@@ -79,6 +79,24 @@ pub async fn survey_snapshots(session: &OperatorSession, repository: RepositoryI
         survey.purges.extend(ClientPurge::find(client, review, &snapshots));
     }
     Ok(survey)
+}
+
+/// Reviews a client's snapshots. If some have expired, it also asks whether today's policy keeps them again.
+async fn review_for_purge(session: &OperatorSession, client: ClientId) -> Result<SnapshotReview, CliError> {
+    let marked = session.operator.review_snapshots(client, None).await?;
+    if !marked.snapshots.items.iter().any(is_expired) {
+        return Ok(marked);
+    }
+    // Applying the policy reads from all the client's storages. One that is down must not keep another one full.
+    Ok(session.operator.review_snapshots(client, Some(Vec::new())).await.unwrap_or(marked))
+}
+
+/// Whether a snapshot has expired, and is not purged yet.
+fn is_expired(snapshot: &ReviewedSnapshot) -> bool {
+    matches!(
+        snapshot.disposition,
+        Some(Disposition::Forgotten(Forgotten { by: ForgottenBy::Policy(_), purged: None, .. }))
+    )
 }
 
 /// The records of the snapshots that are neither forgotten nor expired.
@@ -91,7 +109,7 @@ fn kept_records(snapshots: &[ReviewedSnapshot]) -> impl Iterator<Item = &Snapsho
 
 impl ClientPurge {
     /// None if the client has nothing to purge.
-    fn find(client: &NamedUsage, review: SnapshotReview, snapshots: &[ReviewedSnapshot]) -> Option<Self> {
+    pub fn find(client: &NamedUsage, review: SnapshotReview, snapshots: &[ReviewedSnapshot]) -> Option<Self> {
         let selection = ForgetSelection { forgotten: true, skips_grace: true, ..ForgetSelection::default() };
         let selected = selection.apply(snapshots);
         if selected.is_empty() {

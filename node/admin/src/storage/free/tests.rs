@@ -1,9 +1,14 @@
 //! Tests of the checks that come before deleted data is given up, and of the command's verdict.
 
-use protocol::replicated::Severity;
+use control::retention::KeepReason;
+use protocol::{
+    ids::{ClientId, DomainId},
+    replicated::Severity,
+    wire::{NamedUsage, SnapshotReview},
+};
 
 use super::*;
-use crate::testing::measured;
+use crate::testing::{EXPIRED, LISTED, id, kept_for, measured, review_of, snapshot};
 
 #[test]
 fn freeing_succeeds_only_if_enough_space_is_really_free() {
@@ -54,6 +59,25 @@ fn snapshots_are_purged_only_if_the_milder_steps_do_not_free_enough() {
         assert_eq!(steps.map(|step| plan.includes(step)), expected, "{need}");
     }
     assert!(!FreeSpacePlan::new(&measured(Vec::new()), &TrashContents::default(), None).includes(FreeingStep::Purge));
+}
+
+#[test]
+fn the_purge_spares_what_retention_keeps_again_and_names_a_pause() {
+    let client = NamedUsage {
+        client: ClientId([1; 16]),
+        name: "laptop".into(),
+        domain: DomainId([1; 16]),
+        usage: Default::default(),
+        quota: None,
+    };
+    let review = SnapshotReview { hold: Some("it was recovered".into()), ..review_of(Vec::new()) };
+    let snapshots = [snapshot(1, EXPIRED), kept_for(KeepReason::Shared, snapshot(2, EXPIRED)), snapshot(3, LISTED)];
+    let purge = ClientPurge::find(&client, review, &snapshots).unwrap();
+    assert_eq!(purge.snapshots, [id(1)]);
+
+    let storage = measured(vec![Usage { stored: 500, forgotten: 200, ..Usage::default() }]);
+    let steps = FreeSpacePlan::new(&storage, &TrashContents::default(), None).describe_steps(false, &[purge]);
+    assert!(steps.last().unwrap().loss.ends_with("the expired snapshots of \"laptop\": it was recovered."));
 }
 
 #[test]

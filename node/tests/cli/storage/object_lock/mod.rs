@@ -249,3 +249,37 @@ pub async fn renewed_locks_outlast_an_attack_by_the_buckets_owner() {
     let again = fleet.operator(&undelete_now).well();
     assert_eq!(json!([again["markers"], again["overwritten"]]), json!([0, 0]));
 }
+
+#[tokio::test]
+#[ignore = "needs MinIO"]
+pub async fn locked_bucket_is_not_called_freed_or_erased() {
+    let cluster = Cluster::of_three();
+    let fleet = &cluster.fleet;
+    let owner = Owner::create(format!("locks-{}", &blake3::hash(fleet.file("").as_bytes()).to_hex()[..16])).await;
+    owner.set_default_retention(DAYS).await;
+    let gate = Gate::before(&var("S3_ENDPOINT").unwrap());
+    write_credential(fleet, "owner", ["S3_ACCESS_KEY", "S3_SECRET_KEY"]);
+    add_vault(fleet, &owner, &gate, Addition::First).await;
+    let mistake = back_up(fleet);
+    let locked = live_versions(&owner).await;
+
+    fleet.operator(&["snapshot", "forget", &mistake, "--client", "c", "--yes"]).well();
+    let freed = as_text(fleet, &["storage", "free", "vault", "--yes"]);
+    assert!(freed.code == 1 && freed.stdout.contains("that space is not free yet"), "{freed:?}");
+
+    let secret = fleet.file("source/old");
+    std::fs::remove_file(&secret).unwrap();
+    let rewritten = fleet.client("c", &["snapshot", "rewrite", "--remove", &secret, "--yes"]).well();
+    let pair = |row: &serde_json::Value| Some(format!("{}={}", row["id"].as_str()?, row["replacement"].as_str()?));
+    let pairs: Vec<String> = rewritten["snapshots"].as_array().unwrap().iter().filter_map(pair).collect();
+    assert_eq!(pairs.len(), 2, "{rewritten}");
+    let erased = as_text(fleet, &["snapshot", "erase", "--client", "c", &pairs[0], &pairs[1], "--now", "--yes"]);
+    assert!(erased.code == 3 && erased.stdout.contains("old versions"), "{erased:?}");
+
+    let versions = owner.versions().await;
+    let is_kept = |version: &Version| versions.iter().any(|other| other.key == version.key && other.id == version.id);
+    assert!(locked.iter().all(is_kept));
+    fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
+    let restored = restored_path(&fleet.path("source"), &fleet.path("target"));
+    assert!(restored.join("new").exists() && !restored.join("old").exists());
+}

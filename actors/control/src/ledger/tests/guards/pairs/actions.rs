@@ -115,7 +115,7 @@ impl Action {
         match self {
             Self::Retention | Self::Prune => {}
             Self::FreeStorage => {
-                // The command does not evaluate retention, but the leader does within seconds of a change.
+                // The leader applies retention within seconds of a change.
                 if !scene.has(State::LongerRule) {
                     scene.apply_retention();
                 }
@@ -227,7 +227,7 @@ fn retention_changes(scene: &Scene, policies: [Policies; 2]) -> Vec<RetentionCha
 }
 
 fn forget(scene: &mut Scene, selection: &ForgetSelection<'_>) -> Vec<SnapshotRecord> {
-    let overrides: Option<&[(String, String)]> = selection.expired.then_some(&[]);
+    let overrides: Option<&[(String, String)]> = (selection.expired || selection.forgotten).then_some(&[]);
     let selected = selection.apply(&scene.review(overrides));
     let sequences: Vec<u64> = selected.iter().map(|snapshot| snapshot.commit.sequence).collect();
 

@@ -41,6 +41,8 @@ const PURGED: Verdict = Impossible("a purged snapshot has no mark that could cha
 
 const LOCKED_PRUNE: Verdict =
     tested_in!("node/tests/cli/storage/object_lock/mod.rs", renewed_locks_outlast_an_attack_by_the_buckets_owner);
+const LOCKED_SPACE_STAYS: Verdict =
+    tested_in!("node/tests/cli/storage/object_lock/mod.rs", locked_bucket_is_not_called_freed_or_erased);
 const LEAVER_STAYS: Verdict =
     tested_in!("node/admin/src/client/leavers.rs", the_longest_fixed_keep_within_of_a_name_keeps_its_snapshots);
 const ORIGINAL_IN_USE: Verdict = tested_in!(
@@ -116,16 +118,15 @@ fn prune(state: State) -> Verdict {
     }
 }
 
-/// The preview counts the snapshots of each machine. A pause of retention does not limit the command.
+/// The preview counts the snapshots of each machine. It names a pause of retention, which does not limit the command.
 #[rustfmt::skip]
 fn free_storage(state: State) -> Verdict {
     match state {
-        Pin | Hold | Unmeasured | Import | OtherJob | RemovedJob | LastOfSeries | LegalHold | Share
-        | UnfinishedRecovery | DamagedSuccessor | ForgottenSuccessor | RunningBackup | UncopiedRewrite
+        Pin | Hold | Unmeasured | Import | OtherJob | RemovedJob | LastOfSeries | LongerRule | LegalHold
+        | Share | UnfinishedRecovery | DamagedSuccessor | ForgottenSuccessor | RunningBackup | UncopiedRewrite
         | RecentPromotion | PrunedBeforePromotion | JobPrunedBeforePromotion => Spared,
         RecentRecovery | Clones | LaggingCopy | DamagedReplacement | RecentRebuild => Named,
-        LongerRule => Gap("it purges by the marks, which lag behind a change until the leader has applied it"),
-        ObjectLock => Untested("no test runs the command on a locked bucket"),
+        ObjectLock => LOCKED_SPACE_STAYS,
     }
 }
 
@@ -261,7 +262,7 @@ fn erase(state: State) -> Verdict {
         Share | UnfinishedRecovery => ORIGINAL_IN_USE,
         DamagedReplacement => ERASURE_WAITS,
         PrunedBeforePromotion | JobPrunedBeforePromotion => PURGED,
-        ObjectLock => Untested("no test erases from a locked bucket"),
+        ObjectLock => LOCKED_SPACE_STAYS,
     }
 }
 
