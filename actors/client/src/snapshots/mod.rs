@@ -1,5 +1,5 @@
-//! Snapshot selection, listing and search over any [`Reader`](crate::Reader), shared by every interface that shows
-//! snapshots.
+//! Snapshot selection, listing and search over any [`SnapshotReader`](crate::SnapshotReader), shared by every
+//! interface that shows snapshots.
 //!
 //! The rules are in `control::snapshots`. This module fetches what they need, and adds the steps that read manifests
 //! and trees. It returns facts, and leaves the wording to its caller.

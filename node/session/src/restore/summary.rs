@@ -168,7 +168,7 @@ pub fn print_notes(outcome: &RestoreOutcome, output: CommandOutput) {
     }
 }
 
-/// The notes that [`omitted`] prints.
+/// The notes that [`print_notes`] prints.
 pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     let mut notes = Vec::new();
     for path in &outcome.torn_files {

@@ -31,7 +31,8 @@ pub fn check_size(layer: &Layer) -> Result<(), String> {
     }
 }
 
-/// Converts field names, paths and values to their stored form. Invalid ones are left for [`super::check`] to refuse.
+/// Converts field names, paths and values to their stored form. Invalid ones are left for [`super::check_layer`] to
+/// refuse.
 pub fn normalize(layer: Layer) -> Result<Layer, String> {
     check_size(&layer)?;
     let mut paths = BTreeMap::new();
