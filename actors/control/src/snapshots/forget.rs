@@ -81,6 +81,11 @@ fn with_partial_snapshots(snapshot: &SnapshotRecord, all: &[ReviewedSnapshot]) -
     parts.map(|part| part.id).chain([snapshot.id]).collect()
 }
 
+/// Whether any of these has expired and is not purged yet, so that a longer rule could keep it again.
+pub fn has_expired_snapshots(snapshots: &[ReviewedSnapshot]) -> bool {
+    snapshots.iter().filter_map(|snapshot| snapshot.disposition.as_ref()?.forgotten()).any(crate::retention::is_expired)
+}
+
 /// Whether forgetting `selected` leaves the client without a visible complete snapshot.
 pub fn leaves_no_complete_snapshot(snapshots: &[ReviewedSnapshot], selected: &[SnapshotRecord]) -> bool {
     let ids: BTreeSet<SnapshotId> = selected.iter().map(|snapshot| snapshot.id).collect();

@@ -25,7 +25,7 @@ pub use self::{
     caution::{DataLoss, LossKind, OlderForPath, SnapshotCaution},
     fallbacks::{FallbackOriginal, fallback_originals, originals_of_rewrites},
     filter::{SnapshotFilter, in_time_order},
-    forget::{ForgetSelection, leaves_no_complete_snapshot},
+    forget::{ForgetSelection, has_expired_snapshots, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
     replacement::{CommitTotals, last_before_replacement, rewrites_to_compare, series_up_to},

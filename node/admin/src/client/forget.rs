@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control::snapshots::{ForgetSelection, JobNames, is_of_job, leaves_no_complete_snapshot};
+use control::snapshots::{ForgetSelection, JobNames, has_expired_snapshots, is_of_job, leaves_no_complete_snapshot};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
@@ -68,7 +68,8 @@ impl ForgetPlan {
         };
         // Only a review that applies the retention policy shows whether a named snapshot is held, or an expired one is
         // kept again.
-        if !request.expired && (request.forgotten || !request.id_prefixes.is_empty()) {
+        let purges_expired = request.forgotten && has_expired_snapshots(&review.snapshots.items);
+        if !request.expired && (purges_expired || !request.id_prefixes.is_empty()) {
             let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
             if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
                 review = SnapshotReview { hold: None, ..evaluated };

@@ -124,10 +124,13 @@ async fn free_space(
 
     let stops_at_damage = trash.is_some() && !args.irreversible;
     let mut measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
-    let SnapshotSurvey { purges, partial_snapshots, largest } =
-        survey::survey_snapshots(session, storage.repository).await?;
     let mut in_trash = trash_contents(trash.as_ref()).await?;
-    let plan = FreeSpacePlan::new(&measured, &in_trash, args.need);
+    let mut plan = FreeSpacePlan::new(&measured, &in_trash, args.need);
+    let SnapshotSurvey { purges, partial_snapshots, largest } =
+        survey::survey_snapshots(session, storage.repository, plan.includes(FreeingStep::Purge)).await?;
+    if purges.is_empty() {
+        plan = plan.without_purge(&measured, args.need);
+    }
     let steps = plan.describe_steps(trash.is_some(), &purges);
 
     let acts = args.yes && plan.last_step.is_some();

@@ -38,6 +38,13 @@ impl FreeSpacePlan {
         Self { estimates, last_step: last_step(&estimates, stored, bytes_needed) }
     }
 
+    /// The plan for a storage that turns out to have no snapshot to purge.
+    pub fn without_purge(&self, measured: &StoragePruning, bytes_needed: Option<u64>) -> Self {
+        let estimates = self.estimates.map(|(step, bytes)| (step, if step == FreeingStep::Purge { 0 } else { bytes }));
+        let stored = sum_over_domains(measured, |usage| usage.stored);
+        Self { estimates, last_step: last_step(&estimates, stored, bytes_needed) }
+    }
+
     pub fn includes(&self, step: FreeingStep) -> bool {
         self.last_step.is_some_and(|last| step <= last)
     }
@@ -85,22 +92,30 @@ fn describe_step(step: FreeingStep, bytes: u64, purges: &[ClientPurge]) -> FreeS
 fn purge_action(purges: &[ClientPurge]) -> String {
     let count = purges.iter().map(|purge| purge.snapshots.len() as u64).sum();
     let snapshots = human::counted(count, "forgotten or expired snapshot");
-    let mut names: Vec<String> = purges.iter().take(NAMED_MAX).map(|purge| format!("{:?}", purge.name)).collect();
-    if purges.len() > NAMED_MAX {
-        names.push(format!("and {} more", purges.len() - NAMED_MAX));
-    }
-    format!("Purge {snapshots} of {}.", names.join(", "))
+    format!("Purge {snapshots} of {}.", client_names(purges.iter()))
 }
 
 fn purge_loss(purges: &[ClientPurge]) -> String {
     let mut loss = "Purged snapshots cannot be undeleted.".to_owned();
-    for purge in purges {
-        if purge.leaves_no_complete_snapshot {
-            loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);
-        }
-        if let Some(pause) = &purge.review.hold {
-            loss += &format!(" The weekly prune would keep the expired snapshots of {:?}: {pause}.", purge.name);
-        }
+    for purge in purges.iter().filter(|purge| purge.leaves_no_complete_snapshot) {
+        loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);
+    }
+    let paused = purges.iter().filter_map(|purge| Some((&purge.name, purge.retention_pause.as_ref()?)));
+    for (name, pause) in paused.take(NAMED_MAX) {
+        loss += &format!(" The weekly prune would keep the expired snapshots of {name:?}: {pause}.");
+    }
+    let unevaluated = client_names(purges.iter().filter(|purge| purge.is_unevaluated));
+    if !unevaluated.is_empty() {
+        loss += &format!(" Retention could not be checked for {unevaluated}, so a recent longer rule may not count.");
     }
     loss
+}
+
+fn client_names<'a>(mut purges: impl Iterator<Item = &'a ClientPurge>) -> String {
+    let mut names: Vec<String> = purges.by_ref().take(NAMED_MAX).map(|purge| format!("{:?}", purge.name)).collect();
+    let unnamed = purges.count();
+    if unnamed > 0 {
+        names.push(format!("and {unnamed} more"));
+    }
+    names.join(", ")
 }

@@ -1,13 +1,13 @@
 //! Finds the snapshots that wait to be purged, and the machines and snapshots that use the most space.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, time::Duration};
 
-use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
+use control::snapshots::{ForgetSelection, has_expired_snapshots, leaves_no_complete_snapshot};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     ids::{ClientId, RepositoryId, SnapshotId},
-    replicated::{Disposition, Forgotten, ForgottenBy, SnapshotRecord},
+    replicated::SnapshotRecord,
     time::UnixMillis,
     wire::{NamedUsage, ReviewedSnapshot, SnapshotReview},
 };
@@ -16,6 +16,9 @@ use serde::Serialize;
 
 /// The number of machines and of snapshots that are named.
 pub const NAMED_MAX: usize = 5;
+/// The time for applying the policy to all clients. That reads from all their storages, and one that is down must not
+/// keep another one full.
+const EVALUATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The forgotten and expired snapshots of one client.
 pub struct ClientPurge {
@@ -24,6 +27,10 @@ pub struct ClientPurge {
     pub review: SnapshotReview,
     pub snapshots: Vec<SnapshotId>,
     pub leaves_no_complete_snapshot: bool,
+    /// Whether some have expired, and it is unknown whether today's policy keeps them again.
+    pub is_unevaluated: bool,
+    /// The reason why the weekly prune would keep the expired ones.
+    pub retention_pause: Option<String>,
 }
 
 /// The partial snapshots that a client has made since its last complete one.
@@ -63,14 +70,22 @@ struct LargeSnapshotJson {
 }
 
 /// Reviews the snapshots of every client that the last measurement has found in a repository.
-pub async fn survey_snapshots(session: &OperatorSession, repository: RepositoryId) -> Result<SnapshotSurvey, CliError> {
+pub async fn survey_snapshots(
+    session: &OperatorSession,
+    repository: RepositoryId,
+    plans_purge: bool,
+) -> Result<SnapshotSurvey, CliError> {
+    let deadline = session.env().clock.monotonic() + EVALUATION_TIMEOUT;
     let mut clients = session.operator.usage(repository).await?;
     clients.sort_by_key(|client| Reverse(client.usage.own.saturating_add(client.usage.shared)));
 
     let mut survey =
         SnapshotSurvey { purges: Vec::new(), partial_snapshots: Vec::new(), largest: LargestConsumers::default() };
     for client in &clients {
-        let mut review = review_for_purge(session, client.client).await?;
+        let mut review = session.operator.review_snapshots(client.client, None).await?;
+        if plans_purge && has_expired_snapshots(&review.snapshots.items) {
+            review = evaluate_retention(session, client.client, deadline).await.unwrap_or(review);
+        }
         let mut snapshots = std::mem::take(&mut review.snapshots.items);
         snapshots.retain(|snapshot| snapshot.record.repository == repository);
 
@@ -81,22 +96,11 @@ pub async fn survey_snapshots(session: &OperatorSession, repository: RepositoryI
     Ok(survey)
 }
 
-/// Reviews a client's snapshots. If some have expired, it also asks whether today's policy keeps them again.
-async fn review_for_purge(session: &OperatorSession, client: ClientId) -> Result<SnapshotReview, CliError> {
-    let marked = session.operator.review_snapshots(client, None).await?;
-    if !marked.snapshots.items.iter().any(is_expired) {
-        return Ok(marked);
-    }
-    // Applying the policy reads from all the client's storages. One that is down must not keep another one full.
-    Ok(session.operator.review_snapshots(client, Some(Vec::new())).await.unwrap_or(marked))
-}
-
-/// Whether a snapshot has expired, and is not purged yet.
-fn is_expired(snapshot: &ReviewedSnapshot) -> bool {
-    matches!(
-        snapshot.disposition,
-        Some(Disposition::Forgotten(Forgotten { by: ForgottenBy::Policy(_), purged: None, .. }))
-    )
+/// Applies today's policy to a client's snapshots, unless that fails or the deadline passes.
+async fn evaluate_retention(session: &OperatorSession, client: ClientId, deadline: Duration) -> Option<SnapshotReview> {
+    let time_left = deadline.checked_sub(session.env().clock.monotonic())?;
+    let review = session.operator.review_snapshots(client, Some(Vec::new()));
+    tokio::time::timeout(time_left, review).await.ok()?.ok()
 }
 
 /// The records of the snapshots that are neither forgotten nor expired.
@@ -115,9 +119,12 @@ impl ClientPurge {
         if selected.is_empty() {
             return None;
         }
+        let has_expired = has_expired_snapshots(snapshots);
         Some(Self {
             client: client.client,
             name: client.name.clone(),
+            is_unevaluated: has_expired && snapshots.iter().all(|snapshot| snapshot.keep.is_none()),
+            retention_pause: review.hold.clone().filter(|_| has_expired),
             review,
             snapshots: selected.iter().map(|snapshot| snapshot.id).collect(),
             leaves_no_complete_snapshot: leaves_no_complete_snapshot(snapshots, &selected),

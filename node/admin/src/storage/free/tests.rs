@@ -2,13 +2,13 @@
 
 use control::retention::KeepReason;
 use protocol::{
-    ids::{ClientId, DomainId},
+    ids::{ClientId, DomainId, SnapshotId},
     replicated::Severity,
-    wire::{NamedUsage, SnapshotReview},
+    wire::{NamedUsage, ReviewedSnapshot, SnapshotReview},
 };
 
 use super::*;
-use crate::testing::{EXPIRED, LISTED, id, kept_for, measured, review_of, snapshot};
+use crate::testing::{EXPIRED, FORGOTTEN, LISTED, id, kept_for, measured, review_of, snapshot};
 
 #[test]
 fn freeing_succeeds_only_if_enough_space_is_really_free() {
@@ -61,8 +61,8 @@ fn snapshots_are_purged_only_if_the_milder_steps_do_not_free_enough() {
     assert!(!FreeSpacePlan::new(&measured(Vec::new()), &TrashContents::default(), None).includes(FreeingStep::Purge));
 }
 
-#[test]
-fn the_purge_spares_what_retention_keeps_again_and_names_a_pause() {
+/// The snapshots that a purge selects while retention is paused, and the loss that its preview names.
+fn preview_purge(snapshots: &[ReviewedSnapshot]) -> (Vec<SnapshotId>, String) {
     let client = NamedUsage {
         client: ClientId([1; 16]),
         name: "laptop".into(),
@@ -71,13 +71,34 @@ fn the_purge_spares_what_retention_keeps_again_and_names_a_pause() {
         quota: None,
     };
     let review = SnapshotReview { hold: Some("it was recovered".into()), ..review_of(Vec::new()) };
-    let snapshots = [snapshot(1, EXPIRED), kept_for(KeepReason::Shared, snapshot(2, EXPIRED)), snapshot(3, LISTED)];
-    let purge = ClientPurge::find(&client, review, &snapshots).unwrap();
-    assert_eq!(purge.snapshots, [id(1)]);
-
+    let purge = ClientPurge::find(&client, review, snapshots).unwrap();
+    let selected = purge.snapshots.clone();
     let storage = measured(vec![Usage { stored: 500, forgotten: 200, ..Usage::default() }]);
-    let steps = FreeSpacePlan::new(&storage, &TrashContents::default(), None).describe_steps(false, &[purge]);
-    assert!(steps.last().unwrap().loss.ends_with("the expired snapshots of \"laptop\": it was recovered."));
+    let mut steps = FreeSpacePlan::new(&storage, &TrashContents::default(), None).describe_steps(false, &[purge]);
+    (selected, steps.pop().unwrap().loss)
+}
+
+#[test]
+fn the_purge_spares_what_retention_keeps_again_and_names_a_pause() {
+    let kept_again = kept_for(KeepReason::Shared, snapshot(2, EXPIRED));
+    let (selected, loss) = preview_purge(&[snapshot(1, EXPIRED), kept_again, snapshot(3, LISTED)]);
+    assert_eq!(selected, [id(1)]);
+    assert!(loss.ends_with("the expired snapshots of \"laptop\": it was recovered."), "{loss}");
+}
+
+#[test]
+fn the_preview_says_when_retention_could_not_be_checked() {
+    let loss_of = |disposition| preview_purge(&[snapshot(1, disposition), snapshot(2, LISTED)]).1;
+    assert!(loss_of(EXPIRED).contains("could not be checked for \"laptop\""));
+    assert_eq!(loss_of(FORGOTTEN), "Purged snapshots cannot be undeleted.");
+}
+
+#[test]
+fn nothing_is_given_up_for_a_purge_that_has_no_snapshots() {
+    let storage = measured(vec![Usage { stored: 500, forgotten: 200, ..Usage::default() }]);
+    let plan = FreeSpacePlan::new(&storage, &TrashContents::default(), None);
+    assert_eq!(plan.last_step, Some(FreeingStep::Purge));
+    assert_eq!(plan.without_purge(&storage, None).last_step, None);
 }
 
 #[test]

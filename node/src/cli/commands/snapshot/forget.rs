@@ -60,7 +60,7 @@ pub struct SnapshotForgetArgs {
     /// Select all snapshots that the retention policy does not keep.
     #[arg(long)]
     expired: bool,
-    /// Select all snapshots that are already forgotten, to end their seven-day grace period.
+    /// Select the forgotten snapshots and those that are still expired, to end their seven-day grace period.
     #[arg(long, requires = "now")]
     forgotten: bool,
     /// Select all snapshots of the client that are not pinned.

@@ -261,6 +261,9 @@ pub async fn locked_bucket_is_not_called_freed_or_erased() {
     write_credential(fleet, "owner", ["S3_ACCESS_KEY", "S3_SECRET_KEY"]);
     add_vault(fleet, &owner, &gate, Addition::First).await;
     let mistake = back_up(fleet);
+    gate.allow(usize::MAX);
+    fleet.operator(&[&RENEW[..], &["--yes"]].concat()).well();
+    eventually(|| locked_until_ms(fleet), Option::is_some);
     let locked = live_versions(&owner).await;
 
     fleet.operator(&["snapshot", "forget", &mistake, "--client", "c", "--yes"]).well();
@@ -274,11 +277,12 @@ pub async fn locked_bucket_is_not_called_freed_or_erased() {
     let pairs: Vec<String> = rewritten["snapshots"].as_array().unwrap().iter().filter_map(pair).collect();
     assert_eq!(pairs.len(), 2, "{rewritten}");
     let erased = as_text(fleet, &["snapshot", "erase", "--client", "c", &pairs[0], &pairs[1], "--now", "--yes"]);
-    assert!(erased.code == 3 && erased.stdout.contains("old versions"), "{erased:?}");
+    assert!(erased.code == 3 && erased.stdout.contains("Object Lock keeps its old versions until"), "{erased:?}");
 
     let versions = owner.versions().await;
     let is_kept = |version: &Version| versions.iter().any(|other| other.key == version.key && other.id == version.id);
     assert!(locked.iter().all(is_kept));
+    assert!(versions.iter().any(|version| version.is_marker && version.key.contains("/pack/")));
     fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
     let restored = restored_path(&fleet.path("source"), &fleet.path("target"));
     assert!(restored.join("new").exists() && !restored.join("old").exists());
