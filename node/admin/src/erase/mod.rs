@@ -153,6 +153,13 @@ impl<'a> ErasurePlan<'a> {
             ));
             return Ok(would);
         }
+        let forgotten = self.originals.forgotten_unreplaced(&self.review);
+        if !forgotten.is_empty() {
+            would.push(format!(
+                "purge {}, already forgotten and without a replacement, with all the other files",
+                describe_snapshots(&forgotten)
+            ));
+        }
         let primary = self.storage.primary();
         let locations: Vec<&Location> = std::iter::once(&primary).chain(included).collect();
         would.push(format!(

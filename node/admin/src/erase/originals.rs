@@ -134,6 +134,17 @@ impl RewriteOriginals {
         Ok(steps)
     }
 
+    /// The originals without a replacement that a person has already forgotten, and that still restore.
+    pub(super) fn forgotten_unreplaced<'a>(&self, review: &'a SnapshotReview) -> Vec<&'a ReviewedSnapshot> {
+        let is_awaiting_purge = |snapshot: &ReviewedSnapshot| {
+            let forgotten = snapshot.disposition.and_then(|disposition| disposition.forgotten().copied());
+            forgotten.is_some_and(|forgotten| forgotten.purged.is_none() && !is_expired(&forgotten))
+        };
+        let unreplaced: BTreeSet<&SnapshotId> = self.unreplaced.iter().collect();
+        let snapshots = review.snapshots.items.iter();
+        snapshots.filter(|snapshot| unreplaced.contains(&snapshot.record.id) && is_awaiting_purge(snapshot)).collect()
+    }
+
     /// Signs the links. Returns false if this cluster or this person cannot.
     async fn link_replacements(
         &self,

@@ -74,6 +74,15 @@ fn an_original_without_a_replacement_is_left_to_do_until_a_person_has_forgotten_
 }
 
 #[test]
+fn the_preview_names_a_forgotten_original_that_has_no_replacement() {
+    let dispositions = [FORGOTTEN, FORGOTTEN, FORGOTTEN, LISTED, EXPIRED, PURGED];
+    let review =
+        review_of((1..).zip(dispositions).map(|(number, disposition)| snapshot(number, disposition)).collect());
+    let named = originals(&[2], &[3, 4, 5, 6]).forgotten_unreplaced(&review);
+    assert_eq!(named.iter().map(|snapshot| snapshot.record.id).collect::<Vec<_>>(), [id(3)]);
+}
+
+#[test]
 fn an_original_stays_if_its_replacement_is_gone_or_is_no_rewrite() {
     for (second_replacement, reason) in [
         (replacement(2, FORGOTTEN), "it is forgotten"),
