@@ -93,7 +93,8 @@ def recover(fleet):
     fleet.empty()
     fleet.install(fleet.msi)
     assert not windows.has_service() and not windows.path(LETTER).exists()
-    windows.nuthatch("recover", "--orchestrator", fleet.address, "--kit-file", kit, "--to", r"C:\Recovered", "--yes")
+    windows.nuthatch("recover", "--orchestrator", fleet.address, "--kit-file", kit, "--owner", "company",
+                     "--to", r"C:\Recovered", "--yes")
     assert windows.path(LETTER.replace(r"C:\Users", r"C:\Recovered\C\users")).read_bytes() == LETTER_TEXT.encode()
     windows.nuthatch("restore", r"latest:C:\Users\ada", r"C:\Users\ada")
     assert windows.path(LETTER).read_bytes() == LETTER_TEXT.encode()

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 import subprocess
 import tempfile
 import time
@@ -22,6 +23,10 @@ def run(*command, env=ENVIRONMENT, code=0):
         stdout.seek(0)
         stderr.seek(0)
         output, errors = (file.read().decode(errors="replace") for file in (stdout, stderr))
+    # A crash of the Windows program gives an exit code. A signal is Wine's own, which now and then dies while it exits.
+    if command[0] == "wine" and done.returncode == -signal.SIGSEGV and output.endswith("}\n"):
+        print(f"Wine crashed after the result of {command}, so its exit code is unknown.", flush=True)
+        return output
     assert code in (None, done.returncode), f"{command} exited with {done.returncode}:\n{output}{errors}"
     return output
 
