@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use actors_net::PeerConnection;
 use control::{RecordSet, policy::Policies};
 use futures_util::future::join_all;
 use protocol::{
@@ -177,10 +178,11 @@ impl Operator {
         if roster.keyset.admins.iter().all(|admin| admin.key != self.key()) {
             return Err(Failure::denied("the key in this home directory is no longer an admin of this cluster"));
         }
+        // An orchestrator that is cut off from the others may be the only one with a revocation that this admin signed.
+        let list_all = |node| async move { self.records_at(self.dial_until_timeout(node).await?, Vec::new()).await };
+        let known = self.ask_majority(&roster, list_all).await?;
         let mut records = self.trust().empty_record_set();
-        records.insert_all(
-            self.records_from_majority(&roster, Vec::new()).await?.into_iter().chain([roster.keyset_record.clone()]),
-        );
+        records.insert_all(known.into_iter().flatten().chain([roster.keyset_record.clone()]));
         Ok(AdminRemoval { operator: self, roster, admin: admin.clone(), records })
     }
 
@@ -190,9 +192,17 @@ impl Operator {
         roster: &ClusterRoster,
         subjects: Vec<Subject>,
     ) -> Result<Vec<Record>, Failure> {
+        let subjects = &subjects;
+        let list = |node| async move { self.records_at(self.dial(node).await?, subjects.clone()).await };
+        Ok(self.ask_majority(roster, list).await?.into_iter().flatten().collect())
+    }
+
+    /// Lists every author's records about these subjects at one orchestrator, and closes the connection.
+    async fn records_at(&self, peer: PeerConnection, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
-        let known = self.ask_majority(roster, |node| self.list_records(Some(node), call.clone())).await?;
-        Ok(known.into_iter().flatten().collect())
+        let records = self.list_records(Some(&peer), call).await;
+        peer.close();
+        records
     }
 
     /// Stores records on a majority of the orchestrators.

@@ -68,7 +68,8 @@ impl Operator {
         })
     }
 
-    async fn dial_until_timeout(&self, node: &Orchestrator) -> Result<PeerConnection, Failure> {
+    /// Like `dial`, but waits for an orchestrator that the others report as offline.
+    pub(super) async fn dial_until_timeout(&self, node: &Orchestrator) -> Result<PeerConnection, Failure> {
         let address = addresses::with_public(node);
         let dial = || self.endpoint.dial(&address, Some(node.key), KeepAlivePace::Busy, DIAL_TIMEOUT);
         self.endpoint.redial_if_dns_is_slow(&address, dial).await.inspect(|peer| self.link.note_reached(peer))

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use actors_net::PeerConnection;
 use control::records::may_author;
 use protocol::{
     failure::{Code, Failure},
     limits,
-    record::{
-        Committed, Keyset, Orchestrator, Payload, Record, SecretId, SharedSecret, SignedRecord, Subject, Version,
-    },
+    record::{Committed, Keyset, Payload, Record, SecretId, SharedSecret, SignedRecord, Subject, Version},
     wire,
 };
 
@@ -55,18 +54,18 @@ impl Operator {
         self.list_records(None, wire::GetRecords::about(subjects)).await
     }
 
-    /// Fetches all pages of a listing, from `node` if one is given.
+    /// Fetches all pages of a listing, from `peer` if one is given.
     pub(super) async fn list_records(
         &self,
-        node: Option<&Orchestrator>,
+        peer: Option<&PeerConnection>,
         call: wire::GetRecords,
     ) -> Result<Vec<Record>, Failure> {
         let mut records: Vec<Record> = Vec::new();
         loop {
             let after = records.last().map(Record::subject_and_author);
             let call = wire::GetRecords { after, ..call.clone() };
-            let page = match node {
-                Some(node) => self.call_node_in_bulk(node, call).await?,
+            let page = match peer {
+                Some(peer) => peer.call(call, roster::BULK_TIMEOUT).await?,
                 None => self.call(call).await?,
             };
             let has_more = page.more && !page.items.is_empty();

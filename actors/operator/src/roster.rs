@@ -406,7 +406,7 @@ impl Operator {
 }
 
 /// Enough for a megabyte on a slow link.
-const BULK_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of log entries by which a node may lag and still count as caught up.
 const LAG_MAX: u64 = 64;
 

@@ -44,6 +44,10 @@ const AT_ONCE_PPM: u32 = 400_000;
 
 /// The probability that the operator still reaches all orchestrators during the partition.
 const BETWEEN_THEM_PPM: u32 = 250_000;
+/// The time after which the orchestrators report one that is cut off as offline.
+const OFFLINE_NOTICED: Duration = Duration::from_secs(4);
+/// A delay that outlasts the operator's wait for an offline orchestrator, but not the timeout of a dial.
+const SLOW_ANSWER_MS: u64 = 700;
 
 /// The state that the machines and the checker share.
 #[derive(Debug, Default)]
@@ -74,6 +78,8 @@ struct Script {
     agreed: bool,
     /// Whether all orchestrators have refused the removed admin.
     refused: bool,
+    /// Whether the faults that precede the removal have begun.
+    may_remove: bool,
     /// Whether the client has backed up, and restored.
     restored: bool,
 }
@@ -137,6 +143,13 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         script.alone = Some(alone);
         script.at_once = at_once;
     }
+    if is_reached {
+        // The others report that orchestrator as offline, and it is slow to answer the operator.
+        stage.wait("a revocation", |script| script.said)?;
+        stage.pass_until(stage.world.now() + OFFLINE_NOTICED)?;
+        stage.world.strike(Fault::Pause { node: Node(alone), for_ms: SLOW_ANSWER_MS });
+    }
+    stage.script().may_remove = true;
     stage.wait("removal of an admin", |script| script.said && script.listened && script.removed)?;
     stage.pass_until(FAULTS.end)?;
     stage.world.strike(Fault::Calm);

@@ -44,7 +44,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let token = founded.token(&me, "client", 1).await?;
     me.script().token = Some((token, founded.domain.clone()));
     me.script().leaves = Some(seed);
-    me.until(|script| script.alone.is_some() && (script.at_once || script.said)).await;
+    me.until(|script| script.may_remove && (script.at_once || script.said)).await;
     let remove =
         || async { operator.plan_admin_removal(&admin).await?.refresh().await?.remove(&BTreeSet::new(), &root).await };
     me.decide(remove).await.context("admin remove")?;
