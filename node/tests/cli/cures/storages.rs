@@ -80,7 +80,7 @@ fn unreadable_disk_leaves_its_machines_unprotected() {
     let unreachable = Issue::of_machine(&fleet, "laptop", "storage_unreachable");
 
     unreachable.advice("The machine is not protected").says("`nuthatch status`");
-    Issue::of_cluster(&fleet, "storage_unreachable").advice("disk failed").says("must be mounted and working");
+    Issue::of_cluster(&fleet, "storage_unreachable").advice("disk failed").says("the disk is connected");
     fs::rename(fleet.path("marker"), &marker).unwrap();
     unreachable.assert_clears();
 }

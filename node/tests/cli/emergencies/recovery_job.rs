@@ -181,8 +181,10 @@ impl Volume {
         self.sh(&format!(r#"mountpoint -q "$1"; xfs_io -x -c 'shutdown {option}' "$1""#));
     }
 
+    /// Mounts a copy of the image. Another test's mount namespace may still hold the file system that was shut down, and
+    /// the same image would then give that one again.
     fn mount_again(&self) {
-        self.sh(r#"umount "$1"; mount -o loop "$0" "$1""#);
+        self.sh(r#"umount "$1"; cp --sparse=always "$0" "$0.new"; mv "$0.new" "$0"; mount -o loop "$0" "$1""#);
     }
 }
 
