@@ -105,7 +105,8 @@ fn no_prune_takes_the_only_snapshots_of_a_promoted_copy_until_an_admin_gives_the
 
     let message = stopped.json()["message"].as_str().unwrap().to_owned();
     let advice = message.split('`').nth(1).unwrap().strip_prefix("nuthatch ").unwrap();
-    run(nuthatch().args(split_line(advice)).arg("--json")).well();
+    // A home with a space in its path is quoted.
+    run(nuthatch().args(split_line(&advice.replace('\'', ""))).arg("--json")).well();
     assert!(prune_after_promotion(&sites)["bytes_deleted"].as_u64() > Some(0));
 }
 
