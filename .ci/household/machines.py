@@ -165,7 +165,8 @@ class Terminal:
 
     def __init__(self, command: list[str]) -> None:
         self._keyboard, terminal = pty.openpty()
-        in_session = ["setsid", "--ctty", "--wait", *command]
+        # A shell's background job ignores Ctrl-C, and its children would inherit that.
+        in_session = ["env", "--default-signal=INT", "setsid", "--ctty", "--wait", *command]
         self._process = subprocess.Popen(in_session, stdin=terminal, stdout=terminal, stderr=terminal)
         os.close(terminal)
         self.screen = ""
